@@ -1,7 +1,7 @@
 //! Expands the `{{...}}` functions in the permissions of a scoped signing key.
 
 use crate::user::is_valid_rule;
-use crate::{MAX_JWT_BYTES, quoted};
+use crate::{MAX_JWT_BYTES, quoted, subject};
 
 /// Maximum rules that one list expands to, as in nats-server.
 const MAX_RULES: usize = 4_096;
@@ -86,11 +86,13 @@ impl<'a> TemplateValues<'a> {
                 .filter_map(|tag| tag.strip_prefix(key)?.strip_prefix(':'));
             Ok(values.collect())
         };
+        // Users often choose their own name, and one such as `*` would stand for all others.
+        let literal = |name: &'a str| Ok(Vec::from_iter((!subject::has_wildcards(name)).then_some(name)));
         let call = function.trim().to_lowercase();
         match call.strip_suffix(')').and_then(|call| call.split_once('(')) {
-            Some(("name", "")) => Ok(vec![self.name]),
+            Some(("name", "")) => literal(self.name),
             Some(("subject", "")) => Ok(vec![self.subject]),
-            Some(("account-name", "")) => Ok(vec![self.account_name]),
+            Some(("account-name", "")) => literal(self.account_name),
             Some(("account-subject", "")) => Ok(vec![self.account_subject]),
             Some(("tag", key)) => tagged(self.tags, key),
             Some(("account-tag", key)) => tagged(self.account_tags, key),

@@ -153,6 +153,20 @@ fn templates_expand_to_all_combinations_within_bounds() {
 }
 
 #[test]
+fn a_name_with_wildcards_allows_nothing() {
+    let rules = strings(&["users.{{name()}}.inbox", "accounts.{{account-name()}}"]);
+    for (name, count) in [("*", 0), (">", 0), ("ann.*", 0), ("ann@example.com", 2)] {
+        let values = TemplateValues {
+            name,
+            account_name: name,
+            ..TemplateValues::default()
+        };
+        assert_eq!(values.expand_allow(&rules).unwrap().len(), count, "{name}");
+        assert_eq!(values.expand_deny(&rules).is_ok(), count > 0, "{name}");
+    }
+}
+
+#[test]
 fn finds_the_jwt_in_a_credentials_file() {
     let creds = "-----BEGIN NATS USER JWT-----\r\na.b.c\r\n------END NATS USER JWT------\n\n-----BEGIN USER NKEY SEED-----\nS";
     assert_eq!([undecorate(creds), undecorate(" a.b.c\n")], ["a.b.c"; 2]);

@@ -14,6 +14,7 @@ use mainstem_tests::{binaries, clients, http, kafka, watch};
 use nkeys::XKey;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::issuing::{Key, Operator, User, now};
 use crate::certificates::CertificateAuthority;
@@ -219,6 +220,40 @@ async fn the_service_decides_on_logins_of_every_protocol() -> Result<()> {
     insider.publish(SUBJECT, "forged").await?;
     ensure!(insider.round_trip().await.is_err());
 
+    // The service checks only the user name, so the key must not name the user.
+    let mut impostor = Wire::login(nats, &format!(r#"{},"nkey":"ann""#, login_fields("eve"))).await?;
+    impostor
+        .send("SUB info 1\r\nPUB $SYS.REQ.USER.INFO info 0\r\n\r\n")
+        .await?;
+    let info: Value = serde_json::from_slice(&impostor.message().await?.payload)?;
+    assert_eq!(
+        requests.lock().last().map(user_key),
+        info["data"]["user"].as_str()
+    );
+
+    // AMQP's start-ok, tune-ok, open and update-secret.
+    let mut amqp = tokio::net::TcpStream::connect(server.address("amqp")?).await?;
+    amqp.write_all(b"AMQP\0\0\x09\x01").await?;
+    for (method, response) in [
+        (&b""[..], 10),
+        (b"\0\x0a\0\x0b\0\0\0\0\x05PLAIN\0\0\0\x0b\0bob\0pw-bob\0", 30),
+        (b"\0\x0a\0\x1f\0\x01\0\0\x10\0\0\0", 0),
+        (b"\0\x0a\0\x28\x01/\0\0", 41),
+        (b"\0\x0a\0\x46\0\0\0\x06pw-bob\0", 71),
+    ] {
+        if !method.is_empty() {
+            let size = u32::try_from(method.len())?.to_be_bytes();
+            amqp.write_all(&[&[1, 0, 0], &size[..], method, &[0xce]].concat())
+                .await?;
+        }
+        if response != 0 {
+            amqp.read_exact(&mut [0; 3]).await?;
+            let mut frame = vec![0; amqp.read_u32().await? as usize + 1];
+            amqp.read_exact(&mut frame).await?;
+            assert_eq!(frame[3], response, "{}", frame.escape_ascii());
+        }
+    }
+
     let mut contested = Wire::login(nats, &login_fields("contested")).await?;
     server.signal(Signal::HUP)?;
     server.await_log("Reloaded server configuration")?;
@@ -256,11 +291,17 @@ async fn an_encrypted_service_on_one_node_decides_for_all() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_accounts_service_places_users_in_the_allowed_accounts() -> Result<()> {
+    place_users(None).await?;
+    place_users(Some(XKey::new())).await
+}
+
+async fn place_users(xkey: Option<XKey>) -> Result<()> {
     let operator = Operator::new();
     let [auth, signing, shop, scoped, closed] = [(); 5].map(|()| Key::account());
     let service = User::new(&auth, json!({}), json!({}));
     let sentinel = User::bearer(&auth);
-    let authorization = json!({"auth_users": [service.key.id], "allowed_accounts": [shop.id]});
+    let authorization = json!({"auth_users": [service.key.id], "allowed_accounts": [shop.id],
+        "xkey": xkey.as_ref().map(XKey::public_key)});
     let template = json!({"pub": {"allow": ["{{name()}}"]}, "subs": -1, "data": -1, "payload": -1});
     let scope = json!({"kind": "user_scope", "key": scoped.id, "template": template});
     let accounts = [
@@ -280,7 +321,7 @@ async fn an_accounts_service_places_users_in_the_allowed_accounts() -> Result<()
         authority.tls_block("verify: true")
     );
     let server = Launch::nats_server(&binaries::broker()?, &config)?.start()?;
-    let requests = serve(service.options(), &server, None, move |request| {
+    let requests = serve(service.options(), &server, xkey, move |request| {
         let (signer, nats) = match user_name(request) {
             "closed" => (&closed, json!({})),
             "stranger" => (&signing, json!({"issuer_account": shop.id})),

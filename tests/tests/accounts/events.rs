@@ -1,6 +1,6 @@
 //! System events and services.
 
-use std::io::{BufRead as _, BufReader};
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::SocketAddr;
 use std::process::Stdio;
 
@@ -179,6 +179,49 @@ fn clients_of_every_protocol_are_reported_and_can_be_kicked() -> Result<()> {
         assert_eq!(response.status, 401, "{}", response.text());
         let client = &events.expect(&failures)?["client"];
         assert_eq!([&client["client_type"], &client["user"]], ["http", "app"]);
+    }
+
+    let console = console.connect()?.peer_addr()?;
+    let [mqtt, amqp, kafka] =
+        [Protocol::Mqtt, Protocol::Amqp, Protocol::Kafka].map(|protocol| app.address(protocol));
+    for (name, address, malformed) in [
+        (
+            "http",
+            console,
+            &b"GET /api/v1/overview HTTP/1.1\r\nHost: localhost\r\nAuthorization: x\r\n\r\n"[..],
+        ),
+        (
+            "http",
+            console,
+            b"GET /api/v1/sso/callback?state=x HTTP/1.1\r\nHost: localhost\r\n\r\n",
+        ),
+        (
+            "mqtt",
+            mqtt,
+            b"\x10\x22\0\x04MQTT\x05\x02\0\0\x14\x15\0\x0dSCRAM-SHA-256\x16\0\x01x\0\x01c",
+        ),
+        (
+            "amqp",
+            amqp,
+            b"AMQP\0\0\x09\x01\x01\0\0\0\0\0\x14\0\x0a\0\x0b\0\0\0\0\x05PLAIN\0\0\0\x01x\0\xce",
+        ),
+        (
+            "kafka",
+            kafka,
+            b"\0\0\0\x11\0\x11\0\0\0\0\0\x01\0\0\0\x05PLAIN\0\0\0\x01x",
+        ),
+        (
+            "kafka",
+            kafka,
+            b"\0\0\0\x19\0\x11\0\0\0\0\0\x01\0\0\0\x0dSCRAM-SHA-256\0\0\0\x01x",
+        ),
+    ] {
+        let mut socket = std::net::TcpStream::connect(address)?;
+        socket.write_all(malformed)?;
+        let failure = events
+            .expect(&failures)
+            .with_context(|| malformed.escape_ascii().to_string())?;
+        assert_eq!(failure["client"]["client_type"], name);
     }
 
     for protocol in Protocol::ALL {

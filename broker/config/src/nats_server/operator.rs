@@ -32,7 +32,7 @@ impl Operator {
                 self.operator_at = Some(node.at.clone());
             }
             "resolver" | "account_resolver" | "accounts_resolver" => {
-                self.config.resolver = read_resolver(node)?;
+                self.config.resolver = read_resolver(node, report)?;
                 self.resolver_at = Some(node.at.clone());
             }
             "resolver_preload" => self.config.preload = read_preload(node, report)?,
@@ -72,7 +72,7 @@ impl Operator {
 }
 
 /// Returns `None` for the memory resolver.
-fn read_resolver(node: &Node) -> ReadResult<Option<ResolverConfig>> {
+fn read_resolver(node: &Node, report: &mut Report) -> ReadResult<Option<ResolverConfig>> {
     let unsupported = |kind: &str| {
         let reason =
             format!("the {kind} resolver is not supported: use MEMORY, or a resolver with type: full");
@@ -87,7 +87,7 @@ fn read_resolver(node: &Node) -> ReadResult<Option<ResolverConfig>> {
             let kind = keys.get("type").map(text).transpose()?.unwrap_or_default();
             match kind.to_uppercase().as_str() {
                 "MEM" | "MEMORY" => Ok(None),
-                "FULL" => read_full_resolver(keys, node).map(Some),
+                "FULL" => read_full_resolver(keys, node, report).map(Some),
                 "CACHE" => unsupported("cache"),
                 _ => Err(error_at(node, UNKNOWN_RESOLVER)),
             }
@@ -100,7 +100,7 @@ fn read_resolver(node: &Node) -> ReadResult<Option<ResolverConfig>> {
 }
 
 /// As in nats-server, the keys are case-sensitive, and unknown ones are ignored.
-fn read_full_resolver(keys: &Map, node: &Node) -> ReadResult<ResolverConfig> {
+fn read_full_resolver(keys: &Map, node: &Node, report: &mut Report) -> ReadResult<ResolverConfig> {
     let nanos = |key| match keys.get(key) {
         Some(value) => duration::parse(text(value)?).map_err(|error| error_at(node, error)),
         None => Ok(0),
@@ -128,6 +128,9 @@ fn read_full_resolver(keys: &Map, node: &Node) -> ReadResult<ResolverConfig> {
     ];
     if let Some((_, reason)) = problems.into_iter().find(|(is_present, _)| *is_present) {
         return Err(error_at(node, reason));
+    }
+    if switch("hard_delete")? == Some(true) {
+        report.warn_unsupported(node, "removing the files of deleted accounts (hard_delete)");
     }
     Ok(ResolverConfig {
         dir: dir.into(),

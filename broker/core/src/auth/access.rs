@@ -363,7 +363,6 @@ impl Access {
     pub fn in_account(&self, principal: &Principal, account: &str) -> Result<Principal, AuthError> {
         let users = self.users.load();
         let principal = users.renew(principal)?;
-        let account = users.account_of_host(account);
         if principal.account.name == account {
             return Ok(principal);
         }

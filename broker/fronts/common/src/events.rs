@@ -37,6 +37,9 @@ impl CommonClose {
 /// Reports the end of a connection whose start was reported.
 pub(crate) type DisconnectReporter<S> = fn(&Connection<S>, &Conn, &<S as Session>::Close);
 
+/// A login that failed before any credentials were checked.
+pub const REFUSED: Login<()> = Login::Done(Err(AuthError::Credentials));
+
 /// Reports `login` if it fails. `user` is the name that the client presented.
 pub fn watch_login<T: 'static>(
     events: &Arc<ClientEvents>,
@@ -94,6 +97,11 @@ impl<S: InspectSession<Close: PartialEq>> Connection<S> {
             }
             client
         })
+    }
+
+    /// Reports a login whose credentials cannot be read.
+    pub fn report_malformed_login(&self, conn: &Conn) {
+        self.watch_login(conn, ("", None), REFUSED);
     }
 
     /// Reports that the client has logged in. Its disconnect is then reported too.

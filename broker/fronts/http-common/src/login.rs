@@ -59,8 +59,10 @@ impl Client {
                 None if endpoint.offers_certificate_to_callout(access) => Default::default(),
                 None => return Err(unauthorized("authentication required")),
             },
-            Some(header) => parse_authorization(header)
-                .ok_or_else(|| unauthorized("malformed Authorization header; supported: Basic, Bearer"))?,
+            Some(header) => parse_authorization(header).ok_or_else(|| {
+                self.registration.report_malformed_login("http");
+                unauthorized("malformed Authorization header; supported: Basic, Bearer")
+            })?,
         };
         let label = format!("{} - {}", self.peer, config.api.section());
         let mut credentials = Credentials::password(&user, &password);

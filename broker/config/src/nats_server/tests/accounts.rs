@@ -66,7 +66,11 @@ fn what_nsc_generates_is_accepted() {
          resolver {{ type: full, dir: './jwt', allow_delete: true, hard_delete: true, interval: \"2m\", timeout: \"1.9s\", limit: 9 }}"
     );
     let full = options(&full, &[]);
-    assert_eq!(full.warnings, Vec::<String>::new());
+    assert!(
+        matches!(&full.warnings[..], [warning] if warning.contains("hard_delete")),
+        "{:?}",
+        full.warnings
+    );
     let resolver = full.auth.operator.unwrap().resolver.unwrap();
     assert_eq!((resolver.allow_delete, resolver.limit), (true, Some(9)));
 }

@@ -172,13 +172,12 @@ fn a_grant_keeps_its_permissions_and_ends_with_a_revocation_or_its_account() {
             .owner_principal(user.name(), user.account(), None)
             .is_none()
     );
-    assert!(broker.access.in_account(&user, "shop").is_ok());
     broker
         .install(&broker.account(&KeyPair::new_account(), 1, json!({})))
         .unwrap();
     assert!(
-        broker.access.in_account(&user, "shop").is_err(),
-        "two accounts have the name"
+        user.jwt_user().unwrap().is_account_named("shop"),
+        "whoever else has the name"
     );
 
     broker.push(2, json!({"revocations": {"*": 10}})).unwrap();
@@ -188,6 +187,17 @@ fn a_grant_keeps_its_permissions_and_ends_with_a_revocation_or_its_account() {
         .access
         .delete_accounts(&broker.accounts, &[broker.shop.public_key()]);
     assert_eq!(broker.access.renew(&user).err(), Some(AuthError::AccountExpired));
+}
+
+#[test]
+fn the_name_in_a_jwt_gives_no_access_to_the_account_of_that_name() {
+    let broker = Fixture::new(false);
+    let global = broker.accounts.global();
+    let mut account = claims::<nats_jwt::Account>(&broker.shop, 1, json!({}));
+    account.name.clone_from(&global.name);
+    broker.install(&account.encode(&broker.signer).unwrap()).unwrap();
+    let user = broker.login(&broker.shop, json!({})).unwrap();
+    assert!(broker.access.in_account(&user, &global.name).is_err());
 }
 
 #[test]

@@ -17,8 +17,6 @@ pub(in crate::auth) struct Trust {
     /// The keys that may sign accounts, each with whether its operator has `strict_signing_key_usage`.
     signers: HashMap<String, bool>,
     pub(super) accounts: HashMap<String, AccountJwt>,
-    /// Account keys by name; `None` if several have the name.
-    keys: HashMap<String, Option<String>>,
     /// The accounts of the configuration, followed by those of the JWTs.
     configs: Vec<AccountConfig>,
     configured_count: usize,
@@ -97,12 +95,6 @@ impl Trust {
         self.configs.truncate(self.configured_count);
         self.configs
             .extend(all.iter().map(|jwt| jwt.config(&self.accounts, now)));
-        self.keys.clear();
-        for jwt in all.iter().filter(|jwt| !jwt.name.is_empty()) {
-            let key = self.keys.entry(jwt.name.clone());
-            key.and_modify(|key| *key = None)
-                .or_insert_with(|| Some(jwt.subject.clone()));
-        }
         let times = all.iter().flat_map(|jwt| jwt.activation_times());
         self.outdated_at = times.filter(|time| *time > now).min();
     }
@@ -145,14 +137,6 @@ impl Authenticator {
     /// Iterates over the current account JWTs, in no particular order.
     pub fn account_jwts(&self) -> impl Iterator<Item = &AccountJwt> {
         self.trust.accounts.values()
-    }
-
-    /// The account that a virtual host stands for: the one that it names, or else the only one whose JWT has it as its `name`.
-    pub fn account_of_host<'a>(&'a self, host: &'a str) -> &'a str {
-        match self.trust.keys.get(host) {
-            Some(Some(key)) if !self.accounts.contains_key(host) => key,
-            _ => host,
-        }
     }
 }
 

@@ -64,6 +64,11 @@ impl JwtUser {
         self.session.as_ref().map_or("", |session| &session.labels.name)
     }
 
+    /// Whether its account's JWT has this `name`. Tenants choose such names, so one must never select another account.
+    pub fn is_account_named(&self, name: &str) -> bool {
+        !name.is_empty() && self.account.as_ref().is_some_and(|jwt| jwt.name == name)
+    }
+
     pub fn issuer_key(&self) -> &str {
         self.session.as_ref().map_or("", |session| &session.issuer)
     }

@@ -107,6 +107,7 @@ pub(crate) fn start_ok(
         CloseReason::exception(ReplyCode::ACCESS_REFUSED, text)
     };
     let login = Login::parse(start.mechanism, start.response).map_err(|refusal| {
+        connection.report_malformed_login(conn);
         refusal.close_connection(MethodId {
             class: 10,
             method: 11,
@@ -195,7 +196,8 @@ pub(crate) fn open(
     let vhost = open.virtual_host;
     let front = &connection.local.front;
     let refuse = |text: String| Refusal::new(ReplyCode::NOT_ALLOWED, text).close_connection(OPEN);
-    let account = if vhost == "/" {
+    let jwt_user = tuned.principal.jwt_user();
+    let account = if vhost == "/" || jwt_user.is_some_and(|user| user.is_account_named(vhost)) {
         &tuned.principal.account().name
     } else {
         vhost
@@ -240,7 +242,11 @@ pub(crate) fn update_secret(
     conn: &Rc<Conn>,
     update: &ConnectionUpdateSecret<'_>,
 ) -> Result<(), CloseReason> {
-    let user = connection.with_client(|client| client.principal.user().map(str::to_owned));
+    let user = connection.with_client(|client| {
+        // A callout service knows its user without the qualifier.
+        let of_jwt = client.principal.jwt_user().map(|user| user.nats_name());
+        of_jwt.or(client.principal.user()).map(str::to_owned)
+    });
     let user = user.flatten();
     let login = Login::with_new_secret(user.as_deref().unwrap_or_default(), update.new_secret);
     sasl::authenticate(connection, conn, &login, move |connection, conn, principal| {

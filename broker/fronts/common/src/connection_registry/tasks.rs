@@ -204,6 +204,11 @@ impl Registration {
         })
     }
 
+    /// Reports a login whose credentials cannot be read.
+    pub fn report_malformed_login(&self, protocol: &'static str) {
+        self.watch_login(protocol, "", events::REFUSED);
+    }
+
     /// Sets the reason in the disconnect event.
     pub fn set_close_reason(&self, reason: &str) {
         self.entry.state.lock().close_reason = Some(truncate_name(reason).to_owned());

@@ -263,7 +263,10 @@ impl Login {
                         self.step = SaslStep::Proof(Box::new(proof));
                         return Ok(accepted(challenge));
                     }
-                    Err(error) => Err(error),
+                    Err(error) => {
+                        client.registration.report_malformed_login(super::PROTOCOL);
+                        Err(error)
+                    }
                 }
             }
             SaslStep::Proof(proof) => {
@@ -332,6 +335,7 @@ async fn verify(
 ) -> Result<(Principal, String), AuthError> {
     let Some(credentials) = credentials else {
         tracing::error!("{label} - authentication error - malformed SASL message");
+        client.registration.report_malformed_login(super::PROTOCOL);
         return Err(AuthError::Credentials);
     };
     let login =

@@ -112,7 +112,10 @@ fn on_first_message(
             send_continue(connection, conn, mechanism, &challenge, stage);
             Ok(())
         }
-        Err(error) => Err(count_refusal(connection, error)),
+        Err(error) => {
+            connection.report_malformed_login(conn);
+            Err(count_refusal(connection, error))
+        }
     }
 }
 

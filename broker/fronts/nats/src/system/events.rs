@@ -225,3 +225,37 @@ fn client_event(front: &Front, account: &str, at: SystemTime, client: &ClientDet
     };
     TypedEvent::new(front, kind, at).with(&body)
 }
+
+#[cfg(test)]
+mod tests {
+    use mainstem_core::account::Accounts;
+    use mainstem_core::{Run, Source, Tap};
+
+    use super::*;
+
+    struct Listener;
+
+    impl Tap for Listener {
+        fn take(&self, _source: Source, _run: &Run<'_>) {}
+    }
+
+    #[test]
+    fn only_wanted_events_are_queued_and_an_overflow_is_counted() {
+        let (queue, mut waiting) = mpsc::channel(1);
+        let events = EventQueue {
+            system: Accounts::default().global(),
+            server_id: "N".to_owned(),
+            queue,
+            changed: Arc::default(),
+        };
+        events.system.add_tap(b"$SYS.SERVER.N.WANTED", Arc::new(Listener));
+        let before = Limit::SystemEvents.refusals();
+        for event in ["UNWANTED", "WANTED", "WANTED"] {
+            events.announce(event);
+        }
+        assert_eq!(Limit::SystemEvents.refusals(), before + 1);
+        assert!(matches!(waiting.try_recv(), Ok(Item::Server(subject)) if subject.ends_with(".WANTED")));
+        events.announce("WANTED");
+        assert_eq!(waiting.len(), 1);
+    }
+}

@@ -71,9 +71,7 @@ fn admit(
 ) -> Result<(), CloseReason> {
     let front = &connection.local.front;
     // Ignore a `host` that is not an account, because clients also send the server's host name there.
-    let users = front.access.users();
-    let host = params.host.as_deref().map(|host| users.account_of_host(host));
-    let account = host.filter(|host| {
+    let account = params.host.as_deref().filter(|host| {
         front
             .node
             .accounts

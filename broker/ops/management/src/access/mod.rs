@@ -15,11 +15,11 @@ use axum::http::header::{ORIGIN, SET_COOKIE};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Router};
-use front_common::events::watch_login;
+use front_common::events;
 use front_http_common::{
     Api, App, Caller, LoggedIn, PublicRequest, Rejection, RequestActor, SESSION_COOKIE, cookie,
 };
-use mainstem_core::auth::{Actor, AuditEntry, AuthError, Credentials, Outcome, Principal};
+use mainstem_core::auth::{self, Actor, AuditEntry, AuthError, Credentials, Outcome, Principal};
 use mainstem_core::client_events::ClientDetails;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -120,9 +120,7 @@ async fn log_in(
     };
     let label = format!("{} - {via}", request.peer);
     let outcome = service.access.authenticate(&label, &credentials);
-    let describe = || ClientDetails::new("http", request.peer.ip(), std::time::SystemTime::now());
-    let outcome = watch_login(&service.node.client_events, &login.user, outcome, describe);
-    let principal = outcome.wait().await;
+    let principal = watch_login(&service, &request, &login.user, outcome).wait().await;
     let mut entry = audit_entry(
         &service,
         &request,
@@ -136,6 +134,18 @@ async fn log_in(
     service.access.audit.record(entry);
     let (token, lifetime_ms) = opened?;
     Ok(set_cookie(&request, &headers, &token, lifetime_ms))
+}
+
+/// As [`events::watch_login`].
+fn watch_login<T: 'static>(
+    service: &Service,
+    request: &PublicRequest,
+    user: &str,
+    login: auth::Login<T>,
+) -> auth::Login<T> {
+    events::watch_login(&service.node.client_events, user, login, || {
+        ClientDetails::new("http", request.peer.ip(), std::time::SystemTime::now())
+    })
 }
 
 /// Opens a session for a user with a role. Returns its token and its lifetime, which ends no later than an OIDC token's.

@@ -8,6 +8,7 @@ use axum::http::header::SET_COOKIE;
 use axum::http::{HeaderMap, Uri};
 use axum::response::{AppendHeaders, IntoResponse, Redirect, Response};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
+use front_common::events::REFUSED;
 use front_http_common::{Api, PublicRequest, cookie};
 use mainstem_core::auth::{AuditEntry, Outcome, Principal};
 use mainstem_core::config::IssuerConfig;
@@ -16,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::routes;
 
-use super::{audit_entry, digest, open_session, session_cookie};
+use super::{audit_entry, digest, open_session, session_cookie, watch_login};
 use crate::http::{Admin, Json, Routes};
 use crate::{Error, Kind, Result, Service};
 
@@ -223,6 +224,7 @@ async fn finish_sign_on(
     let location = match outcome.await {
         Ok(()) => PAGE.to_owned(),
         Err(Refusal { code, reason }) => {
+            watch_login(&service, &request, &entry.user, REFUSED);
             entry.outcome = Outcome::Refused;
             entry.error = Some(reason);
             format!("{PAGE}?sso={code}")

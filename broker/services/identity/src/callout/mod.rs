@@ -127,7 +127,7 @@ impl Callout {
             Limit::PendingCallouts.report_in(account, format_args!("{label} - refused a login"));
             return Err(AuthError::Busy);
         };
-        let name = call.request.presented_name().to_owned();
+        let name = call.request.presented_name(delegation).to_owned();
         let (count, reason) = match self.exchange(delegation, call.request, reply).await {
             Ok(user) => {
                 let known = [&user.name, &name].into_iter().find(|name| !name.is_empty());

@@ -87,10 +87,14 @@ impl Request {
         }
     }
 
-    /// The name of the user if the answer gives none.
-    pub(super) fn presented_name(&self) -> &str {
-        let mut names = ["nkey", "user"].into_iter();
-        let name = names.find_map(|field| self.connect_opts[field].as_str());
+    /// The name of the user if the answer gives none. A client that sends both a key and a user name has none, because the
+    /// service may have verified only one of them.
+    pub(super) fn presented_name(&self, delegation: &Delegation) -> &str {
+        let [nkey, user] = ["nkey", "user"].map(|field| self.connect_opts[field].as_str());
+        // Some clients send the key of their JWT, which all users of a sentinel share.
+        let is_sentinel =
+            |key: &str| matches!(delegation, Delegation::Account { user, .. } if user.subject == key);
+        let name = nkey.filter(|key| !is_sentinel(key)).xor(user);
         name.filter(|name| !is_jwt(name)).unwrap_or_default()
     }
 

@@ -120,3 +120,23 @@ fn an_unwritable_directory_refuses_pushes_but_not_the_records_of_peers() {
     assert!(store.save_adopted());
     assert_eq!(contents(&fixture.store("a")), contents(&store));
 }
+
+#[test]
+fn the_limit_refuses_new_accounts_but_no_update_or_deletion() {
+    let fixture = Fixture::new();
+    let mut store = fixture.store("a");
+    store.config.limit = Some(1);
+    let [one, other] = [(); 2].map(|()| KeyPair::new_account().public_key());
+    for (key, issued_at, is_deletion, is_stored) in [
+        (&one, 1, false, true),
+        (&other, 1, false, false),
+        (&one, 2, false, true),
+        (&one, 3, true, true),
+        (&other, 1, false, true),
+        (&one, 4, false, false),
+    ] {
+        let mut record = fixture.record(&store, key, issued_at, "");
+        record.jwt = record.jwt.filter(|_| !is_deletion);
+        assert_eq!(store.push(key, record).is_ok(), is_stored, "{issued_at}");
+    }
+}
