@@ -1,9 +1,10 @@
 //! JetStream across accounts: the imported API, and `external` mirrors and sources.
 
 use anyhow::{Context, Result, ensure};
+use mainstem_tests::binaries;
 use mainstem_tests::jetstream::{Api, consumer_config, encode_publish, numbered_payloads, payload_texts};
 use mainstem_tests::protocols::{Amqp, Client, Endpoint, Message, Mqtt, Nats, Protocol, retry};
-use mainstem_tests::server::WAIT_TIMEOUT;
+use mainstem_tests::server::{Launch, WAIT_TIMEOUT};
 use serde_json::{Value, json};
 
 use crate::cross::brokers::{ADMIN, Brokers, user};
@@ -151,6 +152,10 @@ fn the_imported_api_works_through_any_node_and_opens_nothing_else() -> Result<()
             "STREAM.CREATE.spy",
             json!({"name": "spy", "subjects": ["*.other"]}),
         ),
+        (
+            "STREAM.CREATE.spy",
+            json!({"name": "spy", "subjects": ["$SYS.REQ.USER.INFO"]}),
+        ),
         ("STREAM.SNAPSHOT.orders", json!({"deliver_subject": "door.open"})),
         ("AMQP.QUEUE.LIST", json!({})),
         ("CONSUMER.CREATE.orders", push),
@@ -163,6 +168,24 @@ fn the_imported_api_works_through_any_node_and_opens_nothing_else() -> Result<()
         ensure!(is_refused, "{request}: {response:?}");
     }
     ensure!(amqp.get("jobs")? == "secret");
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_account_without_jetstream_uses_the_imported_api_as_its_own() -> Result<()> {
+    let config = r#"accounts {
+        shop { jetstream: enabled, exports: [{service: "$JS.API.>"}] }
+        books {
+            users: [{user: books, password: books}]
+            imports: [{service: {account: shop, subject: "$JS.API.>"}}]
+        }
+    }"#;
+    let server = Launch::jetstream(&binaries::broker()?, config)?.start()?;
+    let mut books = Api::login_at(server.nats_address()?, r#""user":"books","pass":"books""#).await?;
+    let info = books.put("$JS.API.INFO", &[], "").await?;
+    ensure!(info["streams"] == 0 && info["error"].is_null(), "{info}");
+    let refused = books.request("$JS.API.STREAM.INFO.$MQTT_sess", &[], b"").await?;
+    ensure!(refused.status() == Some(503), "{refused:?}");
     Ok(())
 }
 

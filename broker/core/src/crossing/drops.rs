@@ -55,8 +55,9 @@ impl DropReason {
 pub(super) struct Drops([(u64, Option<Instant>); DropReason::ALL.len()]);
 
 impl Account {
+    /// Counts dropped messages, and logs them unless that was done recently.
     #[cold]
-    pub(super) fn report_drop(&self, reason: DropReason, subject: &[u8], messages: usize) {
+    pub fn report_drop(&self, reason: DropReason, subject: &[u8], messages: usize) {
         let total = {
             let mut drops = self.crossings.drops.lock();
             let (total, logged) = &mut drops.0[reason as usize];

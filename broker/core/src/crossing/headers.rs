@@ -41,8 +41,11 @@ impl NodeCrossings {
     }
 }
 
+/// Splits a block after each CRLF, as the frontends do when they mark a client's headers as untrusted. What follows a bare line
+/// feed is unmarked, so it must never become a line.
 fn lines(block: &[u8]) -> impl Iterator<Item = &[u8]> {
-    block.split_inclusive(|&byte| byte == b'\n')
+    let mut previous = 0;
+    block.split_inclusive(move |&byte| std::mem::replace(&mut previous, byte) == b'\r' && byte == b'\n')
 }
 
 fn split_line(line: &[u8]) -> Option<(&[u8], &[u8])> {
@@ -50,9 +53,9 @@ fn split_line(line: &[u8]) -> Option<(&[u8], &[u8])> {
     Some((&line[..colon], &line[colon + 1..]))
 }
 
-/// Clients differ in how they treat case, padding and a carriage return on its own, so every reading counts.
+/// Clients differ in how they treat case, padding, and a carriage return or line feed on its own, so every reading counts.
 fn is_request_info(line: &[u8]) -> bool {
-    line.split(|&byte| byte == b'\r')
+    line.split(|byte| LINE_END.contains(byte))
         .filter_map(split_line)
         .any(|(name, _)| name.trim_ascii().eq_ignore_ascii_case(REQUEST_INFO))
 }
@@ -62,8 +65,14 @@ pub fn without_request_info(block: &[u8]) -> Option<Vec<u8>> {
     if !lines(block).any(is_request_info) {
         return None;
     }
-    let kept = lines(block).filter(|line| !is_request_info(line));
-    let mut kept: Vec<u8> = kept.flatten().copied().collect();
+    let first = lines(block).next().filter(|line| !is_request_info(line));
+    let mut kept = first.unwrap_or(FIRST_LINE).to_vec();
+    kept.extend(
+        lines(block)
+            .skip(1)
+            .filter(|line| !is_request_info(line))
+            .flatten(),
+    );
     if kept.strip_prefix(FIRST_LINE) == Some(LINE_END) {
         kept.clear();
     }
@@ -75,10 +84,13 @@ pub(super) fn with_request_info(block: &[u8], json: &[u8]) -> Vec<u8> {
     let is_well_formed = |line: &&[u8]| {
         let header = line.strip_suffix(LINE_END).and_then(split_line);
         header.is_some_and(|(name, value)| {
-            !name.is_empty() && name.iter().all(u8::is_ascii_graphic) && !value.contains(&b'\r')
+            !name.is_empty()
+                && name.iter().all(u8::is_ascii_graphic)
+                && !value.iter().any(|byte| LINE_END.contains(byte))
         })
     };
-    let kept = lines(block).skip(1).filter(is_well_formed);
+    let headers = lines(block).skip(1).take_while(|line| *line != LINE_END);
+    let kept = headers.filter(is_well_formed);
     let added = [REQUEST_INFO, b": ", json, LINE_END, LINE_END];
     let mut out = Vec::with_capacity(block.len() + json.len() + 40);
     for part in std::iter::once(FIRST_LINE).chain(kept).chain(added) {

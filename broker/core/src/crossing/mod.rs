@@ -19,7 +19,7 @@ mod tests;
 mod validate;
 mod worker;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -114,6 +114,13 @@ impl Crossings {
 
 thread_local! {
     static ACTING: RefCell<Option<Arc<Principal>>> = const { RefCell::new(None) };
+    static REQUESTER: Cell<Option<(usize, u64)>> = const { Cell::new(None) };
+}
+
+/// The worker and connection of the request from another account that taps are handling on this thread. It serves only to pause
+/// that connection, which has no rights here.
+pub fn requester() -> Option<(usize, u64)> {
+    REQUESTER.get()
 }
 
 /// The principal of the message that guards or taps are handling on this thread, if it came from another account. Its headers

@@ -277,12 +277,20 @@ impl Account {
     /// The accounts that a message reaches through service imports, also chained ones. `subject` is already
     /// [mapped](Self::map), and `seed` decides the exporters' mappings. Hops that are refused are reported and left out.
     pub fn service_hops(&self, subject: &[u8], seed: Option<u64>) -> Vec<ServiceHop> {
+        self.search_services(subject, &Seed::new(&|| seed))
+            .map_or_else(Vec::new, |search| search.finish(1))
+    }
+
+    /// Like [`service_hops`](Self::service_hops) for a message that is not being sent, so nothing is reported.
+    pub fn probe_services(&self, subject: &[u8], seed: Option<u64>) -> Vec<ServiceHop> {
+        self.search_services(subject, &Seed::new(&|| seed))
+            .map_or_else(Vec::new, |search| search.hops)
+    }
+
+    fn search_services<'a>(&self, subject: &[u8], seed: &'a Seed<'a>) -> Option<Search<'a>> {
         let links = self
             .crossings
-            .with_table(|table| table.links(ShareKind::Service, subject));
-        match links.filter(|links| !links.is_empty()) {
-            Some(links) => Search::run(&links, subject, &Seed::new(&|| seed)).finish(1),
-            None => Vec::new(),
-        }
+            .with_table(|table| table.links(ShareKind::Service, subject))?;
+        (!links.is_empty()).then(|| Search::run(&links, subject, seed))
     }
 }

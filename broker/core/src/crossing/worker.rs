@@ -7,7 +7,7 @@ use super::import::Link;
 use super::mapping::Seed;
 use super::one_way::{Arrival, Departure, RunBuffer, is_command, reaches};
 use super::service::{Requester, Search, ServiceHop};
-use super::{Acting, DropReason, Exits, seed_of_message};
+use super::{Acting, DropReason, Exits, REQUESTER, seed_of_message};
 use crate::account::Account;
 use crate::auth::Principal;
 use crate::conn::{Conn, Stall};
@@ -205,6 +205,7 @@ impl Worker {
         }
         let run = &requests.run(&hop.subject);
         let mut delivered = self.deliver_plain(&route.plain, run, Some(publisher));
+        REQUESTER.set(Some((self.index, publisher.id())));
         for tap in &route.taps {
             let _acting = Acting::new(hop.principal());
             if tap.responds(run) {
@@ -215,6 +216,7 @@ impl Worker {
                 *publisher.stall.borrow_mut() = Some(Stall::Tap(Arc::clone(tap)));
             }
         }
+        REQUESTER.set(None);
         let onward = Onward {
             delivered,
             may_be_sole,

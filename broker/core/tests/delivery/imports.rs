@@ -7,7 +7,7 @@ use std::time::Duration;
 use mainstem_core::account::Account;
 use mainstem_core::auth::{Guard, Principal};
 use mainstem_core::config::{AccountConfig, ExportConfig, ImportConfig, ResponseType, ShareKind};
-use mainstem_core::crossing::{DropReason, acting};
+use mainstem_core::crossing::{DropReason, acting, requester};
 use mainstem_core::limits::Limit;
 use mainstem_core::{Injection, Run, Source, Tap};
 use parking_lot::Mutex;
@@ -79,6 +79,7 @@ fn subscriber(
 struct Recorder {
     runs: Mutex<Vec<String>>,
     principals: Mutex<Vec<Option<String>>>,
+    has_requester: AtomicBool,
     is_full: AtomicBool,
     is_api: bool,
 }
@@ -86,6 +87,7 @@ struct Recorder {
 impl Tap for Recorder {
     fn take(&self, _: Source, run: &Run<'_>) {
         self.runs.lock().push(format_run(run));
+        self.has_requester.store(requester().is_some(), Ordering::Relaxed);
         self.principals
             .lock()
             .push(acting().map(|principal| principal.name().to_owned()));
@@ -193,6 +195,14 @@ fn a_full_importer_drops_but_a_full_exporter_stalls() {
     let requester = cluster.connect_as(0, 0, "B");
     cluster.publish(&requester, "once", "", "1");
     assert!(cluster.is_stalled(&requester) && taps[1].runs.lock().len() == 1);
+
+    // A tap with several destinations pauses a requester itself, but never a stream's publisher.
+    taps[0].is_full.store(false, Ordering::Relaxed);
+    cluster.publish(&publisher, "news.x", "", "2");
+    assert_eq!(
+        taps.map(|tap| tap.has_requester.load(Ordering::Relaxed)),
+        [false, true]
+    );
 }
 
 #[test]

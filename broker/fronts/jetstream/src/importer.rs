@@ -10,8 +10,9 @@ use super::subject::{Op, is_admin_route};
 
 /// The format in which all nodes know an importer's grant.
 const FORMAT_VERSION: u32 = 6;
-/// Subjects that a stream of an importer must not capture: messages to queues and exchanges, and responses to other importers.
-const PRIVATE_FILTERS: [&[u8]; 3] = [b"$QUEUE.>", b"$EXCHANGE.>", b"_R_.>"];
+/// Subjects that a stream of an importer must not capture: those that cross only if an export names them, and responses to
+/// other importers.
+const PRIVATE_FILTERS: [&[u8]; 4] = [b"$QUEUE.>", b"$EXCHANGE.>", b"$SYS.>", b"_R_.>"];
 
 /// Whether an importer's request may proceed to the checks that apply to every restricted user.
 pub(super) fn permits(

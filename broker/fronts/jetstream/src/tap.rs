@@ -152,12 +152,11 @@ struct ApiTap {
 
 impl Tap for ApiTap {
     fn responds(&self, run: &Run<'_>) -> bool {
-        !self.is_served_elsewhere(run.subject)
+        !self.is_served_elsewhere(run.subject) && !self.is_imported(run.subject)
     }
 
     fn take(&self, source: Source, run: &Run<'_>) {
-        // An account without JetStream can import the API under its own name.
-        if !self.is_enabled() && self.account.imports_service(run.subject) {
+        if self.is_imported(run.subject) {
             return;
         }
         let subject = run.subject.get(self.prefix_len..).unwrap_or_default();
@@ -262,6 +261,11 @@ impl ApiTap {
         } else {
             op.replies_directly() || matches_any(ACCOUNT_SUBJECTS, subject)
         }
+    }
+
+    /// An account without JetStream can import the API under its own name.
+    fn is_imported(&self, subject: &[u8]) -> bool {
+        !self.is_enabled() && self.account.imports_service(subject)
     }
 
     /// Whether another handler answers. An importer's `PREFIX.$KV.` publish also matches its import of the API as `PREFIX.>`.

@@ -5,6 +5,7 @@ use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use mainstem_core::Collector;
+use mainstem_core::crossing::{DropReason, acting};
 use mainstem_record::{Native, Origin, Record};
 use mainstem_streams::command::{Conditions, Publish};
 use mainstem_streams::{DeadLetter, DeadLetterCause, Error, FrontId, PublishBatch, Published};
@@ -79,6 +80,13 @@ impl Routes {
         }
         if let Some(chains) = &mut chains {
             targets.retain(|target| chains.admit(message, &target.stream));
+        }
+        // Another account's publisher that cannot be paused must leave room for the publishers that can.
+        if client.is_none() && !waiter.is_some() && acting().is_some() {
+            for _ in targets.extract_if(.., |target| target.stream.is_full()) {
+                self.account
+                    .report_drop(DropReason::ImporterFull, message.subject, 1);
+            }
         }
         if targets.is_empty() {
             return Some(waiter);

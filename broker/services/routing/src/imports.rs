@@ -165,7 +165,7 @@ impl Routes {
                 || table.is_some_and(|table| table.sessions_may_match(&hop.subject))
         };
         let has_importer = |(importer, subject): (Arc<Account>, Vec<u8>)| importer.has_receivers(&subject);
-        let services = self.account.service_hops(subject, message.seed());
+        let services = self.account.probe_services(subject, message.seed());
         services.into_iter().any(has_service)
             || self.account.stream_hops(subject).into_iter().any(has_importer)
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use mainstem_core::{Node, Run, Source, Tap};
+use mainstem_core::{Node, Run, Source, Tap, crossing};
 use mainstem_streams::StreamRef;
 
 /// A connection of this node.
@@ -14,10 +14,11 @@ pub(crate) struct LocalClient {
 
 impl LocalClient {
     pub(crate) fn from_source(source: Source) -> Option<Self> {
-        (source.node == 0 && source.conn != 0).then_some(Self {
-            worker: source.worker,
-            conn: source.conn,
-        })
+        let (worker, conn) = match source.conn {
+            0 => crossing::requester()?,
+            conn => (source.node == 0).then_some((source.worker, conn))?,
+        };
+        Some(Self { worker, conn })
     }
 
     pub(crate) fn pause_while_full(self, node: &Node, stream: StreamRef) {

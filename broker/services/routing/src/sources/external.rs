@@ -27,7 +27,7 @@ pub(super) fn origin_account(
     };
     let exporters_of = |request: &String| {
         let exported = format!("{API_PREFIX}.{request}").into_bytes();
-        let hops = account.service_hops(format!("{api}.{request}").as_bytes(), Some(0));
+        let hops = account.probe_services(format!("{api}.{request}").as_bytes(), Some(0));
         // The request may end in a filter, whose wildcards must not stand for more than those of the import.
         let hops = hops.into_iter().filter(move |hop| {
             hop.subject == exported && hop.principal().may_publish_all(&exported, WildcardScope::All)

@@ -1,5 +1,7 @@
 //! What destinations store, and what the publisher is told.
 
+use mainstem_core::Injection;
+use mainstem_core::config::{AccountConfig, ExportConfig, ImportConfig, ShareKind};
 use mainstem_streams::Error;
 use mainstem_streams::config::{Discard, StreamConfig};
 
@@ -144,4 +146,47 @@ async fn a_route_to_a_deleted_stream_does_not_fail_the_publish() {
     fixture.streams.delete_stream(ACCOUNT, "gone").await.unwrap();
     assert_eq!(fixture.publish(&message("orders")).await, Some(Ok(SUCCESS)));
     assert!(fixture.failures().is_empty());
+}
+
+#[tokio::test]
+async fn a_flood_from_another_account_leaves_room_for_acknowledged_publishes() {
+    let fixture = Fixture::start().await;
+    fixture.bind("jobs", stream("queue", &[])).await;
+    assert_eq!(fixture.publish(&message("jobs")).await, Some(Ok(SUCCESS)));
+    let exporter = AccountConfig {
+        name: ACCOUNT.into(),
+        exports: vec![ExportConfig {
+            kind: ShareKind::Service,
+            subject: "jobs".into(),
+            ..ExportConfig::default()
+        }],
+        ..AccountConfig::default()
+    };
+    let importer = AccountConfig {
+        name: "B".into(),
+        imports: vec![ImportConfig {
+            kind: ShareKind::Service,
+            account: ACCOUNT.into(),
+            subject: "jobs".into(),
+            ..ImportConfig::default()
+        }],
+        ..AccountConfig::default()
+    };
+    let node = &fixture.routes.shared.node;
+    node.accounts.configure(&[exporter, importer]);
+    let hop = &node.accounts.get_or_create("B").service_hops(b"jobs", None)[0];
+    while fixture.routes.held.is_active() {
+        tokio::task::yield_now().await;
+    }
+    // Nothing is proposed meanwhile, since the runtime has one thread.
+    let payload = vec![0; 1 << 20];
+    for _ in 0..80 {
+        let mut injection = Injection::new(&hop.account).for_request(hop).with_storing_taps();
+        injection.push(b"jobs", b"jobs", b"", b"", &payload);
+        node.inject(injection);
+    }
+    assert_eq!(fixture.publish(&message("jobs")).await, Some(Ok(SUCCESS)));
+    let dropped: u64 = hop.account.drops().iter().map(|(_, count)| count).sum();
+    assert!(dropped > 0);
+    assert_eq!(fixture.stored("queue").await + dropped, 82);
 }
