@@ -266,8 +266,7 @@ impl Schema {
     /// Like [`encode`](Self::encode), from JSON text. JSON Schema keeps that text, so no number is rounded.
     pub fn encode_text(&self, id: u32, text: &[u8]) -> Result<Vec<u8>, Error> {
         let Parsed::Json(schema) = &self.parsed else {
-            let value =
-                serde_json::from_slice(text).map_err(|error| Error::InvalidData(error.to_string()))?;
+            let value = parse_value(text).map_err(|error| Error::InvalidData(error.to_string()))?;
             return self.encode(id, &value);
         };
         let mut out = wire::header(id);
@@ -355,7 +354,14 @@ impl Schema {
     }
 }
 
+/// Parses JSON that may come from a client.
+fn parse_value(json: impl AsRef<[u8]>) -> serde_json::Result<Value> {
+    mainstem_text::json::check_keys(json.as_ref())
+        .map_err(<serde_json::Error as serde::de::Error>::custom)?;
+    serde_json::from_slice(json.as_ref())
+}
+
 /// Parses a schema document. serde_json limits nesting to 128 levels, and sorts keys.
 fn parse_json(text: &str) -> Result<Value, Error> {
-    serde_json::from_str(text).map_err(invalid)
+    parse_value(text).map_err(invalid)
 }

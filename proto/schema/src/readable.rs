@@ -83,5 +83,5 @@ pub fn parse_literals(json: &[u8]) -> serde_json::Result<Value> {
             _ => {}
         }
     }
-    serde_json::from_slice(&quoted)
+    crate::parse_value(quoted)
 }

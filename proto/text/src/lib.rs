@@ -3,6 +3,7 @@
 //! Shared by the configuration and fixtures. It must not depend on the keys of either.
 
 pub mod duration;
+pub mod json;
 pub mod lookalike;
 mod problem;
 pub mod secret;

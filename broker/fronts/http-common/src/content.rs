@@ -56,6 +56,8 @@ fn rank(range: &str, offer: &str) -> Option<(u8, u16)> {
 pub fn parse_json<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Rejection> {
     // Check the nesting depth first: serde_json's own limit does not cover raw or ignored values.
     JsonScanner::default().scan(body)?;
+    mainstem_text::json::check_keys(body)
+        .map_err(|reason| Rejection::new(StatusCode::BAD_REQUEST, reason))?;
     serde_json::from_slice(body).map_err(|error| match serde_json::from_slice::<IgnoredAny>(body) {
         Ok(_) => Rejection::new(
             StatusCode::UNPROCESSABLE_ENTITY,

@@ -22,7 +22,7 @@ use self::numbers::Numbers;
 pub use self::parse::parse;
 use self::pattern::Pattern;
 use crate::budget::{Budget, OBJECT_COST, Outcome, STEP_COST, mismatch};
-use crate::{Error, invalid};
+use crate::{Error, invalid, parse_value};
 
 /// An index into [`Schema::nodes`].
 type NodeId = usize;
@@ -187,7 +187,7 @@ pub fn encode(schema: &Schema, text: &[u8], out: &mut Vec<u8>) -> Result<(), Err
 /// Parses JSON data, which rounds numbers to 64 bits. Like Confluent's deserializer, it does not validate against the schema.
 pub fn decode(body: &[u8], budget: &Budget) -> Outcome<Value> {
     charge_parsing(body, budget)?;
-    serde_json::from_slice(body).map_err(mismatch)
+    parse_value(body).map_err(mismatch)
 }
 
 /// Like [`decode`], but returns the data's own text.

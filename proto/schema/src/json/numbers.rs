@@ -5,6 +5,7 @@ use serde::de::IgnoredAny;
 use serde_json::{Number, Value};
 
 use super::Decimal;
+use crate::parse_value;
 
 /// The number literals of one or more documents.
 #[derive(Default)]
@@ -40,7 +41,7 @@ impl<'a> Numbers<'a> {
                 _ => {}
             }
         }
-        let value = serde_json::from_slice(&indexed)?;
+        let value = parse_value(indexed)?;
         self.has_duplicate_keys |= count_keys(&value) < keys;
         Ok(value)
     }

@@ -67,7 +67,7 @@ pub fn decode(
     message
         .serialize_with_options(&mut serializer, &options)
         .map_err(mismatch)?;
-    let value = serde_json::from_slice(&serializer.into_inner()).map_err(mismatch)?;
+    let value = crate::parse_value(serializer.into_inner()).map_err(mismatch)?;
     Ok((message.descriptor(), value))
 }
 

@@ -65,6 +65,15 @@ fn numbers_are_compared_exactly() {
 }
 
 #[test]
+fn an_object_cannot_pass_for_a_number() {
+    let text = br#"{"$serde_json::private::RawValue":"123"}"#;
+    for (format, schema) in [(Format::Json, r#"{"type":"number"}"#), (Format::Avro, r#""int""#)] {
+        let schema = Schema::parse(format, schema, &[]).unwrap();
+        schema.encode_text(7, text).unwrap_err();
+    }
+}
+
+#[test]
 fn data_and_normalized_schemas_keep_their_numbers() {
     let schema = parse(
         r#"{"properties": {"a": {"enum": [25000000000000000001, 1e2, 0.10, 1E999, 0.10000000000000000001]}}}"#,

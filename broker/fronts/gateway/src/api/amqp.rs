@@ -119,8 +119,11 @@ fn short_string(text: Option<&str>) -> Result<Option<ShortBytes<'_>>> {
 
 async fn send(call: &Call, exchange: &str, key: &str, mandatory: bool) -> Result {
     let params: PropertyParams = call.query()?;
-    let mut headers: Map<String, Value> = serde_json::from_str(params.headers.as_deref().unwrap_or("{}"))
+    let headers = params.headers.as_deref().unwrap_or("{}");
+    mainstem_text::json::check_keys(headers.as_bytes())
         .map_err(|error| Error::invalid(format!("invalid headers: {error}")))?;
+    let mut headers: Map<String, Value> =
+        serde_json::from_str(headers).map_err(|error| Error::invalid(format!("invalid headers: {error}")))?;
     headers.extend(
         call.user_headers()?
             .into_iter()

@@ -202,7 +202,10 @@ async fn set_binding(call: &Call, source: &str, destination: &str, exists: bool)
         to_exchange,
         arguments,
     } = call.query()?;
-    let arguments = serde_json::from_str(arguments.as_deref().unwrap_or("{}"))
+    let arguments = arguments.as_deref().unwrap_or("{}");
+    mainstem_text::json::check_keys(arguments.as_bytes())
+        .map_err(|error| Error::invalid(format!("invalid arguments: {error}")))?;
+    let arguments = serde_json::from_str(arguments)
         .map_err(|error| Error::invalid(format!("invalid arguments: {error}")))?;
     let binding = amqp::Binding {
         source,

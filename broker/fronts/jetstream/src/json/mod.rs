@@ -7,8 +7,11 @@ pub(crate) mod stream;
 pub(crate) mod time;
 pub mod version;
 
+use std::collections::HashMap;
+
+use mainstem_text::json::check_keys;
 use serde::Serialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value;
 
 use super::error::ApiError;
@@ -63,6 +66,7 @@ pub(crate) fn parse_body<Body: DeserializeOwned + Default>(
     if body.trim_ascii().is_empty() {
         return Ok(Body::default());
     }
+    check_keys(body).map_err(ApiError::invalid_json)?;
     let mut value: Value = serde_json::from_slice(body).map_err(ApiError::invalid_json)?;
     if !value.is_object() {
         return Err(ApiError::invalid_json("json: not an object"));
@@ -103,7 +107,7 @@ pub(crate) fn is_empty(body: &[u8]) -> bool {
     let body = body.trim_ascii();
     body.is_empty()
         || body == b"{}"
-        || matches!(serde_json::from_slice(body), Ok(Value::Object(map)) if map.is_empty())
+        || serde_json::from_slice::<HashMap<String, IgnoredAny>>(body).is_ok_and(|map| map.is_empty())
 }
 
 fn drop_nulls(value: &mut Value) {

@@ -14,6 +14,12 @@ fn empty_body_is_an_empty_request() {
 }
 
 #[test]
+fn json_inside_a_string_is_not_parsed() {
+    let body = br#"{"$serde_json::private::RawValue":"{}"}"#;
+    assert!(parse_body::<MessageGet>(body, false).is_err() && !is_empty(body));
+}
+
+#[test]
 fn null_counts_as_an_absent_field() {
     let get: MessageGet = parse_body(br#"{"seq":7,"last_by_subj":null,"start_time":null}"#, true).unwrap();
     assert!(get.seq == 7 && get.last_by_subj.is_empty());

@@ -32,7 +32,11 @@ impl Token {
     pub(super) fn parse(token: &str) -> Result<Self, String> {
         let malformed = || "it is not a well-formed JWT".to_owned();
         let decode = |part: &str| URL_SAFE_NO_PAD.decode(part).map_err(|_| malformed());
-        let object = |part| serde_json::from_slice::<Object>(&decode(part)?).map_err(|_| malformed());
+        let object = |part| {
+            let json = decode(part)?;
+            mainstem_text::json::check_keys(&json).map_err(|_| malformed())?;
+            serde_json::from_slice::<Object>(&json).map_err(|_| malformed())
+        };
         let (signed, signature) = token.rsplit_once('.').ok_or_else(malformed)?;
         let (header, claims) = signed.split_once('.').ok_or_else(malformed)?;
         let header = object(header)?;

@@ -1,0 +1,48 @@
+//! A check of untrusted JSON before serde_json builds a `Value` from it.
+//!
+//! That parser replaces an object that starts with its private key by the JSON in the member's string, and restarts its depth limit
+//! there. A document could then pass for what it is not, or overflow the stack.
+
+const RESERVED_KEY: &[u8] = b"$serde_json::private::RawValue";
+
+/// Refuses a document that has serde_json's private key, however it is escaped.
+pub fn check_keys(json: &[u8]) -> Result<(), &'static str> {
+    let mut strings = (0..json.len()).filter(|at| json[*at] == b'"');
+    let is_reserved = |at: usize| {
+        let after = RESERVED_KEY.iter().try_fold(&json[at + 1..], strip_character);
+        after
+            .and_then(|rest| rest.strip_prefix(b"\""))
+            .is_some_and(|rest| rest.trim_ascii_start().starts_with(b":"))
+    };
+    if strings.any(is_reserved) {
+        Err("the key $serde_json::private::RawValue is reserved")
+    } else {
+        Ok(())
+    }
+}
+
+fn strip_character<'a>(text: &'a [u8], character: &u8) -> Option<&'a [u8]> {
+    text.strip_prefix(&[*character]).or_else(|| {
+        let (digits, rest) = text.strip_prefix(br"\u00")?.split_at_checked(2)?;
+        (u8::from_str_radix(str::from_utf8(digits).ok()?, 16) == Ok(*character)).then_some(rest)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_key_is_refused() {
+        for (json, is_accepted) in [
+            (r#"[{"$serde_json::private::RawValue":"1"}]"#, false),
+            (r#"{"\u0024serde_json\u003a\u003Aprivate::RawValue" :"1"}"#, false),
+            (r#"{"a":"$serde_json::private::RawValue"}"#, true),
+            (r#"{"a":"{\"$serde_json::private::RawValue\":1}"}"#, true),
+            (r#"{"\u002"#, true),
+            (r#"""#, true),
+        ] {
+            assert_eq!(check_keys(json.as_bytes()).is_ok(), is_accepted, "{json}");
+        }
+    }
+}
