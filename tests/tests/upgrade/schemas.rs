@@ -1,9 +1,11 @@
 //! Schemas that an older build stored stay usable under the rules that they were stored with.
 
+use std::process::Command;
+
 use anyhow::{Result, ensure};
 use mainstem_tests::binaries;
 use mainstem_tests::http::Client;
-use mainstem_tests::kafka::start_cluster_binary;
+use mainstem_tests::kafka::{start, start_cluster_binary};
 use mainstem_tests::protocols::retry;
 use mainstem_tests::server::{Server, Signal, WAIT_TIMEOUT};
 use serde_json::{Value, json};
@@ -78,5 +80,23 @@ fn formats_are_checked_only_for_schemas_registered_after_the_upgrade() -> Result
         ensure!(takes_any_text(node, "during", &during)?);
         ensure!(!takes_any_text(node, "after", &after)?);
     }
+    Ok(())
+}
+
+#[test]
+#[ignore = "needs a binary of format 5: make upgrade FROM=fc8c57df"]
+fn migration_from_an_older_build_accepts_a_config_without_a_level() -> Result<()> {
+    let old = start_cluster_binary(&binaries::previous()?.canonicalize()?)?;
+    let new = start("")?;
+    register(&old[0], "a", OLD_SCHEMAS[0])?;
+    Client::for_api(&old[0], "registry")?
+        .json("PUT", "/config/a-value", &json!({"normalize": true}))?
+        .ok()?;
+    let output = Command::new(binaries::broker()?)
+        .args(["migrate", "registry", "--timeout", "30s"])
+        .arg(format!("http://{}", old[0].address("registry")?))
+        .arg(format!("--to=http://{}", new.address("registry")?))
+        .output()?;
+    ensure!(output.status.success(), "{output:?}");
     Ok(())
 }

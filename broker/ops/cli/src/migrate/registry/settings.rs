@@ -69,6 +69,10 @@ impl Kind {
         let separator = if name.is_empty() { "" } else { "/" };
         format!("/{}{separator}{}", self.as_str(), encode(name))
     }
+
+    fn inherited_path(self, name: &str) -> String {
+        format!("{}?defaultToGlobal=true", self.path(name))
+    }
 }
 
 impl Setting {
@@ -101,16 +105,17 @@ impl Settings {
                 let mut found: Option<Response> = api.find(&kind.path(context)).await?;
                 // In Confluent's registry, a context need not inherit from the global settings. Here it does.
                 if found.is_none() {
-                    found = api
-                        .find(&format!("{}?defaultToGlobal=true", kind.path(context)))
-                        .await?;
+                    found = api.find(&kind.inherited_path(context)).await?;
                     found = found.filter(|inherited| inherited.setting != global.setting);
                 }
-                settings.add(context, kind, found);
+                settings.add(context, kind, with_level(api, kind, context, found).await?);
             }
             settings.add("", kind, Some(global));
             let mut reads = stream::iter(&names.subjects)
-                .map(|subject| async move { anyhow::Ok((subject, api.find(&kind.path(subject)).await?)) })
+                .map(|subject| async move {
+                    let found = api.find(&kind.path(subject)).await?;
+                    anyhow::Ok((subject, with_level(api, kind, subject, found).await?))
+                })
                 .buffered(CONCURRENT_READS);
             while let Some((subject, found)) = reads.try_next().await? {
                 settings.add(subject, kind, found);
@@ -145,6 +150,24 @@ impl Settings {
             .map(|place| (place, self.values.get(place), other.values.get(place)))
             .filter(|(_, own, other)| own != other)
     }
+}
+
+/// Adds the inherited level to a configuration that names none. The target always names one, so the two would never be equal.
+async fn with_level(
+    api: &Api,
+    kind: Kind,
+    name: &str,
+    mut found: Option<Response>,
+) -> Result<Option<Response>> {
+    if let Some(Response { setting, .. }) = &mut found
+        && kind == Kind::Config
+        && setting.compatibility.is_none()
+        && *setting != Setting::default()
+    {
+        let inherited: Response = api.find(&kind.inherited_path(name)).await?.unwrap_or_default();
+        setting.compatibility = inherited.setting.compatibility;
+    }
+    Ok(found)
 }
 
 /// Sets or removes a setting. An update of a configuration keeps the fields that it omits, so an old one is removed first.
