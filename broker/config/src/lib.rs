@@ -160,7 +160,7 @@ impl Sources {
             let text = read_file(file)?;
             match yaml::parse(&file.to_string_lossy(), &text) {
                 Ok(node) => read_document(node, &mut variables, &mut options, &mut report),
-                Err(problem) => return Err(LoadError::new(problem.to_string())),
+                Err(problem) => return Err(LoadError::new(format!("{problem}{}", format_hint(file, &text)))),
             }
             report.add_lookalike_hints(&text);
         }
@@ -320,6 +320,17 @@ fn read_file(path: &Path) -> Result<String, LoadError> {
         )));
     }
     mainstem_text::text::decode_lines(&bytes).map_err(|error| failure(error.to_string()))
+}
+
+/// A hint for a file that is not YAML, if it has the name or a `block {` of nats-server's format.
+fn format_hint(path: &Path, text: &str) -> &'static str {
+    let is_name = |word: &str| !word.is_empty() && word.chars().all(|c| c.is_ascii_lowercase() || c == '_');
+    let mut blocks = text.lines().filter_map(|line| line.split_once('{'));
+    if path.extension() == Some("conf".as_ref()) || blocks.any(|(name, _)| is_name(name.trim_end())) {
+        "; for a file in nats-server's format, use `mainstem nats-server -c FILE`"
+    } else {
+        ""
+    }
 }
 
 fn read_document(mut node: Node, variables: &mut Variables<'_>, options: &mut Options, report: &mut Report) {

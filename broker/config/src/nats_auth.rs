@@ -58,7 +58,12 @@ pub fn resolve(auth: &mut AuthConfig) -> Result<Vec<Finding>, Finding> {
         return Ok(warnings);
     };
     if let Some(sentinel) = &operator.default_sentinel {
-        check_sentinel(sentinel).map_err(|reason| ("auth.operator.default_sentinel", reason))?;
+        let hint = if sentinel.starts_with(JWT_PREFIX) {
+            ""
+        } else {
+            ": expected the JWT itself, not a file name"
+        };
+        check_sentinel(sentinel).map_err(|reason| ("auth.operator.default_sentinel", reason + hint))?;
     }
     let system_accounts: Vec<String> = operator
         .jwts
@@ -94,6 +99,16 @@ pub fn resolve(auth: &mut AuthConfig) -> Result<Vec<Finding>, Finding> {
         warnings.push(("auth.operator.preload", text));
         false
     });
+    if let (Some(resolver), Some(system)) = (&operator.resolver, &auth.system_account)
+        && !resolver.dir.join(format!("{system}.jwt")).is_file()
+        && !(operator.preload.iter()).any(|jwt| check_account(&operator.jwts, jwt).as_ref() == Ok(system))
+    {
+        let text = format!(
+            "the system account {system} is neither preloaded nor in the resolver's directory: \
+             nobody can push accounts without its JWT"
+        );
+        warnings.push(("auth.operator.resolver", text));
+    }
     Ok(warnings)
 }
 

@@ -99,6 +99,7 @@ async fn a_bearer_jwt_logs_in_on_every_port_until_it_is_revoked_or_its_account_e
             ));
         }
     }
+    amqp_login(&server, &format!("{}\n", stayer.jwt)).await?;
     let local = bearer(&shop, json!({"src": ["127.0.0.0/8"], "subs": 1}), json!({}));
     let mut by_name = stomp::Client::open(stomp::address(&server)?)?;
     let headers = [
@@ -109,6 +110,9 @@ async fn a_bearer_jwt_logs_in_on_every_port_until_it_is_revoked_or_its_account_e
     by_name.send("CONNECT", &headers, "")?;
     assert_eq!(by_name.frame()?.command, "CONNECTED");
     by_name.send_with_receipt("SUBSCRIBE", &[("id", "1"), ("destination", "/topic/a")], "")?;
+    let options = r#"{"subscriptions":true}"#;
+    let listed = request(&server, &stayer, "$SYS.REQ.ACCOUNT.PING.CONNZ", options).await?;
+    ensure!(listed.to_string().contains(r#"["(stomp)"]"#), "{listed}");
     by_name.send("SUBSCRIBE", &[("id", "2"), ("destination", "/topic/b")], "")?;
     ensure!(format!("{:?}", by_name.expect_error()?).contains("too many subscriptions"));
     let connz = watch::get_text(&server, "/connz?auth=1&state=all")?;
@@ -176,11 +180,34 @@ async fn a_system_user_administers_tenants_whose_tiers_limit_their_streams() -> 
             json!(10027),
         ),
     ] {
-        let account = operator.account(&shop, json!({"limits": {"tiered_limits": tiers}}), json!({}));
+        let account = operator.account(
+            &shop,
+            json!({"limits": {"tiered_limits": tiers}}),
+            json!({"name": "shop"}),
+        );
         push(&server, &operator, &account).await?;
         let response = create_stream(&server, &user, &json!({"name": name, "max_bytes": max_bytes})).await?;
         assert_eq!(response["error"]["err_code"], code, "{response}");
     }
+    let plain = Key::account();
+    push(
+        &server,
+        &operator,
+        &operator.account(&plain, json!({}), json!({})),
+    )
+    .await?;
+    let mut client = amqp_login(&server, &User::bearer(&plain).jwt).await?;
+    let refused = client.declare("q").await.err().context("a refusal")?;
+    ensure!(format!("{refused:#}").contains("account's JWT"), "{refused:#}");
+    let produce = format!(
+        "-P -t t -X security.protocol=SASL_PLAINTEXT -X sasl.mechanism=PLAIN -X sasl.username=x -X sasl.password={}",
+        User::bearer(&plain).jwt
+    );
+    let produced = kafka::kcat(&server, &produce.split(' ').collect::<Vec<_>>(), "x");
+    ensure!(
+        format!("{produced:?}").contains("authorization failed"),
+        "{produced:?}"
+    );
     let info = request(&server, &user, "$JS.API.INFO", "").await?;
     assert_eq!(info["tiers"]["R1"]["reserved_storage"], 1000, "{info}");
 
@@ -189,20 +216,34 @@ async fn a_system_user_administers_tenants_whose_tiers_limit_their_streams() -> 
     std::fs::write(server.dir().join("sys.jwt"), &admin.jwt)?;
     let nats = server.nats_address()?;
     let api = server.address("console")?;
-    for command in [
-        format!("account ls --url http://{api} --password-file sys.jwt"),
-        format!(
-            "connection ls --server {nats} --creds sys.creds --account {}",
-            operator.system.id
+    std::fs::write(server.dir().join("shop.creds"), user.creds())?;
+    let _connected = login(&server, &user).await?;
+    let list = format!("connection ls --server {nats} --creds sys.creds --account");
+    for (command, expected) in [
+        (
+            format!("account ls --url http://{api} --password-file sys.jwt"),
+            &*operator.system.id,
+        ),
+        (
+            format!("account ls --url http://{api} --password-file sys.creds"),
+            "must hold one line",
+        ),
+        (format!("{list} {}", operator.system.id), &operator.system.id),
+        (format!("{list} shop"), &shop.id),
+        (
+            format!("cluster status --server {nats} --creds shop.creds"),
+            "--creds",
         ),
     ] {
         let output = Command::new(binaries::broker()?.canonicalize()?)
             .args(command.split(' '))
             .current_dir(server.dir())
             .timed_output()?;
+        let text = [output.stdout, output.stderr].concat();
+        let text = String::from_utf8_lossy(&text);
         ensure!(
-            String::from_utf8_lossy(&output.stdout).contains(&operator.system.id),
-            "{output:?}"
+            text.contains(expected) && !text.contains("denied"),
+            "{command}: {text}"
         );
     }
 

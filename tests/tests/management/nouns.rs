@@ -233,6 +233,7 @@ async fn the_rules_of_the_admin_api_apply_and_only_the_requester_gets_the_respon
         ("narrow", "connection rm 0-1 -f", "all topics"),
         ("tenant", "group info g", "not found"),
         ("tenant", "group rm g -f --account $G", "no access to account"),
+        ("sys", "group ls --account nope", "does not exist"),
     ] {
         expect_error(&server, &line(user, command), cause)?;
     }

@@ -122,7 +122,7 @@ fn an_import_in_a_jwt_shows_why_it_is_inactive() -> Result<()> {
     let api = Api(Api::new(&server)?
         .0
         .login("sys", &User::bearer(&operator.system).jwt));
-    let reason = "stream import not authorized";
+    let reason = "stream import not authorized: the export is not granted to the importer";
     api.await_matching(
         &format!("flow/sharing?account={}", books.id),
         &json!({"items": [{"subject": "open", "inactive": null}, {"subject": "closed", "inactive": reason}]}),

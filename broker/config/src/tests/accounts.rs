@@ -168,6 +168,12 @@ fn an_operator_is_read_from_files_and_literals() {
     assert!(options.warnings[0].contains(&format!("{} is ignored", foreign.system_key)));
     assert!(!is_auth_disabled(&options.auth));
     assert_eq!(load(&effective_yaml(&options)).unwrap().auth, options.auth);
+    assert_eq!(options.warnings.len(), 1);
+    let bare = load(&format!(
+        "auth: {{operator: {{jwts: [{file:?}], resolver: {{}}}}}}"
+    ))
+    .unwrap();
+    assert!(bare.warnings[0].contains("nobody can push"));
 }
 
 #[test]
@@ -201,6 +207,7 @@ fn conflicts_with_an_operator_are_refused() {
             format!("    default_sentinel: {}", jwts.user),
             "default sentinel must be a bearer token",
         ),
+        ("    default_sentinel: a.jwt".to_owned(), "not a file name"),
         (
             format!("    preload: [{}]", jwts.user),
             "preload[0]: invalid account JWT",

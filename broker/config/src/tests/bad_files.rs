@@ -80,6 +80,8 @@ fn empty_secrets_are_rejected() {
 
 #[test]
 fn invalid_yaml() {
+    let lines = load("operator: a\nresolver {\n  type: full\n}\n").unwrap_err();
+    assert!(lines[0].contains("nats-server's format"), "{lines:?}");
     assert_rejected(&[
         (
             "nats: {port: 1",

@@ -179,6 +179,27 @@ impl Actor {
             .ok_or_else(|| no_access(name))
     }
 
+    /// Switches to the account that the user asked for. An actor that sees all accounts may use a unique name of an account JWT,
+    /// and is told if there is no such account.
+    ///
+    /// # Errors
+    /// As [`in_account`](Self::in_account).
+    pub fn in_requested_account(&self, accounts: &Accounts, name: &str) -> Result<Self, Denied> {
+        let found = self.in_account(accounts, name);
+        if found.is_ok() || !self.sees_all_accounts() {
+            return found;
+        }
+        let users = self.request.access.users();
+        let mut named = users.account_jwts().filter(|jwt| jwt.name == name);
+        match (named.next(), named.next()) {
+            (Some(jwt), None) => self.in_account(accounts, &jwt.subject),
+            (Some(_), Some(_)) => Err(Denied(format!(
+                "several accounts are named {name:?}: use the public key"
+            ))),
+            (None, _) => Err(Denied(format!("account {name:?} does not exist"))),
+        }
+    }
+
     fn enter(&self, account: &Arc<Account>) -> Option<Self> {
         let Request {
             access,

@@ -18,7 +18,9 @@ const DEFAULT_RESPONSE_THRESHOLD: Duration = Duration::from_secs(120);
 pub enum ImportError {
     #[error("{0:?} account not defined for {kind} import", kind = kind_name(*.1))]
     UnknownAccount(String, ShareKind),
-    #[error("{} import not authorized", kind_name(*.0))]
+    #[error("{kind} import not authorized: the account exports no such {kind}", kind = kind_name(*.0))]
+    NoExport(ShareKind),
+    #[error("{} import not authorized: the export is not granted to the importer", kind_name(*.0))]
     NotAuthorized(ShareKind),
     #[error("{0}")]
     Invalid(String),
@@ -145,7 +147,7 @@ fn compile(importer: &str, import: &ImportConfig, accounts: &Directory<'_>) -> R
         None => return Err(ImportError::UnknownAccount(import.account.clone(), import.kind)),
     };
     let (local_filter, rename) = compile_rename(import).map_err(ImportError::Invalid)?;
-    let export = find_export(importer, import, exports).ok_or(ImportError::NotAuthorized(import.kind))?;
+    let export = find_export(importer, import, exports)?;
     Ok(Terms {
         local_filter,
         export_filter: export.subject.clone(),
@@ -165,13 +167,18 @@ fn find_export<'a>(
     importer: &str,
     import: &ImportConfig,
     exports: &'a [ExportConfig],
-) -> Option<&'a ExportConfig> {
+) -> Result<&'a ExportConfig, ImportError> {
     let mut covering = exports.iter().filter(|export| {
         export.kind == import.kind && is_subset(import.subject.as_bytes(), export.subject.as_bytes())
     });
+    if covering.clone().next().is_none() {
+        return Err(ImportError::NoExport(import.kind));
+    }
     let is_exact = |export: &ExportConfig| export.subject == import.subject;
     let has_exact = covering.clone().any(is_exact);
-    covering.find(|export| (!has_exact || is_exact(export)) && grants(export, importer, import))
+    covering
+        .find(|export| (!has_exact || is_exact(export)) && grants(export, importer, import))
+        .ok_or(ImportError::NotAuthorized(import.kind))
 }
 
 fn grants(export: &ExportConfig, importer: &str, import: &ImportConfig) -> bool {

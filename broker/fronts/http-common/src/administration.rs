@@ -83,7 +83,9 @@ impl<S: Sync> FromRequestParts<S> for RequestActor {
         let query = Query::<HashMap<String, String>>::try_from_uri(&parts.uri)
             .map_err(|error| Rejection::new(StatusCode::BAD_REQUEST, error.body_text()))?;
         match query.get("account").filter(|name| !name.is_empty()) {
-            Some(name) => Ok(Self(actor.in_account(&caller.front.node.accounts, name)?)),
+            Some(name) => Ok(Self(
+                actor.in_requested_account(&caller.front.node.accounts, name)?,
+            )),
             None => Ok(Self(actor)),
         }
     }

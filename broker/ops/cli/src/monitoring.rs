@@ -126,7 +126,9 @@ impl Server {
         let mut timeout = self.timeout;
         while let Ok(Some(response)) = tokio::time::timeout(timeout, responses.next()).await {
             if response.status == Some(StatusCode::NO_RESPONDERS) {
-                bail!("no response: this command requires a system account user (--user, --password)");
+                bail!(
+                    "no response: this command requires a system account user (--user and --password, or --creds)"
+                );
             }
             all.push(serde_json::from_slice(&response.payload)?);
             let nodes = all.iter().filter_map(|report| report.statsz.active_servers).max();

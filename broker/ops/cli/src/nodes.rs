@@ -340,7 +340,7 @@ impl Server {
         }
         bail!(
             "request timed out after {:?} (--timeout): the metadata leader did not respond, or this is not a \
-             system account user (--user, --password)",
+             system account user (--user and --password, or --creds)",
             self.timeout
         )
     }
@@ -352,7 +352,9 @@ impl Server {
         match tokio::time::timeout(self.timeout, pending).await {
             Ok(Ok(response)) => Ok(Some(response)),
             Ok(Err(error)) if error.kind() != RequestErrorKind::TimedOut => {
-                bail!("{error}: this command requires a system account user (--user, --password)")
+                bail!(
+                    "{error}: this command requires a system account user (--user and --password, or --creds)"
+                )
             }
             Ok(Err(_)) | Err(_) => Ok(None),
         }

@@ -92,7 +92,8 @@ pub enum QueueError {
     #[error(transparent)]
     Topology(#[from] mainstem_exchanges::Refusal),
     #[error(
-        "queues and exchanges are unavailable: streams are disabled for the account (streams.accounts[].enabled)"
+        "queues and exchanges are unavailable: streams are disabled for the account \
+         (see streams.accounts[].enabled, or in operator mode the JetStream limits in the account's JWT)"
     )]
     Disabled,
 }

@@ -86,6 +86,11 @@ impl Scope<'_> {
     /// Looks a topic up for a client that is about to use it, optionally creating it with default settings.
     #[crate::boxed]
     pub async fn open_topic(&self, name: &str, create: bool) -> Result<Topic, Refused> {
+        if create && !self.is_enabled {
+            // Producers retry other codes in metadata until they time out.
+            let reason = Error::AccountDisabled.to_string();
+            return Err((ErrorCode::TOPIC_AUTHORIZATION_FAILED, reason));
+        }
         let topic = match self.look_up(name).await {
             Err((ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, _)) if create => {
                 match self

@@ -65,7 +65,7 @@ impl Authenticator {
         let own = secrets
             .into_iter()
             .find(|secret| presented.jwt.is_empty() && is_jwt(secret));
-        let mut jwt = own.unwrap_or(presented.jwt);
+        let mut jwt = own.map_or(presented.jwt, str::trim_end);
         let mut decoded = nats_jwt::decode::<User>(jwt);
         let sentinel = self
             .trust

@@ -118,6 +118,10 @@ async fn connections(
     options: &Options,
     is_from_tenant: bool,
 ) -> Result<Answer, BadRequest> {
+    let is_listed = ["subscriptions", "subscriptions_detail"]
+        .iter()
+        .any(|name| options::is_set(options, name));
+    let limit = if is_listed { usize::MAX } else { 0 };
     let mut options = ConnzOptions::parse(&options::query("/connz", options))?;
     let filter = options.connection_filter();
     let is_open_wanted = filter.open;
@@ -126,7 +130,7 @@ async fn connections(
     for &(protocol, ref source) in others.filter(|(protocol, _)| is_open_wanted && *protocol != "nats") {
         let describe = move |client: &Client<'_>| {
             let is_wanted = Some(client.principal.account().id) == account && client.peer.port() != 0;
-            is_wanted.then(|| snapshot(protocol, client))
+            is_wanted.then(|| snapshot(protocol, client, limit))
         };
         connections.extend(source.collect(&context.front.node, None, describe).await);
     }
@@ -145,8 +149,14 @@ async fn connections(
     )))
 }
 
-/// A connection of another protocol than NATS. Its subscriptions are only counted.
-fn snapshot(protocol: &'static str, client: &Client<'_>) -> ConnSnapshot {
+/// A connection of another protocol than NATS. Up to `limit` subscriptions are listed, because `nats` counts the list. They are
+/// unnamed: [`hide_inboxes`] knows only NATS subjects.
+fn snapshot(protocol: &'static str, client: &Client<'_>, limit: usize) -> ConnSnapshot {
+    let unnamed = SubSnapshot {
+        subject: format!("({protocol})"),
+        cid: client.id,
+        ..SubSnapshot::default()
+    };
     let name = truncate_name(client.profile.name).to_owned();
     let [lang, version] = client.profile.software.map(|text| truncate_name(text).to_owned());
     let is_mqtt = protocol == "mqtt";
@@ -163,7 +173,7 @@ fn snapshot(protocol: &'static str, client: &Client<'_>) -> ConnSnapshot {
         traffic: convert_traffic(client.traffic),
         stalls: 0,
         subscription_count: client.profile.subscriptions,
-        subscriptions: Vec::new(),
+        subscriptions: vec![unnamed; client.profile.subscriptions.min(limit)],
         mqtt_client: is_mqtt.then(|| name.clone()),
         name: if is_mqtt { String::new() } else { name },
         lang,

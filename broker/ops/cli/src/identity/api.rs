@@ -144,6 +144,11 @@ impl Api {
             }
             (None, None, None) => None,
         };
+        ensure!(
+            args.user.is_some() || !password.as_ref().is_some_and(|token| token.contains('\n')),
+            "without --user, --password-file or {PASSWORD_VARIABLE} must hold one line: a token or a bearer JWT, \
+             not a credentials file"
+        );
         let authorization = password.map(|password| http::authorization(args.user.as_deref(), &password));
         Ok(Self {
             args: args.clone(),

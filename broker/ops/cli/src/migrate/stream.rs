@@ -288,7 +288,8 @@ impl Migration<'_> {
         let mut is_local = |source: &StreamSource| {
             if source.external.is_some() {
                 notes.push(format!(
-                    "the copy will not follow {}, which is in another account or domain",
+                    "the copy will not follow {}, which is in another account or domain; to follow another account, \
+                     import its JetStream API (docs/accounts.md), then add the source again or re-create the mirror",
                     quoted(&source.name)
                 ));
             }

@@ -103,7 +103,7 @@ async fn respond(service: &Service, message: &AdminRequest, request: Result<Requ
         let mut actor = admitted.clone()?;
         let Request { account, params, .. } = request?;
         if let Some(name) = account {
-            actor = actor.in_account(&service.node.accounts, &name)?;
+            actor = actor.in_requested_account(&service.node.accounts, &name)?;
         }
         service
             .store()
