@@ -233,7 +233,7 @@ fn bytes(chunk: &str) -> Result<Vec<u8>, Error> {
 }
 
 fn object(chunk: &str) -> Result<Map<String, Value>, Error> {
-    match serde_json::from_slice(&bytes(chunk)?) {
+    match mainstem_text::json::from_slice(&bytes(chunk)?) {
         Ok(Value::Object(fields)) => Ok(fields),
         _ => Err(malformed("a chunk is not a JSON object")),
     }

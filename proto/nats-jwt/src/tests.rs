@@ -238,3 +238,12 @@ proptest! {
         prop_assert!(expanded.iter().all(|rule| user::is_valid_rule(rule)));
     }
 }
+
+/// serde_json would parse the member's string as the header, with a new depth limit.
+#[test]
+fn the_parsers_private_key_is_refused() {
+    let header = json!({"$serde_json::private::RawValue": r#"{"typ":"JWT","alg":"ed25519-nkey"}"#});
+    let jwt = format!("{}.e30.", URL_SAFE_NO_PAD.encode(header.to_string()));
+    let error = decode::<User>(&jwt).unwrap_err().to_string();
+    assert!(error.contains("not a JSON object"), "{error}");
+}

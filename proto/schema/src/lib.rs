@@ -356,9 +356,7 @@ impl Schema {
 
 /// Parses JSON that may come from a client.
 fn parse_value(json: impl AsRef<[u8]>) -> serde_json::Result<Value> {
-    mainstem_text::json::check_keys(json.as_ref())
-        .map_err(<serde_json::Error as serde::de::Error>::custom)?;
-    serde_json::from_slice(json.as_ref())
+    mainstem_text::json::from_slice(json.as_ref())
 }
 
 /// Parses a schema document. serde_json limits nesting to 128 levels, and sorts keys.

@@ -5,6 +5,12 @@
 
 const RESERVED_KEY: &[u8] = b"$serde_json::private::RawValue";
 
+/// Parses untrusted JSON. Use it instead of `serde_json::from_slice` for any type that may contain a `Value`.
+pub fn from_slice<'a, T: serde::Deserialize<'a>>(json: &'a [u8]) -> serde_json::Result<T> {
+    check_keys(json).map_err(serde::de::Error::custom)?;
+    serde_json::from_slice(json)
+}
+
 /// Refuses a document that has serde_json's private key, however it is escaped.
 pub fn check_keys(json: &[u8]) -> Result<(), &'static str> {
     let mut strings = (0..json.len()).filter(|at| json[*at] == b'"');
@@ -44,5 +50,6 @@ mod tests {
         ] {
             assert_eq!(check_keys(json.as_bytes()).is_ok(), is_accepted, "{json}");
         }
+        assert!(from_slice::<serde_json::Value>(br#"{"$serde_json::private::RawValue":"1"}"#).is_err());
     }
 }

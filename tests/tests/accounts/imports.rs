@@ -1,4 +1,8 @@
 //! Stream and service imports between NATS clients.
+#![allow(
+    clippy::disallowed_methods,
+    reason = "the harness blocks, and these runtimes are multi-threaded"
+)]
 
 use anyhow::{Result, ensure};
 use mainstem_tests::jetstream::encode_publish;

@@ -1,4 +1,8 @@
 //! Subject mappings of NATS publishes.
+#![allow(
+    clippy::disallowed_methods,
+    reason = "the harness blocks, and these runtimes are multi-threaded"
+)]
 
 use std::collections::HashSet;
 

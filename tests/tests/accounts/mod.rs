@@ -1,9 +1,9 @@
 //! Mappings, imports and exports, JWTs, the auth callout and system events.
 
-pub mod issuing;
 mod callout;
 mod events;
 mod imports;
+pub mod issuing;
 mod jetstream;
 mod mappings;
 mod operator;

@@ -5,13 +5,13 @@
 mod batches;
 mod durable_consumer;
 mod format_6;
-mod schemas;
 mod identity;
 mod leadership;
 mod level;
 mod persistent;
 mod queues;
 mod routing;
+mod schemas;
 mod transient;
 
 use anyhow::Result;

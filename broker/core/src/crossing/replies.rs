@@ -179,6 +179,10 @@ impl Account {
             let now = Instant::now();
             let mut replies = requester.crossings.replies.lock();
             let pending = replies.find(key, self.id, now)?;
+            // Further responses could keep flowing forever through an import that has been removed.
+            if !pending.responses.is_singleton && !pending.link.is_active() {
+                return None;
+            }
             pending.since = now;
             let pending = if is_last || pending.responses.is_singleton {
                 replies.remove(key)?

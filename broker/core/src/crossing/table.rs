@@ -185,6 +185,19 @@ fn has_entries(config: &AccountConfig) -> bool {
     !(config.mappings.is_empty() && config.exports.is_empty() && config.imports.is_empty())
 }
 
+impl Link {
+    /// Whether the import is still granted, on whatever terms.
+    pub(super) fn is_active(&self) -> bool {
+        let is_granted = |table: &Table| {
+            let mut links = table.imports.iter().flatten();
+            links.any(|link| {
+                link.exporter.id == self.exporter.id && link.config.subject == self.config.subject
+            })
+        };
+        self.importer.crossings.with_table(is_granted) == Some(true)
+    }
+}
+
 impl Account {
     /// Returns a subject's exits, if it has any, and the number of leading tokens that they depend on.
     pub(crate) fn exits(&self, subject: &[u8]) -> (Option<Box<Exits>>, usize) {

@@ -37,8 +37,10 @@ fn import(kind: ShareKind, account: &str, subject: &str, to: &str) -> ImportConf
     }
 }
 
-/// Destinations are subjects, weights and clusters.
-fn mapper(mappings: &[(&str, &[(&str, u8, &str)])]) -> AccountConfig {
+/// A subject, its weight and its cluster.
+type Weighted<'a> = (&'a str, u8, &'a str);
+
+fn mapper(mappings: &[(&str, &[Weighted<'_>])]) -> AccountConfig {
     let destination = |(subject, weight, cluster): &(&str, u8, &str)| MappingDestination {
         subject: (*subject).into(),
         weight: *weight,
@@ -309,7 +311,7 @@ fn invalid_configurations_get_nats_servers_errors() {
         ),
         (
             importing(&[import(Service, "A", "y", "")]),
-            "service import not authorized",
+            "service import not authorized: the account exports no such service",
         ),
         (
             importing(&[import(Stream, "A", "x.*.*", "y.$1")]),
@@ -353,6 +355,39 @@ fn json_values_are_printable_ascii() {
     let mut json = Vec::new();
     write_json_field(&mut json, "name", "a\"\r\n%é");
     assert_eq!(json, br#""name":"a\u0022\u000d\u000a\u0025\u00e9","#);
+}
+
+#[test]
+fn hidden_text_never_becomes_a_header() {
+    for hiding in [
+        "\n",
+        "\r\nA: b\n",
+        "\r\nNats-Request-Info: {}\n",
+        "\nNats-Request-Info: {}\r",
+        "\r\n\r\n",
+    ] {
+        let block = format!("NATS/1.0{hiding}AMQP-Properties: x\r\n\r\n").into_bytes();
+        let cleaned = without_request_info(&block);
+        assert!(cleaned.as_ref().is_none_or(Vec::is_empty), "{hiding:?}");
+        let request = with_request_info(&cleaned.unwrap_or(block), b"{}");
+        assert_eq!(
+            request, b"NATS/1.0\r\nNats-Request-Info: {}\r\n\r\n",
+            "{hiding:?}"
+        );
+    }
+}
+
+#[test]
+fn asking_where_a_request_would_go_drops_nothing() {
+    let exporter = AccountConfig {
+        name: "B".into(),
+        exports: vec![export(Service, "x")],
+        ..mapper(&[("x", &[("x", 0, "")])])
+    };
+    let (_accounts, importer) = configured(&[account("A", &[], &[import(Service, "B", "x", "")]), exporter]);
+    assert!(importer.probe_services(b"x", None).is_empty() && importer.drops().is_empty());
+    assert!(importer.service_hops(b"x", None).is_empty());
+    assert_eq!(importer.drops(), [(super::DropReason::MappingLoss, 1)]);
 }
 
 proptest! {

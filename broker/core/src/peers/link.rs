@@ -49,6 +49,9 @@ impl Peer {
         let bit: Destinations = 1 << self.destination;
         self.node.peers.up.fetch_or(bit, Ordering::AcqRel);
         self.node.peers.links_opened.fetch_add(1, Ordering::Relaxed);
+        if let Some(callback) = self.node.peers.on_link_opened.get() {
+            callback();
+        }
     }
 
     /// Stops queueing for the peer, and drops the queue's contents.

@@ -39,6 +39,7 @@ pub(crate) struct Peers {
     /// The slot at which the next search starts, so that a freed slot is not reused at once.
     next: Mutex<usize>,
     forward_receiver: OnceLock<Arc<dyn ForwardReceiver>>,
+    on_link_opened: OnceLock<Box<dyn Fn() + Send + Sync>>,
 }
 
 impl Peers {
@@ -236,6 +237,12 @@ impl Node {
     /// lost.
     pub fn links_opened(&self) -> u64 {
         self.peers.links_opened.load(Ordering::Relaxed)
+    }
+
+    /// Sets a callback for each increase of [`links_opened`](Self::links_opened), which must not block. Only the first call has
+    /// an effect.
+    pub fn on_link_opened(&self, callback: impl Fn() + Send + Sync + 'static) {
+        self.peers.on_link_opened.get_or_init(|| Box::new(callback));
     }
 
     /// Whether the node is a peer with an open link.

@@ -234,7 +234,9 @@ fn responses_return_from_any_node_until_the_request_ends() {
     respond(&responders[0], &ask("brief"), "late");
 
     let reply = ask("many");
-    (0..3).for_each(|node| cluster.node(node).accounts.configure(&[]));
+    let mut changed = configs();
+    changed[1].imports[1].share = true;
+    (0..3).for_each(|node| cluster.node(node).accounts.configure(&changed));
     respond(&responders[0], &reply, "b");
     let mut injection = Injection::new(&account(&cluster, 2, "A"));
     injection.push(reply.as_bytes(), b"stored", b"$JS.ACK.s", b"", b"c");
@@ -245,6 +247,11 @@ fn responses_return_from_any_node_until_the_request_ends() {
     assert_eq!(cluster.received(&requester), b"abc");
     assert_eq!(account(&cluster, 0, "B").pending_replies(), 0);
     assert_eq!(account(&cluster, 0, "A").drops(), [(DropReason::NoRequest, 3)]);
+
+    let reply = ask("many");
+    (0..3).for_each(|node| cluster.node(node).accounts.configure(&[]));
+    respond(&responders[0], &reply, "after the import was removed");
+    assert_eq!(account(&cluster, 0, "A").drops(), [(DropReason::NoRequest, 4)]);
 }
 
 #[test]

@@ -261,6 +261,6 @@ async fn serve_requests<C: AdminHandler>(
 pub fn parse_body<Q: Default + serde::de::DeserializeOwned>(body: &[u8]) -> Result<Q, String> {
     match body.trim_ascii() {
         b"" => Ok(Q::default()),
-        body => serde_json::from_slice(body).map_err(|error| error.to_string()),
+        body => mainstem_text::json::from_slice(body).map_err(|error| error.to_string()),
     }
 }

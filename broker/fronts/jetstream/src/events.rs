@@ -160,7 +160,7 @@ impl StreamEvents for JetStream {
             }
         };
         let account = self.account(consumer.stream().account());
-        let mut injection = Injection::new(&account).deliver_to_taps();
+        let mut injection = Injection::new(&account).deliver_to_taps().without_imports();
         let subject = subject.as_bytes();
         injection.push(subject, subject, &reply, &headers, payload.as_bytes());
         self.front.node.inject(injection);

@@ -66,7 +66,7 @@ fn write_priority(options: &PullPriority) -> String {
 }
 
 fn parse_json(body: &[u8]) -> Result<NextRequest, String> {
-    serde_json::from_slice(body).or_else(|error| {
+    mainstem_text::json::from_slice(body).or_else(|error| {
         // async-nats sends `null` for unset fields, which only the slower fallback parser accepts.
         json::parse_body(body, false).map_err(|_| error.to_string())
     })

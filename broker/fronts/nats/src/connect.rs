@@ -62,8 +62,8 @@ impl ConnectOptions {
     /// # Errors
     /// The text is not a JSON object, or a value has the wrong type.
     pub fn update(&mut self, json: &[u8]) -> Result<(), BadConnect> {
-        mainstem_text::json::check_keys(json).map_err(|reason| BadConnect(reason.to_owned()))?;
-        let value: Value = serde_json::from_slice(json).map_err(|error| BadConnect(error.to_string()))?;
+        let value: Value =
+            mainstem_text::json::from_slice(json).map_err(|error| BadConnect(error.to_string()))?;
         let object = match value {
             Value::Object(object) => object,
             Value::Null => return Ok(()),

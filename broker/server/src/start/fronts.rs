@@ -19,9 +19,9 @@ use mainstem_monitoring::Registry;
 use tokio::sync::Semaphore;
 
 use super::identity::Identity;
-use super::nats_auth::{CalloutMetrics, ResolverMetrics};
 use super::monitoring::identity_metrics::IdentityMetrics;
 use super::monitoring::traffic_metrics::TrafficMetrics;
+use super::nats_auth::{CalloutMetrics, ResolverMetrics};
 use super::{NOTIFY_TIMEOUT, announce};
 
 pub(super) struct Frontends {

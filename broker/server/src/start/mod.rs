@@ -195,7 +195,8 @@ impl Broker {
         open_files.cap_connections(&mut options.nats);
         let issuers = PreparedIssuers::load(&options.auth.issuers).map_err(StartError::Issuer)?;
         let node = Node::new(options.limits.clone());
-        node.accounts.set_header_rewriter(mainstem_routing::rewrite_headers);
+        node.accounts
+            .set_header_rewriter(mainstem_routing::rewrite_headers);
         node.accounts.set_cluster_name(&options.cluster.name);
         let compute_threads = options.limits.pools.compute_threads();
         mainstem_schema_registry::set_compute_threads(compute_threads);

@@ -167,7 +167,7 @@ mod tests {
         let properties = Properties {
             reply_to: Some(ShortBytes(b"replies")),
             user_id: Some(ShortBytes(b"ann")),
-            headers: Some(Table::build(&mut table, fields.into_iter())),
+            headers: Some(Table::build(&mut table, fields)),
             ..Properties::default()
         };
         let mut raw = Vec::new();

@@ -186,7 +186,7 @@ fn parse_policies(metadata: &Metadata) -> impl Iterator<Item = Policy> {
     // Users can edit stream metadata, so ignore invalid entries.
     metadata
         .values()
-        .filter_map(|text| serde_json::from_str::<Policy>(text).ok())
+        .filter_map(|text| mainstem_text::json::from_slice::<Policy>(text.as_bytes()).ok())
 }
 
 /// The valid policies with their compiled rules.

@@ -46,7 +46,7 @@ impl ClientIo {
     fn complete_request(&self, to: &[u8], message: Message) {
         let is_pub_ack = || {
             status(&message).is_some()
-                || serde_json::from_slice::<Value>(&message.payload).is_ok_and(|ack| {
+                || mainstem_text::json::from_slice::<Value>(&message.payload).is_ok_and(|ack| {
                     ack["seq"].is_u64() && ack["stream"].is_string() || ack["error"]["err_code"].is_u64()
                 })
         };

@@ -322,7 +322,7 @@ fn parse_response(response: &Message) -> Result<Value> {
     if status(response).is_some() {
         return Err(Kind::Unavailable.with_message("JetStream is disabled or temporarily unavailable"));
     }
-    let body: Value = serde_json::from_slice(&response.payload).map_err(Error::malformed)?;
+    let body: Value = mainstem_text::json::from_slice(&response.payload).map_err(Error::malformed)?;
     let Some(error) = body.get("error") else {
         return Ok(body);
     };

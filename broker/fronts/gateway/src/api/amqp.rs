@@ -120,10 +120,8 @@ fn short_string(text: Option<&str>) -> Result<Option<ShortBytes<'_>>> {
 async fn send(call: &Call, exchange: &str, key: &str, mandatory: bool) -> Result {
     let params: PropertyParams = call.query()?;
     let headers = params.headers.as_deref().unwrap_or("{}");
-    mainstem_text::json::check_keys(headers.as_bytes())
+    let mut headers: Map<String, Value> = mainstem_text::json::from_slice(headers.as_bytes())
         .map_err(|error| Error::invalid(format!("invalid headers: {error}")))?;
-    let mut headers: Map<String, Value> =
-        serde_json::from_str(headers).map_err(|error| Error::invalid(format!("invalid headers: {error}")))?;
     headers.extend(
         call.user_headers()?
             .into_iter()

@@ -203,9 +203,7 @@ async fn set_binding(call: &Call, source: &str, destination: &str, exists: bool)
         arguments,
     } = call.query()?;
     let arguments = arguments.as_deref().unwrap_or("{}");
-    mainstem_text::json::check_keys(arguments.as_bytes())
-        .map_err(|error| Error::invalid(format!("invalid arguments: {error}")))?;
-    let arguments = serde_json::from_str(arguments)
+    let arguments = mainstem_text::json::from_slice(arguments.as_bytes())
         .map_err(|error| Error::invalid(format!("invalid arguments: {error}")))?;
     let binding = amqp::Binding {
         source,

@@ -9,7 +9,6 @@ pub mod version;
 
 use std::collections::HashMap;
 
-use mainstem_text::json::check_keys;
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value;
@@ -66,8 +65,7 @@ pub(crate) fn parse_body<Body: DeserializeOwned + Default>(
     if body.trim_ascii().is_empty() {
         return Ok(Body::default());
     }
-    check_keys(body).map_err(ApiError::invalid_json)?;
-    let mut value: Value = serde_json::from_slice(body).map_err(ApiError::invalid_json)?;
+    let mut value: Value = mainstem_text::json::from_slice(body).map_err(ApiError::invalid_json)?;
     if !value.is_object() {
         return Err(ApiError::invalid_json("json: not an object"));
     }

@@ -238,7 +238,11 @@ impl Connection {
             .registration
             .count_traffic(|traffic| traffic.in_bytes += frame.len() as u64);
         if !self.is_identified {
-            let precedes_login = [Api::API_VERSIONS.key, Api::SASL_HANDSHAKE.key, Api::SASL_AUTHENTICATE.key];
+            let precedes_login = [
+                Api::API_VERSIONS.key,
+                Api::SASL_HANDSHAKE.key,
+                Api::SASL_AUTHENTICATE.key,
+            ];
             if self.login.principal().is_none() && !precedes_login.contains(&request.key) {
                 Box::pin(self.login.offer_certificate(&self.client)).await?;
             }

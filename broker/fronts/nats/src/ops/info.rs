@@ -65,7 +65,7 @@ fn build(connection: &Connection, conn: &Conn, connect_info: bool) -> Info {
 
 /// Handles INFO from a client. It has no effect, but must be a JSON object.
 pub(crate) fn validate_client_info(json: &[u8]) -> Result<(), CloseReason> {
-    match serde_json::from_slice::<serde_json::Map<String, serde_json::Value>>(json) {
+    match mainstem_text::json::from_slice::<serde_json::Map<String, serde_json::Value>>(json) {
         Ok(_) => Ok(()),
         Err(error) => Err(CloseReason::BadJson(error.to_string())),
     }

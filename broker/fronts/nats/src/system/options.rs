@@ -66,7 +66,7 @@ pub(super) fn read(body: &[u8]) -> Result<Options, String> {
     if body.trim_ascii().is_empty() {
         return Ok(Map::new());
     }
-    serde_json::from_slice(body).map_err(|problem| problem.to_string())
+    mainstem_text::json::from_slice(body).map_err(|problem| problem.to_string())
 }
 
 /// Builds the HTTP query for `path` that is equivalent to `options`.

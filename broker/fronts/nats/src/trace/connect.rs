@@ -10,7 +10,7 @@ const REDACTED: &str = "[REDACTED]";
 
 /// Returns CONNECT's JSON with secrets redacted. Invalid JSON is redacted entirely, since its secrets cannot be delimited.
 pub(super) fn without_secrets(json: &[u8]) -> String {
-    let Ok(Fields(fields)) = serde_json::from_slice(json) else {
+    let Ok(Fields(fields)) = mainstem_text::json::from_slice(json) else {
         return REDACTED.to_owned();
     };
     let redacted = fields.into_iter().map(|(name, value)| {

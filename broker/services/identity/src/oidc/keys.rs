@@ -60,8 +60,8 @@ impl KeySet {
         struct Document {
             keys: Vec<serde_json::Value>,
         }
-        let document: Document =
-            serde_json::from_slice(json).map_err(|error| format!("not a JSON Web Key Set: {error}"))?;
+        let document: Document = mainstem_text::json::from_slice(json)
+            .map_err(|error| format!("not a JSON Web Key Set: {error}"))?;
         let keys = document
             .keys
             .into_iter()

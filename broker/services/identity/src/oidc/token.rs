@@ -34,8 +34,7 @@ impl Token {
         let decode = |part: &str| URL_SAFE_NO_PAD.decode(part).map_err(|_| malformed());
         let object = |part| {
             let json = decode(part)?;
-            mainstem_text::json::check_keys(&json).map_err(|_| malformed())?;
-            serde_json::from_slice::<Object>(&json).map_err(|_| malformed())
+            mainstem_text::json::from_slice::<Object>(&json).map_err(|_| malformed())
         };
         let (signed, signature) = token.rsplit_once('.').ok_or_else(malformed)?;
         let (header, claims) = signed.split_once('.').ok_or_else(malformed)?;
