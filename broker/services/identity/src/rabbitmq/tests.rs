@@ -116,9 +116,12 @@ proptest! {
             prop_assert_eq!(may_publish(&user, exchange, "k"), write(exchange));
             prop_assert_eq!(may_bind(&user, exchange, &queue, "#"), write(&queue) && read(exchange));
         }
-        for subject in [&b"$JS.API.INFO"[..], b"$SYS.REQ.SERVER.PING", b"$KV.a.b", b"_R_.a"] {
+        for subject in [&b"$JS.API.INFO"[..], b"$SYS.REQ.SERVER.PING", b"$KV.a.b", b"_GR_.a"] {
             prop_assert!(!user.may_publish(subject) && !user.may_receive(subject));
         }
+        // The response to a request from another account is a publish to `amq.topic`.
+        prop_assert_eq!(user.may_publish(b"_R_.a"), write("amq.topic"));
+        prop_assert_eq!(user.may_receive(b"_R_.a"), read("amq.topic"));
         prop_assert!(!user.may_publish_all(b">", WildcardScope::All) && !user.may_receive_all(b">", WildcardScope::All));
         prop_assert!(!user.may_use_group("g"));
     }
