@@ -39,6 +39,10 @@ pub(crate) async fn run(topology: Weak<Topology>) {
             Ok(grant) => follow(&topology, grant).await,
             Err(error) => error,
         };
+        // The copy of a deleted stream must not be used until the reload, which can take a while to begin.
+        if let (Error::StreamNotFound, Some(topology)) = (&ended, topology.upgrade()) {
+            topology.lease.revoke();
+        }
         tracing::debug!(%ended, "reloading exchanges and bindings");
         tokio::time::sleep(RETRY_DELAY).await;
     }
