@@ -398,7 +398,11 @@ async fn without_a_majority_nothing_is_acknowledged_or_read() {
     cluster.propose(0..5).await;
     let leader = cluster.leader().await;
     let stopped = other_nodes(&cluster, leader);
-    let disks: Vec<_> = stopped.iter().map(|id| (*id, cluster.kill(*id))).collect();
+    let mut disks = Vec::new();
+    // A killed node could still answer a heartbeat while its tasks end.
+    for id in stopped {
+        disks.push((id, cluster.stop(id).await));
+    }
     let outcome = cluster.nodes[&leader].group.propose(encode(5));
     let read = cluster.nodes[&leader].group.read_barrier();
     assert!(tokio::time::timeout(TEST_TIMEOUT, read).await.unwrap().is_err());
