@@ -56,7 +56,7 @@ async fn reset(topology: &Topology) -> Result<LeaseGrant, Error> {
     let mut writer = topology.writer.lock().await;
     let mut changes = Vec::new();
     *topology.catalog() = Catalog::new(&mut changes);
-    topology.reset();
+    topology.reset(grant.position.stream);
     *writer = ViewWriter::new(&topology.view);
     writer.apply(changes).await;
     Ok(grant)

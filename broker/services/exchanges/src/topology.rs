@@ -37,6 +37,8 @@ pub struct Topology {
     catalog: Mutex<Catalog>,
     garbage: Mutex<Garbage>,
     pub(crate) lease: Lease,
+    /// The ID of the stream that the view is a copy of.
+    stream: AtomicU64,
     /// The last sequence applied to the view. Its receivers are also woken when the lease is extended.
     pub(crate) applied_seq: watch::Sender<u64>,
     /// The last sequence known to be applied on all nodes.
@@ -60,6 +62,7 @@ impl Topology {
             catalog: Mutex::new(Catalog::new(&mut Vec::new())),
             garbage: Mutex::default(),
             lease: Lease::default(),
+            stream: AtomicU64::new(0),
             applied_seq: watch::Sender::new(0),
             cluster_applied_seq: AtomicU64::new(0),
             stream_known_at: watch::Sender::new(Instant::now()),
@@ -96,8 +99,9 @@ impl Topology {
         }
     }
 
-    /// Resets the state before a full reload.
-    pub(crate) fn reset(&self) {
+    /// Resets the state before a full reload from the stream with this ID.
+    pub(crate) fn reset(&self, stream: u64) {
+        self.stream.store(stream, Ordering::Release);
         *self.garbage() = Garbage::default();
         self.stream_known_at.send_replace(Instant::now());
         self.notify_observer(&[TopicChange::Reset]);
@@ -162,7 +166,7 @@ impl Topology {
 
     /// Whether this node has finished loading the account's rows.
     pub fn is_loaded(&self) -> bool {
-        self.lease.was_granted()
+        self.lease.was_granted() && self.has_current_stream()
     }
 
     /// Whether this node knows all confirmed changes.
@@ -188,8 +192,20 @@ impl Topology {
         let mut applied_seq = self.applied_seq.subscribe();
         // The sender lives as long as `self`, so this cannot fail.
         let _ = applied_seq
-            .wait_for(|_| self.lease.is_valid_for(LEASE_MARGIN))
+            .wait_for(|_| self.lease.is_valid_for(LEASE_MARGIN) && self.has_current_stream())
             .await;
+    }
+
+    /// Whether the copy's stream still exists. An account that is deleted and created again gets a new one, and the lease on
+    /// the old one may not have expired yet.
+    fn has_current_stream(&self) -> bool {
+        let stream = self.shared.streams.find(&self.account, STREAM);
+        let is_current = stream.is_ok_and(|stream| stream.id().0 == self.stream.load(Ordering::Acquire));
+        if !is_current {
+            // The response names the new stream, which starts a reload.
+            self.lease.request_renewal();
+        }
+        is_current
     }
 
     /// Looks up an exchange, as for a passive declaration.
