@@ -194,11 +194,13 @@ async fn nodes_without_streams_catch_up_after_being_down_or_new() -> Result<()> 
     first.restart(Signal::KILL)?;
     second.start_again()?;
     second.await_ready()?;
-    for node in [&second, &start(2)?, &first] {
+    ensure!(connect(&second, &User::bearer(&deleted)).await.is_err());
+    for node in [&start(2)?, &second, &first] {
+        // A node has caught up by the time it serves clients.
+        ensure!(connect(node, &User::bearer(&deleted)).await.is_err());
+        connect(node, &User::bearer(&kept)).await?;
         until_stored(node, &kept, Some(&latest)).await?;
         until_stored(node, &deleted, None).await?;
-        connect(node, &User::bearer(&kept)).await?;
-        ensure!(connect(node, &User::bearer(&deleted)).await.is_err());
     }
     Ok(())
 }

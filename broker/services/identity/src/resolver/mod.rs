@@ -22,7 +22,7 @@ use mainstem_core::limits::Limit;
 use mainstem_core::{Injection, Node, Run, Source, Tap};
 use parking_lot::Mutex;
 use serde_json::Value;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use self::requests::Response;
 use self::store::Store;
@@ -35,6 +35,8 @@ const MAX_QUEUED_BYTES: usize = 64 << 20;
 const MAX_BATCH: usize = 64;
 /// Delay before another attempt to save records that are in effect.
 const SAVE_RETRY: Duration = Duration::from_secs(10);
+/// Bounds the wait for the peers' JWTs at startup.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub struct ResolverCounts {
@@ -59,6 +61,8 @@ pub struct Resolver {
     queued_bytes: Arc<Semaphore>,
     /// The preloaded JWTs of a reload that the thread has yet to apply.
     reloaded: Mutex<Option<Vec<String>>>,
+    /// Completed once all linked peers have the same records as this node.
+    caught_up: Mutex<Option<oneshot::Sender<()>>>,
     pub counts: Arc<ResolverCounts>,
 }
 
@@ -98,6 +102,7 @@ impl LoadedResolver {
             queue,
             queued_bytes: Arc::new(Semaphore::new(MAX_QUEUED_BYTES)),
             reloaded: Mutex::default(),
+            caught_up: Mutex::default(),
             counts: Arc::clone(&store.counts),
         });
         let account = store
@@ -134,6 +139,19 @@ impl Resolver {
     pub fn reload(&self, preload: &[String]) {
         *self.reloaded.lock() = Some(preload.to_vec());
         self.wake();
+    }
+
+    /// Waits until the JWTs of all linked peers are in effect, so that a node that was down admits nobody who was revoked
+    /// meanwhile. Call it once, before serving clients.
+    pub async fn catch_up(&self) {
+        let (sender, caught_up) = oneshot::channel();
+        *self.caught_up.lock() = Some(sender);
+        self.wake();
+        if tokio::time::timeout(CATCH_UP_TIMEOUT, caught_up).await.is_err() {
+            tracing::warn!(
+                "account resolver: serving clients before all nodes have confirmed their account JWTs"
+            );
+        }
     }
 
     fn wake(&self) {
@@ -214,6 +232,11 @@ impl ResolverThread {
             let links = self.store.node.links_opened();
             if std::mem::replace(&mut links_opened, links) != links || has_changed {
                 self.sync.restart();
+            }
+            let is_agreed = |_: &mut _| self.sync.is_agreed(&self.store);
+            if let Some(caught_up) = self.resolver.caught_up.lock().take_if(is_agreed) {
+                // The receiver is gone after a timeout.
+                let _ = caught_up.send(());
             }
             if let Some(offer) = self.sync.offer(&self.store) {
                 self.store.node.inject(self.to_peers([offer]));

@@ -59,10 +59,15 @@ impl Sync {
         self.agreeing.clear();
     }
 
+    /// Whether all linked peers have this node's records.
+    pub(super) fn is_agreed(&self, store: &Store) -> bool {
+        self.agreeing.len() >= store.node.connected_peers()
+    }
+
     /// Returns the next offer if it is due.
     pub(super) fn offer(&mut self, store: &Store) -> Option<Outgoing> {
         self.due.take_if(|due| *due <= Instant::now())?;
-        if self.agreeing.len() >= store.node.connected_peers() {
+        if self.is_agreed(store) {
             return None;
         }
         if self.offers == MAX_OFFERS {
