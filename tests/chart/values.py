@@ -18,6 +18,9 @@ REFUSED = {
     "replicas=2": "replicas",
     "config.nats.prot=1": "prot",
     "config.nats.max_payload=2": "max_payload",
+    "config.telemetry.traces.sample[0].ratio=2": "ratio",
+    "telemetrySecrets.cert.name=a,telemetrySecrets.cert.key=b": "key",
+    "telemetrySecrets.ca.name=a,telemetrySecrets.ca.key=b,config.telemetry.tls.ca_file=c": "telemetrySecrets replaces",
     "config.nats.port=70000": "port",
     "terminationGracePeriodSeconds=14": "terminationGracePeriodSeconds",
     "config.admin.port=off": "monitoring port",
@@ -30,6 +33,7 @@ REFUSED = {
     "externalKafka.enabled=true,externalKafka.host=kafka.example.com": "must contain {index}",
     "externalKafka.enabled=true,tls.clients.issuer.name=ca": "host is required",
     "config.auth.users[0].name=a,config.auth.users[0].quota.messages_per_second=0": "messages_per_second",
+    "config.leafnodes.remotes[0].urls[0]=hub": "requires config.cluster.name",
     "issuerSecrets.a.ca.name=b": "key",
     "issuerSecrets.a.ca.name=b,issuerSecrets.a.ca.key=c": "not a name from config.auth.issuers",
     "issuerSecrets.a.ca.name=b,issuerSecrets.a.ca.key=c,config.auth.issuers[0].name=a,"

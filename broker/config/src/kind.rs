@@ -47,6 +47,8 @@ pub enum Kind {
     },
     /// 0 to 100. The percent sign is optional.
     Percentage,
+    /// A decimal number from 0 to 1, kept as text.
+    Fraction,
     /// Bytes.
     Size {
         min: u64,
@@ -110,6 +112,10 @@ impl Kind {
                     text,
                 )
             }
+            Self::Fraction => match text.parse::<f64>() {
+                Ok(number) if (0.0..=1.0).contains(&number) => Ok(Value::Text(text.to_owned())),
+                _ => Err(format!("{text:?} is not a fraction")),
+            },
             Self::Percentage => Self::Count { min: 0, max: 100 }.read(text.strip_suffix('%').unwrap_or(text)),
             Self::Size { min, max } => {
                 let bytes =
@@ -147,6 +153,7 @@ impl Kind {
             Self::Texts(rule) => format!("a list, each {}", rule.allowed),
             Self::Choice(words) => words.join(", "),
             Self::Port | Self::ProtocolPort => "1 to 65535, 0 for any free port, or off".to_owned(),
+            Self::Fraction => "0 to 1, such as 0.01".to_owned(),
             Self::Percentage => "0 to 100, with or without %".to_owned(),
             Self::Count { min, max } => format!("an integer from {min} to {max}"),
             Self::Size { min, max } => {
@@ -209,6 +216,7 @@ impl Kind {
             Self::Choice(_) => "choice",
             Self::Port | Self::ProtocolPort => "port",
             Self::Count { .. } => "count",
+            Self::Fraction => "fraction",
             Self::Percentage => "percentage",
             Self::Size { .. } => "size",
             Self::Duration { .. } | Self::Seconds { .. } => "duration",

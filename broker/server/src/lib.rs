@@ -116,10 +116,9 @@ fn print(text: &str) -> Result<ExitCode, Failure> {
 fn nats_server(args: &[OsString], commit: &str) -> Result<ExitCode, Failure> {
     match nats_server::parse(args) {
         Ok(nats_server::Command::Run(options)) => run_broker(
-            config::with_pool_variables(*options).map_err(config_failure)?,
+            config::with_variables(*options).map_err(config_failure)?,
             Box::new(|options| {
-                config::with_pool_variables(nats_server::reload(options)?)
-                    .map_err(|failure| failure.to_string())
+                config::with_variables(nats_server::reload(options)?).map_err(|failure| failure.to_string())
             }),
             commit,
         ),

@@ -64,6 +64,7 @@ fn leaf_schema(kind: &Kind, is_optional: bool) -> Value {
         Kind::Choice(choices) => words(choices),
         Kind::Port | Kind::ProtocolPort => number(0, u16::MAX.into()),
         Kind::Count { min, max } => number(*min, *max),
+        Kind::Fraction => json!({"type": "number", "minimum": 0, "maximum": 1}),
         Kind::Percentage => json!({"anyOf": [number(0, 100), text("^[0-9]+%?$")]}),
         Kind::Size { .. } => text(SIZE),
         Kind::Duration { .. } => text(DURATION),

@@ -74,6 +74,7 @@ fn watched_files(options: &Options) -> Vec<&Path> {
         .flatten()
         .chain(cluster_files)
         .map(|file| file.as_path())
+        .chain(options.telemetry.files())
         .collect()
 }
 

@@ -33,6 +33,8 @@ pub enum StartError {
     Fixtures(String),
     #[error("{0}")]
     Issuer(String),
+    #[error(transparent)]
+    Telemetry(#[from] mainstem_otlp::BadSetting),
     /// A cluster node has lost part of its data, and must not participate with the remainder.
     #[error("{} is damaged: {what}", .directory.display())]
     Damaged { what: String, directory: PathBuf },
@@ -47,9 +49,12 @@ impl StartError {
             Self::Front(front_nats::StartError::Listen { source, .. })
             | Self::Ports(ports::StartError::Listen { source, .. })
             | Self::ListenForNodes { source, .. } => Exit::from_bind_error(source),
-            Self::Front(_) | Self::Ports(_) | Self::Tls(_) | Self::Fixtures(_) | Self::Issuer(_) => {
-                Exit::Config
-            }
+            Self::Front(_)
+            | Self::Ports(_)
+            | Self::Tls(_)
+            | Self::Fixtures(_)
+            | Self::Issuer(_)
+            | Self::Telemetry(_) => Exit::Config,
             Self::Admin(_) => Exit::Unavailable,
             Self::File { .. } => Exit::CannotCreate,
             Self::Threads(_) => Exit::OsError,

@@ -1,6 +1,7 @@
 //! The names of a node that has no `server_name`.
 
 use mainstem_config::options::{Options, Personality};
+use mainstem_otlp::NodeInfo;
 
 pub(super) fn host() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
@@ -13,6 +14,16 @@ pub(super) fn announced(options: &Options) -> String {
         // Nodes can share a host, and their names must differ.
         "" if is_member => format!("{}-{:06x}", host(), rand::random::<u32>() >> 8),
         name => name.to_owned(),
+    }
+}
+
+/// Describes this node in its spans and pushed metrics.
+pub(super) fn for_telemetry(options: &Options, announced: &str) -> NodeInfo {
+    let cluster = &options.cluster;
+    NodeInfo {
+        name: displayed(options, announced.to_owned()),
+        host: host(),
+        cluster: cluster.listen.as_ref().map(|_| cluster.name.clone()),
     }
 }
 

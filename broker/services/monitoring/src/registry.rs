@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 
 use crate::BoxFuture;
 use crate::health::{self, HealthCheck};
-use crate::metrics::{self, MetricSource};
+use crate::metrics::{self, Gatherer, MetricSource};
 use crate::reply::Reply;
 use crate::request::Request;
 
@@ -80,8 +80,14 @@ impl Registry {
         }
     }
 
+    /// Returns the metrics for callers outside HTTP. The gatherer does not see later registrations.
+    #[must_use]
+    pub fn gatherer(&self) -> Gatherer {
+        Gatherer::new(&self.metrics)
+    }
+
     pub(crate) fn metrics_handler(&self) -> Handler {
-        metrics::endpoint(self.metrics.clone())
+        metrics::endpoint(self.gatherer())
     }
 
     pub(crate) fn health_handler(&self) -> Handler {

@@ -19,7 +19,7 @@ pub fn encode(families: Vec<Family>) -> String {
     text
 }
 
-fn merge(families: Vec<Family>) -> BTreeMap<String, Family> {
+pub(super) fn merge(families: Vec<Family>) -> BTreeMap<String, Family> {
     let mut merged: BTreeMap<String, Family> = BTreeMap::new();
     for family in families.into_iter().filter(|family| !family.samples.is_empty()) {
         match merged.get_mut(family.name.as_ref()) {

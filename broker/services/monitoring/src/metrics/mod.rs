@@ -154,16 +154,39 @@ impl Source {
     }
 }
 
-pub(crate) fn endpoint(sources: Vec<Arc<dyn MetricSource>>) -> Handler {
-    let sources = sources.into_iter().map(|metrics| Source {
-        metrics,
-        offload: Offload::new(1),
-    });
-    let sources: Vec<_> = sources.map(Arc::new).collect();
-    handler(move |_| scrape(sources.clone()))
+/// Collects the process's metrics and those of a fixed list of sources.
+#[derive(Clone)]
+pub struct Gatherer(Vec<Arc<Source>>);
+
+impl Gatherer {
+    pub(crate) fn new(sources: &[Arc<dyn MetricSource>]) -> Self {
+        let sources = sources.iter().map(|metrics| Source {
+            metrics: Arc::clone(metrics),
+            offload: Offload::new(1),
+        });
+        Self(sources.map(Arc::new).collect())
+    }
+
+    /// Returns what a scrape would show: one family per name, and none without samples.
+    pub async fn gather(&self) -> Vec<Family> {
+        encode::merge(collect(self.0.clone()).await)
+            .into_values()
+            .collect()
+    }
 }
 
-async fn scrape(sources: Vec<Arc<Source>>) -> Reply {
+pub(crate) fn endpoint(gatherer: Gatherer) -> Handler {
+    handler(move |_| scrape(gatherer.clone()))
+}
+
+async fn scrape(gatherer: Gatherer) -> Reply {
+    Reply::Text {
+        content_type: encode::CONTENT_TYPE,
+        body: encode(collect(gatherer.0).await),
+    }
+}
+
+async fn collect(sources: Vec<Arc<Source>>) -> Vec<Family> {
     let mut families = process::families();
     let spawn = |source: Arc<Source>| tokio::spawn(source.collect());
     let tasks: Vec<_> = sources.into_iter().map(spawn).collect();
@@ -187,10 +210,7 @@ async fn scrape(sources: Vec<Arc<Source>>) -> Reply {
         )
         .with(&[], left_out_sources),
     ]);
-    Reply::Text {
-        content_type: encode::CONTENT_TYPE,
-        body: encode(families),
-    }
+    families
 }
 
 /// Keeps the first `max` samples, and returns the number dropped.

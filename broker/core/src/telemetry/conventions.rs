@@ -1,0 +1,119 @@
+//! The names, kinds and attributes of spans. They follow OpenTelemetry's messaging conventions, and `docs/tracing.md` lists them.
+
+/// The value of `messaging.system`.
+pub const MESSAGING_SYSTEM: &str = "mainstem";
+
+/// What the broker did with a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Operation {
+    Receive,
+    Commit,
+    Deliver,
+    /// The recipient has processed the message.
+    Ack,
+    /// The recipient asks for another delivery.
+    Nack,
+    /// The recipient refuses the message for good.
+    Reject,
+    DeadLetter,
+}
+
+/// OpenTelemetry's span kinds, as far as the broker uses them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SpanKind {
+    Internal,
+    Producer,
+    Consumer,
+}
+
+impl Operation {
+    /// The value of `messaging.operation.name`, and the start of the span's name.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Receive => "receive",
+            Self::Commit => "commit",
+            Self::Deliver => "deliver",
+            Self::Ack => "ack",
+            Self::Nack => "nack",
+            Self::Reject => "reject",
+            Self::DeadLetter => "dead_letter",
+        }
+    }
+
+    /// The value of `messaging.operation.type`. The conventions have none for storing a message.
+    pub fn operation_type(self) -> Option<&'static str> {
+        match self {
+            Self::Receive => Some("receive"),
+            Self::Commit => None,
+            Self::Deliver | Self::DeadLetter => Some("send"),
+            Self::Ack | Self::Nack | Self::Reject => Some("settle"),
+        }
+    }
+
+    pub fn kind(self) -> SpanKind {
+        match self {
+            Self::Receive => SpanKind::Consumer,
+            Self::Deliver | Self::DeadLetter => SpanKind::Producer,
+            Self::Commit | Self::Ack | Self::Nack | Self::Reject => SpanKind::Internal,
+        }
+    }
+}
+
+macro_rules! keys {
+    ($(#[$meta:meta])* $keys:ident { $($(#[$doc:meta])* $variant:ident = $name:literal,)* }) => {
+        $(#[$meta])*
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum $keys {
+            $($(#[$doc])* $variant,)*
+        }
+
+        impl $keys {
+            pub fn key(self) -> &'static str {
+                match self {
+                    $(Self::$variant => $name,)*
+                }
+            }
+        }
+    };
+}
+
+keys! {
+    /// The attributes whose values are text.
+    Text {
+        Account = "mainstem.account",
+        /// In lowercase: `nats`, `mqtt`, `amqp`, `stomp`, `kafka`, `http` or `leafnode`.
+        Protocol = "network.protocol.name",
+        /// A subject, stream, queue, exchange or topic.
+        Destination = "messaging.destination.name",
+        Partition = "messaging.destination.partition.id",
+        /// A durable consumer or subscription.
+        Subscription = "messaging.destination.subscription.name",
+        /// A queue group or consumer group.
+        ConsumerGroup = "messaging.consumer.group.name",
+        ClientId = "messaging.client.id",
+        ClientAddress = "client.address",
+        User = "user.name",
+        /// The message's subject, where the destination is something else.
+        Subject = "mainstem.subject",
+        Stream = "mainstem.stream",
+        /// Why a message was dead-lettered.
+        Reason = "mainstem.reason",
+        /// A result that is not an error, such as `duplicate`.
+        Outcome = "mainstem.outcome",
+        ErrorType = "error.type",
+    }
+}
+
+keys! {
+    /// The attributes whose values are integers.
+    Number {
+        BodySize = "messaging.message.body.size",
+        KafkaOffset = "messaging.kafka.offset",
+        Connection = "mainstem.connection.id",
+        Sequence = "mainstem.sequence",
+        /// 1 for the first delivery.
+        DeliveryCount = "mainstem.delivery.count",
+        /// The time from the commit to a delivery.
+        WaitMicros = "mainstem.delivery.wait_us",
+    }
+}

@@ -1,0 +1,58 @@
+//! Spans for distributed tracing: contexts, conventions, each account's cap and the queue to the exporter.
+//!
+//! Like the log, this state belongs to the process, so every layer reaches it without a handle. Nothing here waits, and nothing
+//! depends on OpenTelemetry's crates: `mainstem-otlp` converts and sends the spans.
+
+mod added;
+mod cap;
+mod client;
+mod context;
+mod conventions;
+mod drops;
+pub mod queue;
+mod receive;
+pub mod recent;
+mod sampling;
+mod settings;
+mod span;
+pub mod stored;
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, LazyLock};
+
+use arc_swap::ArcSwap;
+
+pub use added::{is_added_line, without_added};
+pub use client::{Client, HttpContext};
+pub use context::{SpanId, TRACEPARENT, TRACESTATE, TraceContext, TraceId, find_traceparent};
+pub use conventions::{MESSAGING_SYSTEM, Number, Operation, SpanKind, Text};
+pub use drops::DropReason;
+pub use receive::{Arrival, Receive, ReceiveError};
+pub(crate) use sampling::Sampler;
+pub use settings::{Ratio, SamplingRule, TRACE_ID_PLACEHOLDER, TraceSettings};
+pub use span::{Attribute, SpanBuilder, SpanRecord, now};
+
+static IS_ENABLED: AtomicBool = AtomicBool::new(false);
+static SETTINGS: LazyLock<ArcSwap<TraceSettings>> = LazyLock::new(ArcSwap::default);
+
+/// Whether spans are exported.
+#[inline]
+pub fn is_enabled() -> bool {
+    IS_ENABLED.load(Relaxed)
+}
+
+/// The current settings, also while no spans are exported.
+pub fn settings() -> Arc<TraceSettings> {
+    SETTINGS.load_full()
+}
+
+/// Like [`settings`], without writing to memory that other threads use. The guard must be short-lived.
+pub fn peek_settings() -> arc_swap::Guard<Arc<TraceSettings>> {
+    SETTINGS.load()
+}
+
+/// Replaces the settings. If `is_enabled`, the caller must empty the [`queue`].
+pub fn configure(settings: TraceSettings, is_enabled: bool) {
+    SETTINGS.store(Arc::new(settings));
+    IS_ENABLED.store(is_enabled, Relaxed);
+}

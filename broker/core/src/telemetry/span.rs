@@ -1,0 +1,169 @@
+//! Builds spans.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use super::{Number, Operation, SpanId, Text, TraceContext, TraceId, cap, queue};
+
+/// Longer attribute values are cut.
+const MAX_TEXT_BYTES: usize = 256;
+
+/// The clock of spans: nanoseconds since the Unix epoch.
+pub fn now() -> u64 {
+    let elapsed = SystemTime::now().duration_since(UNIX_EPOCH);
+    elapsed.unwrap_or_default().as_nanos() as u64
+}
+
+/// An attribute with its value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Attribute {
+    Text(Text, String),
+    Number(Number, u64),
+}
+
+/// A finished span.
+#[derive(Clone, Debug)]
+pub struct SpanRecord {
+    pub operation: Operation,
+    pub trace: TraceId,
+    pub id: SpanId,
+    pub parent: Option<SpanId>,
+    pub start: u64,
+    pub end: u64,
+    pub attributes: Vec<Attribute>,
+    names_destination: bool,
+}
+
+impl SpanRecord {
+    pub fn name(&self) -> String {
+        let operation = self.operation.name();
+        match self.text(Text::Destination).filter(|_| self.names_destination) {
+            Some(destination) => format!("{operation} {destination}"),
+            None => operation.to_owned(),
+        }
+    }
+
+    pub fn text(&self, wanted: Text) -> Option<&str> {
+        self.attributes.iter().find_map(|attribute| match attribute {
+            Attribute::Text(key, value) if *key == wanted => Some(value.as_str()),
+            _ => None,
+        })
+    }
+}
+
+/// A span that the account's cap has admitted. It is exported only if it is [finished](Self::finish).
+#[derive(Debug)]
+#[must_use]
+pub struct SpanBuilder {
+    record: Box<SpanRecord>,
+    flags: u8,
+}
+
+impl SpanBuilder {
+    /// Starts a child of `parent`, with a random ID. Returns `None` if tracing is off, `parent` is not sampled, or the account is
+    /// at its cap, which is counted as a drop.
+    #[cold]
+    pub fn start(operation: Operation, account: &str, parent: TraceContext) -> Option<Self> {
+        if !super::is_enabled() || !parent.is_sampled() || !cap::admit(account, parent.trace) {
+            return None;
+        }
+        let record = Box::new(SpanRecord {
+            operation,
+            trace: parent.trace,
+            id: SpanId::random(),
+            parent: Some(parent.span),
+            start: now(),
+            end: 0,
+            attributes: Vec::with_capacity(10),
+            names_destination: false,
+        });
+        let flags = parent.flags;
+        Some(Self { record, flags }.text(Text::Account, account))
+    }
+
+    /// Like [`start`](Self::start), for the span that a [generated](TraceContext::generate) context names. It has no parent.
+    pub fn start_root(operation: Operation, account: &str, context: TraceContext) -> Option<Self> {
+        Self::start(operation, account, context).map(Self::into_root)
+    }
+
+    /// Takes the place of the parent, which a generated context names.
+    pub fn into_root(mut self) -> Self {
+        self.record.id = self.record.parent.take().unwrap_or(self.record.id);
+        self
+    }
+
+    /// The parent of this span's children.
+    pub fn context(&self) -> TraceContext {
+        TraceContext {
+            trace: self.record.trace,
+            span: self.record.id,
+            flags: self.flags,
+        }
+    }
+
+    /// Replaces the random ID with a derived one.
+    pub fn id(mut self, id: SpanId) -> Self {
+        self.record.id = id;
+        self
+    }
+
+    /// Replaces the parent with another span of the trace.
+    pub(crate) fn child_of(mut self, parent: SpanId) -> Self {
+        self.record.parent = Some(parent);
+        self
+    }
+
+    /// Replaces the start with an earlier reading of [`now`].
+    pub fn since(mut self, start: u64) -> Self {
+        self.record.start = start;
+        self
+    }
+
+    /// Adds an attribute, unless `value` is empty. It must not come from a payload, a header or a credential.
+    pub fn text(mut self, key: Text, value: impl AsRef<[u8]>) -> Self {
+        let value = value.as_ref();
+        if !value.is_empty() {
+            self.record.attributes.push(Attribute::Text(key, bounded(value)));
+        }
+        self
+    }
+
+    pub fn number(mut self, key: Number, value: u64) -> Self {
+        self.record.attributes.push(Attribute::Number(key, value));
+        self
+    }
+
+    /// Sets the destination and adds it to the span's name. Only for names of which there are few: not for subjects or generated
+    /// queue names.
+    pub fn named_destination(mut self, name: impl AsRef<[u8]>) -> Self {
+        self.record.names_destination = true;
+        self.text(Text::Destination, name)
+    }
+
+    /// Marks the span as failed. `error_type` is one of a few short names, such as `timeout`.
+    pub fn error(self, error_type: &str) -> Self {
+        self.text(Text::ErrorType, error_type)
+    }
+
+    /// Ends the span now and queues it, or counts it as dropped. Never waits.
+    pub fn finish(mut self) {
+        self.record.end = now().max(self.record.start);
+        queue::push(self.record);
+    }
+}
+
+fn bounded(value: &[u8]) -> String {
+    let mut text = String::from_utf8_lossy(&value[..value.len().min(MAX_TEXT_BYTES)]).into_owned();
+    text.truncate(text.floor_char_boundary(MAX_TEXT_BYTES));
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn text_is_cut_to_valid_utf8() {
+        assert_eq!(bounded("€".repeat(100).as_bytes()), "€".repeat(85));
+        assert_eq!(bounded(&[0xff; 1000]), "\u{fffd}".repeat(85));
+    }
+}

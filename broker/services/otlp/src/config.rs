@@ -1,0 +1,131 @@
+//! The `telemetry` section of the configuration.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use mainstem_core::telemetry::TraceSettings;
+
+/// Where spans and metrics go.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TelemetryConfig {
+    pub enabled: bool,
+    /// With HTTP, a base to which each signal's path is appended.
+    pub endpoint: Option<String>,
+    pub protocol: Protocol,
+    /// `NAME=VALUE,...`, with percent-encoded values.
+    pub headers: Option<String>,
+    /// Holds more headers, separated by commas or line ends.
+    pub headers_file: Option<PathBuf>,
+    pub gzip: bool,
+    /// For one request.
+    pub timeout: Duration,
+    /// For one batch, with all its attempts.
+    pub retry_timeout: Duration,
+    pub tls: TlsFiles,
+    pub service_name: Option<String>,
+    /// Each is `NAME=VALUE`.
+    pub resource_attributes: Vec<String>,
+    pub traces: SignalConfig,
+    pub trace_settings: TraceSettings,
+    /// How long a span may wait for its batch to fill.
+    pub batch_delay: Duration,
+    pub metrics: SignalConfig,
+    pub metrics_interval: Duration,
+}
+
+/// What one signal does differently.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SignalConfig {
+    pub enabled: bool,
+    /// With HTTP, the entire URL.
+    pub endpoint: Option<String>,
+    pub protocol: Option<Protocol>,
+    pub headers: Option<String>,
+}
+
+/// PEM files for `https` endpoints.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TlsFiles {
+    pub ca_file: Option<PathBuf>,
+    pub cert_file: Option<PathBuf>,
+    pub key_file: Option<PathBuf>,
+}
+
+/// OTLP's transports.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Protocol {
+    Grpc,
+    #[default]
+    Http,
+}
+
+/// A kind of telemetry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Signal {
+    Traces,
+    Metrics,
+}
+
+impl Signal {
+    /// The name of its section, and the end of its HTTP path.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Traces => "traces",
+            Self::Metrics => "metrics",
+        }
+    }
+}
+
+impl TelemetryConfig {
+    pub(crate) fn signal(&self, signal: Signal) -> &SignalConfig {
+        match signal {
+            Signal::Traces => &self.traces,
+            Signal::Metrics => &self.metrics,
+        }
+    }
+
+    /// Returns the configured endpoint of `signal` if it is exported.
+    pub fn endpoint_of(&self, signal: Signal) -> Option<&str> {
+        let own = self.signal(signal);
+        let endpoint = own.endpoint.as_deref().or(self.endpoint.as_deref());
+        endpoint.filter(|_| self.enabled && own.enabled)
+    }
+
+    /// The files that a reload reads again.
+    pub fn files(&self) -> impl Iterator<Item = &Path> {
+        let TlsFiles {
+            ca_file,
+            cert_file,
+            key_file,
+        } = &self.tls;
+        [&self.headers_file, ca_file, cert_file, key_file]
+            .into_iter()
+            .filter_map(Option::as_deref)
+    }
+}
+
+impl Default for TelemetryConfig {
+    fn default() -> Self {
+        Self {
+            enabled: true,
+            endpoint: None,
+            protocol: Protocol::default(),
+            headers: None,
+            headers_file: None,
+            gzip: false,
+            timeout: Duration::from_secs(10),
+            retry_timeout: Duration::from_secs(30),
+            tls: TlsFiles::default(),
+            service_name: None,
+            resource_attributes: Vec::new(),
+            traces: SignalConfig {
+                enabled: true,
+                ..SignalConfig::default()
+            },
+            trace_settings: TraceSettings::default(),
+            batch_delay: Duration::from_secs(1),
+            metrics: SignalConfig::default(),
+            metrics_interval: Duration::from_secs(60),
+        }
+    }
+}

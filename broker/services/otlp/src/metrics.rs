@@ -1,0 +1,241 @@
+//! Pushes the metrics of `/metrics` at an interval, under the same names.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use mainstem_core::telemetry::now;
+use mainstem_monitoring::metrics::{Family, Gatherer, Kind, Sample, Value};
+use opentelemetry_proto::tonic::collector::metrics::v1::{
+    ExportMetricsServiceRequest, ExportMetricsServiceResponse,
+};
+use opentelemetry_proto::tonic::common::v1::KeyValue;
+use opentelemetry_proto::tonic::metrics::v1::metric::Data;
+use opentelemetry_proto::tonic::metrics::v1::{
+    AggregationTemporality, Gauge, Histogram, HistogramDataPoint, Metric, NumberDataPoint, ResourceMetrics,
+    ScopeMetrics, Sum, number_data_point,
+};
+use prost::Message as _;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+
+use crate::config::Signal;
+use crate::counts::Counts;
+use crate::link::Link;
+use crate::request::quote;
+use crate::resource::{scope, signed, text};
+
+/// Keeps requests below the 4 MiB that gRPC servers accept by default.
+const POINTS_PER_REQUEST: usize = 2_000;
+
+/// The period of cumulative values, in nanoseconds since the Unix epoch.
+#[derive(Clone, Copy)]
+struct Period {
+    start: u64,
+    end: u64,
+}
+
+/// Drops `sources_in_use` once it has gathered for the last time.
+pub(crate) async fn run(
+    mut link: Link,
+    gatherer: Gatherer,
+    counts: Arc<Counts>,
+    sources_in_use: watch::Receiver<()>,
+) {
+    let mut sources_in_use = Some(sources_in_use);
+    let start = now();
+    let mut last_push = Instant::now();
+    loop {
+        let orders = link.orders();
+        if orders.plan.target(Signal::Metrics).is_none() {
+            if orders.is_stopping {
+                return;
+            }
+            link.wait(std::future::pending()).await;
+            continue;
+        }
+        let due_at = last_push + orders.plan.config.metrics_interval;
+        if !orders.is_stopping && !link.wait(sleep_until(due_at)).await {
+            continue;
+        }
+        last_push = Instant::now();
+        let families = gatherer.gather().await;
+        sources_in_use.take_if(|_| orders.is_stopping);
+        push(&mut link, &families, Period { start, end: now() }, &counts).await;
+        if orders.is_stopping {
+            return;
+        }
+    }
+}
+
+async fn push(link: &mut Link, families: &[Family], period: Period, counts: &Counts) {
+    let mut unsent: u64 = families.iter().map(|family| family.samples.len() as u64).sum();
+    for parts in split(families) {
+        let points: u64 = parts.iter().map(|(_, samples)| samples.len() as u64).sum();
+        let message = ExportMetricsServiceRequest {
+            resource_metrics: vec![ResourceMetrics {
+                resource: Some(link.resource()),
+                scope_metrics: vec![ScopeMetrics {
+                    scope: Some(scope()),
+                    metrics: parts
+                        .iter()
+                        .map(|(family, samples)| convert(family, samples, period))
+                        .collect(),
+                    ..ScopeMetrics::default()
+                }],
+                ..ResourceMetrics::default()
+            }],
+        }
+        .encode_to_vec();
+        // The values are cumulative, so the next push makes up for the rest.
+        let Ok(response) = link.send(message.into()).await else {
+            break;
+        };
+        let response = ExportMetricsServiceResponse::decode(response).unwrap_or_default();
+        let partial = response.partial_success.unwrap_or_default();
+        let rejected = u64::try_from(partial.rejected_data_points)
+            .unwrap_or(0)
+            .min(points);
+        if rejected > 0 {
+            link.warn(&format!(
+                "it rejected {rejected} data points: {}",
+                quote(&partial.error_message)
+            ));
+        }
+        counts.points_exported.fetch_add(points - rejected, Relaxed);
+        unsent -= points - rejected;
+    }
+    counts.points_dropped.fetch_add(unsent, Relaxed);
+}
+
+/// Divides the samples among requests.
+fn split(families: &[Family]) -> Vec<Vec<(&Family, &[Sample])>> {
+    let mut requests: Vec<Vec<_>> = Vec::new();
+    let mut room = 0;
+    for family in families {
+        for samples in family.samples.chunks(POINTS_PER_REQUEST) {
+            match requests.last_mut().filter(|_| samples.len() <= room) {
+                Some(request) => request.push((family, samples)),
+                None => {
+                    requests.push(vec![(family, samples)]);
+                    room = POINTS_PER_REQUEST;
+                }
+            }
+            room -= samples.len();
+        }
+    }
+    requests
+}
+
+fn convert(family: &Family, samples: &[Sample], period: Period) -> Metric {
+    let numbers = || {
+        samples
+            .iter()
+            .filter_map(|sample| number_point(sample, period))
+            .collect()
+    };
+    let aggregation_temporality = AggregationTemporality::Cumulative.into();
+    let data = match family.kind {
+        Kind::Gauge => Data::Gauge(Gauge {
+            data_points: numbers(),
+        }),
+        Kind::Counter => Data::Sum(Sum {
+            data_points: numbers(),
+            aggregation_temporality,
+            is_monotonic: true,
+        }),
+        Kind::Histogram => Data::Histogram(Histogram {
+            data_points: samples
+                .iter()
+                .filter_map(|sample| histogram_point(sample, period))
+                .collect(),
+            aggregation_temporality,
+        }),
+    };
+    Metric {
+        name: family.name.to_string(),
+        description: family.help.to_string(),
+        data: Some(data),
+        ..Metric::default()
+    }
+}
+
+fn attributes(sample: &Sample) -> Vec<KeyValue> {
+    sample
+        .labels
+        .iter()
+        .map(|(name, value)| text(name.as_ref(), value.as_ref()))
+        .collect()
+}
+
+fn number_point(sample: &Sample, period: Period) -> Option<NumberDataPoint> {
+    let value = match sample.value {
+        Value::Integer(value) => number_data_point::Value::AsInt(signed(value)),
+        Value::Float(value) => number_data_point::Value::AsDouble(value),
+        Value::Histogram(_) => return None,
+    };
+    Some(NumberDataPoint {
+        attributes: attributes(sample),
+        start_time_unix_nano: period.start,
+        time_unix_nano: period.end,
+        value: Some(value),
+        ..NumberDataPoint::default()
+    })
+}
+
+/// Unlike Prometheus' buckets, OTLP's do not include the lower ones.
+fn histogram_point(sample: &Sample, period: Period) -> Option<HistogramDataPoint> {
+    let Value::Histogram(histogram) = &sample.value else {
+        return None;
+    };
+    let totals = histogram
+        .buckets
+        .iter()
+        .map(|(_, total)| *total)
+        .chain([histogram.count]);
+    let mut count = 0;
+    let bucket_counts = totals
+        .map(|total| {
+            // The totals are not read at one instant.
+            let own = total.saturating_sub(count);
+            count += own;
+            own
+        })
+        .collect();
+    Some(HistogramDataPoint {
+        attributes: attributes(sample),
+        start_time_unix_nano: period.start,
+        time_unix_nano: period.end,
+        count,
+        sum: Some(histogram.sum),
+        bucket_counts,
+        explicit_bounds: histogram.buckets.iter().map(|(bound, _)| *bound).collect(),
+        ..HistogramDataPoint::default()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn buckets_count_only_their_own_values() {
+        let histogram = mainstem_monitoring::metrics::Histogram {
+            buckets: vec![(0.1, 2), (1.0, 2), (10.0, 5)],
+            sum: 40.0,
+            count: 6,
+        };
+        let family = Family::histogram("h", "").with(&[], histogram);
+        let point = histogram_point(&family.samples[0], Period { start: 1, end: 2 }).unwrap();
+        assert_eq!(point.bucket_counts, [2, 0, 3, 1]);
+        assert_eq!((point.count, point.explicit_bounds), (6, vec![0.1, 1.0, 10.0]));
+    }
+
+    #[test]
+    fn requests_are_bounded_and_lose_no_sample() {
+        let family = |samples| (0..samples).fold(Family::gauge("g", ""), |family, _| family.with(&[], 1_u64));
+        let families = [10, 0, 4_500, 1_500, 1].map(family);
+        let points = |parts: &Vec<(&Family, &[Sample])>| parts.iter().map(|(_, samples)| samples.len()).sum();
+        let sizes: Vec<usize> = split(&families).iter().map(points).collect();
+        assert_eq!(sizes, [10, 2_000, 2_000, 2_000, 1]);
+    }
+}

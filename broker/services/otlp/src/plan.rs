@@ -1,0 +1,219 @@
+//! Turns the configuration into everything that a request needs, and reads its files.
+
+use std::sync::Arc;
+
+use hyper::header::{self, HeaderName, HeaderValue};
+use hyper::{HeaderMap, Uri};
+use rustls::{ClientConfig, RootCertStore};
+
+use crate::config::{Protocol, Signal, TelemetryConfig, TlsFiles};
+
+/// A setting that cannot be used. The text never has a header's value.
+#[derive(Debug, thiserror::Error)]
+#[error("{key}: {text}")]
+pub struct BadSetting {
+    pub key: String,
+    pub text: String,
+}
+
+impl BadSetting {
+    fn new(key: &str, text: impl ToString) -> Self {
+        Self {
+            key: format!("telemetry.{key}"),
+            text: text.to_string(),
+        }
+    }
+}
+
+/// A configuration that is known to be usable.
+pub struct Plan {
+    pub(crate) config: TelemetryConfig,
+    traces: Option<Target>,
+    metrics: Option<Target>,
+}
+
+/// Where one signal goes.
+pub(crate) struct Target {
+    pub(crate) url: Uri,
+    pub(crate) protocol: Protocol,
+    pub(crate) headers: HeaderMap,
+    pub(crate) tls: Arc<ClientConfig>,
+}
+
+impl Plan {
+    /// # Errors
+    /// A signal is exported, and its URL, headers or certificates are unusable.
+    pub fn load(config: &TelemetryConfig) -> Result<Self, BadSetting> {
+        let load = |signal| {
+            let endpoint = config.endpoint_of(signal);
+            endpoint
+                .map(|endpoint| Target::load(config, signal, endpoint))
+                .transpose()
+        };
+        Ok(Self {
+            traces: load(Signal::Traces)?,
+            metrics: load(Signal::Metrics)?,
+            config: config.clone(),
+        })
+    }
+
+    pub(crate) fn target(&self, signal: Signal) -> Option<&Target> {
+        match signal {
+            Signal::Traces => self.traces.as_ref(),
+            Signal::Metrics => self.metrics.as_ref(),
+        }
+    }
+}
+
+impl Target {
+    fn load(config: &TelemetryConfig, signal: Signal, endpoint: &str) -> Result<Self, BadSetting> {
+        let own = config.signal(signal);
+        let own_key = |name: &str| format!("{}.{name}", signal.name());
+        let protocol = own.protocol.unwrap_or(config.protocol);
+        let base = endpoint.trim_end_matches('/');
+        let url = match (protocol, signal) {
+            (Protocol::Http, _) if own.endpoint.is_some() => endpoint.to_owned(),
+            (Protocol::Http, _) => format!("{base}/v1/{}", signal.name()),
+            (Protocol::Grpc, Signal::Traces) => {
+                format!("{base}/opentelemetry.proto.collector.trace.v1.TraceService/Export")
+            }
+            (Protocol::Grpc, Signal::Metrics) => {
+                format!("{base}/opentelemetry.proto.collector.metrics.v1.MetricsService/Export")
+            }
+        };
+        let url_key = if own.endpoint.is_some() {
+            own_key("endpoint")
+        } else {
+            "endpoint".to_owned()
+        };
+        let url: Uri = url.parse().map_err(|error| BadSetting::new(&url_key, error))?;
+
+        let file = config
+            .headers_file
+            .as_deref()
+            .map(mainstem_text::secret::read_file);
+        let file = file
+            .transpose()
+            .map_err(|error| BadSetting::new("headers_file", error))?;
+        let lists = match &own.headers {
+            Some(list) => vec![(own_key("headers"), Some(list))],
+            None => vec![
+                ("headers".to_owned(), config.headers.as_ref()),
+                ("headers_file".to_owned(), file.as_ref()),
+            ],
+        };
+        let mut headers = HeaderMap::new();
+        for (key, list) in lists {
+            add_headers(&mut headers, list.map_or("", String::as_str))
+                .map_err(|error| BadSetting::new(&key, error))?;
+        }
+
+        let mut tls = if url.scheme_str() == Some("https") {
+            load_tls(&config.tls)?
+        } else {
+            trust_nobody()?
+        };
+        if protocol == Protocol::Grpc {
+            tls.alpn_protocols = vec![b"h2".to_vec()];
+        }
+        Ok(Self {
+            url,
+            protocol,
+            headers,
+            tls: Arc::new(tls),
+        })
+    }
+}
+
+fn add_headers(headers: &mut HeaderMap, list: &str) -> Result<(), String> {
+    let items = list.split([',', '\n']).filter(|item| !item.trim().is_empty());
+    for (number, item) in (1..).zip(items) {
+        let parse = |(name, value): (&str, &str)| {
+            let value: Vec<u8> = percent_encoding::percent_decode_str(value.trim()).collect();
+            Some((
+                HeaderName::try_from(name.trim()).ok()?,
+                HeaderValue::try_from(value).ok()?,
+            ))
+        };
+        let Some((name, mut value)) = item.split_once('=').and_then(parse) else {
+            return Err(format!(
+                "header {number} is malformed; allowed: NAME=VALUE, separated by commas"
+            ));
+        };
+        let framing = [
+            header::CONTENT_TYPE,
+            header::CONTENT_LENGTH,
+            header::CONTENT_ENCODING,
+            header::TRANSFER_ENCODING,
+        ];
+        if framing.contains(&name) {
+            return Err(format!("the exporter sets {name} itself"));
+        }
+        value.set_sensitive(true);
+        headers
+            .try_insert(name, value)
+            .map_err(|error| error.to_string())?;
+    }
+    Ok(())
+}
+
+fn load_tls(files: &TlsFiles) -> Result<ClientConfig, BadSetting> {
+    let identity = match (files.cert_file.as_deref(), files.key_file.as_deref()) {
+        (Some(_), None) => return Err(BadSetting::new("tls.cert_file", "also requires key_file")),
+        (None, Some(_)) => return Err(BadSetting::new("tls.key_file", "also requires cert_file")),
+        (cert, key) => cert.zip(key),
+    };
+    mainstem_net::tls::client_config(files.ca_file.as_deref(), identity)
+        .map(Arc::unwrap_or_clone)
+        .map_err(|error| BadSetting::new(&format!("tls.{}", error.setting()), error))
+}
+
+/// The connector needs a TLS configuration even for `http`, and the system may have no CAs.
+fn trust_nobody() -> Result<ClientConfig, BadSetting> {
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+    let builder = builder.map_err(|error| BadSetting::new("tls", error))?;
+    Ok(builder
+        .with_root_certificates(RootCertStore::empty())
+        .with_no_client_auth())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_shared_endpoint_gets_the_signals_path() {
+        let mut config = TelemetryConfig {
+            endpoint: Some("http://localhost:1/base/".into()),
+            ..TelemetryConfig::default()
+        };
+        config.metrics.endpoint = Some("http://localhost:2/own".into());
+        assert!(Plan::load(&config).unwrap().metrics.is_none());
+        config.metrics.enabled = true;
+        let plan = Plan::load(&config).unwrap();
+        assert_eq!(plan.traces.unwrap().url, "http://localhost:1/base/v1/traces");
+        assert_eq!(plan.metrics.unwrap().url, "http://localhost:2/own");
+    }
+
+    #[test]
+    fn headers_are_decoded_and_errors_do_not_quote_them() {
+        let mut headers = HeaderMap::new();
+        add_headers(&mut headers, "Authorization = Basic%20YQ== ,b=%2C\r\nc=\n").unwrap();
+        assert_eq!(
+            [&headers["authorization"], &headers["b"], &headers["c"]],
+            ["Basic YQ==", ",", ""]
+        );
+        for list in [
+            "s3cret",
+            "a=s3cret%0D%0Ab: c",
+            "Bearer s3cret=",
+            "content-length=s3cret",
+        ] {
+            assert!(
+                !add_headers(&mut headers, list).unwrap_err().contains("s3cret"),
+                "{list}"
+            );
+        }
+    }
+}

@@ -1,0 +1,247 @@
+//! One request to a collector, over HTTP/1.1 or as a unary gRPC call.
+
+use std::error::Error;
+use std::io::{Read as _, Write as _};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use flate2::Compression;
+use flate2::read::GzDecoder;
+use flate2::write::GzEncoder;
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::header::{CONTENT_ENCODING, CONTENT_TYPE, RETRY_AFTER, TE, USER_AGENT};
+use hyper::{HeaderMap, Request, StatusCode};
+use hyper_rustls::HttpsConnector;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::TokioExecutor;
+
+use crate::config::Protocol;
+use crate::plan::Target;
+
+const MAX_RESPONSE_BYTES: usize = 64 << 10;
+/// A collector's explanation is cut to this length for the log.
+const MAX_MESSAGE_CHARS: usize = 200;
+/// The flag and the length before a gRPC message.
+const GRPC_PREFIX_BYTES: usize = 5;
+/// CANCELLED, DEADLINE_EXCEEDED, ABORTED, OUT_OF_RANGE, UNAVAILABLE and DATA_LOSS.
+const TRANSIENT_GRPC_CODES: [&str; 6] = ["1", "4", "10", "11", "14", "15"];
+const RESOURCE_EXHAUSTED: &str = "8";
+
+pub(crate) type Client = hyper_util::client::legacy::Client<HttpsConnector<HttpConnector>, Full<Bytes>>;
+
+/// Why a collector did not take a request.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Failure {
+    pub(crate) cause: String,
+    /// The least time to wait before another attempt; `None` if it would fail too.
+    pub(crate) retry_after: Option<Duration>,
+}
+
+impl Failure {
+    pub(crate) fn transient(cause: String) -> Self {
+        Self {
+            cause,
+            retry_after: Some(Duration::ZERO),
+        }
+    }
+
+    pub(crate) fn permanent(cause: String) -> Self {
+        Self {
+            cause,
+            retry_after: None,
+        }
+    }
+}
+
+/// Returns a client that keeps its connection open, without any timer.
+pub(crate) fn client(target: &Target) -> Client {
+    let mut tcp = HttpConnector::new();
+    tcp.enforce_http(false);
+    tcp.set_nodelay(true);
+    hyper_util::client::legacy::Client::builder(TokioExecutor::new())
+        .http2_only(target.protocol == Protocol::Grpc)
+        .build(HttpsConnector::from((tcp, Arc::clone(&target.tls))))
+}
+
+/// Sends an encoded message, and returns the encoded response. Follows no redirects.
+pub(crate) async fn send(
+    client: &Client,
+    target: &Target,
+    message: &Bytes,
+    gzip: bool,
+) -> Result<Bytes, Failure> {
+    let exchange = async {
+        let response = client.request(build(target, message, gzip)?).await?;
+        let (head, body) = response.into_parts();
+        // An error page may be large.
+        let body = if head.status.is_success() {
+            Some(Limited::new(body, MAX_RESPONSE_BYTES).collect().await?)
+        } else {
+            None
+        };
+        Ok::<_, Box<dyn Error + Send + Sync>>((head, body))
+    };
+    let (head, body) = exchange
+        .await
+        .map_err(|error| Failure::transient(describe(&*error)))?;
+    let Some(body) = body else {
+        return Err(http_failure(head.status, &head.headers));
+    };
+    // A viewer's port answers any path with its page.
+    if text(&head.headers, CONTENT_TYPE.as_str()).is_some_and(|kind| kind.starts_with("text/html")) {
+        return Err(Failure::permanent("the response is a web page".to_owned()));
+    }
+    if target.protocol == Protocol::Http {
+        return Ok(body.to_bytes());
+    }
+    // A response without a message has its status in the headers.
+    check_grpc_status(body.trailers().unwrap_or(&head.headers))?;
+    Ok(grpc_message(&body.to_bytes()).unwrap_or_default())
+}
+
+fn build(
+    target: &Target,
+    message: &Bytes,
+    gzip: bool,
+) -> Result<Request<Full<Bytes>>, Box<dyn Error + Send + Sync>> {
+    let mut body = message.clone();
+    if gzip {
+        let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+        encoder.write_all(message)?;
+        body = encoder.finish()?.into();
+    }
+    let builder =
+        Request::post(&target.url).header(USER_AGENT, concat!("mainstem/", env!("CARGO_PKG_VERSION")));
+    let (mut builder, encoding_header) = match target.protocol {
+        Protocol::Http => (
+            builder.header(CONTENT_TYPE, "application/x-protobuf"),
+            CONTENT_ENCODING.as_str(),
+        ),
+        Protocol::Grpc => {
+            let length = u32::try_from(body.len())?.to_be_bytes();
+            body = [&[u8::from(gzip)][..], &length, &body].concat().into();
+            (
+                builder
+                    .header(CONTENT_TYPE, "application/grpc")
+                    .header(TE, "trailers"),
+                "grpc-encoding",
+            )
+        }
+    };
+    if gzip {
+        builder = builder.header(encoding_header, "gzip");
+    }
+    let mut request = builder.body(Full::new(body))?;
+    request.headers_mut().extend(target.headers.clone());
+    Ok(request)
+}
+
+fn http_failure(status: StatusCode, headers: &HeaderMap) -> Failure {
+    let seconds = text(headers, RETRY_AFTER.as_str()).and_then(|seconds| seconds.parse::<u32>().ok());
+    Failure {
+        cause: format!("HTTP status {status}"),
+        retry_after: matches!(status.as_u16(), 429 | 502..=504)
+            .then(|| Duration::from_secs(seconds.unwrap_or(0).into())),
+    }
+}
+
+fn check_grpc_status(headers: &HeaderMap) -> Result<(), Failure> {
+    let code = match text(headers, "grpc-status") {
+        Some("0") => return Ok(()),
+        Some(code) => code,
+        None => return Err(Failure::permanent("the response has no gRPC status".to_owned())),
+    };
+    let message = percent_encoding::percent_decode_str(text(headers, "grpc-message").unwrap_or_default());
+    let cause = quote(&format!("gRPC status {code} {}", message.decode_utf8_lossy()));
+    // A collector that can recover from exhaustion adds `RetryInfo`. Without details, the request is too large.
+    let is_throttled = code == RESOURCE_EXHAUSTED && headers.contains_key("grpc-status-details-bin");
+    if is_throttled || TRANSIENT_GRPC_CODES.contains(&code) {
+        Err(Failure::transient(cause))
+    } else {
+        Err(Failure::permanent(cause))
+    }
+}
+
+/// Unwraps a response. A server may compress it if the request was compressed.
+fn grpc_message(body: &[u8]) -> Option<Bytes> {
+    let (prefix, message) = body.split_at_checked(GRPC_PREFIX_BYTES)?;
+    if prefix[0] == 0 {
+        return Some(Bytes::copy_from_slice(message));
+    }
+    let mut plain = Vec::new();
+    GzDecoder::new(message)
+        .take(MAX_RESPONSE_BYTES as u64)
+        .read_to_end(&mut plain)
+        .ok()?;
+    Some(plain.into())
+}
+
+fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    headers.get(name)?.to_str().ok()
+}
+
+/// Makes a collector's text safe for the log.
+pub(crate) fn quote(text: &str) -> String {
+    let printable = |c: char| if c.is_control() { ' ' } else { c };
+    text.trim()
+        .chars()
+        .take(MAX_MESSAGE_CHARS)
+        .map(printable)
+        .collect()
+}
+
+/// Hyper's outermost error says only at which step it failed.
+fn describe(error: &(dyn Error + 'static)) -> String {
+    let causes: Vec<String> = std::iter::successors(Some(error), |&error| error.source())
+        .map(ToString::to_string)
+        .collect();
+    quote(&causes.join(": "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn headers(pairs: &[(&'static str, &str)]) -> HeaderMap {
+        pairs
+            .iter()
+            .map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()))
+            .collect()
+    }
+
+    #[test]
+    fn only_transient_statuses_are_retried() {
+        let http = |status, after| {
+            http_failure(
+                StatusCode::from_u16(status).unwrap(),
+                &headers(&[("retry-after", after)]),
+            )
+            .retry_after
+        };
+        assert_eq!(http(429, "7"), Some(Duration::from_secs(7)));
+        assert_eq!(http(503, "99999999999999999999"), Some(Duration::ZERO));
+        assert_eq!([http(302, "1"), http(400, "1"), http(500, "1")], [None; 3]);
+
+        let is_retried = |pairs: &[_]| {
+            check_grpc_status(&headers(pairs))
+                .unwrap_err()
+                .retry_after
+                .is_some()
+        };
+        assert!(is_retried(&[("grpc-status", "14")]));
+        assert!(is_retried(&[
+            ("grpc-status", "8"),
+            ("grpc-status-details-bin", "AA")
+        ]));
+        assert!(
+            !is_retried(&[("grpc-status", "8")]) && !is_retried(&[("grpc-status", "3")]) && !is_retried(&[])
+        );
+    }
+
+    #[test]
+    fn a_collectors_text_stays_on_one_line() {
+        let failure = check_grpc_status(&headers(&[("grpc-status", "3"), ("grpc-message", "a%0Ab%1B")]));
+        assert_eq!(failure.unwrap_err().cause, "gRPC status 3 a b ");
+    }
+}

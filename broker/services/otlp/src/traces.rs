@@ -1,0 +1,116 @@
+//! Sends the core's queue of spans in batches, one request at a time.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use mainstem_core::telemetry::{Attribute, DropReason, MESSAGING_SYSTEM, SpanKind, SpanRecord, Text, queue};
+use opentelemetry_proto::tonic::collector::trace::v1::{
+    ExportTraceServiceRequest, ExportTraceServiceResponse,
+};
+use opentelemetry_proto::tonic::trace::v1::status::StatusCode;
+use opentelemetry_proto::tonic::trace::v1::{ResourceSpans, ScopeSpans, Span, Status, span};
+use prost::Message as _;
+use tokio::time::timeout;
+
+use crate::counts::Counts;
+use crate::link::Link;
+use crate::request::quote;
+use crate::resource::{number, scope, text};
+
+/// The W3C flag in a span's `flags`.
+const SAMPLED: u32 = 1;
+
+pub(crate) async fn run(mut link: Link, counts: Arc<Counts>) {
+    loop {
+        let orders = link.orders();
+        if !orders.is_stopping {
+            let is_due = async {
+                queue::has_span().await;
+                // A timeout sends a smaller batch.
+                let _ = timeout(orders.plan.config.batch_delay, queue::has_batch()).await;
+            };
+            if !link.wait(is_due).await {
+                continue;
+            }
+        }
+        let batch = queue::take_batch();
+        if !batch.is_empty() {
+            export(&mut link, batch, &counts).await;
+        } else if orders.is_stopping {
+            return;
+        } else {
+            // A span is counted just before it can be taken.
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
+async fn export(link: &mut Link, batch: Vec<SpanRecord>, counts: &Counts) {
+    let spans = batch.len() as u64;
+    counts.spans_in_flight.store(spans, Relaxed);
+    let message = ExportTraceServiceRequest {
+        resource_spans: vec![ResourceSpans {
+            resource: Some(link.resource()),
+            scope_spans: vec![ScopeSpans {
+                scope: Some(scope()),
+                spans: batch.into_iter().map(convert).collect(),
+                ..ScopeSpans::default()
+            }],
+            ..ResourceSpans::default()
+        }],
+    }
+    .encode_to_vec();
+    match link.send(message.into()).await {
+        Ok(response) => {
+            let response = ExportTraceServiceResponse::decode(response).unwrap_or_default();
+            let partial = response.partial_success.unwrap_or_default();
+            let rejected = u64::try_from(partial.rejected_spans).unwrap_or(0).min(spans);
+            DropReason::Rejected.report_with(rejected, Some(&quote(&partial.error_message)));
+            counts.spans_exported.fetch_add(spans - rejected, Relaxed);
+        }
+        Err(failure) => DropReason::ExportFailed.report_with(spans, Some(&failure.cause)),
+    }
+    counts.spans_in_flight.store(0, Relaxed);
+}
+
+fn convert(record: SpanRecord) -> Span {
+    let operation = record.operation;
+    let name = record.name();
+    let status = record.text(Text::ErrorType).map(|error| Status {
+        message: error.to_owned(),
+        code: StatusCode::Error.into(),
+    });
+    let mut attributes = Vec::with_capacity(record.attributes.len() + 3);
+    attributes.push(text("messaging.system", MESSAGING_SYSTEM));
+    attributes.push(text("messaging.operation.name", operation.name()));
+    attributes.extend(
+        operation
+            .operation_type()
+            .map(|name| text("messaging.operation.type", name)),
+    );
+    attributes.extend(record.attributes.into_iter().map(|attribute| match attribute {
+        Attribute::Text(key, value) => text(key.key(), value),
+        Attribute::Number(key, value) => number(key.key(), value),
+    }));
+    let kind = match operation.kind() {
+        SpanKind::Internal => span::SpanKind::Internal,
+        SpanKind::Producer => span::SpanKind::Producer,
+        SpanKind::Consumer => span::SpanKind::Consumer,
+    };
+    Span {
+        trace_id: record.trace.0.to_be_bytes().into(),
+        span_id: record.id.0.to_be_bytes().into(),
+        parent_span_id: record
+            .parent
+            .map(|id| id.0.to_be_bytes().into())
+            .unwrap_or_default(),
+        flags: SAMPLED,
+        name,
+        kind: kind.into(),
+        start_time_unix_nano: record.start,
+        end_time_unix_nano: record.end,
+        attributes,
+        status,
+        ..Span::default()
+    }
+}

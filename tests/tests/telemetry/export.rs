@@ -1,0 +1,282 @@
+//! The exporter: transports, TLS, variables, reloads, failing collectors, the cap and pushed metrics.
+
+use std::fs;
+use std::ops::Range;
+
+use anyhow::{Context, Result};
+use mainstem_tests::operator::until;
+use mainstem_tests::otlp::{Mode, Receiver, Span, traceparent};
+use mainstem_tests::server::{Launch, Server};
+use mainstem_tests::wire::Wire;
+use mainstem_tests::{binaries, watch};
+use rustix::process::Signal;
+
+use crate::certificates::CertificateAuthority;
+
+const PARENT: &str = "00f067aa0ba902b7";
+const EXPORTED: &str = "mainstem_spans_exported_total";
+
+fn trace_id(number: u32) -> String {
+    format!("{number:032x}")
+}
+
+fn of_trace(number: u32) -> impl Fn(&Span) -> bool {
+    move |span| span.trace_id == trace_id(number)
+}
+
+fn yaml(endpoint: &str, keys: &str, traces: &str) -> String {
+    format!(
+        "streams: {{enabled: false}}\ntelemetry: {{endpoint: '{endpoint}', traces: {{batch_delay: 10ms, {traces}}}, {keys}}}\n"
+    )
+}
+
+/// Returns each protocol with its endpoint.
+fn transports(receiver: &Receiver) -> [(&'static str, String); 2] {
+    [
+        ("grpc", receiver.grpc_endpoint()),
+        ("http/protobuf", receiver.http_endpoint()),
+    ]
+}
+
+/// Publishes a message that nobody receives, and so makes one span, in each of `traces`. Returns once they are processed.
+async fn publish_as(server: &Server, login: &str, traces: Range<u32>) -> Result<()> {
+    let mut wire = Wire::login(server.nats_address()?, login).await?;
+    let command = |number| {
+        let headers = format!(
+            "NATS/1.0\r\ntraceparent: {}\r\n\r\n",
+            traceparent(&trace_id(number), PARENT)
+        );
+        format!("HPUB orders {0} {0}\r\n{headers}\r\n", headers.len())
+    };
+    wire.send(traces.map(command).collect::<String>()).await?;
+    wire.round_trip().await.map(drop)
+}
+
+async fn publish(server: &Server, trace: u32) -> Result<()> {
+    publish_as(server, "", trace..trace + 1).await
+}
+
+async fn reload(server: &Server, yaml: &str) -> Result<()> {
+    let reloads = || server.log().matches("Reloaded server configuration").count();
+    let before = reloads();
+    fs::write(server.dir().join("mainstem.yaml"), yaml)?;
+    server.signal(Signal::HUP)?;
+    until("the reload is logged", async || {
+        Ok((reloads() > before).then_some(()))
+    })
+    .await
+}
+
+fn dropped(reason: &str) -> String {
+    format!("mainstem_spans_dropped_total{{reason=\"{reason}\"}}")
+}
+
+fn metric(server: &Server, name: &str) -> Result<u32> {
+    let metrics = watch::get_text(server, "/metrics")?;
+    let value = metrics.lines().find_map(|line| line.strip_prefix(name));
+    Ok(value.context("no such metric")?.trim().parse()?)
+}
+
+async fn until_metric(server: &Server, name: &str, value: u32) -> Result<()> {
+    watch::until_metric(server, &format!("{name} {value}")).await
+}
+
+#[tokio::test]
+async fn both_transports_use_mutual_tls_headers_and_gzip() -> Result<()> {
+    let authority = CertificateAuthority::new()?;
+    let [ca, cert, key] = ["ca.pem", "server.pem", "server.key"].map(|name| authority.path(name));
+    let receiver = Receiver::start_tls(&cert, &key, Some(&ca))?;
+    let headers = authority.path("headers");
+    fs::write(&headers, "authorization=Bearer%20s3cret\n")?;
+    let keys = |protocol: &str, tls: &str| {
+        format!(
+            "protocol: {protocol}, compression: gzip, retry_timeout: 0, headers: tenant=a, headers_file: {headers:?}, tls: {{{tls}}}"
+        )
+    };
+    let identity = format!("cert_file: {cert:?}, key_file: {key:?}");
+    let stranger = CertificateAuthority::new()?;
+    let server = watch::start_with_yaml("streams: {enabled: false}")?;
+    for (round, (protocol, endpoint)) in (1..).zip(transports(&receiver)) {
+        // The broker does not trust the collector, and then the collector does not trust the broker.
+        let bad_tls = [
+            format!("ca_file: {:?}, {identity}", stranger.path("ca.pem")),
+            format!("ca_file: {ca:?}"),
+        ];
+        for (failures, tls) in (2 * round - 1..).zip(bad_tls) {
+            reload(&server, &yaml(&endpoint, &keys(protocol, &tls), "")).await?;
+            publish(&server, 99).await?;
+            until_metric(&server, &dropped("export_failed"), failures).await?;
+        }
+        let tls = format!("ca_file: {ca:?}, {identity}");
+        reload(&server, &yaml(&endpoint, &keys(protocol, &tls), "")).await?;
+        publish(&server, round).await?;
+        let span = receiver.await_span(of_trace(round)).await?;
+        assert_eq!((span.parent_id.as_str(), span.operation()), (PARENT, "receive"));
+        assert_eq!(
+            [span.text("service.name"), span.text("messaging.system")],
+            ["mainstem"; 2]
+        );
+        let request = receiver.await_request(|_| true).await?;
+        assert!(protocol.starts_with(request["transport"].as_str().unwrap()));
+        assert_eq!(request["headers"]["authorization"], "Bearer s3cret");
+        assert_eq!(request["headers"]["tenant"], "a");
+        until_metric(&server, EXPORTED, round).await?;
+    }
+    assert_eq!(receiver.requests().len(), 2);
+    assert_eq!(receiver.requests()[1]["headers"]["content-encoding"], "gzip");
+    let log = server.log();
+    assert!(
+        log.contains("invalid peer certificate") && !log.contains("s3cret"),
+        "{log}"
+    );
+    Ok(())
+}
+
+#[tokio::test]
+async fn standard_variables_work_in_both_modes_and_shutdown_flushes() -> Result<()> {
+    let receiver = Receiver::start()?;
+    let broker = binaries::broker()?;
+    let launches = [
+        Launch::serve(&broker, "streams: {enabled: false}")?,
+        Launch::nats_server(&broker, "")?,
+    ];
+    for (trace, launch) in (1..).zip(launches) {
+        let mut server = launch
+            .env("OTEL_EXPORTER_OTLP_ENDPOINT", receiver.grpc_endpoint())
+            .env("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc")
+            .env("OTEL_EXPORTER_OTLP_TIMEOUT", "soon")
+            .env("OTEL_SERVICE_NAME", "bus")
+            .env("OTEL_RESOURCE_ATTRIBUTES", "service.name=other,region=eu%20west")
+            .env("OTEL_BSP_SCHEDULE_DELAY", "3600000")
+            .start()?;
+        server.await_log("OTEL_EXPORTER_OTLP_TIMEOUT")?;
+        publish(&server, trace).await?;
+        assert!(!receiver.spans().iter().any(of_trace(trace)));
+        server.signal(Signal::TERM)?;
+        assert!(server.await_exit()?.success());
+        let span = receiver.await_span(of_trace(trace)).await?;
+        assert_eq!(
+            [span.text("service.name"), span.text("region")],
+            ["bus", "eu west"]
+        );
+        assert_ne!(span.text("service.instance.id"), "");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn transient_failures_are_retried_and_rejections_are_counted() -> Result<()> {
+    let mut receiver = Receiver::start()?;
+    let server = watch::start_with_yaml("streams: {enabled: false}")?;
+    for (round, (protocol, endpoint)) in (1..).zip(transports(&receiver)) {
+        reload(
+            &server,
+            &yaml(&endpoint, &format!("protocol: {protocol}, retry_timeout: 1h"), ""),
+        )
+        .await?;
+        let before = receiver.requests().len();
+        receiver.set_mode(Mode::Refuse).await?;
+        publish(&server, round).await?;
+        until("the request is refused", async || {
+            Ok((receiver.requests().len() > before).then_some(()))
+        })
+        .await?;
+        receiver.set_mode(Mode::Accept).await?;
+        until_metric(&server, EXPORTED, round).await?;
+
+        for (mode, reason) in [(Mode::Reject, "export_failed"), (Mode::Partial, "rejected")] {
+            receiver.set_mode(mode).await?;
+            publish(&server, 99).await?;
+            until_metric(&server, &dropped(reason), round).await?;
+        }
+    }
+    assert_eq!((receiver.spans().len(), metric(&server, EXPORTED)?), (2, 2));
+    server.await_log("one too many")?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_stalled_collector_delays_neither_messages_nor_shutdown() -> Result<()> {
+    let mut receiver = Receiver::start()?;
+    receiver.set_mode(Mode::Stall).await?;
+    let mut server =
+        watch::start_with_yaml(&yaml(&receiver.http_endpoint(), "timeout: 1h", "queue_size: 100"))?;
+    publish(&server, 1).await?;
+    receiver.await_request(|_| true).await?;
+    publish_as(&server, "", 2..1002).await?;
+    assert_eq!(metric(&server, &dropped("queue_full"))?, 900);
+    assert_eq!(metric(&server, "mainstem_spans_queued")?, 101);
+    receiver.set_mode(Mode::Accept).await?;
+    until_metric(&server, EXPORTED, 101).await?;
+    server.await_log("telemetry.traces.queue_size")?;
+
+    receiver.set_mode(Mode::Stall).await?;
+    publish(&server, 1).await?;
+    server.signal(Signal::TERM)?;
+    assert!(server.await_exit()?.success());
+    server.await_log("stopped before the collector had taken all telemetry")?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_account_at_its_cap_does_not_affect_another() -> Result<()> {
+    let receiver = Receiver::start()?;
+    let auth = "auth: {accounts: [{name: A}, {name: B}], users: [{name: a, password: p, account: A}, {name: b, password: p, account: B}]}";
+    let server =
+        watch::start_with_yaml(&(yaml(&receiver.http_endpoint(), "", "max_spans_per_second: 5") + auth))?;
+    publish_as(&server, r#""user":"a","pass":"p""#, 1..1001).await?;
+    let capped = metric(&server, &dropped("rate_cap"))?;
+    assert!((500..=995).contains(&capped), "{capped}");
+    publish_as(&server, r#""user":"b","pass":"p""#, 2001..2006).await?;
+    receiver
+        .await_spans(5, |span| span.text("mainstem.account") == "B")
+        .await?;
+    until_metric(&server, EXPORTED, 1005 - capped).await?;
+    server.await_log("telemetry.traces.max_spans_per_second")?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn metrics_are_pushed_over_both_transports() -> Result<()> {
+    let receiver = Receiver::start()?;
+    let mut server = watch::start_with_yaml("")?;
+    let config = |protocol: &str, endpoint: &str, interval: &str, service: &str| {
+        format!(
+            "telemetry: {{service_name: {service}, metrics: {{enabled: true, endpoint: '{endpoint}', protocol: {protocol}, interval: {interval}}}}}"
+        )
+    };
+    let http = format!("{}/own/v1/metrics", receiver.http_endpoint());
+    for (protocol, endpoint) in [("grpc", &receiver.grpc_endpoint()), ("http/protobuf", &http)] {
+        reload(&server, &config(protocol, endpoint, "200ms", protocol)).await?;
+        let named = async |name: &str| {
+            receiver
+                .await_metric(|point| point["name"] == name && point["resource"]["service.name"] == protocol)
+                .await
+        };
+        let counter = named("mainstem_spans_dropped_total").await?;
+        assert!(
+            counter["type"] == "sum" && counter["monotonic"] == true && counter["temporality"] == 2,
+            "{counter}"
+        );
+        assert!(counter["attributes"]["reason"].is_string(), "{counter}");
+        let histogram = named("mainstem_log_batch_bytes").await?;
+        let length = |field: &str| histogram["point"][field].as_array().unwrap().len();
+        assert_eq!(length("bucket_counts"), length("explicit_bounds") + 1);
+        let gauge = named("process_resident_memory_bytes").await?;
+        assert!(
+            gauge["type"] == "gauge" && gauge["value"].as_f64() > Some(0.0),
+            "{gauge}"
+        );
+    }
+    receiver
+        .await_request(|request| request["path"] == "/own/v1/metrics")
+        .await?;
+
+    reload(&server, &config("http/protobuf", &http, "1h", "last")).await?;
+    server.signal(Signal::TERM)?;
+    assert!(server.await_exit()?.success());
+    receiver
+        .await_metric(|point| point["resource"]["service.name"] == "last")
+        .await?;
+    Ok(())
+}
