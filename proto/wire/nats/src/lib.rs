@@ -1,4 +1,4 @@
-//! Server-side sans-I/O codec for the NATS client protocol: parses commands and encodes messages.
+//! Sans-I/O codec for the server side of the NATS client protocol, and for both sides of the [leaf node protocol](leaf).
 //!
 //! Owns the grammar of control lines (as nats-server 2.14 accepts it, which is more lenient than its documentation), their
 //! limits, and the error texts that clients match on. It must not depend on sockets, subscriptions or accounts.
@@ -12,6 +12,7 @@
 
 pub mod encode;
 pub mod error;
+pub mod leaf;
 pub mod parse;
 
 pub use error::ProtocolError;

@@ -113,7 +113,7 @@ fn fast_pub<'a>(buf: &'a [u8], limits: &Limits) -> Option<Parsed<'a>> {
 
 /// Parses the decimal number at the end of `line` (at most nine digits), returning its value and digit count.
 #[inline]
-fn trailing_number(line: &[u8]) -> Option<(usize, usize)> {
+pub(crate) fn trailing_number(line: &[u8]) -> Option<(usize, usize)> {
     let mut value = 0;
     let mut scale = 1;
     let mut digits = 0;
@@ -429,7 +429,12 @@ fn publish<'a>(args: PublishArguments<'a>, buf: &'a [u8], start: usize) -> Resul
 }
 
 /// Returns the `size` body bytes and the position after their CR LF. Fails at the first wrong byte of that line end.
-fn message_body(buf: &[u8], start: usize, size: usize) -> Result<Option<(&[u8], usize)>, ProtocolError> {
+#[inline]
+pub(crate) fn message_body(
+    buf: &[u8],
+    start: usize,
+    size: usize,
+) -> Result<Option<(&[u8], usize)>, ProtocolError> {
     let end = start + size;
     let line_end = buf.get(end..).unwrap_or_default();
     match line_end {
@@ -440,7 +445,7 @@ fn message_body(buf: &[u8], start: usize, size: usize) -> Result<Option<(&[u8], 
 }
 
 /// Parses an unsigned decimal of at most nine digits, like nats-server's `parseSize`.
-fn parse_size(text: &[u8]) -> Option<usize> {
+pub(crate) fn parse_size(text: &[u8]) -> Option<usize> {
     if text.is_empty() || text.len() > 9 || !text.iter().all(u8::is_ascii_digit) {
         return None;
     }
