@@ -2,7 +2,7 @@
 
 use std::io::{self, BufRead as _, Write as _};
 
-use rustls::ServerConnection;
+use rustls::{Connection, ServerConnection};
 use thiserror::Error;
 
 use crate::tls;
@@ -50,7 +50,7 @@ impl LayerError {
 /// TLS and WebSocket state of one connection.
 #[derive(Debug, Default)]
 pub struct Layers {
-    tls: Option<Box<ServerConnection>>,
+    tls: Option<Box<Connection>>,
     ws: Option<WebSocket>,
     /// WebSocket input that the last call left undecoded.
     backlog: Vec<u8>,
@@ -58,9 +58,9 @@ pub struct Layers {
 }
 
 impl Layers {
-    pub fn with_tls(connection: ServerConnection) -> Self {
+    pub fn with_tls(connection: impl Into<Connection>) -> Self {
         Self {
-            tls: Some(Box::new(connection)),
+            tls: Some(Box::new(connection.into())),
             ..Self::default()
         }
     }
@@ -70,9 +70,18 @@ impl Layers {
         self.ws = Some(WebSocket::new(options));
     }
 
-    /// The TLS connection, for its peer and parameters.
+    /// The TLS connection of an accepted socket, for its peer and parameters.
     pub fn tls(&self) -> Option<&ServerConnection> {
-        self.tls.as_deref()
+        match self.tls.as_deref()? {
+            Connection::Server(connection) => Some(connection),
+            Connection::Client(_) => None,
+        }
+    }
+
+    /// Treats all further data as the frames of a WebSocket that this side has opened. `frames` followed the upgrade response.
+    pub(crate) fn start_websocket_client(&mut self, frames: Vec<u8>) {
+        self.backlog = frames;
+        self.ws = Some(WebSocket::client());
     }
 
     pub fn is_handshaking(&self) -> bool {
@@ -167,7 +176,7 @@ impl Layers {
 
 /// Decrypts TLS records. Returns true once the peer has closed its side.
 fn decrypt(
-    tls: &mut ServerConnection,
+    tls: &mut Connection,
     mut raw: &[u8],
     plain: &mut Vec<u8>,
     wire: &mut Vec<u8>,
@@ -188,7 +197,7 @@ fn decrypt(
     Ok(ended)
 }
 
-fn take_plaintext(tls: &mut ServerConnection, plain: &mut Vec<u8>) -> Result<(), LayerError> {
+fn take_plaintext(tls: &mut Connection, plain: &mut Vec<u8>) -> Result<(), LayerError> {
     let mut reader = tls.reader();
     loop {
         let taken = match reader.fill_buf() {
@@ -206,7 +215,7 @@ fn take_plaintext(tls: &mut ServerConnection, plain: &mut Vec<u8>) -> Result<(),
     }
 }
 
-fn encrypt(tls: &mut ServerConnection, plain: &[u8], wire: &mut Vec<u8>) -> Result<(), LayerError> {
+fn encrypt(tls: &mut Connection, plain: &[u8], wire: &mut Vec<u8>) -> Result<(), LayerError> {
     for step in plain.chunks(ENCRYPT_STEP_BYTES) {
         tls.writer().write_all(step)?;
         flush(tls, wire)?;
@@ -214,7 +223,7 @@ fn encrypt(tls: &mut ServerConnection, plain: &[u8], wire: &mut Vec<u8>) -> Resu
     Ok(())
 }
 
-fn flush(tls: &mut ServerConnection, wire: &mut Vec<u8>) -> Result<(), LayerError> {
+fn flush(tls: &mut Connection, wire: &mut Vec<u8>) -> Result<(), LayerError> {
     while tls.wants_write() {
         tls.write_tls(wire)?;
     }

@@ -6,6 +6,7 @@
 
 pub mod accept;
 pub mod config;
+pub mod dial;
 pub mod disconnects;
 mod handshake;
 pub mod layers;

@@ -235,9 +235,17 @@ impl Transport {
 
     /// Whether the encoded bytes waiting for the socket exceed the limit.
     pub fn is_wire_buffer_full(&self) -> bool {
-        self.layered
-            .as_ref()
-            .is_some_and(|layered| layered.wire.len() - layered.written > MAX_WIRE_BYTES)
+        self.wire_bytes() > MAX_WIRE_BYTES
+    }
+
+    /// Whether the layers' own responses, such as pongs, have piled up beyond what encoding adds to a full buffer.
+    pub fn is_wire_buffer_overrun(&self) -> bool {
+        self.wire_bytes() > 4 * MAX_WIRE_BYTES
+    }
+
+    fn wire_bytes(&self) -> usize {
+        let layered = self.layered.as_ref();
+        layered.map_or(0, |layered| layered.wire.len() - layered.written)
     }
 
     /// Writes the encoded bytes to the socket.

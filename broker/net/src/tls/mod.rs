@@ -12,11 +12,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use rustls::ServerConfig;
 use rustls::crypto::CryptoProvider;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
+pub use rustls::{ClientConfig, ServerConfig};
 use rustls::{ServerConnection, SupportedProtocolVersion};
 use thiserror::Error;
 use x509_parser::prelude::X509Certificate;

@@ -368,7 +368,7 @@ fn response(key: &str, options: &WsOptions, subprotocol: Option<&str>) -> Vec<u8
     .into_bytes()
 }
 
-fn accept_key(key: &str) -> String {
+pub(crate) fn accept_key(key: &str) -> String {
     let mut sha1 = Context::new(&SHA1_FOR_LEGACY_USE_ONLY);
     sha1.update(key.as_bytes());
     sha1.update(ACCEPT_GUID);

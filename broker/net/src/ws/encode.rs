@@ -1,8 +1,8 @@
-//! Encodes payload bytes as frames for the client.
+//! Encodes payload bytes as frames.
 
 use super::WsOptions;
 use super::deflate::deflate;
-use super::frame::{FIN, MAX_CONTROL_BYTES, MAX_HEADER_BYTES, RSV1, opcode, write_header};
+use super::frame::{FIN, MASKED, MAX_CONTROL_BYTES, MAX_HEADER_BYTES, RSV1, opcode, unmask, write_header};
 
 /// Payloads up to this many bytes are not worth deflating (nats-server's threshold).
 pub const MIN_DEFLATED_BYTES: usize = 64;
@@ -14,6 +14,7 @@ pub const MAX_BROWSER_FRAME_BYTES: usize = 4096;
 pub struct Encoder {
     options: WsOptions,
     closed: bool,
+    masks: bool,
 }
 
 impl Encoder {
@@ -21,7 +22,13 @@ impl Encoder {
         Self {
             options,
             closed: false,
+            masks: false,
         }
+    }
+
+    /// Masks all frames, as a client must.
+    pub(super) fn masking(self) -> Self {
+        Self { masks: true, ..self }
     }
 
     pub fn encode(&mut self, plain: &[u8], wire: &mut Vec<u8>) {
@@ -41,7 +48,7 @@ impl Encoder {
         };
         wire.reserve(plain.len() + plain.len().div_ceil(limit) * MAX_HEADER_BYTES);
         for part in plain.chunks(limit) {
-            write_frame(FIN | opcode::BINARY, part, wire);
+            self.write_frame(FIN | opcode::BINARY, part, wire);
         }
     }
 
@@ -62,14 +69,14 @@ impl Encoder {
                 opcode::CONTINUATION
             };
             let last = if at + 1 == parts { FIN } else { 0 };
-            write_frame(last | kind, part, wire);
+            self.write_frame(last | kind, part, wire);
         }
     }
 
     /// Writes a pong frame. `payload` comes from a ping, so it fits in a control frame.
     pub fn pong(&mut self, payload: &[u8], wire: &mut Vec<u8>) {
         if !self.closed {
-            write_frame(FIN | opcode::PONG, payload, wire);
+            self.write_frame(FIN | opcode::PONG, payload, wire);
         }
     }
 
@@ -91,14 +98,23 @@ impl Encoder {
 
     fn write_close(&mut self, payload: &[u8], wire: &mut Vec<u8>) {
         if !std::mem::replace(&mut self.closed, true) {
-            write_frame(FIN | opcode::CLOSE, payload, wire);
+            self.write_frame(FIN | opcode::CLOSE, payload, wire);
         }
     }
-}
 
-fn write_frame(first: u8, payload: &[u8], wire: &mut Vec<u8>) {
-    write_header(first, payload.len(), wire);
-    wire.extend_from_slice(payload);
+    fn write_frame(&self, first: u8, payload: &[u8], wire: &mut Vec<u8>) {
+        let start = wire.len();
+        write_header(first, payload.len(), wire);
+        if !self.masks {
+            return wire.extend_from_slice(payload);
+        }
+        let mask: [u8; 4] = rand::random();
+        wire[start + 1] |= MASKED;
+        wire.extend_from_slice(&mask);
+        let start = wire.len();
+        wire.extend_from_slice(payload);
+        unmask(&mut wire[start..], mask);
+    }
 }
 
 /// The longest prefix of whole characters within `max_bytes`.

@@ -51,7 +51,7 @@ pub fn length_and_mask(header: &[u8]) -> LengthAndMask {
     }
 }
 
-/// Appends the header of a frame from the server: never masked.
+/// Appends the header of an unmasked frame.
 pub fn write_header(first: u8, payload_bytes: usize, wire: &mut Vec<u8>) {
     wire.push(first);
     match payload_bytes {

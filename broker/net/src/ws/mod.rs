@@ -1,4 +1,4 @@
-//! Sans-I/O server side of WebSocket (RFC 6455, RFC 7692), compatible with nats-server.
+//! Sans-I/O WebSocket (RFC 6455, RFC 7692), compatible with nats-server.
 //!
 //! Payloads are streamed: text and binary frames are treated alike, fragments are not reassembled, and deflated messages are
 //! inflated incrementally. A connection therefore holds at most a frame header, a control frame and, during a deflated message,
@@ -84,6 +84,18 @@ impl WebSocket {
         Self {
             decoder: Decoder::new(options),
             encoder: Encoder::new(options),
+        }
+    }
+
+    /// The side that opened the connection, without extensions.
+    pub(crate) fn client() -> Self {
+        let options = WsOptions {
+            allow_unmasked: true,
+            ..WsOptions::default()
+        };
+        Self {
+            decoder: Decoder::new(options),
+            encoder: Encoder::new(options).masking(),
         }
     }
 
