@@ -26,6 +26,7 @@ pub(crate) struct Inbound {
 pub(crate) enum UrlUpdate {
     Tcp(Vec<String>),
     Websocket(Vec<String>),
+    Leaf(Vec<String>),
 }
 
 /// Account, filter and queue group.
@@ -111,11 +112,15 @@ impl Inbound {
             }
             Record::Urls(list) => urls(UrlUpdate::Tcp(list)),
             Record::WebsocketUrls(list) => urls(UrlUpdate::Websocket(list)),
+            Record::LeafUrls(list) => urls(UrlUpdate::Leaf(list)),
             Record::InterestComplete => is_complete = true,
         });
         arrival.finish(Arc::clone(&self.fence_guard));
         if let Some(resynced) = self.resynced_interest.take_if(|_| is_complete && is_open) {
             peer.retain_interest(&|interest| resynced.contains(&key(interest)));
+        }
+        if is_complete && is_open {
+            peer.interest_complete();
         }
         if decoded.is_err() {
             peer.clear_interest();

@@ -12,6 +12,8 @@ type Callback = Box<dyn Fn(ClientUrls) + Send + Sync>;
 pub struct ClientUrls {
     pub tcp: Vec<String>,
     pub websocket: Vec<String>,
+    /// For leaf nodes.
+    pub leaf: Vec<String>,
 }
 
 impl ClientUrls {
@@ -19,6 +21,7 @@ impl ClientUrls {
     fn add(&mut self, other: Self) {
         add(&mut self.tcp, other.tcp);
         add(&mut self.websocket, other.websocket);
+        add(&mut self.leaf, other.leaf);
     }
 }
 

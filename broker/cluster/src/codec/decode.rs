@@ -4,7 +4,8 @@ use bytes::Bytes;
 use mainstem_core::{Entry, PeerInterest, PeerMessage, PeerOrigin, PeerRun, Run, Span};
 
 use super::{
-    ACCOUNT, FORWARD, INTEREST, INTEREST_COMPLETE, NO_RESPONDERS, RUN, URLS, VERSION, WEBSOCKET_URLS, flag,
+    ACCOUNT, FORWARD, INTEREST, INTEREST_COMPLETE, LEAF_URLS, NO_RESPONDERS, RUN, URLS, VERSION,
+    WEBSOCKET_URLS, flag,
 };
 
 /// One decoded record from a peer.
@@ -14,6 +15,8 @@ pub(crate) enum Record<'a> {
     Urls(Vec<String>),
     /// The peer's WebSocket client URLs.
     WebsocketUrls(Vec<String>),
+    /// The addresses of the peer's leaf port.
+    LeafUrls(Vec<String>),
     /// The peer has sent its full interest since opening the link.
     InterestComplete,
 }
@@ -74,6 +77,7 @@ pub(crate) fn decode(message: &Bytes, on_record: &mut dyn FnMut(Record<'_>)) -> 
             }),
             URLS => Record::Urls(reader.urls()?),
             WEBSOCKET_URLS => Record::WebsocketUrls(reader.urls()?),
+            LEAF_URLS => Record::LeafUrls(reader.urls()?),
             INTEREST_COMPLETE => Record::InterestComplete,
             kind => return Err(Malformed::UnknownKind(kind)),
         };

@@ -4,7 +4,8 @@ use bytes::Bytes;
 use mainstem_core::{PeerInterest, PeerMessage, PeerOrigin, PeerRun, Run};
 
 use super::{
-    ACCOUNT, FORWARD, INTEREST, INTEREST_COMPLETE, NO_RESPONDERS, RUN, URLS, VERSION, WEBSOCKET_URLS, flag,
+    ACCOUNT, FORWARD, INTEREST, INTEREST_COMPLETE, LEAF_URLS, NO_RESPONDERS, RUN, URLS, VERSION,
+    WEBSOCKET_URLS, flag,
 };
 
 /// Collects the records of one message.
@@ -77,6 +78,10 @@ impl Encoder {
     /// Adds the sender's WebSocket client URLs. Older peers do not support this record.
     pub(crate) fn websocket_urls(&mut self, urls: &[String]) {
         self.url_list(WEBSOCKET_URLS, urls);
+    }
+
+    pub(crate) fn leaf_urls(&mut self, urls: &[String]) {
+        self.url_list(LEAF_URLS, urls);
     }
 
     fn url_list(&mut self, kind: u8, urls: &[String]) {

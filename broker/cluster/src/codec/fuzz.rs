@@ -27,6 +27,7 @@ fn reencode(message: &Bytes) -> Option<Bytes> {
     let decoded = decode(message, &mut |record| match record {
         Record::Message(message) => encoder.message(&message),
         Record::Urls(urls) => encoder.urls(&urls),
+        Record::LeafUrls(urls) => encoder.leaf_urls(&urls),
         Record::WebsocketUrls(urls) => encoder.websocket_urls(&urls),
         Record::InterestComplete => encoder.interest_complete(),
     });

@@ -17,7 +17,7 @@ pub use fuzz::check_round_trips;
 
 pub(crate) use decode::{Malformed, Record, decode};
 pub(crate) use packer::Packer;
-pub(crate) use request::{Request, Status, open_response, supports_websocket_urls};
+pub(crate) use request::{Request, Status, newest_record, open_response};
 
 /// Version of the link protocol. A peer with a different version is refused when it opens its link.
 const VERSION: u8 = 1;
@@ -30,6 +30,8 @@ const NO_RESPONDERS: u8 = 5;
 const URLS: u8 = 6;
 const INTEREST_COMPLETE: u8 = 7;
 const WEBSOCKET_URLS: u8 = 8;
+/// A peer that knows this record also knows leaf links.
+pub(crate) const LEAF_URLS: u8 = 9;
 
 /// Flag bits for a record's optional fields and properties.
 mod flag {

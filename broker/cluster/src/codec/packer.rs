@@ -4,6 +4,7 @@ use bytes::Bytes;
 use mainstem_core::{PeerInterest, PeerMessage, PeerRun, Run};
 
 use super::encode::Encoder;
+use super::{LEAF_URLS, WEBSOCKET_URLS};
 use crate::urls::ClientUrls;
 
 /// Target size of a message. Larger runs are split, but a single client message never is.
@@ -32,11 +33,14 @@ impl Packer {
         self.put(&PeerMessage::Interest(*interest));
     }
 
-    /// Adds the sender's client URLs. `with_websocket` means that the receiver supports the WebSocket record.
-    pub(crate) fn urls(&mut self, urls: &ClientUrls, with_websocket: bool) {
+    /// Adds the sender's client URLs. `newest_record` is the newest kind that the receiver knows.
+    pub(crate) fn urls(&mut self, urls: &ClientUrls, newest_record: u8) {
         self.encoder.urls(&urls.tcp);
-        if with_websocket {
+        if newest_record >= WEBSOCKET_URLS {
             self.encoder.websocket_urls(&urls.websocket);
+        }
+        if newest_record >= LEAF_URLS {
+            self.encoder.leaf_urls(&urls.leaf);
         }
     }
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::decode::{Malformed, Reader};
 use super::encode::put_varint;
-use super::{VERSION, WEBSOCKET_URLS};
+use super::{LEAF_URLS, VERSION};
 
 /// A control request to a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,15 +32,15 @@ pub(crate) enum Status {
     NotReady,
 }
 
-/// Encodes [`Status::Accepted`] for [`Request::Open`], with an extra byte that announces support for WebSocket URLs. Older nodes
-/// omit the byte and reject unknown records.
+/// Encodes [`Status::Accepted`] for [`Request::Open`], with an extra byte that announces the newest kind of record that
+/// this node knows. Nodes reject unknown records.
 pub(crate) fn open_response() -> Bytes {
-    Bytes::from_static(&[VERSION, 0, WEBSOCKET_URLS])
+    Bytes::from_static(&[VERSION, 0, LEAF_URLS])
 }
 
-/// Whether a peer's response to [`Request::Open`] announces support for WebSocket URLs.
-pub(crate) fn supports_websocket_urls(response: &[u8]) -> bool {
-    response.get(2).is_some_and(|newest| *newest >= WEBSOCKET_URLS)
+/// The newest kind of record that a peer's response to [`Request::Open`] announces, or 0.
+pub(crate) fn newest_record(response: &[u8]) -> u8 {
+    response.get(2).copied().unwrap_or_default()
 }
 
 const OPEN: u8 = 1;

@@ -23,6 +23,7 @@ enum OwnedRecord {
     NoResponders((u32, u64), Vec<u8>, Vec<u8>),
     Urls(Vec<String>),
     WebsocketUrls(Vec<String>),
+    LeafUrls(Vec<String>),
     InterestComplete,
 }
 
@@ -68,6 +69,7 @@ fn owned_record() -> impl Strategy<Value = OwnedRecord> {
         (any::<(u32, u64)>(), bytes(), bytes()).prop_map(|(o, s, r)| OwnedRecord::NoResponders(o, s, r)),
         prop::collection::vec(".{0,10}", 0..4).prop_map(OwnedRecord::Urls),
         prop::collection::vec(".{0,10}", 0..4).prop_map(OwnedRecord::WebsocketUrls),
+        prop::collection::vec(".{0,10}", 0..4).prop_map(OwnedRecord::LeafUrls),
         Just(OwnedRecord::InterestComplete),
     ]
 }
@@ -142,6 +144,7 @@ fn put(encoder: &mut Encoder, owned: &OwnedRecord) {
         }),
         OwnedRecord::Urls(urls) => encoder.urls(urls),
         OwnedRecord::WebsocketUrls(urls) => encoder.websocket_urls(urls),
+        OwnedRecord::LeafUrls(urls) => encoder.leaf_urls(urls),
         OwnedRecord::InterestComplete => encoder.interest_complete(),
     }
 }
@@ -181,6 +184,7 @@ fn to_owned_record(record: &Record<'_>) -> OwnedRecord {
         }) => OwnedRecord::NoResponders(to_pair(*origin), subject.to_vec(), reply.to_vec()),
         Record::Urls(urls) => OwnedRecord::Urls(urls.clone()),
         Record::WebsocketUrls(urls) => OwnedRecord::WebsocketUrls(urls.clone()),
+        Record::LeafUrls(urls) => OwnedRecord::LeafUrls(urls.clone()),
         Record::InterestComplete => OwnedRecord::InterestComplete,
     }
 }
@@ -288,9 +292,8 @@ fn large_run_is_split_into_several_messages() {
 #[test]
 fn statuses_round_trip() {
     assert_eq!(Status::decode(&open_response()), Ok(Status::Accepted));
-    assert!(
-        supports_websocket_urls(&open_response()) && !supports_websocket_urls(&Status::Accepted.encode())
-    );
+    assert_eq!(newest_record(&open_response()), LEAF_URLS);
+    assert_eq!(newest_record(&Status::Accepted.encode()), 0);
     for status in [
         Status::Accepted,
         Status::Resync,
