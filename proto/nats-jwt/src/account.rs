@@ -39,6 +39,8 @@ pub struct Account {
 pub struct AccountLimits {
     #[serde(rename = "conn")]
     pub connections: i64,
+    #[serde(rename = "leaf")]
+    pub leaf_nodes: i64,
     /// Of each connection.
     #[serde(rename = "subs")]
     pub subscriptions: i64,

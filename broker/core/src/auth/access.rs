@@ -180,6 +180,17 @@ impl Access {
         if let Some(delegation) = users.delegation(presented, &verdict) {
             return self.call_out(label, delegation, presented);
         }
+        self.conclude(label, &users, presented, verdict)
+    }
+
+    /// Acts on the verdict about some credentials, and logs a refusal.
+    pub(super) fn conclude(
+        self: &Arc<Self>,
+        label: &str,
+        users: &Authenticator,
+        presented: &Credentials<'_>,
+        verdict: Verdict<'_>,
+    ) -> Login {
         match verdict {
             Verdict::Accepted(principal) if principal.jwt_user().is_some() => {
                 self.admit_grant(label, principal)

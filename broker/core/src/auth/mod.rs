@@ -9,6 +9,7 @@ mod guard;
 mod hash_pool;
 mod importer;
 mod jwt;
+mod leaf;
 mod managed;
 mod password;
 mod placeholders;
@@ -597,21 +598,20 @@ impl Authenticator {
     }
 
     fn check_nkey(&self, presented: &Credentials<'_>) -> Verdict<'static> {
-        let signed = || {
-            let key = nkeys::KeyPair::from_public_key(presented.nkey).ok()?;
-            key.verify(presented.nonce, presented.signature).ok()
-        };
         match self.allowed_user(presented.nkey, presented.connection_type) {
-            Some(user)
-                if user.config.credential == Credential::Nkey
-                    && !presented.nonce.is_empty()
-                    && signed().is_some() =>
-            {
+            Some(user) if user.config.credential == Credential::Nkey && is_signed(presented) => {
                 Verdict::Accepted(user.identity.clone())
             }
             _ => Verdict::Refused,
         }
     }
+}
+
+/// Whether the presented nkey has signed the nonce.
+fn is_signed(presented: &Credentials<'_>) -> bool {
+    !presented.nonce.is_empty()
+        && nkeys::KeyPair::from_public_key(presented.nkey)
+            .is_ok_and(|key| key.verify(presented.nonce, presented.signature).is_ok())
 }
 
 fn cache_for(stored: &str) -> Option<VerifiedPassword> {

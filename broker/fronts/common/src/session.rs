@@ -108,6 +108,9 @@ pub trait Session: Sized + 'static {
     /// The frontend's per-worker state.
     type WorkerState: Default + 'static;
 
+    /// The protocol's name in connection lists, events and spans.
+    const PROTOCOL: &'static str;
+
     fn new(front: &Arc<Self::Front>, greeting: Option<Self::Greeting>) -> Self;
 
     /// The connection ID that the greeting announced, if any.
@@ -146,6 +149,11 @@ pub trait Session: Sized + 'static {
     /// Whether command processing is paused.
     fn is_paused(&self) -> bool;
 
+    /// Whether input is read however much output is pending. Two servers that both stopped reading would wait for each other.
+    fn reads_while_blocked(&self) -> bool {
+        false
+    }
+
     /// Polls for the event that ends the pause.
     fn poll_resume(connection: &Connection<Self>, conn: &Rc<Conn>, cx: &mut Context<'_>) -> Poll<()>;
 
@@ -167,6 +175,11 @@ pub trait Session: Sized + 'static {
     /// As [`ConnIo::client_details`](mainstem_core::ConnIo::client_details), apart from the host.
     fn client_details(_connection: &Connection<Self>) -> Vec<(&'static str, String)> {
         Vec::new()
+    }
+
+    /// The name that the client gave itself, or empty.
+    fn client_name(&self) -> &str {
+        ""
     }
 
     /// Chooses which messages of a run this connection gets, or writes them to `out` itself; see

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use front_common::AcceptLoops;
-use front_common::accept::{close_all, close_some, open_pairs, wait_until_closed};
+use front_common::accept::{close_all, close_some, hand_over, open_pairs, wait_until_closed};
 use front_jetstream::ApiGuard;
 use mainstem_core::auth::{AuthError, Principal};
 use mainstem_net::config::{ListenAddr, TlsConfig};
@@ -81,7 +81,7 @@ pub fn bind(config: &NatsConfig, permits: &Arc<Semaphore>) -> Result<BoundListen
     })
 }
 
-fn listen(addr: &ListenAddr, tls: Option<&TlsConfig>) -> Result<Listener, StartError> {
+pub(crate) fn listen(addr: &ListenAddr, tls: Option<&TlsConfig>) -> Result<Listener, StartError> {
     let plaintext_port = tls.and_then(|tls| tls.plaintext_port);
     Listener::bind_with_plaintext(addr, plaintext_port).map_err(|(port, source)| StartError::Listen {
         host: addr.host.clone(),
@@ -115,7 +115,12 @@ impl BoundListeners {
             accepting.add::<Session>(client, &self.security, greeter(), &front);
         }
         let websocket_security = self.websocket.map(|(listener, security)| {
-            accepting.add::<Session>(listener, &security, greeter(), &front);
+            let front = Arc::clone(&front);
+            accepting.add_with_sink(listener, &security, greeter(), move |accepted| {
+                if let Some(client) = crate::leaf::take_websocket(&front, accepted) {
+                    hand_over::<Session>(&front, client);
+                }
+            });
             security
         });
         Serving {

@@ -11,6 +11,7 @@ mod fixtures;
 mod fronts;
 mod http;
 mod identity;
+mod leaf;
 mod monitoring;
 mod nats_auth;
 mod node_name;
@@ -27,6 +28,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use front_jetstream::ClientOnlyFront;
+use front_nats::leaf::LeafServing;
 use front_nats::{Front, Local, Serving};
 use mainstem_bridge::Bridges;
 use mainstem_config::options::{Options, Personality};
@@ -34,6 +36,7 @@ use mainstem_core::Node;
 use mainstem_core::auth::Access;
 use mainstem_identity::PreparedIssuers;
 use mainstem_net::tls::ServerConfig;
+use mainstem_otlp::{Exporter, Plan};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::watch;
 
@@ -105,11 +108,13 @@ struct Broker {
     options: Options,
     open_files: OpenFiles,
     serving: Serving,
+    leaf: LeafServing,
     frontends: Frontends,
     bridges: Arc<Bridges>,
     fixtures: Option<mainstem_fixtures::Fixtures>,
     admin: mainstem_monitoring::MonitoringServer,
     system: front_nats::system::System,
+    telemetry: Exporter,
     /// Publishes the monitoring port's TLS configuration on reload.
     admin_tls: Option<watch::Sender<Arc<ServerConfig>>>,
     stop_admin: watch::Sender<bool>,
@@ -198,11 +203,16 @@ impl Broker {
         node.accounts
             .set_header_rewriter(mainstem_routing::rewrite_headers);
         node.accounts.set_cluster_name(&options.cluster.name);
+        if let Some(domain) = &options.streams.domain {
+            node.domain.set(domain);
+        }
         let compute_threads = options.limits.pools.compute_threads();
         mainstem_schema_registry::set_compute_threads(compute_threads);
         let access = Access::start(&options.auth, &node.accounts, compute_threads)?;
         let mut nats = options.nats.clone();
         nats.server_name = node_name::announced(&options);
+        let node_info = node_name::for_telemetry(&options, &nats.server_name);
+        let mut telemetry = Exporter::start(Plan::load(&options.telemetry)?, node_info, monitor);
         let front = Arc::new(Front::new(
             Arc::clone(&node),
             nats,
@@ -213,6 +223,7 @@ impl Broker {
         let mut frontends = Frontends::new(&options, &front);
         let bridges = bridges::new(&options, &frontends.mqtt.front);
         frontends.management.set_bridges(Arc::<Bridges>::clone(&bridges));
+        monitoring::share_leafz(&front, &frontends);
         announce::identity(&front, &options);
         let mut cluster = cluster::ClusterNode::start(&options, &front, open_files.max_peer_connections())?;
         if let Some(cluster) = &mut cluster {
@@ -242,12 +253,14 @@ impl Broker {
         let bound = early.map_or_else(bind, Ok)?;
         let admits_anonymous = access.users().admits_anonymous();
         frontends.bind(&options, admits_anonymous, &permits)?;
+        let leaf = LeafServing::bind(&front, &options.leaf, &permits)?;
         let (stop_workers, stopping) = watch::channel(false);
         let workers = {
             let front = Arc::clone(&front);
             let install_frontends = frontends.installer();
             let install = move |worker: &_| {
                 Local::install(worker, &front);
+                front_nats::leaf::install(worker, &front);
                 install_frontends(worker);
             };
             node.start(install, stopping)?
@@ -264,6 +277,7 @@ impl Broker {
             tls,
             fronts,
             (&current_streams, &readiness),
+            &mut telemetry,
             stopping,
             monitor,
         )
@@ -271,6 +285,9 @@ impl Broker {
         announce::admin(&options, &admin);
         if let Some(cluster) = &mut cluster {
             cluster.await_links().await;
+            if let Some(resolver) = &frontends.identity.resolver {
+                resolver.catch_up().await;
+            }
         }
         if let Some(running) = &streams {
             service_state::restore_removal(&options, running, (&front, &frontends));
@@ -288,11 +305,13 @@ impl Broker {
             options,
             open_files,
             serving,
+            leaf,
             frontends,
             bridges,
             fixtures: None,
             admin,
             system,
+            telemetry,
             admin_tls,
             stop_admin,
             stop_workers,
@@ -304,6 +323,7 @@ impl Broker {
             cluster,
             readiness,
         };
+        broker.open_leaf_nodes().await;
         broker.update_fixtures().await;
         broker.readiness.mark_serving(
             broker

@@ -1,7 +1,9 @@
 //! Configuration reload: applies the settings that can change at run time, and logs those that need a restart.
 
+use front_nats::leaf::PreparedLeafConfig;
 use mainstem_config::options::Options;
 use mainstem_identity::PreparedIssuers;
+use mainstem_otlp::Plan;
 use tokio::time::timeout;
 
 use super::process::{files, systemd};
@@ -44,7 +46,9 @@ impl Broker {
             .frontends
             .prepare_reload(&new)
             .map_err(|error| error.to_string())?;
+        let leaf = PreparedLeafConfig::load(&new.leaf).map_err(|error| error.to_string())?;
         let issuers = PreparedIssuers::load(&new.auth.issuers)?;
+        let telemetry = Plan::load(&new.telemetry).map_err(|error| error.to_string())?;
         let front = &self.serving.front;
         let was_open = front.access.users().admits_anonymous();
         front.access.reload(&new.auth, &front.node.accounts);
@@ -54,6 +58,8 @@ impl Broker {
         }
         self.serving.reload(nats).await;
         self.frontends.reload(frontends).await;
+        self.leaf.reload(leaf).await;
+        self.advertise_standalone_hub();
         if let Some(running) = &self.streams {
             running.queues.reauthorize().await;
         }
@@ -85,6 +91,7 @@ impl Broker {
         if self.is_in_service() {
             bridges::apply_config(&self.bridges, &new).await;
         }
+        self.telemetry.reload(telemetry);
         self.write_files(&new);
         if let Err(error) = log.reload(&new.log) {
             tracing::error!("cannot reconfigure logging: {error}");
@@ -200,6 +207,13 @@ fn revert_restart_only_settings(old: &Options, new: &mut Options) -> Vec<&'stati
         }
         (old, new) => pending.revert_if_changed("the WebSocket port", old, new),
     }
+    if old.leaf.listen.is_some() != new.leaf.listen.is_some() {
+        // An open port keeps its protection.
+        new.leaf.tls.clone_from(&old.leaf.tls);
+        new.leaf.users.clone_from(&old.leaf.users);
+        new.leaf.account.clone_from(&old.leaf.account);
+    }
+    pending.revert_if_changed("the leaf node port", &old.leaf.listen, &mut new.leaf.listen);
     let mqtt = |options: &Options| {
         let mqtt = &options.mqtt;
         let websocket = mqtt.websocket.as_ref().map(|websocket| websocket.listen.clone());

@@ -96,6 +96,7 @@ impl Broker {
         }
         self.stop_fixtures().await;
         self.bridges.stop().await;
+        self.leaf.update().await;
         tokio::join!(
             self.frontends.release_clients(includes_kafka),
             self.serving.release_clients()
@@ -109,6 +110,7 @@ impl Broker {
         if let Some(cluster) = &self.cluster {
             cluster.advertise_urls(&self.serving.front);
         }
+        self.leaf.update().await;
         bridges::apply_config(&self.bridges, &self.options).await;
         self.update_fixtures().await;
     }

@@ -88,6 +88,7 @@ impl Broker {
         self.bridges.stop().await;
         self.wait_for_quorum_without_self(timeout / 2).await;
         self.stop_advertising();
+        self.leaf.drain().await;
         let remaining = timeout.saturating_sub(began.elapsed());
         tracing::info!("draining connections for at most {} ms", remaining.as_millis());
         tokio::join!(self.frontends.drain(remaining), self.serving.drain(remaining));
@@ -105,6 +106,7 @@ impl Broker {
         self.wait_for_quorum_without_self(duration / 2).await;
         tracing::info!("Entering lame duck mode, stop accepting new clients");
         self.stop_advertising();
+        self.leaf.drain().await;
         let remaining = duration.saturating_sub(began.elapsed());
         tokio::join!(
             self.frontends.drain(remaining),
@@ -145,6 +147,8 @@ impl Broker {
             // Pending pull requests that are not ended within the timeout only see their connection close.
             let _ = tokio::time::timeout(NOTIFY_TIMEOUT, streams.streams.end_requests()).await;
         }
+        self.telemetry.stop_metrics().await;
+        self.leaf.stop().await;
         self.system.announce_shutdown().await;
         self.serving.close_all(&CloseReason::ServerShutdown).await;
         self.system.flush().await;
@@ -162,6 +166,7 @@ impl Broker {
         }
         self.admin.stopped().await;
         self.files.remove();
+        self.telemetry.stop().await;
         tracing::info!("Server Exiting..");
     }
 }

@@ -313,9 +313,14 @@ impl<S: Session> Connection<S> {
     /// Whether reading should pause because the client is not reading its responses. Write readiness or the write deadline ends
     /// the pause.
     fn is_output_backlogged(&self, conn: &Conn) -> bool {
-        self.blocked_since.get().is_some()
-            && (conn.pending_bytes() > self.local.front.node().limits.max_pending_bytes / 2
-                || self.transport.borrow().is_wire_buffer_full())
+        if self.blocked_since.get().is_none() {
+            false
+        } else if self.session.borrow().reads_while_blocked() {
+            self.transport.borrow().is_wire_buffer_overrun()
+        } else {
+            conn.pending_bytes() > self.local.front.node().limits.max_pending_bytes / 2
+                || self.transport.borrow().is_wire_buffer_full()
+        }
     }
 
     fn poll_stall(&self, stall: &mut Option<Pin<Box<Sleep>>>, cx: &mut Context<'_>) -> Poll<()> {

@@ -68,6 +68,10 @@ async fn identify(context: &Context, cid: u64, entry: &mut AuditEntry) -> bool {
             return true;
         }
     }
+    if let Some(account) = context.front.leaf.account_of(cid) {
+        entry.account = account;
+        return true;
+    }
     // `/connz` also lists NATS clients that have not logged in.
     let exists = move |_: &_| Local::current().is_some_and(|local| local.pair(cid).is_some());
     node.query_workers(exists).await.contains(&true)
@@ -80,6 +84,7 @@ async fn kick(context: &Context, cid: u64, entry: &mut AuditEntry) -> Result<(),
     for (_, source) in &context.connections {
         source.kick(&context.front.node, cid).await;
     }
+    context.front.kick_leaf(cid).await;
     Ok(())
 }
 

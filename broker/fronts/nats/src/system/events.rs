@@ -175,6 +175,7 @@ struct ClientInfo<'a> {
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     tags: &'a [String],
     kind: &'static str,
+    #[serde(skip_serializing_if = "str::is_empty")]
     client_type: &'static str,
     /// MQTT's client ID.
     #[serde(skip_serializing_if = "str::is_empty")]
@@ -189,6 +190,7 @@ fn client_event(front: &Front, account: &str, at: SystemTime, client: &ClientDet
         "mqtt" => ("", &*client.name),
         _ => (&*client.name, ""),
     };
+    let is_leaf = client.protocol == crate::leaf::PROTOCOL;
     let count = |msgs, bytes| Count { msgs, bytes };
     let body = ClientBody {
         client: ClientInfo {
@@ -205,8 +207,9 @@ fn client_event(front: &Front, account: &str, at: SystemTime, client: &ClientDet
             issuer_key: jwt.map_or("", |user| user.issuer_key()),
             name_tag: name_tag(front, account),
             tags: jwt.map(|user| user.tags()).unwrap_or_default(),
-            kind: "Client",
+            kind: if is_leaf { "Leafnode" } else { "Client" },
             client_type: match client.protocol {
+                _ if is_leaf => "",
                 "nats" if client.is_websocket => "websocket",
                 protocol => protocol,
             },

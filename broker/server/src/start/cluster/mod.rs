@@ -4,7 +4,7 @@ mod duplicate_names;
 mod members;
 mod rename;
 mod routes;
-mod urls;
+pub(super) mod urls;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, TcpListener};
@@ -207,9 +207,16 @@ impl ClusterNode {
                 tcp: urls.tcp,
                 websocket: urls.websocket,
             });
+            shared_front.set_leaf_urls(urls.leaf);
             let front = Arc::clone(&shared_front);
-            runtime.spawn(async move { front.broadcast_info().await });
+            runtime.spawn(async move {
+                front.broadcast_info().await;
+                front.broadcast_leaf_info().await;
+            });
         });
+        let peers = Arc::downgrade(&self.live_cluster);
+        let are_current = move || peers.upgrade().is_some_and(|peers| peers.supports_leaf_links());
+        front.leaf.set_peer_check(are_current);
         self.advertise_urls(front);
         let initialised = match &streams {
             Some(streams) => streams.is_bootstrapped().await,

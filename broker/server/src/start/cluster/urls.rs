@@ -9,7 +9,10 @@ use mainstem_cluster::ClientUrls;
 /// interface, and with `no_advertise` there are none.
 pub(super) fn client_urls(front: &Front) -> ClientUrls {
     if front.config.load().no_advertise {
-        return ClientUrls::default();
+        return ClientUrls {
+            leaf: leaf_urls(front),
+            ..ClientUrls::default()
+        };
     }
     let listener_urls = |websocket| {
         let info = front.info(websocket);
@@ -23,7 +26,13 @@ pub(super) fn client_urls(front: &Front) -> ClientUrls {
             listener_urls(false)
         },
         websocket: websocket.map(|_| listener_urls(true)).unwrap_or_default(),
+        leaf: leaf_urls(front),
     }
+}
+
+pub(in crate::start) fn leaf_urls(front: &Front) -> Vec<String> {
+    let address = front.advertised_leaf_address();
+    address.map_or_else(Vec::new, |(host, port)| urls(&host, port, own_addresses))
 }
 
 fn urls(host: &str, port: u16, own_addresses: impl Fn() -> Vec<IpAddr>) -> Vec<String> {

@@ -55,6 +55,7 @@ impl Request {
             if token.is_empty() { "" } else { "[REDACTED]" },
         ];
         let nonce = str::from_utf8(presented.nonce).ok();
+        let is_leaf = presented.connection_type.starts_with("LEAFNODE");
         let client_info = without_empty(json!({
             "host": presented.address.map(|address| address.to_canonical().to_string()),
             "id": Some(client.id).filter(|id| *id != 0),
@@ -62,8 +63,8 @@ impl Request {
             "name": client.name,
             "tags": claims.map(|claims| &claims.nats.tags),
             "name_tag": claims.map(|claims| &claims.name),
-            "kind": "Client",
-            "type": client_type(presented.connection_type),
+            "kind": if is_leaf { "Leafnode" } else { "Client" },
+            "type": (!is_leaf).then(|| client_type(presented.connection_type)),
             "mqtt_id": client.mqtt_id,
             "nonce": nonce.filter(|_| !client.signature.is_empty()),
         }));

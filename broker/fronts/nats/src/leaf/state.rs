@@ -1,0 +1,187 @@
+//! The node's leaf state, which all workers share.
+
+use std::collections::{BTreeSet, HashMap};
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use arc_swap::ArcSwap;
+use front_common::ConnectionCount;
+use mainstem_core::Traffic;
+use mainstem_core::account::AccountId;
+use parking_lot::Mutex;
+
+use super::config::LeafConfig;
+use super::remote::Remote;
+use super::status::{LeafCounters, RemoteSnapshot};
+
+/// How long, and for how many servers, a payload limit is remembered that a server did not announce.
+const LEARNED_LIMIT_LIFETIME: Duration = Duration::from_secs(600);
+const MAX_LEARNED_LIMITS: usize = 1024;
+
+#[derive(Default)]
+pub struct LeafNodes {
+    pub config: ArcSwap<LeafConfig>,
+    pub counters: LeafCounters,
+    pub(super) open_connections: ConnectionCount,
+    pub(super) listening: OnceLock<SocketAddr>,
+    /// The `host:port` of the cluster's leaf ports.
+    pub(super) urls: ArcSwap<Vec<String>>,
+    pub(super) remotes: Mutex<Vec<Arc<Remote>>>,
+    pub(super) closed_traffic: Mutex<Traffic>,
+    /// Returns whether the peers know leaf links. A cluster without streams records no format.
+    pub(super) peer_check: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
+    accounts: Mutex<HashMap<String, AccountLinks>>,
+    /// By account and server ID, so that no link can lower the limit of another account's.
+    learned_limits: Mutex<HashMap<(AccountId, String), (usize, Instant)>>,
+}
+
+/// The name, cluster and account of a server that has dialed. It has one link to each account of this node.
+pub(super) type Dialer = [String; 3];
+
+/// A connection's worker and ID.
+pub(super) type Place = (usize, u64);
+
+#[derive(Default)]
+struct AccountLinks {
+    ids: BTreeSet<u64>,
+    accepted: HashMap<Dialer, Place>,
+}
+
+/// The account has as many links as its JWT allows.
+pub(super) struct AccountFull;
+
+impl LeafNodes {
+    pub fn listening(&self) -> Option<SocketAddr> {
+        self.listening.get().copied()
+    }
+
+    /// Makes links wait while `check` says that a peer is too old. Only the first call has an effect.
+    pub fn set_peer_check(&self, check: impl Fn() -> bool + Send + Sync + 'static) {
+        self.peer_check.get_or_init(|| Box::new(check));
+    }
+
+    /// The configured remotes, in their order.
+    pub fn remotes(&self) -> Vec<RemoteSnapshot> {
+        self.remotes
+            .lock()
+            .iter()
+            .map(|remote| remote.snapshot())
+            .collect()
+    }
+
+    pub fn link_count(&self) -> usize {
+        self.accounts.lock().values().map(|links| links.ids.len()).sum()
+    }
+
+    pub fn account_link_count(&self, account: &str) -> usize {
+        self.accounts
+            .lock()
+            .get(account)
+            .map_or(0, |links| links.ids.len())
+    }
+
+    pub fn traffic_of_closed(&self) -> Traffic {
+        *self.closed_traffic.lock()
+    }
+
+    /// The account of the link with this ID.
+    pub(crate) fn account_of(&self, id: u64) -> Option<String> {
+        let accounts = self.accounts.lock();
+        let found = accounts.iter().find(|(_, links)| links.ids.contains(&id));
+        found.map(|(account, _)| account.clone())
+    }
+
+    /// Counts a link, and returns the one that it replaces.
+    pub(super) fn add_link(
+        &self,
+        account: &str,
+        place: Place,
+        dialer: Option<&Dialer>,
+        limit: usize,
+    ) -> Result<Option<Place>, AccountFull> {
+        let mut accounts = self.accounts.lock();
+        let links = accounts.entry(account.to_owned()).or_default();
+        let replaced = dialer.and_then(|dialer| links.accepted.get(dialer)).copied();
+        match replaced {
+            Some((_, id)) => drop(links.ids.remove(&id)),
+            None if links.ids.len() >= limit => return Err(AccountFull),
+            None => {}
+        }
+        links.ids.insert(place.1);
+        links
+            .accepted
+            .extend(dialer.map(|dialer| (dialer.clone(), place)));
+        Ok(replaced)
+    }
+
+    pub(super) fn remove_link(&self, account: &str, id: u64, dialer: Option<&Dialer>) {
+        if let Some(links) = self.accounts.lock().get_mut(account)
+            && links.ids.remove(&id)
+            && let Some(dialer) = dialer
+        {
+            links.accepted.remove(dialer);
+        }
+    }
+
+    /// Whether the account has `limit` links that are older than this one.
+    pub(super) fn is_beyond(&self, account: &str, id: u64, limit: usize) -> bool {
+        let accounts = self.accounts.lock();
+        let links = accounts.get(account).filter(|links| links.ids.len() > limit);
+        links.is_some_and(|links| links.ids.range(..id).count() >= limit)
+    }
+
+    /// The payload limit to assume for a server that has refused a message.
+    pub(super) fn learned_limit(&self, account: AccountId, server_id: &str) -> Option<usize> {
+        let limits = self.learned_limits.lock();
+        let (limit, at) = limits.get(&(account, server_id.to_owned()))?;
+        (at.elapsed() < LEARNED_LIMIT_LIFETIME).then_some(*limit)
+    }
+
+    /// Records that a server refused a message of at most `exceeded` bytes, and returns the limit for its next link. Limits are
+    /// usually powers of two, so that is the next lower one.
+    pub(super) fn learn_limit(&self, account: AccountId, server_id: &str, exceeded: usize) -> usize {
+        let limit = 1 << exceeded.saturating_sub(1).max(1).ilog2();
+        let mut limits = self.learned_limits.lock();
+        limits.retain(|_, (_, at)| at.elapsed() < LEARNED_LIMIT_LIFETIME);
+        let key = (account, server_id.to_owned());
+        if limits.len() < MAX_LEARNED_LIMITS || limits.contains_key(&key) {
+            limits.insert(key, (limit, Instant::now()));
+        }
+        limit
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replacement_needs_no_room_and_outlives_the_old_link() {
+        let nodes = LeafNodes::default();
+        let dialer = ["edge", "edge", "A"].map(str::to_owned);
+        let add = |id, dialer| nodes.add_link("A", (0, id), dialer, 1).ok();
+        assert_eq!(add(1, Some(&dialer)), Some(None));
+        assert_eq!(add(2, None), None);
+        assert_eq!(add(3, Some(&dialer)), Some(Some((0, 1))));
+        nodes.remove_link("A", 1, Some(&dialer));
+        assert_eq!(add(4, Some(&dialer)), Some(Some((0, 3))));
+        assert!(nodes.is_beyond("A", 4, 0) && !nodes.is_beyond("A", 4, 1));
+        assert_eq!(nodes.link_count(), 1);
+    }
+
+    #[test]
+    fn a_learned_limit_is_the_next_lower_power_of_two() {
+        let nodes = LeafNodes::default();
+        let account = mainstem_core::account::Accounts::default().global().id;
+        let learned = [1024, 1000, 0].map(|exceeded| nodes.learn_limit(account, "N", exceeded));
+        assert_eq!(learned, [512, 512, 1]);
+        assert_eq!(
+            [
+                nodes.learned_limit(account, "N"),
+                nodes.learned_limit(account, "M")
+            ],
+            [Some(1), None]
+        );
+    }
+}
