@@ -185,6 +185,16 @@ fn has_entries(config: &AccountConfig) -> bool {
     !(config.mappings.is_empty() && config.exports.is_empty() && config.imports.is_empty())
 }
 
+impl Account {
+    /// The account from which this one imports the service on `subject`, if any.
+    pub(crate) fn service_exporter(&self, subject: &[u8]) -> Option<Arc<Self>> {
+        let links = self
+            .crossings
+            .with_table(|table| table.links(ShareKind::Service, subject))?;
+        links.first().map(|link| Arc::clone(&link.exporter))
+    }
+}
+
 impl Link {
     /// Whether the import is still granted, on whatever terms.
     pub(super) fn is_active(&self) -> bool {
@@ -217,6 +227,20 @@ impl Account {
         });
         let has_any = exits.is_response || !exits.streams.is_empty() || !exits.services.is_empty();
         (has_any.then(|| Box::new(exits)), tokens.unwrap_or(0))
+    }
+
+    /// Whether a mapping, a service import or another account's stream import has exactly this filter.
+    pub(crate) fn has_crossing_at(&self, filter: &[u8]) -> bool {
+        let is_taken = |entries: &Entries| entries.mapping.is_some() || !entries.links.is_empty();
+        self.crossings
+            .with_table(|table| table.filters.get(filter).is_some_and(is_taken))
+            == Some(true)
+    }
+
+    /// Visits the filters of the account's table.
+    pub(crate) fn visit_crossing_filters(&self, visit: &mut dyn FnMut(&[u8])) {
+        self.crossings
+            .with_table(|table| table.filters.for_each(&mut |filter, _| visit(filter)));
     }
 
     fn is_table_current(&self) -> bool {

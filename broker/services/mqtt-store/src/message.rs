@@ -1,8 +1,13 @@
 //! A stored message, decoded once and shared by all sessions on a node.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
 use bytes::Bytes;
 use mainstem_core::address;
 use mainstem_core::auth::Principal;
+use mainstem_core::telemetry::without_added;
+use mainstem_core::telemetry::{DropReason, TraceContext};
 use mainstem_message::{mqtt, reply};
 use mainstem_record::{Reader, Truncated, Writer};
 use mainstem_streams::{StoredMessage, trusted_time};
@@ -13,6 +18,9 @@ pub const RETAINED_FLAG: u64 = 1 << 63;
 
 /// Flag in the sequence of a shared subscription's message, which is not ordered with the others.
 pub const SHARED_FLAG: u64 = 1 << 62;
+
+/// The deliveries of one message, to the sessions that are waiting on a node, that get spans.
+const MAX_TRACED_DELIVERIES: u32 = 256;
 
 /// Whether the sequence is unflagged, so that the session's cursor in the message stream covers it.
 #[inline]
@@ -38,7 +46,28 @@ pub struct Message {
     pub reply: Option<Vec<u8>>,
     pub expires_at_ms: Option<u64>,
     pub properties: Vec<u8>,
+    /// The properties as published, if the broker has added a trace context.
+    own_properties: Option<Box<[u8]>>,
     pub payload: Bytes,
+    /// Set if its deliveries get spans. Those of retained messages do not.
+    pub sampled: Option<Arc<Sampled>>,
+}
+
+/// What the spans of a message's deliveries need.
+#[derive(Debug)]
+pub struct Sampled {
+    pub context: TraceContext,
+    pub stored_ns: u64,
+    deliveries: AtomicU32,
+}
+
+impl Sampled {
+    /// Whether another delivery may have a span. If not, that is counted as a drop.
+    pub fn admit_delivery(&self) -> bool {
+        let is_admitted = self.deliveries.fetch_add(1, Ordering::Relaxed) < MAX_TRACED_DELIVERIES;
+        DropReason::FanOut.report(u64::from(!is_admitted));
+        is_admitted
+    }
 }
 
 /// The reason that a message cannot be sent to a client.
@@ -70,8 +99,33 @@ impl Message {
                 .flatten(),
             expires_at_ms: decoded.expiry_s.map(expires),
             properties: decoded.properties,
+            own_properties: without_added(&stored.headers)
+                .map(|block| mqtt::decode(&block, b"").properties.into()),
             payload: stored.payload.clone(),
+            sampled: TraceContext::sampled(&stored.headers)
+                .filter(|_| !is_retained)
+                .map(|context| {
+                    Arc::new(Sampled {
+                        context,
+                        stored_ns: stored.timestamp_ns,
+                        deliveries: AtomicU32::new(0),
+                    })
+                }),
         }
+    }
+
+    /// The message without the trace context that the broker has added, if it has.
+    pub fn without_added_context(&self) -> Option<Self> {
+        Some(Self {
+            properties: self.own_properties.as_deref()?.to_vec(),
+            own_properties: None,
+            subject: self.subject.clone(),
+            topic: self.topic.clone(),
+            reply: self.reply.clone(),
+            payload: self.payload.clone(),
+            sampled: None,
+            ..*self
+        })
     }
 
     /// Encodes what is needed to resend a retained message.
@@ -99,7 +153,9 @@ impl Message {
             reply: Some(reader.bytes()?.to_vec()).filter(|reply| !reply.is_empty()),
             expires_at_ms: Some(reader.varint()?).filter(|at_ms| *at_ms > 0),
             properties: reader.bytes()?.into(),
+            own_properties: None,
             payload: Bytes::copy_from_slice(reader.bytes()?),
+            sampled: None,
         })
     }
 
@@ -110,7 +166,8 @@ impl Message {
 
     #[inline]
     pub fn size_bytes(&self) -> usize {
-        size_of::<Self>() + self.subject.len() + self.topic.len() + self.properties.len() + self.payload.len()
+        let properties = self.properties.len() + self.own_properties.as_ref().map_or(0, |own| own.len());
+        size_of::<Self>() + self.subject.len() + self.topic.len() + properties + self.payload.len()
     }
 
     /// Whether the message can be sent to `principal`, as a member of `group` if there is one.

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use mainstem_core::auth::Principal;
 use mainstem_core::crossing::Mapped;
+use mainstem_core::telemetry::Text;
 use mainstem_exchanges::Refusal;
 use mainstem_message::amqp::DecodedMessage;
 use mainstem_message::deaths::{Death, Deaths};
@@ -28,6 +29,7 @@ use crate::arguments::{Arguments, DEAD_LETTER_EXCHANGE, DEAD_LETTER_ROUTING_KEY}
 use crate::delays;
 use crate::priorities::subject_by_priority;
 use crate::queues::Queues;
+use crate::spans::DeadLetterSource;
 use crate::topics::Subjects;
 use crate::{MAX_COPIED_BYTES, names, permissions, suspension, topics};
 
@@ -35,17 +37,17 @@ use crate::{MAX_COPIED_BYTES, names, permissions, suspension, topics};
 #[derive(Debug, Default)]
 pub(crate) struct DeathCounts([AtomicU64; CAUSES.len()]);
 
-const CAUSES: [(DeadLetterCause, &str); 4] = [
-    (DeadLetterCause::Rejected, Death::REJECTED),
-    (DeadLetterCause::Expired, "expired"),
-    (DeadLetterCause::MaxLength, "maxlen"),
-    (DeadLetterCause::DeliveryLimit, "delivery_limit"),
+const CAUSES: [DeadLetterCause; 4] = [
+    DeadLetterCause::Rejected,
+    DeadLetterCause::Expired,
+    DeadLetterCause::MaxLength,
+    DeadLetterCause::DeliveryLimit,
 ];
 
 fn cause_index(cause: DeadLetterCause) -> usize {
     CAUSES
         .iter()
-        .position(|(known, _)| *known == cause)
+        .position(|known| *known == cause)
         .unwrap_or_default()
 }
 
@@ -165,9 +167,12 @@ impl Queues {
     /// Messages that died since startup in queues that this node led, by RabbitMQ's reason name.
     pub fn death_counts(&self) -> [(&'static str, u64); CAUSES.len()] {
         let mut at = 0;
-        CAUSES.map(|(_, reason)| {
+        CAUSES.map(|cause| {
             at += 1;
-            (reason, self.death_counts.0[at - 1].load(Ordering::Relaxed))
+            (
+                cause.reason(),
+                self.death_counts.0[at - 1].load(Ordering::Relaxed),
+            )
         })
     }
 
@@ -180,18 +185,22 @@ impl Queues {
 
     async fn process_dead_letters(&self, mut letters: DeadLetters) {
         let done = self
-            .publish_dead_letters(letters.stream(), letters.letters(), "dead")
+            .publish_dead_letters(
+                letters.stream(),
+                letters.letters(),
+                DeadLetterSource::Stored(&letters),
+            )
             .await;
         done.into_iter().for_each(|seq| letters.settle(seq));
     }
 
     /// Publishes dead letters to their destinations. Returns the sequences of those that were stored or dropped, and so may
-    /// leave the queue. `id_prefix` makes their message IDs unique.
+    /// leave the queue.
     pub(crate) async fn publish_dead_letters(
         &self,
         queue: &StreamRef,
         letters: &[DeadLetter],
-        id_prefix: &str,
+        source: DeadLetterSource<'_>,
     ) -> Vec<u64> {
         let mut done = Vec::new();
         let Ok(streams) = self.streams() else { return done };
@@ -219,7 +228,10 @@ impl Queues {
                 None if route.keeps_unrouted => continue,
                 None => break,
             };
-            let id = format!("{id_prefix}.{}.{}", queue.id().0, letter.seq);
+            let id = format!("{}.{}.{}", source.id_prefix(), queue.id().0, letter.seq);
+            let is_dropped = routed.copies.is_empty() && routed.subjects.count() == 0;
+            let span = source.start_span(queue, letter);
+            let span = span.map(|span| span.text(Text::Outcome, if is_dropped { "dropped" } else { "" }));
             let mut publications = Vec::new();
             let mut is_done = true;
             for message in routed.messages(letter) {
@@ -241,10 +253,16 @@ impl Queues {
                 .copies
                 .iter()
                 .map(|copy| self.publish_copy(&mut batch, (letter, copy), &id));
-            stored.push((letter.seq, outcomes.collect::<Vec<_>>(), publications, is_done));
+            stored.push((
+                letter.seq,
+                outcomes.collect::<Vec<_>>(),
+                publications,
+                is_done,
+                span,
+            ));
         }
         batch.send();
-        for (seq, outcomes, mut publications, mut is_done) in stored {
+        for (seq, outcomes, mut publications, mut is_done, span) in stored {
             for publication in &mut publications {
                 is_done &= publication.stored().await.is_ok();
             }
@@ -253,6 +271,11 @@ impl Queues {
                     Ok(()) => true,
                     Err(error) => is_permanent_failure(&error, &route.queue),
                 };
+            }
+            match span {
+                Some(span) if is_done => span.finish(),
+                Some(span) => span.error("not_stored").finish(),
+                None => {}
             }
             if is_done {
                 for publication in publications {
@@ -272,7 +295,7 @@ impl Queues {
         letter: &DeadLetter,
         cache: &mut QueueCache,
     ) -> Option<DeadLetterDestinations> {
-        let (_, reason) = CAUSES[cause_index(letter.cause)];
+        let reason = letter.cause.reason();
         let now_s = mainstem_streams::trusted_time::now_ms() / 1000;
         let death = Death::new(&letter.headers, reason, &route.queue, now_s);
         let (mut keys, headers): (Vec<Box<str>>, Bytes) = match &route.key {
@@ -446,8 +469,11 @@ impl Queues {
         message.conditions.msg_id = id.as_bytes();
         match batch.to(&copy.to, 1, bytes) {
             Ok(mut publishing) => publishing.push(&message, &number.to_le_bytes()),
-            // Dropping the sender tells the waiter that the copy was not stored.
-            Err(_) => drop(self.in_flight.lock().remove(&number)),
+            Err(error) => {
+                copy.to.trace_refusal(&copy.headers, &letter.payload, &error);
+                // Dropping the sender tells the waiter that the copy was not stored.
+                self.in_flight.lock().remove(&number);
+            }
         }
         outcome
     }

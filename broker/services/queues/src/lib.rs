@@ -27,6 +27,7 @@ mod priorities;
 mod queues;
 mod records;
 mod routes;
+mod spans;
 mod stream_queues;
 mod suspension;
 mod sweep;

@@ -13,6 +13,7 @@ use tokio::runtime::Handle;
 
 use crate::arguments::Arguments;
 use crate::queues::Queues;
+use crate::spans::DeadLetterSource;
 
 /// Maximum total size of a message's copies for queues that cannot share one record, since all are in memory at once.
 pub const MAX_COPIED_BYTES: usize = 64 << 20;
@@ -54,7 +55,10 @@ impl Queues {
         let mut batch = PublishBatch::for_front(FrontId::QUEUES);
         match batch.to(stream, 1, bytes) {
             Ok(mut publishing) => publishing.push(message, &number.to_le_bytes()),
-            Err(error) => self.in_flight.complete(number, Err(error)),
+            Err(error) => {
+                stream.trace_refusal(native.headers, native.payload, &error);
+                self.in_flight.complete(number, Err(error));
+            }
         }
         batch.send();
         let queues = Arc::clone(self);
@@ -90,7 +94,8 @@ impl Overflow for Queues {
         letter.seq = RandomState::new().hash_one(letter.seq);
         Box::pin(async move {
             self.on_dead_messages(&queue, DeadLetterCause::MaxLength, 1);
-            self.publish_dead_letters(&queue, &[letter], "refused").await;
+            self.publish_dead_letters(&queue, &[letter], DeadLetterSource::Refused)
+                .await;
         })
     }
 }

@@ -28,7 +28,7 @@ pub trait Admission: Send + Sync + 'static {
     fn take_batched(&self, to: &Ingest, message: &Message<'_>, reply: &[u8]) -> bool;
 }
 
-fn message_of_entry<'a>(run: &Run<'a>, entry: &Entry) -> Message<'a> {
+pub(crate) fn message_of_entry<'a>(run: &Run<'a>, entry: &Entry) -> Message<'a> {
     let (headers, payload) = run.body(entry).split_at(entry.header_len as usize);
     Message {
         subject: run.subject,
@@ -152,11 +152,12 @@ impl Ingest {
             .admission
             .admit(&self.stream, reply, message.headers)
         else {
-            return if reply.is_empty() {
-                Err(Error::BadRequest)
-            } else {
-                Ok(())
-            };
+            if reply.is_empty() {
+                return Err(Error::BadRequest);
+            }
+            self.stream
+                .trace_refusal(message.headers, message.payload, &Error::BadRequest);
+            return Ok(());
         };
         let publishing = publishing.as_mut().map_err(|error| error.clone())?;
         let prepared = self.prepare(message)?;
@@ -216,7 +217,10 @@ impl Ingest {
                     headers: stripped.as_deref().unwrap_or(message.headers),
                     ..message
                 };
-                match self.push(&mut publishing, &message, reply, path, source) {
+                let pushed = self.push(&mut publishing, &message, reply, path, source);
+                match pushed
+                    .inspect_err(|error| self.stream.trace_refusal(message.headers, message.payload, error))
+                {
                     Err(error) if !reply.is_empty() && !self.stream.is_no_ack() => {
                         self.routes.fail_copy(reply, self.stream.name(), error);
                     }

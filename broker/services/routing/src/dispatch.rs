@@ -6,9 +6,12 @@ use std::sync::{Arc, LazyLock};
 use bytes::Bytes;
 use mainstem_core::Collector;
 use mainstem_core::crossing::{DropReason, acting};
+use mainstem_core::telemetry::{Operation, SpanBuilder, Text};
 use mainstem_record::{Native, Origin, Record};
 use mainstem_streams::command::{Conditions, Publish};
-use mainstem_streams::{DeadLetter, DeadLetterCause, Error, FrontId, PublishBatch, Published};
+use mainstem_streams::{
+    DeadLetter, DeadLetterCause, Error, FrontId, PublishBatch, Published, commit_parent, error_type,
+};
 
 use crate::forward::Chains;
 use crate::outcomes::{SUCCESS, Waiter, copy_ticket};
@@ -117,8 +120,20 @@ impl Routes {
         if let Some(pipeline) = message.pipeline {
             pipeline.fail(&error);
         }
+        self.trace_refusal(message, &error);
         self.shared.failures.record(&self.account.name, None, &error);
         self.shared.complete(&self.account.name, waiter, Err(error));
+    }
+
+    /// Makes the failed commit span of a sampled message that was refused before a stream was chosen.
+    fn trace_refusal(&self, message: &Message<'_>, error: &Error) {
+        if let Some(parent) = commit_parent(message.headers, message.payload)
+            && let Some(span) = SpanBuilder::start(Operation::Commit, &self.account.name, parent)
+        {
+            span.text(Text::Subject, message.subject)
+                .error(&error_type(error))
+                .finish();
+        }
     }
 
     fn append(
@@ -157,6 +172,7 @@ impl Routes {
             message.copies,
         );
         if let Some(error) = refusal {
+            self.trace_refusal(message, &error);
             self.fail_copy(&ticket, "", error);
         }
         with_batch(|batch| {
@@ -171,7 +187,7 @@ impl Routes {
                         && target.stream.refuses_new()
                         && self.exceeds_capacity(target, &native)
                     {
-                        self.fail_copy(&ticket, target.stream.name(), Error::MessageTooLarge);
+                        self.refuse_copy(&ticket, target, &native, Error::MessageTooLarge);
                         continue;
                     }
                     let per_copy_ticket = message
@@ -202,7 +218,7 @@ impl Routes {
                         native.subject.len() + native.headers.len() + native.payload.len(),
                     ) {
                         Ok(mut publishing) => publishing.push_shared(sharing, &publish, ticket),
-                        Err(error) => self.fail_copy(ticket, target.stream.name(), error),
+                        Err(error) => self.refuse_copy(ticket, target, &native, error),
                     }
                 }
             }
@@ -243,6 +259,11 @@ impl Routes {
                 .clone(),
         };
         Some(self.shared.register_overflow(ticket, &target.stream, letter))
+    }
+
+    fn refuse_copy(&self, ticket: &[u8], target: &Target, copy: &Native<'_>, error: Error) {
+        target.stream.trace_refusal(copy.headers, copy.payload, &error);
+        self.fail_copy(ticket, target.stream.name(), error);
     }
 
     /// Reports a copy that was not submitted as if its stream had refused it.

@@ -105,6 +105,19 @@ impl Ingest {
         on_refusal: OnRefusal,
         done: impl FnOnce(Vec<Receipt>) + Send + 'static,
     ) -> Result<(), Error> {
+        self.submit(messages, on_refusal, done).inspect_err(|error| {
+            for (message, _) in messages {
+                self.stream.trace_refusal(message.headers, message.payload, error);
+            }
+        })
+    }
+
+    fn submit(
+        &self,
+        messages: &[(Message<'_>, Conditions<'_>)],
+        on_refusal: OnRefusal,
+        done: impl FnOnce(Vec<Receipt>) + Send + 'static,
+    ) -> Result<(), Error> {
         let shared = &self.routes.shared;
         let count = messages.len();
         let timed = messages.iter().take_while(|_| self.stream.is_timed());

@@ -293,11 +293,12 @@ impl Scope<'_> {
         }
     }
 
-    /// Waits until all nodes route and validate by a topic's new configuration.
+    /// Waits until all nodes route, validate and trace by a topic's new configuration.
     async fn await_config_on_all_nodes(&self, before: &Topic, after: &StreamConfig) {
         if rules::is_routed(&before.config)
             || rules::is_routed(after)
             || settings::schema_strategies(&before.config) != settings::schema_strategies(after)
+            || settings::asks_for_tracing(&before.config) != settings::asks_for_tracing(after)
         {
             self.store
                 .streams

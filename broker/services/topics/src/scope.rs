@@ -5,6 +5,7 @@ use mainstem_streams::{LeaderLocation, StreamBounds, StreamRef};
 use wire_kafka::ErrorCode;
 
 use crate::error::kafka_code;
+use crate::records::spans::Client;
 use crate::service::Topics;
 use crate::topic::{self, Topic, TopicId};
 
@@ -15,6 +16,22 @@ pub struct Scope<'a> {
     pub(crate) principal: &'a Principal,
     /// Whether streams are enabled for the account. If not, its existing topics are inaccessible too.
     pub(crate) is_enabled: bool,
+    pub(crate) client: Client<'a>,
+}
+
+impl<'a> Scope<'a> {
+    /// Names the client in the spans of its records.
+    #[must_use]
+    pub fn serving(self, protocol: &'static str, id: &'a str) -> Self {
+        Self {
+            client: Client {
+                protocol,
+                id,
+                root: None,
+            },
+            ..self
+        }
+    }
 }
 
 /// A permission check on a topic.

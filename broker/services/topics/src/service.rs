@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use wire_kafka::messages::DescribedConfig;
 
 use crate::commands::StripedLock;
-use crate::records::{backlog, compaction, reader, retention, tickets::Tickets};
+use crate::records::{backlog, compaction, reader, retention, spans, tickets::Tickets};
 use crate::routes::{TopicRoutes, forwarder, position};
 use crate::scope::Scope;
 use crate::{groups, settings, transactions};
@@ -86,6 +86,7 @@ pub struct Topics {
     pub(crate) offset_changes: parking_lot::Mutex<groups::progress::OffsetChanges>,
     pub(crate) transactions: transactions::Coordinator,
     pub(crate) tickets: Tickets,
+    pub(crate) traced_fetches: parking_lot::Mutex<spans::TracedFetches>,
     pub(crate) config_locks: StripedLock,
     /// Batches stored after this time were validated when they were produced.
     pub(crate) validated_since_ms: OnceLock<i64>,
@@ -108,6 +109,7 @@ impl Topics {
             offset_changes: parking_lot::Mutex::default(),
             transactions: transactions::Coordinator::default(),
             tickets: Tickets::default(),
+            traced_fetches: parking_lot::Mutex::default(),
             config_locks: StripedLock::default(),
             validated_since_ms: OnceLock::new(),
         })
@@ -160,6 +162,7 @@ impl Topics {
             store: self,
             principal,
             is_enabled: self.streams.is_enabled(&principal.account().name),
+            client: spans::Client::default(),
         }
     }
 

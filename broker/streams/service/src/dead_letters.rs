@@ -1,6 +1,7 @@
 //! Queue policies, and the dead letters that the engine passes to the frontend for dead-lettering.
 
 use bytes::Bytes;
+use mainstem_core::telemetry::TraceContext;
 use mainstem_record::Origin;
 
 use crate::delivery::{ConsumerKey, EngineInbox};
@@ -39,6 +40,18 @@ pub enum DeadLetterCause {
     DeliveryLimit,
 }
 
+impl DeadLetterCause {
+    /// RabbitMQ's name for it, as in `x-death`.
+    pub const fn reason(self) -> &'static str {
+        match self {
+            Self::Rejected => "rejected",
+            Self::Expired => "expired",
+            Self::MaxLength => "maxlen",
+            Self::DeliveryLimit => "delivery_limit",
+        }
+    }
+}
+
 /// A dead message with its contents.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeadLetter {
@@ -56,6 +69,8 @@ pub struct DeadLetter {
 pub struct DeadLetters {
     stream: StreamRef,
     letters: Vec<DeadLetter>,
+    /// The last deliveries of the sampled letters, by sequence.
+    deliveries: Vec<(u64, TraceContext)>,
     settled: Vec<u64>,
     reply_to: (EngineInbox, ConsumerKey),
 }
@@ -64,11 +79,13 @@ impl DeadLetters {
     pub(crate) fn new(
         stream: StreamRef,
         letters: Vec<DeadLetter>,
+        deliveries: Vec<(u64, TraceContext)>,
         reply_to: (EngineInbox, ConsumerKey),
     ) -> Self {
         Self {
             stream,
             letters,
+            deliveries,
             settled: Vec::new(),
             reply_to,
         }
@@ -80,6 +97,12 @@ impl DeadLetters {
 
     pub fn letters(&self) -> &[DeadLetter] {
         &self.letters
+    }
+
+    /// The context of a sampled letter's last delivery, if this leader made one.
+    pub fn last_delivery(&self, seq: u64) -> Option<TraceContext> {
+        let (_, delivery) = self.deliveries.iter().find(|(delivered, _)| *delivered == seq)?;
+        Some(*delivery)
     }
 
     /// Allows the message to leave the queue, because it is stored elsewhere or has no destination.

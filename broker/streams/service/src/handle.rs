@@ -2,18 +2,21 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use mainstem_core::limits::Limit;
+use mainstem_core::telemetry::without_added;
+use mainstem_record::{Native, Record};
 use send_sync::SendSync;
 
 use crate::account::AccountUsage;
-use crate::command::{ConsumerId, Storable, StreamId};
+use crate::command::{ConsumerId, Publish, Storable, StreamId};
 use crate::config::{Discard, Storage, StreamConfig, SubjectTransform};
 use crate::delivery::EngineInbox;
 use crate::error::Error;
 use crate::ingress::{RedirectLock, StreamIngress};
+use crate::kind::{StreamKind, TOPIC_KEY};
 use crate::limits::{account_limit, node_limit};
 use crate::meta::StreamRecord;
 use crate::proposer::ProposalQueue;
@@ -36,6 +39,7 @@ struct Handle {
     /// Whether the stream is moving to another group.
     moving: AtomicBool,
     storage: Storage,
+    has_topic_key: AtomicBool,
     no_ack: AtomicBool,
     /// Whether direct gets are allowed.
     allows_direct: AtomicBool,
@@ -51,6 +55,8 @@ struct Handle {
     /// The configuration, if it allows per-message TTLs or schedules.
     timed: ArcSwapOption<StreamConfig>,
     is_timed: AtomicBool,
+    /// The stream's `max_msg_size`, or `usize::MAX`.
+    max_message_bytes: AtomicUsize,
     last_consumer_id: AtomicU64,
     usage: Arc<AccountUsage>,
     /// Usage of the whole node, across all accounts.
@@ -87,6 +93,7 @@ impl StreamRef {
             group: AtomicU32::new(record.group),
             moving: AtomicBool::new(record.moves.target_group.is_some()),
             storage: record.config.storage,
+            has_topic_key: AtomicBool::new(false),
             no_ack: AtomicBool::new(false),
             allows_direct: AtomicBool::new(false),
             refuses_new: AtomicBool::new(false),
@@ -98,6 +105,7 @@ impl StreamRef {
             is_counter: AtomicBool::new(false),
             timed: ArcSwapOption::empty(),
             is_timed: AtomicBool::new(false),
+            max_message_bytes: AtomicUsize::new(usize::MAX),
             last_consumer_id: AtomicU64::new(0),
             usage,
             node_usage: node,
@@ -117,6 +125,10 @@ impl StreamRef {
 
     pub fn id(&self) -> StreamId {
         self.0.id
+    }
+
+    pub(crate) fn kind(&self) -> StreamKind {
+        StreamKind::classify(self.name(), self.0.has_topic_key.load(Ordering::Relaxed))
     }
 
     /// The data group that holds the stream.
@@ -207,9 +219,32 @@ impl StreamRef {
             .apply(subject)
     }
 
-    /// Appends the command that stores a publisher's message, under the stream's subject transform.
+    /// Whether a message is larger than the stream's `max_msg_size`.
+    #[inline]
+    pub(crate) fn is_too_large(&self, message: &Native<'_>) -> bool {
+        message.headers.len() + message.payload.len() > self.0.max_message_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Appends the command that stores a publisher's message, under the stream's subject transform. One that is too large loses
+    /// the trace context that the broker has added.
     #[inline]
     pub(crate) fn encode(&self, message: &(impl Storable + ?Sized), out: &mut Vec<u8>) {
+        if let Some(publish) = message.as_publish()
+            && let Record::Native(native) = &publish.record
+            && self.is_too_large(native)
+            && let Some(headers) = without_added(native.headers)
+        {
+            let record = Record::Native(Native {
+                headers: &headers,
+                ..*native
+            });
+            return self.encode_whole(&Publish { record, ..*publish }, out);
+        }
+        self.encode_whole(message, out);
+    }
+
+    #[inline]
+    fn encode_whole(&self, message: &(impl Storable + ?Sized), out: &mut Vec<u8>) {
         if self.has_active_transform()
             && let Some(transform) = &*self.0.transform.load()
         {
@@ -304,6 +339,8 @@ impl StreamRef {
         self.0
             .is_timed
             .store(config.has_message_deadlines(), Ordering::Release);
+        let has_topic_key = config.metadata.contains_key(TOPIC_KEY);
+        self.0.has_topic_key.store(has_topic_key, Ordering::Relaxed);
         self.0.no_ack.store(config.no_ack, Ordering::Relaxed);
         self.0.allows_direct.store(config.allow_direct, Ordering::Relaxed);
         self.0.allows_atomic.store(config.allow_atomic, Ordering::Relaxed);
@@ -313,6 +350,10 @@ impl StreamRef {
         self.0
             .is_counter
             .store(config.allow_msg_counter, Ordering::Relaxed);
+        let max_message_bytes = usize::try_from(config.max_msg_size).ok().filter(|max| *max > 0);
+        self.0
+            .max_message_bytes
+            .store(max_message_bytes.unwrap_or(usize::MAX), Ordering::Relaxed);
         let refuses_new = config.discard == Discard::New;
         self.0.refuses_new.store(refuses_new, Ordering::Relaxed);
     }

@@ -27,6 +27,7 @@ mod reads;
 mod registry;
 mod replica_manager;
 mod service;
+mod spans;
 pub mod table;
 pub mod trusted_time;
 mod unpack;
@@ -78,6 +79,7 @@ pub use replica_manager::unavailable::UnavailableGroup;
 pub use service::Streams;
 pub use service::loss::accept_loss;
 pub use service::start::{ClusterSetup, MembersChanged, ServiceParts, StartError};
+pub use spans::{commit_parent, error_type};
 pub use types::{
     AccountInfo, AccountLimits, Ack, AckKind, Action, ClusterInfo, ConsumerInfo, ConsumerInput, GetBatch,
     GetMessage, InfoOptions, Page, PinnedClient, PullPriority, PullRequest, PurgeOptions, ReplicaInfo,

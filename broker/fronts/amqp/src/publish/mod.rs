@@ -8,6 +8,7 @@ pub(crate) mod outcomes;
 pub(crate) mod pending;
 pub(crate) mod replies;
 pub(crate) mod route;
+mod spans;
 pub(crate) mod topic;
 
 use std::rc::Rc;
@@ -17,6 +18,7 @@ use std::time::Duration;
 use front_queues::count;
 use mainstem_core::Conn;
 use mainstem_core::limits::Limit;
+use mainstem_core::telemetry::Receive;
 use mainstem_queues::topics::Subjects;
 use mainstem_queues::{MAX_COPIED_BYTES, Ticket, subject_by_priority, with_delay};
 use mainstem_record::Origin;
@@ -70,6 +72,7 @@ pub(crate) struct Content {
     pub(crate) delay_ms: Option<u64>,
     body_bytes: usize,
     pub(crate) body: Vec<u8>,
+    pub(crate) receive: Receive,
 }
 
 impl Content {
@@ -198,7 +201,8 @@ fn add_frame(
         (content.body.len() == content.body_bytes).then(|| channel.content.take())?
     });
     match complete.flatten() {
-        Some(content) => {
+        Some(mut content) => {
+            content.receive = spans::receive(connection, conn, &content);
             check_user(connection, &content)?;
             blocked::publish(connection, conn, number, content)
         }
@@ -229,13 +233,14 @@ pub(crate) fn on_routed(
     connection: &Connection,
     conn: &Rc<Conn>,
     number: u16,
-    content: Content,
+    mut content: Content,
     queues: Vec<StreamRef>,
 ) -> Result<(), Refusal> {
     let max_bytes = connection.local.front.config.load().max_transaction_bytes;
     let copied = copied_bytes(connection, &content, &queues)
         + content.subjects.copies.len() * content.received_bytes();
     check_copy_limit(copied)?;
+    content.receive.accept();
     let parts = content.outcome_count(&queues);
     let mut content = Some(content);
     let awaited = connection.with_client(|client| {
@@ -350,6 +355,7 @@ pub(crate) fn send(
         let mut cache = connection.local.state.encode_cache.borrow_mut();
         cache.get_or_encode(address, &content.properties)
     };
+    let headers = content.receive.extended(&headers).map_or(headers, Rc::from);
     let headers = match content.delay_ms {
         Some(delay_ms) => with_delay(&headers, delay_ms).into(),
         None => headers,
@@ -411,6 +417,7 @@ pub(crate) fn send(
             }
         };
         if let Some(error) = refused {
+            stream.trace_refusal(&headers, &content.body, &error);
             tracing::info!(
                 "{} - {stream:?} rejected a message: {error}",
                 connection.label(conn)

@@ -66,7 +66,10 @@ impl FromRequestParts<Arc<Proxy>> for Context {
 
 impl Context {
     pub(crate) fn scope(&self) -> Scope<'_> {
-        self.proxy.topics.scope(&self.caller.principal)
+        self.proxy
+            .topics
+            .scope(&self.caller.principal)
+            .serving("http", "")
     }
 
     pub(crate) fn registry(&self) -> mainstem_schema_registry::Scope {

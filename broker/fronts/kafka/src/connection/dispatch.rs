@@ -55,7 +55,9 @@ impl<'a> Context<'a> {
         request: &Request<'a>,
     ) -> Self {
         Self {
-            scope: topics.scope(principal),
+            scope: topics
+                .scope(principal)
+                .serving(super::PROTOCOL, request.client_id.unwrap_or_default()),
             client,
             streams: topics.streams(),
             version: request.version,

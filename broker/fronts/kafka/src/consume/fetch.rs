@@ -56,7 +56,10 @@ pub(crate) async fn respond(
             return (response, Fetch::new(None, isolation(request.isolation_level)));
         }
     };
-    let (results, fetch) = long_poll(context, &request, &partitions, received).await;
+    let (results, mut fetch) = long_poll(context, &request, &partitions, received).await;
+    if fetch.is_traced() {
+        context.trace_fetch(&mut fetch).await;
+    }
     count(&client.front.counts.bytes_out, fetch.bytes as u64);
     for (topic, partition, records) in &fetch.consumed {
         context.streams.count_read(*partition, *records);

@@ -18,7 +18,7 @@ use wire_mqtt::{Packet, Parsed, QoS, ReasonCode, Version, encode, parse};
 use crate::connection::scram::Scram;
 use crate::connection::{Connection, Local, WithClient};
 use crate::connection::{connect, scram};
-use crate::consume::{encoder, outbox, retained, shared, subscribe};
+use crate::consume::{encoder, outbox, retained, shared, spans, subscribe};
 use crate::error::{CloseReason, connack_code};
 use crate::front::count;
 use crate::publish;
@@ -191,7 +191,9 @@ fn handle_packets(
             }
             (Packet::Publish(_), _) if !connection.admit_message(conn, len) => break,
             (Packet::Publish(message), Some(version))
-                if !has_barrier && publish::is_plain(message, max_payload) =>
+                if !has_barrier
+                    && publish::is_plain(message, max_payload)
+                    && connection.info.http_context().is_none() =>
             {
                 let limits = (version, max_packet_bytes, max_payload);
                 used = publish::publish_run(connection, conn, (data, shared), (used, len), message, limits)?;
@@ -211,8 +213,14 @@ fn handle_packet(connection: &Connection, conn: &Rc<Conn>, packet: &Packet<'_>) 
     match packet {
         Packet::Connect(packet) => connect::connect(connection, conn, packet)?,
         Packet::Publish(packet) => publish::publish(connection, conn, packet)?,
-        Packet::PubAck(ack) => outbox::on_acknowledged(connection, conn, ack.id),
-        Packet::PubRec(ack) => outbox::on_pubrec(connection, conn, ack.id, ack.code),
+        Packet::PubAck(ack) => {
+            spans::on_acknowledged(connection, conn, ack.id, ack.code);
+            outbox::on_acknowledged(connection, conn, ack.id);
+        }
+        Packet::PubRec(ack) => {
+            spans::on_acknowledged(connection, conn, ack.id, ack.code);
+            outbox::on_pubrec(connection, conn, ack.id, ack.code);
+        }
         Packet::PubRel(ack) => publish::on_pubrel(connection, conn, ack.id),
         Packet::PubComp(ack) => outbox::on_acknowledged(connection, conn, ack.id),
         Packet::Subscribe(packet) => subscribe::subscribe(connection, conn, packet)?,

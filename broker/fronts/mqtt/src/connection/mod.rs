@@ -36,6 +36,7 @@ use crate::connection::dispatch::Session;
 use crate::consume::encoder;
 use crate::consume::feed::Interests;
 use crate::consume::shared::InboxEvent;
+use crate::consume::spans::TracedDeliveries;
 use crate::error::CloseReason;
 use crate::front::{Front, count};
 use crate::session::client::Client;
@@ -55,6 +56,7 @@ pub struct WorkerState {
     pub(crate) shared_arrivals: RefCell<Vec<InboxEvent>>,
     /// Stream publishes from this worker's connections, submitted at the end of each read.
     pub(crate) batch: RefCell<PublishBatch>,
+    pub(crate) traced_deliveries: RefCell<TracedDeliveries>,
     pub(crate) traffic: Traffic,
     pub(crate) traces: WorkerTraces,
     pub(crate) sys_subscribers: SysSubscribers,
@@ -68,6 +70,7 @@ impl Default for WorkerState {
             shared_members: RefCell::default(),
             shared_arrivals: RefCell::default(),
             batch: RefCell::new(PublishBatch::for_front(FrontId::MQTT)),
+            traced_deliveries: RefCell::default(),
             traffic: Traffic::default(),
             traces: WorkerTraces::default(),
             sys_subscribers: SysSubscribers::default(),
@@ -111,6 +114,8 @@ impl front_common::Session for Session {
     type Greeting = ();
     type WorkerState = WorkerState;
 
+    const PROTOCOL: &'static str = "mqtt";
+
     fn new(_front: &Arc<Front>, _greeting: Option<()>) -> Self {
         Self::new()
     }
@@ -121,6 +126,10 @@ impl front_common::Session for Session {
 
     fn log_id_prefix(is_websocket: bool) -> &'static str {
         if is_websocket { "mid_ws" } else { "mid" }
+    }
+
+    fn client_name(&self) -> &str {
+        self.client.as_ref().map_or("", |client| &client.id)
     }
 
     fn label(&self) -> String {

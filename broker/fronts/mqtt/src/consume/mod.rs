@@ -12,4 +12,5 @@ pub(crate) mod overlap;
 pub(crate) mod pulls;
 pub(crate) mod retained;
 pub(crate) mod shared;
+pub(crate) mod spans;
 pub(crate) mod subscribe;

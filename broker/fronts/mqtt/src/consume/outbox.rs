@@ -17,7 +17,7 @@ use crate::consume::filter_index::FilterIndex;
 use crate::consume::message::DeliveryOptions;
 use crate::consume::message::Encode;
 use crate::consume::shared::{self, SharedDelivery};
-use crate::consume::{backlog, retained};
+use crate::consume::{backlog, retained, spans};
 use crate::front::count;
 use crate::session::client::Client;
 use crate::session::persistence::{self, AfterSave};
@@ -269,13 +269,22 @@ pub(crate) fn write(
         outcome = connection.with_client(|client| {
             let before = out.len();
             let alias = client.outgoing_aliases.get_mut().assign(&message.topic);
-            let mut written = message.encode(
-                &client.principal,
-                out,
-                (client.version, alias),
-                delivery,
-                (id, dup),
-            );
+            let encode = |message: &Message, out: &mut Vec<u8>| {
+                message.encode(
+                    &client.principal,
+                    out,
+                    (client.version, alias),
+                    delivery,
+                    (id, dup),
+                )
+            };
+            let mut written = encode(message, out);
+            if out.len() - before > client.max_packet_bytes
+                && let Some(smaller) = message.without_added_context()
+            {
+                out.truncate(before);
+                written = encode(&smaller, out);
+            }
             if out.len() - before > client.max_packet_bytes {
                 out.truncate(before);
                 written = Err(Undeliverable::TooLarge);
@@ -294,6 +303,9 @@ pub(crate) fn write(
             conn.expect_responses(|| &message.reply);
             connection.local.state.traffic.count_deliveries(1);
             connection.count_traffic(|traffic| traffic.out_msgs += 1);
+            if let Some(sampled) = &message.sampled {
+                spans::on_written(connection, conn, (message, sampled), delivery, (id, dup));
+            }
         }
         Some(Err(Undeliverable::Denied)) => shared::decline(connection, id),
         Some(Err(Undeliverable::NoTopic)) => shared::acknowledge(connection, id),

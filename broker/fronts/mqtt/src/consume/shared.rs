@@ -58,7 +58,7 @@ pub(crate) struct SharedDelivery {
     pub(super) consumer: Arc<str>,
     pub(super) seq: u64,
     consumer_seq: u64,
-    delivered: u64,
+    pub(super) delivered: u64,
 }
 
 /// An inbox event, queued until the core's current delivery pass has finished.

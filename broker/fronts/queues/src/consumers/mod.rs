@@ -3,6 +3,7 @@
 
 mod maintenance;
 mod readers;
+mod spans;
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -261,6 +262,7 @@ pub fn on_inbox_run<H: ConsumerHost>(
     let local = &connection.local;
     let was_paused = session.is_paused();
     let mut written = 0;
+    let mut spans = Vec::new();
     let max_buffered = (local.worker.node().limits.max_pending_bytes / 4).max(MAX_BUFFERED_BYTES);
     for entry in run.entries {
         let Some((readers, _)) = session.readers() else {
@@ -295,6 +297,7 @@ pub fn on_inbox_run<H: ConsumerHost>(
                 if session.deliver(&local.state, number, &delivery, out) {
                     conn.expect_responses(|| reply::subject(headers));
                     written += 1;
+                    spans.extend(spans::start(&mut *session, number, &delivery, timestamp_ns));
                 }
             }
             Some(InboxNotice::RequestEnded) => {
@@ -311,6 +314,11 @@ pub fn on_inbox_run<H: ConsumerHost>(
     }
     if was_paused && !session.is_paused() {
         connection.wake();
+    }
+    // Naming the client borrows the session.
+    drop(session);
+    for span in spans {
+        span.client(&conn).finish();
     }
     defer(local, conn.id(), DeferredTask::Pump);
     RunSelection::Written(written)

@@ -25,7 +25,7 @@ use crate::connection::dispatch::{Continuation, FrameStatus, PendingTask, comple
 use crate::connection::{Connection, WithClient};
 use crate::consume::encoder::{LiveSubscription, SubscriptionId};
 use crate::error::Refusal;
-use crate::publish::outcomes;
+use crate::publish::{outcomes, spans};
 use crate::session::destination::{self, Destination, TEMP_QUEUE_PREFIX, TOPIC_PREFIX};
 use crate::session::{exchanges, queue, transactions};
 
@@ -88,16 +88,39 @@ pub(crate) fn send(
     buffer: Option<&Bytes>,
 ) -> Result<FrameStatus, Refusal> {
     let text = frame.require("destination")?;
+    let begin = || spans::receive(connection, conn, frame, &text);
     let mapped = match map_topic(connection, &text) {
         Mapped::Same => None,
         Mapped::To(name) => Some(format!("{TOPIC_PREFIX}{}", String::from_utf8_lossy(&name))),
-        Mapped::Dropped => return Ok(complete_frame(connection, conn, frame)),
-        Mapped::Refused => return Err(Refusal::Forbidden((&*text).into())),
+        Mapped::Dropped => {
+            begin().accept();
+            return Ok(complete_frame(connection, conn, frame));
+        }
+        Mapped::Refused => {
+            begin().deny();
+            return Err(Refusal::Forbidden((&*text).into()));
+        }
     };
     let text = mapped.as_deref().unwrap_or(&text);
-    let Some(message) = resolve_message(connection, conn, frame, text)? else {
+    let resolved = resolve_message(connection, conn, frame, text)
+        .inspect_err(|refusal| begin().settle(Err(spans::error(refusal))))?;
+    let Some(mut message) = resolved else {
         return Ok(FrameStatus::Retry);
     };
+    let mut receive = begin();
+    message.headers = receive.extend(message.headers);
+    let status = send_resolved(connection, conn, (frame, buffer), text, message);
+    receive.settle(status.as_ref().map(|_| ()).map_err(spans::error));
+    status
+}
+
+fn send_resolved(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    (frame, buffer): (&Frame<'_>, Option<&Bytes>),
+    text: &str,
+    message: Message,
+) -> Result<FrameStatus, Refusal> {
     if let Some(transaction) = frame.headers.get("transaction") {
         transactions::send(connection, &transaction, text, message, frame.body)?;
         return Ok(complete_frame(connection, conn, frame));
@@ -141,7 +164,7 @@ pub(crate) fn routes(connection: &Connection) -> Option<Arc<Routes>> {
 }
 
 /// Parses a destination. A correlation ID in it is left out.
-fn parse_destination(text: &str) -> Result<Destination, Refusal> {
+pub(super) fn parse_destination(text: &str) -> Result<Destination, Refusal> {
     match CorrelatedReply::from_destination(text) {
         Some(correlated) => Destination::parse(&reply::to_destination(&correlated.subject)),
         None => Destination::parse(text),
@@ -491,7 +514,10 @@ fn enqueue(
     }
     let bytes = subject.len() + message.headers.len() + payload.len();
     let mut batch = connection.local.state.batch.borrow_mut();
-    let mut publishing = batch.to(stream, 1, bytes).map_err(Refusal::Streams)?;
+    let mut publishing = batch
+        .to(stream, 1, bytes)
+        .inspect_err(|error| stream.trace_refusal(&message.headers, payload, error))
+        .map_err(Refusal::Streams)?;
     publishing.push_shared(sharing, &record, &ticket.encode());
     if stream.is_full() {
         let stream = stream.clone();

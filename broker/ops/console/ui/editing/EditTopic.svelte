@@ -23,6 +23,7 @@
     "mainstem.from",
     "mainstem.to",
     "mainstem.partitioner",
+    "mainstem.trace",
     "confluent.key.schema.validation",
     "confluent.value.schema.validation",
   ];

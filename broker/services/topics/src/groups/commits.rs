@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+use mainstem_core::telemetry;
+use mainstem_streams::command::StreamId;
 use wire_kafka::ErrorCode;
 use wire_kafka::messages::{
     CommitPartition, CommitTopic, CommittedPartition, CommittedTopic, FoundOffset, FoundOffsetsTopic,
@@ -44,7 +46,19 @@ impl Scope<'_> {
             entry
                 .members()
                 .may_commit(member_ref, request.generation, Instant::now())?;
-            entry.commit(self.store, commits, u64::MAX).await
+            let traced = telemetry::is_enabled().then(|| {
+                let offsets = commits
+                    .values()
+                    .map(|commit| (StreamId(commit.stream), commit.offset));
+                (Vec::from_iter(offsets), telemetry::now())
+            });
+            entry.commit(self.store, commits, u64::MAX).await?;
+            if let Some((offsets, started_ns)) = traced {
+                for (partition, offset) in offsets {
+                    self.trace_offset_commit(&request.group, partition, offset, started_ns);
+                }
+            }
+            Ok(())
         };
         fail_remaining(&mut topics, stored.await.err().unwrap_or_default());
         OffsetCommitResponse {

@@ -16,6 +16,7 @@ use wire_kafka::{Batch, ErrorCode};
 
 use super::convert;
 use super::sequences::{ProducerPartition, ProducerSequences, SequencedBatch};
+use super::spans::{SampledRecords, TracedBatch};
 use super::validate::{self, Refusal, ValidBatch};
 use crate::scope::Scope;
 use crate::service::{Topics, count};
@@ -175,6 +176,40 @@ async fn submit_batch(
     sequence_key: Option<(ProducerPartition, i32)>,
     batch_id: &[u8],
 ) -> Result<PendingAppend, Refusal> {
+    let mut traced = TracedBatch::start(topic, &stream);
+    let sampled = traced.as_mut().map(|traced| &mut traced.sampled);
+    let submitted = validate_and_submit(
+        scope,
+        topic,
+        stream,
+        (records, sampled),
+        sequences,
+        sequence_key,
+        batch_id,
+    )
+    .await;
+    match (traced, submitted) {
+        (None, submitted) => submitted,
+        (Some(traced), Ok(pending)) => Ok(PendingAppend {
+            outcome: traced.on_submitted(scope.client, pending.records as u64, pending.outcome),
+            ..pending
+        }),
+        (Some(traced), Err(refusal)) => {
+            traced.on_refused(scope.client, &refusal);
+            Err(refusal)
+        }
+    }
+}
+
+async fn validate_and_submit(
+    scope: &Scope<'_>,
+    topic: &Topic,
+    stream: StreamRef,
+    (records, sampled): (&[u8], Option<&mut SampledRecords>),
+    sequences: &ProducerSequences,
+    sequence_key: Option<(ProducerPartition, i32)>,
+    batch_id: &[u8],
+) -> Result<PendingAppend, Refusal> {
     let Topics {
         streams,
         counts,
@@ -186,7 +221,7 @@ async fn submit_batch(
         data,
         appended_ms,
         max_timestamp_ms,
-    } = validate::validate_batch(scope, topic, records).await?;
+    } = validate::validate_batch(scope, topic, records, sampled).await?;
     crate::schemas::check_batch(scope, topic, records).await?;
     let format = streams
         .require_format_2()

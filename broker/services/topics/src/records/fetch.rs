@@ -8,6 +8,7 @@ use mainstem_streams::{Error, FetchedRecord, RecordContent, StreamBounds, Stream
 use wire_kafka::messages::FetchedPartition;
 use wire_kafka::{Batch, BatchBuilder, ErrorCode, RecordContents};
 
+use super::spans::{self, TracedRead};
 use super::{Epochs, convert, decode};
 use crate::error::kafka_code;
 use crate::scope::Scope;
@@ -37,6 +38,8 @@ pub struct Fetch {
     pub read_ahead: Option<ReadAhead>,
     /// The number of records read, by topic and partition. The caller counts them if it sends them.
     pub consumed: Vec<(String, StreamId, u64)>,
+    /// What was read from topics with `mainstem.trace`.
+    pub(super) traced: Vec<TracedRead>,
 }
 
 /// The first partition's records that did not fit in a response. The client will probably fetch them next.
@@ -78,7 +81,13 @@ impl Fetch {
             end: None,
             read_ahead: None,
             consumed: Vec::new(),
+            traced: Vec::new(),
         }
+    }
+
+    /// Whether [`Scope::trace_fetch`] has records to inspect.
+    pub fn is_traced(&self) -> bool {
+        !self.traced.is_empty()
     }
 
     /// Reads a partition that this node leads.
@@ -110,6 +119,7 @@ impl Fetch {
         };
         if from as u64 <= last {
             let streams = &scope.store.streams;
+            records.traced = topic.is_some_and(spans::is_traced).then(Vec::new);
             records.epochs = Epochs::read(streams, &stream, ends.last_seq)?;
             let read = records.read(scope, &stream, from as u64, last).await;
             records.finish_packed();
@@ -122,6 +132,13 @@ impl Fetch {
                 }
                 Err(error) => return Err(kafka_code(&error)),
             }
+        }
+        if let Some(traced) = records.traced.take() {
+            self.traced.push(TracedRead {
+                stream: stream.clone(),
+                from: from as u64,
+                records: traced,
+            });
         }
         self.is_full |= records.is_full;
         if let (None, Some(from)) = (&self.read_ahead, records.first_omitted) {
@@ -165,6 +182,8 @@ struct RecordCollector {
     packed: Option<BatchBuilder>,
     epochs: Epochs,
     validated_since_ms: Option<i64>,
+    /// The stored records that were added, if the topic is traced.
+    traced: Option<Vec<FetchedRecord>>,
 }
 
 impl RecordCollector {
@@ -204,6 +223,9 @@ impl RecordCollector {
                 }
                 let deleted = record.deleted.iter().filter(|seq| **seq >= from).count() as u64;
                 self.count += (record.last_seq + 1).saturating_sub(record.first_seq.max(from) + deleted);
+                if let Some(traced) = &mut self.traced {
+                    traced.push(record);
+                }
             }
             next = end + 1;
         }

@@ -10,6 +10,7 @@ use wire_kafka::{Batch, Compression, ErrorCode, InvalidBatch, InvalidRecords, Ne
 use crate::error::kafka_code;
 use crate::records::convert;
 use crate::records::decode::{self, MAX_PRODUCED_BYTES};
+use crate::records::spans::SampledRecords;
 use crate::scope::Scope;
 use crate::settings::{self, Compaction};
 use crate::topic::Topic;
@@ -82,10 +83,12 @@ pub(crate) struct ValidBatch<'a> {
     pub(crate) max_timestamp_ms: i64,
 }
 
+/// If `sampled` is given, the sampled records are noted there in the same pass.
 pub(crate) async fn validate_batch<'a>(
     scope: &Scope<'_>,
     topic: &Topic,
     records: &'a [u8],
+    sampled: Option<&mut SampledRecords>,
 ) -> Result<ValidBatch<'a>, Refusal> {
     let max_bytes = settings::max_batch_bytes(&topic.config, scope.store.options.load().max_batch_bytes);
     let (batch, rest) = Batch::read(records)?;
@@ -115,6 +118,7 @@ pub(crate) async fn validate_batch<'a>(
     let now_ms = scope.store.now_ms();
     scope.store.record_validation_start(now_ms);
     let rules = RecordRules {
+        is_traced: sampled.is_some(),
         needs_key: Compaction::from_config(&topic.config).is_some(),
         max_payload: scope.principal.max_payload(),
         timestamps: settings::valid_timestamps(&topic.config, now_ms),
@@ -124,7 +128,11 @@ pub(crate) async fn validate_batch<'a>(
         refusal,
         max_timestamp_ms,
         is_misnumbered,
+        sampled: found,
     } = decode::decode_bounded(&scope.store.streams, records, check).await??;
+    if let Some(sampled) = sampled {
+        *sampled = found;
+    }
     if let Some(refusal) = refusal {
         // Only the account's payload limit refuses a single record with this code.
         if refusal.error == ErrorCode::MESSAGE_TOO_LARGE {
@@ -177,6 +185,7 @@ fn is_too_dense(batch: &Batch<'_>, bytes: usize) -> bool {
 
 /// Rules for individual records.
 struct RecordRules {
+    is_traced: bool,
     needs_key: bool,
     max_payload: usize,
     timestamps: RangeInclusive<i64>,
@@ -188,6 +197,7 @@ struct Findings {
     max_timestamp_ms: i64,
     /// The records' offsets are not consecutive.
     is_misnumbered: bool,
+    sampled: SampledRecords,
 }
 
 impl RecordRules {
@@ -199,12 +209,16 @@ impl RecordRules {
             refusal: None,
             max_timestamp_ms: i64::MIN,
             is_misnumbered: false,
+            sampled: SampledRecords::default(),
         };
         let first_ms = batch.first_timestamp_ms();
         for number in 0..batch.count() {
             let Some(NextRecord::Record(record)) = records.next()? else {
                 return Err(InvalidRecords::TooLarge);
             };
+            if self.is_traced {
+                findings.sampled.inspect(number as u32, &record);
+            }
             if self.max_payload < MAX_PRODUCED_BYTES && payload_bytes(&record) > self.max_payload {
                 let reason = format!(
                     "record exceeds the account's max_payload of {} bytes",

@@ -163,6 +163,11 @@ pub(crate) fn has_append_time(config: &StreamConfig) -> bool {
     table::TIMESTAMP_TYPE.get(config).0 == "LogAppendTime"
 }
 
+/// Whether the topic's records are inspected for trace contexts.
+pub(crate) fn asks_for_tracing(config: &StreamConfig) -> bool {
+    table::TRACE.stored_value(config, "") == Some("true")
+}
+
 /// The timestamps that producers may give to records.
 pub(crate) fn valid_timestamps(config: &StreamConfig, now_ms: i64) -> RangeInclusive<i64> {
     let limit = |setting: Setting| {

@@ -80,6 +80,8 @@ pub(super) const VALUE_STRATEGY: Setting = setting(
     STRATEGIES[0],
 );
 
+pub(super) const TRACE: Setting = setting("mainstem.trace", Switch, "false");
+
 /// The settings of Kafka 4.3.
 pub(super) const STANDARD: &[Setting] = &[
     RETENTION_MS,
@@ -124,6 +126,7 @@ pub(super) const OPTIONAL: &[Setting] = &[
     VALUE_VALIDATION,
     KEY_STRATEGY,
     VALUE_STRATEGY,
+    TRACE,
     // MirrorMaker copies these from Kafka 3. They have no effect.
     setting("message.format.version", Text, ""),
     setting("message.downconversion.enable", Switch, "true"),

@@ -7,6 +7,7 @@ use crate::handle::StreamRef;
 use crate::keys::consumer::ConsumerRow;
 use crate::machine::{Commands, View};
 use crate::metadata::reconcile::into_result;
+use crate::spans::PendingCommits;
 use crate::{Format5, Format6, Streams, from_storage};
 
 /// Target size of one submission. Its commands share a log entry, and reading any of them loads the whole entry.
@@ -45,16 +46,26 @@ impl StoreBatch {
             .extend(Some(self.last).filter(|last| !last.is_empty()));
         let stream = self.stream;
         let submit = |piece: Commands| {
-            stream.with_proposals(|proposals| proposals.submit_as_publishes(piece.bytes, piece.ends))
+            let commits = PendingCommits::find(&stream, &piece);
+            let reply =
+                stream.with_proposals(|proposals| proposals.submit_as_publishes(piece.bytes, piece.ends));
+            (commits, reply)
         };
         let submitted = match stream.limit_error(self.pieces.iter().map(|piece| piece.bytes.len()).sum()) {
-            Some(error) => Err(error),
+            Some(error) => {
+                for piece in &self.pieces {
+                    PendingCommits::find(&stream, piece).finish_all(Err(&error));
+                }
+                Err(error)
+            }
             None => Ok(self.pieces.into_iter().map(submit).collect::<Vec<_>>()),
         };
         async move {
             let mut refusals = Vec::new();
-            for reply in submitted? {
-                for outcome in reply.await.map_err(|_| Error::OutcomeUnknown)?? {
+            for (commits, reply) in submitted? {
+                let outcomes = reply.await.unwrap_or(Err(Error::OutcomeUnknown));
+                commits.finish_all(outcomes.as_deref());
+                for outcome in outcomes? {
                     match outcome {
                         Outcome::Refused(Error::Moving | Error::StreamNotFound) => {
                             return Err(Error::NotAvailable);

@@ -4,6 +4,7 @@ use std::hash::BuildHasher;
 
 use bytes::Bytes;
 use foldhash::fast::FixedState;
+use mainstem_core::telemetry;
 
 use super::ConsumerEngine;
 use super::consumer::Consumer;
@@ -31,6 +32,9 @@ impl ConsumerEngine {
         };
         if matches!(ack.kind, AckKind::Ack | AckKind::Next(_)) {
             self.sample_ack(key, &ack);
+        }
+        if telemetry::is_enabled() {
+            self.trace_ack(key, &ack);
         }
         match ack.kind {
             AckKind::Ack | AckKind::Term { .. } | AckKind::Next(_) if self.is_owned_by_other(key, &ack) => {}
@@ -94,6 +98,7 @@ impl ConsumerEngine {
             AckPolicy::All => consumer.exhausted = consumer.exhausted.split_off(&(seq + 1)),
             _ => drop(consumer.exhausted.remove(&seq)),
         }
+        consumer.forget_sampled(seq);
         let was_full = consumer.ack_capacity() == 0;
         let acknowledged = match consumer.config.ack_policy {
             AckPolicy::Explicit => ack_one(consumer, seq),

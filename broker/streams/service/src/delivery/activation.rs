@@ -13,6 +13,7 @@ use super::pending::PendingAcks;
 use super::priorities::Priorities;
 use super::push::Push;
 use super::selectors::has_skipped_messages;
+use super::spans::TracedDeliveries;
 use super::{ConsumerEngine, Timer, waiting};
 use crate::command::StreamId;
 use crate::config::{AckPolicy, ConsumerConfig, DeliverPolicy, ReplayPolicy};
@@ -259,6 +260,7 @@ fn consumer_from_state(
         last_per_subject: SeqSet::default(),
         unlisted_up_to: None,
         pending: PendingAcks::default(),
+        traced: TracedDeliveries::new(),
         owners: Owners::from_config(&state.config),
         dead_letters: None,
         priorities: None,
@@ -288,7 +290,7 @@ fn new_push_state(handle: &ConsumerRef, config: &ConsumerConfig, now_ns: u64) ->
             account: handle.stream().account().clone(),
             subject: config.deliver_subject.as_bytes().to_vec().into(),
         };
-        Push::new(to, config.flow_control, now_ns)
+        Push::new(to, config, now_ns)
     })
 }
 

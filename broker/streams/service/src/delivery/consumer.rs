@@ -16,6 +16,7 @@ use super::priority_groups::Pin;
 use super::push::Push;
 use super::reset::Reset;
 use super::single_active::SingleActive;
+use super::spans::TracedDeliveries;
 use super::waiting;
 use crate::command::{self, SeqPair};
 use crate::config::{AckPolicy, ConsumerConfig, PriorityPolicy, Retention};
@@ -52,6 +53,7 @@ pub(super) struct Consumer {
     /// Set until a long scan has filled `last_per_subject`: the last sequence that predates the consumer.
     pub(super) unlisted_up_to: Option<u64>,
     pub(super) pending: PendingAcks,
+    pub(super) traced: TracedDeliveries,
     /// Delivery ownership. Only queue consumers have it.
     pub(super) owners: Option<Box<Owners>>,
     /// Expiry and dead-letter state. Only queue consumers have it.

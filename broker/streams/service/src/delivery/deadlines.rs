@@ -16,6 +16,7 @@ use crate::error::Error;
 use crate::from_storage;
 use crate::proposer::ProposalQueue;
 use crate::readers::Readers;
+use crate::spans::PendingCommits;
 use crate::timed::SECOND_NS;
 
 /// Maximum streams per group whose due deadlines are being planned and proposed at the same time.
@@ -137,21 +138,22 @@ async fn run_round(
     if !expiry.commands.is_empty() {
         responses.push((
             expiry.has_more,
+            PendingCommits::default(),
             proposals.submit_encoded(expiry.commands.bytes, expiry.commands.ends, term),
         ));
     }
     if !firings.commands.is_empty() && refusal.is_none() {
         responses.push((
             firings.has_more,
+            PendingCommits::find(&stream, &firings.commands),
             proposals.submit_as_publishes(firings.commands.bytes, firings.commands.ends),
         ));
     }
     let mut continues = responses.is_empty() && expiry.has_more;
-    for (has_more, response) in responses {
-        let outcomes = response
-            .await
-            .unwrap_or(Err(Error::OutcomeUnknown))
-            .unwrap_or_else(|error| vec![Outcome::Refused(error)]);
+    for (has_more, commits, response) in responses {
+        let outcomes = response.await.unwrap_or(Err(Error::OutcomeUnknown));
+        commits.finish_all(outcomes.as_deref());
+        let outcomes = outcomes.unwrap_or_else(|error| vec![Outcome::Refused(error)]);
         match outcomes
             .into_iter()
             .find(|outcome| matches!(outcome, Outcome::Refused(_)))

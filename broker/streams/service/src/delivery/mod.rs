@@ -35,6 +35,7 @@ mod selectors;
 mod serve;
 mod single_active;
 mod slice;
+mod spans;
 mod subscription_waiters;
 mod tick;
 mod time;

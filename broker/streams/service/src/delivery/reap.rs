@@ -288,9 +288,11 @@ impl ConsumerEngine {
             dead.is_sending = true;
             let reply_to = (self.parts.inbox.clone(), key);
             let stream = consumer.handle.stream().clone();
+            let delivered = |letter: &DeadLetter| Some((letter.seq, consumer.last_delivery(letter.seq)?));
+            let deliveries = letters.iter().filter_map(delivered).collect();
             self.parts
                 .events
-                .dead_letters(DeadLetters::new(stream, letters, reply_to));
+                .dead_letters(DeadLetters::new(stream, letters, deliveries, reply_to));
         }
         for seq in lost {
             self.acknowledge(key, seq, None);

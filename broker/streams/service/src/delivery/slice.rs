@@ -1,6 +1,7 @@
 //! Dispatches a batch of deliveries (a slice): loads its messages from the log, and distributes them to the recipients.
 
 use bytes::Bytes;
+use mainstem_core::telemetry;
 use mainstem_record::{Batch, Native};
 use mainstem_storage::{GroupId, StorageError};
 
@@ -426,6 +427,9 @@ impl<'a> Slice<'a> {
         };
         if events.deliver(to, &consumer.handle, &self.deliveries) == DeliveryCapacity::Full {
             self.capacity = DeliveryCapacity::Full;
+        }
+        if telemetry::is_enabled() {
+            consumer.remember_sampled(&self.deliveries);
         }
         self.deliveries.clear();
         let needs_acks = consumer.config.ack_policy == AckPolicy::FlowControl && consumer.ack_capacity() == 0;

@@ -153,6 +153,9 @@ impl ConsumerEngine {
         let max_deliver = policy.and_then(|policy| policy.max_deliver);
         if max_deliver.is_some_and(|max| count >= max) {
             consumer.discard_pending(seq, DeadLetterCause::DeliveryLimit, None);
+            if !consumer.is_dead(seq) {
+                consumer.trace_exhausted(seq);
+            }
             self.dirty.insert(key);
             self.make_ready(key);
         } else if consumer.max_deliver().is_some_and(|max| count >= max) {
@@ -179,6 +182,7 @@ impl ConsumerEngine {
         };
         consumer.pending.remove(seq);
         consumer.mark_exhausted(seq);
+        consumer.trace_exhausted(seq);
         consumer.delta.mark_abandoned(seq);
         self.dirty.insert(key);
         consumer.update_ack_floor();
@@ -220,7 +224,7 @@ impl ConsumerEngine {
         else {
             return;
         };
-        let active = self.parts.events.has_interest(&push.to.account, &push.to.subject);
+        let active = push.has_subscriber(&*self.parts.events);
         if active || push.active {
             consumer.last_used_ns = self.now_ns;
         }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use mainstem_core::telemetry;
 use mainstem_record::Record;
 
 use super::Pipeline;
@@ -199,6 +200,10 @@ impl StreamPublisher<'_> {
         let (Some(sharing), Record::Native(native)) = (sharing, &message.record) else {
             return self.push(message, ticket);
         };
+        if self.stream.is_too_large(native) {
+            // This copy may be stored with fewer headers than the others.
+            return self.push(message, ticket);
+        }
         let ordinal = self.chunk.ends.len();
         match self.chunk.shared {
             Some((last, first))
@@ -227,6 +232,10 @@ impl StreamPublisher<'_> {
         let stream = self.stream;
         let chunk = &mut *self.chunk;
         chunk.ends.push(chunk.commands.len() as u32);
+        if telemetry::is_enabled() {
+            let commands = (&chunk.commands[..], &chunk.ends[..]);
+            chunk.tickets.commits.add(stream, commands, chunk.ends.len() - 1);
+        }
         let is_silent = stream.is_no_ack() && !chunk.tickets.front().wants_all_outcomes();
         let ticket = if is_silent { b"" } else { ticket };
         chunk.tickets.push((stream.id(), stream.name()), ticket);

@@ -52,6 +52,7 @@ impl<'a> Responses<'a> {
             // The caller may have stopped waiting.
             Waiters::Caller { reply, .. } => drop(reply.send(outcomes)),
             Waiters::Publishers(publishers) => {
+                publishers.trace_commits(outcomes.as_deref());
                 if let (Err(error), Some(pipeline)) = (&outcomes, publishers.pipeline()) {
                     pipeline.fail(error);
                 }

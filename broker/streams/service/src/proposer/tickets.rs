@@ -4,8 +4,10 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::Pipeline;
-use crate::command::StreamId;
+use crate::command::{Outcome, StreamId};
+use crate::error::Error;
 use crate::events::FrontId;
+use crate::spans::PendingCommits;
 
 /// The tickets of one batch of publishes from one frontend and account.
 pub(super) struct Tickets {
@@ -17,6 +19,7 @@ pub(super) struct Tickets {
     ends: Vec<u32>,
     spans: Vec<StreamSpan>,
     pub(super) pipeline: Option<Pipeline>,
+    pub(super) commits: PendingCommits,
 }
 
 /// Consecutive messages to one stream.
@@ -37,6 +40,7 @@ impl Tickets {
             ends: Vec::new(),
             spans: Vec::new(),
             pipeline: None,
+            commits: PendingCommits::default(),
         }
     }
 
@@ -106,6 +110,11 @@ impl Publishers {
 
     pub(super) fn len(&self) -> usize {
         self.indices.len()
+    }
+
+    /// Makes the commit spans of the sampled messages.
+    pub(super) fn trace_commits(&self, outcomes: Result<&[Outcome], &Error>) {
+        self.all.commits.finish(self.indices.clone(), outcomes);
     }
 
     /// Splits off the first `count` messages.

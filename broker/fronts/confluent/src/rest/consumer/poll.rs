@@ -73,7 +73,23 @@ impl Instance {
             }
             let is_due = Instant::now() >= deadline;
             if bytes > 0 && (is_due || bytes >= self.definition.min_bytes.min(max_bytes)) {
+                let scope = context.scope().serving("http", &self.definition.name);
+                let mut sampled = Vec::new();
+                for (cursor, found) in &found {
+                    let deliveries = scope.sampled_deliveries(cursor, found);
+                    if !deliveries.is_empty() {
+                        sampled.push(((cursor.topic.clone(), cursor.partition), deliveries));
+                    }
+                }
                 let rendered = render(context, self.definition.format, found, max_bytes).await?;
+                // The response may end before the records that were read.
+                for (partition, deliveries) in sampled.iter().filter(|_| rendered.body.is_ok()) {
+                    let end = rendered.positions.iter().find(|(known, _)| known == partition);
+                    let end = end.map_or(0, |(_, offset)| *offset);
+                    for delivery in deliveries.iter().take_while(|delivery| delivery.offset() < end) {
+                        scope.trace_delivery(delivery, &self.definition.group);
+                    }
+                }
                 for (partition, offset) in rendered.positions {
                     if let Some(position) = state.stored.positions.get_mut(&partition) {
                         position.unconfirmed = Some(position.offset);

@@ -132,7 +132,7 @@ impl Instance {
                 ..CommitPartition::default()
             }],
         }));
-        let response = scope.commit(request).await;
+        let response = scope.serving("http", &self.definition.name).commit(request).await;
         let mut outcome = Ok(());
         let mut moved_backwards = false;
         for (commit, result) in commits

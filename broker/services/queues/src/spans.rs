@@ -1,0 +1,40 @@
+//! The span of a sampled dead letter, from its routing until its copies are stored.
+
+use mainstem_core::telemetry::{Operation, SpanBuilder, Text, TraceContext, recent};
+use mainstem_streams::{DeadLetter, DeadLetters, StreamRef, commit_parent};
+
+use crate::delays;
+
+/// Why dead letters are published.
+#[derive(Clone, Copy)]
+pub(crate) enum DeadLetterSource<'a> {
+    /// They died in their queue.
+    Stored(&'a DeadLetters),
+    /// Their queue was full.
+    Refused,
+}
+
+impl DeadLetterSource<'_> {
+    /// Makes the message IDs of the copies unique.
+    pub(crate) fn id_prefix(self) -> &'static str {
+        match self {
+            Self::Stored(_) => "dead",
+            Self::Refused => "refused",
+        }
+    }
+
+    /// Starts the span of a letter that is about to be published. The commits of its copies become its children.
+    pub(crate) fn start_span(self, queue: &StreamRef, letter: &DeadLetter) -> Option<SpanBuilder> {
+        let context = TraceContext::sampled(&letter.headers).filter(|_| !delays::is_delay_queue(queue))?;
+        let (parent, sequence) = match self {
+            Self::Stored(letters) => {
+                let commit = queue.commit_context(context, letter.seq);
+                (letters.last_delivery(letter.seq).unwrap_or(commit), letter.seq)
+            }
+            Self::Refused => (commit_parent(&letter.headers, &letter.payload)?, 0),
+        };
+        let span = queue.span(Operation::DeadLetter, parent, sequence)?;
+        recent::remember_receive(&context, &letter.payload, span.context().span);
+        Some(span.text(Text::Reason, letter.cause.reason()))
+    }
+}

@@ -1,0 +1,139 @@
+//! The spans that settle sampled deliveries: acknowledgements, and the delivery limit.
+//!
+//! The leader remembers only each delivery's trace, in memory. A successor makes no span for the deliveries of its predecessor.
+
+use std::collections::BTreeMap;
+
+use mainstem_core::telemetry::{DropReason, Number, Operation, SpanBuilder, Text, TraceContext};
+
+use super::ConsumerEngine;
+use super::consumer::Consumer;
+use super::input::ConsumerKey;
+use crate::config::AckPolicy;
+use crate::dead_letters::DeadLetterCause;
+use crate::events::Delivery;
+use crate::kind::StreamKind;
+use crate::types::{Ack, AckKind};
+
+/// Sampled deliveries that a consumer remembers. Beyond this, the oldest message gets no further span.
+const MAX_TRACED_DELIVERIES: usize = 4096;
+
+/// A consumer's unsettled sampled messages by sequence, each with its context and the count of its last delivery.
+pub(super) type TracedDeliveries = BTreeMap<u64, (TraceContext, u64)>;
+
+impl Consumer {
+    /// Remembers the sampled deliveries that a client will acknowledge.
+    pub(super) fn remember_sampled(&mut self, deliveries: &[Delivery<'_>]) {
+        if !matches!(self.config.ack_policy, AckPolicy::Explicit | AckPolicy::All) {
+            return;
+        }
+        for delivery in deliveries {
+            let Some(context) = TraceContext::sampled(delivery.headers) else {
+                continue;
+            };
+            self.traced
+                .insert(delivery.stream_seq, (context, delivery.delivered));
+            // The oldest may have been purged or deleted instead of acknowledged.
+            if self.traced.len() > MAX_TRACED_DELIVERIES
+                && let Some((seq, _)) = self.traced.pop_first()
+                && self.pending.get(seq).is_some()
+            {
+                DropReason::FanOut.report(1);
+            }
+        }
+    }
+
+    /// Forgets the messages that an acknowledgement of `seq` settles.
+    #[inline]
+    pub(super) fn forget_sampled(&mut self, seq: u64) {
+        if self.traced.is_empty() {
+            return;
+        }
+        if self.config.ack_policy == AckPolicy::All {
+            self.traced = self.traced.split_off(&seq);
+        }
+        self.traced.remove(&seq);
+    }
+
+    /// The context of the last delivery of a sampled message, if this leader made it.
+    pub(super) fn last_delivery(&self, seq: u64) -> Option<TraceContext> {
+        let &(context, count) = self.traced.get(&seq)?;
+        Some(self.delivery_context(context, seq, count))
+    }
+
+    /// Makes the span of a message that has reached its delivery limit and has nowhere to go.
+    pub(super) fn trace_exhausted(&mut self, seq: u64) {
+        if let Some(sampled) = self.traced.remove(&seq)
+            && let Some(span) = self.settling_span(Operation::DeadLetter, seq, sampled)
+        {
+            span.text(Text::Reason, DeadLetterCause::DeliveryLimit.reason())
+                .text(Text::Outcome, "dropped")
+                .finish();
+        }
+    }
+
+    fn delivery_context(&self, context: TraceContext, seq: u64, count: u64) -> TraceContext {
+        let commit = self.handle.stream().commit_context(context, seq);
+        commit.delivery(self.handle.name(), count)
+    }
+
+    fn settling_span(
+        &self,
+        operation: Operation,
+        seq: u64,
+        (context, count): (TraceContext, u64),
+    ) -> Option<SpanBuilder> {
+        let stream = self.handle.stream();
+        let span = stream.span(operation, self.delivery_context(context, seq, count), seq)?;
+        // Users do not know the consumers of queues and of MQTT's shared subscriptions.
+        let consumer = match stream.kind() {
+            StreamKind::Plain | StreamKind::Partition => &**self.handle.name(),
+            StreamKind::Queue | StreamKind::Internal => "",
+        };
+        Some(
+            span.text(Text::Subscription, consumer)
+                .number(Number::DeliveryCount, count),
+        )
+    }
+}
+
+impl ConsumerEngine {
+    /// Makes a span for each sampled message that `ack` is about to settle. One that has no effect gets none.
+    pub(super) fn trace_ack(&self, key: ConsumerKey, ack: &Ack) {
+        let Some(consumer) = self
+            .consumers
+            .get(&key)
+            .filter(|consumer| !consumer.traced.is_empty())
+        else {
+            return;
+        };
+        let operation = match ack.kind {
+            AckKind::Ack | AckKind::Next(_) if !self.is_owned_by_other(key, ack) => Operation::Ack,
+            AckKind::Term { .. } if !self.is_owned_by_other(key, ack) => Operation::Reject,
+            AckKind::Nak { .. } if self.is_from_owner(key, ack) => Operation::Nack,
+            _ => return,
+        };
+        if ack.stream_seq >= consumer.next_seq {
+            return;
+        }
+        let is_cumulative = consumer.config.ack_policy == AckPolicy::All && operation != Operation::Nack;
+        let first = if is_cumulative { 0 } else { ack.stream_seq };
+        for (&seq, &(context, last_count)) in consumer.traced.range(first..=ack.stream_seq) {
+            let unacked = consumer.pending.get(seq).filter(|_| !consumer.is_dead(seq));
+            if unacked.is_none_or(|unacked| operation == Operation::Nack && unacked.is_queued()) {
+                continue;
+            }
+            // A late acknowledgement names an earlier delivery.
+            let (operation, count) = if seq != ack.stream_seq {
+                (Operation::Ack, last_count)
+            } else if (1..last_count).contains(&ack.delivered) {
+                (operation, ack.delivered)
+            } else {
+                (operation, last_count)
+            };
+            if let Some(span) = consumer.settling_span(operation, seq, (context, count)) {
+                span.finish();
+            }
+        }
+    }
+}

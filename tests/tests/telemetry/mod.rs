@@ -1,0 +1,7 @@
+//! OpenTelemetry traces and metrics.
+
+mod export;
+mod live;
+mod propagation;
+mod sampling;
+mod stored;
