@@ -18,6 +18,7 @@ use crate::quota::Pacer;
 use crate::subject;
 use crate::subscription::{ById, Subscription};
 use crate::tap::Tap;
+use crate::telemetry::{Client, HttpContext};
 
 /// Writes a protocol's delivery frames. There is one static instance per kind of connection, which the core calls on the hot
 /// path for a whole run at a time.
@@ -55,6 +56,14 @@ pub trait ConnIo {
     /// Describes the client to a service that is imported with `share`, in the keys of `Nats-Request-Info`.
     fn client_details(&self) -> Vec<(&'static str, String)> {
         Vec::new()
+    }
+    /// Describes the client in spans.
+    fn client(&self) -> Client {
+        Client::default()
+    }
+    /// The context of the HTTP request for which an in-process client publishes.
+    fn http_context(&self) -> Option<HttpContext> {
+        None
     }
     /// Identifies the frontend in [meters](crate::meter). `None` for an in-process client.
     fn frontend(&self) -> Option<TypeId> {

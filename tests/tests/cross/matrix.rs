@@ -170,6 +170,11 @@ impl Cell {
             .with(Property::MessageId, "m-1")
             .with(Property::Key, KEY)
             .with_header("link", "/files/a%20b?at=12%3A30")
+            .with_header(
+                "traceparent",
+                "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01",
+            )
+            .with_header("tracestate", "congo=t61r%20cWkgMz, rojo@x=00f")
             .with_header("Mixed-Case", "two words");
         if self.both_among(&[Mqtt, Amqp, Stomp]) {
             message = message.with(Property::Expiry, EXPIRY_MS.to_string());

@@ -2,6 +2,7 @@
 
 mod encoded_run;
 mod inspect;
+mod observe;
 mod publisher;
 mod queue;
 
@@ -14,6 +15,7 @@ use self::encoded_run::EncodedRun;
 pub use self::publisher::{Forbidden, Publisher};
 use crate::conn::{Conn, LONG_SUBJECT_BYTES, MAX_STALL, RunSelection, Stall};
 use crate::inject::MatchCache;
+use crate::leaf;
 use crate::message::{Batch, BatchRun, Origin, Run, RunAddress};
 use crate::node::{Node, WorkerMessage};
 use crate::route::Route;
@@ -22,7 +24,7 @@ use crate::tap::{Source, Tap};
 use crate::worker::{LocalAccount, Worker};
 
 /// Pending output at which a recipient is flushed at once, while the data is still in the CPU cache.
-const EAGER_FLUSH_BYTES: usize = 64 << 10;
+pub(crate) const EAGER_FLUSH_BYTES: usize = 64 << 10;
 
 /// What is known about a run that goes on to other workers, peers and queue groups.
 #[derive(Clone, Copy)]
@@ -65,7 +67,7 @@ impl Worker {
         if has_crossed {
             delivered = run.entries.len();
         }
-        if !route.taps.is_empty() {
+        if !route.taps.is_empty() && !self.links.skips_taps.get() {
             if delivered < run.entries.len() && route.taps.iter().any(|tap| tap.responds(run)) {
                 delivered = run.entries.len();
             }
@@ -103,7 +105,8 @@ impl Worker {
             conn: publisher.id(),
         };
         if route.destinations != 0 {
-            let is_only_destination = route.queues.is_empty() && route.destinations.is_power_of_two();
+            let is_only_destination =
+                route.queues.is_empty() && route.links.is_none() && route.destinations.is_power_of_two();
             let address = RunAddress {
                 account: local.account.id,
                 destinations: route.destinations,
@@ -117,6 +120,10 @@ impl Worker {
             };
             delivered = run.entries.len();
             self.outgoing.borrow_mut().push(address, run);
+        }
+        if route.links.is_some() || (!route.queues.is_empty() && self.links.is_publishing(publisher)) {
+            let onward = Onward { delivered, ..onward };
+            return self.send_with_links(route, (publisher, origin), local, run, onward, &mut undelivered);
         }
         if route.queues.is_empty() {
             return undelivered(delivered..run.entries.len());
@@ -173,12 +180,13 @@ impl Worker {
         tap.take(source, run);
     }
 
-    /// Delivers a run to subscriptions of this worker. Returns the number of leading messages that had a recipient.
-    pub(crate) fn deliver_plain(
+    /// Implements [`deliver_plain`](Self::deliver_plain), and passes each subscription that got a message to `on_delivered`.
+    fn deliver_each(
         &self,
         targets: &[Rc<Subscription>],
         run: &Run<'_>,
         publisher: Option<&Rc<Conn>>,
+        mut on_delivered: impl FnMut(&Subscription),
     ) -> usize {
         let mut delivered = 0;
         let mut encoded = EncodedRun::new(self, targets.len());
@@ -203,10 +211,12 @@ impl Worker {
                     delivered = delivered.max(taken);
                     let run = run.first(taken);
                     encoded.append(&run, target);
+                    on_delivered(target);
                     self.after_append(conn, &run);
                 }
                 RunSelection::Written(written) if written > 0 => {
                     delivered = delivered.max(taken);
+                    on_delivered(target);
                     self.after_append(conn, &run.first(written.min(taken)));
                 }
                 _ => {}
@@ -265,6 +275,7 @@ impl Worker {
             };
             let run = batch.run(batch_run);
             match batch.queue(batch_run) {
+                Some(name) if leaf::is_for_links(name) => self.deliver_to_links(name, batch, batch_run),
                 Some(name) => self.deliver_routed_to_queue(&local, name, &run, batch, batch_run),
                 None if batch_run.origin.is_none() => {
                     self.deliver_plain(

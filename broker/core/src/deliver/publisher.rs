@@ -6,10 +6,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::inspect::Inspection;
+use super::observe::Observation;
 use crate::auth::API_PREFIX;
 use crate::conn::Conn;
 use crate::message::{Entry, Run};
 use crate::subject;
+use crate::telemetry::Arrival;
 use crate::trace::{MessageTracer, TracedPublish};
 use crate::worker::{LocalAccount, Worker};
 
@@ -29,9 +31,14 @@ pub struct Publisher<'a> {
     restricted: bool,
     skips_storing_taps: bool,
     is_delegated: bool,
+    /// The caller has applied the permissions, before the mappings.
+    is_link: bool,
     /// The caller has applied the mappings.
     pub(super) is_mapped: bool,
     pub(super) inspection: Option<Inspection>,
+    pub(super) observation: Observation<'a>,
+    /// Messages with shorter headers need neither inspection nor observation.
+    min_header_len: usize,
 }
 
 /// The user lacks permission for a publish.
@@ -45,10 +52,12 @@ impl<'a> Publisher<'a> {
     /// All messages must be slices of `buffer`. `shared` is the same buffer, if it is reference-counted.
     pub fn new(worker: &'a Worker, conn: &'a Rc<Conn>, buffer: &'a [u8], shared: Option<&'a Bytes>) -> Self {
         let local = worker.account(conn.account());
-        Self {
+        let mut publisher = Self {
             worker,
             conn,
             inspection: Inspection::new(worker, local.as_deref()),
+            observation: Observation::Off,
+            min_header_len: 0,
             is_mapped: false,
             local,
             buffer,
@@ -59,7 +68,26 @@ impl<'a> Publisher<'a> {
             restricted: conn.is_restricted(),
             skips_storing_taps: false,
             is_delegated: false,
-        }
+            is_link: false,
+        };
+        publisher.observe(Observation::new(publisher.local.as_deref()));
+        publisher
+    }
+
+    #[inline]
+    fn observe(&mut self, observation: Observation<'a>) {
+        self.observation = observation;
+        self.min_header_len = match self.inspection {
+            Some(_) => 0,
+            None => observation.min_header_len(),
+        };
+    }
+
+    /// Makes no `receive` spans and adds no contexts, because the caller [has](crate::telemetry::Receive).
+    #[must_use]
+    pub fn already_received(mut self) -> Self {
+        self.observe(Observation::Off);
+        self
     }
 
     /// Skips the taps that [store](crate::Tap::stores) messages, because the caller stores them itself. It also
@@ -67,7 +95,7 @@ impl<'a> Publisher<'a> {
     #[must_use]
     pub fn skip_storing_taps(mut self) -> Self {
         self.skips_storing_taps = true;
-        self.already_mapped()
+        self.already_mapped().already_received()
     }
 
     /// Skips the account's mappings, because the caller has applied them.
@@ -84,12 +112,21 @@ impl<'a> Publisher<'a> {
         self
     }
 
+    /// For a leaf link. Unless it `stores`, its messages reach neither storing taps nor imported services.
+    #[must_use]
+    pub(crate) fn for_link(mut self, stores: bool) -> Self {
+        self.is_link = true;
+        self.skips_storing_taps = !stores;
+        self
+    }
+
     /// Must be called after the connection's account or permissions change.
     pub fn identity_changed(&mut self) {
         self.end_run();
         self.local = self.worker.account(self.conn.account());
         self.restricted = self.conn.is_restricted();
         self.inspection = Inspection::new(self.worker, self.local.as_deref());
+        self.observe(Observation::new(self.local.as_deref()));
     }
 
     /// Publishes one message. All slices are of the publisher's buffer.
@@ -104,14 +141,69 @@ impl<'a> Publisher<'a> {
         header_len: usize,
         body: &[u8],
     ) -> Result<(), Forbidden> {
+        if header_len >= self.min_header_len && !self.skips(header_len) {
+            return self.publish_observed(subject, reply, header_len, body);
+        }
+        self.publish_plain(subject, reply, header_len, body)
+    }
+
+    #[inline]
+    pub(super) fn publish_unobserved(
+        &mut self,
+        subject: &'a [u8],
+        reply: &[u8],
+        header_len: usize,
+        body: &[u8],
+    ) -> Result<(), Forbidden> {
         if self.inspection.is_some() {
             return self.publish_inspected(subject, reply, header_len, body);
         }
+        self.publish_plain(subject, reply, header_len, body)
+    }
+
+    /// Publishes a message with other headers than it has in the buffer, after all earlier ones.
+    #[cold]
+    pub(super) fn publish_copy(
+        &mut self,
+        subject: &[u8],
+        reply: &[u8],
+        headers: &[u8],
+        payload: &[u8],
+    ) -> Result<(), Forbidden> {
+        self.end_run();
+        let buffer = [reply, headers, payload].concat();
+        let (reply, body) = buffer.split_at(reply.len());
+        let mut single = Publisher {
+            buffer: &buffer,
+            shared: None,
+            local: self.local.clone(),
+            entries: std::mem::take(&mut self.entries),
+            inspection: self.inspection.take(),
+            ..*self
+        };
+        let result = single.publish_unobserved(subject, reply, headers.len(), body);
+        single.end_run();
+        self.entries = std::mem::take(&mut single.entries);
+        self.inspection = single.inspection.take();
+        result
+    }
+
+    #[inline(always)]
+    fn publish_plain(
+        &mut self,
+        mut subject: &'a [u8],
+        reply: &[u8],
+        header_len: usize,
+        body: &[u8],
+    ) -> Result<(), Forbidden> {
         self.bytes += body.len() as u64;
-        if self.needs_check(subject, reply) && !self.authorize(subject, reply, body.split_at(header_len)) {
-            self.conn.count_in(1, body.len() as u64);
-            self.bytes -= body.len() as u64;
-            return Err(Forbidden);
+        if self.needs_check(subject, reply) {
+            subject = self.resolve_domain(subject);
+            if !self.authorize(subject, reply, body.split_at(header_len)) {
+                self.conn.count_in(1, body.len() as u64);
+                self.bytes -= body.len() as u64;
+                return Err(Forbidden);
+            }
         }
         if subject != self.subject || self.entries.len() >= MAX_RUN_MESSAGES {
             let bytes = std::mem::take(&mut self.bytes) - body.len() as u64;
@@ -146,7 +238,10 @@ impl<'a> Publisher<'a> {
         if mapped != subject {
             tracer.mapping(mapped);
         }
-        self.check(dropped, mapped, reply, (headers, payload))?;
+        let checked = self.check(dropped, mapped, reply, (headers, payload));
+        let mut receive = self.receive_in_context(subject, Arrival::new(headers, payload));
+        receive.authorize(checked.is_ok());
+        checked?;
         if dropped.is_some() {
             return Ok(());
         }
@@ -180,6 +275,16 @@ impl<'a> Publisher<'a> {
             .map_or(subject, |inspection| &inspection.subject)
     }
 
+    /// See [`Domain::resolve`](crate::domain::Domain::resolve). It counts as a mapping.
+    #[inline]
+    pub(super) fn resolve_domain<'s>(&self, subject: &'s [u8]) -> &'s [u8] {
+        if self.is_mapped {
+            subject
+        } else {
+            self.worker.node.domain.resolve(subject)
+        }
+    }
+
     #[inline]
     pub(super) fn needs_check(&self, subject: &[u8], reply: &[u8]) -> bool {
         self.restricted || subject.first() == Some(&b'$') || reply.first() == Some(&b'$')
@@ -192,7 +297,7 @@ impl<'a> Publisher<'a> {
         (!subject::is_reserved(subject) || (!self.restricted && subject::is_private_upload(subject)))
             && !subject::is_reserved(reply)
             && (headers.is_empty() || self.conn.may_send_headers(&self.worker.node.guards, headers))
-            && self.conn.authorize_publish(subject, 1)
+            && (self.is_link || self.conn.authorize_publish(subject, 1))
             && (!subject.starts_with(API_PREFIX)
                 || self
                     .conn
@@ -234,6 +339,9 @@ impl<'a> Publisher<'a> {
             self.worker.skips_storing_taps.set(self.skips_storing_taps);
             self.worker.publish_run(self.conn, local, run);
             self.worker.skips_storing_taps.set(false);
+            if self.is_link && !self.skips_storing_taps {
+                self.worker.feed_link_tap(self.conn, &local.account, run);
+            }
         }
     }
 }

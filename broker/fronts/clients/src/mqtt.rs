@@ -9,6 +9,7 @@ use bytes::{Bytes, BytesMut};
 use front_common::embedded::Embedded;
 use mainstem_core::address;
 use mainstem_core::auth::Principal;
+use mainstem_core::telemetry::HttpContext;
 use rumqttc::v5::mqttbytes::v5::{self, Packet};
 use rumqttc::v5::mqttbytes::{self, QoS};
 use tokio::time::{Instant, timeout_at};
@@ -101,6 +102,11 @@ impl Client {
     /// See [`Embedded::set_message_id`].
     pub fn set_message_id(&self, id: &[u8]) {
         self.link.embedded.set_message_id(id);
+    }
+
+    /// See [`Embedded::set_http_context`].
+    pub fn set_http_context(&self, context: HttpContext) {
+        self.link.embedded.set_http_context(context);
     }
 
     /// Sends a message without waiting for its [confirmation](Self::confirm).

@@ -6,6 +6,7 @@ use bytes::{Buf, Bytes};
 use front_common::embedded::Embedded;
 use mainstem_core::address;
 use mainstem_core::auth::Principal;
+use mainstem_core::telemetry::HttpContext;
 
 use crate::link::{Link, MAX_UNCONFIRMED};
 use crate::{Clients, Error, Headers, Inbox, Kind, Message, Result, Verdict, text, with_timeout};
@@ -39,6 +40,11 @@ impl Client {
     /// See [`Embedded::set_message_id`].
     pub fn set_message_id(&self, id: &[u8]) {
         self.link.embedded.set_message_id(id);
+    }
+
+    /// See [`Embedded::set_http_context`].
+    pub fn set_http_context(&self, context: HttpContext) {
+        self.link.embedded.set_http_context(context);
     }
 
     /// Sends a message without waiting for its [receipt](Self::confirm).

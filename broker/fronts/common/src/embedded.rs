@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
 use mainstem_core::auth::{AuthError, Connected, Principal};
+use mainstem_core::telemetry::{self, HttpContext};
 use mainstem_net::{Pipe, Transport};
 use parking_lot::Mutex;
 use send_sync::SendSync;
@@ -18,6 +19,7 @@ pub struct Embedded {
     /// An MQTT session keeps its stored expiry interval.
     pub keeps_expiry: bool,
     message_id: Mutex<Vec<u8>>,
+    http_context: Mutex<Option<HttpContext>>,
 }
 
 impl Embedded {
@@ -26,6 +28,7 @@ impl Embedded {
             principal: principal.clone().without_expiry(),
             keeps_expiry: false,
             message_id: Mutex::default(),
+            http_context: Mutex::default(),
         }
     }
 
@@ -33,6 +36,11 @@ impl Embedded {
     /// flight.
     pub fn set_message_id(&self, id: &[u8]) {
         *self.message_id.lock() = id.to_vec();
+    }
+
+    /// Names the HTTP request that the following publishes come from. No publish may be in flight.
+    pub fn set_http_context(&self, context: HttpContext) {
+        *self.http_context.lock() = Some(context);
     }
 }
 
@@ -49,6 +57,18 @@ impl ConnectionInfo {
             Some(_) => Ok(principal.connect_exempt()),
             None => principal.connect(),
         }
+    }
+
+    /// Whether the client's messages may need a [`Receive`](telemetry::Receive).
+    #[inline]
+    pub fn may_be_traced(&self) -> bool {
+        telemetry::is_enabled() || self.embedded.is_some()
+    }
+
+    /// Returns what [`Embedded::set_http_context`] has set.
+    #[inline]
+    pub fn http_context(&self) -> Option<HttpContext> {
+        self.embedded.as_ref()?.http_context.lock().clone()
     }
 
     /// Returns the deduplication ID set by [`Embedded::set_message_id`]. It is empty for a client that is not in-process.

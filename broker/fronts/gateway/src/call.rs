@@ -11,6 +11,7 @@ use front_clients::{Clients, Headers};
 use front_http_common::{Caller, Rejection, charge_json, media_type};
 use mainstem_core::auth::Principal;
 use mainstem_core::budget::Charge;
+use mainstem_core::telemetry::HttpContext;
 use mainstem_text::units::parse_duration_ms;
 use serde::de::DeserializeOwned;
 
@@ -145,6 +146,10 @@ impl Call {
                 .map(|kind| ("content-type".to_owned(), kind.to_owned())),
         );
         Ok(headers)
+    }
+
+    pub(crate) fn trace_context(&self) -> HttpContext {
+        front_http_common::trace_context(&self.head.headers)
     }
 
     /// Whether `node` is another node of this cluster.

@@ -17,6 +17,7 @@ mod metrics;
 mod origin;
 mod parsed;
 mod socket;
+mod trace_context;
 
 use async_recursion::async_recursion as boxed;
 
@@ -28,5 +29,6 @@ pub use content::{JsonScanner, media_type, negotiate, parse_json};
 pub use event_stream::EVENT_STREAM;
 pub use forward::{ForwardError, Relay, identity};
 pub use front::Front;
+pub use trace_context::trace_context;
 pub use metrics::Metrics;
 pub use parsed::charge_json;

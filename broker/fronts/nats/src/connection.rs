@@ -78,6 +78,8 @@ impl front_common::Session for Session {
     type Greeting = Greeting;
     type WorkerState = TraceBuffers;
 
+    const PROTOCOL: &'static str = "nats";
+
     fn new(front: &Arc<Front>, greeting: Option<Greeting>) -> Self {
         Self::new(front, greeting.map(|greeting| greeting.nonce))
     }
@@ -92,6 +94,10 @@ impl front_common::Session for Session {
 
     fn log_id_prefix(is_websocket: bool) -> &'static str {
         if is_websocket { "wid" } else { "cid" }
+    }
+
+    fn client_name(&self) -> &str {
+        &self.options.name
     }
 
     fn label(&self) -> String {

@@ -12,8 +12,6 @@ use crate::error::CloseReason;
 use crate::session::Session;
 
 impl InspectSession for Session {
-    const PROTOCOL: &'static str = "nats";
-
     fn principal(&self) -> Option<&Principal> {
         self.identity.as_deref()
     }

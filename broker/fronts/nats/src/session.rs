@@ -9,6 +9,7 @@ use bytes::Bytes;
 use front_common::Progress;
 use mainstem_core::auth::{Connected, MAX_TOKEN_BYTES, PendingLogin};
 use mainstem_core::limits::Limit;
+use mainstem_core::telemetry::{Arrival, Receive};
 use mainstem_core::{Conn, Publisher, subject};
 use mainstem_message::nats;
 use mainstem_message::reply::CorrelatedReply;
@@ -264,10 +265,12 @@ fn publish<'a>(
     }
     if matches!(message.subject.first(), Some(b'$' | b'_')) && ops::publish::is_reserved(message.subject) {
         publisher.end_run();
+        record_denial(connection, conn, *message);
         return ops::publish::report_forbidden_subject(connection, conn, message.subject);
     }
     if matches!(message.reply.first(), Some(b'$' | b'_')) && ops::publish::is_reserved_reply(message.reply) {
         publisher.end_run();
+        record_denial(connection, conn, *message);
         return ops::publish::report_forbidden_reply(connection, conn, message.reply);
     }
     if message.subject.starts_with(subject::CORRELATED_PREFIX)
@@ -277,6 +280,17 @@ fn publish<'a>(
         return send_converted(connection, conn, flags, *message);
     }
     send(connection, conn, publisher, flags, message);
+}
+
+/// Makes the span of a message that is refused before it reaches the core.
+#[cold]
+fn record_denial(connection: &Connection, conn: &Conn, message: Publish<'_>) {
+    let (headers, payload) = message.body.split_at(message.header_len);
+    let arrival = Arrival::new(headers, payload);
+    Receive::begin(&connection.local.worker, conn, arrival, || {
+        message.subject.to_vec()
+    })
+    .deny();
 }
 
 /// Publishes a message whose headers must be converted to the internal tagged form, or whose subject carries a correlation ID.

@@ -57,7 +57,9 @@ impl<'a> Line<'a> {
     pub(crate) fn tag(self) -> Tag {
         let Self { name, rest } = self;
         match self.padding() {
-            2 if table::is_property(name) || crate::deaths::is_history(name) => Tag::Property,
+            2 if table::is_property(name) || crate::deaths::is_history(name) || table::is_context(name) => {
+                Tag::Property
+            }
             3 if table::is_property(name) || name.contains(&b'%') || rest.contains(&b'%') => Tag::User,
             4.. if (Self {
                 name,

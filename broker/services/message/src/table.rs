@@ -2,6 +2,8 @@
 //!
 //! Common names are those of RabbitMQ's STOMP plugin. MQTT's fields are stored under their own names and converted on read.
 
+use mainstem_core::telemetry::{TRACEPARENT, TRACESTATE};
+
 use crate::block::{self, Header, Tag};
 
 pub(crate) const CONTENT_TYPE: &str = "content-type";
@@ -77,6 +79,11 @@ pub(crate) fn is_reserved(name: &[u8]) -> bool {
 
 pub(crate) fn is_property(name: &[u8]) -> bool {
     is_reserved(name) || is_among(&DESCRIPTIVE_PROPERTIES, name)
+}
+
+/// Whether the broker may add a header of this name as a trace context.
+pub(crate) fn is_context(name: &[u8]) -> bool {
+    is_among(&[TRACEPARENT, TRACESTATE], name)
 }
 
 impl Header<'_> {

@@ -28,7 +28,7 @@ pub fn fingerprint(sessions: StreamId, subject: &[u8], headers: &[u8], payload: 
     context.update(&sessions.0.to_le_bytes());
     let lines = headers
         .split(|byte| *byte == b'\n')
-        .filter(|line| !line.starts_with(EXPIRY_HEADER));
+        .filter(|line| !line.starts_with(EXPIRY_HEADER) && !mainstem_core::telemetry::is_added_line(line));
     for part in lines.chain([subject, payload]) {
         context.update(&(part.len() as u64).to_le_bytes());
         context.update(part);

@@ -16,6 +16,21 @@ pub fn subject_of(key: &[u8]) -> Vec<u8> {
     subject
 }
 
+/// The subject by which spans and sampling rules know a publish: that of its queue or its `amq.topic` key, or else its key below
+/// the subject of its exchange.
+pub fn published_subject(exchange: &str, key: &[u8]) -> Vec<u8> {
+    match exchange {
+        "" => crate::subject_of(&String::from_utf8_lossy(key)).into_bytes(),
+        EXCHANGE => subject_of(key),
+        _ if key.is_empty() => crate::names::subject_of_exchange(exchange).into_bytes(),
+        _ => [
+            crate::names::subject_of_exchange(exchange).into_bytes(),
+            subject_of(key),
+        ]
+        .join(&b'.'),
+    }
+}
+
 /// Applies the account's mappings to the routing key of a publish to `amq.topic`. The result is a routing key again. Messages
 /// with the same `id`, unless it is empty, get the same one.
 pub fn map_key(account: &Account, key: &[u8], id: &[u8]) -> Mapped {

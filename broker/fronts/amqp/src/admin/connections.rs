@@ -15,8 +15,6 @@ use crate::session::channel::Mode;
 use crate::session::presence::has_exclusive_consumer;
 
 impl InspectSession for Session {
-    const PROTOCOL: &'static str = "amqp";
-
     fn principal(&self) -> Option<&Principal> {
         Some(&self.client.as_ref()?.principal)
     }

@@ -89,6 +89,8 @@ impl front_common::Session for Session {
     type Greeting = ();
     type WorkerState = WorkerState;
 
+    const PROTOCOL: &'static str = "amqp";
+
     fn new(_front: &Arc<Front>, _greeting: Option<()>) -> Self {
         Self::default()
     }
@@ -99,6 +101,10 @@ impl front_common::Session for Session {
 
     fn log_id_prefix(_is_websocket: bool) -> &'static str {
         "aid"
+    }
+
+    fn client_name(&self) -> &str {
+        &self.name
     }
 
     fn label(&self) -> String {

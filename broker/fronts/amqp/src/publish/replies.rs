@@ -150,7 +150,9 @@ pub(crate) fn publish_reply(
         permissions::reply(principal, subject.as_bytes())
     })?;
     if account.has_named_interest(subject.as_bytes()) {
-        let headers = amqp::encode(Some(("", &content.key)), &content.properties);
+        let headers = content
+            .receive
+            .extend(amqp::encode(Some(("", &content.key)), &content.properties));
         let mut injection = Injection::new(&account);
         injection.push(
             subject.as_bytes(),

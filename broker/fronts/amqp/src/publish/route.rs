@@ -33,7 +33,9 @@ pub(crate) fn publish(
     replies::set_reply_address(conn, number, &mut content)?;
     replies::resolve_subject(&mut content);
     if content.exchange.is_empty() && replies::is_reply(&content.key) {
-        return replies::publish_reply(connection, conn, number, &content);
+        let published = replies::publish_reply(connection, conn, number, &content);
+        content.receive.authorize(published.is_ok());
+        return published;
     }
     if content.has_headers {
         content.extra_routing_keys = extract_extra_keys(&mut content)?;
@@ -43,6 +45,7 @@ pub(crate) fn publish(
     }
     if let Err(refusal) = authorization::check_publish(connection, &content) {
         if !authorization::admit_response(conn, &content) {
+            content.receive.deny();
             return Err(refusal);
         }
         content.is_response = true;

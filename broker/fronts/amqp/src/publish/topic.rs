@@ -158,7 +158,9 @@ pub(crate) fn publish(
         ticket,
     });
     let message = Message {
-        headers: &mainstem_message::amqp::encode(None, &content.properties),
+        headers: &content
+            .receive
+            .extend(mainstem_message::amqp::encode(None, &content.properties)),
         payload: &content.body,
         id: &topics::message_id(&connection.info.message_id(), message),
         // A mandatory message is not returned to its publisher if a persistent session matches it, so it must be stored for that

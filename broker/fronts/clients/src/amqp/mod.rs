@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Buf;
 use front_common::embedded::Embedded;
 use mainstem_core::auth::Principal;
+use mainstem_core::telemetry::HttpContext;
 use serde_json::{Map, Value};
 use wire_amqp::{
     self as wire, Expected, Method, Parsed, Part, Properties, ProtocolError, ShortBytes, Table, encode,
@@ -125,6 +126,11 @@ impl Client {
     /// See [`Embedded::set_message_id`].
     pub fn set_message_id(&self, id: &[u8]) {
         self.link.embedded.set_message_id(id);
+    }
+
+    /// See [`Embedded::set_http_context`].
+    pub fn set_http_context(&self, context: HttpContext) {
+        self.link.embedded.set_http_context(context);
     }
 
     /// Sends a message without waiting for its [confirmation](Self::confirm).

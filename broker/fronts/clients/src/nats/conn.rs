@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use mainstem_core::telemetry::{Client, HttpContext};
 use mainstem_core::{BufferPool, ConnIo, DisconnectReason, Encoder, Entry, Outbound, Run, RunSelection};
 use mainstem_message::{nats, reply};
 use parking_lot::Mutex;
@@ -26,6 +27,7 @@ pub(super) struct Shared {
     pub(super) arrived: Notify,
     /// Pending requests by reply subject.
     pub(super) requests: Mutex<HashMap<Vec<u8>, Request>>,
+    pub(super) http_context: Mutex<Option<HttpContext>>,
 }
 
 pub(super) struct Request {
@@ -82,6 +84,17 @@ impl ConnIo for ClientIo {
             }
         }
         RunSelection::Written(run.entries.len())
+    }
+
+    fn client(&self) -> Client {
+        Client {
+            protocol: "nats",
+            ..Client::default()
+        }
+    }
+
+    fn http_context(&self) -> Option<HttpContext> {
+        self.0.http_context.lock().clone()
     }
 
     fn no_responders(&self, _subject: &[u8], reply: &[u8]) {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use mainstem_core::crossing::{Mapped, seed_of, seed_of_message};
 use mainstem_core::limits::Limit;
+use mainstem_core::telemetry::{Arrival, HttpContext, Receive};
 use mainstem_core::{Publisher, subject};
 use mainstem_message::reply::CorrelatedReply;
 use mainstem_message::{nats, with_reply};
@@ -42,6 +43,11 @@ fn denied(subject: &[u8]) -> Error {
 }
 
 impl Client {
+    /// Names the HTTP request that the following publishes come from.
+    pub fn set_http_context(&self, context: HttpContext) {
+        *self.shared.http_context.lock() = Some(context);
+    }
+
     /// Sends a core NATS publish. Durable destinations receive it, but nothing is confirmed.
     pub async fn send(&self, message: &Publish<'_>) -> Result<()> {
         self.send_to(message, None).await
@@ -54,16 +60,24 @@ impl Client {
         let subject = mapped.unwrap_or(subject);
         let buffer = [message.reply.as_bytes(), &block, message.payload].concat();
         let reply_len = message.reply.len();
+        let published = message.subject.as_bytes().to_vec();
         let mut is_stalled = self
             .on_worker(move |worker, conn| {
                 let (reply, body) = buffer.split_at(reply_len);
-                let mut publisher = Publisher::new(worker, conn, &buffer, None);
+                let payload = &body[block.len()..];
+                let mut receive = Receive::begin(worker, conn, Arrival::new(&block, payload), || published);
+                let (header_len, buffer) = match receive.extended(&block) {
+                    Some(block) => (block.len(), [reply, &block, payload].concat()),
+                    None => (block.len(), buffer),
+                };
+                let (reply, body) = buffer.split_at(reply_len);
+                let mut publisher = Publisher::new(worker, conn, &buffer, None).already_received();
                 if is_mapped {
                     publisher = publisher.already_mapped();
                 }
-                publisher
-                    .publish(&subject, reply, block.len(), body)
-                    .map_err(|_| denied(&subject))?;
+                let result = publisher.publish(&subject, reply, header_len, body);
+                receive.authorize(result.is_ok());
+                result.map_err(|_| denied(&subject))?;
                 drop(publisher);
                 Ok(worker.is_stalled(conn))
             })
@@ -127,8 +141,12 @@ impl Client {
         let headers = with_reply(&block, message.reply.as_bytes()).into_owned();
         let payload = message.payload.to_vec();
         let id = message.id.to_owned();
+        let published = message.subject.as_bytes().to_vec();
         let outcome = self
             .on_worker(move |worker, conn| {
+                let mut receive =
+                    Receive::begin(worker, conn, Arrival::new(&headers, &payload), || published);
+                let headers = receive.extend(headers);
                 let sender = Sender::new(worker, conn, routes.as_ref());
                 let message = Message {
                     subject: &subject,
@@ -139,7 +157,9 @@ impl Client {
                     bypasses_taps: true,
                     ..Message::default()
                 };
-                Ok(publish_live(sender, &message)
+                let authorized = publish_live(sender, &message);
+                receive.authorize(authorized.is_ok());
+                Ok(authorized
                     .map_err(|_| denied(&subject))?
                     .store_awaited(sender, &message))
             })

@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 use std::time::Instant;
 
 use mainstem_core::meter::Meter;
+use mainstem_core::telemetry::{Client, HttpContext};
 use mainstem_core::{BufferPool, Conn, ConnIo, DisconnectReason, MAX_SLICES, Outbound, Run, RunSelection};
 
 use super::Connection;
@@ -153,6 +154,22 @@ impl<S: Session> ConnIo for IoHandle<S> {
         let mut details = S::client_details(&connection);
         details.push(("host", connection.info.peer.ip().to_string()));
         details
+    }
+
+    fn client(&self) -> Client {
+        let Some(connection) = self.0.upgrade() else {
+            return Client::default();
+        };
+        let session = connection.session.try_borrow();
+        Client {
+            protocol: S::PROTOCOL,
+            id: session.map_or_else(|_| String::new(), |session| session.client_name().to_owned()),
+            address: (!connection.info.is_in_process()).then(|| connection.info.peer.ip()),
+        }
+    }
+
+    fn http_context(&self) -> Option<HttpContext> {
+        self.0.upgrade()?.info.http_context()
     }
 
     fn no_responders(&self, subject: &[u8], reply: &[u8]) {

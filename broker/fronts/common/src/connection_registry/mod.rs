@@ -20,9 +20,6 @@ const MAX_NAME_CHARS: usize = 256;
 
 /// A session that can be inspected through the admin API.
 pub trait InspectSession: Session {
-    /// The protocol's name in [events](crate::events).
-    const PROTOCOL: &'static str;
-
     /// `None` until the client is authenticated.
     fn principal(&self) -> Option<&Principal>;
 

@@ -149,6 +149,7 @@ async fn send(call: &Call, exchange: &str, key: &str, mandatory: bool) -> Result
     idempotency::publish_once(call, |id| async move {
         let mut client = connect(call).await?;
         client.set_message_id(id.as_bytes());
+        client.set_http_context(call.trace_context());
         client
             .publish(&Publish {
                 exchange,

@@ -120,6 +120,7 @@ async fn send(client: &mut Client, call: &Call, topic: &str, params: &PublishPar
         }
     }
     client.set_message_id(id.as_bytes());
+    client.set_http_context(call.trace_context());
     client
         .publish(&Publish {
             topic,

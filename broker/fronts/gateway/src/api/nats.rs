@@ -53,6 +53,7 @@ pub(super) async fn publish(Path(subject): Path<String>, call: Call) -> Result {
         ..Publish::default()
     };
     let client = connect(&call);
+    client.set_http_context(call.trace_context());
     idempotency::publish_once(&call, |id| async move {
         let receipt = client.publish(&Publish { id: &id, ..message }).await?.await?;
         let (stream, sequence) = receipt.position.unzip();
@@ -201,7 +202,9 @@ pub(super) async fn request(Path(subject): Path<String>, call: Call) -> Result {
         payload: &call.body,
         ..Publish::default()
     };
-    let reply = connect(&call)
+    let client = connect(&call);
+    client.set_http_context(call.trace_context());
+    let reply = client
         .request(&message, timeout)
         .await
         .map_err(|error| match error.kind {

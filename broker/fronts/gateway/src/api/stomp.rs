@@ -75,6 +75,7 @@ pub(super) async fn send(Path(destination): Path<String>, call: Call) -> Result 
     idempotency::publish_once(call, |id| async move {
         let mut client = Client::connect(call.clients(), call.principal()).await?;
         client.set_message_id(id.as_bytes());
+        client.set_http_context(call.trace_context());
         client.publish(&destination, &headers, &call.body).await?;
         client.confirm().await?;
         Ok(Published {

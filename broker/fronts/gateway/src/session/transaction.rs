@@ -95,6 +95,7 @@ pub(crate) async fn send(call: &Call, id: u64, destination: &str, mut headers: H
             0,
             (TRANSACTION_HEADER.0.to_owned(), TRANSACTION_HEADER.1.to_owned()),
         );
+        client.set_http_context(call.trace_context());
         client.publish(destination, &headers, &call.body).await?;
         transaction.message_ids.extend(message_id);
     }

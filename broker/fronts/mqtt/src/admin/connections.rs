@@ -13,8 +13,6 @@ use crate::connection::dispatch::Session;
 use crate::error::CloseReason;
 
 impl InspectSession for Session {
-    const PROTOCOL: &'static str = "mqtt";
-
     fn principal(&self) -> Option<&Principal> {
         Some(&self.client.as_ref()?.principal)
     }

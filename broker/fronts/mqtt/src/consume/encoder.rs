@@ -2,7 +2,8 @@
 
 use std::cell::RefCell;
 
-use mainstem_core::{Encoder, Entry, Run};
+use mainstem_core::telemetry::without_added;
+use mainstem_core::{Encoder, Entry, Run, Span};
 use mainstem_message::mqtt;
 use mainstem_mqtt_store::message::set_topic;
 use mainstem_mqtt_store::subscription::Options;
@@ -38,8 +39,36 @@ fn with_topic<R>(subject: &[u8], write: impl FnOnce(&[u8]) -> R) -> Option<R> {
 
 impl PublishEncoder {
     /// Writes one message, using a topic alias if possible. Returns false, and writes nothing, if it has no topic or exceeds
-    /// `max_bytes`.
+    /// `max_bytes` even without the trace context that the broker has added.
     pub(crate) fn write_one(
+        &self,
+        out: &mut Vec<u8>,
+        (run, entry): (&Run<'_>, &Entry),
+        id: &[u8],
+        aliases: &mut Aliases,
+        max_bytes: usize,
+    ) -> bool {
+        if self.write_whole(out, (run, entry), id, aliases, max_bytes) {
+            return true;
+        }
+        let (block, payload) = run.body(entry).split_at(entry.header_len as usize);
+        let Some(block) = without_added(block) else {
+            return false;
+        };
+        let buffer = [&block, payload].concat();
+        let entry = Entry {
+            body: Span::new(0, buffer.len()),
+            header_len: block.len() as u32,
+            ..*entry
+        };
+        let run = Run {
+            buffer: &buffer,
+            ..*run
+        };
+        self.write_whole(out, (&run, &entry), id, aliases, max_bytes)
+    }
+
+    fn write_whole(
         &self,
         out: &mut Vec<u8>,
         (run, entry): (&Run<'_>, &Entry),

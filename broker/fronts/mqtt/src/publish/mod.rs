@@ -2,6 +2,7 @@
 
 pub(crate) mod inbound;
 pub(crate) mod retain;
+mod spans;
 pub(crate) mod storing;
 
 use std::rc::Rc;
@@ -190,6 +191,7 @@ pub(crate) fn publish(
         return Ok(());
     }
     let summary = PublishSummary::of(packet.payload, packet.properties);
+    let mut receive = spans::receive(connection, conn, (&topic, packet), &summary);
     let checked = connection.with_client(|client| summary.check_size(client.max_payload, &client.principal));
     let Some(checked) = checked else {
         return Ok(());
@@ -208,15 +210,18 @@ pub(crate) fn publish(
         Mapped::Same => subject,
         Mapped::To(mapped) => mapped,
         Mapped::Dropped => {
+            receive.accept();
             refuse(connection, conn, packet, ReasonCode::SUCCESS);
             return Ok(());
         }
         Mapped::Refused => {
+            receive.deny();
             refuse(connection, conn, packet, deny(connection));
             return Ok(());
         }
     };
     if is_reserved(&subject) || summary.has_reserved_reply() {
+        receive.deny();
         refuse(connection, conn, packet, deny(connection));
         return Ok(());
     }
@@ -225,7 +230,8 @@ pub(crate) fn publish(
         retain: packet.retain,
         publisher,
     };
-    let headers = mqtt::encode(envelope, packet.properties.iter());
+    let headers = receive.extend(mqtt::encode(envelope, packet.properties.iter()));
+    receive.accept();
     let code = if packet.qos == QoS::AtLeastOnce
         && account_streams
             .as_ref()
@@ -250,6 +256,7 @@ pub(crate) fn publish(
         )
         .is_err()
         {
+            receive.deny();
             deny(connection);
         }
         return Ok(());
@@ -296,7 +303,7 @@ pub(crate) fn publish(
             retain::write(connection, conn, &account_streams, &incoming);
         }
         if !retain::defer(connection, &incoming) {
-            route(connection, conn, &account_streams, incoming);
+            receive.authorize(route(connection, conn, &account_streams, incoming));
         }
     }
     Ok(())
@@ -322,13 +329,13 @@ fn map(connection: &Connection, packet: &Publish<'_>, subject: &[u8]) -> (Mapped
     mapped.unwrap_or((Mapped::Refused, None))
 }
 
-/// Sends a message to live subscribers and durable destinations.
+/// Sends a message to live subscribers and durable destinations. Returns false if the client may not publish it.
 fn route(
     connection: &Connection,
     conn: &Rc<Conn>,
     account_streams: &AccountStreams,
     incoming: Arc<Incoming>,
-) {
+) -> bool {
     let sender = storing::sender(connection, conn, Some(account_streams));
     let authorized = if incoming.is_resent {
         AuthorizedPublish::check(sender, &incoming.message())
@@ -340,7 +347,8 @@ fn route(
     let Some(authorized) = authorized else {
         let code = deny(connection);
         connection.with_client(|client| client.inbound.on_write_done(incoming.number, code));
-        return send_due_acks(connection, conn);
+        send_due_acks(connection, conn);
+        return false;
     };
     if incoming.needs_retaining {
         retain::write(connection, conn, account_streams, &incoming);
@@ -351,6 +359,7 @@ fn route(
         QoS::ExactlyOnce => persistence::save(connection, conn, Some(AfterSave::Store(accepted))),
         _ => storing::store(connection, conn, &accepted),
     }
+    true
 }
 
 /// Counts a denied publish, and returns the reason code for its acknowledgement.

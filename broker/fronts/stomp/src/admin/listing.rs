@@ -13,8 +13,6 @@ use crate::error::CloseReason;
 use crate::session::client::Subscribed::{Dedicated, Live, Queue};
 
 impl InspectSession for Session {
-    const PROTOCOL: &'static str = "stomp";
-
     fn principal(&self) -> Option<&Principal> {
         Some(&self.client.as_ref()?.principal)
     }

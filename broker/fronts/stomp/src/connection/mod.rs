@@ -64,6 +64,8 @@ impl front_common::Session for Session {
     type Greeting = ();
     type WorkerState = WorkerState;
 
+    const PROTOCOL: &'static str = "stomp";
+
     fn new(front: &Arc<Front>, _greeting: Option<()>) -> Self {
         Self::new(limits(front, false))
     }

@@ -3,3 +3,4 @@
 pub(crate) mod outcomes;
 pub(crate) mod receipts;
 pub(crate) mod send;
+mod spans;

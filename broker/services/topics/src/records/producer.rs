@@ -16,7 +16,7 @@ use crate::topic::Topic;
 
 const BATCH_BYTES: usize = 512 << 10;
 /// Upper estimates of the framing of a stored batch, and of a record or header.
-const BATCH_OVERHEAD: usize = 512;
+pub(super) const BATCH_OVERHEAD: usize = 512;
 const RECORD_OVERHEAD: usize = 32;
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -79,6 +79,15 @@ impl Scope<'_> {
     }
 }
 
+/// An upper estimate of a record's size in a batch.
+pub(super) fn record_bytes(record: &RecordContents<'_>) -> usize {
+    let headers = record.headers.iter().copied();
+    headers
+        .chain([(record.key.unwrap_or_default(), record.value)])
+        .map(|(key, value)| RECORD_OVERHEAD + key.len() + value.map_or(0, <[u8]>::len))
+        .sum()
+}
+
 fn split_into_batches(
     topic: &Topic,
     records: &[(Option<i32>, RecordContents<'_>)],
@@ -100,14 +109,7 @@ fn split_into_batches(
                 .map_or(keyless, |key| partitioner.partition(key, topic.partitions)) as i32
         };
         let partition = partition.unwrap_or_else(by_key);
-        let pairs = entry
-            .headers
-            .iter()
-            .copied()
-            .chain([(entry.key.unwrap_or_default(), entry.value)]);
-        let size: usize = pairs
-            .map(|(key, value)| RECORD_OVERHEAD + key.len() + value.map_or(0, <[u8]>::len))
-            .sum();
+        let size = record_bytes(entry);
         let (bytes, indexes) = open.entry(partition).or_default();
         if !indexes.is_empty() && BATCH_OVERHEAD + *bytes + size > limit {
             full.push((partition, std::mem::take(indexes)));

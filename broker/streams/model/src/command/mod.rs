@@ -38,6 +38,11 @@ pub trait Storable {
         self.encode_for(stream, out);
     }
 
+    /// The command, if it is a plain publish.
+    fn as_publish(&self) -> Option<&Publish<'_>> {
+        None
+    }
+
     /// Appends the encoded command, addressed to `stream`, to `out`.
     fn encode_for(&self, stream: StreamId, out: &mut Vec<u8>);
 }

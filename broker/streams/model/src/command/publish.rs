@@ -99,6 +99,11 @@ const RETURNING: u8 = LINK | 2;
 
 impl Storable for Publish<'_> {
     #[inline]
+    fn as_publish(&self) -> Option<&Publish<'_>> {
+        Some(self)
+    }
+
+    #[inline]
     fn encode_for(&self, stream: StreamId, out: &mut Vec<u8>) {
         self.encode(stream, out);
     }

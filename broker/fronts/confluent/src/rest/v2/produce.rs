@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use axum::Json;
 use bytes::Bytes;
+use front_http_common::trace_context;
 use mainstem_topics::error::Refused;
 use mainstem_topics::records::Produced;
 use serde::{Deserialize, Serialize};
@@ -123,7 +124,7 @@ pub(super) async fn produce(context: Context, body: Bytes) -> Result<Json<Respon
     }
     let stored = context
         .scope()
-        .produce(&topic, &entries)
+        .produce_for_request(&topic, &entries, &trace_context(&context.headers))
         .await
         .wait_for_commit()
         .await;

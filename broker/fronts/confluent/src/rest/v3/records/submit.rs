@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use front_http_common::trace_context;
 use mainstem_topics::records::PendingProduce;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize, Serializer};
@@ -147,7 +148,11 @@ async fn try_submit(context: &Context, objects: &[Bytes]) -> Result<PendingRecei
             },
         ));
     }
-    let producing = context.scope().produce(&topic, &entries).await;
+    let request = trace_context(&context.headers);
+    let producing = context
+        .scope()
+        .produce_for_request(&topic, &entries, &request)
+        .await;
     let receipt = |record: PreparedRecord| {
         let [key, value] = record.data.map(|datum| {
             datum.map(|(encoder, bytes)| EncodedDatumInfo {

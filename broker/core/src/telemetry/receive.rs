@@ -1,0 +1,210 @@
+//! A message's arrival from a client: its `receive` span, and the context that it gets if it has none.
+
+use super::{
+    Client, Number, Operation, Ratio, SpanBuilder, TRACEPARENT, Text, TraceContext, added, find_traceparent,
+    is_enabled, peek_settings, recent,
+};
+use crate::conn::Conn;
+use crate::worker::Worker;
+
+/// Larger headers get no context. With one, they still fit in AMQP's smallest frame.
+const MAX_HEADER_BYTES: usize = 3 << 10;
+
+/// A message as its publisher sent it.
+#[derive(Clone, Copy)]
+pub struct Arrival<'a> {
+    /// The value of its `traceparent`, valid or not.
+    pub(crate) traceparent: Option<&'a [u8]>,
+    pub(crate) has_room: bool,
+    payload: &'a [u8],
+}
+
+impl<'a> Arrival<'a> {
+    /// For a message with a header block.
+    #[inline]
+    pub fn new(block: &'a [u8], payload: &'a [u8]) -> Self {
+        Self {
+            traceparent: if block.is_empty() {
+                None
+            } else {
+                find_traceparent(block)
+            },
+            has_room: block.len() <= MAX_HEADER_BYTES && added::is_extensible(block),
+            payload,
+        }
+    }
+
+    /// For a message whose headers are still in its protocol's form, which takes `header_bytes`.
+    pub fn of_fields(
+        mut fields: impl Iterator<Item = (&'a [u8], &'a [u8])>,
+        header_bytes: usize,
+        payload: &'a [u8],
+    ) -> Self {
+        let found = fields.find(|(name, _)| name.eq_ignore_ascii_case(TRACEPARENT.as_bytes()));
+        Self {
+            traceparent: found.map(|(_, value)| value),
+            has_room: header_bytes <= MAX_HEADER_BYTES,
+            payload,
+        }
+    }
+}
+
+/// Why a message was refused: the `error.type` of its span.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReceiveError {
+    PermissionDenied,
+    /// Any other reason.
+    Refused,
+}
+
+/// The handling of one message. It is empty for most. Its span ends when it is dropped, with an error unless it was
+/// [accepted](Self::accept).
+#[derive(Default)]
+pub struct Receive(Option<Box<Traced>>);
+
+struct Traced {
+    span: Option<SpanBuilder>,
+    /// The context and state to add to the message.
+    added: Option<(TraceContext, String)>,
+    outcome: Result<(), ReceiveError>,
+}
+
+impl Receive {
+    /// Starts handling a message that `conn` published. Call it once, before the message goes to any recipient.
+    pub fn begin(
+        worker: &Worker,
+        conn: &Conn,
+        message: Arrival<'_>,
+        subject: impl FnOnce() -> Vec<u8>,
+    ) -> Self {
+        let Some(local) = worker.account(conn.account()) else {
+            return Self::default();
+        };
+        let account = &local.account.name;
+        if let Some(value) = message.traceparent {
+            return match TraceContext::parse_sampled(value).filter(|_| is_enabled()) {
+                Some(context) => Self::within(context, account, conn, &subject(), message),
+                None => Self::default(),
+            };
+        }
+        if !message.has_room {
+            return Self::default();
+        }
+        let http = conn.io().http_context();
+        let is_http = http.is_some();
+        if let Some((context, state)) = http.and_then(|http| Some((http.context?, http.state))) {
+            let mut receive = Self::within(context, account, conn, &subject(), message);
+            receive.0.get_or_insert_with(|| Traced::new(None)).added = Some((context, state));
+            return receive;
+        }
+        let settings = peek_settings();
+        if !is_enabled() || !(is_http || settings.highest_ratio(account) > 0.0) {
+            return Self::default();
+        }
+        let subject = subject();
+        let unmatched = if is_http { Ratio::ALWAYS } else { Ratio::default() };
+        if !settings.ratio(account, &subject, unmatched).draw() {
+            return Self::default();
+        }
+        Self::root(account, conn, &subject, message)
+    }
+
+    /// Continues the trace of `context`.
+    pub(crate) fn within(
+        context: TraceContext,
+        account: &str,
+        conn: &Conn,
+        subject: &[u8],
+        message: Arrival<'_>,
+    ) -> Self {
+        Self(
+            SpanBuilder::start(Operation::Receive, account, context).map(|span| {
+                recent::remember_receive(&context, message.payload, span.context().span);
+                Traced::new(Some(describe(span, conn, subject, message)))
+            }),
+        )
+    }
+
+    /// Starts a trace. While the account is at its cap, the message gets no context, since that trace would lack its root.
+    pub(crate) fn root(account: &str, conn: &Conn, subject: &[u8], message: Arrival<'_>) -> Self {
+        let context = TraceContext::generate();
+        Self(
+            SpanBuilder::start_root(Operation::Receive, account, context).map(|span| {
+                let mut traced = Traced::new(Some(describe(span, conn, subject, message)));
+                traced.added = Some((context, String::new()));
+                traced
+            }),
+        )
+    }
+
+    /// Returns the message's header block with the context that it gets, if it gets one.
+    #[inline]
+    pub fn extended(&self, block: &[u8]) -> Option<Vec<u8>> {
+        let (context, state) = self.0.as_ref()?.added.as_ref()?;
+        Some(added::with_context(block, *context, state))
+    }
+
+    /// As [`extended`](Self::extended), or else `block` itself.
+    #[inline]
+    pub fn extend(&self, block: Vec<u8>) -> Vec<u8> {
+        self.extended(&block).unwrap_or(block)
+    }
+
+    #[inline]
+    pub fn accept(&mut self) {
+        self.settle(Ok(()));
+    }
+
+    #[inline]
+    pub fn deny(&mut self) {
+        self.settle(Err(ReceiveError::PermissionDenied));
+    }
+
+    /// Accepts the message if it `is_permitted`, and otherwise denies it.
+    #[inline]
+    pub fn authorize(&mut self, is_permitted: bool) {
+        if is_permitted { self.accept() } else { self.deny() }
+    }
+
+    #[inline]
+    pub fn settle(&mut self, outcome: Result<(), ReceiveError>) {
+        if let Some(traced) = &mut self.0 {
+            traced.outcome = outcome;
+        }
+    }
+}
+
+fn describe(span: SpanBuilder, conn: &Conn, subject: &[u8], message: Arrival<'_>) -> SpanBuilder {
+    let client = match conn.io().http_context() {
+        Some(_) => Client {
+            protocol: "http",
+            ..Client::default()
+        },
+        None => conn.io().client(),
+    };
+    span.text(Text::Destination, subject)
+        .number(Number::BodySize, message.payload.len() as u64)
+        .client_as(conn, client)
+}
+
+impl Traced {
+    fn new(span: Option<SpanBuilder>) -> Box<Self> {
+        Box::new(Self {
+            span,
+            added: None,
+            outcome: Err(ReceiveError::Refused),
+        })
+    }
+}
+
+impl Drop for Traced {
+    fn drop(&mut self) {
+        let Some(span) = self.span.take() else { return };
+        match self.outcome {
+            Ok(()) => span,
+            Err(ReceiveError::PermissionDenied) => span.error("permission_denied"),
+            Err(ReceiveError::Refused) => span.error("refused"),
+        }
+        .finish();
+    }
+}
