@@ -13,6 +13,11 @@ bench-accounts: build $(NATS_SERVER) ## measure imports and mappings against nat
 	bin/mainstem bench compare --accounts --server-a "bin/nats-server -c benches/accounts.conf" --name-a mainstem \
 	    --server-b "$(NATS_SERVER) -c benches/accounts.conf" --name-b nats-server $(ARGS)
 
+.PHONY: bench-leaf
+bench-leaf: build $(NATS_SERVER) ## measure a leaf link in both directions against one between two nats-server v2.14.5, with ARGS
+	bin/mainstem bench compare --leaf --server-a bin/nats-server --name-a mainstem \
+	    --server-b $(NATS_SERVER) --name-b nats-server $(ARGS)
+
 # Two tables: nats-server with its default fsync every two minutes, and with an fsync per message, like Mainstem.
 .PHONY: bench-log
 bench-log: build $(NATS_SERVER) ## measure streams against nats-server v2.14.5, with ARGS
@@ -46,6 +51,11 @@ bench-neighbors: build ## measure a stream's publish latency during whole-stream
 bench-cross: build ## measure MQTT QoS 1 into a Kafka topic and into a queue against MQTT to MQTT, with ARGS
 	@.ci/need python3
 	python3 benches/cross.py bin/mainstem $(ARGS)
+
+.PHONY: bench-tracing
+bench-tracing: build ## measure throughput with tracing off, on, and with 1% of messages sampled, with ARGS
+	@.ci/need python3
+	python3 -B benches/tracing_cost.py bin/mainstem $(ARGS)
 
 .PHONY: bench-fixtures
 bench-fixtures: build ## measure the rate and memory of fixtures on one core, with ARGS

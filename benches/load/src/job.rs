@@ -10,6 +10,7 @@ use crate::idle::Idle;
 use crate::jetstream::JetStreamBenchmark;
 use crate::kafka;
 use crate::latency::FixedRateLatency;
+use crate::leaf::OverLink;
 use crate::listen::Listen;
 use crate::mqtt;
 use crate::progress::Progress;
@@ -31,6 +32,7 @@ pub enum Job {
     Listen(Listen),
     Requests(RequestReply),
     Crossing(Crossing),
+    OverLink(OverLink),
     Latency(FixedRateLatency),
     Idle(Idle),
     JetStream(JetStreamBenchmark),
@@ -55,6 +57,7 @@ impl Job {
             Self::Listen(listen) => listen.run(target, progress),
             Self::Requests(requests) => requests.run(target, progress),
             Self::Crossing(crossing) => crossing.run(target, progress),
+            Self::OverLink(over_link) => over_link.run(target, progress),
             Self::Latency(latency) => latency.run(target, progress),
             Self::Idle(idle) => idle.run(target, progress),
             Self::JetStream(stored) => stored.run(target, progress),
@@ -77,6 +80,7 @@ impl Job {
             Self::Listen(listen) => listen.title(),
             Self::Requests(requests) => requests.title(),
             Self::Crossing(crossing) => crossing.title(),
+            Self::OverLink(over_link) => over_link.title(),
             Self::Latency(latency) => latency.title(),
             Self::Idle(idle) => idle.title(),
             Self::JetStream(stored) => stored.title(),

@@ -27,6 +27,7 @@ pub mod jetstream;
 pub mod job;
 pub mod kafka;
 pub mod latency;
+mod leaf;
 pub mod listen;
 mod meter;
 pub mod mqtt;

@@ -44,7 +44,7 @@ impl RequestReply {
         self.run_between(target, target, progress)
     }
 
-    /// Like [`run`](Self::run), with the requesters' logins from `senders`.
+    /// Like [`run`](Self::run), with the requesters' nodes and logins from `senders`.
     pub(crate) fn run_between(
         &self,
         senders: &Target,
@@ -58,7 +58,7 @@ impl RequestReply {
         let _background = self.background.subscribe(target)?;
         let mut responders = self.connect_responders(target)?;
         let mut requesters = self.connect_requesters(senders)?;
-        routes::await_propagation(target)?;
+        routes::await_propagation_between(senders, target)?;
         let mut report = Report {
             work: self.title(),
             payload_bytes: self.payload_bytes,

@@ -38,6 +38,20 @@ pub fn await_propagation(target: &Target) -> Result<()> {
     Ok(())
 }
 
+/// Like [`await_propagation`], for the nodes of both targets.
+///
+/// # Errors
+/// A node is unreachable, or the routes are not ready in time.
+pub fn await_propagation_between(senders: &Target, receivers: &Target) -> Result<()> {
+    let mut all = receivers.clone();
+    let others = senders.addresses.iter().filter(|sender| {
+        let mut known = receivers.addresses.iter();
+        !known.any(|receiver| receiver.host == sender.host && receiver.port == sender.port)
+    });
+    all.addresses.extend(others.cloned());
+    await_propagation(&all)
+}
+
 /// One connection per node, each of which must receive the probes of all.
 struct Probes {
     connections: Vec<Connection>,

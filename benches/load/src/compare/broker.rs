@@ -12,6 +12,7 @@ use crate::address::{Address, Login};
 use crate::compare::cluster;
 use crate::compare::node::{Node, TempDataDir};
 use crate::protocol::Protocol;
+use crate::routes;
 
 /// The command and settings to start a broker.
 #[derive(Debug)]
@@ -20,14 +21,24 @@ pub struct Broker {
     command_words: Vec<String>,
     shows_output: bool,
     protocol: Protocol,
-    /// Number of cluster nodes; `None` for a standalone broker.
-    cluster: Option<usize>,
+    topology: Topology,
+}
+
+/// The processes of a broker.
+#[derive(Clone, Copy, Debug)]
+pub enum Topology {
+    Standalone,
+    /// A cluster of this many nodes.
+    Cluster(usize),
+    HubAndLeaf,
 }
 
 /// The running processes of a broker.
 #[derive(Debug)]
 pub struct RunningBroker {
     nodes: Vec<Node>,
+    /// Holds the configuration files of a hub and its leaf.
+    _config_dir: Option<TempDataDir>,
 }
 
 /// Time allowed for a node to start or stop.
@@ -62,7 +73,7 @@ impl Broker {
             command_words: words,
             shows_output,
             protocol: Protocol::Nats,
-            cluster: None,
+            topology: Topology::Standalone,
         })
     }
 
@@ -72,32 +83,42 @@ impl Broker {
         Self { protocol, ..self }
     }
 
-    /// Sets the number of cluster nodes; `None` for a standalone broker.
     #[must_use]
-    pub fn with_cluster_size(self, cluster: Option<usize>) -> Self {
-        Self { cluster, ..self }
+    pub fn with_topology(self, topology: Topology) -> Self {
+        Self { topology, ..self }
     }
 
-    /// Starts the broker on free loopback ports, and waits until every node accepts a client and any cluster has formed.
+    /// Starts the broker on free loopback ports, and waits until every node accepts a client and any cluster or link has formed.
     ///
     /// # Errors
     /// The broker does not start.
     pub fn start(&self) -> Result<RunningBroker> {
-        let count = self.cluster.unwrap_or(1);
+        let count = match self.topology {
+            Topology::Standalone => 1,
+            Topology::Cluster(nodes) => nodes,
+            Topology::HubAndLeaf => 2,
+        };
         let ports = free_ports(count * 2)?;
-        let (ports, cluster_ports) = ports.split_at(count);
-        let flags = |index| match self.cluster {
-            Some(_) => cluster::flags(index, cluster_ports),
-            None => vec![],
+        let (ports, link_ports) = ports.split_at(count);
+        let config_dir = matches!(self.topology, Topology::HubAndLeaf)
+            .then(TempDataDir::create)
+            .transpose()?;
+        let flags = |index| match (self.topology, &config_dir) {
+            (Topology::Cluster(_), _) => Ok(cluster::flags(index, link_ports)),
+            (_, Some(TempDataDir(dir))) => leaf_flags(index, link_ports[0], dir),
+            _ => Ok(vec![]),
         };
         let nodes: Result<Vec<Node>> = ports
             .iter()
             .enumerate()
-            .map(|(index, &port)| self.spawn(port, &flags(index)))
+            .map(|(index, &port)| self.spawn(port, &flags(index)?))
             .collect();
-        let mut running = RunningBroker { nodes: nodes? };
+        let mut running = RunningBroker {
+            nodes: nodes?,
+            _config_dir: config_dir,
+        };
         running
-            .await_ready(self.protocol)
+            .await_ready(self.protocol, self.topology)
             .with_context(|| format!("{:?} failed to start", self.command_words.join(" ")))?;
         Ok(running)
     }
@@ -155,13 +176,14 @@ impl RunningBroker {
         }
     }
 
-    fn await_ready(&mut self, protocol: Protocol) -> Result<()> {
+    fn await_ready(&mut self, protocol: Protocol, topology: Topology) -> Result<()> {
         self.nodes
             .iter_mut()
             .try_for_each(|node| node.await_handshake(protocol))?;
-        match self.nodes.len() {
-            1 => Ok(()),
-            _ => cluster::await_ready(&self.target()),
+        match topology {
+            Topology::Standalone => Ok(()),
+            Topology::Cluster(_) => cluster::await_ready(&self.target()),
+            Topology::HubAndLeaf => routes::await_propagation(&self.target()),
         }
     }
 
@@ -175,6 +197,19 @@ impl RunningBroker {
             .iter_mut()
             .try_for_each(|node| node.await_exit().map(|_| ()))
     }
+}
+
+/// Writes the configuration of the hub (node 0) or the leaf, and returns the flags that name it. nats-server's compression is
+/// off, which is its fastest setting on loopback.
+fn leaf_flags(index: usize, hub_port: u16, dir: &Path) -> Result<Vec<String>> {
+    let settings = if index == 0 {
+        format!("listen: \"127.0.0.1:{hub_port}\", compression: off")
+    } else {
+        format!("remotes: [{{url: \"nats-leaf://127.0.0.1:{hub_port}\", compression: off}}]")
+    };
+    let file = dir.join(format!("{index}.conf"));
+    std::fs::write(&file, format!("leafnodes {{ {settings} }}\n"))?;
+    Ok(vec!["-c".to_owned(), file.to_string_lossy().into_owned()])
 }
 
 /// Returns distinct ports that were free a moment ago. Assumes that no other servers start during a measurement.

@@ -15,7 +15,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use serde::Serialize;
 
-use crate::compare::broker::Broker;
+use crate::compare::broker::{Broker, Topology};
 use crate::compare::rows::Row;
 use crate::progress::Progress;
 use crate::protocol::Protocol;
@@ -63,6 +63,9 @@ pub struct Args {
     /// Measure imports and mappings; the brokers need the accounts of benches/accounts.conf
     #[arg(long, conflicts_with_all = ["log", "cluster", "mqtt", "amqp", "kafka"])]
     pub accounts: bool,
+    /// Measure a leaf link between two processes of each broker; `-c FILE` is appended to each command
+    #[arg(long, conflicts_with_all = ["log", "cluster", "mqtt", "amqp", "kafka", "accounts"])]
+    pub leaf: bool,
     /// With --kafka: how long each broker produces and consumes before a run, to warm up the JVM
     #[arg(long, value_name = "time", default_value = "30s", value_parser = parse_duration)]
     pub warm_up: Duration,
@@ -120,6 +123,7 @@ pub fn run(args: &Args) -> Result<()> {
         None if args.amqp => rows::amqp(args.duration),
         None if args.kafka => rows::kafka(args.duration),
         None if args.accounts => rows::accounts(args.duration),
+        None if args.leaf => rows::leaf(args.duration),
         None => rows::core_nats(args.duration),
     };
     let mut out = std::io::stdout().lock();
@@ -158,6 +162,11 @@ impl Args {
             () if self.kafka => Protocol::Kafka,
             () => Protocol::Nats,
         };
+        let topology = match self.cluster {
+            Some(nodes) => Topology::Cluster(nodes),
+            None if self.leaf => Topology::HubAndLeaf,
+            None => Topology::Standalone,
+        };
         let names = self.name_b.iter().map(Some).chain(iter::repeat(None));
         let others = self.server_b.iter().map(Some).zip(names);
         iter::once((self.server_a.as_ref(), self.name_a.as_ref()))
@@ -166,7 +175,7 @@ impl Args {
                 let command = command.map(String::as_str);
                 let name = name.map(String::as_str);
                 let broker = Broker::new(command, name, self.broker_output)?;
-                Ok(broker.with_protocol(protocol).with_cluster_size(self.cluster))
+                Ok(broker.with_protocol(protocol).with_topology(topology))
             })
             .collect()
     }

@@ -15,6 +15,7 @@ use crate::jetstream::{JetStreamBenchmark, Limits, Pacing, Work};
 use crate::job::Job;
 use crate::kafka;
 use crate::latency::FixedRateLatency;
+use crate::leaf::{Load, OverLink};
 use crate::mqtt::{self, Qos};
 use crate::progress::Progress;
 use crate::protocol::Protocol;
@@ -143,6 +144,40 @@ pub fn accounts(duration: Duration) -> Vec<Row> {
     .map(|(name, crossing)| Row {
         name,
         job: Job::Crossing(crossing),
+    })
+    .collect()
+}
+
+/// Returns the benchmarks of a leaf link: `up` is to the hub, and `down` to the leaf.
+pub fn leaf(duration: Duration) -> Vec<Row> {
+    let stop = Stop::After(duration);
+    let pair = |subjects_per_publisher, payload_bytes| {
+        Load::Flow(Flow {
+            subjects_per_publisher,
+            ..flow(1, 1, payload_bytes, stop)
+        })
+    };
+    let requests = Load::Requests(RequestReply {
+        requesters: 64,
+        responders: 4,
+        subject: SUBJECT.to_owned(),
+        payload_bytes: 128,
+        stop,
+        background: Background::NONE,
+    });
+    [
+        ("up", true, pair(1, 128)),
+        ("down", false, pair(1, 128)),
+        ("up-varied", true, pair(VARIED_SUBJECT_COUNT, 128)),
+        ("down-varied", false, pair(VARIED_SUBJECT_COUNT, 128)),
+        ("up-4k", true, pair(1, 4096)),
+        ("down-1:100", false, Load::Flow(flow(1, 100, 128, stop))),
+        ("request-64:4", true, requests),
+    ]
+    .into_iter()
+    .map(|(name, is_to_hub, load)| Row {
+        name,
+        job: Job::OverLink(OverLink { is_to_hub, load }),
     })
     .collect()
 }

@@ -10,7 +10,7 @@ use anyhow::{Result, ensure};
 use crate::Target;
 use crate::background::Background;
 use crate::batch::{Batch, delivery_len};
-use crate::connection::Connection;
+use crate::connection::{Connection, Headers};
 use crate::counters::RunCounters;
 use crate::flow::run::Run;
 use crate::progress::Progress;
@@ -76,7 +76,7 @@ impl Flow {
         self.run_between((self, target), target, progress)
     }
 
-    /// Like [`run`](Self::run), with the publishers' subjects from `sent`, and their logins from `senders`.
+    /// Like [`run`](Self::run), with the publishers' subjects from `sent`, and their nodes and logins from `senders`.
     pub(crate) fn run_between(
         &self,
         (sent, senders): (&Self, &Target),
@@ -89,7 +89,7 @@ impl Flow {
         let subscribers = self.subscribe(target, progress)?;
         let streams: Vec<&TcpStream> = subscribers.iter().map(|subscriber| &subscriber.stream).collect();
         let mut publishers = sent.connect_publishers(senders)?;
-        routes::await_propagation(target)?;
+        routes::await_propagation_between(senders, target)?;
         let counters = RunCounters::new(self.fanout(), self.max_outstanding_deliveries());
         let mut report = Report {
             work: self.title(),
@@ -257,7 +257,7 @@ impl Flow {
             }
             .into_bytes()
         };
-        Connection::open_many(target, self.subscribers, commands, |count| {
+        Connection::open_many_with(Headers::Refused, target, self.subscribers, commands, |count| {
             progress.set_position(count as u64)
         })
     }
