@@ -10,6 +10,7 @@ pub mod aliases;
 mod cross_checks;
 mod key_table;
 mod kind;
+mod leafnodes;
 mod leaves;
 mod nats_auth;
 pub mod nats_server;
@@ -23,6 +24,7 @@ mod samples;
 mod schema;
 mod secret;
 mod sharing;
+mod telemetry;
 #[cfg(test)]
 mod tests;
 mod topic_filters;
@@ -55,7 +57,7 @@ const VARIABLE_PREFIX: &str = "MAINSTEM_";
 pub struct Sources {
     /// YAML file.
     pub file: Option<PathBuf>,
-    /// Variables whose name starts with `MAINSTEM_`.
+    /// Variables whose name starts with `MAINSTEM_` or `OTEL_`.
     pub environment: Vec<(String, String)>,
     /// Values given by flags.
     pub flags: Vec<Setting>,
@@ -106,12 +108,13 @@ impl LoadError {
     }
 }
 
-/// Sizes thread pools from the environment, for nats-server mode, whose file and flags have no such settings.
+/// Sizes thread pools and configures telemetry from the environment, for nats-server mode, whose file and flags have no such settings.
 ///
 /// # Errors
 /// A `MAINSTEM_LIMITS_*` variable is invalid.
-pub fn with_pool_variables(mut options: Options) -> Result<Options, LoadError> {
+pub fn with_variables(mut options: Options) -> Result<Options, LoadError> {
     let mut environment = Sources::environment();
+    telemetry::resolve(&environment, &mut options, &mut Report::default());
     environment.retain(|(name, _)| name.starts_with("MAINSTEM_LIMITS_"));
     if !environment.is_empty() {
         let limits = Sources {
@@ -126,7 +129,7 @@ pub fn with_pool_variables(mut options: Options) -> Result<Options, LoadError> {
 }
 
 impl Sources {
-    /// Returns this process's `MAINSTEM_*` variables, except `MAINSTEM_CONFIG`.
+    /// Returns this process's `MAINSTEM_*` and `OTEL_*` variables, except `MAINSTEM_CONFIG`.
     pub fn environment() -> Vec<(String, String)> {
         std::env::vars_os()
             .map(|(name, value)| {
@@ -135,7 +138,10 @@ impl Sources {
                     value.to_string_lossy().into_owned(),
                 )
             })
-            .filter(|(name, _)| name.starts_with(VARIABLE_PREFIX) && name != FILE_VARIABLE)
+            .filter(|(name, _)| {
+                name.starts_with(VARIABLE_PREFIX) || name.starts_with(telemetry::VARIABLE_PREFIX)
+            })
+            .filter(|(name, _)| name != FILE_VARIABLE)
             .collect()
     }
 
@@ -203,6 +209,7 @@ impl Sources {
             options
                 .warnings
                 .extend(cross_checks::issuers::warnings(&options.auth, &report));
+            telemetry::resolve(&self.environment, &mut options, &mut report);
             cross_checks::check(&options, &mut report);
         }
         if !report.is_clean() {
@@ -238,6 +245,7 @@ impl Sources {
                     report,
                 ),
                 None if name == DEFAULT_DATA_DIR_VARIABLE
+                    || name.starts_with(telemetry::VARIABLE_PREFIX)
                     || is_service_link(name)
                     || variables.is_referenced(name) => {}
                 None => {
@@ -407,6 +415,9 @@ fn close_ports(options: &mut Options, report: &Report) {
         // Setting a port enables an HTTP API that is off by default, unless `enabled` is set explicitly.
         http.enabled |= http.port.is_some() && !report.is_given(&format!("{}.enabled", http.api.section()));
         http.enabled &= !report.is_off(cross_checks::http_port_key(http.api));
+    }
+    if report.is_off("leafnodes.port") {
+        options.leaf.listen = None;
     }
     if report.is_off("kafka.external.port") {
         options.kafka.external = None;

@@ -222,7 +222,8 @@ impl<T, U> Tree<T> for Section<T, U> {
     fn read(&self, node: &Node, path: &str, into: &mut T, report: &mut Report) {
         // A `tls:` whose keys are all commented out must not mean plaintext. Only a listener can opt out with `null`.
         let is_blank = matches!(&node.body, Body::Scalar { text, .. } if text.is_empty());
-        let requires_tls = path.ends_with(".tls") && (is_blank || path.starts_with("bridges["));
+        let is_outbound = path.starts_with("bridges[") || path.starts_with("leafnodes.remotes[");
+        let requires_tls = path.ends_with(".tls") && (is_blank || is_outbound);
         if node.is_null() && !requires_tls {
             return;
         }

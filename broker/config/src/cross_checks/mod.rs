@@ -3,6 +3,7 @@
 pub mod accounts;
 mod bridges;
 pub mod issuers;
+mod leafnodes;
 mod tls;
 
 use front_common::serving::FrontLifecycle as _;
@@ -23,6 +24,7 @@ pub fn check(options: &Options, report: &mut Report) {
     check_auth(options, report);
     issuers::check(&options.auth, report);
     bridges::check(options, report);
+    leafnodes::check(options, report);
     check_stream_accounts(options, report);
     check_nats_limits(options, report);
     check_directories(options, report);
@@ -104,6 +106,14 @@ fn listeners(options: &Options) -> Vec<Listener<'_>> {
         })
     }));
     listeners.extend(other_frontend_listeners(options));
+    if let Some(listen) = &options.leaf.listen {
+        listeners.extend(section_listeners(
+            "leafnodes",
+            &listen.host,
+            Some(listen.port),
+            None,
+        ));
+    }
     let cluster_listener = options.cluster.listen.as_deref().and_then(|listen| {
         let (host, port) = listen.rsplit_once(':')?;
         Some(Listener {

@@ -12,6 +12,8 @@ mod fixtures;
 mod http;
 mod issuers;
 mod kafka;
+mod leaf_remotes;
+mod leafnodes;
 mod mqtt;
 mod nats;
 mod nats_auth;
@@ -20,6 +22,7 @@ mod rules;
 mod sharing;
 mod stomp;
 mod streams;
+pub mod telemetry;
 
 use mainstem_core::config::CoreLimits;
 use mainstem_monitoring::config::AdminConfig;
@@ -154,6 +157,16 @@ pub static ROOT: &[Key<Options>] = &[
         "RabbitMQ management API settings.",
     ),
     Key::tree(
+        "leafnodes",
+        &Section {
+            keys: leafnodes::LEAFNODES,
+            get: |options: &Options| Some(options.leaf.clone()),
+            put: |options, leaf| options.leaf = leaf,
+            fresh: Default::default,
+        },
+        "Leaf nodes: links to a hub, and the port on which a hub accepts them.",
+    ),
+    Key::tree(
         "bridges",
         &Records {
             keys: bridges::BRIDGE,
@@ -202,6 +215,16 @@ pub static ROOT: &[Key<Options>] = &[
             fresh: Default::default,
         },
         "Monitoring, health and metrics over HTTP.",
+    ),
+    Key::tree(
+        "telemetry",
+        &Section {
+            keys: telemetry::TELEMETRY,
+            get: |options: &Options| Some(options.telemetry.clone()),
+            put: |options, telemetry| options.telemetry = telemetry,
+            fresh: Default::default,
+        },
+        "Export of spans and metrics to an OpenTelemetry collector. The standard OTEL_* variables fill in unset keys.",
     ),
     Key::tree(
         "limits",

@@ -8,7 +8,7 @@ use super::reading::{
     ReadResult, Report, boolean, duration_ns, error_at, go_type, host_port, integer, map_or, text, texts,
 };
 use super::schema;
-use super::{accounts, authorization, cluster, jetstream, mqtt, tls, unsupported, websocket};
+use super::{accounts, authorization, cluster, jetstream, leafnodes, mqtt, tls, unsupported, websocket};
 
 /// Minimum `lame_duck_duration`.
 const MIN_LAME_DUCK_NS: i64 = 30 * SECOND;
@@ -211,7 +211,7 @@ fn read_block_key(draft: &mut Draft, key: &str, node: &Node, report: &mut Report
         "store_dir" | "storedir" => draft.set_store_dir(node, text(node)?)?,
         "cluster" => cluster::read_directive(draft, node, report)?,
         "gateway" => unsupported::check_gateway(node, report)?,
-        "leaf" | "leafnodes" => unsupported::check_leafnodes(node, report)?,
+        "leaf" | "leafnodes" => leafnodes::read_directive(&mut draft.leafnodes, node, report)?,
         "mqtt" => mqtt::read_directive(&mut draft.mqtt, node, report)?,
         "ocsp" => check_ocsp(node, report)?,
         "ocsp_cache" => check_ocsp_cache(node, report)?,

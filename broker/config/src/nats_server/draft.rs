@@ -7,6 +7,7 @@ use mainstem_core::config::{AccountConfig, CalloutConfig, UserConfig};
 use nats_conf::{Node, Position};
 
 use super::cluster::Cluster;
+use super::leafnodes::Leafnodes;
 use super::mqtt::Mqtt;
 use super::operator::Operator;
 use super::reading::{Located, ReadResult, error_at};
@@ -69,6 +70,7 @@ pub(super) struct Draft {
     pub allow_non_tls: bool,
     pub websocket: Websocket,
     pub mqtt: Mqtt,
+    pub leafnodes: Leafnodes,
 
     pub max_control_line: i64,
     pub max_payload: i64,

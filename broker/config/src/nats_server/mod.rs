@@ -27,6 +27,8 @@ pub(crate) mod files;
 mod flags;
 mod help;
 mod jetstream;
+mod leaf_remotes;
+mod leafnodes;
 mod mappings;
 mod mqtt;
 mod operator;

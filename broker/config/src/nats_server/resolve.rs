@@ -49,6 +49,7 @@ pub(super) fn resolve_options(mut draft: Draft) -> Result<Options, String> {
     check_store_dir(&draft)?;
     let streams = resolve_streams(&draft, &auth)?;
     let mqtt = draft.mqtt.resolve()?;
+    let leaf = draft.leafnodes.resolve(&auth, &mut warnings)?;
     // Translate MQTT-style topic filters in permissions only if MQTT is enabled; otherwise `/` is an ordinary subject character.
     if mqtt.enabled {
         warnings.extend(
@@ -80,6 +81,7 @@ pub(super) fn resolve_options(mut draft: Draft) -> Result<Options, String> {
             enabled: false,
             ..HttpConfig::new(api)
         }),
+        leaf,
         auth,
         admin,
         limits,

@@ -41,17 +41,12 @@ pub(super) enum Kind {
     HostPort,
     Texts,
     Urls,
-    /// A string or an array of strings.
-    UrlOrUrls,
     Compression,
     WritePolicy,
-    BoolOrMap,
     Tls,
     /// An authorization block with a single user. Holds the enclosing block's name, for errors.
     OneUser(&'static str),
     Permissions,
-    /// A subject or an array of subjects.
-    Subjects,
     /// A nested block with these keys. Also holds the error message for other types.
     Map(&'static [Key], &'static str),
     /// An array of blocks with these keys. Also holds the error message for other types.
@@ -93,16 +88,11 @@ impl Kind {
             Self::HostPort => host_port(node).map(drop),
             Self::Texts => texts(key, node, report).map(drop),
             Self::Urls => check_urls(node),
-            Self::UrlOrUrls if matches!(node.value, Value::String(_)) => Ok(()),
-            Self::UrlOrUrls => check_urls(node),
             Self::Compression => check_compression(key, node),
             Self::WritePolicy => write_policy(node).map(drop),
-            Self::BoolOrMap if matches!(node.value, Value::Map(_)) => Ok(()),
-            Self::BoolOrMap => boolean(node).map(drop),
             Self::Tls => tls::read_block(node, report).map(drop),
             Self::OneUser(block) => check_single_user(block, node, report),
             Self::Permissions => permissions::permissions(node, report).map(drop),
-            Self::Subjects => permissions::read_subject_list(node, false).map(drop),
             Self::Map(keys, expected) => {
                 check(keys, map_or(node, expected)?, report);
                 Ok(())
@@ -176,7 +166,7 @@ fn check_urls(node: &Node) -> ReadResult<()> {
     nodes.iter().try_for_each(|node| text(node).map(drop))
 }
 
-fn check_compression(key: &str, node: &Node) -> ReadResult<()> {
+pub(super) fn check_compression(key: &str, node: &Node) -> ReadResult<()> {
     match &node.value {
         Value::String(_) | Value::Bool(_) => Ok(()),
         Value::Map(map) => map

@@ -1,5 +1,5 @@
-//! Type-checks unsupported features, and warns about them: gateways, leaf nodes and some MQTT keys. Ignoring them is safe,
-//! because they open no listener.
+//! Type-checks unsupported features, and warns about them: gateways and some MQTT keys. Ignoring them is safe, because they
+//! open no listener.
 
 use nats_conf::Node;
 
@@ -60,157 +60,6 @@ const GATEWAY: &[Key] = &[
     Key {
         names: &["write_deadline"],
         kind: Kind::Duration,
-    },
-    Key {
-        names: &["write_timeout"],
-        kind: Kind::WritePolicy,
-    },
-];
-
-const LEAF_USER: &[Key] = &[
-    Key {
-        names: &["user", "username", "pass", "password", "account"],
-        kind: Kind::Text,
-    },
-    Key {
-        names: &["proxy_required"],
-        kind: Kind::Bool,
-    },
-];
-
-const LEAF_AUTHORIZATION: &[Key] = &[
-    Key {
-        names: &["user", "username", "pass", "password", "nkey", "account"],
-        kind: Kind::Text,
-    },
-    Key {
-        names: &["timeout"],
-        kind: Kind::Timeout("leafnode authorization"),
-    },
-    Key {
-        names: &["users"],
-        kind: Kind::Maps(LEAF_USER, "Expected users field to be an array, got %T"),
-    },
-    Key {
-        names: &["proxy_required"],
-        kind: Kind::Bool,
-    },
-];
-
-const PROXY: &[Key] = &[
-    Key {
-        names: &["url", "username", "password"],
-        kind: Kind::Text,
-    },
-    Key {
-        names: &["timeout"],
-        kind: Kind::Duration,
-    },
-];
-
-const REMOTE_LEAF: &[Key] = &[
-    Key {
-        names: &[
-            "no_randomize",
-            "dont_randomize",
-            "hub",
-            "ws_compress",
-            "ws_compression",
-            "websocket_compress",
-            "websocket_compression",
-            "ws_no_masking",
-            "websocket_no_masking",
-            "isolate_leafnode_interest",
-            "isolate",
-            "request_isolation",
-            "disabled",
-            "ignore_discovered_servers",
-        ],
-        kind: Kind::Bool,
-    },
-    Key {
-        names: &["url", "urls"],
-        kind: Kind::UrlOrUrls,
-    },
-    Key {
-        names: &["account", "local", "creds", "credentials", "nkey", "seed"],
-        kind: Kind::Text,
-    },
-    Key {
-        names: &["tls"],
-        kind: Kind::Tls,
-    },
-    Key {
-        names: &["deny_imports", "deny_import", "deny_exports", "deny_export"],
-        kind: Kind::Subjects,
-    },
-    Key {
-        names: &["jetstream_cluster_migrate", "js_cluster_migrate"],
-        kind: Kind::BoolOrMap,
-    },
-    Key {
-        names: &["compression"],
-        kind: Kind::Compression,
-    },
-    Key {
-        names: &["first_info_timeout", "dial_timeout"],
-        kind: Kind::Duration,
-    },
-    Key {
-        names: &["proxy"],
-        kind: Kind::Map(PROXY, "Expected proxy to be a map, got %T"),
-    },
-];
-
-const LEAFNODES: &[Key] = &[
-    Key {
-        names: &["listen"],
-        kind: Kind::HostPort,
-    },
-    Key {
-        names: &["port"],
-        kind: Kind::Integer,
-    },
-    Key {
-        names: &[
-            "host",
-            "net",
-            "leafnode_advertise",
-            "advertise",
-            "min_version",
-            "minimum_version",
-        ],
-        kind: Kind::Text,
-    },
-    Key {
-        names: &["authorization"],
-        kind: Kind::Map(LEAF_AUTHORIZATION, NOT_A_MAP),
-    },
-    Key {
-        names: &["remotes"],
-        kind: Kind::Maps(REMOTE_LEAF, "Expected remotes field to be an array, got %T"),
-    },
-    Key {
-        names: &[
-            "reconnect",
-            "reconnect_delay",
-            "reconnect_interval",
-            "dial_timeout",
-            "write_deadline",
-        ],
-        kind: Kind::Duration,
-    },
-    Key {
-        names: &["tls"],
-        kind: Kind::Tls,
-    },
-    Key {
-        names: &["no_advertise", "isolate_leafnode_interest", "isolate"],
-        kind: Kind::Bool,
-    },
-    Key {
-        names: &["compression"],
-        kind: Kind::Compression,
     },
     Key {
         names: &["write_timeout"],
@@ -285,16 +134,6 @@ pub(super) fn check_gateway(node: &Node, report: &mut Report) -> ReadResult<()> 
         "{}: a gateway is not supported: messages will not cross it, to or from other clusters",
         node.at
     ));
-    Ok(())
-}
-
-pub(super) fn check_leafnodes(node: &Node, report: &mut Report) -> ReadResult<()> {
-    schema::check(
-        LEAFNODES,
-        map_or(node, "Expected map to define a leafnode, got %T")?,
-        report,
-    );
-    report.warn_unsupported(node, "a leaf node connection");
     Ok(())
 }
 

@@ -91,7 +91,7 @@ fn read_user(node: &Node, map: &Map, report: &mut Report) -> ReadResult<UserConf
 
 /// Reads a password. A literal empty one is accepted with a warning, because nats-server configurations define guest users that
 /// way.
-fn password(node: &Node, report: &mut Report) -> ReadResult<String> {
+pub(super) fn password(node: &Node, report: &mut Report) -> ReadResult<String> {
     match secret(node)? {
         "" if node.is_from_variable => Err(empty_secret("password", node)),
         "" => {

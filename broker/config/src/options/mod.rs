@@ -11,11 +11,13 @@ use front_http_common::{Api, HttpConfig};
 use front_kafka::config::KafkaConfig;
 use front_mqtt::config::MqttConfig;
 use front_nats::config::NatsConfig;
+use front_nats::leaf::LeafConfig;
 use front_stomp::config::StompConfig;
 use mainstem_bridge::config::BridgeConfig;
 use mainstem_core::config::{AuthConfig, CoreLimits};
 use mainstem_monitoring::config::AdminConfig;
 use mainstem_net::config::TlsConfig;
+use mainstem_otlp::config::TelemetryConfig;
 use mainstem_streams::ZONE_TAG;
 use mainstem_transport::Login;
 
@@ -31,11 +33,13 @@ pub struct Options {
     pub kafka: KafkaConfig,
     /// In the order of [`Api::ALL`].
     pub http: [HttpConfig; Api::ALL.len()],
+    pub leaf: LeafConfig,
     /// Bridges to other MQTT brokers.
     pub bridges: Vec<BridgeConfig>,
     pub fixtures: FixturesOptions,
     pub auth: AuthConfig,
     pub admin: AdminConfig,
+    pub telemetry: TelemetryConfig,
     pub limits: CoreLimits,
     pub log: LogOptions,
     /// Directory of all persistent data. Default `./mainstem-data`.
@@ -346,10 +350,12 @@ impl Default for Options {
             amqp: AmqpConfig::default(),
             kafka: KafkaConfig::default(),
             http: Api::ALL.map(HttpConfig::new),
+            leaf: LeafConfig::default(),
             bridges: Vec::new(),
             fixtures: FixturesOptions::default(),
             auth: AuthConfig::default(),
             admin: AdminConfig::default(),
+            telemetry: TelemetryConfig::default(),
             limits: CoreLimits::default(),
             log: LogOptions::default(),
             data_dir: PathBuf::from("./mainstem-data"),

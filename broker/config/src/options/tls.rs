@@ -13,6 +13,7 @@ macro_rules! listeners {
             ("stomp", $($borrow)+ $options.stomp.tls),
             ("amqp", $($borrow)+ $options.amqp.tls),
             ("kafka", $($borrow)+ $options.kafka.tls),
+            ("leafnodes", $($borrow)+ $options.leaf.tls),
         ];
         for (section, websocket) in [
             ("nats.websocket", $($borrow)+ $options.nats.websocket),

@@ -152,7 +152,7 @@ fn unknown_keys() {
         (
             "port: 4222\n",
             &[
-                "1:1: port: unknown key; did you mean nats.port or nats.websocket.port or mqtt.port or mqtt.websocket.port or stomp.port or stomp.websocket.port or amqp.port or kafka.port or kafka.external.port or http.port or rest.port or registry.port or console.port or management.port or admin.port?",
+                "1:1: port: unknown key; did you mean nats.port or nats.websocket.port or mqtt.port or mqtt.websocket.port or stomp.port or stomp.websocket.port or amqp.port or kafka.port or kafka.external.port or http.port or rest.port or registry.port or console.port or management.port or leafnodes.port or admin.port?",
             ],
         ),
         (
@@ -182,7 +182,7 @@ fn values_of_the_wrong_type() {
             "- nats\n",
             &[
                 "1:1: a list is not a section; allowed: a mapping with the keys server_name, data_dir, pid_file, \
-             ports_file_dir, drain_timeout, reload_interval, nats, mqtt, stomp, amqp, kafka, http, rest, registry, console, management, bridges, fixtures, streams, cluster, admin, limits, auth, log",
+             ports_file_dir, drain_timeout, reload_interval, nats, mqtt, stomp, amqp, kafka, http, rest, registry, console, management, leafnodes, bridges, fixtures, streams, cluster, admin, telemetry, limits, auth, log",
             ],
         ),
         (

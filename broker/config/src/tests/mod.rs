@@ -8,9 +8,11 @@ mod bad_files;
 mod chart;
 mod issuers;
 mod key_table;
+mod leafnodes;
 mod reference;
 mod round_trip;
 mod sources;
+mod telemetry;
 mod variables;
 
 use std::fs;

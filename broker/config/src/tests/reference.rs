@@ -7,7 +7,7 @@ use crate::print::table;
 use crate::{default_entries, reference};
 
 /// The page's headings, each with its section of the key table. "General" has the keys outside any section.
-const HEADINGS: [(&str, &str); 20] = [
+const HEADINGS: [(&str, &str); 22] = [
     ("General", ""),
     ("NATS", "nats"),
     ("MQTT", "mqtt"),
@@ -25,7 +25,9 @@ const HEADINGS: [(&str, &str); 20] = [
     ("Cluster", "cluster"),
     ("Threads and memory", "limits"),
     ("Monitoring", "admin"),
+    ("Telemetry", "telemetry"),
     ("Logging", "log"),
+    ("Leaf nodes", "leafnodes"),
     ("MQTT bridges", "bridges"),
     ("Fixtures", "fixtures"),
 ];
@@ -55,8 +57,8 @@ A variable has the listener's name in capitals, with `_` for a dot: `mqtt.websoc
 See [TLS](tls.md) for examples.
 
 - No listener inherits TLS from another: `kafka.tls` does not apply to `kafka.external`, nor `mqtt.tls` to `mqtt.websocket`.
-- `handshake_first` matters only in `nats.tls`. Every other listener starts with the TLS handshake.
-- [`cluster.tls`](#cluster) and [`bridges[].tls`](#mqtt-bridges) have their own keys. [`admin.tls`](#monitoring) is a boolean.
+- `handshake_first` matters only in `nats.tls` and `leafnodes.tls`. Every other listener starts with the TLS handshake.
+- [`cluster.tls`](#cluster), [`leafnodes`](#leaf-nodes) and [`bridges[].tls`](#mqtt-bridges) have their own keys. [`admin.tls`](#monitoring) is a boolean.
 ";
 
 fn page() -> String {

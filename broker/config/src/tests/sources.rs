@@ -455,6 +455,7 @@ fn ports_can_be_turned_off_and_reopened() {
         "nats.websocket.port" => options.nats.websocket.is_some(),
         "mqtt.websocket.port" => options.mqtt.websocket.is_some(),
         "stomp.websocket.port" => options.stomp.websocket.is_some(),
+        "leafnodes.port" => options.leaf.listen.is_some(),
         "admin.port" => options.admin.port.is_some(),
         "admin.metrics_port" => options.admin.metrics_port.is_some(),
         other => panic!("untested port {other}"),

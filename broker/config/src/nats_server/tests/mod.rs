@@ -1,6 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod accounts;
+mod leafnodes;
 mod options;
 mod properties;
 mod recorded;

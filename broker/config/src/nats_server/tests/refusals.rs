@@ -81,8 +81,8 @@ fn unsupported_features_produce_warnings() {
             "per-account routing is not supported: the setting has no effect",
         ),
         (
-            "leafnodes { port: -1 }",
-            "a leaf node connection is not supported: the setting has no effect",
+            "leafnodes { port: -1, compression: s2_auto }",
+            "compression of leaf links is not supported: the setting has no effect",
         ),
         (
             "gateway { name: A }",
