@@ -14,6 +14,8 @@ use mainstem_tests::server::Server;
 use mainstem_tests::{amqp, binaries, kafka, package_dir, watch};
 use serde_json::{Value, json};
 
+use crate::leaf::support::{Hub, start_leaf};
+
 fn repository_root() -> PathBuf {
     package_dir().join("..")
 }
@@ -109,9 +111,20 @@ async fn scrape_with_backlogs() -> Result<String> {
     .await
 }
 
+/// Returns the metrics of a leaf that has a link.
+async fn scrape_with_leaf_link() -> Result<String> {
+    let hub = Hub::start("", "")?;
+    let leaf = start_leaf(hub.port, "", "", "http: \"127.0.0.1:-1\"")?;
+    until("the link is reported", async || {
+        let scrape = watch::get_text(&leaf, "/metrics")?;
+        Ok(scrape.contains("mainstem_leaf_links{").then_some(scrape))
+    })
+    .await
+}
+
 #[tokio::test]
 async fn every_dashboard_and_alert_metric_is_exported() -> Result<()> {
-    let backlogs = scrape_with_backlogs().await?;
+    let backlogs = scrape_with_backlogs().await? + &scrape_with_leaf_link().await?;
     Cluster::run(2, async |cluster| {
         cluster
             .create_stream(0, "ORDERS", json!({"num_replicas": 2}))

@@ -87,6 +87,7 @@ pub fn parse(args: &[OsString]) -> Result<Action, Failure> {
         Some(("policy", matches)) => client_action(matches, client::Command::Policy),
         Some(("definitions", matches)) => client_action(matches, client::Command::Definitions),
         Some(("bridge", matches)) => client_action(matches, client::Command::Bridge),
+        Some(("leaf", matches)) => client_action(matches, client::Command::Leaf),
         Some(("kafka", matches)) => client_action(matches, client::Command::Kafka),
         Some(("pub", matches)) => client_action(matches, client::Command::Pub),
         Some(("sub", matches)) => client_action(matches, client::Command::Sub),
@@ -221,6 +222,10 @@ fn ungrouped_command() -> Command {
         .subcommand(subcommand::<client::args::Bridge>(
             "bridge",
             "Show the status of MQTT bridges, or convert Mosquitto's",
+        ))
+        .subcommand(subcommand::<client::leaf::Leaf>(
+            "leaf",
+            "Show the status of leaf links",
         ))
         .subcommand(subcommand::<client::kafka::Kafka>(
             "kafka",
@@ -607,6 +612,7 @@ mod tests {
             "mqtt retained a/# --delete --force",
             "mqtt trace id --payload",
             "bridge ls --json",
+            "leaf ls --json",
         ] {
             assert!(
                 matches!(parse_line(&format!("mainstem {line}")), Ok(Action::Client(_))),

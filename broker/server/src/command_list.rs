@@ -12,7 +12,15 @@ const TASKS: &[(&str, &[&str])] = &[
     ),
     (
         "Manage clients",
-        &["connection", "consumer", "group", "mqtt", "bridge", "kafka"],
+        &[
+            "connection",
+            "consumer",
+            "group",
+            "mqtt",
+            "bridge",
+            "leaf",
+            "kafka",
+        ],
     ),
     (
         "Control access",

@@ -203,6 +203,14 @@ groups:
           summary: "{{ $labels.instance }} refused requests at the limit {{ $labels.limit }}"
           action: "Find the account and what was refused after `limit {{ $labels.limit }} reached` in the log."
           page: docs/troubleshooting.md#limits
+      - alert: MainstemDropsSpans
+        expr: increase(mainstem_spans_dropped_total{job="mainstem", reason!~"rate_cap|fan_out"}[5m]) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot export its spans ({{ $labels.reason }})"
+          action: "Check the OpenTelemetry collector, and find the cause after `dropped spans` in the log. Messages are not affected."
+          page: docs/tracing.md#dropped-spans
 
   - name: mainstem-clients
     rules:
@@ -376,6 +384,39 @@ groups:
           summary: "Messages of bridge {{ $labels.bridge }} were dropped or rejected in direction {{ $labels.direction }}"
           action: "Check the receiving broker's permissions and packet size limit. QoS 0 messages are also dropped when the link is too slow."
           page: docs/mqtt-bridge.md#delivery-and-failover
+
+  - name: mainstem-leaf-nodes
+    rules:
+      - alert: MainstemLeafRemoteDown
+        expr: mainstem_leaf_remote_connected{job="mainstem"} == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has no leaf link to {{ $labels.remote }} for account {{ $labels.account }}"
+          action: "`mainstem leaf ls` shows the last error. Check the hub, credentials and certificates."
+          page: docs/troubleshooting.md#leaf-links
+      - alert: MainstemLeafRemoteFlapping
+        expr: increase(mainstem_leaf_remote_connections_total{job="mainstem"}[15m]) > 5
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The leaf link from {{ $labels.instance }} to {{ $labels.remote }} keeps reconnecting"
+          action: "Check the network, and whether another leaf has the same server name."
+          page: docs/troubleshooting.md#leaf-links
+      - alert: MainstemLeafDropsMessages
+        expr: increase(mainstem_leaf_dropped_messages_total{job="mainstem", reason!="denied"}[10m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} dropped messages on a leaf link ({{ $labels.reason }})"
+          action: "full: send less over the link, or copy a stream across it. oversized: use the same max_payload on both sides."
+          page: docs/troubleshooting.md#leaf-links
+      - alert: MainstemLeafLinksClosed
+        expr: increase(mainstem_leaf_forced_disconnects_total{job="mainstem", reason=~"slow_consumer|loop"}[10m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} closed a leaf link ({{ $labels.reason }}), which loses live messages"
+          action: "The log names the link. Send less over a slow link, or remove the remote that closes the loop."
+          page: docs/troubleshooting.md#leaf-links
 
   - name: mainstem-forwarding
     rules:

@@ -281,6 +281,41 @@ tests:
           - { labels: '{alertname="MainstemBridgeFiltersRefused", bridge="ill"}', value: 1 }
           - { labels: '{alertname="MainstemBridgeDropsMessages", bridge="ill"}', value: 1 }
 
+  - name: tracing
+    interval: 1m
+    input_series:
+      - { series: 'up{job="mainstem"}', values: 1x120 }
+      - { series: 'mainstem_spans_dropped_total{job="mainstem", instance="ill", reason="queue_full"}', values: 0+1x60 }
+      - { series: 'mainstem_spans_dropped_total{job="mainstem", instance="well", reason="rate_cap"}', values: 0+1x60 }
+      - { series: 'mainstem_spans_dropped_total{job="mainstem", instance="well", reason="export_failed"}', values: 0x27 50x30 }
+    promql_expr_test:
+      - expr: count without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples:
+          - { labels: '{alertname="MainstemDropsSpans", instance="ill", reason="queue_full"}', value: 1 }
+
+  - name: leaf nodes
+    interval: 1m
+    input_series:
+      - { series: 'up{job="mainstem"}', values: 1x120 }
+      - { series: 'mainstem_leaf_remote_connected{job="mainstem", remote="ill"}', values: 0x60 }
+      - { series: 'mainstem_leaf_remote_connected{job="mainstem", remote="well"}', values: 1x27 0x3 }
+      - { series: 'mainstem_leaf_remote_connections_total{job="mainstem", remote="ill"}', values: 0+1x60 }
+      - { series: 'mainstem_leaf_remote_connections_total{job="mainstem", remote="well"}', values: 7x60 }
+      - { series: 'mainstem_leaf_forced_disconnects_total{job="mainstem", reason="slow_consumer"}', values: 0+1x60 }
+      - { series: 'mainstem_leaf_forced_disconnects_total{job="mainstem", reason="stale"}', values: 0+1x60 }
+      - { series: 'mainstem_leaf_forced_disconnects_total{job="mainstem", reason="loop"}', values: 7x60 }
+      - { series: 'mainstem_leaf_dropped_messages_total{job="mainstem", reason="full"}', values: 0+1x60 }
+      - { series: 'mainstem_leaf_dropped_messages_total{job="mainstem", reason="denied"}', values: 0+1x60 }
+    promql_expr_test:
+      - expr: count without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples:
+          - { labels: '{alertname="MainstemLeafRemoteDown", remote="ill"}', value: 1 }
+          - { labels: '{alertname="MainstemLeafRemoteFlapping", remote="ill"}', value: 1 }
+          - { labels: '{alertname="MainstemLeafDropsMessages", reason="full"}', value: 1 }
+          - { labels: '{alertname="MainstemLeafLinksClosed", reason="slow_consumer"}', value: 1 }
+
   - name: forwarding
     interval: 1m
     input_series:

@@ -1,4 +1,4 @@
-"""Steps that find out who is stuck, and the bridges and live pages."""
+"""Steps that find out who is stuck, and the bridges, leaf nodes and live pages."""
 
 import re
 
@@ -73,6 +73,21 @@ def bridges(console: Console) -> None:
     console.page.unroute("**/api/v1/mqtt/bridges?*")
 
 
+def leaf_nodes(console: Console) -> None:
+    is_allowed = console.page.request.get(f"{console.url}api/v1/session").json()["sees_all"]
+    console.visit("leafnodes", "No leaf links" if is_allowed else "Access denied")
+    expect(console.page.get_by_role("link", name="Leaf nodes")).to_have_count(int(is_allowed))
+    # These brokers have no link. The black-box tests cover the response.
+    texts = dict.fromkeys(("name", "node", "account", "address", "domain"), MARKUP)
+    counts = {"in_messages": 7, "out_messages": 8, "pending_bytes": 0, "since": "2026-01-02T03:04:05Z"}
+    link = {**texts, **counts, "id": 1, "role": "leaf", "state": "connected", "tls": True, "rtt_ms": 12.34}
+    remote = {**link, "id": None, "role": None, "state": "connecting", "rtt_ms": None, "error": "connection refused"}
+    page = {"items": [remote, link], "total": 2, "missing": []}
+    console.page.route("**/api/v1/leafnodes?*", lambda route: route.fulfill(json=page))
+    console.visit("leafnodes", MARKUP, "Connecting", "Connection refused", "12.3 ms", "1–2 of 2", sort="name")
+    console.page.unroute("**/api/v1/leafnodes?*")
+
+
 def live_view(console: Console) -> None:
     subject = f"watched.{SHORT_MARKUP}"
     console.visit("live", "Enter a subject")
@@ -106,4 +121,4 @@ def viewer(console: Console) -> None:
     console.visit("sessions", MARKUP, search="meter-", sort="-backlog")
 
 
-STEPS = [group_members, sessions_by_backlog, bridges, live_view]
+STEPS = [group_members, sessions_by_backlog, bridges, leaf_nodes, live_view]

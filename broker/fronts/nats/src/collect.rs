@@ -11,15 +11,16 @@ use mainstem_core::{Conn, Subscription};
 use mainstem_monitoring::BoxFuture;
 use mainstem_monitoring::process::{CpuPercent, usage};
 
+use crate::collect_leaf;
 use crate::connection::{Connection, Local};
 use crate::error::CloseReason;
 use crate::front::{Front, NATS_VERSION};
 use crate::monitor::snapshot::{
-    AccountJwtSnapshot, AccountSnapshot, ClientKind, CloseInfo, ConnSnapshot, InterestSnapshot,
+    AccountJwtSnapshot, AccountSnapshot, ClientKind, CloseInfo, ConnSnapshot, InterestSnapshot, LeafSnapshot,
     MonitoringAddress, PeerCertificate, ResourceUsage, ServerSnapshot, Sharing, SubSnapshot, TlsSnapshot,
     Traffic,
 };
-use crate::monitor::{ConnectionFilter, MonitorSource};
+use crate::monitor::{ConnectionFilter, Leafz, MonitorSource};
 
 /// The frontend's data source for the monitoring endpoints.
 pub struct Collector {
@@ -43,8 +44,9 @@ impl Collector {
 impl MonitorSource for Collector {
     fn server(&self) -> BoxFuture<'_, ServerSnapshot> {
         Box::pin(async {
+            let leaf = collect_leaf::snapshot(&self.front, false).await;
             let traffic = self.front.node.query_workers(|worker| worker.traffic()).await;
-            self.server_snapshot(sum(traffic))
+            self.server_snapshot(sum(traffic), leaf)
         })
     }
 
@@ -79,6 +81,10 @@ impl MonitorSource for Collector {
         })
     }
 
+    fn leafz(&self, account: Option<String>, subscriptions: bool) -> BoxFuture<'_, Leafz> {
+        Box::pin(async move { self.front.leafz(account.as_deref(), subscriptions).await })
+    }
+
     fn accounts(&self) -> BoxFuture<'_, Vec<AccountSnapshot>> {
         Box::pin(async { account_snapshots(&self.front, &self.front.node.accounts.all()).await })
     }
@@ -89,6 +95,7 @@ pub(crate) async fn account_snapshots(front: &Front, accounts: &[Arc<Account>]) 
     let jetstream = jetstream
         .map(|jetstream| jetstream.enabled_accounts())
         .unwrap_or_default();
+    let links = collect_leaf::links(front, false).await;
     let mut snapshots = Vec::new();
     for account in accounts {
         let id = account.id;
@@ -96,6 +103,8 @@ pub(crate) async fn account_snapshots(front: &Front, accounts: &[Arc<Account>]) 
             .node
             .query_workers(move |worker| worker.account_traffic(id))
             .await;
+        let own_links = links.iter().filter(|link| link.account == account.name);
+        let leaf_traffic: Vec<_> = own_links.map(|link| link.traffic).collect();
         snapshots.push(AccountSnapshot {
             name: account.name.clone(),
             updated: front.start,
@@ -103,6 +112,8 @@ pub(crate) async fn account_snapshots(front: &Front, accounts: &[Arc<Account>]) 
             jetstream: jetstream.contains(&account.name),
             connections: account.connections() as usize,
             traffic: sum(traffic),
+            leaf_links: leaf_traffic.len(),
+            leaf_traffic: sum(leaf_traffic),
             slow_consumers: 0,
             interest: InterestSnapshot {
                 subscriptions: account.subscriptions() as usize,
@@ -125,7 +136,7 @@ fn jwt_snapshot(jwt: &AccountJwt) -> AccountJwtSnapshot {
 }
 
 impl Collector {
-    fn server_snapshot(&self, traffic: Traffic) -> ServerSnapshot {
+    fn server_snapshot(&self, traffic: Traffic, leaf: LeafSnapshot) -> ServerSnapshot {
         let front = &self.front;
         let info = front.info(false);
         let usage = usage();
@@ -156,7 +167,7 @@ impl Collector {
                 cores: std::thread::available_parallelism().map_or(1, usize::from),
                 workers: front.node.worker_count(),
             },
-            connections: front.node.connections(),
+            connections: front.node.connections().saturating_sub(leaf.links.len()),
             total_connections: front.total_connections.load(Ordering::Relaxed),
             traffic,
             slow_consumers: front.slow_consumers.load(Ordering::Relaxed),
@@ -174,6 +185,7 @@ impl Collector {
             tls_cert_not_after: None,
             jetstream: front.jetstream().map(|jetstream| jetstream.varz()),
             cluster: front.cluster_snapshot(),
+            leaf,
         }
     }
 }

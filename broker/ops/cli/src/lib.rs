@@ -21,6 +21,7 @@ mod internal;
 mod jetstream;
 pub mod kafka;
 mod kv;
+pub mod leaf;
 mod lines;
 mod maintenance;
 mod message;
@@ -58,6 +59,7 @@ use consumer::args::Consumer;
 use errors::describe;
 use exit::{Exit, Failure};
 use kafka::Kafka;
+use leaf::Leaf;
 use migrate::{Migrate, MigrateVerb};
 use mqtt::args::Mqtt;
 use pubsub::{Pub, Sub};
@@ -76,6 +78,7 @@ pub enum Command {
     Policy(Policy),
     Definitions(Definitions),
     Bridge(Bridge),
+    Leaf(Leaf),
     Kafka(Kafka),
     Pub(Pub),
     Sub(Sub),
@@ -172,6 +175,7 @@ pub fn run(command: Command, request_recovery: RequestRecovery) -> Result<Exit, 
         | Command::Backup(Backup { client, .. })
         | Command::Restore(Restore { client, .. })
         | Command::Migrate(Migrate { client, .. })
+        | Command::Leaf(Leaf { client, .. })
         | Command::Bridge(Bridge { client, .. })) = &command;
         let server = connect(client)
             .await
@@ -199,6 +203,7 @@ pub fn run(command: Command, request_recovery: RequestRecovery) -> Result<Exit, 
                 Command::Schema(args) => server.schema(args).await,
                 Command::Flow(args) => server.flow(args).await,
                 Command::Bridge(_) => server.list_bridges().await,
+                Command::Leaf(_) => server.list_leaf_links().await,
             }
         };
         match server.unless_denied("", work).await {

@@ -1,23 +1,15 @@
 //! MQTT bridges. Every node knows all of them, and the one that runs a bridge has its state.
 
-use mainstem_core::auth::{Actor, Denied};
+use mainstem_core::auth::Actor;
 use serde::{Deserialize, Serialize};
 
 use crate::calls::NodeCall;
 use crate::model::{Bridge, ListQuery, Page};
 use crate::{Kind, Result, Service};
 
-/// The request of `mainstem bridge ls`, whose permission applies here too.
-const SYSTEM_REQUEST: &[u8] = b"$SYS.REQ.SERVER.PING.BRIDGEZ";
-
 impl Service {
     pub async fn bridges(&self, actor: &Actor, query: &ListQuery) -> Result<Page<Bridge>> {
-        let system = actor.in_account(&self.node.accounts, &self.system_account);
-        let principal = system.as_ref().unwrap_or(actor).principal();
-        if !actor.sees_all_accounts() || !principal.may_publish(SYSTEM_REQUEST) {
-            let reason = "listing bridges requires a user of the system account who may publish to $SYS.REQ.SERVER.PING.BRIDGEZ";
-            return Err(Denied(reason.to_owned()).into());
-        }
+        self.require_system_request(actor, "listing bridges", "$SYS.REQ.SERVER.PING.BRIDGEZ")?;
         let by_waiting = query.sort_key(&["name", "waiting"])? == "waiting";
         let account = self.client_scope(actor);
         let matcher = query.matcher();

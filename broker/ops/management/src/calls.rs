@@ -53,6 +53,7 @@ const HANDLERS: &[(&str, Handler)] = &[
     handler::<crate::history::ReadTrafficHistory>(),
     handler::<crate::identity::DeleteStream>(),
     handler::<crate::identity::GetThrottling>(),
+    handler::<crate::leafnodes::ListLeafLinks>(),
     handler::<crate::overview::GetNodeReport>(),
     handler::<crate::rabbitmq::CollectActivity>(),
     handler::<crate::session_backlogs::CountBacklogs>(),

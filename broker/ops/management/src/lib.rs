@@ -18,6 +18,7 @@ mod history;
 pub mod http;
 mod identity;
 mod large_replies;
+mod leafnodes;
 pub mod message_ops;
 pub mod model;
 pub mod operator;

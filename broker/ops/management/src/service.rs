@@ -6,7 +6,7 @@ use arc_swap::ArcSwapOption;
 use front_clients::Clients;
 use front_common::connection_registry::ConnectionSource;
 use mainstem_core::Node;
-use mainstem_core::auth::Access;
+use mainstem_core::auth::{Access, Actor, Denied};
 use mainstem_identity::{Directory, Oidc};
 use mainstem_mqtt_store::admin::{BridgeStatus, Frontend};
 use mainstem_queues::{Backend, Queues};
@@ -63,6 +63,7 @@ pub struct Service {
     pub(crate) mqtt: Arc<dyn Frontend>,
     pub(crate) connection_sources: Vec<(Protocol, ConnectionSource)>,
     pub(crate) bridges: OnceLock<Arc<dyn BridgeStatus>>,
+    pub(crate) leafz: OnceLock<crate::leafnodes::LeafzSource>,
     pub(crate) runtime: Handle,
     /// Random ID that distinguishes this process from the node's earlier ones, which used the same connection numbers.
     pub(crate) process_id: u32,
@@ -91,6 +92,7 @@ impl Service {
             mqtt: parts.mqtt,
             connection_sources: parts.connections,
             bridges: OnceLock::new(),
+            leafz: OnceLock::new(),
             runtime: Handle::current(),
             process_id: rand::random(),
             started: jiff::Timestamp::now(),
@@ -122,6 +124,17 @@ impl Service {
     /// Serves node calls on a client-only node, which has no streams but still reports its connections.
     pub fn serve_as_client_only(self: &Arc<Self>, client_only: &ClientOnlyNode) {
         client_only.serve_call(self, calls::serve);
+    }
+
+    /// Applies the permission of the system request on `subject`, which the CLI uses for the same `action`.
+    pub(crate) fn require_system_request(&self, actor: &Actor, action: &str, subject: &str) -> Result<()> {
+        let system = actor.in_account(&self.node.accounts, &self.system_account);
+        let principal = system.as_ref().unwrap_or(actor).principal();
+        if actor.sees_all_accounts() && principal.may_publish(subject.as_bytes()) {
+            return Ok(());
+        }
+        let reason = format!("{action} requires a user of the system account who may publish to {subject}");
+        Err(Denied(reason).into())
     }
 
     pub(crate) fn store(&self) -> Result<Arc<Store>> {

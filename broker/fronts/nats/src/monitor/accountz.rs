@@ -115,7 +115,7 @@ fn account_info(account: &AccountSnapshot) -> AccountInfo {
         expired: jwt.is_some_and(|jwt| jwt.is_expired),
         complete: account.sharing.is_complete(),
         jetstream_enabled: account.jetstream,
-        leafnode_connections: 0,
+        leafnode_connections: account.leaf_links,
         client_connections: account.connections,
         subscriptions: account.interest.subscriptions,
         sharing: account.sharing.clone(),
@@ -136,7 +136,7 @@ pub fn accstatz(
 ) -> AccountStatz {
     let selected = accounts
         .iter()
-        .filter(|account| unused || account.connections > 0);
+        .filter(|account| unused || account.connections + account.leaf_links > 0);
     AccountStatz {
         server_id: server_id.into(),
         now: timestamp(now),
@@ -146,27 +146,35 @@ pub fn accstatz(
 
 pub(crate) fn account_stat(account: &AccountSnapshot) -> AccountStat {
     let traffic = &account.traffic;
+    let leaf = &account.leaf_traffic;
     AccountStat {
         acc: account.name.clone(),
         name: account.name.clone(),
         conns: account.connections,
-        leafnodes: 0,
-        total_conns: account.connections,
+        leafnodes: account.leaf_links,
+        total_conns: account.connections + account.leaf_links,
         num_subscriptions: account.interest.subscriptions,
-        sent: DataStats::clients(traffic.out_messages, traffic.out_bytes),
-        received: DataStats::clients(traffic.in_messages, traffic.in_bytes),
+        sent: DataStats::new(
+            (traffic.out_messages, traffic.out_bytes),
+            (leaf.out_messages, leaf.out_bytes),
+        ),
+        received: DataStats::new(
+            (traffic.in_messages, traffic.in_bytes),
+            (leaf.in_messages, leaf.in_bytes),
+        ),
         slow_consumers: account.slow_consumers,
     }
 }
 
 impl DataStats {
-    fn clients(msgs: u64, bytes: u64) -> Self {
+    fn new(all: (u64, u64), leafs: (u64, u64)) -> Self {
+        let [all, leafs] = [all, leafs].map(|(msgs, bytes)| MsgBytes { msgs, bytes });
         let none = MsgBytes::default();
         Self {
-            all: MsgBytes { msgs, bytes },
+            all,
             gateways: none,
             routes: none,
-            leafs: none,
+            leafs,
         }
     }
 }

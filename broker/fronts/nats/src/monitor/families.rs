@@ -12,6 +12,7 @@ pub fn families(server: &ServerSnapshot, accounts: &[AccountSnapshot]) -> Vec<Fa
     let mut families = server_families(server);
     families.extend(account_families(accounts));
     families.extend(server.cluster.iter().flat_map(peer_families));
+    families.extend(super::leaf_families::families(&server.leaf));
     families
 }
 

@@ -1,5 +1,5 @@
-//! nats-server's monitoring endpoints: `/varz`, `/connz`, `/routez`, `/subsz`, `/accountz` and `/accstatz`. Field names, order
-//! and omissions match nats-server 2.14.5, since natscli, dashboards and client test suites depend on them.
+//! nats-server's monitoring endpoints: `/varz`, `/connz`, `/routez`, `/leafz`, `/subsz`, `/accountz` and `/accstatz`. Field names,
+//! order and omissions match nats-server 2.14.5, since natscli, dashboards and client test suites depend on them.
 //!
 //! Each endpoint is a pure function from the plain data in [`snapshot`] to a serializable response. [`register`] adds the
 //! routes, and a [`MonitorSource`] collects the snapshots.
@@ -10,12 +10,15 @@
 //! - `/connz` accepts `filter_subject`, which nats-server accepts only through its system account.
 //! - `/accountz` shows a mapping's weights as configured, not as running totals. It omits `decoded_jwt` and the built-in imports.
 //! - There is one route per peer. Its `remote_id` is the node ID, and its subscriptions are counted but not listed.
+//! - `/leafz` has further fields, and the state of remotes. In `/accstatz`, `leafs` covers only the current links.
 
 mod accountz;
 mod connz;
 mod connz_options;
 mod families;
 mod format;
+mod leaf_families;
+mod leafz;
 mod routez;
 mod sharing;
 mod subsz;
@@ -35,6 +38,7 @@ pub use connz::{Connz, connz};
 pub use connz_options::{ConnState, ConnzOptions};
 pub use families::families;
 pub(crate) use format::{GoNumber, is_default};
+pub use leafz::{Leafz, leafz};
 pub use routez::{Routez, routez};
 pub use subsz::{Subsz, SubszOptions, subsz};
 pub use varz::{Varz, varz};
@@ -51,6 +55,9 @@ pub trait MonitorSource: Send + Sync {
 
     /// Subscriptions of one account, or of all.
     fn subscriptions(&self, account: Option<String>) -> BoxFuture<'_, Vec<SubSnapshot>>;
+
+    /// The leaf links and remotes of one account, or of all.
+    fn leafz(&self, account: Option<String>, subscriptions: bool) -> BoxFuture<'_, Leafz>;
 
     fn accounts(&self) -> BoxFuture<'_, Vec<AccountSnapshot>>;
 }
@@ -95,6 +102,7 @@ pub fn register(registry: &mut Registry, source: &Arc<dyn MonitorSource>) {
     );
     registry.route("/connz", endpoint(source, serve_connz));
     registry.route("/routez", endpoint(source, serve_routez));
+    registry.route("/leafz", endpoint(source, serve_leafz));
     registry.route("/subsz", endpoint(source, serve_subsz));
     registry.alias("/subscriptionsz", "/subsz");
     registry.route("/accountz", endpoint(source, serve_accountz));
@@ -129,6 +137,12 @@ async fn serve_routez(source: Arc<dyn MonitorSource>, request: Request) -> Resul
         request.query.bool("subs")?;
     }
     Ok(Reply::json(&routez(&source.server().await)))
+}
+
+async fn serve_leafz(source: Arc<dyn MonitorSource>, request: Request) -> Result<Reply, BadRequest> {
+    let subscriptions = request.query.bool("subs")?;
+    let account = request.query.get("acc").map(str::to_owned);
+    Ok(Reply::json(&source.leafz(account, subscriptions).await))
 }
 
 async fn serve_subsz(source: Arc<dyn MonitorSource>, request: Request) -> Result<Reply, BadRequest> {

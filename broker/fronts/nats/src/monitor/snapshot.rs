@@ -1,10 +1,12 @@
 //! Plain-data snapshots from which the monitoring responses are built. They hold no references to live state.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 pub use super::sharing::Sharing;
 use crate::config::NatsConfig;
+use crate::leaf::{LeafConfig, LinkSnapshot, RemoteSnapshot};
 
 /// The state of a server at one point in time.
 #[derive(Clone, Debug)]
@@ -52,6 +54,49 @@ pub struct ServerSnapshot {
     pub jetstream: Option<front_jetstream::JetStreamVarz>,
     /// `None` on a standalone node.
     pub cluster: Option<ClusterSnapshot>,
+    pub leaf: LeafSnapshot,
+}
+
+/// This node's leaf links and remotes.
+#[derive(Clone, Debug, Default)]
+pub struct LeafSnapshot {
+    pub config: Arc<LeafConfig>,
+    /// The bound leaf port.
+    pub port: Option<u16>,
+    pub links: Vec<LinkSnapshot>,
+    pub remotes: Vec<RemoteSnapshot>,
+    /// Includes closed links. It is also part of the server's traffic.
+    pub traffic: Traffic,
+    pub counts: LeafCounts,
+}
+
+/// The values of [`LeafCounters`](crate::leaf::LeafCounters), with the drops of all accounts.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LeafCounts {
+    pub connects: u64,
+    pub refused: u64,
+    pub slow_consumers: u64,
+    pub stale: u64,
+    pub loops: u64,
+    pub dropped_full: u64,
+    pub dropped_oversized: u64,
+    pub dropped_denied: u64,
+    pub discarded_bytes: u64,
+}
+
+impl ServerSnapshot {
+    /// The traffic without that of leaf links.
+    #[must_use]
+    pub fn client_traffic(&self) -> Traffic {
+        let all = &self.traffic;
+        let leaf = &self.leaf.traffic;
+        Traffic {
+            in_messages: all.in_messages.saturating_sub(leaf.in_messages),
+            in_bytes: all.in_bytes.saturating_sub(leaf.in_bytes),
+            out_messages: all.out_messages.saturating_sub(leaf.out_messages),
+            out_bytes: all.out_bytes.saturating_sub(leaf.out_bytes),
+        }
+    }
 }
 
 /// This node's view of the cluster.
@@ -238,6 +283,9 @@ pub struct AccountSnapshot {
     pub connections: usize,
     /// Traffic of the account's clients; the `in_*` fields count their publishes.
     pub traffic: Traffic,
+    pub leaf_links: usize,
+    /// The part of `traffic` that belongs to the current leaf links.
+    pub leaf_traffic: Traffic,
     pub slow_consumers: u64,
     pub interest: InterestSnapshot,
     pub sharing: Sharing,

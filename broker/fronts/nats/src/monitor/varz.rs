@@ -8,10 +8,11 @@ use mainstem_text::time::timestamp;
 use serde::Serialize;
 
 use super::format::{GoNumber, format_uptime, is_default, millis_to_nanos};
+use super::leafz::LeafVarz;
 use super::snapshot::{ClusterSnapshot, ServerSnapshot};
 
 /// The TLS handshake timeout to report if TLS is not configured.
-const DEFAULT_TLS_TIMEOUT_MS: u64 = 2_000;
+pub(super) const DEFAULT_TLS_TIMEOUT_MS: u64 = 2_000;
 
 /// The `/varz` response.
 #[derive(Clone, Debug, Serialize)]
@@ -52,7 +53,7 @@ pub struct Varz {
     max_pending: usize,
     cluster: ClusterVarz,
     gateway: EmptySection,
-    leaf: EmptySection,
+    leaf: LeafVarz,
     mqtt: EmptySection,
     websocket: WebsocketVarz,
     jetstream: JetStream,
@@ -187,8 +188,11 @@ pub fn varz(server: &ServerSnapshot, requests: &BTreeMap<&'static str, u64>) -> 
     let cluster = server.cluster.as_ref();
     let routes: Vec<_> = cluster.into_iter().flat_map(ClusterSnapshot::connected).collect();
     let route_traffic = cluster.map(ClusterSnapshot::traffic).unwrap_or_default();
-    let clients = |clients| CountsByConnectionKind {
+    let client_traffic = server.client_traffic();
+    let leaf = &server.leaf.counts;
+    let by_kind = |clients, leafs| CountsByConnectionKind {
         clients,
+        leafs,
         ..CountsByConnectionKind::default()
     };
     Varz {
@@ -220,7 +224,7 @@ pub fn varz(server: &ServerSnapshot, requests: &BTreeMap<&'static str, u64>) -> 
         max_pending: server.max_pending_bytes,
         cluster: server.cluster.as_ref().map(ClusterVarz::from).unwrap_or_default(),
         gateway: EmptySection {},
-        leaf: EmptySection {},
+        leaf: LeafVarz::from(&server.leaf),
         mqtt: EmptySection {},
         websocket: nats.websocket.as_ref().map(websocket).unwrap_or_default(),
         jetstream: match &server.jetstream {
@@ -240,17 +244,17 @@ pub fn varz(server: &ServerSnapshot, requests: &BTreeMap<&'static str, u64>) -> 
         total_connections: server.total_connections,
         routes: routes.len(),
         remotes: routes.len(),
-        leafnodes: 0,
+        leafnodes: server.leaf.links.len(),
         in_msgs: traffic.in_messages + route_traffic.in_messages,
         in_bytes: traffic.in_bytes + route_traffic.in_bytes,
-        in_client_msgs: traffic.in_messages,
-        in_client_bytes: traffic.in_bytes,
+        in_client_msgs: client_traffic.in_messages,
+        in_client_bytes: client_traffic.in_bytes,
         out_msgs: traffic.out_messages + route_traffic.out_messages,
         out_bytes: traffic.out_bytes + route_traffic.out_bytes,
-        out_client_msgs: traffic.out_messages,
-        out_client_bytes: traffic.out_bytes,
-        slow_consumers: server.slow_consumers,
-        stale_connections: server.stale_connections,
+        out_client_msgs: client_traffic.out_messages,
+        out_client_bytes: client_traffic.out_bytes,
+        slow_consumers: server.slow_consumers + leaf.slow_consumers,
+        stale_connections: server.stale_connections + leaf.stale,
         stalled_clients: server.stalled_clients,
         subscriptions: server.subscriptions,
         http_req_stats: requests.clone(),
@@ -259,8 +263,8 @@ pub fn varz(server: &ServerSnapshot, requests: &BTreeMap<&'static str, u64>) -> 
         tags: server.tags.clone(),
         metadata: server.metadata.clone(),
         system_account: server.system_account.clone(),
-        slow_consumer_stats: clients(server.slow_consumers),
-        stale_connection_stats: clients(server.stale_connections),
+        slow_consumer_stats: by_kind(server.slow_consumers, leaf.slow_consumers),
+        stale_connection_stats: by_kind(server.stale_connections, leaf.stale),
         disk_io_wait_stats: DiskWaits::default(),
         tls_cert_not_after: server.tls_cert_not_after.map(timestamp),
     }

@@ -38,7 +38,11 @@ pub(super) async fn answer(
     }
     let refuse = |problem: BadRequest| Answer::Error(400, problem.0);
     match (query, &account) {
-        (AccountQuery::Leafs, _) => respond::leafs(context),
+        (AccountQuery::Leafs, _) => {
+            // The subjects include the inboxes of other users.
+            let with_subjects = options::is_set(&options, "subscriptions") && !is_from_tenant;
+            Answer::data(&context.front.leafz(Some(name), with_subjects).await)
+        }
         (AccountQuery::Connections, _) => {
             let id = account.as_ref().map(|account| account.id);
             let answer = connections(context, id, &options, is_from_tenant).await;
@@ -55,7 +59,7 @@ pub(super) async fn answer(
             stats(context, &listed_accounts(context, &options), &options).await
         }
         (AccountQuery::Stats, _) => stats(context, account.as_slice(), &options).await,
-        (AccountQuery::ConnectionCount, Some(account)) if account.connections() > 0 => {
+        (AccountQuery::ConnectionCount, Some(account)) if is_active(context, account) => {
             let snapshots = account_snapshots(&context.front, slice::from_ref(account)).await;
             let event = |snapshot| Answer::Bare(connections_event(context, snapshot));
             snapshots.first().map_or(Answer::None, event)
@@ -72,6 +76,11 @@ pub(super) async fn answer(
             }
         }
     }
+}
+
+/// Whether the account has clients or leaf links on this node.
+pub(super) fn is_active(context: &Context, account: &Account) -> bool {
+    account.connections() > 0 || context.front.leaf.account_link_count(&account.name) > 0
 }
 
 fn has_account(context: &Context, name: &str) -> bool {
@@ -98,7 +107,7 @@ fn listed_accounts(context: &Context, options: &Options) -> Vec<Arc<Account>> {
 async fn stats(context: &Context, accounts: &[Arc<Account>], options: &Options) -> Answer {
     let unused = options::is_set(options, "include_unused");
     let mut accounts = accounts.to_vec();
-    accounts.retain(|account| unused || account.connections() > 0);
+    accounts.retain(|account| unused || is_active(context, account));
     if accounts.is_empty() && !unused {
         return Answer::None;
     }

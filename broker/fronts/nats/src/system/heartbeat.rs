@@ -90,7 +90,7 @@ async fn run(context: Arc<Context>, changed: Arc<ChangedAccounts>) {
                 }
                 if beats.is_multiple_of(BEATS_PER_CONNS) {
                     let mut due = accounts.all().to_vec();
-                    due.retain(|account| account.connections() > 0 && wants_connections(system, account));
+                    due.retain(|account| accounts::is_active(&context, account) && wants_connections(system, account));
                     publish_connections(&context, &due).await;
                 }
             }

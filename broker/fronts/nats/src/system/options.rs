@@ -52,7 +52,7 @@ const HEALTHZ_OPTIONS: OptionNames = &[
     ("consumer", "consumer"),
     ("details", "details"),
 ];
-const ACCOUNTZ_OPTIONS: OptionNames = &[("account", "acc")];
+const ACCOUNT_OPTION: OptionNames = &[("account", "acc")];
 const RAFTZ_OPTIONS: OptionNames = &[("account", "acc"), ("group", "group")];
 
 /// Connection states, indexed by their number in JSON.
@@ -76,7 +76,7 @@ pub(super) fn query(path: &str, options: &Options) -> Query {
         "/jsz" => JSZ_OPTIONS,
         "/subsz" => SUBSZ_OPTIONS,
         "/healthz" => HEALTHZ_OPTIONS,
-        "/accountz" => ACCOUNTZ_OPTIONS,
+        "/accountz" | "/leafz" => ACCOUNT_OPTION,
         "/raftz" => RAFTZ_OPTIONS,
         _ => &[],
     };

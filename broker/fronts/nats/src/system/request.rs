@@ -53,7 +53,6 @@ pub(super) enum ServerQuery {
     /// The server's name, host and ID.
     Identity,
     Stats,
-    Leafs,
     /// The response of the monitoring endpoint at this path.
     Monitoring(&'static str),
 }
@@ -80,7 +79,7 @@ pub(super) enum AccountQuery {
 pub(super) const SERVER_QUERIES: &[(&str, ServerQuery)] = &[
     ("IDZ", ServerQuery::Identity),
     ("STATSZ", ServerQuery::Stats),
-    ("LEAFZ", ServerQuery::Leafs),
+    ("LEAFZ", ServerQuery::Monitoring("/leafz")),
     ("VARZ", ServerQuery::Monitoring("/varz")),
     ("CONNZ", ServerQuery::Monitoring("/connz")),
     ("ROUTEZ", ServerQuery::Monitoring("/routez")),

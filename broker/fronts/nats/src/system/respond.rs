@@ -1,13 +1,11 @@
 //! Serves one request: relays it, selects its service and sends the response.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use front_jetstream::NOT_LEADER;
 use mainstem_core::Injection;
 use mainstem_core::limits::Limit;
 use mainstem_monitoring::Reply;
-use mainstem_text::time::timestamp;
-use serde_json::json;
 
 use super::envelope::{Answer, ServerInfo};
 use super::options::{self, Options, ServerFilter};
@@ -71,7 +69,6 @@ async fn answer(context: &Context, service: Service<'_>, request: &Request, body
     }
     match service {
         Service::Server(ServerQuery::Stats) => Answer::Bare(statsz::message(context).await),
-        Service::Server(ServerQuery::Leafs) => leafs(context),
         Service::Server(ServerQuery::Monitoring(path)) => monitor(context, path, &options).await,
         Service::Control(_, action) => control::perform(context, action, &request.user, &options).await,
         Service::Account(token, query) => {
@@ -99,14 +96,4 @@ pub(super) async fn monitor(context: &Context, path: &str, options: &Options) ->
         Reply::Error { status, message } => Answer::Error(status, message),
         Reply::Html(text) | Reply::Text { body: text, .. } => Answer::Error(500, text),
     }
-}
-
-/// The list of leaf nodes, which is always empty.
-pub(super) fn leafs(context: &Context) -> Answer {
-    Answer::data(&json!({
-        "server_id": context.front.server_id,
-        "now": timestamp(SystemTime::now()),
-        "leafnodes": 0,
-        "leafs": [],
-    }))
 }

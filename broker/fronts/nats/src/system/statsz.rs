@@ -58,12 +58,15 @@ struct Route {
 pub(super) async fn message(context: &Context) -> String {
     let server = context.source.server().await;
     let accounts = context.front.node.accounts.all();
-    let active = accounts.iter().filter(|account| account.connections() > 0);
+    let active = accounts
+        .iter()
+        .filter(|account| super::accounts::is_active(context, account));
     ServerInfo::next(&context.front).statsz(&statsz(&server, active.count()))
 }
 
 fn statsz(server: &ServerSnapshot, active_accounts: usize) -> Statsz {
     let traffic = &server.traffic;
+    let clients = server.client_traffic();
     let route_traffic = server
         .cluster
         .as_ref()
@@ -85,14 +88,14 @@ fn statsz(server: &ServerSnapshot, active_accounts: usize) -> Statsz {
             traffic.out_messages + route_traffic.out_messages,
             traffic.out_bytes + route_traffic.out_bytes,
         ),
-        sent_to_clients: count(traffic.out_messages, traffic.out_bytes),
+        sent_to_clients: count(clients.out_messages, clients.out_bytes),
         received: count(
             traffic.in_messages + route_traffic.in_messages,
             traffic.in_bytes + route_traffic.in_bytes,
         ),
-        received_from_clients: count(traffic.in_messages, traffic.in_bytes),
-        slow_consumers: server.slow_consumers,
-        stale_connections: server.stale_connections,
+        received_from_clients: count(clients.in_messages, clients.in_bytes),
+        slow_consumers: server.slow_consumers + server.leaf.counts.slow_consumers,
+        stale_connections: server.stale_connections + server.leaf.counts.stale,
         stalled_clients: server.stalled_clients,
         active_servers: routes.len() + 1,
         routes,

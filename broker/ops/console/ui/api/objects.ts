@@ -172,6 +172,24 @@ export interface Consumer {
   last_delivery: string | null;
 }
 
+export interface LeafLink {
+  name: string;
+  node: string;
+  id: number | null;
+  account: string;
+  role: "hub" | "leaf" | null;
+  domain: string | null;
+  address: string;
+  state: "connected" | "connecting" | "disabled";
+  since: string;
+  error: string | null;
+  tls: boolean;
+  rtt_ms: number | null;
+  in_messages: number;
+  out_messages: number;
+  pending_bytes: number;
+}
+
 export interface Bridge {
   name: string;
   address: string;

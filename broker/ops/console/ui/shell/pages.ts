@@ -14,6 +14,7 @@ import Exchanges from "../pages/Exchanges.svelte";
 import Flow from "../pages/Flow.svelte";
 import Group from "../pages/Group.svelte";
 import Lag from "../pages/Lag.svelte";
+import LeafNodes from "../pages/LeafNodes.svelte";
 import Live from "../pages/Live.svelte";
 import Messages from "../pages/Messages.svelte";
 import Overview from "../pages/Overview.svelte";
@@ -77,6 +78,7 @@ export const NAVIGATION: Record<string, Section[]> = {
     },
     { id: "sessions", label: "MQTT sessions", icon: "session", page: Sessions, details: { session: Session } },
     { id: "bridges", label: "MQTT bridges", icon: "bridge", page: Bridges, system: true },
+    { id: "leafnodes", label: "Leaf nodes", icon: "leaf", page: LeafNodes, system: true },
     { id: "lag", label: "Consumer lag", icon: "consumer", page: Lag, details: { consumer: Consumer, group: Group } },
   ],
   Access: [

@@ -10,7 +10,8 @@ use utoipa_axum::routes;
 use super::{Admin, Id, Json, List, Name, Routes};
 use crate::Result;
 use crate::model::{
-    Bridge, Connection, ConnectionFilter, ConnectionPage, Consumer, Group, ListQuery, MqttSession, Page,
+    Bridge, Connection, ConnectionFilter, ConnectionPage, Consumer, Group, LeafLink, ListQuery, MqttSession,
+    Page,
 };
 
 pub(super) fn routes() -> Routes {
@@ -20,6 +21,7 @@ pub(super) fn routes() -> Routes {
         .routes(routes!(mqtt_sessions))
         .routes(routes!(mqtt_session, delete_mqtt_session))
         .routes(routes!(bridges))
+        .routes(routes!(leaf_links))
         .routes(routes!(consumers))
         .routes(routes!(consumer, delete_consumer))
         .routes(routes!(pause_consumer))
@@ -158,6 +160,22 @@ async fn bridges(
     List(query): List,
 ) -> Result<Json<Page<Bridge>>> {
     service.bridges(&actor, &query).await.map(Json)
+}
+
+/// List leaf links
+///
+/// The links of all nodes, and their remotes without a link. For users of the system account. Sort keys: `state`, `name`,
+/// `pending`.
+#[utoipa::path(
+    get, path = "/api/v1/leafnodes", tag = "leafnodes", params(ListQuery),
+    responses((status = 200, body = Page<LeafLink>))
+)]
+async fn leaf_links(
+    service: Admin,
+    RequestActor(actor): RequestActor,
+    List(query): List,
+) -> Result<Json<Page<LeafLink>>> {
+    service.leaf_links(&actor, &query).await.map(Json)
 }
 
 /// List JetStream consumers

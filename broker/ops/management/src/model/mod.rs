@@ -6,6 +6,7 @@ mod clients;
 mod cluster;
 mod history;
 mod identity;
+mod leafnodes;
 mod routing;
 mod stored;
 
@@ -18,6 +19,7 @@ pub use self::clients::*;
 pub use self::cluster::*;
 pub use self::history::*;
 pub use self::identity::*;
+pub use self::leafnodes::*;
 pub use self::routing::*;
 pub use self::stored::*;
 

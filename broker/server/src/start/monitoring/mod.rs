@@ -17,6 +17,7 @@ use mainstem_config::options::{Options, Personality};
 use mainstem_monitoring::Registry;
 use mainstem_monitoring::process::BuildInfo;
 use mainstem_net::tls::{ServerConfig, TlsError, server_config};
+use mainstem_otlp::Exporter;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -37,11 +38,21 @@ pub(super) fn tls(options: &Options) -> Result<Option<Arc<ServerConfig>>, TlsErr
     server_config(&tls).map(Some)
 }
 
+/// Gives the administration service this node's `/leafz`.
+pub(super) fn share_leafz(front: &Arc<Front>, frontends: &Frontends) {
+    let front = Arc::clone(front);
+    frontends.management.set_leafz(Box::new(move || {
+        let front = Arc::clone(&front);
+        Box::pin(async move { serde_json::json!(front.leafz(None, false).await) })
+    }));
+}
+
 pub(super) async fn start(
     options: &Options,
     tls: Option<watch::Receiver<Arc<ServerConfig>>>,
     (front, frontends, bridges): (&Arc<Front>, &Frontends, &Arc<Bridges>),
     (streams, readiness): (&streams::CurrentStreams, &Arc<Readiness>),
+    telemetry: &mut Exporter,
     mut stopping: watch::Receiver<bool>,
     runtime: &Handle,
 ) -> Result<(mainstem_monitoring::MonitoringServer, System), StartError> {
@@ -70,6 +81,7 @@ pub(super) async fn start(
     registry.add_health_check("JETSTREAM", streams.health());
     let system = System::start(front, &source, &registry, frontends.connections.clone());
     readiness::register(&mut registry, readiness, &front.node);
+    telemetry.register(&mut registry);
     let stopped = async move {
         // An error means that the broker has been dropped.
         let _ = stopping.wait_for(|stop| *stop).await;

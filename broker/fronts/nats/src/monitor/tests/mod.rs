@@ -438,6 +438,17 @@ impl MonitorSource for Recordings {
         Box::pin(async { Vec::new() })
     }
 
+    fn leafz(&self, account: Option<String>, _: bool) -> BoxFuture<'_, Leafz> {
+        Box::pin(async move {
+            leafz(
+                "id",
+                std::time::UNIX_EPOCH,
+                Default::default(),
+                account.as_deref(),
+            )
+        })
+    }
+
     fn accounts(&self) -> BoxFuture<'_, Vec<AccountSnapshot>> {
         Box::pin(async { recording("accstatz_unused").account_traffic() })
     }
