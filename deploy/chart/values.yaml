@@ -40,6 +40,8 @@ config:
         account: $SYS
     # OpenID Connect providers go in `issuers` (docs/oidc.md). Users, roles and accounts can have a `quota` (docs/quotas.md).
     # `accounts` can have mappings, exports and imports (docs/accounts.md). With `operator` (docs/nats-jwt.md), set `users: []`.
+  # A hub sets `leafnodes.port`, and a leaf `leafnodes.remotes` (docs/leaf-nodes.md).
+  # `telemetry.endpoint` exports spans to an OpenTelemetry collector (docs/tracing.md).
 
 # An existing Secret with one password per user name. If empty, the chart generates passwords and keeps them across upgrades.
 # Set it with Argo CD or `helm template`, which would generate new passwords each time.
@@ -50,6 +52,13 @@ usersSecret: ""
 #     clientSecret: {name: mainstem-sso, key: client-secret}
 #     ca: {name: internal-ca, key: ca.crt}
 issuerSecrets: {}
+
+# Keys of existing Secrets for config.telemetry: request `headers` (NAME=VALUE lines), the collector's `ca`, and a client `cert` and `key`.
+# For example {headers: {name: otel-login, key: headers}}
+telemetrySecrets: {}
+
+# Existing Secrets with credentials and certificates for config.leafnodes, each mounted at /etc/mainstem/leaf/NAME.
+leafSecrets: []
 
 persistence:
   # false uses an emptyDir: a replaced pod loses its data and recovers only what other nodes replicate.
@@ -164,6 +173,8 @@ networkPolicy:
   clientsFrom: []
   monitoringFrom:
     - podSelector: {}
+  # Sources allowed on the leaf node port. If empty, clientsFrom applies.
+  leafnodesFrom: []
   # Additional ingress rules.
   extraIngress: []
 

@@ -21,6 +21,7 @@ import clients
 import conventions
 import disks
 import kafka_access
+import leafnodes
 import quorum
 import scale
 import upgrade
@@ -57,6 +58,7 @@ CASES = QUICK | {
     "the_policy_holds_a_restart": quorum.policy_holds_a_restart,
     "an_unguarded_rollout_stops_two_pods": quorum.unguarded_rollout_stops_two,
     "volumes_grow": disks.volumes_grow,
+    "a_leaf_links_to_a_hub": leafnodes.a_leaf_links_to_a_hub,
     "kafka_discovers_load_balancers": kafka_access.discovered_load_balancers,
     "kafka_works_through_node_ports": kafka_access.node_ports,
 }

@@ -61,6 +61,18 @@ config:
       - {name: Corp_1, url: "https://id.example.com", audiences: [mainstem], client_id: console}
       - {name: other, url: "https://other.example.com", audiences: [mainstem]}
 """
+TELEMETRY = """
+usersSecret: users
+telemetrySecrets:
+  headers: {name: login, key: headers}
+  ca: {name: 2024, key: ca.crt}
+  cert: {name: client, key: tls.crt}
+  key: {name: client, key: tls.key}
+config:
+  telemetry:
+    endpoint: https://otel.example.com:4317
+    traces: {sample: [{subject: "devices.>", ratio: 0.01}]}
+"""
 
 
 def conventions_hold(world: World) -> None:
@@ -69,6 +81,8 @@ def conventions_hold(world: World) -> None:
         _values_as_typed(helm)
         _tls_listeners(helm)
         _issuers(helm)
+        _leaf_port(helm)
+        _telemetry(helm)
 
 
 def _render(world: World, values: str, *arguments: str, chart: Path = CHART, name: str = "mainstem") -> Object:
@@ -134,17 +148,53 @@ def _tls_listeners(world: World) -> None:
         assert ingress["metadata"]["annotations"].get("nginx.ingress.kubernetes.io/backend-protocol") == protocol
 
 
-def _issuers(world: World) -> None:
-    objects = _render(world, ISSUERS)
-    auth = yaml.safe_load(objects["Secret/mainstem-config"]["stringData"]["mainstem.yaml"])["auth"]
-    assert auth["roles"][0]["quota"] == {"messages_per_second": 1000000, "bytes_per_second": "1MiB"}
+def _mounted_keys(objects: Object) -> dict[str, tuple[str, str]]:
+    """The Secret and key behind each file that is mounted on its own."""
     pod = objects["StatefulSet/mainstem"]["spec"]["template"]["spec"]
     mounts = {mount["name"]: mount["mountPath"] for mount in pod["containers"][0]["volumeMounts"]}
-    files = {
+    return {
         f"{mounts[volume['name']]}/{item['path']}": (volume["secret"]["secretName"], item["key"])
         for volume in pod["volumes"]
         for item in volume.get("secret", {}).get("items", [])
     }
+
+
+def _telemetry(world: World) -> None:
+    objects = _render(world, TELEMETRY)
+    telemetry = yaml.safe_load(objects["Secret/mainstem-config"]["stringData"]["mainstem.yaml"])["telemetry"]
+    assert telemetry["traces"]["sample"] == [{"subject": "devices.>", "ratio": 0.01}]
+    assert _mounted_keys(objects) == {
+        telemetry["headers_file"]: ("login", "headers"),
+        telemetry["tls"]["ca_file"]: ("2024", "ca.crt"),
+        telemetry["tls"]["cert_file"]: ("client", "tls.crt"),
+        telemetry["tls"]["key_file"]: ("client", "tls.key"),
+    }
+    changed = _render(world, TELEMETRY, "--set=config.telemetry.protocol=grpc")
+    assert changed["StatefulSet/mainstem"] == objects["StatefulSet/mainstem"], "a reload would have been enough"
+
+
+def _leaf_port(world: World) -> None:
+    def render(leafnodes: str) -> tuple[Object, list[str], list[str]]:
+        given = f"config: {{cluster: {{name: edge}}, leafnodes: {leafnodes}}}"
+        objects = _render(world, "tls: {clients: {issuer: {name: ca}}}\n" + given)
+        config = yaml.safe_load(objects["Secret/mainstem-config"]["stringData"]["mainstem.yaml"])
+        ports = [port["name"] for port in objects["Service/mainstem"]["spec"]["ports"]]
+        return config["leafnodes"], ports, objects["Certificate/mainstem-clients"]["spec"]["dnsNames"]
+
+    config, ports, _ = render("{port: 7422}")
+    assert "leafnodes" in ports and config["no_advertise"] and config["tls"]["cert_file"], config
+    config, _, names = render("{port: 7422, advertise: 'hub.example.com:443'}")
+    assert "no_advertise" not in config and "hub.example.com" in names, names
+    for closed in ("{port: off}", "{remotes: [{urls: [hub]}]}"):
+        config, ports, _ = render(closed)
+        assert "leafnodes" not in ports and "tls" not in config, config
+
+
+def _issuers(world: World) -> None:
+    objects = _render(world, ISSUERS)
+    auth = yaml.safe_load(objects["Secret/mainstem-config"]["stringData"]["mainstem.yaml"])["auth"]
+    assert auth["roles"][0]["quota"] == {"messages_per_second": 1000000, "bytes_per_second": "1MiB"}
+    files = _mounted_keys(objects)
     corp, other = auth["issuers"]
     assert files == {corp["client_secret_file"]: ("sso", "secret"), corp["ca_file"]: ("2024", "ca.crt")}
     assert set(other) == {"name", "url", "audiences"}

@@ -12,11 +12,25 @@ console: {port: 9080, http: true}
 management: {port: 15672, http: true, optional: true}
 {{- end }}
 
+{{- /* Non-empty if a configuration has a leaf node port. */}}
+{{- define "mainstem.hasLeafPort" -}}
+{{- if regexMatch "^[0-9]" (toString (.leafnodes).port) }}true{{ end -}}
+{{- end }}
+
+{{- /* (list ROOT CONFIG): the fronts, and the leaf node listener if CONFIG has a port for it. */}}
+{{- define "mainstem.listeners" -}}
+{{ include "mainstem.fronts" (index . 0) }}
+{{- if include "mainstem.hasLeafPort" (index . 1) }}
+leafnodes: {}
+{{- end }}
+{{- end }}
+
 {{- /* The broker's configuration file: `config`, completed with the chart's defaults. */}}
 {{- define "mainstem.config" -}}
 {{- $config := deepCopy .Values.config -}}
 {{- include "mainstem.config.listeners" (list . $config) -}}
 {{- include "mainstem.config.clientTls" (list . $config) -}}
+{{- include "mainstem.config.telemetry" (list . $config) -}}
 {{- range $user := ($config.auth).users -}}
   {{- if include "mainstem.needsPassword" $user -}}
     {{- $_ := set $user "password_file" (print "/etc/mainstem/users/" (include "mainstem.text" $user.name)) -}}
@@ -81,6 +95,12 @@ management: {port: 15672, http: true, optional: true}
     {{- $_ := set $config $name (mergeOverwrite $own $front) -}}
   {{- end -}}
 {{- end -}}
+{{- with $config.leafnodes -}}
+  {{- if and (include "mainstem.hasLeafPort" $config) (not .advertise) (not (hasKey . "no_advertise")) -}}
+    {{- /* Leaves fail over through the Service: they cannot reach the pods' addresses. */ -}}
+    {{- $_ := set . "no_advertise" true -}}
+  {{- end -}}
+{{- end -}}
 {{- if or ($root.Values.externalKafka).enabled $config.kafka.external -}}
   {{- $own := dict "host" $config.kafka.host "port" 9094 -}}
   {{- /* The external listener is no less strict than the internal one, unless the values say so. */ -}}
@@ -97,7 +117,7 @@ management: {port: 15672, http: true, optional: true}
 {{- $isAnonymous := or $auth.no_auth_user (not (or $auth.users $auth.users_file $auth.token $auth.issuers $auth.operator $auth.callout)) -}}
 {{- $directory := "/etc/mainstem/clients-tls/" -}}
 {{- if include "mainstem.tlsSecret" (list $root "clients") -}}
-  {{- range $name, $default := include "mainstem.fronts" $root | fromYaml -}}
+  {{- range $name, $default := include "mainstem.listeners" (list $root $config) | fromYaml -}}
     {{- $front := get $config $name | default dict -}}
     {{- range $listener := compact (list $front $front.websocket $front.external) -}}
       {{- $tls := dict "cert_file" (print $directory "tls.crt") "key_file" (print $directory "tls.key") -}}
@@ -147,11 +167,11 @@ A service mesh must not try to detect protocols: in NATS the server speaks first
 {{- define "mainstem.clientPorts" -}}
 {{- $config := include "mainstem.config" . | fromYaml -}}
 {{- $ports := dict -}}
-{{- range $section, $default := include "mainstem.fronts" . | fromYaml -}}
+{{- range $section, $default := include "mainstem.listeners" (list . $config) | fromYaml -}}
   {{- $front := get $config $section | default dict -}}
   {{- $websocket := print $section "-websocket" | trimPrefix "nats-" -}}
   {{- range $name, $listener := dict $section $front $websocket $front.websocket "kafka-external" $front.external -}}
-    {{- if and $listener (or $front.enabled (eq $section "nats")) -}}
+    {{- if and $listener (or $front.enabled (has $section (list "nats" "leafnodes"))) -}}
       {{- $protocol := ternary "http" "tcp" (or $default.http (eq $name $websocket)) -}}
       {{- $port := dict "port" (dig "port" 8080 $listener) "appProtocol" $protocol -}}
       {{- with $listener.tls -}}

@@ -46,6 +46,11 @@
 {{- end }}
 {{- end }}
 
+{{- /* The single keys of existing Secrets that are mounted, by volume name. */}}
+{{- define "mainstem.secretFiles" -}}
+{{ merge (include "mainstem.issuerFiles" . | fromYaml) (include "mainstem.telemetryFiles" . | fromYaml) | toYaml }}
+{{- end }}
+
 {{- define "mainstem.container" -}}
 {{- $config := include "mainstem.config" . | fromYaml -}}
 {{- $monitoring := dict "port" "monitoring" "scheme" (ternary "HTTPS" "HTTP" (eq true $config.admin.tls)) -}}
@@ -97,7 +102,12 @@ volumeMounts:
   - name: users
     mountPath: /etc/mainstem/users
     readOnly: true
-  {{- range $volume, $file := include "mainstem.issuerFiles" . | fromYaml }}
+  {{- range $index, $secret := .Values.leafSecrets }}
+  - name: leaf-{{ $index }}
+    mountPath: /etc/mainstem/leaf/{{ include "mainstem.text" $secret }}
+    readOnly: true
+  {{- end }}
+  {{- range $volume, $file := include "mainstem.secretFiles" . | fromYaml }}
   - name: {{ $volume }}
     mountPath: {{ quote $file.directory }}
     readOnly: true
@@ -178,7 +188,12 @@ volumes:
   - name: users
     secret:
       secretName: {{ include "mainstem.usersSecret" . | quote }}
-  {{- range $volume, $file := include "mainstem.issuerFiles" . | fromYaml }}
+  {{- range $index, $secret := .Values.leafSecrets }}
+  - name: leaf-{{ $index }}
+    secret:
+      secretName: {{ include "mainstem.text" $secret | quote }}
+  {{- end }}
+  {{- range $volume, $file := include "mainstem.secretFiles" . | fromYaml }}
   - name: {{ $volume }}
     secret:
       secretName: {{ quote $file.secret }}
@@ -202,10 +217,14 @@ volumes:
   {{- end }}
 {{- end }}
 
-{{- /* Covers what a broker reads only at startup: not users or peers, but its external address and the size of its volume. */}}
+{{- /* Covers what a broker reads only at startup: not users, peers, telemetry or leaf remotes, but its external address and the size of its volume. */}}
 {{- define "mainstem.checksum" -}}
 {{- $config := include "mainstem.config" . | fromYaml -}}
 {{- $_ := unset $config.cluster "peers" -}}
+{{- $_ := unset $config "telemetry" -}}
+{{- $leafnodes := omit ($config.leafnodes | default dict) "remotes" "users" -}}
+{{- $_ := unset $config "leafnodes" -}}
+{{- with $leafnodes }}{{ $_ := set $config "leafnodes" . }}{{ end -}}
 {{- with ($config.auth).operator }}{{ $_ := set $config "operator" (pick . "resolver") }}{{ end -}}
 {{- $_ := set $config "auth" (pick ($config.auth | default dict) "system_account") -}}
 {{- $external := and (.Values.externalKafka).enabled (pick .Values.externalKafka "type" "firstNodePort") | default dict -}}

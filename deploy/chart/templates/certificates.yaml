@@ -9,6 +9,9 @@
 {{- $clients = append $clients (replace "{index}" (toString $index) $.Values.externalKafka.host) }}
 {{- end }}
 {{- end }}
+{{- with (.Values.config.leafnodes).advertise }}
+{{- $clients = append $clients (regexReplaceAll `^\[(.*)\].*$|^([^:]*):[0-9]+$` (toString .) "${1}${2}") }}
+{{- end }}
 {{- $hosts := dict "clients" ($clients | compact | uniq) "nodes" (list $nodes) }}
 {{- range $side, $names := $hosts }}
 {{- $tls := index $.Values.tls $side }}

@@ -21,8 +21,16 @@ spec:
       from:
         - podSelector:
             matchLabels: {{ include "mainstem.hookSelector" (list . "test") | fromYaml | toJson }}
+    {{- $clientPorts := include "mainstem.clientPorts" . | fromYaml }}
+    {{- with and $clientPorts.leafnodes .Values.networkPolicy.leafnodesFrom }}
+    {{- $_ := unset $clientPorts "leafnodes" }}
     - ports:
-        {{- range include "mainstem.clientPorts" . | fromYaml | keys | sortAlpha }}
+        - port: leafnodes
+      from:
+        {{- toYaml . | nindent 8 }}
+    {{- end }}
+    - ports:
+        {{- range keys $clientPorts | sortAlpha }}
         - port: {{ . }}
         {{- end }}
       {{- with .Values.networkPolicy.clientsFrom }}
