@@ -20,6 +20,7 @@
 //! - [`kafka`] starts brokers for Kafka, and runs Kafka clients.
 //! - [`http`] is a client for the HTTP frontends.
 //! - [`issuer`] is an OpenID Connect provider that signs any token.
+//! - [`otlp`] is an OpenTelemetry collector that records spans and metrics.
 //! - [`protocols`] writes and reads through any of the five protocols with one interface.
 //! - [`watch`] queries a running broker and the operating system for the broker's state.
 //! - [`golden`] records and replays transcripts of the NATS client protocol (`golden/*.txt`).
@@ -43,6 +44,7 @@ pub mod load;
 pub mod mount;
 pub mod mqtt;
 pub mod operator;
+pub mod otlp;
 pub mod process;
 pub mod protocols;
 pub mod random;
