@@ -4,6 +4,7 @@ import base64
 import json
 import os
 import shlex
+import shutil
 import socket
 import subprocess
 import threading
@@ -17,6 +18,16 @@ from shell import ROOT, TIMEOUT, Job, until
 
 COMPOSE = ROOT / "deploy/compose/compose.yaml"
 NODES = [protocols.Node("127.0.0.1", offset) for offset in range(3)]
+
+
+def start_cluster(config: str) -> Job:
+    """Starts three nodes with this configuration. Their ports are those of `make cluster PORT=14000`."""
+    # The script takes users.yaml from the directory above its own.
+    shutil.copytree(ROOT / "deploy/local", "local")
+    Path("users.yaml").write_text(config)
+    job = Job("PORT=14000 local/cluster.sh bin/mainstem cluster")
+    job.until("the cluster", lambda: "The cluster is ready." in job.output)
+    return job
 
 
 def local() -> None:

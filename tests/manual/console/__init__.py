@@ -3,15 +3,15 @@
 import json
 import os
 import re
-import shutil
 import signal
 import sys
 from pathlib import Path
 
+from clusters import start_cluster
 from playwright.sync_api import expect
-from shell import ROOT, Job
+from shell import Job
 
-from . import access, changes, clients, editing, history, identity, search, sharing, values, views
+from . import access, changes, clients, editing, history, identity, search, sharing, traces, values, views
 from .driver import BIG, MARKUP, Console, launch
 
 HERE = Path(__file__).parent
@@ -45,13 +45,9 @@ def accounts() -> None:
         console.run(sharing.STEPS)
 
 
-def start_cluster(config: str) -> Job:
-    # The script takes users.yaml from the directory above its own.
-    shutil.copytree(ROOT / "deploy/local", "local")
-    Path("users.yaml").write_text(config)
-    job = Job("PORT=14000 local/cluster.sh bin/mainstem cluster")
-    job.until("the cluster", lambda: "The cluster is ready." in job.output)
-    return job
+def trace_links() -> None:
+    with launch(serve(f"--set 'telemetry.traces.viewer_url={traces.VIEWER}'"), "traces") as console:
+        console.run(traces.STEPS)
 
 
 def sign_on() -> None:

@@ -5,6 +5,7 @@ mod changes;
 mod flow;
 mod import;
 mod search;
+mod traces;
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::http::{Client, Response};

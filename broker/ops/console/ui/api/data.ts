@@ -34,6 +34,7 @@ export interface Message {
   headers: { name: string; value: Data | null }[];
   properties: Record<string, string>;
   dead_letter: { queue: string; reason: string; count: number } | null;
+  trace?: { id: string; sampled: boolean; url: string | null };
   amqp_properties?: string;
   header_block?: string;
 }

@@ -9,10 +9,12 @@
 </script>
 
 <span class={["value", { brief }]}>
-  {#each shown as { text, href, color, code, title }, index (index)}
+  {#each shown as { text, href, external, color, code, title }, index (index)}
     <svelte:element
       this={href ? "a" : code ? "code" : "span"}
       {href}
+      target={external ? "_blank" : undefined}
+      rel={external ? "noreferrer" : undefined}
       class={{ badge: color, clip: brief }}
       style:--color={color}
       title={title ?? (brief && text.length > 24 ? text : undefined)}

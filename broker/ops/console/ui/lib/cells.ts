@@ -6,7 +6,7 @@ import type { Params } from "./query";
 import { href } from "./route.svelte";
 
 export type Tone = "muted" | "accent" | "good" | "warning" | "critical";
-export type Part = { text: string; href?: string; color?: string; code?: boolean; title?: string };
+export type Part = { text: string; href?: string; external?: boolean; color?: string; code?: boolean; title?: string };
 export type Cell = Part | string | number | false | null | undefined | Cell[];
 
 export interface Column<T> {

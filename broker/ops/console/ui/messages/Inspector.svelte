@@ -21,7 +21,7 @@
   }: { source?: Source; preview: Message; onclose: () => void; children?: Snippet } = $props();
   let message = $derived(preview);
   let error = $state("");
-  const { key, value, headers, properties, dead_letter } = $derived(message);
+  const { key, value, headers, properties, dead_letter, trace } = $derived(message);
   const truncated = $derived([key, value, ...headers.map((header) => header.value)].some((data) => data?.truncated));
 
   const label = (property: string) =>
@@ -62,6 +62,14 @@
         [`Time (${zone()})`]: { text: time(message.time), title: message.time },
         Address: code(message.address),
         ...(key && { Key: inline(key) }),
+        ...(trace && {
+          "Trace ID": [
+            trace.url
+              ? { text: trace.id, href: trace.url, external: true, title: "Open in the trace viewer" }
+              : code(trace.id),
+            !trace.sampled && badge("not sampled"),
+          ],
+        }),
         ...(dead_letter && {
           "Dead letter from": [link("queue", dead_letter.queue), badge(dead_letter.reason, "warning")],
         }),

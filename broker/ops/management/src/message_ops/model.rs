@@ -125,6 +125,9 @@ pub struct Message {
     pub properties: BTreeMap<String, String>,
     /// Present if the message can be replayed.
     pub dead_letter: Option<DeadLetter>,
+    /// Present if the message has a valid `traceparent` header.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub trace: Option<MessageTrace>,
     /// For an import: a queue's properties and typed headers in AMQP's encoding, as base64. Absent above `max_bytes`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub amqp_properties: Option<String>,
@@ -137,6 +140,16 @@ pub struct Message {
 pub struct Header {
     pub name: String,
     pub value: Option<Data>,
+}
+
+/// The OpenTelemetry trace that a message belongs to.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct MessageTrace {
+    /// 32 hexadecimal digits.
+    pub id: String,
+    pub sampled: bool,
+    /// The trace's page, if `telemetry.traces.viewer_url` is set.
+    pub url: Option<String>,
 }
 
 #[derive(Debug, Serialize, ToSchema)]

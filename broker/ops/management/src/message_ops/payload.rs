@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use mainstem_core::auth::Actor;
+use mainstem_core::telemetry::{self, TRACEPARENT, TraceContext};
 use mainstem_schema_registry::{Code, Error, Format, Schema, SchemaId, View, compute};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
 use super::entry::Entry;
-use super::model::{Data, DataFormat, Header, Message, MessageQuery};
+use super::model::{Data, DataFormat, Header, Message, MessageQuery, MessageTrace};
 use crate::model::U64;
 use crate::{Result, Service};
 
@@ -92,6 +93,18 @@ fn key_and_value(entry: &Entry) -> [Option<RecordField<'_>>; 2] {
     })
 }
 
+/// As for spans, only the first `traceparent` counts, whatever the case of its name.
+fn trace(entry: &Entry) -> Option<MessageTrace> {
+    let mut headers = entry.headers.iter();
+    let (_, value) = headers.find(|(name, _)| name.eq_ignore_ascii_case(TRACEPARENT))?;
+    let context = TraceContext::parse(value.as_deref()?)?;
+    Some(MessageTrace {
+        id: context.trace.to_string(),
+        sampled: context.is_sampled(),
+        url: telemetry::settings().link(context.trace),
+    })
+}
+
 impl RecordField<'_> {
     pub(super) fn schema_id(&self) -> Option<SchemaId> {
         let (id, _) = SchemaId::split(self.prefix.unwrap_or(self.bytes)).ok()?;
@@ -137,6 +150,7 @@ impl Renderer {
     fn message(&mut self, entry: Entry) -> Message {
         let topic = entry.partition.map(|_| &*entry.address);
         let [key, value] = key_and_value(&entry).map(|part| Some(self.data(&part?, topic)));
+        let trace = trace(&entry);
         let headers = entry.headers.into_iter().map(|(name, value)| Header {
             name,
             value: value.map(|value| render_plain(&value, self.max_bytes)),
@@ -157,6 +171,7 @@ impl Renderer {
             headers: headers.collect(),
             properties: entry.properties,
             dead_letter: entry.dead_letter,
+            trace,
             amqp_properties: encoded(entry.amqp_properties),
             header_block: encoded(entry.header_block),
         }
