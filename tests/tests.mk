@@ -44,7 +44,7 @@ test-console: build clients-python ## drive every console page on `make demo` an
 	@.ci/need ip chromium
 	MAINSTEM_CLIENTS=$(CLIENTS) SCREENSHOTS=$(abspath $(SCREENSHOTS)) PYTHONDONTWRITEBYTECODE=1 \
 	    $(CLIENTS)/python/venv/bin/python tests/manual bin/mainstem console_on_demo console_on_degraded_cluster \
-	    console_shows_imports_and_exports
+	    console_shows_imports_and_exports console_links_traces
 
 LOOPS ?= 200
 SEED ?= 1
@@ -81,21 +81,33 @@ test-keycloak: build clients-python $(KEYCLOAK)/installed ## follow docs/oidc.md
 	MAINSTEM_CLIENTS=$(CLIENTS) KEYCLOAK=$(KEYCLOAK) PYTHONDONTWRITEBYTECODE=1 \
 	    $(CLIENTS)/python/venv/bin/python tests/manual bin/mainstem keycloak_walk_through
 
+.PHONY: test-jaeger
+test-jaeger: build clients-python $(JAEGER) ## follow an order of the event-bus example through three nodes into Jaeger 1.75, or JAEGER=BINARY
+	@.ci/need ip
+	MAINSTEM_CLIENTS=$(CLIENTS) JAEGER=$(abspath $(JAEGER)) PYTHONDONTWRITEBYTECODE=1 \
+	    $(CLIENTS)/python/venv/bin/python tests/manual bin/mainstem demo_trace_arrives_in_jaeger
+
 MINUTES ?= 30
 NODES ?= 3
 REPORT ?= bin/torture
 
 .PHONY: torture
-torture: build clients-python nextest ## kill, pause and partition NODES (3) nodes of a cluster for MINUTES (30), with SEED (1); report in REPORT (bin/torture)
+torture: build clients-python nextest ## kill, pause and partition NODES (3) nodes of a cluster for MINUTES (30), and as long again with a leaf; with SEED (1); report in REPORT (bin/torture)
 	@.ci/need ip
 	TORTURE_MINUTES=$(MINUTES) TORTURE_SEED=$(SEED) TORTURE_NODES=$(NODES) TORTURE_REPORT=$(abspath $(REPORT)) \
-	    $(RUN_TESTS) $(LONG) $(call module,torture) a_cluster_loses_nothing
+	    $(RUN_TESTS) $(LONG) $(call module,torture) a_cluster_loses_nothing a_hub_and_its_leaf
 
 .PHONY: torture-bridge
 torture-bridge: build clients-mosquitto nextest ## the same faults and link outages under MQTT bridges to mosquitto, with NODES, MINUTES and SEED
 	@.ci/need ip
 	TORTURE_MINUTES=$(MINUTES) TORTURE_SEED=$(SEED) TORTURE_NODES=$(NODES) \
 	    $(RUN_TESTS) $(LONG) $(call module,torture) bridges_lose_nothing
+
+.PHONY: torture-leaf
+torture-leaf: build nextest ## the same faults, link outages and kills under mirrors and sources across a leaf link; MINUTES as the hub, and as many as the leaf
+	@.ci/need ip
+	TORTURE_MINUTES=$(MINUTES) TORTURE_SEED=$(SEED) TORTURE_NODES=$(NODES) \
+	    $(RUN_TESTS) $(LONG) $(call module,torture) _and_its_
 
 .PHONY: soak
 soak: MINUTES = 120

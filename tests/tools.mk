@@ -84,6 +84,17 @@ $(KEYCLOAK)/installed:
 	@.ci/conda $(@D)/java openjdk==25.0.2
 	@touch $@
 
+JAEGER_VERSION := v1.75.0
+JAEGER ?= $(CACHE)/jaeger/$(JAEGER_VERSION)/all-in-one
+
+# The Go module has the query API, but not the web page. `go install` refuses it, because it has a replace directive.
+# Without optimization, it compiles sooner.
+$(CACHE)/jaeger/$(JAEGER_VERSION)/all-in-one:
+	@.ci/need go
+	@mkdir -p $(@D) && echo 'module jaeger' > $(@D)/go.mod
+	go -C $(@D) get -tool github.com/jaegertracing/jaeger/cmd/$(@F)@$(JAEGER_VERSION)
+	CGO_ENABLED=0 go -C $(@D) build -gcflags='all=-N -l -dwarf=false' -ldflags='-s -w' github.com/jaegertracing/jaeger/cmd/$(@F)
+
 PROMTOOL := $(CACHE)/promtool
 
 # Extracted, because installing Debian's prometheus starts a server. Newer releases have a separate package.

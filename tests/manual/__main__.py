@@ -17,9 +17,11 @@ from pathlib import Path
 import clusters
 import console
 import demo
+import edge
 import keycloak
 import pages
 import shell
+import tracing
 
 # Each is also a test in tests/tests/manual.rs.
 CASES = {
@@ -28,6 +30,8 @@ CASES = {
     "image_keeps_its_data_directory": clusters.image_data_directory,
     "getting_started_commands_run": lambda: pages.run("docs/getting-started.md"),
     "demo_order_crosses_five_protocols": demo.order,
+    "edge_readings_survive_an_outage": edge.outage,
+    "demo_order_is_one_trace_on_three_nodes": tracing.in_receiver,
     "fixtures_commands_run": lambda: pages.run("docs/fixtures.md"),
     "http_commands_run": lambda: pages.run("docs/http.md"),
     "readme_commands_run": lambda: pages.run("README.md"),
@@ -38,6 +42,8 @@ CASES = {
 # These take minutes, and run only by name.
 LONG_CASES = {"console_on_demo": console.demo, "console_on_degraded_cluster": console.cluster}
 LONG_CASES["console_shows_imports_and_exports"] = console.accounts
+LONG_CASES["console_links_traces"] = console.trace_links
+LONG_CASES["demo_trace_arrives_in_jaeger"] = tracing.in_jaeger
 LONG_CASES["keycloak_walk_through"] = keycloak.walk_through
 ALL_CASES = CASES | LONG_CASES
 
@@ -48,7 +54,7 @@ def passes(name: str, binary: Path) -> bool:
     command = [*isolated, sys.executable, "-B", Path(__file__).resolve(), "--inside", name]
     with tempfile.TemporaryDirectory() as directory:
         environment = shell.prepare(binary, Path(directory))
-        environment |= {variable: os.environ.get(variable, "") for variable in ("SCREENSHOTS", "KEYCLOAK")}
+        environment |= {variable: os.environ.get(variable, "") for variable in ("SCREENSHOTS", "KEYCLOAK", "JAEGER")}
         limit = 1200 if name in LONG_CASES else 300
         try:
             subprocess.check_output(command, cwd=directory, env=environment, stderr=subprocess.STDOUT, timeout=limit)

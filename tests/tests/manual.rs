@@ -36,6 +36,8 @@ cases! {
     image_keeps_its_data_directory,
     getting_started_commands_run,
     demo_order_crosses_five_protocols,
+    edge_readings_survive_an_outage,
+    demo_order_is_one_trace_on_three_nodes,
     fixtures_commands_run,
     http_commands_run,
     readme_commands_run,

@@ -46,7 +46,8 @@ def start_broker(stack: ExitStack, binary: str, directory: Path, origin: str, fr
         **{f"{name}.enabled": "false" for name in ("http", "rest", "registry")},
         **{f"{name}.port": 0 if free_ports else port for name, port in PORTS.items()},
     }
-    command = [binary, "serve", f"--fixtures={HERE / 'fixtures'}", "--log-level=warn", "--drain-timeout=0"]
+    command = [binary, "serve", f"--config={HERE / 'mainstem.yaml'}", f"--fixtures={HERE / 'fixtures'}"]
+    command += ["--log-level=warn", "--drain-timeout=0"]
     broker = start(stack, command + [f"--set={key}={value}" for key, value in settings.items()])
     while broker.poll() is None:
         with suppress(StopIteration, ValueError):
@@ -72,12 +73,15 @@ def run(stack: ExitStack, binary: str, free_ports: bool) -> None:
     environment["PYTHONWARNINGS"] = "ignore::DeprecationWarning"
     names = {}
     for name in SERVICES:
-        service = start(stack, [sys.executable, f"{HERE}/services/{name}.py"], env=environment, stdout=subprocess.PIPE)
+        command = [sys.executable, "-B", f"{HERE}/services/{name}.py"]
+        service = start(stack, command, env=environment, stdout=subprocess.PIPE)
         if not (service.stdout and service.stdout.readline()):
             sys.exit(f"The {name} service did not start.")
         names[service.pid] = f"{name} service"
     print("Ports:", ", ".join(f"{name} {port}" for name, port in ports.items()))
     print(f"Console: http://127.0.0.1:{ports['console']}/")
+    if endpoint := os.environ.get("OTEL_EXPORTER_OTLP_ENDPOINT"):
+        print(f"Traces go to {endpoint}")
     print(f"The demo is ready: {origin} (Ctrl-C stops it and deletes its data)", flush=True)
     sys.exit(f"The {names.get(os.wait()[0], 'broker')} has stopped.")
 

@@ -4,6 +4,7 @@ import json
 import logging
 import os
 
+import tracing
 from confluent_kafka import Consumer, Producer
 
 broker = {"bootstrap.servers": f"127.0.0.1:{os.environ.get('KAFKA_PORT', 9092)}", "client.id": "inventory"}
@@ -19,10 +20,12 @@ while True:
     if record is None or record.error():
         continue
     try:
-        order = json.loads(record.value())
-        if order["paid"]:
-            order["stock"] = stock[order["product"]] = (stock.get(order["product"], SHELF) - order["quantity"]) % SHELF
-            producer.produce("inventory", key=record.key(), value=json.dumps(order))
+        with tracing.process("payments", record.headers() or []) as headers:
+            order = json.loads(record.value())
+            if order["paid"]:
+                product = order["product"]
+                order["stock"] = stock[product] = (stock.get(product, SHELF) - order["quantity"]) % SHELF
+                producer.produce("inventory", key=record.key(), value=json.dumps(order), headers=headers)
     except (ValueError, KeyError, TypeError) as error:
         logging.warning("inventory: not an order: %r", error)
     producer.flush()

@@ -5,6 +5,7 @@ import json
 import os
 
 import nats
+import tracing
 from nats.aio.msg import Msg
 
 CENTS = {"lamp": 4900, "kettle": 3450, "chair": 12900, "speaker": 8900}
@@ -17,10 +18,12 @@ async def main() -> None:
         await request.respond(json.dumps({"cents": CENTS.get(request.subject.removeprefix("price."))}).encode())
 
     async def price(message: Msg) -> None:
-        order = json.loads(message.data)
-        tax = json.loads((await client.request(f"tax.{order['customer']['country']}", timeout=5)).data)
-        order["cents"] = CENTS[order["product"]] * order["quantity"] * (100 + tax["percent"]) // 100
-        await client.publish(f"shop.prices.{order['order']}", json.dumps(order).encode())
+        with tracing.process("shop.orders.*", (message.headers or {}).items()) as headers:
+            order = json.loads(message.data)
+            reply = await client.request(f"tax.{order['customer']['country']}", timeout=5, headers=headers or None)
+            tax = json.loads(reply.data)
+            order["cents"] = CENTS[order["product"]] * order["quantity"] * (100 + tax["percent"]) // 100
+            await client.publish(f"shop.prices.{order['order']}", json.dumps(order).encode(), headers=headers or None)
 
     await client.subscribe("price.*", cb=quote)
     await client.jetstream().subscribe("shop.orders.*", durable="pricing", cb=price)
