@@ -10,6 +10,7 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import Any
 
 PROTOCOLS = ("nats", "mqtt", "amqp", "stomp", "kafka", "http", "rest", "registry", "console", "admin")
 BASELINE = "MQTT subscriber"
@@ -33,12 +34,15 @@ def await_addresses(broker: subprocess.Popen[bytes], directory: Path) -> dict[st
 
 
 @contextmanager
-def serve(binary: Path) -> Iterator[dict[str, str]]:
+def serve(binary: Path, config: dict[str, Any] | None = None) -> Iterator[dict[str, str]]:
     """Runs a new broker on free ports, and yields its addresses."""
     command = [str(binary), "serve"]
     for name in PROTOCOLS:
         command += [f"--{name}-host=127.0.0.1", f"--{name}-port=0"]
     with tempfile.TemporaryDirectory() as directory, Path(directory, "log").open("w") as log:
+        if config:
+            Path(directory, "config.yaml").write_text(json.dumps(config))
+            command.append("--config=config.yaml")
         environment = os.environ | {"MAINSTEM_PORTS_FILE_DIR": directory}
         with subprocess.Popen(command, cwd=directory, env=environment, stdout=log, stderr=log) as broker:
             try:

@@ -31,6 +31,14 @@ pub fn dial(address: &Address) -> Result<TcpStream> {
     Ok(stream)
 }
 
+/// Whether a connection gets the headers of messages.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Headers {
+    Accepted,
+    /// For a subscriber that counts bytes: a broker may add a header to some messages, such as a trace context.
+    Refused,
+}
+
 /// A NATS client connection and its receive buffer.
 #[derive(Debug)]
 pub struct Connection {
@@ -54,9 +62,14 @@ impl Connection {
     ///
     /// # Errors
     /// The server does not speak NATS, or the connection broke.
-    pub fn send_connect(&mut self, address: &Address, commands: &[u8]) -> Result<()> {
+    fn send_connect(&mut self, address: &Address, headers: Headers, commands: &[u8]) -> Result<()> {
         self.await_frame("INFO", |frame| matches!(frame, Frame::Info(_)))?;
-        let mut out = format!("CONNECT {}\r\n", connect_options(&address.login)).into_bytes();
+        let mut options = connect_options(&address.login);
+        if headers == Headers::Refused {
+            options["headers"] = json!(false);
+            options["no_responders"] = json!(false);
+        }
+        let mut out = format!("CONNECT {options}\r\n").into_bytes();
         out.extend_from_slice(commands);
         out.extend_from_slice(b"PING\r\n");
         self.stream.write_all(&out).context("connection lost")
@@ -68,7 +81,7 @@ impl Connection {
     /// The server is unreachable, or refuses.
     pub fn open(address: &Address, commands: &[u8]) -> Result<Self> {
         let mut connection = Self::dial(address)?;
-        connection.send_connect(address, commands)?;
+        connection.send_connect(address, Headers::Accepted, commands)?;
         connection.await_pong()?;
         Ok(connection)
     }
@@ -79,6 +92,16 @@ impl Connection {
     /// # Errors
     /// A connection cannot be opened.
     pub fn open_many(
+        target: &Target,
+        count: usize,
+        commands: impl FnMut(usize) -> Vec<u8>,
+        opened: impl FnMut(usize),
+    ) -> Result<Vec<Self>> {
+        Self::open_many_with(Headers::Accepted, target, count, commands, opened)
+    }
+
+    pub(crate) fn open_many_with(
+        headers: Headers,
         target: &Target,
         count: usize,
         mut commands: impl FnMut(usize) -> Vec<u8>,
@@ -94,7 +117,7 @@ impl Connection {
                 all.push(connection.with_context(|| format!("connection {} of {count}", index + 1))?);
             }
             for (index, connection) in all.iter_mut().enumerate().skip(first) {
-                connection.send_connect(target.address(index), &commands(index))?;
+                connection.send_connect(target.address(index), headers, &commands(index))?;
             }
             // A server may send a second INFO after its first PONG. A second round trip consumes it, so that callers that count
             // bytes receive only messages.
