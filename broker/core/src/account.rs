@@ -170,8 +170,9 @@ impl Account {
         self.members_changed(filter, name, members);
     }
 
-    /// Notifies peers that a worker's member count in a queue group has changed.
+    /// Notifies peers and leaf links that a worker's member count in a queue group has changed.
     pub(crate) fn members_changed(&self, filter: &[u8], name: &[u8], members: &Arc<Members>) {
+        self.interest.feeds.changed(filter);
         self.peers.notify_interest(self.id, filter, Some((name, members)));
     }
 

@@ -18,6 +18,7 @@ use crate::auth::Principal;
 use crate::crossing::{Acting, Departures, ServiceHop};
 use crate::interest::destinations::{WORKER_MASK, is_worker};
 use crate::interest::{Destinations, Members, QueueInterest, destinations};
+use crate::leaf::{Ingress, LinkRoute};
 use crate::message::{Batch, Body, Message};
 use crate::node::Node;
 use crate::subscription::Subscription;
@@ -34,6 +35,7 @@ pub struct Injection {
     /// Set for a request from another account.
     importer: Option<Arc<Principal>>,
     skips_storing_taps: bool,
+    ingress: Option<Box<Ingress>>,
 }
 
 /// The result of sending an [`Injection`].
@@ -54,6 +56,7 @@ impl Injection {
             crosses: true,
             importer: None,
             skips_storing_taps: false,
+            ingress: None,
         }
     }
 
@@ -86,6 +89,12 @@ impl Injection {
     #[must_use]
     pub fn with_storing_taps(mut self) -> Self {
         self.skips_storing_taps = false;
+        self
+    }
+
+    /// For the deliveries of a consumer behind a leaf link.
+    pub(crate) fn arrived_by(mut self, ingress: Ingress) -> Self {
+        self.ingress = Some(Box::new(ingress));
         self
     }
 
@@ -146,6 +155,11 @@ impl Injection {
 impl Node {
     /// Sends an injection to the workers and peers with matching subscriptions.
     pub fn inject(&self, injection: Injection) -> InjectionResult {
+        self.inject_on(injection, None)
+    }
+
+    /// With the calling thread's worker, the messages stay in order with those that it publishes.
+    pub(crate) fn inject_on(&self, injection: Injection, worker: Option<&Worker>) -> InjectionResult {
         let Injection {
             account,
             mut batch,
@@ -153,6 +167,7 @@ impl Node {
             crosses,
             importer,
             skips_storing_taps,
+            ingress,
         } = injection;
         let _acting = importer.as_ref().map(Acting::new);
         let mut departures = (crosses && account.crossings.is_used()).then(Departures::default);
@@ -165,7 +180,14 @@ impl Node {
             let mut cached: Option<Targets> = None;
             for at in begin..end {
                 let targets = cached.unwrap_or_else(|| {
-                    resolve_targets(&account, &mut batch, at, captured, skips_storing_taps)
+                    resolve_targets(
+                        &account,
+                        &mut batch,
+                        at,
+                        captured,
+                        skips_storing_taps,
+                        ingress.as_deref(),
+                    )
                 });
                 cached = (are_alike && targets.is_plain).then_some(targets);
                 batch.runs[at].destinations = targets.plain;
@@ -190,7 +212,14 @@ impl Node {
             // One link must not wait for another.
             batch.receipt = None;
         }
-        injected.is_queue_full = self.send_batch(batch, destinations);
+        injected.is_queue_full = match worker {
+            None => self.send_batch(batch, destinations),
+            Some(worker) => {
+                worker.send_outgoing();
+                worker.deliver_batch(&batch);
+                self.send_batch(batch, destinations & !(1 << worker.index))
+            }
+        };
         injected.is_queue_full |= departures.is_some_and(|departures| departures.send(self, None::<()>));
         injected
     }
@@ -240,7 +269,7 @@ struct Targets {
     plain: Destinations,
     destinations: Destinations,
     has_recipients: bool,
-    /// No queue group or tap matches the run.
+    /// No queue group, tap or leaf link matches the run.
     is_plain: bool,
 }
 
@@ -267,7 +296,9 @@ fn resolve_targets(
     at: usize,
     captured: bool,
     skips_storing_taps: bool,
+    ingress: Option<&Ingress>,
 ) -> Targets {
+    let mut links = None;
     let mut plain = 0;
     let mut queues: Vec<QueueInterest> = Vec::new();
     let mut taps: Vec<Arc<dyn Tap>> = Vec::new();
@@ -275,6 +306,7 @@ fn resolve_targets(
     let run = batch.run(&batch.runs[at]);
     account.interest.visit(route, |interest| {
         plain |= interest.plain;
+        LinkRoute::add(&mut links, &interest.links);
         interest
             .queues
             .iter()
@@ -290,11 +322,17 @@ fn resolve_targets(
         taps.retain(|tap| !tap.stores());
     }
     tap::deliver(&taps, Source::broker(account.id), &run);
-    let destinations = plain | send_to_queues(batch, at, &queues);
+    let is_plain = queues.is_empty() && taps.is_empty() && links.is_none();
+    let links = links.and_then(|links| links.finish(route));
+    if let Some(ingress) = ingress {
+        queues.retain(|queue| ingress.names(&queue.name));
+    }
+    let to_links = links.map_or(0, |links| links.add_runs(batch, at, &queues, ingress));
+    let destinations = plain | to_links | send_to_queues(batch, at, &queues);
     Targets {
         plain,
         destinations,
-        is_plain: queues.is_empty() && taps.is_empty(),
+        is_plain,
         has_recipients: destinations != 0 || !taps.is_empty(),
     }
 }
@@ -312,7 +350,7 @@ fn send_to_queues(batch: &mut Batch, at: usize, queues: &[QueueInterest]) -> Des
     for queue in queues {
         for entry in batch.runs[at].entries.clone() {
             if let Some(destination) = pick_queue_destination(queue) {
-                batch.add_queue_run(at, entry, &queue.name, destination);
+                batch.add_queue_run(at, entry..entry + 1, &queue.name, destination);
                 destinations |= 1 << destination;
             }
         }
@@ -351,7 +389,7 @@ fn pick_among(queue: &QueueInterest, is_candidate: impl Fn(usize) -> bool) -> Op
 }
 
 /// splitmix64, to spread messages evenly over queue members.
-fn random() -> u64 {
+pub(crate) fn random() -> u64 {
     thread_local! {
         static STATE: Cell<u64> = const { Cell::new(0) };
     }

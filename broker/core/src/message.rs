@@ -369,9 +369,9 @@ impl Batch {
         });
     }
 
-    /// Adds a one-message run that sends `entry` of the run at index `at` to a queue group on `destination`, without copying the
-    /// message.
-    pub(crate) fn add_queue_run(&mut self, at: usize, entry: u32, queue: &[u8], destination: usize) {
+    /// Adds a run that sends `entries` of the run at index `at` to a queue group or to leaf links on `destination`, without
+    /// copying the messages.
+    pub(crate) fn add_queue_run(&mut self, at: usize, entries: Range<u32>, queue: &[u8], destination: usize) {
         let queue = self.put(queue);
         let source = &self.runs[at];
         let run = BatchRun {
@@ -385,7 +385,7 @@ impl Batch {
             tapped: false,
             subject: source.subject,
             route: source.route,
-            entries: entry..entry + 1,
+            entries,
             shared: source.shared.clone(),
         };
         self.runs.push(run);

@@ -7,6 +7,7 @@ use crate::account::Account;
 use crate::crossing::Exits;
 use crate::interest::destinations::is_worker;
 use crate::interest::{Destinations, LocalInterest, Members, QueueInterest, shard_of};
+use crate::leaf::{self, LinkRoute};
 use crate::subject;
 use crate::subscription::Subscription;
 use crate::tap::{self, Tap};
@@ -20,6 +21,7 @@ pub(crate) struct Route {
     pub(crate) destinations: Destinations,
     pub(crate) queues: Vec<QueueRoute>,
     pub(crate) taps: Vec<Arc<dyn Tap>>,
+    pub(crate) links: Option<Box<LinkRoute>>,
     /// The ways into other accounts.
     pub(crate) exits: Option<Box<Exits>>,
     /// The number of leading tokens that determine the route, which then holds for all longer subjects with that prefix. `None`
@@ -125,6 +127,7 @@ impl Route {
             destinations: 0,
             queues: Vec::new(),
             taps: Vec::new(),
+            links: None,
             exits: None,
             significant_tokens: None,
         };
@@ -151,17 +154,20 @@ impl Route {
         let significant_tokens = account.interest.visit_others(worker, subject, |interest| {
             route.destinations |= interest.plain & !(1 << worker);
             tap::add_once(&mut route.taps, &interest.taps);
+            LinkRoute::add(&mut route.links, &interest.links);
             for queue in &interest.queues {
                 route.add_members(worker, queue);
             }
         });
+        let has_link_rules = route.links.is_some() && subject.starts_with(b"$");
+        route.links = route.links.take().and_then(|links| links.finish(subject));
         let (exits, exit_tokens) = account.exits(subject);
         route.exits = exits;
         // The first token is always significant, since it selects the shard.
         let significant_tokens = significant_tokens
             .max(matches.significant_tokens)
             .max(exit_tokens)
-            .max(1);
+            .max(if has_link_rules { leaf::RULE_TOKENS } else { 1 });
         let holds_for_prefix = !is_checked && significant_tokens < subject::tokens(subject).count();
         route.significant_tokens = holds_for_prefix.then_some(significant_tokens);
         route
@@ -205,7 +211,11 @@ impl Route {
 
     /// Whether nobody in the account gets the subject.
     pub(crate) fn is_empty(&self) -> bool {
-        self.plain.is_empty() && self.destinations == 0 && self.queues.is_empty() && self.taps.is_empty()
+        self.plain.is_empty()
+            && self.destinations == 0
+            && self.queues.is_empty()
+            && self.taps.is_empty()
+            && self.links.is_none()
     }
 
     pub(crate) fn significant_tokens(&self) -> Option<usize> {

@@ -13,6 +13,7 @@ use crate::deliver::report_local_no_responders;
 use crate::inject::{merge_queue, pick_worker};
 use crate::interest::QueueInterest;
 use crate::interest::destinations::{self, Destinations, WORKER_MASK, is_worker};
+use crate::leaf::Sender;
 use crate::message::{Entry, Origin, Run, RunAddress, Span};
 use crate::node::{Node, WorkerMessage};
 use crate::route::{Pick, QueueRoute};
@@ -112,8 +113,23 @@ impl TracedPublish<'_> {
             self.worker.feed_taps(&route, self.publisher, self.run);
         }
         self.send(route.destinations, None);
-        for queue in &route.queues {
-            reached |= self.offer_to_group(queue);
+        let served: Vec<_> = route
+            .queues
+            .iter()
+            .filter(|queue| self.offer_to_group(queue))
+            .collect();
+        reached |= !served.is_empty();
+        if let Some(links) = &route.links {
+            let sender = Sender {
+                origin: self.origin(),
+                cluster: None,
+                sole: false,
+            };
+            let is_wanted = |name: &[u8]| !served.iter().any(|queue| *queue.name == *name);
+            reached |= !is_real
+                || self
+                    .worker
+                    .send_to_links(links, self.local, self.run, sender, &is_wanted);
         }
         if !reached {
             report_local_no_responders(self.publisher, self.run);
@@ -130,6 +146,14 @@ impl TracedPublish<'_> {
             .cross_one_way(exits, self.publisher, self.local, self.run);
         let reached = self.worker.cross_services(exits, self.publisher, self.run, false);
         is_received || reached.is_some_and(|reached| reached.contains(&true))
+    }
+
+    fn origin(&self) -> Origin {
+        Origin {
+            peer: None,
+            worker: self.worker.index,
+            conn: self.publisher.id(),
+        }
     }
 
     fn offer(&self, target: &Rc<Subscription>) -> bool {
@@ -178,11 +202,7 @@ impl TracedPublish<'_> {
             queue,
             redirected: false,
             sole: false,
-            origin: Some(Origin {
-                peer: None,
-                worker: self.worker.index,
-                conn: self.publisher.id(),
-            }),
+            origin: Some(self.origin()),
             from_peer: false,
             tapped: queue.is_none() && self.publisher.may_ask_peers(self.run),
             route: None,

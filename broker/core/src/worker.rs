@@ -11,6 +11,7 @@ use crate::auth::Principal;
 use crate::conn::{Conn, DisconnectReason, MAX_STALL, Stall, Traffic};
 use crate::crossing::Scratch;
 use crate::interest::{LocalInterest, destinations};
+use crate::leaf::LocalLinks;
 use crate::limits::Limit;
 use crate::message::{Batch, Entry, Origin};
 use crate::meter::{MeterKey, MeteredTraffic, Meters};
@@ -34,7 +35,7 @@ pub(crate) struct LocalAccount {
 /// Inbox messages handled per connection turn, during which the worker's other connections wait.
 const MESSAGES_PER_DRAIN: usize = 4;
 /// Maximum queue groups per filter on one worker, since matching scans all of them.
-const MAX_QUEUE_GROUPS: usize = 1024;
+pub(crate) const MAX_QUEUE_GROUPS: usize = 1024;
 
 /// One worker's state, which never leaves its thread.
 pub struct Worker {
@@ -43,6 +44,7 @@ pub struct Worker {
     conns: RefCell<HashMap<u64, Rc<Conn>, foldhash::fast::RandomState>>,
     accounts: RefCell<Vec<Option<Rc<LocalAccount>>>>,
     meters: Meters,
+    pub(crate) links: LocalLinks,
     routes: RefCell<RouteCache>,
     pub(crate) markers: RefCell<Markers>,
     pub(crate) pool: RefCell<BufferPool>,
@@ -88,6 +90,7 @@ impl Worker {
             conns: RefCell::default(),
             accounts: RefCell::default(),
             meters: Meters::default(),
+            links: LocalLinks::default(),
             routes: RefCell::new(RouteCache::new(entries)),
             markers: RefCell::default(),
             pool: RefCell::default(),
@@ -126,6 +129,7 @@ impl Worker {
         }
         self.node.connection_removed(self.index);
         self.unsubscribe_all(conn);
+        self.close_link(conn);
         conn.close();
         if let Some(local) = self.account(conn.account()) {
             let mut closed_traffic = local.closed_traffic.get();

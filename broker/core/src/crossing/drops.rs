@@ -1,11 +1,11 @@
-//! Counts and logs the messages that mappings and imports drop.
+//! Counts and logs the messages that mappings, imports and leaf links drop.
 
 use std::time::Instant;
 
 use crate::account::Account;
 use crate::limits::LOG_INTERVAL;
 
-/// The reason why a mapping or an import did not pass a message on.
+/// The reason why a mapping, an import or a leaf link did not pass a message on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DropReason {
     MappingLoss,
@@ -14,16 +14,24 @@ pub enum DropReason {
     Denied,
     ImporterFull,
     NoRequest,
+    LeafFull,
+    LeafPayload,
+    LeafDenied,
+    LeafStandby,
 }
 
 impl DropReason {
-    const ALL: [Self; 6] = [
+    const ALL: [Self; 10] = [
         Self::MappingLoss,
         Self::InvalidSubject,
         Self::Cycle,
         Self::Denied,
         Self::ImporterFull,
         Self::NoRequest,
+        Self::LeafFull,
+        Self::LeafPayload,
+        Self::LeafDenied,
+        Self::LeafStandby,
     ];
 
     /// A metric label, which must not change.
@@ -35,6 +43,10 @@ impl DropReason {
             Self::Denied => "denied",
             Self::ImporterFull => "importer_full",
             Self::NoRequest => "no_request",
+            Self::LeafFull => "leaf_full",
+            Self::LeafPayload => "leaf_payload",
+            Self::LeafDenied => "leaf_denied",
+            Self::LeafStandby => "leaf_standby",
         }
     }
 
@@ -46,6 +58,12 @@ impl DropReason {
             Self::Denied => "an import does not permit this request or these headers",
             Self::ImporterFull => "the importing stream, queue or topic is not keeping up",
             Self::NoRequest => "the request that it responds to was answered already, or has expired",
+            Self::LeafFull => "a leaf link is not keeping up",
+            Self::LeafPayload => "it exceeds the max_payload of a leaf link's other side",
+            Self::LeafDenied => "it arrived by a leaf link that may not carry it",
+            Self::LeafStandby => {
+                "it arrived by a leaf link that another node's link has replaced, or may have"
+            }
         }
     }
 }
@@ -70,15 +88,19 @@ impl Account {
         };
         let subject = String::from_utf8_lossy(&subject[..subject.len().min(crate::LONG_SUBJECT_BYTES)]);
         let text = format!("dropped a message on {subject:?}: {}", reason.explanation());
-        // Both happen in a healthy system: one is configured, and a request may have several responders.
-        if matches!(reason, DropReason::MappingLoss | DropReason::NoRequest) {
+        // These happen in a healthy system: a loss is configured, a request may have several responders, and a wildcard attracts
+        // subjects that do not cross links.
+        if matches!(
+            reason,
+            DropReason::MappingLoss | DropReason::NoRequest | DropReason::LeafDenied
+        ) {
             tracing::info!(account = self.name, total, "{text}");
         } else {
             tracing::warn!(account = self.name, total, "{text}");
         }
     }
 
-    /// The number of messages that this account's mappings and imports have dropped on this node, for each reason that occurred.
+    /// The number of messages that this account's mappings, imports and leaf links have dropped on this node, for each reason that occurred.
     pub fn drops(&self) -> Vec<(DropReason, u64)> {
         let drops = self.crossings.drops.lock();
         let totals = DropReason::ALL.map(|reason| (reason, drops.0[reason as usize].0));

@@ -88,7 +88,7 @@ fn push(
     let mut has_subscribers = false;
     let mut taps = Vec::new();
     account.interest.visit(route, |interest| {
-        has_subscribers |= interest.plain != 0 || !interest.queues.is_empty();
+        has_subscribers |= interest.has_subscribers(route);
         tap::add_once(&mut taps, &interest.taps);
     });
     // An injection reaches observers by itself.

@@ -118,10 +118,10 @@ impl NodeCrossings {
     }
 }
 
-/// Makes peers send the responses to this node's requests here. Routes and links pass them on, not the tap.
-struct ResponseInterest;
+/// Makes a filter known to peers and leaf links, and takes nothing. Routes and peers pass responses on, not the tap.
+pub(crate) struct PeerInterestTap;
 
-impl Tap for ResponseInterest {
+impl Tap for PeerInterestTap {
     fn take(&self, _: Source, _: &Run<'_>) {}
 
     fn is_shared(&self) -> bool {
@@ -141,7 +141,7 @@ impl Account {
     pub(super) fn take_responses(&self) {
         if !self.crossings.takes_responses.swap(true, Ordering::Relaxed) {
             let filter = format!("{}>", self.crossings.node.reply_prefix);
-            self.add_tap(filter.as_bytes(), Arc::new(ResponseInterest));
+            self.add_tap(filter.as_bytes(), Arc::new(PeerInterestTap));
         }
     }
 

@@ -216,6 +216,9 @@ impl Worker {
                 *publisher.stall.borrow_mut() = Some(Stall::Tap(Arc::clone(tap)));
             }
         }
+        if self.links.is_publishing(publisher) {
+            self.feed_link_tap(publisher, &hop.account, run);
+        }
         REQUESTER.set(None);
         let onward = Onward {
             delivered,

@@ -11,7 +11,7 @@ use crate::worker::{LocalAccount, Worker};
 impl Worker {
     /// Delivers one message to one member of a queue group. Returns false if it has none. `sole` means that the message has no
     /// other recipient.
-    pub(super) fn deliver_queue(
+    pub(crate) fn deliver_queue(
         &self,
         queue: &QueueRoute,
         run: &Run<'_>,

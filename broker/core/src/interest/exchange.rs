@@ -1,12 +1,14 @@
 //! Interest exchange between nodes: reads this node's aggregate interest, and records that of peers.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use super::destinations::{WORKER_MASK, is_worker};
 use super::members::Members;
 use super::node::{Interest, NodeInterest, QueueInterest, Shard, set_bit};
 use super::trie::Trie;
 use super::{SHARDS, shard_of};
+use crate::leaf::is_for_links;
 
 /// A node's new interest in one filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,11 +27,17 @@ type Entry = (Box<[u8]>, Option<Arc<[u8]>>);
 const REMOVAL_BATCH: usize = 512;
 
 impl NodeInterest {
-    /// Applies changes to a peer's interest. Returns the change in its number of entries.
+    /// Applies changes to the interest of a peer, or of a worker's leaf links. Returns the change in its number of entries.
     pub(crate) fn set_peer(&self, peer: usize, changes: &[InterestChange<'_>]) -> isize {
         let mut by_shard: [Vec<&InterestChange<'_>>; SHARDS] = std::array::from_fn(|_| Vec::new());
         for change in changes {
             by_shard[shard_of(change.filter)].push(change);
+        }
+        if changes
+            .iter()
+            .any(|change| change.queue.is_some_and(is_for_links))
+        {
+            self.has_had_links.store(true, Ordering::Release);
         }
         let mut delta = 0;
         for (shard, changes) in self.shards.iter().zip(&by_shard) {
@@ -37,6 +45,9 @@ impl NodeInterest {
                 delta += shard.set_peer(peer, changes);
             }
         }
+        changes
+            .iter()
+            .for_each(|change| self.feeds.changed(change.filter));
         delta
     }
 
@@ -48,6 +59,10 @@ impl NodeInterest {
         };
         match queue {
             None => u32::from(interest.is_own()),
+            Some(name) if is_for_links(name) => {
+                let link = interest.links.iter().find(|link| *link.name == *name);
+                link.map_or(0, |link| link.weight)
+            }
             Some(name) => {
                 let queue = interest.queues.iter().find(|queue| *queue.name == *name);
                 queue.map_or(0, Interest::own_members)
@@ -72,6 +87,10 @@ impl NodeInterest {
                     let queue = Some(&*queue.name);
                     visit(InterestChange { filter, queue, count });
                 }
+            }
+            for link in interest.links.iter().filter(|link| is_worker(link.destination)) {
+                let (queue, count) = (Some(&*link.name), link.weight);
+                visit(InterestChange { filter, queue, count });
             }
         });
     }
@@ -102,7 +121,11 @@ impl NodeInterest {
             let queues = interest.queues.iter();
             let queues =
                 queues.filter(|queue| queue.members.iter().any(|(destination, _)| *destination == peer));
-            for queue in plain.into_iter().chain(queues.map(|queue| Some(&queue.name))) {
+            let links = interest.links.iter().filter(|link| link.destination == peer);
+            let names = queues
+                .map(|queue| &queue.name)
+                .chain(links.map(|link| &link.name));
+            for queue in plain.into_iter().chain(names.map(Some)) {
                 let change = InterestChange {
                     filter,
                     queue: queue.map(|name| &**name),
@@ -116,7 +139,7 @@ impl NodeInterest {
         found
     }
 
-    fn visit_all(&self, visit: &mut dyn FnMut(&[u8], &Interest)) {
+    pub(crate) fn visit_all(&self, visit: &mut dyn FnMut(&[u8], &Interest)) {
         for shard in &self.shards {
             let writer = shard.lock_writer();
             // Clone the root instead of holding the version, so that writers can reuse that version during a long visit.
@@ -180,6 +203,9 @@ impl Interest {
             set_bit(&mut self.plain, peer, wanted);
             return isize::from(wanted) - isize::from(had);
         };
+        if is_for_links(name) {
+            return self.links.set(peer, name, change.count);
+        }
         let had = self.members(name, peer).is_some();
         if had {
             self.remove_members(name, peer);

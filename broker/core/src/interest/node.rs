@@ -1,6 +1,6 @@
 //! Node-wide interest: the workers and peers that subscribe to each filter.
 
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
@@ -11,6 +11,7 @@ use super::destinations::{self, Destinations};
 use super::members::Members;
 use super::trie::{Trie, Value};
 use super::{SHARDS, WILDCARD_SHARD, shard_of};
+use crate::leaf::{self, Feeds, LinkList};
 use crate::subject::is_internal;
 use crate::tap::TapInterest;
 
@@ -21,6 +22,8 @@ pub struct Interest {
     pub plain: Destinations,
     pub queues: Vec<QueueInterest>,
     pub taps: Vec<TapInterest>,
+    /// The remote sides of the leaf links of all nodes.
+    pub(crate) links: LinkList,
 }
 
 /// One queue group at one filter.
@@ -33,13 +36,15 @@ pub struct QueueInterest {
 
 impl Value for Interest {
     fn is_empty(&self) -> bool {
-        self.plain == 0 && self.queues.is_empty() && self.taps.is_empty()
+        self.plain == 0 && !self.has_queues_or_taps()
     }
 }
 
 /// One account's interest on this node. Readers take no lock; writers lock one shard.
 pub struct NodeInterest {
     pub(super) shards: [Shard; SHARDS],
+    pub(crate) feeds: Feeds,
+    pub(super) has_had_links: AtomicBool,
 }
 
 #[derive(Default)]
@@ -110,6 +115,8 @@ impl Default for NodeInterest {
     fn default() -> Self {
         Self {
             shards: std::array::from_fn(|_| Shard::default()),
+            feeds: Feeds::default(),
+            has_had_links: AtomicBool::new(false),
         }
     }
 }
@@ -185,6 +192,7 @@ impl NodeInterest {
     /// Makes all cached routes stale, since each depends on the wildcard shard.
     pub(crate) fn invalidate_routes(&self) {
         self.update(b">", |_| ());
+        self.feeds.all_changed();
     }
 
     /// Adds a tap. Returns whether the node's interest, as peers see it, changed.
@@ -202,9 +210,7 @@ impl NodeInterest {
     /// Whether any plain or queue subscription matches the subject.
     pub fn has_subscribers(&self, subject: &[u8]) -> bool {
         let mut found = false;
-        self.visit(subject, |interest| {
-            found |= interest.plain != 0 || !interest.queues.is_empty();
-        });
+        self.visit(subject, |interest| found |= interest.has_subscribers(subject));
         found
     }
 
@@ -213,9 +219,25 @@ impl NodeInterest {
         let mut found = false;
         let trie = self.shards[shard_of(subject)].trie.load();
         trie.visit(subject, &mut |interest| {
-            found |= interest.plain != 0 || !interest.queues.is_empty();
+            found |= interest.has_subscribers(subject)
         });
         found
+    }
+
+    /// Whether a leaf link's filter matches that does not start with a wildcard.
+    #[inline]
+    pub(crate) fn has_named_links(&self, subject: &[u8]) -> bool {
+        let mut found = false;
+        if self.has_had_links.load(Ordering::Acquire) {
+            let trie = self.shards[shard_of(subject)].trie.load();
+            trie.visit(subject, &mut |interest| found |= !interest.links.is_empty());
+        }
+        found
+    }
+
+    /// Reads the interest in exactly this filter, if there is any.
+    pub(crate) fn with_filter<T>(&self, filter: &[u8], read: impl FnOnce(&Interest) -> T) -> Option<T> {
+        self.shards[shard_of(filter)].trie.load().get(filter).map(read)
     }
 
     /// Whether the filter of any subscription or tap starts with this literal token.
@@ -226,7 +248,7 @@ impl NodeInterest {
     pub(crate) fn has_exact_subscribers(&self, subject: &[u8]) -> bool {
         let trie = self.shards[shard_of(subject)].trie.load();
         trie.get(subject)
-            .is_some_and(|interest| interest.plain != 0 || !interest.queues.is_empty())
+            .is_some_and(|interest| interest.has_subscribers(subject))
     }
 
     fn update<R>(&self, filter: &[u8], change: impl FnOnce(&mut Interest) -> R) -> R {
@@ -236,6 +258,7 @@ impl NodeInterest {
         let counts = &mut writer.counts;
         let result = Arc::make_mut(&mut next).update(filter, |interest| counts.track(interest, change));
         shard.publish(next, &mut writer, [filter]);
+        self.feeds.changed(filter);
         result
     }
 
@@ -296,9 +319,14 @@ impl Shard {
 }
 
 impl Interest {
-    /// Whether the filter has queue groups or taps.
+    /// Whether a message on `subject`, which matches the filter, has a recipient other than taps.
+    pub(crate) fn has_subscribers(&self, subject: &[u8]) -> bool {
+        self.plain != 0 || !self.queues.is_empty() || (!self.links.is_empty() && leaf::crosses(subject))
+    }
+
+    /// Whether the filter has queue groups, taps or leaf links.
     fn has_queues_or_taps(&self) -> bool {
-        !self.queues.is_empty() || !self.taps.is_empty()
+        !self.queues.is_empty() || !self.taps.is_empty() || !self.links.is_empty()
     }
 
     pub(super) fn add_members(&mut self, name: &Arc<[u8]>, destination: usize, members: Arc<Members>) {

@@ -9,6 +9,7 @@ use crate::crossing::Departures;
 use crate::inject::pick_worker;
 use crate::interest::destinations::{Destinations, WORKER_MASK};
 use crate::interest::{Interest, InterestChange, QueueInterest};
+use crate::leaf;
 use crate::message::{Batch, Origin, Run, RunAddress};
 use crate::subject;
 use crate::tap::{self, Source, Tap};
@@ -143,7 +144,10 @@ impl<'p> InboundBatch<'p> {
             responses.add_responses(&self.peer.node, &account, (route, run), origin.is_none());
         }
         let recipients = Recipients::new(&account, message);
-        let destinations = recipients.destinations();
+        let destinations = match message.queue.filter(|name| leaf::is_for_links(name)) {
+            Some(address) => leaf::workers_of(address, self.peer.node.worker_count()),
+            None => recipients.destinations(),
+        };
         let tapped = !recipients.taps.is_empty();
         if tapped {
             // Apply pending interest first, because a tap may respond at once.

@@ -98,7 +98,19 @@ impl Peer {
 
     /// Removes all of the peer's interest.
     pub fn clear_interest(&self) {
+        // First, so that a leaf link never acts for the majority on what is left of its knowledge.
+        self.node.set_peer_known(self.destination, false);
         self.retain_interest(&|_| false);
+    }
+
+    /// Reports that all of the peer's interest has arrived.
+    pub fn interest_complete(&self) {
+        self.node.set_peer_known(self.destination, true);
+    }
+
+    /// Call it every second while the link is open. A gap shows that the process was suspended.
+    pub fn tick(&self) {
+        self.node.peers.standing.tick();
     }
 
     /// Removes the peer's interest, except the entries that `keep` accepts. The `count` field of the entries passed to `keep` is
@@ -209,5 +221,6 @@ impl Drop for Peer {
         self.close();
         self.clear_interest();
         self.slot().release();
+        self.node.set_peer_known(self.destination, false);
     }
 }

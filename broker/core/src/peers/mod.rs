@@ -24,6 +24,7 @@ use self::slot::{InterestNotice, PeerItem, PeerSlot};
 use crate::account::AccountId;
 use crate::interest::destinations::{self, Destinations};
 use crate::interest::{MAX_PEERS, MAX_WORKERS, Members};
+use crate::leaf::Standing;
 use crate::message::{Batch, Origin, Run, RunAddress};
 use crate::node::Node;
 use crate::tap::Source;
@@ -35,6 +36,7 @@ pub(crate) struct Peers {
     /// Bit set of the peers whose link is open.
     up: AtomicU64,
     links_opened: AtomicU64,
+    pub(crate) standing: Standing,
     queue_bytes: usize,
     /// The slot at which the next search starts, so that a freed slot is not reused at once.
     next: Mutex<usize>,
@@ -68,6 +70,11 @@ impl Peers {
     pub(crate) fn destination_of(&self, id: u64) -> Option<usize> {
         let index = self.slots.iter().position(|slot| slot.id() == id)?;
         Some(MAX_WORKERS + index)
+    }
+
+    /// The number of peers, whether or not their links are open.
+    pub(crate) fn count(&self) -> usize {
+        self.slots.iter().filter(|slot| slot.id() != 0).count()
     }
 
     /// Returns the node ID of a destination, or 0 if its slot is free.
@@ -181,6 +188,7 @@ impl Node {
     /// All slots are in use, or the node is already a peer.
     pub fn add_peer(self: &Arc<Self>, id: u64) -> Result<Peer, PeerError> {
         let destination = self.peers.allocate_slot(id)?;
+        self.set_peer_known(destination, false);
         Ok(Peer::new(Arc::clone(self), destination, id))
     }
 

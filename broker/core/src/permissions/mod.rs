@@ -146,6 +146,21 @@ impl Permissions {
                 .is_some_and(|deny| deny.overlaps(filter, scope))
     }
 
+    /// False if the user may publish to no subject that `filter` matches.
+    pub(crate) fn may_publish_any(&self, filter: &[u8]) -> bool {
+        permits_any(self.publish_allow.as_ref(), self.publish_deny.as_ref(), filter)
+    }
+
+    /// False if the user may receive no subject that `filter` matches.
+    pub(crate) fn may_receive_any(&self, filter: &[u8], queue: Option<&[u8]>) -> bool {
+        self.may_subscribe(filter, queue)
+            || (permits_any(
+                self.subscribe_allow.as_ref(),
+                self.subscribe_deny.as_ref(),
+                filter,
+            ) && !queue.is_some_and(|queue| self.denies_group(filter, queue)))
+    }
+
     /// Whether a subscribe deny rule matches any subject that `filter` matches.
     pub fn denies_any(&self, filter: &[u8], scope: WildcardScope) -> bool {
         self.subscribe_deny
@@ -230,6 +245,11 @@ pub enum WildcardScope {
     All,
     /// Subjects that do not start with `$`, as in MQTT, AMQP and STOMP.
     Topics,
+}
+
+fn permits_any(allow: Option<&SubjectSet>, deny: Option<&SubjectSet>, filter: &[u8]) -> bool {
+    allow.is_none_or(|allow| allow.overlaps(filter, WildcardScope::All))
+        && !deny.is_some_and(|deny| deny.covering(filter).plain)
 }
 
 /// As in nats-server, `allow_responses` without an allow list permits only responses.

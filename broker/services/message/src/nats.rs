@@ -21,6 +21,15 @@ pub fn encode(headers: &[u8]) -> Vec<u8> {
     })
 }
 
+/// As [`encode`], for a leaf link whose QoS 1 and 2 messages are [stored for sessions](crate::is_stored_for_sessions).
+pub fn encode_with_qos(headers: &[u8]) -> Vec<u8> {
+    match headers.strip_prefix(FIRST_LINE) {
+        // The QoS takes the place of the first line, which stays as it is.
+        Some(lines) if crate::is_stored_for_sessions(headers) => [FIRST_LINE, &encode(lines)].concat(),
+        _ => encode(headers),
+    }
+}
+
 /// The headers with which a publisher to `$QUEUE.NAME` explicitly sets a property. The broker never writes them.
 const QUEUE_PROPERTIES: [(&str, &str); 2] = [("AMQP-Expiration", EXPIRATION), ("AMQP-Priority", PRIORITY)];
 

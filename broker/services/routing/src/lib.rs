@@ -15,6 +15,7 @@ mod forward;
 mod imports;
 mod ingest;
 mod lease;
+mod links;
 mod marks;
 mod message;
 mod outcomes;

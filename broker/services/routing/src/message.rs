@@ -22,6 +22,8 @@ pub struct Message<'a> {
     pub is_imported: bool,
     /// Published with QoS 1 or an equivalent, so MQTT sessions store it.
     pub at_least_once: bool,
+    /// The other destinations get the message through their taps.
+    pub is_for_sessions_only: bool,
     /// The source stream and sequence, if a [`Forwarder`](crate::Forwarder) sends the message.
     pub forwarded: Option<(StreamId, SourceSeq)>,
     /// The message came through an exchange, so the caller has already followed the bindings of `amq.topic`.
@@ -81,6 +83,7 @@ impl OwnedMessage {
             scalars: Message {
                 origin: message.origin,
                 at_least_once: message.at_least_once,
+                is_for_sessions_only: message.is_for_sessions_only,
                 is_imported: message.is_imported,
                 forwarded: message.forwarded,
                 from_exchange: message.from_exchange,

@@ -15,6 +15,7 @@ use send_sync::SendSync;
 use crate::backlog::Backlog;
 use crate::capture::{RouteTap, StreamTap};
 use crate::lease::Lease;
+use crate::links::SessionTap;
 use crate::router::Shared;
 use crate::table::Table;
 use crate::{Destination, Message, RouteSource, Sessions, Target};
@@ -213,7 +214,9 @@ impl Routes {
         });
     }
 
-    pub fn set_sessions(&self, sessions: Arc<dyn Sessions>) {
+    pub fn set_sessions(self: &Arc<Self>, sessions: Arc<dyn Sessions>) {
+        self.account
+            .set_link_tap(Arc::new(SessionTap(Arc::downgrade(self))));
         self.update_table(|_, table| table.sessions = Some(sessions));
     }
 

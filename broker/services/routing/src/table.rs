@@ -125,6 +125,9 @@ impl Table {
                 None => {}
             }
         }
+        if message.is_for_sessions_only {
+            return (targets, result);
+        }
         // A NATS message reaches its stream through that stream's tap.
         if message.origin != Origin::NATS || message.forwarded.is_some() || message.bypasses_taps {
             self.streams.visit(subject, &mut |streams| {

@@ -3,6 +3,7 @@
 mod announce;
 mod exact;
 mod levels;
+mod links;
 mod prune;
 
 use std::collections::HashMap;
@@ -22,6 +23,7 @@ use wire_mqtt::QoS;
 
 use self::announce::{Announcement, AnnouncementRow};
 use self::levels::{Level, Levels};
+use self::links::LinkFilters;
 use crate::journal;
 use crate::store::{MESSAGES, SESSIONS, Store};
 
@@ -43,6 +45,7 @@ pub struct SessionRoute {
     messages: ArcSwapOption<StreamRef>,
     levels: ArcSwap<Levels>,
     levels_changed: Notify,
+    link_filters: Mutex<LinkFilters>,
     /// While the stored sessions are being read, every subject may match. Changes only under the lock of `progress`.
     is_loading: AtomicBool,
     /// Whether some nodes predate format 4, and so do not announce their subscriptions.
@@ -84,6 +87,7 @@ impl SessionRoutes {
                 messages: ArcSwapOption::empty(),
                 levels: ArcSwap::default(),
                 levels_changed: Notify::new(),
+                link_filters: Mutex::new(LinkFilters::new(routes.account())),
                 is_loading: AtomicBool::new(false),
                 has_old_peers: AtomicBool::new(false),
                 progress: watch::Sender::default(),
@@ -159,6 +163,9 @@ impl SessionRoute {
         for filter in filters_of(row) {
             let levels = self.levels.load();
             let key = levels.key(&filter);
+            if self.link_filters.lock().add(&filter, key) {
+                self.levels_changed.notify_one();
+            }
             let level = levels.get(key);
             if !level.is_stored || level.is_unconfirmed {
                 self.update_level(key, |level| {

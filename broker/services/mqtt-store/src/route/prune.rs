@@ -81,6 +81,7 @@ impl SessionRoute {
     /// Reads all sessions, as a restart would, and keeps only the stored levels that they or newer rows have.
     async fn rescan_sessions(&self, store: &Store) -> Result<(), Error> {
         self.update_levels(Levels::unconfirm_stored);
+        self.link_filters.lock().unconfirm();
         let mut rows = store.table(&self.account.name, &SESSIONS).scan(None);
         while let Some(row) = rows.next().await? {
             self.apply_subscriptions(&row);
@@ -89,7 +90,13 @@ impl SessionRoute {
         let followed = timeout(PASS_INTERVAL, self.catch_up()).await;
         followed.map_err(|_| Error::NotAvailable)??;
         self.update_levels(Levels::remove_unconfirmed);
+        self.link_filters.lock().remove_unconfirmed();
         Ok(())
+    }
+
+    /// The stored levels, and the filters that leaf links announce.
+    fn stored_count(&self) -> usize {
+        self.levels.load().stored_count() + self.link_filters.lock().announced_count()
     }
 }
 
@@ -99,7 +106,7 @@ impl Pruner {
     }
 
     fn needs_scan(&self, route: &SessionRoute) -> bool {
-        let count = route.levels.load().stored_count();
+        let count = route.stored_count();
         self.stored_levels
             .is_none_or(|before| count >= before + MIN_NEW_LEVELS.max(before / 4))
     }
@@ -115,7 +122,7 @@ impl Pruner {
             if self.stored_levels.is_some() {
                 route.rescan_sessions(&store).await?;
             }
-            self.stored_levels = Some(route.levels.load().stored_count());
+            self.stored_levels = Some(route.stored_count());
             self.next_scan = Some(started + started.elapsed() * SCAN_PAUSE_FACTOR);
         }
         self.forget_unused(route, &store).await

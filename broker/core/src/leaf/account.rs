@@ -1,0 +1,92 @@
+//! What an account's other parts ask of its links, and give to them.
+
+use std::collections::HashMap;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use parking_lot::RwLock;
+
+use super::feed::Scope;
+use super::{LeafLink, crosses};
+use crate::account::Account;
+use crate::conn::{Conn, Stall};
+use crate::message::Run;
+use crate::tap::{Source, Tap};
+use crate::worker::Worker;
+
+/// A destination that only links need to know of: its counted filters, and its tap.
+#[derive(Default)]
+pub(super) struct LinkDestination {
+    pub(super) filters: RwLock<HashMap<Box<[u8]>, usize>>,
+    tap: RwLock<Option<Arc<dyn Tap>>>,
+}
+
+impl Account {
+    /// Whether the account has a link on this node.
+    pub fn has_links(&self) -> bool {
+        self.interest.feeds.is_used()
+    }
+
+    /// Whether the remote side of any node's link is interested in the subject. Filters that start with a wildcard do not count.
+    #[inline]
+    pub fn has_named_leaf_interest(&self, subject: &[u8]) -> bool {
+        self.interest.has_named_links(subject) && crosses(subject)
+    }
+
+    /// Sets the tap that gets all runs with headers that this node's links publish. It costs other publishers nothing.
+    pub fn set_link_tap(&self, tap: Arc<dyn Tap>) {
+        *self.interest.feeds.destination.tap.write() = Some(tap);
+    }
+
+    /// Makes this node's links announce a filter for that tap.
+    pub fn add_link_filter(&self, filter: &[u8]) {
+        let feeds = &self.interest.feeds;
+        *feeds
+            .destination
+            .filters
+            .write()
+            .entry(filter.into())
+            .or_default() += 1;
+        feeds.changed(filter);
+    }
+
+    /// Undoes one [`add_link_filter`](Self::add_link_filter).
+    pub fn remove_link_filter(&self, filter: &[u8]) {
+        let feeds = &self.interest.feeds;
+        let mut filters = feeds.destination.filters.write();
+        match filters.get_mut(filter) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => _ = filters.remove(filter),
+        }
+        drop(filters);
+        feeds.changed(filter);
+    }
+}
+
+impl LeafLink {
+    /// Whether what arrives reaches the account's [link tap](Account::set_link_tap).
+    pub fn has_tap(&self) -> bool {
+        self.scope() == Scope::Everything && self.account.interest.feeds.destination.tap.read().is_some()
+    }
+}
+
+impl Worker {
+    #[inline(never)]
+    pub(crate) fn feed_link_tap(&self, link: &Rc<Conn>, account: &Account, run: &Run<'_>) {
+        if run.entries.iter().all(|entry| entry.header_len == 0) {
+            return;
+        }
+        let Some(tap) = account.interest.feeds.destination.tap.read().clone() else {
+            return;
+        };
+        let source = Source {
+            worker: self.index,
+            conn: link.id(),
+            ..Source::broker(account.id)
+        };
+        self.feed_tap(&*tap, source, run);
+        if tap.is_full() {
+            *link.stall.borrow_mut() = Some(Stall::Tap(tap));
+        }
+    }
+}

@@ -1,0 +1,318 @@
+//! Tells a link's remote side what the account is interested in.
+//!
+//! Any thread marks a filter as changed in each link's [`Feed`]. The link's worker reads the current interest, compares it with
+//! what it has announced, and writes the difference. It does so before it writes any message, so a request never overtakes the
+//! interest in its reply.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+
+use parking_lot::{Mutex, RwLock};
+
+use super::account::LinkDestination;
+use super::election::CLAIM_PREFIX;
+use super::interest::{LinkKey, worker_of};
+use super::rules::{LOOP_PREFIX, Policy};
+use crate::account::Account;
+use crate::domain::Domain;
+use crate::interest::Interest;
+use crate::node::Node;
+use crate::subject;
+use crate::tap::TapInterest;
+
+/// The memory for one link's changed filters. Beyond it, the link compares all interest instead.
+const MAX_CHANGED_BYTES: usize = 256 << 10;
+/// The filters of taps that a link announces only for this [domain](Domain::announced).
+const NARROWED_FILTERS: [&[u8]; 3] = [b"$JS.ACK.>", b"$JS.FC.>", b"$JS.*.API.>"];
+
+/// The feeds of one account's links on this node.
+#[derive(Default)]
+pub(crate) struct Feeds {
+    is_used: AtomicBool,
+    list: RwLock<Vec<Arc<Feed>>>,
+    pub(super) loop_filter: OnceLock<()>,
+    pub(super) destination: LinkDestination,
+}
+
+impl Feeds {
+    #[inline]
+    pub(super) fn is_used(&self) -> bool {
+        self.is_used.load(Ordering::SeqCst)
+    }
+
+    /// Call it after the change is readable.
+    #[inline]
+    pub(crate) fn changed(&self, filter: &[u8]) {
+        if self.is_used() {
+            self.mark(filter);
+        }
+    }
+
+    #[cold]
+    fn mark(&self, filter: &[u8]) {
+        if filter.starts_with(CLAIM_PREFIX.as_bytes()) {
+            self.wake();
+        } else if !subject::is_internal(filter) {
+            let filter = Arc::from(filter);
+            self.list.read().iter().for_each(|feed| feed.mark(&filter));
+        }
+    }
+
+    /// Makes the links compare all interest.
+    pub(crate) fn all_changed(&self) {
+        self.list.read().iter().for_each(|feed| feed.mark_all());
+    }
+
+    /// Makes the links check which of them are active.
+    pub(super) fn wake(&self) {
+        self.list.read().iter().for_each(|feed| feed.wake());
+    }
+
+    pub(super) fn add(&self, feed: &Arc<Feed>) {
+        let mut list = self.list.write();
+        list.push(Arc::clone(feed));
+        self.is_used.store(true, Ordering::SeqCst);
+    }
+
+    pub(super) fn remove(&self, feed: &Arc<Feed>) {
+        let mut list = self.list.write();
+        list.retain(|other| !Arc::ptr_eq(other, feed));
+        self.is_used.store(!list.is_empty(), Ordering::SeqCst);
+    }
+}
+
+/// The changes that one link has not announced yet.
+pub(super) struct Feed {
+    node: Weak<Node>,
+    link: u64,
+    is_due: AtomicBool,
+    changes: Mutex<Changes>,
+}
+
+#[derive(Default)]
+pub(super) struct Changes {
+    filters: HashSet<Arc<[u8]>, foldhash::fast::RandomState>,
+    bytes: usize,
+    is_everything: bool,
+}
+
+impl Feed {
+    pub(super) fn new(node: Weak<Node>, link: u64) -> Arc<Self> {
+        Arc::new(Self {
+            node,
+            link,
+            is_due: AtomicBool::new(false),
+            changes: Mutex::default(),
+        })
+    }
+
+    fn mark(&self, filter: &Arc<[u8]>) {
+        let mut changes = self.changes.lock();
+        if !changes.is_everything && changes.filters.insert(Arc::clone(filter)) {
+            changes.bytes += size_of::<[Arc<[u8]>; 2]>() + filter.len();
+        }
+        let is_full = changes.bytes > MAX_CHANGED_BYTES;
+        drop(changes);
+        if is_full { self.mark_all() } else { self.wake() }
+    }
+
+    pub(super) fn mark_all(&self) {
+        *self.changes.lock() = Changes {
+            is_everything: true,
+            ..Changes::default()
+        };
+        self.wake();
+    }
+
+    fn wake(&self) {
+        if !self.is_due.swap(true, Ordering::AcqRel)
+            && let Some(node) = self.node.upgrade()
+        {
+            let id = self.link;
+            node.call(worker_of(id), move |worker| {
+                if let Some(link) = worker.links.get(id) {
+                    link.refresh(worker);
+                }
+            });
+        }
+    }
+
+    #[inline]
+    pub(super) fn is_due(&self) -> bool {
+        self.is_due.load(Ordering::Acquire)
+    }
+
+    /// Call it before reading the interest: a later change then makes the feed due again.
+    pub(super) fn take(&self) -> Changes {
+        self.is_due.swap(false, Ordering::AcqRel);
+        std::mem::take(&mut *self.changes.lock())
+    }
+}
+
+/// How much of the account's interest a link announces.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Scope {
+    Nothing,
+    /// Not what every node has alike: taps, mappings and imports.
+    Subscribers,
+    Everything,
+}
+
+/// A filter's queue groups with their weights, and `None` with weight 1 for plain interest.
+pub(super) type Weights = Vec<(Option<Box<[u8]>>, u32)>;
+
+/// The account's interest, as one link may show it.
+pub(super) struct View<'a> {
+    pub(super) account: &'a Account,
+    pub(super) domain: &'a Domain,
+    pub(super) key: LinkKey,
+    pub(super) scope: Scope,
+    pub(super) policy: &'a Policy,
+}
+
+impl View<'_> {
+    fn weights(&self, filter: &[u8]) -> Weights {
+        if self.scope == Scope::Nothing
+            || !subject::is_valid_filter(filter)
+            || !self.policy.accepts_any(filter)
+        {
+            return Weights::new();
+        }
+        let mut weights = Weights::new();
+        let mut is_plain = self.scope == Scope::Everything
+            && (self.account.has_crossing_at(filter)
+                || self
+                    .account
+                    .interest
+                    .feeds
+                    .destination
+                    .filters
+                    .read()
+                    .contains_key(filter)
+                || self.is_narrowed_tap(filter));
+        self.account.interest.with_filter(filter, |interest| {
+            is_plain |= self.add_interest(filter, interest, &mut weights);
+        });
+        weights.extend(is_plain.then_some((None, 1)));
+        weights
+    }
+
+    /// Whether a tap on a wider filter is announced as this one.
+    fn is_narrowed_tap(&self, filter: &[u8]) -> bool {
+        let is_tapped = |interest: &Interest| interest.taps.iter().any(|found| !found.tap.is_observer());
+        filter.starts_with(b"$JS.")
+            && NARROWED_FILTERS.iter().any(|wide| {
+                self.domain.announced(wide).as_deref() == Some(filter)
+                    && self.account.interest.with_filter(wide, is_tapped) == Some(true)
+            })
+    }
+
+    /// Adds the queue groups to `weights`. Returns whether there is plain interest.
+    fn add_interest(&self, filter: &[u8], interest: &Interest, weights: &mut Weights) -> bool {
+        let mut add = |name: &[u8], weight: u32| {
+            if weight == 0 || !is_valid_group(name) {
+                return;
+            }
+            match weights
+                .iter_mut()
+                .find(|(known, _)| known.as_deref() == Some(name))
+            {
+                Some((_, sum)) => *sum = sum.saturating_add(weight).min(MAX_WEIGHT),
+                None => weights.push((Some(name.into()), weight.min(MAX_WEIGHT))),
+            }
+        };
+        for queue in &interest.queues {
+            queue
+                .members
+                .iter()
+                .for_each(|(_, members)| add(&queue.name, members.count()));
+        }
+        let is_announced = |found: &TapInterest| {
+            found.tap.is_shared()
+                || (self.scope == Scope::Everything
+                    && !found.tap.is_observer()
+                    && !NARROWED_FILTERS.contains(&filter))
+        };
+        let mut is_plain = interest.plain != 0 || interest.taps.iter().any(is_announced);
+        // As in nats-server, a leaf does not connect its hubs with each other.
+        let hides_hubs = self.key.is_spoke && !filter.starts_with(LOOP_PREFIX);
+        for link in interest.links.iter() {
+            if link.key.origin != self.key.origin && !(hides_hubs && link.key.is_spoke) {
+                match link.queue() {
+                    Some(name) => add(name, link.weight),
+                    None => is_plain = true,
+                }
+            }
+        }
+        is_plain
+    }
+}
+
+/// The largest weight that nats-server parses.
+const MAX_WEIGHT: u32 = 999_999_999;
+
+/// Whether a frame can carry the name. Other protocols allow more than NATS.
+pub(super) fn is_valid_group(name: &[u8]) -> bool {
+    !name.is_empty() && !name.iter().any(u8::is_ascii_whitespace)
+}
+
+/// What a link has announced.
+#[derive(Default)]
+pub(super) struct Announced {
+    filters: HashMap<Box<[u8]>, Weights, foldhash::fast::RandomState>,
+}
+
+type Write<'a> = dyn FnMut(&[u8], Option<&[u8]>, u32) + 'a;
+
+impl Announced {
+    pub(super) fn len(&self) -> usize {
+        self.filters.len()
+    }
+
+    /// Announces the differences at the changed filters.
+    pub(super) fn update(&mut self, view: &View<'_>, changes: Changes, write: &mut Write<'_>) {
+        let mut filters = changes.filters;
+        if changes.is_everything {
+            filters.extend(self.filters.keys().map(|filter| Arc::from(&**filter)));
+            let mut add = |filter: &[u8]| _ = filters.insert(filter.into());
+            view.account.interest.visit_all(&mut |filter, _| add(filter));
+            view.account.visit_crossing_filters(&mut add);
+            let destination = &view.account.interest.feeds.destination;
+            destination.filters.read().keys().for_each(|filter| add(filter));
+        }
+        for wide in NARROWED_FILTERS {
+            if filters.contains(wide) {
+                filters.extend(view.domain.announced(wide).map(Arc::from));
+            }
+        }
+        // A subscriber that replaces one filter by another must not be left without both.
+        let mut withdrawn = Vec::new();
+        for filter in &filters {
+            self.compare(view, filter, &mut |filter, queue, weight| match weight {
+                0 => withdrawn.push((filter.to_vec(), queue.map(<[u8]>::to_vec))),
+                _ => write(filter, queue, weight),
+            });
+        }
+        for (filter, queue) in withdrawn {
+            write(&filter, queue.as_deref(), 0);
+        }
+    }
+
+    fn compare(&mut self, view: &View<'_>, filter: &[u8], write: &mut Write<'_>) {
+        let mut weights = view.weights(filter);
+        let before = self.filters.remove(filter).unwrap_or_default();
+        for (queue, weight) in weights.iter().filter(|entry| !before.contains(entry)) {
+            write(filter, queue.as_deref(), *weight);
+        }
+        for (queue, _) in &before {
+            if !weights.iter().any(|(kept, _)| kept == queue) {
+                write(filter, queue.as_deref(), 0);
+            }
+        }
+        if !weights.is_empty() {
+            weights.shrink_to_fit();
+            self.filters.insert(filter.into(), weights);
+        }
+    }
+}

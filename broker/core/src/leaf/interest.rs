@@ -1,0 +1,108 @@
+//! The interest of links' remote sides, in the node-wide trie.
+//!
+//! Between nodes, an entry travels as the interest of a queue group, and a run for links as a run for such a group. Their names
+//! start with [`MARK`], which no client can send: NATS names have no space, and all others are UTF-8.
+
+use std::sync::Arc;
+
+pub(super) const MARK: &[u8] = b"\xff ";
+/// The mark, the ID, the origin and the role.
+const KEY_BYTES: usize = MARK.len() + 8 + 8 + 1;
+
+/// Whether a queue group's name stands for links.
+#[inline]
+pub(crate) fn is_for_links(name: &[u8]) -> bool {
+    name.starts_with(MARK)
+}
+
+/// Identifies a link on all nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct LinkKey {
+    /// A hash of the remote cluster's name.
+    pub(super) origin: u64,
+    pub(super) is_spoke: bool,
+    /// Random, except that the lowest byte is the link's worker.
+    pub(super) id: u64,
+}
+
+pub(super) fn worker_of(id: u64) -> usize {
+    (id & 0xff) as usize
+}
+
+impl LinkKey {
+    /// The name of this link's entry for plain subscribers or for a queue group.
+    pub(super) fn name(self, queue: Option<&[u8]>) -> Vec<u8> {
+        let parts: [&[u8]; 5] = [
+            MARK,
+            &self.id.to_le_bytes(),
+            &self.origin.to_le_bytes(),
+            &[u8::from(self.is_spoke)],
+            queue.unwrap_or_default(),
+        ];
+        parts.concat()
+    }
+
+    fn parse(name: &[u8]) -> Option<Self> {
+        let (id, rest) = name.strip_prefix(MARK)?.split_first_chunk()?;
+        let (origin, rest) = rest.split_first_chunk()?;
+        Some(Self {
+            origin: u64::from_le_bytes(*origin),
+            is_spoke: *rest.first()? != 0,
+            id: u64::from_le_bytes(*id),
+        })
+    }
+}
+
+/// One link's interest in a filter.
+#[derive(Clone)]
+pub(crate) struct LinkInterest {
+    pub(super) key: LinkKey,
+    pub(crate) name: Arc<[u8]>,
+    /// The worker or peer that has the link.
+    pub(crate) destination: usize,
+    pub(crate) weight: u32,
+}
+
+impl LinkInterest {
+    pub(super) fn queue(&self) -> Option<&[u8]> {
+        self.name.get(KEY_BYTES..).filter(|queue| !queue.is_empty())
+    }
+}
+
+/// All links' interest in one filter. It costs a filter without any one pointer.
+#[derive(Clone, Default)]
+pub(crate) struct LinkList(Option<Arc<Vec<LinkInterest>>>);
+
+impl LinkList {
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_none()
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &LinkInterest> {
+        self.0.iter().flat_map(|list| list.iter())
+    }
+
+    /// Sets an entry's weight, or with 0 removes it. Returns the change in the number of entries.
+    pub(crate) fn set(&mut self, destination: usize, name: &[u8], weight: u32) -> isize {
+        let Some(key) = LinkKey::parse(name) else {
+            return 0;
+        };
+        let list = Arc::make_mut(self.0.get_or_insert_default());
+        let before = list.len();
+        list.retain(|entry| entry.key != key || entry.destination != destination || *entry.name != *name);
+        if weight > 0 {
+            list.push(LinkInterest {
+                key,
+                name: name.into(),
+                destination,
+                weight,
+            });
+        }
+        let after = list.len();
+        if after == 0 {
+            self.0 = None;
+        }
+        after as isize - before as isize
+    }
+}

@@ -1,0 +1,299 @@
+//! One link's state, on its connection's worker.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use super::election::{Claim, Rank, Rivals};
+use super::feed::{Announced, Changes, Feed, Scope, View, is_valid_group};
+use super::interest::LinkKey;
+use super::remote::{Announcement, RemoteInterest};
+use super::rules::{LOOP_PREFIX, Policy, crosses};
+use super::{InterestError, LinkOptions, LinkStats, Role, Rules, WriteInterest};
+use crate::account::Account;
+use crate::conn::Conn;
+use crate::crossing::{PeerInterestTap, seed_of};
+use crate::interest::InterestChange;
+use crate::interest::destinations::WORKER_MASK;
+use crate::subject;
+use crate::worker::Worker;
+
+/// Entries that are changed per acquisition of the trie's write locks, for which subscribers wait too.
+const CHANGES_PER_BATCH: usize = 512;
+
+/// A connection in the role of a leaf link. Its [`Encoder`](crate::Encoder) gets the names of the queue groups to serve, separated
+/// by spaces, in place of a subscription's ID. [`Worker::detach`] closes it.
+pub struct LeafLink {
+    pub(super) conn: Rc<Conn>,
+    pub(super) account: Arc<Account>,
+    pub(super) key: LinkKey,
+    pub(super) max_payload: usize,
+    write_interest: WriteInterest,
+    pub(super) policy: RefCell<Policy>,
+    claim: Cell<Claim>,
+    /// The active link's claim, while this one stands by.
+    repeated: Cell<Option<Rank>>,
+    feed: Arc<Feed>,
+    announced: RefCell<Announced>,
+    remote: RefCell<RemoteInterest>,
+    is_closed: Cell<bool>,
+    pub(super) dropped: Cell<u64>,
+    pub(super) refused: Cell<u64>,
+}
+
+impl LeafLink {
+    /// Makes a link of a connection that has its principal, and announces the account's interest.
+    pub fn open(worker: &Worker, conn: &Rc<Conn>, options: LinkOptions) -> Rc<Self> {
+        let accounts = &worker.node.accounts;
+        let account = accounts.get(conn.account()).unwrap_or_else(|| accounts.global());
+        let id = (rand::random::<u64>() << 8) | worker.index as u64;
+        // The roles differ, so that two servers that dial each other detect the loop.
+        let (origin, is_spoke) = match &options.role {
+            Role::Hub { origin } if origin.is_empty() => (id, false),
+            Role::Hub { origin } => (seed_of(format!("leaf {origin}").as_bytes()), false),
+            Role::Spoke { remote } => (seed_of(format!("hub {remote}").as_bytes()), true),
+        };
+        let link = Rc::new(Self {
+            conn: Rc::clone(conn),
+            key: LinkKey { origin, is_spoke, id },
+            max_payload: options.max_payload,
+            write_interest: options.write_interest,
+            policy: RefCell::new(Policy::new(&worker.node, &options, conn.restricted_principal())),
+            claim: Cell::new(if is_spoke {
+                Claim::STANDBY
+            } else {
+                Claim::UNCONTESTED
+            }),
+            repeated: Cell::new(None),
+            feed: Feed::new(Arc::downgrade(&worker.node), id),
+            announced: RefCell::default(),
+            remote: RefCell::default(),
+            is_closed: Cell::new(false),
+            dropped: Cell::new(0),
+            refused: Cell::new(0),
+            account,
+        });
+        let feeds = &link.account.interest.feeds;
+        feeds.loop_filter.get_or_init(|| {
+            let filter = [LOOP_PREFIX, format!("{:032x}", rand::random::<u128>()).as_bytes()].concat();
+            link.account.add_tap(&filter, Arc::new(PeerInterestTap));
+        });
+        worker.links.add(&link);
+        feeds.add(&link.feed);
+        link.publish_claim(worker, link.claim.get().0);
+        link.feed.mark_all();
+        link.refresh(worker);
+        if !link.is_active() {
+            link.log_scope(worker);
+        }
+        link
+    }
+
+    pub(super) fn close(&self, worker: &Worker) {
+        self.is_closed.set(true);
+        self.account.interest.feeds.remove(&self.feed);
+        let was_active = self.is_active();
+        self.claim.set(Claim::STANDBY);
+        // First, so that another node's link takes over at once.
+        self.publish_claim(worker, 0);
+        self.repeat(worker, None);
+        if was_active {
+            self.install_all(worker);
+        }
+        self.remote.borrow_mut().clear(&self.account);
+        self.announced.take();
+    }
+
+    /// Applies new rules, and the connection's current permissions.
+    pub fn set_rules(&self, worker: &Worker, rules: &Rules) {
+        if self.is_closed.get() {
+            return;
+        }
+        self.policy
+            .borrow_mut()
+            .set(rules, self.conn.restricted_principal());
+        if self.is_active() {
+            self.install_all(worker);
+        }
+        self.feed.mark_all();
+        self.refresh(worker);
+    }
+
+    /// Records the remote side's interest in a filter, or with a weight of 0 its end. Denied interest has no effect.
+    ///
+    /// # Errors
+    /// The interest is invalid, exceeds a limit, or shows a loop.
+    pub fn set_remote_interest(
+        &self,
+        worker: &Worker,
+        filter: &[u8],
+        queue: Option<&[u8]>,
+        weight: u32,
+    ) -> Result<(), InterestError> {
+        if !subject::is_valid_filter(filter) || !queue.is_none_or(is_valid_group) {
+            return Err(InterestError::Invalid);
+        }
+        let is_loop_filter = filter.starts_with(LOOP_PREFIX);
+        if is_loop_filter && weight > 0 && self.is_own_filter(filter) {
+            return Err(InterestError::Loop);
+        }
+        if self.is_closed.get() || !(is_loop_filter || crosses(filter)) {
+            return Ok(());
+        }
+        let is_changed = self
+            .remote
+            .borrow_mut()
+            .set(&self.account, (filter, queue, weight))?;
+        if is_changed && self.is_active() && self.policy.borrow().sends_any(filter, queue) {
+            self.install(worker, &[(filter, queue, weight)]);
+        }
+        Ok(())
+    }
+
+    /// The remote side's filters, each followed by its queue group if it has one.
+    pub fn remote_filters(&self) -> Vec<String> {
+        let text = |(filter, queue, _): Announcement<'_>| match queue {
+            Some(queue) => String::from_utf8_lossy(&[filter, queue].join(&b' ')).into_owned(),
+            None => String::from_utf8_lossy(filter).into_owned(),
+        };
+        let mut filters: Vec<_> = self.remote.borrow().iter().map(text).collect();
+        filters.sort_unstable();
+        filters
+    }
+
+    pub fn stats(&self) -> LinkStats {
+        LinkStats {
+            is_active: self.is_active(),
+            remote_interest: self.remote.borrow().len(),
+            announced: self.announced.borrow().len(),
+            dropped: self.dropped.get(),
+            refused: self.refused.get(),
+        }
+    }
+
+    pub(super) fn scope(&self) -> Scope {
+        self.claim.get().scope()
+    }
+
+    fn is_active(&self) -> bool {
+        self.scope() != Scope::Nothing
+    }
+
+    /// Whether a loop filter is that of this node or a peer.
+    fn is_own_filter(&self, filter: &[u8]) -> bool {
+        let interest = &self.account.interest;
+        interest.with_filter(filter, |found| {
+            !found.taps.is_empty() || found.plain & !WORKER_MASK != 0
+        }) == Some(true)
+    }
+
+    /// Acts on all changes to the account's interest.
+    #[inline]
+    pub(super) fn refresh(&self, worker: &Worker) {
+        while self.feed.is_due() && !self.is_closed.get() {
+            let changes = self.feed.take();
+            // A new scope makes the feed due, with all interest.
+            if !(self.key.is_spoke && self.elect(worker)) {
+                return self.announce(worker, changes);
+            }
+        }
+    }
+
+    fn announce(&self, worker: &Worker, changes: Changes) {
+        worker.enqueue(&self.conn, |out| {
+            let view = View {
+                account: &self.account,
+                domain: &worker.node.domain,
+                key: self.key,
+                scope: self.scope(),
+                policy: &self.policy.borrow(),
+            };
+            let mut write = |filter: &[u8], queue: Option<&[u8]>, weight| {
+                (self.write_interest)(out, filter, queue, weight)
+            };
+            self.announced.borrow_mut().update(&view, changes, &mut write);
+        });
+    }
+
+    /// Returns whether the link's scope has changed.
+    fn elect(&self, worker: &Worker) -> bool {
+        let before = self.claim.get();
+        let rivals = Rivals::of(self.key, &self.account);
+        let claim = before.next(self.key.id, rivals.highest, worker.node.knows_majority());
+        self.repeat(worker, rivals.active.filter(|_| claim == Claim::STANDBY));
+        if claim == before {
+            return false;
+        }
+        let was_active = self.is_active();
+        self.claim.set(claim);
+        self.publish_claim(worker, claim.0);
+        if self.is_active() != was_active {
+            self.install_all(worker);
+        }
+        self.log_scope(worker);
+        self.feed.mark_all();
+        true
+    }
+
+    fn log_scope(&self, worker: &Worker) {
+        if worker.node.peers.count() > 0 {
+            let state = match self.scope() {
+                Scope::Nothing => "stands by for that of another node",
+                Scope::Subscribers => {
+                    "serves only subscribers until this node reaches a majority of its cluster"
+                }
+                Scope::Everything => "carries the traffic of the cluster",
+            };
+            tracing::info!(account = self.account.name, "this node's leaf link {state}");
+        }
+    }
+
+    fn publish_claim(&self, worker: &Worker, weight: u32) {
+        if self.key.is_spoke {
+            self.install(worker, &[(&Claim::filter(self.key), None, weight)]);
+        }
+    }
+
+    fn repeat(&self, worker: &Worker, rank: Option<Rank>) {
+        let before = self.repeated.replace(rank);
+        if before != rank {
+            let filter = Claim::filter(self.key);
+            for (Claim(weight), id) in before.map(|(_, id)| (Claim(0), id)).into_iter().chain(rank) {
+                self.install(worker, &[(&filter, Some(&id.to_le_bytes()), weight)]);
+            }
+        }
+    }
+
+    /// Puts the permitted remote interest into effect if the link is active, and ends that of the rest.
+    fn install_all(&self, worker: &Worker) {
+        let (remote, policy) = (self.remote.borrow(), self.policy.borrow());
+        let mut all: Vec<_> = remote.iter().collect();
+        for (filter, queue, weight) in &mut all {
+            if !(self.is_active() && policy.sends_any(filter, *queue)) {
+                *weight = 0;
+            }
+        }
+        all.chunks(CHANGES_PER_BATCH)
+            .for_each(|part| self.install(worker, part));
+    }
+
+    /// Writes entries to the trie, and notifies the peers.
+    fn install(&self, worker: &Worker, entries: &[Announcement<'_>]) {
+        let names: Vec<_> = entries
+            .iter()
+            .map(|(_, queue, _)| self.key.name(*queue))
+            .collect();
+        let changes: Vec<_> = (entries.iter().zip(&names))
+            .map(|(&(filter, _, count), name)| InterestChange {
+                filter,
+                queue: Some(name),
+                count,
+            })
+            .collect();
+        self.account.interest.set_peer(worker.index, &changes);
+        for ((filter, ..), name) in entries.iter().zip(&names) {
+            let queue = Some((&name[..], &Arc::default()));
+            worker.node.peers.notify_interest(self.account.id, filter, queue);
+        }
+    }
+}

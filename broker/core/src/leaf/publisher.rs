@@ -1,0 +1,217 @@
+//! Publishes what arrives by a link.
+
+use std::time::Instant;
+
+use bytes::Bytes;
+
+use super::LeafLink;
+use super::deliver::split_delivery;
+use super::feed::Scope;
+use crate::conn::{MAX_STALL, Stall};
+use crate::crossing::{DropReason, without_request_info};
+use crate::deliver::Publisher;
+use crate::inject::Injection;
+use crate::subject;
+use crate::telemetry::{self, TraceContext};
+use crate::worker::Worker;
+
+/// A hub with gateways puts `_GR_.CLUSTER.SERVER.` before a reply subject. Clients may not publish to that.
+const GATEWAY_PREFIX: &[u8] = b"_GR_.";
+const GATEWAY_PREFIX_BYTES: usize = 19;
+
+/// Collects a link's messages from one read, as [`Publisher`] does for a client. What may not cross is dropped and counted.
+pub struct LinkPublisher<'a> {
+    worker: &'a Worker,
+    link: &'a LeafLink,
+    scope: Scope,
+    publisher: Publisher<'a>,
+    /// The subject and queue groups of the current run, and the reason why it is dropped.
+    subject: &'a [u8],
+    groups: &'a [u8],
+    refusal: Option<DropReason>,
+    /// The subject under which it is published.
+    resolved: &'a [u8],
+    /// The current run, if it consists of what the remote side's consumers have sent.
+    deliveries: Option<Injection>,
+}
+
+impl<'a> LinkPublisher<'a> {
+    /// All messages must be slices of `buffer`. `shared` is the same buffer, if it is reference-counted.
+    pub fn new(worker: &'a Worker, link: &'a LeafLink, buffer: &'a [u8], shared: Option<&'a Bytes>) -> Self {
+        link.refresh(worker);
+        let is_in_doubt = link.key.is_spoke && worker.node.peers.standing.is_in_doubt();
+        let scope = if is_in_doubt { Scope::Nothing } else { link.scope() };
+        Self {
+            worker,
+            link,
+            scope,
+            publisher: Publisher::new(worker, &link.conn, buffer, shared)
+                .for_link(scope == Scope::Everything),
+            subject: b"",
+            groups: b"",
+            resolved: b"",
+            refusal: Some(DropReason::LeafDenied),
+            deliveries: None,
+        }
+    }
+
+    /// Publishes one message, to plain subscribers and to the queue groups in `groups`, which are separated by whitespace.
+    #[inline]
+    pub fn publish(
+        &mut self,
+        subject: &'a [u8],
+        reply: &[u8],
+        groups: &'a [u8],
+        header_len: usize,
+        body: &[u8],
+    ) {
+        // Comparing two empty slices is slow.
+        if subject != self.subject
+            || groups.len() != self.groups.len()
+            || (!groups.is_empty() && groups != self.groups)
+        {
+            self.begin_run(subject, groups);
+        }
+        if let Some(reason) = self.refusal {
+            self.link.conn.count_in(1, body.len() as u64);
+            return self.refuse(reason);
+        }
+        if header_len > 0
+            || !reply.is_empty()
+            || self.deliveries.is_some()
+            || self.resolved.len() != subject.len()
+        {
+            return self.publish_inspected(reply, header_len, body);
+        }
+        if self.publisher.publish(subject, reply, header_len, body).is_err() {
+            self.refuse(DropReason::LeafDenied);
+        }
+    }
+
+    /// Delivers the current run.
+    pub fn end_run(&mut self) {
+        self.publisher.end_run();
+        self.send_deliveries();
+    }
+
+    fn begin_run(&mut self, subject: &'a [u8], groups: &'a [u8]) {
+        self.end_run();
+        (self.subject, self.groups) = (subject, groups);
+        self.refusal = if self.scope == Scope::Nothing {
+            Some(DropReason::LeafStandby)
+        } else {
+            (!self.link.policy.borrow().accepts(subject)).then_some(DropReason::LeafDenied)
+        };
+        let domain = &self.worker.node.domain;
+        self.resolved = domain.resolve(subject);
+        self.worker.links.skips_taps.set(!domain.may_tap(subject));
+        let mut ingress = self.worker.links.ingress.borrow_mut();
+        ingress.conn = Some(self.link.conn.id());
+        ingress.origin = self.link.key.origin;
+        subject.clone_into(&mut ingress.subject);
+        groups.clone_into(&mut ingress.groups);
+    }
+
+    fn publish_inspected(&mut self, mut reply: &[u8], header_len: usize, body: &[u8]) {
+        if reply.starts_with(GATEWAY_PREFIX) {
+            reply = reply.get(GATEWAY_PREFIX_BYTES..).unwrap_or_default();
+        }
+        let (headers, payload) = body.split_at(header_len);
+        let is_status = payload.is_empty() && is_status(headers);
+        if let Some((reply, stored)) = split_delivery(reply).or(is_status.then_some((reply, self.subject))) {
+            return self.add_delivery(stored, reply, headers, payload);
+        }
+        self.send_deliveries();
+        let guards = &self.worker.node.guards;
+        if self.resolved.len() != self.subject.len()
+            && !self.link.conn.may_request(guards, self.subject, reply, payload)
+        {
+            return self.refuse(DropReason::LeafDenied);
+        }
+        // A hub trusts no leaf to name a requester. A leaf's own exports are protected as they are from clients.
+        let cleaned = (!self.link.key.is_spoke)
+            .then(|| without_request_info(headers))
+            .flatten();
+        let result = match cleaned {
+            None => self.publisher.publish(self.resolved, reply, header_len, body),
+            Some(headers) => {
+                self.publisher.end_run();
+                let copy = [reply, &headers, payload].concat();
+                let (reply, body) = copy.split_at(reply.len());
+                Publisher::new(self.worker, &self.link.conn, &copy, None)
+                    .for_link(self.scope == Scope::Everything)
+                    .publish(self.resolved, reply, headers.len(), body)
+            }
+        };
+        if result.is_err() {
+            self.refuse(DropReason::LeafDenied);
+        }
+    }
+
+    /// Adds a consumer's delivery or status. Like those of this side's consumers, it is for subscribers, and is not mapped or
+    /// stored.
+    fn add_delivery(&mut self, stored: &[u8], reply: &[u8], headers: &[u8], payload: &[u8]) {
+        let LeafLink { account, conn, .. } = self.link;
+        conn.count_in(1, (headers.len() + payload.len()) as u64);
+        let is_valid = subject::is_insertable(self.subject)
+            && !stored.is_empty()
+            && !subject::is_internal(stored)
+            && !subject::is_reserved(reply)
+            && (headers.is_empty()
+                || stored != self.subject
+                || conn.may_send_headers(&self.worker.node.guards, headers));
+        if !is_valid {
+            return self.refuse(DropReason::LeafDenied);
+        }
+        if telemetry::is_enabled()
+            && let Some(context) = TraceContext::sampled(headers)
+        {
+            telemetry::stored::note_relayed(&context, reply);
+        }
+        let is_exported = account.exports_service(self.subject);
+        let cleaned = is_exported.then(|| without_request_info(headers)).flatten();
+        let deliveries = self.deliveries.get_or_insert_with(|| {
+            self.publisher.end_run();
+            Injection::new(account).arrived_by(self.worker.links.ingress.borrow().clone())
+        });
+        deliveries.push(
+            self.subject,
+            stored,
+            reply,
+            cleaned.as_deref().unwrap_or(headers),
+            payload,
+        );
+    }
+
+    fn send_deliveries(&mut self) {
+        let Some(deliveries) = self.deliveries.take() else {
+            return;
+        };
+        let node = &self.worker.node;
+        if node.inject_on(deliveries, Some(self.worker)).is_queue_full {
+            let is_full = |worker: &usize| node.waiting_bytes(*worker) > node.limits.worker_queue_bytes;
+            let full = (0..node.worker_count()).find(is_full);
+            let stall = full.map_or_else(|| Stall::Until(Instant::now() + MAX_STALL), Stall::Worker);
+            *self.link.conn.stall.borrow_mut() = Some(stall);
+        }
+    }
+
+    #[cold]
+    fn refuse(&self, reason: DropReason) {
+        self.link.refused.set(self.link.refused.get() + 1);
+        self.link.account.report_drop(reason, self.subject, 1);
+    }
+}
+
+impl Drop for LinkPublisher<'_> {
+    fn drop(&mut self) {
+        self.end_run();
+        self.worker.links.ingress.borrow_mut().conn = None;
+        self.worker.links.skips_taps.set(false);
+    }
+}
+
+fn is_status(headers: &[u8]) -> bool {
+    let code = headers.strip_prefix(b"NATS/1.0 ");
+    code.is_some_and(|code| code.first().is_some_and(u8::is_ascii_digit))
+}

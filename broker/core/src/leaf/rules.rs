@@ -1,0 +1,140 @@
+//! What may cross a link. The same rules apply to interest and to each message, by the subject that routes it.
+
+use std::sync::Arc;
+
+use super::{LinkOptions, Rules};
+use crate::auth::Principal;
+use crate::config;
+use crate::crossing::REPLY_PREFIX;
+use crate::domain;
+use crate::node::Node;
+use crate::permissions::Permissions;
+use crate::subject;
+
+/// Starts the filters by which servers detect loops. They cross regardless of permissions, and carry no messages.
+pub(super) const LOOP_PREFIX: &[u8] = b"$LDS.";
+
+/// Starts the requests about a server's own clients.
+const USER_PREFIX: &[u8] = b"$SYS.REQ.USER.";
+
+/// The number of leading tokens that [`crosses`] depends on.
+pub(crate) const RULE_TOKENS: usize = 3;
+
+/// Whether any link may carry this subject, or a subject of this filter.
+#[inline]
+pub(crate) fn crosses(subject: &[u8]) -> bool {
+    !matches!(subject.first(), Some(b'$' | b'_'))
+        || !(subject::is_reserved(subject)
+            || subject::is_between_servers(subject)
+            || domain::is_local(subject)
+            || subject.starts_with(USER_PREFIX)
+            || subject.starts_with(LOOP_PREFIX))
+}
+
+/// Responses to imported services need no entry in an allow list: nobody can guess their subjects.
+fn is_response(subject: &[u8]) -> bool {
+    subject.starts_with(REPLY_PREFIX.as_bytes())
+}
+
+/// The rules of one link.
+pub(super) struct Policy {
+    user: Option<Principal>,
+    /// Incoming messages count as publishes, and outgoing ones as deliveries.
+    lists: Option<Permissions>,
+    node: Arc<Node>,
+    /// `$SYS.`, or in the system account the subjects of nats-server's JetStream clustering.
+    local_prefix: &'static [u8],
+}
+
+impl Policy {
+    pub(super) fn new(node: &Arc<Node>, options: &LinkOptions, user: Option<Principal>) -> Self {
+        let mut policy = Self {
+            user: None,
+            lists: None,
+            node: Arc::clone(node),
+            local_prefix: if options.is_system_account {
+                b"$JSC."
+            } else {
+                b"$SYS."
+            },
+        };
+        policy.set(&options.rules, user);
+        policy
+    }
+
+    pub(super) fn set(&mut self, rules: &Rules, user: Option<Principal>) {
+        self.user = user;
+        self.lists = (*rules != Rules::default()).then(|| {
+            Permissions::compile(&config::Permissions {
+                publish: rules.incoming.clone(),
+                subscribe: rules.outgoing.clone(),
+                ..config::Permissions::default()
+            })
+        });
+    }
+
+    fn user_permissions(&self) -> Option<&Permissions> {
+        self.user.as_ref()?.permissions.as_deref()
+    }
+
+    fn all_permissions(&self) -> impl Iterator<Item = &Permissions> {
+        self.user_permissions().into_iter().chain(&self.lists)
+    }
+
+    fn is_shared(&self, subject: &[u8]) -> bool {
+        crosses(subject) && !subject.starts_with(self.local_prefix)
+    }
+
+    fn may_leave(&self, subject: &[u8]) -> bool {
+        self.is_shared(subject) && (subject.first() != Some(&b'$') || self.node.domain.may_send(subject))
+    }
+
+    /// Whether a message may arrive.
+    pub(super) fn accepts(&self, subject: &[u8]) -> bool {
+        let permits = |rules: &Permissions| {
+            rules.may_publish(subject) || (is_response(subject) && !rules.denies_publish(subject))
+        };
+        self.is_shared(subject) && self.all_permissions().all(permits)
+    }
+
+    /// Whether a message on any subject of the filter may arrive.
+    pub(super) fn accepts_any(&self, filter: &[u8]) -> bool {
+        if subject::is_literal(filter) {
+            return filter.starts_with(LOOP_PREFIX) || self.accepts(filter);
+        }
+        let permits = |rules: &Permissions| is_response(filter) || rules.may_publish_any(filter);
+        self.is_shared(filter) && self.all_permissions().all(permits)
+    }
+
+    /// Whether a message may leave, for plain subscribers or a queue group.
+    pub(super) fn sends(&self, subject: &[u8], queue: Option<&[u8]>) -> bool {
+        let is_listed = |lists: &Permissions| {
+            lists.may_subscribe(subject, queue)
+                || (is_response(subject) && !lists.denies_delivery(subject, queue))
+        };
+        // A user who could subscribe to any response would see those of others.
+        self.may_leave(subject)
+            && self
+                .user_permissions()
+                .is_none_or(|rules| rules.may_subscribe(subject, queue))
+            && self.lists.as_ref().is_none_or(is_listed)
+    }
+
+    /// Whether a message on any subject of the filter may leave.
+    pub(super) fn sends_any(&self, filter: &[u8], queue: Option<&[u8]>) -> bool {
+        if subject::is_literal(filter) {
+            return filter.starts_with(LOOP_PREFIX) || self.sends(filter, queue);
+        }
+        let permits = |rules: &Permissions| is_response(filter) || rules.may_receive_any(filter, queue);
+        self.may_leave(filter) && self.all_permissions().all(permits)
+    }
+
+    /// Whether a consumer may deliver a message that is stored under this subject.
+    pub(super) fn sends_stored(&self, subject: &[u8]) -> bool {
+        !subject::is_internal(subject)
+            && self
+                .user
+                .as_ref()
+                .is_none_or(|user| user.may_read_stored(subject))
+    }
+}

@@ -1,0 +1,41 @@
+//! Stores what arrives by a leaf link with QoS 1 or 2 for MQTT sessions, which skip the live copy of such a message.
+
+use std::sync::{Arc, Weak};
+
+use mainstem_core::{Collector, Run, Source, Tap};
+
+use crate::capture::message_of_entry;
+use crate::dispatch::collector;
+use crate::outcomes::Waiter;
+use crate::pressure::LocalClient;
+use crate::{Message, Routes};
+
+pub(crate) struct SessionTap(pub(crate) Weak<Routes>);
+
+impl Tap for SessionTap {
+    fn take(&self, source: Source, run: &Run<'_>) {
+        let Some(routes) = self.0.upgrade() else { return };
+        for entry in run.entries {
+            let message = message_of_entry(run, entry);
+            // A JetStream publish reaches the sessions by way of its stream.
+            if mainstem_message::is_stored_for_sessions(message.headers)
+                && (entry.reply.is_empty() || !routes.is_captured(run.subject))
+            {
+                let message = Message {
+                    at_least_once: true,
+                    is_for_sessions_only: true,
+                    ..message
+                };
+                routes.submit(&message, Waiter::None, LocalClient::from_source(source));
+            }
+        }
+    }
+
+    fn collector(&self) -> Option<&Arc<dyn Collector>> {
+        Some(collector())
+    }
+
+    fn is_full(&self) -> bool {
+        (self.0.upgrade()).is_some_and(|routes| routes.held.is_active() && routes.is_congested())
+    }
+}
