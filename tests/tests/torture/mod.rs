@@ -16,6 +16,7 @@ mod consumer;
 mod crossings;
 mod damage;
 mod final_check;
+mod leaves;
 mod nemesis;
 mod net;
 mod nodes;
@@ -114,9 +115,9 @@ async fn a_cluster_loses_nothing_on_small_disks() -> Result<()> {
     run_and_check(env_or("TORTURE_NODES", 3)?, minutes, true, &required).await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn bridges_lose_nothing() -> Result<()> {
-    let plan = RunPlan {
+/// The plan of a run in which the cluster is connected to another broker.
+fn linked_plan() -> Result<RunPlan> {
+    Ok(RunPlan {
         seed: env_or("TORTURE_SEED", 1)?,
         duration: Duration::from_secs_f64(env_or("TORTURE_MINUTES", 0.25)? * 60.0),
         options: ClusterOptions {
@@ -129,6 +130,20 @@ async fn bridges_lose_nothing() -> Result<()> {
             .filter(|fault| !fault.needs_small_disks())
             .collect(),
         required: Vec::new(),
-    };
-    bridges::run(&plan).await
+    })
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn bridges_lose_nothing() -> Result<()> {
+    bridges::run(&linked_plan()?).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_hub_and_its_leaf_lose_nothing() -> Result<()> {
+    leaves::run(&linked_plan()?, leaves::Role::Hub).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_leaf_and_its_hub_lose_nothing() -> Result<()> {
+    leaves::run(&linked_plan()?, leaves::Role::Leaf).await
 }

@@ -19,7 +19,8 @@ use crate::torture::damage::Damage;
 use crate::torture::net::Network;
 
 /// Each node's listeners and their ports.
-const PORTS: [(&str, u16); 6] = [
+const PORTS: [(&str, u16); 7] = [
+    ("leaf", 7422),
     ("cluster", 6222),
     ("nats", 4222),
     ("mqtt", 1883),
@@ -27,6 +28,9 @@ const PORTS: [(&str, u16); 6] = [
     ("stomp", 61613),
     ("kafka", 9092),
 ];
+
+/// In the settings, this stands for the keys of each node's leaf listener.
+pub const LEAF_LISTENER: &str = "LEAF_LISTENER";
 
 /// Users: `sys` can query the cluster status, and `a` runs the workloads.
 const USERS: &str = "auth:
@@ -108,9 +112,13 @@ impl Nodes {
             }
             let store = launch.dir().join("store");
             let config = launch.dir().join("mainstem.yaml");
-            std::fs::write(&config, &settings)?;
+            let leaf = format!("host: {}, port: {}", ports["leaf"].ip(), ports["leaf"].port());
+            std::fs::write(&config, settings.replace(LEAF_LISTENER, &leaf))?;
             let mut launch = launch.arg("--data-dir").arg(store).arg("--config").arg(config);
-            for (front, address) in ports.iter().filter(|(name, _)| **name != "cluster") {
+            for (front, address) in ports
+                .iter()
+                .filter(|(name, _)| !matches!(**name, "cluster" | "leaf"))
+            {
                 let host = address.ip().to_string();
                 let port = address.port().to_string();
                 launch = launch.args([format!("--{front}-host"), host, format!("--{front}-port"), port]);

@@ -1,9 +1,13 @@
 //! Ack subjects of deliveries, and the acknowledgement payloads sent to them.
 //!
-//! Deliveries carry `$JS.ACK.<stream>.<consumer>.<delivered>.<stream seq>.<consumer seq>.<timestamp ns>.<pending>`. The newer
-//! form, with a leading domain and account hash and optional trailing tokens, is also accepted.
+//! Deliveries carry `$JS.ACK.<stream>.<consumer>.<delivered>.<stream seq>.<consumer seq>.<timestamp ns>.<pending>`. The long
+//! form has a leading domain and account hash, and optional trailing tokens. It is used wherever the other side of a leaf link
+//! could take an acknowledgement for its own.
 
 use bytes::Bytes;
+use mainstem_core::account::Account;
+use mainstem_core::domain::{self, Domain};
+use mainstem_routing::sources::digest;
 use mainstem_streams::{Ack, AckKind, ConsumerRef, Delivery};
 use mainstem_text::duration;
 
@@ -52,6 +56,22 @@ impl<'a> AckSubject<'a> {
     }
 }
 
+/// Converts an acknowledgement or flow control subject to the long form, if it is given to a subscriber of `to` behind a link, or
+/// the other side has a consumer of the same name.
+pub(crate) fn qualify(domain: &Domain, account: &Account, to: &[u8], short: &[u8]) -> Option<Vec<u8>> {
+    if !domain::is_linked(account, to) && !domain::is_linked(account, short) {
+        return None;
+    }
+    let tokens: Vec<_> = short.splitn(3, |byte| *byte == b'.').collect();
+    let (rest, prefix) = tokens.split_last()?;
+    let hash = digest(&account.name);
+    Some(
+        [prefix, &[domain.token().as_bytes(), hash.as_bytes(), rest][..]]
+            .concat()
+            .join(&b'.'),
+    )
+}
+
 /// Builds the ack subjects of one consumer's deliveries in a reused buffer.
 pub(crate) struct AckSubjectBuilder {
     subject: Vec<u8>,
@@ -75,6 +95,14 @@ impl AckSubjectBuilder {
             prefix_len: subject.len(),
             subject,
             time: (0, b".0".to_vec()),
+        }
+    }
+
+    /// Switches to the long form if [`qualify`] does so for this delivery.
+    pub(crate) fn qualify(&mut self, domain: &Domain, account: &Account, to: &[u8], delivery: &Delivery<'_>) {
+        if let Some(long) = qualify(domain, account, to, self.build(delivery)) {
+            self.prefix_len += long.len() - self.subject.len();
+            self.subject = long;
         }
     }
 

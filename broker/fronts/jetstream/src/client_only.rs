@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 
 use mainstem_core::account::Account;
-use mainstem_core::{Node, Run, Source, Tap, TapId};
+use mainstem_core::{Node, Run, Source, Tap, TapId, domain};
 use mainstem_streams::command::StreamId;
 use mainstem_streams::{CapturedSubjects, ClientOnlyNode};
 use parking_lot::Mutex;
@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use super::attribution::AttributedRun;
 use super::subject::is_admin_route;
 use super::tap::{CLIENT_ONLY_CHANNEL, FLOW_CONTROL_FILTER};
-use super::{ack, status};
+use super::{ack, is_domain_api_subject, status};
 use crate::FrontContext;
 
 /// Subjects to forward: the API under any domain, and the reply subjects of deliveries and transfers.
@@ -131,7 +131,13 @@ struct ForwardingTap {
 
 impl Tap for ForwardingTap {
     fn responds(&self, run: &Run<'_>) -> bool {
-        !is_admin_route(run.subject)
+        let is_foreign = || {
+            let is_addressed = domain::is_reply(run.subject) || is_domain_api_subject(run.subject);
+            run.subject.starts_with(b"$JS.")
+                && is_addressed
+                && self.node.domain.is_foreign(&self.account, run.subject)
+        };
+        !is_admin_route(run.subject) && !is_foreign()
     }
 
     fn sends_replies(&self) -> bool {
@@ -139,7 +145,7 @@ impl Tap for ForwardingTap {
     }
 
     fn take(&self, source: Source, run: &Run<'_>) {
-        if is_admin_route(run.subject) {
+        if !self.responds(run) {
             return;
         }
         let attributed = AttributedRun::new(source, run, || self.client_only.host_format_version());

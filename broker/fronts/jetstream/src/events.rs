@@ -24,9 +24,11 @@ const MIN_SHARED_BYTES: usize = 16 << 10;
 impl StreamEvents for JetStream {
     fn deliver(&self, to: &Target, consumer: &ConsumerRef, deliveries: &[Delivery<'_>]) -> DeliveryCapacity {
         let gate = self.gate(consumer);
-        let mut injection = Injection::new(&self.account(&to.account)).with_gate(gate);
+        let account = self.account(&to.account);
+        let mut injection = Injection::new(&account).with_gate(gate);
         let mut ack_subjects = ack::AckSubjectBuilder::for_consumer(consumer);
         if let Some(first) = deliveries.first() {
+            ack_subjects.qualify(&self.front.node.domain, &account, &to.subject, first);
             let copied_bytes = deliveries
                 .iter()
                 .map(body_bytes)
@@ -58,13 +60,14 @@ impl StreamEvents for JetStream {
         {
             return self.send_no_responders(&self.account(&to.account), requester, &to.subject);
         }
-        let flow_control = |id| flow_control_subject(consumer, id);
+        let account = self.account(&to.account);
+        let flow_control = |id| self.qualified(&account, &to.subject, flow_control_subject(consumer, id));
         let reply = match status {
             Status::FlowControl { id } => flow_control(*id),
             _ => String::new(),
         };
         let block = status::encode(status, flow_control);
-        let mut injection = Injection::new(&self.account(&to.account));
+        let mut injection = Injection::new(&account);
         injection.push(&to.subject, &to.subject, reply.as_bytes(), &block, b"");
         self.front.node.inject(injection);
     }
@@ -79,6 +82,13 @@ impl StreamEvents for JetStream {
 
     fn has_interest(&self, account: &str, subject: &[u8]) -> bool {
         self.account(account).has_interest(subject)
+    }
+
+    fn has_exact_interest(&self, account: &str, subject: &[u8]) -> bool {
+        let account = self.account(account);
+        let is_imported =
+            |(importer, subject): &(Arc<Account>, Vec<u8>)| importer.has_exact_interest(subject);
+        account.has_exact_interest(subject) || account.stream_hops(subject).iter().any(is_imported)
     }
 
     fn may_fire_schedule(&self, account: &str, owner: &str, headers: &[u8]) -> bool {
@@ -145,6 +155,7 @@ impl StreamEvents for JetStream {
             ConsumerInput::Pull(request) => attribution::forwarding_headers(self, &request.requester),
             ConsumerInput::Ack(ack) => attribution::forwarding_headers(self, &ack.requester),
         };
+        let account = self.account(consumer.stream().account());
         let (subject, reply, payload) = match input {
             ConsumerInput::Pull(request) => {
                 let payload = pull::write(&request);
@@ -152,14 +163,10 @@ impl StreamEvents for JetStream {
             }
             ConsumerInput::Ack(ack) => {
                 let payload = ack::format_payload(&ack.kind);
-                (
-                    ack::format_subject(consumer, &ack),
-                    ack.reply.unwrap_or_default(),
-                    payload,
-                )
+                let subject = self.qualified(&account, b"", ack::format_subject(consumer, &ack));
+                (subject, ack.reply.unwrap_or_default(), payload)
             }
         };
-        let account = self.account(consumer.stream().account());
         let mut injection = Injection::new(&account).deliver_to_taps().without_imports();
         let subject = subject.as_bytes();
         injection.push(subject, subject, &reply, &headers, payload.as_bytes());
@@ -179,6 +186,13 @@ impl StreamEvents for JetStream {
 }
 
 impl JetStream {
+    /// See [`ack::qualify`].
+    fn qualified(&self, account: &Account, to: &[u8], short: String) -> String {
+        let long = ack::qualify(&self.front.node.domain, account, to, short.as_bytes());
+        long.and_then(|long| String::from_utf8(long).ok())
+            .unwrap_or(short)
+    }
+
     fn gate(&self, consumer: &ConsumerRef) -> &Arc<BackpressureGate> {
         let mut hasher = foldhash::fast::FixedState::default().build_hasher();
         hasher.write_u64(consumer.stream().id().0);

@@ -180,6 +180,10 @@ fn permits(principal: &Principal, subject: &[u8], payload: &[u8], catalog: &impl
     if is_domain_api_subject(subject) && principal.denies_publish(&[PREFIX.as_bytes(), request].concat()) {
         return false;
     }
+    // A client's write to a bucket of this domain is checked under its new subject instead.
+    if mainstem_core::domain::is_local(request) && principal.denies_publish(request) {
+        return false;
+    }
     let op = std::str::from_utf8(request).ok().and_then(Op::parse);
     let Some((op, stream)) = op.and_then(|op| Some((op, op.stream()?))) else {
         return true;

@@ -427,11 +427,22 @@ pub(crate) struct AckTap {
 }
 
 impl Tap for AckTap {
+    fn responds(&self, run: &Run<'_>) -> bool {
+        !self
+            .jetstream
+            .front
+            .node
+            .domain
+            .is_foreign(&self.account, run.subject)
+    }
+
     fn take(&self, source: Source, run: &Run<'_>) {
-        let Some(streams) = self.jetstream.streams() else {
+        let Some(streams) = self.jetstream.streams().filter(|_| self.responds(run)) else {
             return;
         };
-        let stream = stream_of(run.subject).unwrap_or_default();
+        let subject = AckSubject::parse(run.subject);
+        let stream = subject.map(|subject| subject.stream);
+        let stream = stream.or_else(|| stream_of(run.subject)).unwrap_or_default();
         let location = streams.leader_location_by_name(&self.account.name, stream);
         let attributed = location
             .filter(|location| *location != LeaderLocation::Local)
@@ -449,7 +460,6 @@ impl Tap for AckTap {
             return self.handle_flow_control(&streams, run);
         }
         // If there is no leader, or it has just changed, the stream service holds the acknowledgement for the next one.
-        let subject = AckSubject::parse(run.subject);
         for entry in run.entries {
             if attribution::refuse_if_denied(&self.jetstream, &self.account, run, entry) {
                 continue;

@@ -140,6 +140,11 @@ impl StreamConfig {
         self.retention != "limits"
     }
 
+    /// The stream's sources and its mirror, in its own account and domain.
+    pub fn local_upstreams(&self) -> impl Iterator<Item = &StreamSource> {
+        self.upstreams().filter(|source| source.external.is_none())
+    }
+
     /// The stream's sources and its mirror.
     pub fn upstreams(&self) -> impl Iterator<Item = &StreamSource> {
         self.sources.iter().chain(&self.mirror)
@@ -166,6 +171,17 @@ pub struct StreamSource {
     pub consumer: Option<SourceConsumer>,
     #[serde(flatten)]
     pub other: Map<String, Value>,
+}
+
+impl StreamSource {
+    /// Whether a leaf link can reach the stream, as opposed to an import from another account.
+    pub fn is_in_domain(&self) -> bool {
+        let api = self
+            .external
+            .as_ref()
+            .and_then(|external| external["api"].as_str());
+        api.is_some_and(|api| matches!(api.split('.').collect::<Vec<_>>()[..], ["$JS", _, "API"]))
+    }
 }
 
 /// An existing consumer through which a source or a mirror reads.

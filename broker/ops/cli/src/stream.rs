@@ -322,6 +322,7 @@ fn build_config(create: &CreateStream) -> Result<Value> {
     let mut config = read_settings(create.config.as_deref())?;
     config.extend(limit_settings(&create.limits));
     let subjects = match &create.subjects[..] {
+        [] if config.get("mirror").is_some_and(Value::is_object) => Vec::new(),
         [] => vec![create.name.clone()],
         subjects => subjects.to_vec(),
     };

@@ -51,6 +51,11 @@ pub trait StreamEvents: Send + Sync + 'static {
     /// Whether the subject has a subscriber.
     fn has_interest(&self, account: &str, subject: &[u8]) -> bool;
 
+    /// Like [`has_interest`](Self::has_interest), but ignores subscriptions with wildcards.
+    fn has_exact_interest(&self, account: &str, subject: &[u8]) -> bool {
+        self.has_interest(account, subject)
+    }
+
     /// Whether the user who published a schedule may still use the target and the source in its headers.
     fn may_fire_schedule(&self, _account: &str, _owner: &str, _headers: &[u8]) -> bool {
         true

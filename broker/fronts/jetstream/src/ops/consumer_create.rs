@@ -1,6 +1,7 @@
 //! `CONSUMER.CREATE` in its three forms.
 
 use mainstem_core::subject::is_reserved;
+use mainstem_routing::sources::digest;
 use mainstem_streams::config;
 
 use super::Context;
@@ -34,12 +35,22 @@ pub(super) async fn create(
             "the deliver subject is reserved".to_owned(),
         ));
     }
+    if config.direct && config.sourcing && !config.name.is_empty() {
+        let origin = context.streams.config(context.account, stream);
+        adapt_to_origin(&mut config, origin.map(|origin| origin.retention));
+    }
     // An update keeps an existing pause. Copy it now, because a pause raises the required API level that is recorded next.
     if let Some(existing) = context
         .streams
         .consumer_config(context.account, stream, &config.name)
     {
         config.pause_until_ns = existing.pause_until_ns;
+        // A mirror or source names its current position, but its durable consumer has its own.
+        if config.sourcing && config.is_durable() {
+            config.deliver_policy = existing.deliver_policy;
+            config.opt_start_seq = existing.opt_start_seq;
+            config.opt_start_time_ns = existing.opt_start_time_ns;
+        }
     }
     version::set_consumer_api_level(&mut config);
     let info = context
@@ -47,6 +58,21 @@ pub(super) async fn create(
         .create_consumer(context.account, stream, config, action, pedantic)
         .await?;
     Ok(Some(ConsumerInfo::new(info, InfoDetail::WithVersions, now_ns())))
+}
+
+/// Another server's mirror or source always asks for the same ephemeral consumer. As in nats-server, an origin that removes
+/// acknowledged messages makes it durable, and any other gives each request a consumer of its own.
+fn adapt_to_origin(config: &mut config::ConsumerConfig, retention: Option<config::Retention>) {
+    if retention.is_none_or(|retention| retention == config::Retention::Limits) {
+        config.name = format!("{}-{}", config.name, digest(&config.deliver_subject)).into();
+        return;
+    }
+    config.direct = false;
+    config.durable = config.name.clone();
+    config.ack_policy = config::AckPolicy::FlowControl;
+    config.ack_wait_ns = 0;
+    config.max_deliver = 0;
+    config.inactive_threshold_ns = 0;
 }
 
 /// Takes the consumer's name from the subject, and checks that the configuration agrees with the subject.

@@ -251,8 +251,10 @@ pub(super) async fn check_complete(
 /// Whether the copy mirrors or sources the same streams as the original, and at least one.
 fn has_same_upstreams(original: &StreamConfig, copy: &StreamConfig) -> bool {
     let names = |config: &StreamConfig| {
-        let local = config.upstreams().filter(|source| source.external.is_none());
-        BTreeSet::from_iter(local.map(|source| source.name.clone()))
+        let copied = config
+            .upstreams()
+            .filter(|source| source.external.is_none() || source.is_in_domain());
+        BTreeSet::from_iter(copied.map(|source| source.name.clone()))
     };
     let upstreams = names(original);
     !upstreams.is_empty() && upstreams == names(copy)

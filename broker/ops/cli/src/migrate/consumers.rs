@@ -98,7 +98,7 @@ pub(super) async fn copy(
 /// Imports the holds (consumers that feed this stream) into upstream streams whose copies were completed before this stream
 /// existed on the target.
 pub(super) async fn copy_upstream_holds(task: &StreamTask<'_>, config: &StreamConfig) -> Result<()> {
-    for name in config.upstreams().map(|source| &source.name) {
+    for name in config.local_upstreams().map(|source| &source.name) {
         let copy = api::find(task.target, name).await?;
         let Some(copy) = copy.filter(|copy| is_complete(copy) && copy.config.removes_acknowledged()) else {
             continue;

@@ -104,6 +104,7 @@ impl<'a> Sources<'a> {
         let selection = fields.take(2).collect::<Vec<_>>().join(" ");
         let mut matching = self.sources.iter_mut().filter(|source| {
             name == Some(source.config.name.as_str())
+                && source.config.external.is_none()
                 && (selection.is_empty() || selection == source.selection)
         });
         if let (Some(source), None) = (matching.next(), matching.next()) {
@@ -127,6 +128,10 @@ impl<'a> Sources<'a> {
         let deleted = snapshot.info.state.last_seq - self.messages;
         let mut positions = Vec::new();
         for (index, source) in self.sources.iter().enumerate() {
+            // The target derives the position in another domain from the headers.
+            if source.config.external.is_some() {
+                continue;
+            }
             let Some(origin) = migration.snapshot(task.origin, &source.config.name).await? else {
                 continue;
             };

@@ -285,22 +285,27 @@ impl Migration<'_> {
         if let Some(replicas) = self.args.replicas {
             config.num_replicas = replicas.into();
         }
-        let mut is_local = |source: &StreamSource| {
-            if source.external.is_some() {
+        let mut is_kept = |source: &StreamSource| {
+            if source.is_in_domain() {
                 notes.push(format!(
-                    "the copy will not follow {}, which is in another account or domain; to follow another account, \
+                    "the copy follows {} in another domain once a leaf link reaches it, after the last message that it holds from there",
+                    quoted(&source.name)
+                ));
+            } else if source.external.is_some() {
+                notes.push(format!(
+                    "the copy will not follow {}, which is in another account; to follow it, \
                      import its JetStream API (docs/accounts.md), then add the source again or re-create the mirror",
                     quoted(&source.name)
                 ));
             }
-            source.external.is_none()
+            source.external.is_none() || source.is_in_domain()
         };
-        config.mirror = config.mirror.filter(&mut is_local);
+        config.mirror = config.mirror.filter(&mut is_kept);
         if config.mirror.is_none() {
             // Settings such as `mirror_direct` are valid only with a mirror.
             config.other.retain(|field, _| !field.starts_with("mirror"));
         }
-        config.sources.retain(is_local);
+        config.sources.retain(is_kept);
         config
     }
 }

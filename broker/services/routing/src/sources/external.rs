@@ -16,13 +16,28 @@ use super::rules::{self, API_PREFIX};
 /// Separates the account from a stream of another account, in the holder of a holding consumer. No stream name contains it.
 pub const ACCOUNT_SEPARATOR: char = '/';
 
+/// A source's prefixes, unless it has none or they name this node's own domain.
+pub(super) fn foreign<'a>(node: &Node, source: &'a StreamSource) -> Option<&'a ExternalStream> {
+    let external = source.external.as_ref()?;
+    (!node.domain.is_own_api(format!("{}.", external.api).as_bytes())).then_some(external)
+}
+
+/// Whether a source's origin can only be behind a leaf link, because no import of `account` takes its requests.
+pub(super) fn is_remote(node: &Node, account: &Account, source: &StreamSource) -> bool {
+    foreign(node, source).is_some_and(|ExternalStream { api, .. }| {
+        let mut requests = rules::consumer_requests(source).into_iter().flatten();
+        !requests.any(|request| account.imports_service(format!("{api}.{request}").as_bytes()))
+    })
+}
+
 /// The account of a source's origin, for a destination in `account`.
 pub(super) fn origin_account(
+    node: &Node,
     account: &Arc<Account>,
     config: &StreamConfig,
     source: &StreamSource,
 ) -> Result<Arc<Account>, FeedError> {
-    let Some(ExternalStream { api, deliver }) = &source.external else {
+    let Some(ExternalStream { api, deliver }) = foreign(node, source) else {
         return Ok(Arc::clone(account));
     };
     let exporters_of = |request: &String| {
@@ -108,7 +123,7 @@ pub(super) fn forms_cycle(
     source: &StreamSource,
 ) -> bool {
     let qualify_source = |account: &str, config: &StreamConfig, source: &StreamSource| {
-        let origin = origin_account(&node.accounts.get_or_create(account), config, source).ok()?;
+        let origin = origin_account(node, &node.accounts.get_or_create(account), config, source).ok()?;
         Some(StreamSource {
             name: qualified_name(&origin.name, &source.name).into(),
             external: None,
@@ -135,16 +150,15 @@ pub(super) fn forms_cycle(
 
 /// The origin's name in `Nats-Stream-Source`. As in nats-server, a digest of the API prefix tells external namesakes apart.
 pub(super) fn name_in_header(source: &StreamSource) -> String {
-    const DIGITS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
-    let mut name = source.name.to_string();
-    if let Some(external) = &source.external {
-        let digest = Sha256::digest(external.api.as_bytes());
-        name.push(':');
-        name.extend(
-            digest[..8]
-                .iter()
-                .map(|byte| char::from(DIGITS[usize::from(byte % 62)])),
-        );
+    match &source.external {
+        Some(external) => format!("{}:{}", source.name, digest(&external.api)),
+        None => source.name.to_string(),
     }
-    name
+}
+
+/// nats-server's digest of a name, in eight letters and digits.
+pub fn digest(name: &str) -> String {
+    const DIGITS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
+    let digit = |byte: &u8| char::from(DIGITS[usize::from(byte % 62)]);
+    Sha256::digest(name.as_bytes())[..8].iter().map(digit).collect()
 }

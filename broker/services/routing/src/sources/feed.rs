@@ -8,8 +8,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesOrdered;
 use mainstem_core::account::Account;
 use mainstem_core::auth::Principal;
-use mainstem_record::{Native, Record};
-use mainstem_streams::command::{Conditions, Cycle, ForwardingLink, Import, Publish, SourceSeq};
+use mainstem_streams::command::{Import, SourceSeq};
 use mainstem_streams::config::{AckPolicy, ConsumerConfig, Retention, StreamConfig, StreamSource};
 use mainstem_streams::machine::Trace;
 use mainstem_streams::matching::Filters;
@@ -17,18 +16,17 @@ use mainstem_streams::{Error, Format5, Format6, Leadership, StoreBatch, StoredMe
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 
+use super::copier::Copier;
 use super::{Service, external, position, rules};
 use crate::{Checkpoint, marks};
 
 /// Batches start small, because a nearly full destination refuses most of a large one after logging it.
-const MIN_BATCH: usize = 4;
+pub(super) const MIN_BATCH: usize = 4;
 const MAX_BATCH: usize = 1024;
 const MAX_IN_FLIGHT: usize = 8;
-const MIN_BACKOFF: Duration = Duration::from_millis(20);
-const MAX_BACKOFF: Duration = Duration::from_secs(1);
-const LOG_INTERVAL: Duration = Duration::from_secs(60);
-/// Upper bound on a stream's accounted size per message, beyond its subject, headers and payload.
-const MESSAGE_OVERHEAD_BYTES: usize = 34;
+pub(super) const MIN_BACKOFF: Duration = Duration::from_millis(20);
+pub(super) const MAX_BACKOFF: Duration = Duration::from_secs(1);
+pub(super) const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug, thiserror::Error)]
 pub(super) enum FeedError {
@@ -38,9 +36,17 @@ pub(super) enum FeedError {
     Paused(&'static str),
     #[error("{0}")]
     NotImported(String),
+    #[error("no service import or leaf link leads from {0:?} to the origin")]
+    NotLinked(String),
+    #[error("the origin does not answer")]
+    NoAnswer,
+    #[error("the origin refused a consumer: {0:?}")]
+    Refused(String),
+    #[error("{0}")]
+    Interrupted(&'static str),
     #[error("it would form a cycle with streams of other accounts")]
     Cycle,
-    #[error("origins in other accounts need data format 6: upgrade all nodes first")]
+    #[error("origins in other accounts or domains need data format 6: upgrade all nodes first")]
     Format,
     #[error("consumer requires flow control ack policy")]
     AckPolicy,
@@ -74,15 +80,43 @@ pub(super) struct Feed {
 /// One copying attempt, which lasts until the first error. The next attempt resumes from the destination's position.
 struct CopyAttempt {
     format: Format5,
-    /// Set if the destination republishes into a cycle with the origin, and a full outbox has stopped the feed.
-    cycle: Option<Format6>,
-    owner: Option<Principal>,
+    copier: Copier,
     filters: Arc<Filters>,
     /// The origin's consumer for which copied messages are acknowledged.
     consumer: Option<String>,
     start_seq: u64,
-    /// The last message that was submitted.
-    previous: SourceSeq,
+}
+
+impl Service {
+    /// The user whose permissions apply to a source, if it has one.
+    pub(super) fn owner(
+        &self,
+        account: &Arc<Account>,
+        config: &StreamConfig,
+        source: &StreamSource,
+        consumes_origin: bool,
+    ) -> Result<Option<Principal>, FeedError> {
+        let Some(user) = config.owner() else {
+            return Ok(None);
+        };
+        let owner = self.sources.access.owner_principal(user, account, None);
+        owner
+            .filter(|owner| rules::may_request(owner, source, consumes_origin))
+            .map(Some)
+            .ok_or(FeedError::Forbidden)
+    }
+
+    /// Counts the messages that a destination can never store. Fails with the first other refusal.
+    pub(super) fn count_skipped(&self, destination: &StreamRef, refusals: Vec<Error>) -> Result<(), Error> {
+        for refusal in refusals {
+            if !refusal.is_skipped_when_forwarding() {
+                return Err(refusal);
+            }
+            let skipped = &self.sources.skipped;
+            skipped.record(destination.account(), Some(destination.name()), &refusal);
+        }
+        Ok(())
+    }
 }
 
 impl Feed {
@@ -178,14 +212,14 @@ impl Feed {
                     let permit = permit?;
                     let messages = tail.try_next(batch_size).await?;
                     self.check_current(streams)?;
-                    self.check_imports()?;
+                    self.check_imports(service)?;
                     self.clear_obsolete_mark(streams, &mut session, &messages).await?;
                     let mut batch = StoreBatch::new(&self.destination);
-                    let before = session.previous;
-                    stop = self.encode(&mut session, &messages, &mut batch).err();
-                    if session.previous != before {
+                    let before = session.copier.previous;
+                    stop = session.copier.encode(&messages, &mut batch).err();
+                    if session.copier.previous != before {
                         let stored = batch.store(session.format);
-                        let last = session.previous;
+                        let last = session.copier.previous;
                         in_flight.push_back(async move { (stored.await, last, permit) });
                     }
                     tokio::task::yield_now().await;
@@ -201,11 +235,12 @@ impl Feed {
         session: &mut CopyAttempt,
         messages: &[StoredMessage],
     ) -> Result<(), Error> {
-        let mark = session.previous;
+        let mark = session.copier.previous;
         let mut reused = messages.iter().take_while(|message| message.seq <= mark.seq);
         if reused.any(|message| message.timestamp_ns <= mark.stored_ns) {
             let source = rules::source_id(&self.source);
-            session.previous = marks::clear(streams, &self.origin, &self.destination, source, mark).await?;
+            session.copier.previous =
+                marks::clear(streams, &self.origin, &self.destination, source, mark).await?;
         }
         Ok(())
     }
@@ -224,11 +259,12 @@ impl Feed {
     }
 
     /// Checks that the imports still lead to an external origin, and allow what the feed does there.
-    fn check_imports(&self) -> Result<(), FeedError> {
-        if self.source.external.is_none() {
+    fn check_imports(&self, service: &Service) -> Result<(), FeedError> {
+        let node = &service.sources.node;
+        if external::foreign(node, &self.source).is_none() {
             return Ok(());
         }
-        let exporter = external::origin_account(&self.account, &self.config, &self.source)?;
+        let exporter = external::origin_account(node, &self.account, &self.config, &self.source)?;
         if *exporter.name != **self.origin.account() {
             return Err(Error::NotAvailable.into());
         }
@@ -240,17 +276,6 @@ impl Feed {
 
     fn consumes_origin(&self) -> bool {
         self.origin_config.retention != Retention::Limits
-    }
-
-    fn owner(&self, service: &Service) -> Result<Option<Principal>, FeedError> {
-        let Some(user) = self.config.owner() else {
-            return Ok(None);
-        };
-        let owner = service.sources.access.owner_principal(user, &self.account, None);
-        owner
-            .filter(|owner| rules::may_request(owner, &self.source, self.consumes_origin()))
-            .map(Some)
-            .ok_or(FeedError::Forbidden)
     }
 
     async fn start_session(
@@ -266,8 +291,8 @@ impl Feed {
         if self.config.is_importing() || self.origin_config.is_importing() {
             return Err(FeedError::Paused("a migration is in progress"));
         }
-        let owner = self.owner(service)?;
-        self.check_imports()?;
+        let owner = service.owner(&self.account, &self.config, &self.source, self.consumes_origin())?;
+        self.check_imports(service)?;
         if self.source.external.is_some() {
             streams.require_format_6().await?.ok_or(FeedError::Format)?;
         }
@@ -339,12 +364,18 @@ impl Feed {
             .send_modify(|state| state.backlog = Some((Arc::clone(&filters), start_seq)));
         Ok(CopyAttempt {
             format,
-            cycle: self.detect_cycle(streams).await?,
-            owner,
+            copier: Copier {
+                config: Arc::clone(&self.config),
+                source: self.source.clone(),
+                owner,
+                cycle: self.detect_cycle(streams).await?,
+                consumes_origin: self.consumes_origin(),
+                crosses_accounts: self.origin.account() != self.destination.account(),
+                previous,
+            },
             filters,
             consumer,
             start_seq,
-            previous,
         })
     }
 
@@ -403,106 +434,6 @@ impl Feed {
         Ok(start_seq.max(streams.bounds(account, name)?.start_seq).max(1))
     }
 
-    /// Adds copies of `messages` to `batch`. Stops with an error at the first message that must not be copied.
-    fn encode(
-        &self,
-        session: &mut CopyAttempt,
-        messages: &[StoredMessage],
-        batch: &mut StoreBatch,
-    ) -> Result<(), FeedError> {
-        let source = rules::source_id(&self.source);
-        let selection = rules::format_selection(&self.source);
-        let is_mirror = self.config.mirror.is_some();
-        let name = external::name_in_header(&self.source);
-        for message in messages {
-            if session
-                .owner
-                .as_ref()
-                .is_some_and(|owner| !owner.may_read_stored(&message.subject))
-            {
-                return Err(FeedError::Forbidden);
-            }
-            let seq = message.seq;
-            let stored_ns = message.timestamp_ns;
-            let previous = session.previous;
-            let origin = (!is_mirror).then(|| {
-                [
-                    format!("{name} {seq} {selection} ").as_bytes(),
-                    &message.subject[..],
-                ]
-                .concat()
-            });
-            let subject = rules::transformed_subject(
-                &self.config,
-                &self.source,
-                session.owner.as_ref(),
-                &message.subject,
-            );
-            let crossed = self
-                .source
-                .external
-                .as_ref()
-                .and_then(|_| mainstem_message::crossing::for_stream(&message.headers));
-            let headers =
-                rules::rewrite_headers(crossed.as_deref().unwrap_or(&message.headers), origin.as_deref());
-            let properties = if headers.len() > usize::from(u16::MAX) {
-                Native::LONG_HEADERS
-            } else {
-                &[]
-            };
-            let native = Native {
-                subject: &subject,
-                headers: &headers,
-                properties,
-                payload: &message.payload,
-                ..Native::default()
-            };
-            // Stall instead of skipping an oversized message: the origin would then delete the only copy.
-            if self.consumes_origin() && !self.fits(&native) {
-                return Err(FeedError::TooLarge(seq));
-            }
-            let conditions = Conditions {
-                cycle: session.cycle.map_or(Cycle::None, |format| {
-                    Cycle::classify(format, &self.config.name, &message.headers)
-                }),
-                ..rules::conditions(&self.config, &message.headers)
-            };
-            let record = Record::Native(native);
-            session.previous = SourceSeq { seq, stored_ns };
-            if is_mirror {
-                batch.push(&Import {
-                    is_mirror,
-                    previous: previous.seq,
-                    seq,
-                    timestamp_ns: stored_ns,
-                    conditions,
-                    record: Some(record),
-                });
-            } else {
-                let link = Some(ForwardingLink {
-                    source,
-                    previous,
-                    seq: session.previous,
-                });
-                batch.push(&Publish {
-                    conditions: Conditions { link, ..conditions },
-                    record,
-                });
-            }
-        }
-        Ok(())
-    }
-
-    fn fits(&self, message: &Native<'_>) -> bool {
-        let is_within = |bytes: usize, limit: i64| limit <= 0 || bytes as i64 <= limit;
-        let bytes = message.headers.len() + message.payload.len();
-        is_within(bytes, self.config.max_msg_size.into())
-            && is_within(
-                bytes + message.subject.len() + MESSAGE_OVERHEAD_BYTES,
-                self.config.max_bytes,
-            )
-    }
-
     async fn complete_batch(
         &self,
         service: &Service,
@@ -510,15 +441,7 @@ impl Feed {
         refusals: Result<Vec<Error>, Error>,
         last: SourceSeq,
     ) -> Result<(), Error> {
-        for refusal in refusals? {
-            if !refusal.is_skipped_when_forwarding() {
-                return Err(refusal);
-            }
-            service
-                .sources
-                .skipped
-                .record(self.destination.account(), Some(&self.config.name), &refusal);
-        }
+        service.count_skipped(&self.destination, refusals?)?;
         self.state.send_replace(FeedState {
             backlog: Some((Arc::clone(&session.filters), last.seq + 1)),
             fault: None,

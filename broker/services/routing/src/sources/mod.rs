@@ -1,9 +1,11 @@
 //! Mirrors and sources. As with `mainstem.to`, a task on the origin's leader (a *feed*) forwards committed messages, each
 //! linked to its predecessor. The position is the destination's own mark or last sequence, so it is harmless if two nodes
-//! forward at once.
+//! forward at once. An origin behind a leaf link is read from the destination's leader instead (`remote`).
 
+mod copier;
 mod external;
 mod feed;
+mod remote;
 mod rewind;
 mod rules;
 mod status;
@@ -24,8 +26,9 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::AbortHandle;
 
-pub use self::external::ACCOUNT_SEPARATOR;
+pub use self::external::{ACCOUNT_SEPARATOR, digest};
 use self::feed::Feed;
+use self::remote::RemoteFeed;
 pub use self::rewind::rewind_added_sources;
 pub(crate) use self::rules::{conditions, pseudo_source};
 pub use self::rules::{filters, hold_name, imported_conditions, may_request, source_id};
@@ -34,10 +37,12 @@ use crate::failures::Failures;
 
 /// Maximum batches in flight per node, of about 512 KiB each.
 const MAX_NODE_BATCHES: usize = 128;
+/// Maximum bytes per node that have arrived over leaf links and wait to be stored.
+const MAX_RECEIVED_BYTES: usize = 256 << 20;
 
 type Destination = (StreamRef, Arc<StreamConfig>);
 /// Keyed by destination and [`source_id`].
-type Feeds = HashMap<(StreamId, StreamId), Arc<Feed>>;
+type Feeds<F = Feed> = HashMap<(StreamId, StreamId), Arc<F>>;
 
 /// A node's mirrors and sources. It is created before the stream service starts, to learn of the existing ones.
 pub struct Sources {
@@ -47,7 +52,10 @@ pub struct Sources {
     changed: Notify,
     holds_changed: Notify,
     feeds: watch::Sender<Feeds>,
+    remote_feeds: watch::Sender<Feeds<RemoteFeed>>,
     batches: Semaphore,
+    /// One permit for each byte that has arrived over a leaf link and is not stored yet.
+    received: Arc<Semaphore>,
     skipped: Failures,
     running: Mutex<Option<(Arc<Service>, AbortHandle)>>,
 }
@@ -75,7 +83,9 @@ impl Sources {
             changed: Notify::new(),
             holds_changed: Notify::new(),
             feeds: watch::Sender::default(),
+            remote_feeds: watch::Sender::default(),
             batches: Semaphore::new(MAX_NODE_BATCHES),
+            received: Arc::new(Semaphore::new(MAX_RECEIVED_BYTES)),
             skipped: Failures::default(),
             running: Mutex::default(),
         })
@@ -99,6 +109,7 @@ impl Sources {
         // Break a reference cycle: stream handles keep the event handler alive, which owns `self`.
         self.destinations.lock().clear();
         self.feeds.send_replace(Feeds::default());
+        self.remote_feeds.send_replace(Feeds::default());
     }
 
     /// Updates the set of mirroring and sourcing streams after a stream was created, changed or deleted (`config` is `None`),

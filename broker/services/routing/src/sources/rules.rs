@@ -11,6 +11,7 @@ use super::external;
 
 pub(super) const API_PREFIX: &str = "$JS.API";
 const SOURCE_HEADER: &str = "Nats-Stream-Source";
+const MAX_CLOCK_SKEW_NS: u64 = 30_000_000_000;
 const EMPTY_HEADERS: &[u8] = b"NATS/1.0\r\n\r\n";
 
 /// The filters on the origin; none selects everything.
@@ -182,7 +183,10 @@ pub fn imported_conditions<'a>(config: &StreamConfig, block: &'a [u8], stored_ns
                 && (selected.is_empty() || selected == format_selection(source))
         };
         let mut matching = config.sources.iter().filter(is_match);
-        let source = source_id(matching.next().filter(|_| matching.next().is_none())?);
+        let source = matching.next().filter(|_| matching.next().is_none())?;
+        // The time must not be before the origin's own, and another domain has another clock.
+        let stored_ns = stored_ns + source.external.as_ref().map_or(0, |_| MAX_CLOCK_SKEW_NS);
+        let source = source_id(source);
         Some(ForwardingLink {
             source,
             previous: SourceSeq::default(),

@@ -39,7 +39,8 @@ impl Sources {
             let own = self.node.accounts.get_or_create(stream.account());
             let mut namesakes = config.origins().filter(|source| *source.name == *origin);
             namesakes.any(|source| {
-                external::origin_account(&own, config, source).is_ok_and(|found| found.name == account)
+                external::origin_account(&self.node, &own, config, source)
+                    .is_ok_and(|found| found.name == account)
             })
         };
         let fed: Vec<_> = self
@@ -77,7 +78,7 @@ impl Sources {
     }
 }
 
-fn error_status(fault: &FeedError) -> Status {
+pub(super) fn error_status(fault: &FeedError) -> Status {
     let problem = match fault {
         FeedError::Streams(Error::StreamNotFound) => Problem::StreamNotFound,
         FeedError::Streams(Error::ConsumerNotFound) => Problem::ConsumerNotFound,
@@ -148,7 +149,12 @@ impl Service {
     ) -> Result<Status, Error> {
         let config = self.streams.config(destination.account(), destination.name());
         let config = config.ok_or(Error::StreamNotFound)?;
-        let origin = match self.find_origin(destination, &config, source) {
+        let node = &self.sources.node;
+        let is_remote =
+            external::is_remote(node, &node.accounts.get_or_create(destination.account()), source);
+        // The feed runs on the leader of this stream.
+        let host = match self.find_origin(destination, &config, source) {
+            _ if is_remote => destination.clone(),
             Ok(origin) => origin,
             Err(FeedError::Streams(error)) => return Err(error),
             Err(fault) => return Ok(error_status(&fault)),
@@ -162,7 +168,7 @@ impl Service {
             source: source_id(source).0,
             restart,
         };
-        match call_leader(&self.streams, &origin, &request).await? {
+        match call_leader(&self.streams, &host, &request).await? {
             Some(status) => Ok(status),
             None => Arc::clone(self)
                 .handle_status_request(request)
@@ -186,7 +192,13 @@ impl Service {
             }
             self.describe(&feed).await
         };
-        timeout(STATUS_TIMEOUT, response).await.ok()?
+        let either = async {
+            tokio::select! {
+                status = response => status,
+                status = self.describe_remote(key) => status,
+            }
+        };
+        timeout(STATUS_TIMEOUT, either).await.ok()?
     }
 
     async fn describe(&self, feed: &Feed) -> Option<Status> {

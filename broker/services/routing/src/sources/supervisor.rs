@@ -12,6 +12,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
 
 use super::feed::{Feed, FeedError};
+use super::remote::RemoteFeeds;
 use super::{ACCOUNT_SEPARATOR, Destination, Feeds, Service, external, rules};
 
 /// Delay between two passes of the supervisor, because stream changes come in bursts.
@@ -30,6 +31,7 @@ impl Service {
         let mut tasks = JoinSet::new();
         let mut running: HashMap<_, (Arc<Feed>, AbortHandle)> = HashMap::default();
         let mut volatile = HashMap::default();
+        let mut remote = RemoteFeeds::default();
         loop {
             let mut obsolete = std::mem::take(&mut running);
             let led = std::mem::take(&mut volatile);
@@ -82,6 +84,7 @@ impl Service {
                 .map(|(key, (feed, _))| (*key, Arc::clone(feed)))
                 .collect();
             self.sources.feeds.send_replace(feeds);
+            remote.update(self, &destinations);
             sleep(DEBOUNCE).await;
             tokio::select! {
                 () = self.sources.changed.notified() => {}
@@ -109,7 +112,7 @@ impl Service {
         source: &StreamSource,
     ) -> Result<StreamRef, FeedError> {
         let account = self.sources.node.accounts.get_or_create(destination.account());
-        let account = external::origin_account(&account, config, source)?;
+        let account = external::origin_account(&self.sources.node, &account, config, source)?;
         Ok(self.streams.find(&account.name, &source.name)?)
     }
 

@@ -197,7 +197,7 @@ impl Streams {
         account: &str,
         replica: &Replica,
         record: &StreamRecord,
-        config: ConsumerConfig,
+        mut config: ConsumerConfig,
         scanned_seq: Option<u64>,
     ) -> Result<(StreamId, ConsumerId), Error> {
         if config.holder().is_some() {
@@ -205,6 +205,14 @@ impl Streams {
         }
         self.check_consumer_count(account, replica, record)?;
         let handle = self.registry.by_id(record.id).ok_or(Error::StreamNotFound)?;
+        // A work queue takes only consumers of all its messages, but another server's mirror or source may start anywhere.
+        let requested =
+            (config.sourcing && record.config.retention == Retention::WorkQueue).then(|| config.clone());
+        if requested.is_some() {
+            config.deliver_policy = DeliverPolicy::All;
+            config.opt_start_seq = 0;
+            config.opt_start_time_ns = None;
+        }
         let query = |view: &mut View| {
             let stream = view.stream(record.id).ok_or(Error::StreamNotFound)?;
             stream.check_new_consumer(&config)?;
@@ -213,7 +221,7 @@ impl Streams {
                 Some(seq) if config.deliver_policy == DeliverPolicy::Last => {
                     Scan::Done(seq.max(stream.first_seq))
                 }
-                _ => start_sequence(view, record.id, &config)?,
+                _ => start_sequence(view, record.id, requested.as_ref().unwrap_or(&config))?,
             };
             Ok((start, highest))
         };
@@ -391,6 +399,8 @@ fn start_sequence(view: &mut View, id: StreamId, config: &ConsumerConfig) -> Res
     let start = match config.deliver_policy {
         DeliverPolicy::All => first,
         DeliverPolicy::New => last + 1,
+        // As in nats-server, this tells a mirror that its origin is behind it.
+        DeliverPolicy::ByStartSequence if config.direct => config.opt_start_seq.min(last + 1),
         DeliverPolicy::ByStartSequence => config.opt_start_seq,
         DeliverPolicy::ByStartTime => {
             let start_ns = config.opt_start_time_ns.unwrap_or(0).max(0) as u64;

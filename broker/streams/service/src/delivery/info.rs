@@ -163,7 +163,7 @@ impl ConsumerEngine {
             .consumers
             .get(&key)
             .and_then(|consumer| consumer.push.as_ref());
-        push.is_some_and(|push| self.parts.events.has_interest(&push.to.account, &push.to.subject))
+        push.is_some_and(|push| push.has_subscriber(&*self.parts.events))
     }
 
     /// Applies a stream's updated configuration to its active consumers.

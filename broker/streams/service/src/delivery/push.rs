@@ -1,6 +1,9 @@
 //! State of push consumers: subscriber interest, permissions and flow control.
 
+use std::time::Duration;
+
 use mainstem_core::auth::Reader;
+use tokio::time::Instant;
 
 use super::subscription_waiters::WaitGuard;
 use crate::config::ConsumerConfig;
@@ -12,6 +15,12 @@ const MAX_WINDOW_BYTES: u64 = 32 << 20;
 
 /// Initial flow control window. Each response doubles it.
 const INITIAL_WINDOW_BYTES: u64 = MAX_WINDOW_BYTES / 16;
+
+/// Bounds on the window of another server's mirror or source, which shares a leaf link with others. It follows the time that
+/// responses take, so that a slow link queues about that much, however many backlogs it carries.
+const MIN_COPY_WINDOW_BYTES: u64 = 64 << 10;
+const MAX_COPY_WINDOW_BYTES: u64 = 8 << 20;
+const COPY_DELAY: Duration = Duration::from_secs(1);
 
 /// First interval between checks for a subscriber. It doubles up to `IDLE_CHECK_INTERVAL_NS` without a subscriber, or
 /// `ACTIVE_CHECK_INTERVAL_NS` with one.
@@ -29,6 +38,8 @@ pub(super) struct Push {
     /// Whether the deliver subject has a subscriber.
     pub(super) active: bool,
     is_denied: bool,
+    /// The subscriber is another server's mirror or source.
+    is_copying: bool,
     /// Read permissions of the deliver subject's subscribers, from [`StreamEvents::authorize_push`].
     readers: Vec<Reader>,
     /// The subject of the next message, if one of `readers` may not read it.
@@ -51,21 +62,38 @@ pub(super) struct FlowControl {
     /// ID of the outstanding request, and the bytes that its response will cover.
     outstanding: Option<(u64, u64)>,
     last_id: u64,
+    /// For a mirror or source, the time of the last request.
+    requested: Option<Instant>,
 }
 
 impl Push {
-    pub(super) fn new(to: Target, flow_control: bool, now_ns: u64) -> Self {
+    pub(super) fn new(to: Target, config: &ConsumerConfig, now_ns: u64) -> Self {
+        let is_copying = config.direct || config.sourcing;
         Self {
             to,
             active: false,
             is_denied: false,
+            is_copying,
             readers: Vec::new(),
             denied_subject: None,
             next_check_ns: now_ns,
             check_interval_ns: INITIAL_CHECK_INTERVAL_NS,
             wait_guard: None,
-            flow: flow_control.then(FlowControl::new),
+            flow: config.flow_control.then(if is_copying {
+                FlowControl::for_copy
+            } else {
+                FlowControl::new
+            }),
             next_heartbeat_ns: None,
+        }
+    }
+
+    /// A mirror or source subscribes only once its consumer exists, and would miss what a wildcard subscription drew before.
+    pub(super) fn has_subscriber(&self, events: &dyn StreamEvents) -> bool {
+        if self.is_copying {
+            events.has_exact_interest(&self.to.account, &self.to.subject)
+        } else {
+            events.has_interest(&self.to.account, &self.to.subject)
         }
     }
 
@@ -160,6 +188,15 @@ impl FlowControl {
             unconfirmed_bytes: 0,
             outstanding: None,
             last_id: 0,
+            requested: None,
+        }
+    }
+
+    fn for_copy() -> Self {
+        Self {
+            window: MIN_COPY_WINDOW_BYTES,
+            requested: Some(Instant::now()),
+            ..Self::new()
         }
     }
 
@@ -188,6 +225,7 @@ impl FlowControl {
 
     fn new_request(&mut self) -> u64 {
         self.last_id += 1;
+        self.requested = self.requested.map(|_| Instant::now());
         self.outstanding = Some((self.last_id, self.unconfirmed_bytes));
         self.last_id
     }
@@ -197,8 +235,16 @@ impl FlowControl {
         let Some((_, bytes)) = self.outstanding.take_if(|(outstanding, _)| *outstanding == id) else {
             return false;
         };
-        self.window = (self.window * 2).min(MAX_WINDOW_BYTES);
         self.unconfirmed_bytes = self.unconfirmed_bytes.saturating_sub(bytes);
+        self.window = match self.requested.map(|requested| requested.elapsed()) {
+            None => (self.window * 2).min(MAX_WINDOW_BYTES),
+            Some(delay) if delay < COPY_DELAY / 2 => (self.window * 2).min(MAX_COPY_WINDOW_BYTES),
+            Some(delay) if delay < COPY_DELAY => self.window,
+            // A stall without an outstanding request would never end.
+            Some(_) => (self.window / 2)
+                .max(MIN_COPY_WINDOW_BYTES)
+                .max(self.unconfirmed_bytes),
+        };
         true
     }
 }
@@ -220,6 +266,22 @@ mod tests {
         assert_eq!(flow.window, 2 * INITIAL_WINDOW_BYTES);
         assert_eq!(flow.on_sent(INITIAL_WINDOW_BYTES + 1), Some(2));
         assert_eq!(flow.on_sent(1), None);
+    }
+
+    #[test]
+    fn the_window_of_a_copy_follows_the_delay_of_its_responses() {
+        let mut flow = FlowControl::for_copy();
+        for (delay, window) in [
+            (Duration::ZERO, MAX_COPY_WINDOW_BYTES),
+            (COPY_DELAY, MIN_COPY_WINDOW_BYTES),
+        ] {
+            for _ in 0..10 {
+                let id = flow.on_sent(flow.capacity()).unwrap();
+                flow.requested = Instant::now().checked_sub(delay);
+                assert!(flow.on_response(id) && !flow.is_stalled());
+            }
+            assert_eq!(flow.window, window);
+        }
     }
 
     #[test]

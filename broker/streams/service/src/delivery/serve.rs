@@ -67,7 +67,7 @@ impl ConsumerEngine {
         match &mut consumer.push {
             Some(push) => {
                 let was_active = push.active;
-                if was_active && !events.has_interest(&push.to.account, &push.to.subject) {
+                if was_active && !push.has_subscriber(&**events) {
                     push.record_interest(false, self.now_ns, consumers);
                 }
                 push.may_deliver() && push.authorize(&**events, &consumer.handle, &consumer.config)

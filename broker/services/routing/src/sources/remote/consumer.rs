@@ -1,0 +1,228 @@
+//! A push consumer of an origin behind a link. It yields the origin's messages without gaps, or fails.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use mainstem_core::domain;
+use mainstem_record::headers::{self, Builder};
+use mainstem_streams::command::SourceSeq;
+use mainstem_streams::{Error, StoredMessage};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::timeout;
+
+use super::RemoteFeed;
+use super::api::{self, Created, Delivery, Start};
+use super::inbox::{Channel, Frame, Inbox};
+use crate::sources::Sources;
+use crate::sources::feed::FeedError;
+
+const MAX_BATCH_BYTES: usize = 1 << 20;
+/// The unit of waiting. The origin sends a heartbeat in each idle one.
+const TICK: Duration = Duration::from_secs(1);
+/// Silence after which the origin is asked about the consumer. The response queues behind whatever a slow link still carries, so
+/// only if it comes first has the consumer stopped.
+const PROBE_TICKS: u32 = 2;
+const MAX_SILENT_TICKS: u32 = 60;
+const GAP: FeedError = FeedError::Interrupted("messages were lost on the link");
+
+/// What arrived up to a size limit, a control message or a pause.
+#[derive(Default)]
+pub(super) struct Batch {
+    pub(super) messages: Vec<StoredMessage>,
+    /// The subject of a flow control request, to be answered once the messages are stored.
+    flow_control: Option<Bytes>,
+    permit: Option<OwnedSemaphorePermit>,
+}
+
+pub(super) struct Consumer<'a> {
+    feed: &'a RemoteFeed,
+    inbox: Inbox,
+    reply: String,
+    pub(super) info: Created,
+    consumer_seq: u64,
+    stream_seq: u64,
+    /// The number of messages that the origin had left at its last delivery.
+    pub(super) pending: u64,
+    peeked: Option<Batch>,
+    /// An error that follows the last batch.
+    fault: Option<FeedError>,
+    is_subscribed: bool,
+}
+
+impl<'a> Consumer<'a> {
+    /// Creates or resets the consumer. It delivers nothing until it is read.
+    pub(super) async fn open(
+        feed: &'a RemoteFeed,
+        sources: &Sources,
+        start: Start,
+        patience_ticks: u32,
+    ) -> Result<Self, FeedError> {
+        let inbox = Inbox::new(&sources.node, &feed.account, &sources.received);
+        let reply = api::reply_subject();
+        inbox.subscribe(Channel::Responses, &reply).await?;
+        let call = |subject, body| call(feed, &inbox, (subject, &reply, body), patience_ticks);
+        let mut info = call(feed.open_subject(), feed.open_request(start)).await;
+        // nats-server does not change a deliver subject while any subscription matches it, so continue with the old one.
+        if matches!(info, Err(FeedError::Streams(Error::ConsumerNameInUse))) {
+            info = call(feed.consumer_subject("RESET", &feed.consumer_name), Vec::new()).await;
+        }
+        let info = info?;
+        if feed.source.consumer.is_some() && !info.is_durable {
+            return Err(FeedError::AckPolicy);
+        }
+        Ok(Self {
+            feed,
+            inbox,
+            reply,
+            pending: info.pending,
+            info,
+            consumer_seq: 0,
+            stream_seq: 0,
+            peeked: None,
+            fault: None,
+            is_subscribed: false,
+        })
+    }
+
+    /// Whether the first message is this one. It stays unread.
+    pub(super) async fn starts_with(&mut self, position: SourceSeq) -> Result<bool, FeedError> {
+        if self.info.pending == 0 {
+            return Ok(false);
+        }
+        let batch = self.next().await?;
+        let first = self.peeked.insert(batch).messages.first();
+        Ok(first.is_some_and(|first| super::position_of(first) == position))
+    }
+
+    /// Waits for messages or a heartbeat.
+    pub(super) async fn next(&mut self) -> Result<Batch, FeedError> {
+        if let Some(batch) = self.peeked.take() {
+            return Ok(batch);
+        }
+        if let Some(fault) = self.fault.take() {
+            return Err(fault);
+        }
+        if !std::mem::replace(&mut self.is_subscribed, true) {
+            let named = self.feed.source.consumer.as_ref();
+            let subject = named.map_or(&*self.info.deliver_subject, |named| &named.deliver_subject);
+            self.inbox.subscribe(Channel::Deliveries, subject).await?;
+        }
+        let mut batch = Batch::default();
+        let mut next = Some(self.receive().await?);
+        while let Some(frame) = next {
+            match self.add(frame, &mut batch) {
+                Err(fault) if batch.messages.is_empty() => return Err(fault),
+                result => self.fault = result.err(),
+            }
+            let bytes = batch.permit.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
+            let is_complete =
+                self.fault.is_some() || batch.flow_control.is_some() || bytes >= MAX_BATCH_BYTES;
+            next = if is_complete { None } else { self.inbox.pop() };
+        }
+        Ok(batch)
+    }
+
+    async fn receive(&self) -> Result<Frame, FeedError> {
+        let mut silent_ticks = 0;
+        while silent_ticks < MAX_SILENT_TICKS {
+            let Ok(frame) = timeout(TICK, self.inbox.next()).await else {
+                self.feed.check_linked()?;
+                silent_ticks += 1;
+                if silent_ticks >= PROBE_TICKS {
+                    self.request("INFO");
+                }
+                continue;
+            };
+            let frame = frame?;
+            if frame.channel == Channel::Deliveries {
+                return Ok(frame);
+            }
+            if silent_ticks >= PROBE_TICKS {
+                return Err(FeedError::Interrupted("the origin's consumer has stopped"));
+            }
+        }
+        Err(FeedError::NoAnswer)
+    }
+
+    fn add(&mut self, frame: Frame, batch: &mut Batch) -> Result<(), FeedError> {
+        if frame.channel == Channel::Responses {
+            return Ok(());
+        }
+        let Some(delivery) = Delivery::parse(&frame.reply) else {
+            batch.flow_control = self.control(&frame)?;
+            return Ok(());
+        };
+        let SourceSeq { seq, stored_ns } = delivery.position;
+        if delivery.consumer_seq != self.consumer_seq + 1 || seq <= self.stream_seq {
+            return Err(GAP);
+        }
+        self.consumer_seq += 1;
+        self.stream_seq = seq;
+        self.pending = delivery.pending;
+        match &mut batch.permit {
+            Some(permit) => permit.merge(frame.permit),
+            None => batch.permit = Some(frame.permit),
+        }
+        batch.messages.push(StoredMessage {
+            seq,
+            timestamp_ns: stored_ns,
+            subject: frame.subject,
+            headers: frame.headers,
+            payload: frame.payload,
+            last_seq: 0,
+            pending: 0,
+        });
+        Ok(())
+    }
+
+    /// Checks a heartbeat or a flow control request. Returns the subject on which the origin awaits a response.
+    fn control(&self, frame: &Frame) -> Result<Option<Bytes>, FeedError> {
+        let header = |name| headers::value(&frame.headers, name);
+        if header("Nats-Last-Consumer").is_some_and(|last| headers::number(last) != self.consumer_seq) {
+            return Err(GAP);
+        }
+        let subject = header("Nats-Consumer-Stalled").map_or(frame.reply.clone(), Bytes::copy_from_slice);
+        let is_valid = domain::is_reply(&subject) && mainstem_core::subject::is_valid_literal(&subject);
+        Ok(is_valid.then_some(subject))
+    }
+
+    /// Declares that the destination has all messages up to the end of `batch`, which must be the last one that was read.
+    pub(super) fn confirm(&self, batch: Batch) {
+        if let Some(subject) = batch.flow_control {
+            let block = Builder::from(b"")
+                .number("Nats-Last-Consumer", self.consumer_seq)
+                .number("Nats-Last-Stream", self.stream_seq);
+            self.inbox.send(&subject, "", &block.finish(), b"");
+        }
+    }
+
+    fn request(&self, verb: &str) {
+        let subject = self.feed.consumer_subject(verb, &self.info.name);
+        self.inbox.send(subject.as_bytes(), &self.reply, b"", b"");
+    }
+}
+
+async fn call(
+    feed: &RemoteFeed,
+    inbox: &Inbox,
+    (subject, reply, body): (String, &str, Vec<u8>),
+    patience_ticks: u32,
+) -> Result<Created, FeedError> {
+    inbox.send(subject.as_bytes(), reply, b"", &body);
+    for _ in 0..patience_ticks {
+        match timeout(TICK, inbox.next()).await {
+            Ok(response) => return Created::parse(&response?.payload),
+            Err(_) => feed.check_linked()?,
+        }
+    }
+    Err(FeedError::NoAnswer)
+}
+
+impl Drop for Consumer<'_> {
+    /// If the request is lost, the origin deletes the consumer once it has been inactive.
+    fn drop(&mut self) {
+        if !self.info.is_durable {
+            self.request("DELETE");
+        }
+    }
+}

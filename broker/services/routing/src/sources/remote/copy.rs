@@ -1,0 +1,229 @@
+//! One attempt to copy from an origin behind a link: finding where to continue, and storing what arrives.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use mainstem_streams::command::{SourceSeq, StreamId};
+use mainstem_streams::{Error, StoreBatch, StoredMessage};
+use tokio::time::sleep;
+
+use super::api::Start;
+use super::consumer::Consumer;
+use super::{RemoteFeed, position_of};
+use crate::sources::copier::Copier;
+use crate::sources::feed::{FeedError, MAX_BACKOFF, MIN_BACKOFF, MIN_BATCH};
+use crate::sources::{Service, position, rules};
+
+const MIRROR_IS_AHEAD: FeedError =
+    FeedError::Interrupted("the origin was recreated, and has not reached the mirror's last sequence");
+
+impl RemoteFeed {
+    /// Copies until the first error. `patience_ticks` limits the wait for each response.
+    pub(super) async fn copy(&self, service: &Service, patience_ticks: u32) -> Result<Infallible, FeedError> {
+        if self.config.sealed {
+            return Err(FeedError::Paused("the stream is sealed"));
+        }
+        if self.config.is_importing() {
+            return Err(FeedError::Paused("a migration is in progress"));
+        }
+        let owner = service.owner(&self.account, &self.config, &self.source, true)?;
+        self.check_linked()?;
+        let streams = &*service.streams;
+        streams.require_format_6().await?.ok_or(FeedError::Format)?;
+        let mark = position(streams, &self.destination, self.mark_key()).await?;
+        let mut consumer = self.resume(service, mark, patience_ticks).await?;
+        let is_durable = consumer.info.is_durable;
+        let is_mirror = self.config.mirror.is_some();
+        let mut copier = Copier {
+            config: Arc::clone(&self.config),
+            source: self.source.clone(),
+            owner,
+            cycle: None,
+            consumes_origin: is_durable,
+            crosses_accounts: false,
+            previous: mark,
+        };
+        // An origin moves a start beyond its end back to there.
+        let first_seq = if mark.seq == 0 {
+            self.source.opt_start_seq
+        } else {
+            0
+        };
+        let is_ahead = is_mirror && !is_durable && consumer.info.first_seq <= mark.seq;
+        self.report_contact(consumer.pending, is_ahead.then_some(MIRROR_IS_AHEAD));
+        loop {
+            let mut batch = consumer.next().await?;
+            batch.messages.retain(|message| message.seq >= first_seq);
+            let copied = self.count_copied(&batch.messages, copier.previous, is_durable)?;
+            let new = &batch.messages[copied..];
+            if !is_mirror && let Some(first) = new.first() {
+                self.rewind_mark(service, &mut copier, position_of(first)).await?;
+            }
+            self.store(service, &mut copier, new, consumer.pending).await?;
+            let is_ahead = is_ahead && copier.previous == mark;
+            self.report_contact(consumer.pending, is_ahead.then_some(MIRROR_IS_AHEAD));
+            consumer.confirm(batch);
+        }
+    }
+
+    fn mark_key(&self) -> Option<StreamId> {
+        self.config
+            .mirror
+            .is_none()
+            .then(|| rules::source_id(&self.source))
+    }
+
+    /// Opens a consumer that starts at the first message that the destination lacks, or shortly before.
+    async fn resume(
+        &self,
+        service: &Service,
+        mark: SourceSeq,
+        patience_ticks: u32,
+    ) -> Result<Consumer<'_>, FeedError> {
+        let open = |start| Consumer::open(self, &service.sources, start, patience_ticks);
+        let next_seq = mark.seq.saturating_add(1);
+        if mark.seq == 0 {
+            let start = match self.source.opt_start_time_ns {
+                Some(ns) if self.source.opt_start_seq == 0 => Start::Time(ns.max(0).unsigned_abs()),
+                _ => Start::Seq(self.source.opt_start_seq),
+            };
+            return open(start).await;
+        }
+        if self.config.mirror.is_some() {
+            return open(Start::Seq(next_seq)).await;
+        }
+        // An origin that was recreated, or has lost its last messages, has later messages at sequences up to the mark.
+        let by_time = open(Start::Time(mark.stored_ns)).await?;
+        let first_seq = by_time.info.first_seq;
+        if by_time.info.is_durable || (mark.seq..=next_seq).contains(&first_seq) {
+            return Ok(by_time);
+        }
+        drop(by_time);
+        if first_seq > next_seq {
+            return open(Start::Seq(next_seq)).await;
+        }
+        // So has one whose clock was set back, but it still has the marked message.
+        let mut by_seq = open(Start::Seq(mark.seq)).await?;
+        if by_seq.starts_with(mark).await? {
+            return Ok(by_seq);
+        }
+        drop(by_seq);
+        open(Start::Time(mark.stored_ns)).await
+    }
+
+    /// The number of leading messages that the destination has already, or as a mirror cannot take.
+    fn count_copied(
+        &self,
+        messages: &[StoredMessage],
+        mark: SourceSeq,
+        is_durable: bool,
+    ) -> Result<usize, FeedError> {
+        let passed = &messages[..messages.partition_point(|message| message.seq <= mark.seq)];
+        if self.config.mirror.is_none() {
+            // A durable consumer repeats what was not acknowledged. Another one starts no earlier than the mark's time.
+            let is_copied = |message: &&StoredMessage| {
+                message.timestamp_ns == mark.stored_ns
+                    || (is_durable && message.timestamp_ns < mark.stored_ns)
+            };
+            return Ok(passed.iter().take_while(is_copied).count());
+        }
+        // Acknowledging such a message would delete its only copy.
+        if is_durable
+            && mark.stored_ns > 0
+            && passed.iter().any(|message| message.timestamp_ns > mark.stored_ns)
+        {
+            return Err(FeedError::Paused(
+                "the origin was created again: create the mirror again too",
+            ));
+        }
+        Ok(passed.len())
+    }
+
+    /// Prepares for a new message whose sequence the origin has used before.
+    async fn rewind_mark(
+        &self,
+        service: &Service,
+        copier: &mut Copier,
+        next: SourceSeq,
+    ) -> Result<(), FeedError> {
+        if next.seq > copier.previous.seq {
+            return Ok(());
+        }
+        tracing::warn!(
+            account = self.account.name,
+            stream = &*self.config.name,
+            origin = &*self.source.name,
+            "the origin was recreated or has lost messages; continuing at sequence {}",
+            next.seq
+        );
+        // Its clock is behind too, so the destination would ignore the message.
+        if copier.previous.covers(next) {
+            let streams = &*service.streams;
+            let format = streams.require_format_6().await?.ok_or(FeedError::Format)?;
+            copier.previous = SourceSeq {
+                seq: next.seq - 1,
+                stored_ns: next.stored_ns.saturating_sub(1),
+            };
+            let source = rules::source_id(&self.source);
+            streams
+                .set_source_position(format, &self.destination, source, copier.previous)
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Stores messages in order. A full destination is retried with the same ones, so that they cross the link only once.
+    async fn store(
+        &self,
+        service: &Service,
+        copier: &mut Copier,
+        mut messages: &[StoredMessage],
+        pending: u64,
+    ) -> Result<(), FeedError> {
+        let streams = &*service.streams;
+        let mut count = messages.len();
+        let mut backoff = MIN_BACKOFF;
+        while !messages.is_empty() {
+            if !self.is_current(streams) {
+                return Err(Error::NotAvailable.into());
+            }
+            let format = streams.require_format_5().await?.ok_or(Error::NotAvailable)?;
+            let (first, rest) = messages.split_at(count.min(messages.len()));
+            let before = copier.previous;
+            let mut batch = StoreBatch::new(&self.destination);
+            let encoded = copier.encode(first, &mut batch);
+            let refusals = batch.store(format).await;
+            let stored = refusals.and_then(|refusals| service.count_skipped(&self.destination, refusals));
+            let fault = match (stored, encoded) {
+                (Ok(()), Ok(())) => {
+                    messages = rest;
+                    count *= 4;
+                    backoff = MIN_BACKOFF;
+                    continue;
+                }
+                (Ok(()), Err(fault)) => return Err(fault),
+                (
+                    Err(
+                        error @ (Error::NotAvailable
+                        | Error::OutcomeUnknown
+                        | Error::WrongLastSequence { .. }),
+                    ),
+                    _,
+                ) => {
+                    return Err(error.into());
+                }
+                (Err(error), _) => error,
+            };
+            copier.previous = position(streams, &self.destination, self.mark_key()).await?;
+            if copier.previous != before {
+                messages =
+                    &messages[messages.partition_point(|message| message.seq <= copier.previous.seq)..];
+            }
+            self.report_contact(pending.saturating_add(messages.len() as u64), Some(fault.into()));
+            sleep(backoff).await;
+            backoff = MAX_BACKOFF.min(2 * backoff);
+            count = MIN_BATCH;
+        }
+        Ok(())
+    }
+}

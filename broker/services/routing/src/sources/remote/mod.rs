@@ -1,0 +1,269 @@
+//! Origins behind a leaf link. A feed on the destination's leader reads a push consumer of the origin, as nats-server does.
+//!
+//! A link can lose messages. The consumer's sequence reveals that, and the feed then starts a new consumer at the destination's mark.
+
+mod api;
+mod consumer;
+mod copy;
+mod inbox;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use foldhash::{HashMap, HashSet};
+use mainstem_core::account::Account;
+use mainstem_core::{Injection, domain};
+use mainstem_streams::command::{SourceSeq, StreamId};
+use mainstem_streams::config::{StreamConfig, StreamSource};
+use mainstem_streams::{LeaderLocation, Leadership, StoredMessage, StreamRef, Streams};
+use tokio::sync::watch;
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::feed::{FeedError, LOG_INTERVAL, MAX_BACKOFF, MIN_BACKOFF};
+use super::status::error_status;
+use super::{Destination, Feeds, Service, Status, external, rules};
+
+/// Seconds to wait for a response. They double while there is none, because a slow link may first carry earlier deliveries.
+const MIN_PATIENCE_TICKS: u32 = 2;
+const MAX_PATIENCE_TICKS: u32 = 16;
+/// A stall is logged once it has lasted this long.
+const LOG_DELAY: Duration = Duration::from_secs(3);
+/// How long a status request waits for the outcome of a feed's first attempt.
+const START_TIMEOUT: Duration = Duration::from_millis(1500);
+const DELETION_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(super) struct RemoteFeed {
+    account: Arc<Account>,
+    destination: StreamRef,
+    config: Arc<StreamConfig>,
+    source: StreamSource,
+    leadership: Option<Leadership>,
+    /// The same on every node and after a restart, so that a durable consumer is found again.
+    consumer_name: String,
+    state: watch::Sender<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The lag at the last contact with the origin, if there was any.
+    lag: Option<u64>,
+    /// The error that stalled the feed, and when the stall began.
+    fault: Option<(FeedError, Instant)>,
+    logged: Option<Instant>,
+}
+
+/// The supervisor's running feeds.
+#[derive(Default)]
+pub(super) struct RemoteFeeds {
+    tasks: JoinSet<()>,
+    running: HashMap<(StreamId, StreamId), (Arc<RemoteFeed>, AbortHandle)>,
+}
+
+impl RemoteFeeds {
+    /// Keeps a feed running for each remote origin of the destinations that this node leads.
+    pub(super) fn update(&mut self, service: &Arc<Service>, destinations: &[Destination]) {
+        let node = &service.sources.node;
+        let streams = &*service.streams;
+        while self.tasks.try_join_next().is_some() {}
+        let existing: HashSet<_> = destinations.iter().map(|(stream, _)| stream.id()).collect();
+        self.running.retain(|_, (feed, task)| {
+            let is_kept = existing.contains(&feed.destination.id())
+                && feed.is_current(streams)
+                && external::is_remote(node, &feed.account, &feed.source);
+            if !is_kept {
+                task.abort();
+                self.tasks
+                    .spawn(Arc::clone(feed).release_origin(Arc::clone(service)));
+            }
+            is_kept
+        });
+        for (stream, config) in destinations {
+            for source in config.origins().filter(|source| source.external.is_some()) {
+                let key = (stream.id(), rules::source_id(source));
+                if self.running.contains_key(&key) || streams.leader_location(stream) != LeaderLocation::Local
+                {
+                    continue;
+                }
+                let account = node.accounts.get_or_create(stream.account());
+                if !external::is_remote(node, &account, source) {
+                    continue;
+                }
+                let holder = rules::holder(&account.name, config, source);
+                let holder = format!("{}.{holder}", node.domain.token());
+                let feed = Arc::new(RemoteFeed {
+                    consumer_name: rules::hold_name(&holder, config, source),
+                    account,
+                    destination: stream.clone(),
+                    config: Arc::clone(config),
+                    source: source.clone(),
+                    leadership: streams.leadership_of(stream),
+                    state: watch::Sender::default(),
+                });
+                let task = self.tasks.spawn(Arc::clone(&feed).run(Arc::clone(service)));
+                self.running.insert(key, (feed, task));
+            }
+        }
+        let feeds = self
+            .running
+            .iter()
+            .map(|(key, (feed, _))| (*key, Arc::clone(feed)));
+        service.sources.remote_feeds.send_replace(feeds.collect());
+    }
+}
+
+impl RemoteFeed {
+    async fn run(self: Arc<Self>, service: Arc<Service>) {
+        let mut reloads = service.sources.access.reloads();
+        loop {
+            tokio::select! {
+                biased;
+                _ = reloads.changed(), if self.config.owner().is_some() => {}
+                () = self.copy_with_retries(&service) => {}
+            }
+        }
+    }
+
+    async fn copy_with_retries(&self, service: &Service) {
+        let mut backoff = MIN_BACKOFF;
+        let mut patience_ticks = MIN_PATIENCE_TICKS;
+        loop {
+            let began = Instant::now();
+            let Err(fault) = self.copy(service, patience_ticks).await;
+            patience_ticks = match fault {
+                FeedError::NoAnswer => MAX_PATIENCE_TICKS.min(2 * patience_ticks),
+                _ => MIN_PATIENCE_TICKS,
+            };
+            backoff = if began.elapsed() < MAX_BACKOFF {
+                MAX_BACKOFF.min(2 * backoff)
+            } else {
+                MIN_BACKOFF
+            };
+            let is_final = matches!(fault, FeedError::Forbidden | FeedError::Paused(_));
+            let is_lasting = is_final || backoff == MAX_BACKOFF;
+            self.state
+                .send_modify(|state| self.stall(state, fault, is_lasting));
+            if is_final {
+                // A reload restarts this task, and an update of the stream replaces it.
+                std::future::pending::<()>().await;
+            }
+            sleep(backoff).await;
+        }
+    }
+
+    fn stall(&self, state: &mut State, fault: FeedError, is_lasting: bool) {
+        let since = state.fault.take().map_or_else(Instant::now, |(_, since)| since);
+        if (is_lasting || since.elapsed() >= LOG_DELAY)
+            && state.logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL)
+        {
+            state.logged = Some(Instant::now());
+            tracing::warn!(
+                account = self.account.name,
+                stream = &*self.config.name,
+                origin = &*self.source.name,
+                "mirror or source is stalled: {fault}"
+            );
+        }
+        state.fault = Some((fault, since));
+    }
+
+    /// Records that the origin was heard from, and why nothing can be stored, if so.
+    fn report_contact(&self, lag: u64, fault: Option<FeedError>) {
+        self.state.send_modify(|state| {
+            state.lag = Some(lag);
+            match fault {
+                Some(fault) => self.stall(state, fault, false),
+                None => state.fault = None,
+            }
+        });
+    }
+
+    fn check_linked(&self) -> Result<(), FeedError> {
+        let subject = self.open_subject();
+        if domain::is_linked(&self.account, subject.as_bytes()) {
+            Ok(())
+        } else {
+            Err(FeedError::NotLinked(subject))
+        }
+    }
+
+    /// Whether the destination is unchanged, and this node still leads it.
+    fn is_current(&self, streams: &Streams) -> bool {
+        let stream = &self.destination;
+        streams.by_id(stream.id()).is_some()
+            && streams.config(stream.account(), stream.name()).as_ref() == Some(&self.config)
+            && streams.leader_location(stream) == LeaderLocation::Local
+            && streams.leadership_of(stream) == self.leadership
+    }
+
+    /// Deletes the durable consumer that a work-queue or interest origin has for a source that no longer exists.
+    async fn release_origin(self: Arc<Self>, service: Arc<Service>) {
+        let stream = &self.destination;
+        let id = rules::source_id(&self.source);
+        let is_needed = || {
+            let config = service.streams.config(stream.account(), stream.name());
+            config.is_some_and(|config| config.origins().any(|source| rules::source_id(source) == id))
+        };
+        // A deletion is announced before it commits, and may fail.
+        let deadline = Instant::now() + DELETION_TIMEOUT;
+        let is_announced = || !service.sources.destinations.lock().contains_key(&stream.id());
+        while is_needed() && is_announced() && Instant::now() < deadline {
+            sleep(MIN_BACKOFF).await;
+        }
+        if is_needed() || self.source.consumer.is_some() {
+            return;
+        }
+        let subject = self.consumer_subject("DELETE", &self.consumer_name);
+        let mut request = Injection::new(&self.account).without_imports();
+        request.push(
+            subject.as_bytes(),
+            subject.as_bytes(),
+            api::reply_subject().as_bytes(),
+            b"",
+            b"",
+        );
+        service.sources.node.inject(request);
+        if self.state.borrow().lag.is_some() && self.check_linked().is_err() {
+            tracing::warn!(
+                account = self.account.name,
+                stream = &*self.config.name,
+                origin = &*self.source.name,
+                "removed a mirror or source without a link to its origin: if that has the consumer {}, delete it there",
+                self.consumer_name
+            );
+        }
+    }
+}
+
+impl Service {
+    /// The status of a remote feed. It waits until this node runs that feed.
+    pub(super) async fn describe_remote(&self, key: (StreamId, StreamId)) -> Option<Status> {
+        let mut feeds = self.sources.remote_feeds.subscribe();
+        let is_running =
+            |feeds: &Feeds<RemoteFeed>| feeds.get(&key).is_some_and(|feed| feed.is_current(&self.streams));
+        let feed = Arc::clone(feeds.wait_for(is_running).await.ok()?.get(&key)?);
+        let mut changes = feed.state.subscribe();
+        let has_started = |state: &State| state.lag.is_some() || state.fault.is_some();
+        if timeout(START_TIMEOUT, changes.wait_for(has_started))
+            .await
+            .is_err()
+        {
+            return Some(error_status(&FeedError::NoAnswer));
+        }
+        let state = feed.state.borrow();
+        let fault = state.fault.as_ref();
+        let stalled_ns = fault.map_or(0, |(_, since)| since.elapsed().as_nanos() as u64);
+        Some(Status {
+            lag: state.lag.unwrap_or(0),
+            inactive_ns: state.lag.map(|_| stalled_ns),
+            ..fault.map(|(fault, _)| error_status(fault)).unwrap_or_default()
+        })
+    }
+}
+
+fn position_of(message: &StoredMessage) -> SourceSeq {
+    SourceSeq {
+        seq: message.seq,
+        stored_ns: message.timestamp_ns,
+    }
+}
