@@ -54,6 +54,7 @@ impl<'a> Publisher<'a> {
         header_len: usize,
         body: &[u8],
     ) -> Result<(), Forbidden> {
+        let subject = self.resolve_domain(subject);
         let (headers, payload) = body.split_at(header_len);
         let is_known =
             subject == self.subject && self.inspection.as_ref().is_some_and(|known| known.is_stable);

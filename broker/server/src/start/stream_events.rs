@@ -70,6 +70,10 @@ impl StreamEvents for EventDispatcher {
         }
     }
 
+    fn has_exact_interest(&self, account: &str, subject: &[u8]) -> bool {
+        self.jetstream.has_exact_interest(account, subject)
+    }
+
     fn may_fire_schedule(&self, account: &str, owner: &str, headers: &[u8]) -> bool {
         self.jetstream.may_fire_schedule(account, owner, headers)
     }
