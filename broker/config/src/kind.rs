@@ -230,11 +230,12 @@ impl Rule {
         if (self.accepts)(text) {
             Ok(text.to_owned())
         } else {
-            Err(format!(
-                "{:?} is not {}",
-                redact(nkey::redact(text)),
-                self.allowed
-            ))
+            let mut shown = redact(nkey::redact(text));
+            // A URL's query may hold a key.
+            if let Some(query) = shown.find('?').filter(|at| shown[..*at].contains("://")) {
+                shown.replace_range(query + 1.., "***");
+            }
+            Err(format!("{shown:?} is not {}", self.allowed))
         }
     }
 }

@@ -4,4 +4,5 @@ mod export;
 mod live;
 mod propagation;
 mod sampling;
+mod skipped;
 mod stored;

@@ -89,6 +89,13 @@ fn a_bad_standard_variable_is_a_warning_without_secrets() {
             ("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "http://u:s3cret@localhost"),
             true,
         ),
+        (
+            (
+                "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT",
+                "http://localhost/?key=s3cret",
+            ),
+            true,
+        ),
         (("OTEL_EXPORTER_OTLP_HEADERS", "s3cret"), false),
     ] {
         let warnings = with_variables("", &[ENDPOINT, variable]).warnings;

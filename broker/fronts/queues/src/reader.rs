@@ -182,6 +182,11 @@ impl Reader {
         self.withheld.push((delivery_id, kind));
     }
 
+    /// Whether the latest delivery is this one, and goes back to the queue without being counted.
+    pub(crate) fn is_unseen(&self, delivery_id: DeliveryId) -> bool {
+        self.withheld.last() == Some(&(delivery_id, AckKind::Unseen))
+    }
+
     /// If the client already has this message, records the new delivery in place of the old one and returns true.
     fn replace_if_unacked(&mut self, delivery_id: DeliveryId) -> bool {
         let Some((&number, known)) = self

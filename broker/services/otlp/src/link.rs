@@ -87,13 +87,14 @@ impl Link {
             };
             self.is_logged_as_failing |= self.warn(&failure.cause);
             let jittered = backoff.mul_f64(rand::random_range(0.5..1.0));
-            let retry_at = failure
-                .retry_after
-                .map(|least| Instant::now() + least.max(jittered));
-            let Some(retry_at) = retry_at.filter(|at| *at < deadline && !orders.is_stopping) else {
+            let Some(least) = failure.retry_after.filter(|_| !orders.is_stopping) else {
                 return Err(failure);
             };
-            self.wait(sleep_until(retry_at)).await;
+            let retry_at = Instant::now() + least.max(jittered);
+            // Giving up early would send the next batch to a collector that has asked for a pause.
+            if self.wait(sleep_until(retry_at.min(deadline))).await && retry_at >= deadline {
+                return Err(failure);
+            }
             backoff = MAX_BACKOFF.min(backoff * 2);
         }
     }
@@ -126,5 +127,59 @@ impl Link {
         self.warned_at = Some(Instant::now());
         tracing::warn!("cannot export {} to {endpoint}: {cause}", self.signal.name());
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read as _, Write as _};
+    use std::net::TcpListener;
+
+    use super::*;
+    use crate::config::TelemetryConfig;
+
+    const RETRY_TIMEOUT: Duration = Duration::from_millis(300);
+
+    /// Exports to a collector that gives one response.
+    async fn fail_with(response: String) -> Failure {
+        let collector = TcpListener::bind("127.0.0.1:0").unwrap();
+        let config = TelemetryConfig {
+            endpoint: Some(format!("http://{}", collector.local_addr().unwrap())),
+            retry_timeout: RETRY_TIMEOUT,
+            ..TelemetryConfig::default()
+        };
+        std::thread::spawn(move || {
+            let (mut stream, _) = collector.accept()?;
+            stream.read_exact(&mut [0])?;
+            stream.write_all(response.as_bytes())?;
+            stream.read_to_end(&mut Vec::new())
+        });
+        let orders = watch::Sender::new(Orders {
+            plan: Arc::new(Plan::load(&config).unwrap()),
+            is_stopping: false,
+        });
+        let node = NodeInfo {
+            name: String::new(),
+            host: String::new(),
+            cluster: None,
+        };
+        let mut link = Link::new(Signal::Traces, node, orders.subscribe());
+        link.send(Bytes::new()).await.unwrap_err()
+    }
+
+    #[tokio::test]
+    async fn a_long_retry_after_holds_back_the_next_batch() {
+        let started = Instant::now();
+        let response = "HTTP/1.1 429 Busy\r\nretry-after: 3600\r\ncontent-length: 0\r\n\r\n";
+        assert!(fail_with(response.to_owned()).await.cause.contains("429"));
+        assert!(started.elapsed() >= RETRY_TIMEOUT);
+    }
+
+    #[tokio::test]
+    async fn an_oversized_response_is_not_retried() {
+        let body = "x".repeat(100_000);
+        let response = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+        let expected = Failure::permanent("the response is too large".to_owned());
+        assert_eq!(fail_with(response).await, expected);
     }
 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
-use http_body_util::{BodyExt as _, Full, Limited};
+use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::header::{CONTENT_ENCODING, CONTENT_TYPE, RETRY_AFTER, TE, USER_AGENT};
 use hyper::{HeaderMap, Request, StatusCode};
 use hyper_rustls::HttpsConnector;
@@ -82,9 +82,14 @@ pub(crate) async fn send(
         };
         Ok::<_, Box<dyn Error + Send + Sync>>((head, body))
     };
-    let (head, body) = exchange
-        .await
-        .map_err(|error| Failure::transient(describe(&*error)))?;
+    let (head, body) = exchange.await.map_err(|error| {
+        // The collector may have taken the request, so a retry would only duplicate it.
+        if error.is::<LengthLimitError>() {
+            Failure::permanent("the response is too large".to_owned())
+        } else {
+            Failure::transient(describe(&*error))
+        }
+    })?;
     let Some(body) = body else {
         return Err(http_failure(head.status, &head.headers));
     };

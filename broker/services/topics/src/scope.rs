@@ -27,7 +27,7 @@ impl<'a> Scope<'a> {
             client: Client {
                 protocol,
                 id,
-                root: None,
+                ..Client::default()
             },
             ..self
         }

@@ -169,7 +169,13 @@ impl EventStream {
     }
 
     fn expect(&mut self, payload: &str) -> Result<Value> {
-        let (kind, message) = self.next()?;
+        let deadline = Deadline::start();
+        let (mut kind, mut message) = self.next()?;
+        // A stream that has been idle has keep-alive comments.
+        while kind.is_empty() && message.is_null() {
+            deadline.check()?;
+            (kind, message) = self.next()?;
+        }
         ensure!(
             message["data"] == payload,
             "expected {payload:?}, got {kind} {message}"

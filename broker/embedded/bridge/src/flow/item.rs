@@ -41,6 +41,21 @@ impl FlowMessage {
         item
     }
 
+    /// Removes the trace context if the message fits only without it, because a broker may have added it.
+    pub(super) fn drop_trace_context_to_fit(&mut self, max_bytes: usize) {
+        if self.message.size() <= max_bytes {
+            return;
+        }
+        let mut smaller = self.message.clone();
+        if let Some(all) = &mut smaller.properties {
+            all.user_properties
+                .retain(|(name, _)| !matches!(name.as_str(), "traceparent" | "tracestate"));
+        }
+        if smaller.size() <= max_bytes {
+            self.message = smaller;
+        }
+    }
+
     pub(super) fn retains(&self, topic: &Bytes) -> bool {
         self.message.retain && self.message.topic == *topic
     }

@@ -122,6 +122,7 @@ impl Flow {
         from: &mut PacketWriter,
         to: &mut PacketWriter,
     ) -> bool {
+        item.drop_trace_context_to_fit(self.limits.packet_bytes);
         let message = &mut item.message;
         // Some MQTT 3.1.1 brokers retransmit on a live connection.
         if message.dup

@@ -219,3 +219,27 @@ fn incoming_messages_do_not_wait_for_the_peers_releases() {
     harness.ack(AckKind::Rec, 1);
     assert_eq!(harness.drain_written().1, ["publish 1 2", "publish 2 2"]);
 }
+
+#[test]
+fn a_trace_context_is_dropped_only_if_the_message_then_fits() {
+    for (packet_bytes, sent, kept) in [(200, true, 3), (50, true, 1), (5, false, 3)] {
+        let limits = Limits {
+            packet_bytes,
+            ..Limits::default()
+        };
+        let mut harness = Harness::new(limits, false);
+        let mut message = Publish::new("a", QoS::AtMostOnce, "m", None);
+        message.properties.get_or_insert_default().user_properties =
+            [("own", 1), ("traceparent", 55), ("tracestate", 20)]
+                .map(|(name, bytes)| (name.to_owned(), "x".repeat(bytes)))
+                .into();
+        let item = FlowMessage::new(message, Instant::now());
+        harness.flow.publish(item, &mut harness.from, &mut harness.to);
+        assert_eq!(harness.flow.rejected.is_empty(), sent);
+        let message = match read(Version::V5, &mut harness.to.out).unwrap() {
+            Some(Packet::Publish(message)) => message,
+            _ => harness.flow.rejected.pop().unwrap().0.message,
+        };
+        assert_eq!(message.properties.unwrap().user_properties.len(), kept);
+    }
+}

@@ -10,6 +10,7 @@ use mainstem_core::Conn;
 use mainstem_mqtt_store::message::{Message, SHARED_FLAG, Undeliverable, is_cursor_seq};
 use mainstem_mqtt_store::record::InFlightDelivery;
 use mainstem_mqtt_store::store::Redelivery;
+use mainstem_streams::StreamRef;
 use wire_mqtt::{QoS, ReasonCode, encode};
 
 use crate::connection::{Connection, WithClient};
@@ -95,6 +96,15 @@ impl Outbox {
         self.queue
             .iter()
             .filter_map(|(_, delivery)| delivery.share.as_deref())
+    }
+
+    /// Makes the spans of the queued messages of shared subscriptions, which are about to be requeued.
+    pub(crate) fn trace_skipped(&self, stream: &StreamRef) {
+        for (message, delivery) in &self.queue {
+            if let Some(share) = &delivery.share {
+                spans::on_skipped(stream, message, share);
+            }
+        }
     }
 
     /// Removes and returns the queued messages of shared subscriptions. Also drops the in-flight deliveries that `ids` selects.
@@ -227,6 +237,7 @@ pub(crate) fn pump(connection: &Connection, conn: &Rc<Conn>) {
                 client.outbox.in_flight.pop_back();
                 client.replays.on_completed(id);
             });
+            spans::on_undeliverable(connection, &message, &delivery);
             shared::acknowledge(connection, id);
         } else if is_saved_first {
             persistence::save(
@@ -297,6 +308,9 @@ pub(crate) fn write(
             written
         });
     });
+    if let Some(Err(_)) = outcome {
+        spans::on_undeliverable(connection, message, delivery);
+    }
     match outcome {
         None => {}
         Some(Ok(())) => {

@@ -19,6 +19,7 @@ use crate::connection::{Connection, Local, WithClient};
 use crate::consume::message::DeliveryOptions;
 use crate::consume::outbox;
 use crate::consume::pulls::{OutstandingPulls, request_id};
+use crate::consume::spans;
 use crate::session::client::Client;
 
 /// Prefix of a member's inbox. The process ID, connection ID and slot follow.
@@ -307,16 +308,16 @@ fn on_message(
             delivered,
         };
         // Acknowledge and skip `$` topics: the consumer's leading wildcard matches them, but an MQTT filter's does not.
-        if share.options.starts_with_wildcard && message.subject.starts_with(b"$") {
-            return Some((client.account_streams.clone()?, shared_delivery, AckKind::Ack));
-        }
-        // The client has left the group meanwhile.
-        if share.filter.is_empty() {
-            return Some((
-                client.account_streams.clone()?,
-                shared_delivery,
-                AckKind::Nak { delay_ns: 0 },
-            ));
+        let skip = if share.options.starts_with_wildcard && message.subject.starts_with(b"$") {
+            Some(AckKind::Ack)
+        } else {
+            // The client has left the group meanwhile.
+            share.filter.is_empty().then_some(AckKind::Nak { delay_ns: 0 })
+        };
+        if let Some(kind) = skip {
+            let account_streams = client.account_streams.clone()?;
+            spans::on_skipped(&account_streams.messages, &message, &shared_delivery);
+            return Some((account_streams, shared_delivery, kind));
         }
         (delivery.share, delivery.group) = (Some(Box::new(shared_delivery)), share.group.clone());
         client.outbox.enqueue(Arc::new(message), delivery);
@@ -449,6 +450,7 @@ pub(crate) fn requeue_all(connection: &Connection, conn: &Rc<Conn>, client: &mut
     let Some(store) = connection.local.front.store() else {
         return;
     };
+    client.outbox.trace_skipped(&account_streams.messages);
     let mut deliveries = client
         .outbox
         .take_shared(|id| shares.in_flight.contains_key(&id) && !shares.claiming.contains(&id));

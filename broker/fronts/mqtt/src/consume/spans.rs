@@ -2,13 +2,14 @@
 
 use mainstem_core::Conn;
 use mainstem_core::telemetry::recent::Unsettled;
-use mainstem_core::telemetry::{self, Number, Operation, Text, TraceContext};
+use mainstem_core::telemetry::{self, Number, Operation, SpanBuilder, Text, TraceContext};
 use mainstem_mqtt_store::message::{Message, SHARED_FLAG, Sampled};
 use mainstem_streams::StreamRef;
 use wire_mqtt::ReasonCode;
 
 use crate::connection::{Connection, WithClient};
 use crate::consume::message::DeliveryOptions;
+use crate::consume::shared::SharedDelivery;
 
 /// A worker's sampled deliveries in flight, by connection and packet ID: each one's context and sequence.
 pub(crate) type TracedDeliveries = Unsettled<(u64, u16), (TraceContext, u64)>;
@@ -38,17 +39,42 @@ pub(crate) fn on_written(
         .text(Text::Subject, &message.subject)
         .text(Text::ConsumerGroup, delivery.group.as_deref().unwrap_or_default());
     if let Some(share) = &delivery.share {
-        // The leader of the group's consumer traces the acknowledgement.
-        let commit = stream.commit_context(sampled.context, seq);
-        span.known_as(commit.delivery(&share.consumer, share.delivered))
-            .number(Number::DeliveryCount, share.delivered)
-            .finish();
+        finish_shared(span, &stream, sampled, share);
     } else {
         let mut traced = connection.local.state.traced_deliveries.borrow_mut();
         traced.insert((conn.id(), id), (span.context(), seq));
         // A session does not count its deliveries.
         span.number(Number::DeliveryCount, 1 + u64::from(is_resent))
             .finish();
+    }
+}
+
+/// Finishes the span of a shared subscription's delivery. The leader of the group's consumer traces the acknowledgement.
+fn finish_shared(span: SpanBuilder, stream: &StreamRef, sampled: &Sampled, share: &SharedDelivery) {
+    let commit = stream.commit_context(sampled.context, share.seq);
+    span.known_as(commit.delivery(&share.consumer, share.delivered))
+        .number(Number::DeliveryCount, share.delivered)
+        .finish();
+}
+
+/// Makes the span of a shared subscription's delivery that the client does not get, as the parent of its acknowledgement.
+pub(crate) fn on_skipped(stream: &StreamRef, message: &Message, share: &SharedDelivery) {
+    if let Some(sampled) = &message.sampled
+        && let Some(span) = stream.delivery_span(sampled.context, share.seq, sampled.stored_ns)
+    {
+        let span = span
+            .text(Text::Subject, &message.subject)
+            .text(Text::Outcome, "skipped");
+        finish_shared(span, stream, sampled, share);
+    }
+}
+
+/// Like [`on_skipped`], for any message that has left the outbox unsent.
+pub(crate) fn on_undeliverable(connection: &Connection, message: &Message, delivery: &DeliveryOptions) {
+    if let (Some(_), Some(share)) = (&message.sampled, &delivery.share)
+        && let Some(stream) = stream_of(connection)
+    {
+        on_skipped(&stream, message, share);
     }
 }
 

@@ -294,11 +294,18 @@ pub fn on_inbox_run<H: ConsumerHost>(
                     headers,
                     payload,
                 };
-                if session.deliver(&local.state, number, &delivery, out) {
+                let is_written = session.deliver(&local.state, number, &delivery, out);
+                if is_written {
                     conn.expect_responses(|| reply::subject(headers));
                     written += 1;
-                    spans.extend(spans::start(&mut *session, number, &delivery, timestamp_ns));
                 }
+                spans.extend(spans::start(
+                    &mut *session,
+                    number,
+                    &delivery,
+                    timestamp_ns,
+                    is_written,
+                ));
             }
             Some(InboxNotice::RequestEnded) => {
                 reader.request_ended();

@@ -1,26 +1,31 @@
 //! The spans of a queue's sampled deliveries. The queue's leader makes those of their acknowledgements.
 
-use mainstem_core::telemetry::{Number, SpanBuilder, TraceContext};
+use mainstem_core::telemetry::{Number, SpanBuilder, Text, TraceContext};
 use mainstem_queues::CONSUMER;
 
 use super::{ConsumerHost, Delivery};
 
-/// Starts the span of a message that was written to a reader's client, if it is sampled.
+/// Starts the span of a reader's delivery, if it is sampled. A skipped one needs a span too, as the parent of its acknowledgement.
 #[inline]
 pub(super) fn start<H: ConsumerHost>(
     session: &mut H,
     reader: u32,
     delivery: &Delivery<'_>,
     stored_ns: u64,
+    is_written: bool,
 ) -> Option<SpanBuilder> {
     let context = TraceContext::sampled(delivery.headers)?;
     let reader = session.readers()?.0.all.get_mut(&reader)?.as_mut();
+    if !is_written && (reader.is_stream_queue() || reader.is_unseen(delivery.delivery_id)) {
+        return None;
+    }
     let queue = reader.stream();
     let seq = delivery.delivery_id.seq;
     let count = delivery.delivery_id.delivery_count;
     let span = queue
         .delivery_span(context, seq, stored_ns)?
-        .number(Number::DeliveryCount, count);
+        .number(Number::DeliveryCount, count)
+        .text(Text::Outcome, if is_written { "" } else { "skipped" });
     // Every reader of a stream queue gets the message, and none settles it.
     Some(if reader.is_stream_queue() {
         span

@@ -5,7 +5,7 @@ use wire_kafka::RecordContents;
 
 use super::PendingProduce;
 use super::producer::{BATCH_OVERHEAD, record_bytes};
-use super::spans::{Client, MAX_SAMPLED_RECORDS, is_traced};
+use super::spans::{MAX_SAMPLED_RECORDS, is_traced};
 use crate::scope::Scope;
 use crate::settings;
 use crate::topic::Topic;
@@ -30,10 +30,7 @@ impl Scope<'_> {
             Some(context) => vec![Some(context.to_string())],
             None if is_traced(topic) => {
                 let root = SpanId::random();
-                scope.client = Client {
-                    root: Some(root),
-                    ..scope.client
-                };
+                scope.client.root = Some(root);
                 let ratio = telemetry::settings().ratio(self.account(), topic.name.as_bytes(), Ratio::ALWAYS);
                 let generate = |_| {
                     ratio
@@ -46,7 +43,10 @@ impl Scope<'_> {
             }
             None => return self.produce(topic, records).await,
         };
-        let limit = settings::max_batch_bytes(&topic.config, self.store.options.load().max_batch_bytes);
+        let max_record_bytes =
+            settings::max_batch_bytes(&topic.config, self.store.options.load().max_batch_bytes)
+                .saturating_sub(BATCH_OVERHEAD)
+                .min(self.principal.max_payload());
         let mut extended = Vec::with_capacity(records.len());
         for (index, (_, record)) in records.iter().enumerate() {
             let mut headers = record.headers.to_vec();
@@ -56,13 +56,11 @@ impl Scope<'_> {
                 if !request.state.is_empty() && !has_header(record, TRACESTATE) {
                     headers.push((TRACESTATE.as_bytes(), Some(request.state.as_bytes())));
                 }
-                if BATCH_OVERHEAD
-                    + record_bytes(&RecordContents {
-                        headers: &headers,
-                        ..*record
-                    })
-                    > limit
-                {
+                let with_context = RecordContents {
+                    headers: &headers,
+                    ..*record
+                };
+                if record_bytes(&with_context) > max_record_bytes {
                     headers.truncate(record.headers.len());
                 }
             }

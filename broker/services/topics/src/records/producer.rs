@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use wire_kafka::{BatchBuilder, ErrorCode, RecordContents};
+use wire_kafka::{BatchBuilder, RecordContents};
 
 use super::{PendingAppend, ProducerSequences, Refusal};
 use crate::error::Refused;
@@ -53,7 +53,9 @@ impl Scope<'_> {
             for (index, offset) in indexes.iter().zip(0..) {
                 batch.push(offset, &records[*index].1);
             }
-            match self
+            let mut scope = *self;
+            scope.client.bisects = indexes.len() > 1;
+            match scope
                 .append(
                     &topic.name,
                     partition,
@@ -64,11 +66,7 @@ impl Scope<'_> {
                 .await
             {
                 // Bisecting isolates the invalid records, so that they fail alone.
-                Err(Refusal {
-                    error:
-                        ErrorCode::INVALID_RECORD | ErrorCode::INVALID_TIMESTAMP | ErrorCode::MESSAGE_TOO_LARGE,
-                    ..
-                }) if indexes.len() > 1 => {
+                Err(refusal) if scope.client.bisects && refusal.may_be_partial() => {
                     let second = indexes.split_off(indexes.len() / 2);
                     pending.extend([(partition, second), (partition, indexes)]);
                 }

@@ -32,6 +32,8 @@ pub(crate) struct Client<'a> {
     pub(crate) id: &'a str,
     /// The span ID in the contexts that the broker has generated for the client's records.
     pub(crate) root: Option<telemetry::SpanId>,
+    /// A batch with invalid records is submitted again in halves, which get the spans.
+    pub(crate) bisects: bool,
 }
 
 impl Client<'_> {
@@ -115,6 +117,9 @@ impl TracedBatch {
     }
 
     pub(crate) fn on_refused(&self, client: Client<'_>, refusal: &Refusal) {
+        if client.bisects && refusal.may_be_partial() {
+            return;
+        }
         for (_, parent) in self.receive(client) {
             if let Some(span) = self.stream.span(Operation::Commit, parent, 0) {
                 span.error(&format!("kafka_{}", refusal.error.0)).finish();

@@ -42,6 +42,14 @@ impl Refusal {
             records: Vec::new(),
         }
     }
+
+    /// Whether some records of the batch might be accepted without the others.
+    pub(super) fn may_be_partial(&self) -> bool {
+        matches!(
+            self.error,
+            ErrorCode::INVALID_RECORD | ErrorCode::INVALID_TIMESTAMP | ErrorCode::MESSAGE_TOO_LARGE
+        )
+    }
 }
 
 impl From<Error> for Refusal {
