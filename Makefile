@@ -47,6 +47,10 @@ run: build ## build, then start a broker with ARGS="--nats-port 4333"
 demo: build clients-python ## build, then start the event-bus example and its live page; ARGS=--free-ports avoids the standard ports
 	exec $(CLIENTS)/python/venv/bin/python deploy/examples/event-bus/run.py bin/mainstem $(ARGS)
 
+.PHONY: demo-edge
+demo-edge: build clients-python ## build, then start the edge example: MQTT at a leaf node, Kafka at its hub, and a link that you can cut
+	exec $(CLIENTS)/python/venv/bin/python -B deploy/examples/edge/start.py bin/mainstem $(ARGS)
+
 CLUSTER_FOLDER ?= $(CACHE)/cluster
 
 .PHONY: cluster

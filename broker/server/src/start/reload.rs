@@ -146,6 +146,7 @@ impl Broker {
             kafka: self.frontends.kafka.listening(),
             kafka_external: self.frontends.kafka_external.listening(),
             http: self.frontends.http.each_ref().map(|http| http.listening()),
+            leafnodes: self.serving.front.leaf.listening(),
             monitoring: self.admin.addr,
             cluster: self.cluster.as_ref().map(|cluster| cluster.bound_addr),
         }

@@ -35,6 +35,7 @@ pub(in crate::start) struct Listening {
     pub(in crate::start) kafka: ports::ListenAddrs,
     pub(in crate::start) kafka_external: ports::ListenAddrs,
     pub(in crate::start) http: [ports::ListenAddrs; front_http_common::Api::ALL.len()],
+    pub(in crate::start) leafnodes: Option<SocketAddr>,
     pub(in crate::start) monitoring: Option<SocketAddr>,
     pub(in crate::start) cluster: Option<SocketAddr>,
 }
@@ -107,7 +108,7 @@ impl Ports {
     }
 }
 
-/// Returns the ports file's further entries: the HTTP listeners, Kafka's external listener and all plaintext ports.
+/// Returns the ports file's further entries: the HTTP listeners, the leaf port, Kafka's external listener and all plaintext ports.
 fn other_ports(options: &Options, listening: &Listening) -> BTreeMap<String, Vec<String>> {
     let mut ports = BTreeMap::new();
     let mut plaintext = vec![
@@ -137,6 +138,7 @@ fn other_ports(options: &Options, listening: &Listening) -> BTreeMap<String, Vec
         ports.insert(http.api.section().to_owned(), urls(scheme, listening.client));
         plaintext.push((http.api.section(), "http", listening.plaintext));
     }
+    ports.insert("leafnodes".to_owned(), urls("nats-leaf", listening.leafnodes));
     for (name, scheme, addr) in plaintext {
         ports.insert(format!("{name}_plaintext"), urls(scheme, addr));
     }
@@ -209,6 +211,7 @@ mod tests {
             kafka: ports::ListenAddrs::default(),
             kafka_external: ports::ListenAddrs::default(),
             http: Default::default(),
+            leafnodes: None,
             monitoring: "0.0.0.0:8222".parse().ok(),
             cluster: "[::]:6222".parse().ok(),
         }
