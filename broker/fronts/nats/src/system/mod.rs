@@ -12,8 +12,8 @@ mod control;
 mod envelope;
 mod events;
 mod heartbeat;
-mod lanes;
 mod options;
+mod queues;
 mod relay;
 mod request;
 mod respond;
@@ -32,7 +32,7 @@ use tokio::sync::{mpsc, oneshot};
 
 pub use self::envelope::ServerInfo;
 use self::events::EventQueue;
-use self::lanes::Lanes;
+use self::queues::RequestQueues;
 use crate::front::Front;
 use crate::monitor::MonitorSource;
 
@@ -102,7 +102,7 @@ impl System {
             connections,
             reloads: reload_sender,
         });
-        taps::install(&context, &Lanes::start(&context));
+        taps::install(&context, &RequestQueues::start(&context));
         Self {
             front: Arc::clone(front),
             events: EventQueue::start(&context, heartbeat::start(&context)),

@@ -10,7 +10,7 @@ use mainstem_core::account::Account;
 use mainstem_core::{Injection, Run, Source, Tap};
 
 use super::Context;
-use super::lanes::Lanes;
+use super::queues::RequestQueues;
 use super::request::Request;
 
 const TO_ALL: &str = "$MAINSTEM.SYSREQ.ALL";
@@ -19,8 +19,8 @@ fn subject_of(server_id: &str) -> String {
     format!("$MAINSTEM.SYSREQ.SERVER.{server_id}")
 }
 
-pub(super) fn install(context: &Context, lanes: &Arc<Lanes>) {
-    let tap: Arc<dyn Tap> = Arc::new(RelayTap(Arc::clone(lanes)));
+pub(super) fn install(context: &Context, queues: &Arc<RequestQueues>) {
+    let tap: Arc<dyn Tap> = Arc::new(RelayTap(Arc::clone(queues)));
     for subject in [TO_ALL, &subject_of(&context.front.server_id)] {
         context.account.add_tap(subject.as_bytes(), Arc::clone(&tap));
     }
@@ -50,7 +50,7 @@ pub(super) fn send(context: &Context, server_id: Option<&str>, request: &Request
     }
 }
 
-struct RelayTap(Arc<Lanes>);
+struct RelayTap(Arc<RequestQueues>);
 
 impl Tap for RelayTap {
     fn take(&self, source: Source, run: &Run<'_>) {

@@ -10,7 +10,7 @@ use mainstem_core::account::Account;
 use mainstem_core::auth::owner_name;
 use mainstem_core::{Run, Source, Tap};
 
-use super::lanes::Lanes;
+use super::queues::RequestQueues;
 use super::request::{
     ACCOUNT_PREFIX, ACCOUNT_QUERIES, CONTROLS, PING, Request, SERVER_PREFIX, SERVER_QUERIES, ServerQuery,
     Service, USER_INFO, account_token,
@@ -38,12 +38,12 @@ enum Scope {
 }
 
 struct RequestTap {
-    lanes: Arc<Lanes>,
+    queues: Arc<RequestQueues>,
     account: Weak<Account>,
     scope: Scope,
 }
 
-pub(super) fn install(context: &Context, lanes: &Arc<Lanes>) {
+pub(super) fn install(context: &Context, queues: &Arc<RequestQueues>) {
     let system = &context.account;
     let mut queries = vec![format!("{SERVER_PREFIX}{PING}")];
     for (name, query) in SERVER_QUERIES {
@@ -51,7 +51,7 @@ pub(super) fn install(context: &Context, lanes: &Arc<Lanes>) {
             queries.extend([PING, &context.front.server_id].map(|to| format!("{SERVER_PREFIX}{to}.{name}")));
         }
     }
-    add(lanes, system, Scope::Servers, &queries);
+    add(queues, system, Scope::Servers, &queries);
     let mut others = vec![USER_INFO.to_owned()];
     others.extend(
         CONTROLS
@@ -63,22 +63,22 @@ pub(super) fn install(context: &Context, lanes: &Arc<Lanes>) {
             .iter()
             .map(|(name, _)| format!("{ACCOUNT_PREFIX}*.{name}")),
     );
-    add(lanes, system, Scope::System, &others);
-    relay::install(context, lanes);
+    add(queues, system, Scope::System, &others);
+    relay::install(context, queues);
 
     let system = system.id;
-    let lanes = Arc::clone(lanes);
+    let queues = Arc::clone(queues);
     context.front.node.accounts.on_create(move |account| {
         if account.id != system {
             let filters = [USER_INFO, OWN_CONNECTIONS, SERVER_CONNECTIONS, OWN_STATS];
-            add(&lanes, account, Scope::Tenant, &filters);
+            add(&queues, account, Scope::Tenant, &filters);
         }
     });
 }
 
-fn add(lanes: &Arc<Lanes>, account: &Arc<Account>, scope: Scope, filters: &[impl AsRef<str>]) {
+fn add(queues: &Arc<RequestQueues>, account: &Arc<Account>, scope: Scope, filters: &[impl AsRef<str>]) {
     let tap: Arc<dyn Tap> = Arc::new(RequestTap {
-        lanes: Arc::clone(lanes),
+        queues: Arc::clone(queues),
         account: Arc::downgrade(account),
         scope,
     });
@@ -116,7 +116,7 @@ impl Tap for RequestTap {
             let is_from_tenant = self.scope == Scope::Tenant || reply.starts_with(IMPORTED_REPLY_PREFIX);
             let fits = !is_from_tenant || body.len() <= MAX_TENANT_BODY_BYTES;
             let caller = conn.as_deref().filter(|_| subject == USER_INFO);
-            self.lanes.push(Request {
+            self.queues.push(Request {
                 subject: subject.clone(),
                 account: account.name.clone(),
                 is_from_tenant,

@@ -27,7 +27,7 @@ const MAX_CONCURRENT_TENANT_REQUESTS: usize = 2;
 const REST_FACTOR: u32 = 3;
 const MAX_REST: Duration = Duration::from_secs(1);
 
-pub(super) struct Lanes {
+pub(super) struct RequestQueues {
     context: Arc<Context>,
     runtime: Handle,
     system: mpsc::Sender<Request>,
@@ -36,7 +36,7 @@ pub(super) struct Lanes {
     tenant_permits: Semaphore,
 }
 
-impl Lanes {
+impl RequestQueues {
     pub(super) fn start(context: &Arc<Context>) -> Arc<Self> {
         let (system, waiting) = mpsc::channel(MAX_QUEUED_SYSTEM_REQUESTS);
         tokio::spawn(serve_system(Arc::clone(context), waiting));
