@@ -306,7 +306,7 @@ fn resolve_targets(
     let run = batch.run(&batch.runs[at]);
     account.interest.visit(route, |interest| {
         plain |= interest.plain;
-        LinkRoute::add(&mut links, &interest.links);
+        LinkRoute::add(&mut links, &interest.links, route);
         interest
             .queues
             .iter()

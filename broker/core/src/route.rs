@@ -154,11 +154,12 @@ impl Route {
         let significant_tokens = account.interest.visit_others(worker, subject, |interest| {
             route.destinations |= interest.plain & !(1 << worker);
             tap::add_once(&mut route.taps, &interest.taps);
-            LinkRoute::add(&mut route.links, &interest.links);
+            LinkRoute::add(&mut route.links, &interest.links, subject);
             for queue in &interest.queues {
                 route.add_members(worker, queue);
             }
         });
+        is_checked |= route.links.as_ref().is_some_and(|links| links.is_checked);
         let has_link_rules = route.links.is_some() && subject.starts_with(b"$");
         route.links = route.links.take().and_then(|links| links.finish(subject));
         let (exits, exit_tokens) = account.exits(subject);

@@ -60,7 +60,8 @@ impl NodeInterest {
         match queue {
             None => u32::from(interest.is_own()),
             Some(name) if is_for_links(name) => {
-                let link = interest.links.iter().find(|link| *link.name == *name);
+                let mut links = interest.links.iter();
+                let link = links.find(|link| is_worker(link.destination) && *link.name == *name);
                 link.map_or(0, |link| link.weight)
             }
             Some(name) => {

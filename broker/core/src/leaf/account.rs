@@ -71,11 +71,15 @@ impl LeafLink {
 }
 
 impl Worker {
-    #[inline(never)]
+    #[inline]
     pub(crate) fn feed_link_tap(&self, link: &Rc<Conn>, account: &Account, run: &Run<'_>) {
-        if run.entries.iter().all(|entry| entry.header_len == 0) {
-            return;
+        if run.entries.iter().any(|entry| entry.header_len > 0) {
+            self.feed_link_tap_with_headers(link, account, run);
         }
+    }
+
+    #[inline(never)]
+    fn feed_link_tap_with_headers(&self, link: &Rc<Conn>, account: &Account, run: &Run<'_>) {
         let Some(tap) = account.interest.feeds.destination.tap.read().clone() else {
             return;
         };

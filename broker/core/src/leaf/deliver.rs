@@ -33,7 +33,7 @@ pub(crate) struct LocalLinks {
     pub(super) ingress: RefCell<Ingress>,
     /// That run is not for this side's taps.
     pub(crate) skips_taps: Cell<bool>,
-    selection: Cell<Selection>,
+    selection: RefCell<Selection>,
     /// Buffers for the reply subjects and entries of a consumer's deliveries.
     deliveries: Cell<(Vec<u8>, Vec<Entry>)>,
 }
@@ -163,69 +163,82 @@ impl Worker {
         sender: Sender,
         is_wanted: &dyn Fn(&[u8]) -> bool,
     ) -> bool {
-        let mut selection = self.links.selection.take();
         let mut is_sent = false;
-        links.select(
-            sender.cluster,
-            is_wanted,
-            &mut selection,
-            |destination, address, is_only| {
-                if destination == self.index {
-                    is_sent |= self.write_to_links(address, run.subject, run, None);
-                    return;
-                }
-                let address = RunAddress {
-                    destinations: 1 << destination,
-                    queue: Some(address),
-                    sole: sender.sole && is_only,
-                    origin: Some(sender.origin),
-                    ..RunAddress::unrouted(local.account.id)
-                };
-                self.outgoing.borrow_mut().push(address, run);
-                is_sent = true;
-            },
-        );
-        self.links.selection.set(selection);
+        let mut send = |destination: usize, address: &[u8], is_only: bool| {
+            if destination == self.index {
+                is_sent |= self.write_to_links(address, run);
+                return;
+            }
+            let address = RunAddress {
+                destinations: 1 << destination,
+                queue: Some(address),
+                sole: sender.sole && is_only,
+                origin: Some(sender.origin),
+                ..RunAddress::unrouted(local.account.id)
+            };
+            self.outgoing.borrow_mut().push(address, run);
+            is_sent = true;
+        };
+        if let Some((addresses, is_only)) = links.fixed(sender.cluster) {
+            for (destination, address) in addresses {
+                send(*destination, address, is_only);
+            }
+        } else {
+            let selection = &mut self.links.selection.borrow_mut();
+            links.select(sender.cluster, is_wanted, selection, send);
+        }
         is_sent
     }
 
     /// Delivers a run that another thread or node has addressed to links.
     pub(crate) fn deliver_to_links(&self, address: &[u8], batch: &Batch, batch_run: &BatchRun) {
         let run = batch.run(batch_run);
-        let is_sent = self.write_to_links(address, batch.route(batch_run), &run, batch.gate.as_deref());
+        let route = batch.route(batch_run);
+        let is_sent = if std::ptr::eq(route, run.subject) || route == run.subject {
+            self.write_to_links(address, &run)
+        } else {
+            self.write_deliveries(address, route, &run, batch.gate.as_deref())
+        };
         if let Some(origin) = batch_run.origin.filter(|_| batch_run.sole && !is_sent) {
             self.node.report_undelivered(origin, &run);
         }
     }
 
+    /// The open links of an address on this worker, each with its queue groups.
+    fn addressed<'a>(&'a self, address: &'a [u8]) -> impl Iterator<Item = (Rc<LeafLink>, &'a [u8])> {
+        let links = links_of(address).filter_map(|(id, groups)| Some((self.links.get(id)?, groups)));
+        links.filter(|(link, _)| !link.conn.is_closed())
+    }
+
     /// Returns whether the rules of any of this worker's links let the run pass.
-    fn write_to_links(
+    fn write_to_links(&self, address: &[u8], run: &Run<'_>) -> bool {
+        let links = self.addressed(address);
+        links.fold(false, |is_sent, (link, groups)| {
+            is_sent | link.send(self, run, groups)
+        })
+    }
+
+    /// As [`write_to_links`](Self::write_to_links), for a consumer's deliveries to the inbox `route`.
+    fn write_deliveries(
         &self,
         address: &[u8],
         route: &[u8],
         run: &Run<'_>,
         gate: Option<&BackpressureGate>,
     ) -> bool {
-        let is_delivery = route != run.subject;
         let mut buffers = self.links.deliveries.take();
-        let framed = if is_delivery {
-            under_route(route, run, &mut buffers)
-        } else {
-            *run
-        };
+        let framed = under_route(route, run, &mut buffers);
         let mut is_sent = false;
-        for (id, groups) in links_of(address) {
-            let Some(link) = self.links.get(id).filter(|link| !link.conn.is_closed()) else {
-                continue;
-            };
-            if is_delivery && !link.policy.borrow().sends_stored(protected_subject(run)) {
+        for (link, groups) in self.addressed(address) {
+            if !link.policy.borrow().sends_stored(protected_subject(run)) {
+                if !groups.is_empty() || link.policy.borrow().sends(route, None) {
+                    link.count_dropped(DropReason::LeafDenied, &framed);
+                }
                 continue;
             }
             is_sent |= link.send(self, &framed, groups);
             // A slow link holds back the consumers that it reads from, and nothing else.
-            if let Some(gate) =
-                gate.filter(|_| is_delivery && link.conn.pending_bytes() > self.link_limit() / 2)
-            {
+            if let Some(gate) = gate.filter(|_| link.conn.pending_bytes() > self.link_limit() / 2) {
                 gate.close_for(MAX_STALL);
             }
         }
@@ -274,14 +287,15 @@ impl LeafLink {
         let policy = self.policy.borrow();
         let is_permitted = |name: &[u8]| policy.sends(run.subject, Some(name));
         let permitted: Vec<u8>;
-        let groups = if names_in(groups).all(is_permitted) {
+        let groups = if groups.is_empty() || names_in(groups).all(is_permitted) {
             groups
         } else {
+            self.count_dropped(DropReason::LeafDenied, run);
             let names: Vec<_> = names_in(groups).filter(|name| is_permitted(name)).collect();
             permitted = names.join(&b' ');
             &permitted
         };
-        if groups.is_empty() && !policy.sends(run.subject, None) {
+        if groups.is_empty() && !policy.sends_plain(run.subject) {
             return false;
         }
         drop(policy);
@@ -326,6 +340,9 @@ impl LeafLink {
             .borrow_mut()
             .append(&mut worker.pool.borrow_mut(), encode);
         conn.count_out(run.entries.len() as u64, body_bytes);
+        if conn.is_restricted() {
+            conn.track_requests(run);
+        }
         if telemetry::is_enabled() {
             worker.record_link_deliveries(conn, groups, run);
         }
@@ -342,7 +359,7 @@ impl LeafLink {
 }
 
 /// Splits a delivery's reply subject into the acknowledgement subject and the stored subject. Names may contain `@` too.
-pub(super) fn split_delivery(reply: &[u8]) -> Option<(&[u8], &[u8])> {
+pub(crate) fn split_delivery(reply: &[u8]) -> Option<(&[u8], &[u8])> {
     reply.strip_prefix(ACK_PREFIX)?;
     let last_token = memchr::memchr_iter(subject::SEPARATOR, reply).nth(ACK_TOKENS - 2)?;
     let at = last_token + memchr::memchr(b'@', &reply[last_token..])?;

@@ -11,7 +11,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use parking_lot::{Mutex, RwLock};
 
 use super::account::LinkDestination;
-use super::election::CLAIM_PREFIX;
+use super::election::{CLAIM_PREFIX, Votes};
 use super::interest::{LinkKey, worker_of};
 use super::rules::{LOOP_PREFIX, Policy};
 use crate::account::Account;
@@ -33,6 +33,7 @@ pub(crate) struct Feeds {
     list: RwLock<Vec<Arc<Feed>>>,
     pub(super) loop_filter: OnceLock<()>,
     pub(super) destination: LinkDestination,
+    pub(super) votes: Votes,
 }
 
 impl Feeds {

@@ -65,8 +65,20 @@ pub(crate) struct LinkInterest {
 
 impl LinkInterest {
     pub(super) fn queue(&self) -> Option<&[u8]> {
-        self.name.get(KEY_BYTES..).filter(|queue| !queue.is_empty())
+        let entry = split_conditions(&self.name).0;
+        entry.get(KEY_BYTES..).filter(|queue| !queue.is_empty())
     }
+
+    /// The [conditions](crate::permissions::meets_conditions) under which the link serves the queue group.
+    pub(super) fn conditions(&self) -> &[u8] {
+        split_conditions(&self.name).1
+    }
+}
+
+/// Splits a name into the part that identifies the entry, and its conditions.
+fn split_conditions(name: &[u8]) -> (&[u8], &[u8]) {
+    let at = name.iter().skip(KEY_BYTES).position(|byte| *byte == b'\n');
+    name.split_at(at.map_or(name.len(), |at| KEY_BYTES + at))
 }
 
 /// All links' interest in one filter. It costs a filter without any one pointer.
@@ -83,14 +95,19 @@ impl LinkList {
         self.0.iter().flat_map(|list| list.iter())
     }
 
-    /// Sets an entry's weight, or with 0 removes it. Returns the change in the number of entries.
+    /// Sets an entry's weight and conditions, or with 0 removes it. Returns the change in the number of entries.
     pub(crate) fn set(&mut self, destination: usize, name: &[u8], weight: u32) -> isize {
         let Some(key) = LinkKey::parse(name) else {
             return 0;
         };
         let list = Arc::make_mut(self.0.get_or_insert_default());
         let before = list.len();
-        list.retain(|entry| entry.key != key || entry.destination != destination || *entry.name != *name);
+        let replaced = split_conditions(name).0;
+        list.retain(|entry| {
+            entry.key != key
+                || entry.destination != destination
+                || split_conditions(&entry.name).0 != replaced
+        });
         if weight > 0 {
             list.push(LinkInterest {
                 key,

@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use super::election::{Claim, Rank, Rivals};
+use super::election::Claim;
 use super::feed::{Announced, Changes, Feed, Scope, View, is_valid_group};
 use super::interest::LinkKey;
 use super::remote::{Announcement, RemoteInterest};
@@ -28,11 +28,11 @@ pub struct LeafLink {
     pub(super) account: Arc<Account>,
     pub(super) key: LinkKey,
     pub(super) max_payload: usize,
+    /// The remote side is a hub that this server has dialed.
+    pub(super) is_trusted: bool,
     write_interest: WriteInterest,
     pub(super) policy: RefCell<Policy>,
     claim: Cell<Claim>,
-    /// The active link's claim, while this one stands by.
-    repeated: Cell<Option<Rank>>,
     feed: Arc<Feed>,
     announced: RefCell<Announced>,
     remote: RefCell<RemoteInterest>,
@@ -53,18 +53,15 @@ impl LeafLink {
             Role::Hub { origin } => (seed_of(format!("leaf {origin}").as_bytes()), false),
             Role::Spoke { remote } => (seed_of(format!("hub {remote}").as_bytes()), true),
         };
+        let key = LinkKey { origin, is_spoke, id };
         let link = Rc::new(Self {
             conn: Rc::clone(conn),
-            key: LinkKey { origin, is_spoke, id },
+            key,
             max_payload: options.max_payload,
+            is_trusted: is_spoke && options.is_dialed,
             write_interest: options.write_interest,
             policy: RefCell::new(Policy::new(&worker.node, &options, conn.restricted_principal())),
-            claim: Cell::new(if is_spoke {
-                Claim::STANDBY
-            } else {
-                Claim::UNCONTESTED
-            }),
-            repeated: Cell::new(None),
+            claim: Cell::new(Claim::first(key, &worker.node)),
             feed: Feed::new(Arc::downgrade(&worker.node), id),
             announced: RefCell::default(),
             remote: RefCell::default(),
@@ -80,7 +77,7 @@ impl LeafLink {
         });
         worker.links.add(&link);
         feeds.add(&link.feed);
-        link.publish_claim(worker, link.claim.get().0);
+        link.publish_claim(worker, link.claim.get().weight());
         link.feed.mark_all();
         link.refresh(worker);
         if !link.is_active() {
@@ -93,10 +90,9 @@ impl LeafLink {
         self.is_closed.set(true);
         self.account.interest.feeds.remove(&self.feed);
         let was_active = self.is_active();
-        self.claim.set(Claim::STANDBY);
+        self.claim.set(self.claim.get().withdrawn());
         // First, so that another node's link takes over at once.
         self.publish_claim(worker, 0);
-        self.repeat(worker, None);
         if was_active {
             self.install_all(worker);
         }
@@ -217,16 +213,21 @@ impl LeafLink {
 
     /// Returns whether the link's scope has changed.
     fn elect(&self, worker: &Worker) -> bool {
-        let before = self.claim.get();
-        let rivals = Rivals::of(self.key, &self.account);
-        let claim = before.next(self.key.id, rivals.highest, worker.node.knows_majority());
-        self.repeat(worker, rivals.active.filter(|_| claim == Claim::STANDBY));
-        if claim == before {
+        let (before, was_active) = (self.scope(), self.is_active());
+        // Publishing a claim may bring it this node's vote.
+        loop {
+            let claim = self
+                .claim
+                .get()
+                .next(self.key.origin, &self.account, &worker.node);
+            if self.claim.replace(claim) == claim {
+                break;
+            }
+            self.publish_claim(worker, claim.weight());
+        }
+        if self.scope() == before {
             return false;
         }
-        let was_active = self.is_active();
-        self.claim.set(claim);
-        self.publish_claim(worker, claim.0);
         if self.is_active() != was_active {
             self.install_all(worker);
         }
@@ -250,17 +251,8 @@ impl LeafLink {
 
     fn publish_claim(&self, worker: &Worker, weight: u32) {
         if self.key.is_spoke {
-            self.install(worker, &[(&Claim::filter(self.key), None, weight)]);
-        }
-    }
-
-    fn repeat(&self, worker: &Worker, rank: Option<Rank>) {
-        let before = self.repeated.replace(rank);
-        if before != rank {
-            let filter = Claim::filter(self.key);
-            for (Claim(weight), id) in before.map(|(_, id)| (Claim(0), id)).into_iter().chain(rank) {
-                self.install(worker, &[(&filter, Some(&id.to_le_bytes()), weight)]);
-            }
+            self.install(worker, &[(&Claim::filter(self.key.origin), None, weight)]);
+            worker.node.vote(&self.account, self.key.origin);
         }
     }
 
@@ -279,10 +271,14 @@ impl LeafLink {
 
     /// Writes entries to the trie, and notifies the peers.
     fn install(&self, worker: &Worker, entries: &[Announcement<'_>]) {
-        let names: Vec<_> = entries
-            .iter()
-            .map(|(_, queue, _)| self.key.name(*queue))
-            .collect();
+        let name_of = |&(filter, queue, weight): &Announcement<'_>| {
+            let mut name = self.key.name(queue);
+            if let Some(queue) = queue.filter(|_| weight > 0) {
+                self.policy.borrow().write_conditions(&mut name, filter, queue);
+            }
+            name
+        };
+        let names: Vec<_> = entries.iter().map(name_of).collect();
         let changes: Vec<_> = (entries.iter().zip(&names))
             .map(|(&(filter, _, count), name)| InterestChange {
                 filter,

@@ -10,6 +10,7 @@ mod election;
 mod feed;
 mod interest;
 mod link;
+mod permitted;
 mod publisher;
 mod remote;
 mod route;
@@ -17,7 +18,7 @@ mod rules;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use self::deliver::{Ingress, LocalLinks, Sender};
+pub(crate) use self::deliver::{Ingress, LocalLinks, Sender, split_delivery};
 pub(crate) use self::election::Standing;
 pub(crate) use self::feed::Feeds;
 pub(crate) use self::interest::{LinkList, is_for_links};
@@ -50,6 +51,8 @@ pub struct LinkOptions {
     pub role: Role,
     pub rules: Rules,
     pub write_interest: WriteInterest,
+    /// This server has chosen the remote side. Otherwise the role is only what that side claims.
+    pub is_dialed: bool,
     /// Only a link of the system account carries `$SYS` subjects.
     pub is_system_account: bool,
     /// The remote side's limit. Larger messages are dropped.

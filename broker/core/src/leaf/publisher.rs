@@ -72,7 +72,9 @@ impl<'a> LinkPublisher<'a> {
         {
             self.begin_run(subject, groups);
         }
-        if let Some(reason) = self.refusal {
+        if let Some(reason) = self.refusal
+            && !self.admit_response(reason)
+        {
             self.link.conn.count_in(1, body.len() as u64);
             return self.refuse(reason);
         }
@@ -88,10 +90,20 @@ impl<'a> LinkPublisher<'a> {
         }
     }
 
+    /// Whether `allow_responses` lets a message of the refused run pass. It then counts as a response.
+    #[cold]
+    fn admit_response(&self, refusal: DropReason) -> bool {
+        refusal == DropReason::LeafDenied
+            && self.link.policy.borrow().accepts_responses(self.subject)
+            && self.link.conn.authorize_publish(self.subject, 1)
+    }
+
     /// Delivers the current run.
     pub fn end_run(&mut self) {
         self.publisher.end_run();
-        self.send_deliveries();
+        if self.deliveries.is_some() {
+            self.send_deliveries();
+        }
     }
 
     fn begin_run(&mut self, subject: &'a [u8], groups: &'a [u8]) {
@@ -103,13 +115,21 @@ impl<'a> LinkPublisher<'a> {
             (!self.link.policy.borrow().accepts(subject)).then_some(DropReason::LeafDenied)
         };
         let domain = &self.worker.node.domain;
-        self.resolved = domain.resolve(subject);
-        self.worker.links.skips_taps.set(!domain.may_tap(subject));
+        let is_api = subject.first() == Some(&b'$');
+        self.resolved = if is_api { domain.resolve(subject) } else { subject };
+        self.worker
+            .links
+            .skips_taps
+            .set(is_api && !domain.may_tap(subject));
         let mut ingress = self.worker.links.ingress.borrow_mut();
         ingress.conn = Some(self.link.conn.id());
         ingress.origin = self.link.key.origin;
-        subject.clone_into(&mut ingress.subject);
-        groups.clone_into(&mut ingress.groups);
+        ingress.subject.clear();
+        ingress.subject.extend_from_slice(subject);
+        ingress.groups.clear();
+        if !groups.is_empty() {
+            ingress.groups.extend_from_slice(groups);
+        }
     }
 
     fn publish_inspected(&mut self, mut reply: &[u8], header_len: usize, body: &[u8]) {
@@ -129,7 +149,7 @@ impl<'a> LinkPublisher<'a> {
             return self.refuse(DropReason::LeafDenied);
         }
         // A hub trusts no leaf to name a requester. A leaf's own exports are protected as they are from clients.
-        let cleaned = (!self.link.key.is_spoke)
+        let cleaned = (!self.link.is_trusted)
             .then(|| without_request_info(headers))
             .flatten();
         let result = match cleaned {
@@ -155,7 +175,7 @@ impl<'a> LinkPublisher<'a> {
         conn.count_in(1, (headers.len() + payload.len()) as u64);
         let is_valid = subject::is_insertable(self.subject)
             && !stored.is_empty()
-            && !subject::is_internal(stored)
+            && (stored == self.subject || self.link.policy.borrow().accepts_stored(self.subject, stored))
             && !subject::is_reserved(reply)
             && (headers.is_empty()
                 || stored != self.subject

@@ -6,12 +6,16 @@ use super::InterestError;
 use super::feed::Weights;
 use crate::account::Account;
 use crate::limits::Limit;
+use crate::subject;
 use crate::worker::MAX_QUEUE_GROUPS;
 
 /// The memory for one link's remote interest.
 const MAX_BYTES: usize = 128 << 20;
-/// The approximate size of an entry here and in the trie, without its text.
-const ENTRY_BYTES: usize = 256;
+
+/// The approximate size of an entry here, in the trie with its node per token, and in what other links announce.
+fn entry_bytes(filter: &[u8], queue: Option<&[u8]>) -> usize {
+    64 * (1 + subject::tokens(filter).count()) + 4 * (filter.len() + queue.map_or(0, <[u8]>::len))
+}
 
 #[derive(Default)]
 pub(super) struct RemoteInterest {
@@ -42,7 +46,7 @@ impl RemoteInterest {
         account: &Account,
         (filter, queue, weight): Announcement<'_>,
     ) -> Result<bool, InterestError> {
-        let bytes = ENTRY_BYTES + filter.len() + queue.map_or(0, <[u8]>::len);
+        let bytes = entry_bytes(filter, queue);
         let mut groups = 0;
         if let Some(weights) = self.filters.get_mut(filter) {
             groups = weights.len();

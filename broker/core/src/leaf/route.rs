@@ -11,6 +11,7 @@ use super::rules::crosses;
 use crate::inject::random;
 use crate::interest::{Destinations, QueueInterest};
 use crate::message::Batch;
+use crate::permissions::meets_conditions;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Target {
@@ -24,11 +25,17 @@ struct Group {
     members: Vec<(Target, u32)>,
 }
 
+type Addresses = [(usize, Box<[u8]>)];
+
 /// The links whose remote sides are interested in a subject.
 #[derive(Default)]
 pub(crate) struct LinkRoute {
     plain: Vec<Target>,
     groups: Vec<Group>,
+    /// The destinations and addresses of `plain`.
+    addresses: Box<Addresses>,
+    /// The route depends on the whole subject, because of a link's permissions.
+    pub(crate) is_checked: bool,
 }
 
 /// Buffers for [`LinkRoute::select`].
@@ -42,13 +49,13 @@ pub(super) struct Selection {
 impl LinkRoute {
     /// Adds the links of a matching filter.
     #[inline]
-    pub(crate) fn add(route: &mut Option<Box<Self>>, links: &LinkList) {
+    pub(crate) fn add(route: &mut Option<Box<Self>>, links: &LinkList, subject: &[u8]) {
         if !links.is_empty() {
-            route.get_or_insert_default().extend(links);
+            route.get_or_insert_default().extend(links, subject);
         }
     }
 
-    fn extend(&mut self, links: &LinkList) {
+    fn extend(&mut self, links: &LinkList, subject: &[u8]) {
         for link in links.iter() {
             let target = Target {
                 key: link.key,
@@ -58,6 +65,10 @@ impl LinkRoute {
                 self.plain.push(target);
                 continue;
             };
+            self.is_checked |= !link.conditions().is_empty();
+            if !meets_conditions(link.conditions(), subject) {
+                continue;
+            }
             match self.groups.iter_mut().find(|group| *group.name == *name) {
                 Some(group) => group.members.push((target, link.weight)),
                 None => self.groups.push(Group {
@@ -75,7 +86,25 @@ impl LinkRoute {
         self.plain.dedup_by(|one, other| {
             one == other || (one.key.is_spoke && other.key.is_spoke && one.key.origin == other.key.origin)
         });
+        let mut addresses = Vec::new();
+        self.select(
+            None,
+            |_| false,
+            &mut Selection::default(),
+            |destination, address, _| {
+                addresses.push((destination, address.into()));
+            },
+        );
+        self.addresses = addresses.into();
         crosses(subject).then_some(self)
+    }
+
+    /// The result of [`select`](Self::select) if that is the same for all messages, and whether it has only one link.
+    #[inline]
+    pub(super) fn fixed(&self, origin: Option<u64>) -> Option<(&Addresses, bool)> {
+        let is_open = |origin| self.plain.iter().all(|target| target.key.origin != origin);
+        (self.groups.is_empty() && origin.is_none_or(is_open))
+            .then_some((&self.addresses, self.plain.len() == 1))
     }
 
     pub(super) fn has_group(&self, is_wanted: impl Fn(&[u8]) -> bool) -> bool {
@@ -135,8 +164,15 @@ impl LinkRoute {
         };
         let origin = ingress.map(|ingress| ingress.origin);
         let entries = batch.runs[at].entries.clone();
-        let mut selection = Selection::default();
         let mut destinations = 0;
+        if let Some((addresses, _)) = self.fixed(origin) {
+            for (destination, address) in addresses {
+                batch.add_queue_run(at, entries.clone(), address, *destination);
+                destinations |= 1 << destination;
+            }
+            return destinations;
+        }
+        let mut selection = Selection::default();
         let mut add = |entries: Range<u32>| {
             self.select(origin, is_wanted, &mut selection, |destination, address, _| {
                 batch.add_queue_run(at, entries.clone(), address, destination);
@@ -183,7 +219,7 @@ pub(super) fn links_of(address: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
     let mut rest = address.strip_prefix(MARK).unwrap_or_default();
     std::iter::from_fn(move || {
         let (id, after) = rest.split_first_chunk()?;
-        let end = memchr::memchr(b'\n', after)?;
+        let end = after.iter().position(|byte| *byte == b'\n')?;
         rest = &after[end + 1..];
         Some((u64::from_le_bytes(*id), &after[..end]))
     })

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::permitted::Permitted;
 use super::{LinkOptions, Rules};
 use crate::auth::Principal;
 use crate::config;
@@ -16,6 +17,12 @@ pub(super) const LOOP_PREFIX: &[u8] = b"$LDS.";
 
 /// Starts the requests about a server's own clients.
 const USER_PREFIX: &[u8] = b"$SYS.REQ.USER.";
+
+/// Start the inboxes of mirrors and sources.
+const COPY_PREFIXES: [&[u8]; 2] = [b"$JS.M.", b"$JS.S."];
+
+/// Longer conditions of a queue group are not shared, and apply only once its link is chosen.
+const MAX_CONDITION_BYTES: usize = 2048;
 
 /// The number of leading tokens that [`crosses`] depends on.
 pub(crate) const RULE_TOKENS: usize = 3;
@@ -44,6 +51,8 @@ pub(super) struct Policy {
     node: Arc<Node>,
     /// `$SYS.`, or in the system account the subjects of nats-server's JetStream clustering.
     local_prefix: &'static [u8],
+    accepted: Permitted,
+    sent: Permitted,
 }
 
 impl Policy {
@@ -52,6 +61,8 @@ impl Policy {
             user: None,
             lists: None,
             node: Arc::clone(node),
+            accepted: Permitted::default(),
+            sent: Permitted::default(),
             local_prefix: if options.is_system_account {
                 b"$JSC."
             } else {
@@ -64,6 +75,7 @@ impl Policy {
 
     pub(super) fn set(&mut self, rules: &Rules, user: Option<Principal>) {
         self.user = user;
+        (self.accepted, self.sent) = Default::default();
         self.lists = (*rules != Rules::default()).then(|| {
             Permissions::compile(&config::Permissions {
                 publish: rules.incoming.clone(),
@@ -89,21 +101,75 @@ impl Policy {
         self.is_shared(subject) && (subject.first() != Some(&b'$') || self.node.domain.may_send(subject))
     }
 
+    /// Whether no rule applies to the subject.
+    #[inline]
+    fn is_free(&self, subject: &[u8]) -> bool {
+        self.user.is_none() && self.lists.is_none() && !matches!(subject.first(), Some(b'$' | b'_'))
+    }
+
     /// Whether a message may arrive.
+    #[inline]
     pub(super) fn accepts(&self, subject: &[u8]) -> bool {
+        self.is_free(subject) || self.accepted.check(subject, || self.check_arrival(subject))
+    }
+
+    /// Whether a delivery to `inbox` may show this stored subject. The inbox of a mirror or source stands for the whole stream,
+    /// and a hub applies its own allow list.
+    pub(super) fn accepts_stored(&self, inbox: &[u8], stored: &[u8]) -> bool {
+        let is_copy = COPY_PREFIXES.iter().any(|prefix| inbox.starts_with(prefix));
+        !subject::is_internal(stored)
+            && !self.all_permissions().any(|rules| rules.denies_publish(stored))
+            && (is_copy
+                || self
+                    .user_permissions()
+                    .is_none_or(|rules| rules.may_publish(stored)))
+    }
+
+    fn check_arrival(&self, subject: &[u8]) -> bool {
         let permits = |rules: &Permissions| {
             rules.may_publish(subject) || (is_response(subject) && !rules.denies_publish(subject))
         };
         self.is_shared(subject) && self.all_permissions().all(permits)
     }
 
+    /// Whether `allow_responses` may admit a message on this subject, or on one of this filter.
+    pub(super) fn accepts_responses(&self, subject: &[u8]) -> bool {
+        subject::is_inbox(subject)
+            && self
+                .user_permissions()
+                .is_some_and(|rules| rules.responses().is_some())
+    }
+
     /// Whether a message on any subject of the filter may arrive.
     pub(super) fn accepts_any(&self, filter: &[u8]) -> bool {
+        if self.accepts_responses(filter) {
+            return true;
+        }
         if subject::is_literal(filter) {
-            return filter.starts_with(LOOP_PREFIX) || self.accepts(filter);
+            return filter.starts_with(LOOP_PREFIX) || self.check_arrival(filter);
         }
         let permits = |rules: &Permissions| is_response(filter) || rules.may_publish_any(filter);
         self.is_shared(filter) && self.all_permissions().all(permits)
+    }
+
+    /// Whether a message may leave for plain subscribers.
+    #[inline]
+    pub(super) fn sends_plain(&self, subject: &[u8]) -> bool {
+        self.is_free(subject) || self.sent.check(subject, || self.sends(subject, None))
+    }
+
+    /// Appends the conditions by which other workers and nodes know which subjects of a filter may leave for a queue group.
+    pub(super) fn write_conditions(&self, out: &mut Vec<u8>, filter: &[u8], queue: &[u8]) {
+        let start = out.len();
+        if let Some(rules) = self.user_permissions() {
+            rules.write_condition(out, filter, queue, None);
+        }
+        if let Some(lists) = &self.lists {
+            lists.write_condition(out, filter, queue, Some(&format!("{REPLY_PREFIX}>")));
+        }
+        if out.len() - start > MAX_CONDITION_BYTES {
+            out.truncate(start);
+        }
     }
 
     /// Whether a message may leave, for plain subscribers or a queue group.

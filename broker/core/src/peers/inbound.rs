@@ -118,6 +118,9 @@ impl<'p> InboundBatch<'p> {
             .collect();
         let delta = account.interest.set_peer(self.peer.destination, &changes);
         self.peer.slot().count_interest(delta);
+        for change in &changes {
+            self.peer.node.vote_on(account, change.filter);
+        }
         self.pending_interest.clear();
     }
 
@@ -143,8 +146,12 @@ impl<'p> InboundBatch<'p> {
             let responses = self.responses.get_or_insert_default();
             responses.add_responses(&self.peer.node, &account, (route, run), origin.is_none());
         }
-        let recipients = Recipients::new(&account, message);
-        let destinations = match message.queue.filter(|name| leaf::is_for_links(name)) {
+        let address = message.queue.filter(|name| leaf::is_for_links(name));
+        let recipients = match address {
+            Some(_) => Recipients::default(),
+            None => Recipients::new(&account, message),
+        };
+        let destinations = match address {
             Some(address) => leaf::workers_of(address, self.peer.node.worker_count()),
             None => recipients.destinations(),
         };

@@ -130,6 +130,7 @@ impl Peer {
                 })
             });
             self.slot().count_interest(-(removed as isize));
+            self.node.review_votes(account);
         }
     }
 

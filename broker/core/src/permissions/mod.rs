@@ -1,11 +1,13 @@
 //! A user's permissions, compiled for fast checks.
 
+mod conditions;
 mod describe;
 mod merge;
 mod names;
 mod pattern;
 mod subject_set;
 
+pub(crate) use self::conditions::meets_conditions;
 pub(crate) use self::merge::merge;
 use self::names::NameRules;
 pub use self::pattern::{Pattern, PatternRule, Side};

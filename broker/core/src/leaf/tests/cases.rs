@@ -53,6 +53,57 @@ fn weights_spread_a_group_over_links() {
 }
 
 #[test]
+fn a_group_gets_a_link_that_may_carry_the_subject() {
+    let cluster = Cluster::new(2);
+    let mut links = [cluster.link(0, 0, hub_of("x")), cluster.link(1, 1, hub_of("y"))];
+    links[0].wants("jobs.*", Some("q"), 1_000_000);
+    links[1].wants("jobs.*", Some("q"), 1);
+    let mut rules = Rules::default();
+    for denied in ["jobs.a", "jobs.b"] {
+        rules.outgoing.deny = vec![denied.into()];
+        links[0].link.set_rules(&links[0].client.worker, &rules);
+        cluster.settle();
+        for (node, worker) in [(0, 0), (0, 1), (1, 0)] {
+            let client = cluster.client(node, worker);
+            ["jobs.a", "jobs.b"]
+                .iter()
+                .for_each(|subject| client.publish(subject, "", ""));
+            cluster.settle();
+            let [limited, other] = links.each_mut().map(Link::messages);
+            assert!(
+                limited.len() + other.len() == 2 && other.contains(&format!("{denied}||q")),
+                "{other:?}"
+            );
+        }
+    }
+    links[0].client.worker.detach(&links[0].client.conn);
+    links[1].wants("jobs.*", Some("q"), 0);
+    cluster.settle();
+    assert!((0..2).all(|node| !cluster.account(node).has_interest(b"jobs.c")));
+}
+
+#[test]
+fn rules_apply_to_the_stored_subject_of_a_delivery() {
+    let cluster = Cluster::new(1);
+    let link = cluster.link(0, 0, Role::Spoke { remote: "hub".into() });
+    let mut rules = Rules::default();
+    rules.incoming.deny = vec!["door.>".into()];
+    link.link.set_rules(&link.client.worker, &rules);
+    let client = cluster.client(0, 0);
+    client.subscribe(">", None);
+    for (inbox, stored) in [
+        ("inbox", "door.open"),
+        ("$JS.S.a", "door.open"),
+        ("inbox", "lamp"),
+    ] {
+        link.receive(inbox, &format!("$JS.ACK.S.c.1.2.3.4.0@{stored}"), "");
+    }
+    cluster.settle();
+    assert_eq!(client.lines(), ["lamp|$JS.ACK.S.c.1.2.3.4.0|> -"]);
+    assert_eq!(link.link.stats().refused, 2);
+}
+
+#[test]
 fn deliveries_travel_under_their_inbox() {
     const ACK: &str = "$JS.ACK.S@1.c.1.2.3.4.0";
     let cluster = Cluster::new(2);
@@ -200,4 +251,13 @@ fn one_link_of_a_cluster_stores() {
     cluster.cut(3 - first - second, second);
     assert_eq!((active(&links).len(), stored(&links)), (2, 1));
     assert_eq!(links[second].filters(), ["live -"]);
+}
+
+#[test]
+fn the_limit_of_remote_interest_counts_tokens() {
+    let account = Cluster::new(1).account(0);
+    let mut remote = crate::leaf::remote::RemoteInterest::default();
+    let tail = ".a".repeat(2000);
+    let mut add = |number| remote.set(&account, (format!("{number}{tail}").as_bytes(), None, 1));
+    assert!((0..1000).any(|number| add(number) == Err(InterestError::Limit)));
 }

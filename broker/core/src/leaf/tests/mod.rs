@@ -1,6 +1,7 @@
 //! Links without sockets, on nodes whose workers and peer queues the test drives.
 
 mod cases;
+mod election;
 mod model;
 
 use std::cell::RefCell;
@@ -162,6 +163,7 @@ impl Cluster {
             role,
             rules: Rules::default(),
             write_interest,
+            is_dialed: true,
             is_system_account: false,
             max_payload: 100,
         };

@@ -375,6 +375,7 @@ pub(super) fn start_client_only(
     frontends: &Frontends,
 ) -> Option<Arc<ClientOnlyFront>> {
     let transport = &cluster?.transport;
+    front.node.set_client_only();
     let client_only_front = ClientOnlyFront::new(&front.jetstream_context);
     let notified = Arc::clone(&client_only_front);
     let client_only = ClientOnlyNode::new(

@@ -1,0 +1,66 @@
+//! Remembers the subjects that a link's rules have permitted, since each check walks up to four tries.
+
+use std::cell::RefCell;
+use std::hash::BuildHasher;
+
+const SLOTS: usize = 512;
+const MAX_SUBJECT_BYTES: usize = 55;
+
+/// A subject's length and bytes.
+type Slot = (u8, [u8; MAX_SUBJECT_BYTES]);
+
+/// A table in which a subject replaces the one with the same hash. A quiet link does not allocate it.
+#[derive(Default)]
+pub(super) struct Permitted(RefCell<Table>);
+
+#[derive(Default)]
+struct Table {
+    checks: usize,
+    slots: Vec<Slot>,
+    hasher: foldhash::fast::RandomState,
+}
+
+impl Permitted {
+    /// Returns `is_permitted()`, which must depend only on the subject.
+    pub(super) fn check(&self, subject: &[u8], is_permitted: impl FnOnce() -> bool) -> bool {
+        let table = &mut *self.0.borrow_mut();
+        if table.slots.is_empty() {
+            table.checks += 1;
+            if table.checks == SLOTS {
+                table.slots = vec![(0, [0; MAX_SUBJECT_BYTES]); SLOTS];
+            }
+            return is_permitted();
+        }
+        if subject.is_empty() || subject.len() > MAX_SUBJECT_BYTES {
+            return is_permitted();
+        }
+        let (len, bytes) = &mut table.slots[table.hasher.hash_one(subject) as usize % SLOTS];
+        if bytes[..usize::from(*len)] == *subject {
+            return true;
+        }
+        let is_permitted = is_permitted();
+        if is_permitted {
+            bytes[..subject.len()].copy_from_slice(subject);
+            *len = subject.len() as u8;
+        }
+        is_permitted
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_permitted_subjects_are_remembered() {
+        let permitted = Permitted::default();
+        for number in (0..2000).chain(0..2000) {
+            let subject = format!("{}{number}", "s".repeat(number % 60));
+            assert_eq!(
+                permitted.check(subject.as_bytes(), || number % 2 == 0),
+                number % 2 == 0
+            );
+        }
+        assert!(permitted.check(b"again", || true) && permitted.check(b"again", || unreachable!()));
+    }
+}
