@@ -33,7 +33,6 @@ REFUSED = {
     "externalKafka.enabled=true,externalKafka.host=kafka.example.com": "must contain {index}",
     "externalKafka.enabled=true,tls.clients.issuer.name=ca": "host is required",
     "config.auth.users[0].name=a,config.auth.users[0].quota.messages_per_second=0": "messages_per_second",
-    "config.leafnodes.remotes[0].urls[0]=hub": "requires config.cluster.name",
     "issuerSecrets.a.ca.name=b": "key",
     "issuerSecrets.a.ca.name=b,issuerSecrets.a.ca.key=c": "not a name from config.auth.issuers",
     "issuerSecrets.a.ca.name=b,issuerSecrets.a.ca.key=c,config.auth.issuers[0].name=a,"

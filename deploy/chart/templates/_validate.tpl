@@ -24,9 +24,6 @@
 {{- if and ($config.auth).operator ($config.auth).users -}}
   {{- fail "config.auth.operator cannot be combined with users, and the chart has two by default: set config.auth.users to []" -}}
 {{- end -}}
-{{- if and ($config.leafnodes).remotes (not (.Values.config.cluster).name) -}}
-  {{- fail (printf "config.leafnodes.remotes requires config.cluster.name, which must differ from that of the hub and of its other leaves (the default is %s)" $config.cluster.name) -}}
-{{- end -}}
 {{- include "mainstem.validate.ports" . -}}
 {{- include "mainstem.validate.issuerSecrets" . -}}
 {{- if (.Values.externalKafka).enabled }}{{ include "mainstem.validate.externalKafka" . }}{{ end -}}

@@ -220,3 +220,18 @@ async fn a_leaf_moves_to_an_advertised_node() -> Result<()> {
     assert_eq!(info["leafnode_urls"], json!(left));
     Ok(())
 }
+
+#[tokio::test]
+async fn clusters_with_the_default_name_are_told_apart() -> Result<()> {
+    const NAME: &str = "name: mainstem";
+    let port = free_ports(1)?[0];
+    let _hub = Cluster::spawn(1, NAME, &listener(port, ""))?;
+    let mut plant = Cluster::spawn(3, NAME, &remote(port, "", ""))?;
+    let vehicle = Cluster::spawn(1, NAME, &remote(port, "", ""))?;
+    plant.await_ready().await?;
+    // A node with another name than its peers would see their loop filters, and lose its link.
+    for node in 0..3 {
+        exchange((plant.node(node), ""), (vehicle.node(0), "")).await?;
+    }
+    Ok(())
+}

@@ -60,7 +60,7 @@ impl DropReason {
             Self::NoRequest => "the request that it responds to was answered already, or has expired",
             Self::LeafFull => "a leaf link is not keeping up",
             Self::LeafPayload => "it exceeds the max_payload of a leaf link's other side",
-            Self::LeafDenied => "it arrived by a leaf link that may not carry it",
+            Self::LeafDenied => "a leaf link may not carry it",
             Self::LeafStandby => {
                 "it arrived by a leaf link that another node's link has replaced, or may have"
             }

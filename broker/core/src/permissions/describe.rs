@@ -20,6 +20,26 @@ impl Principal {
             ..config::Permissions::default()
         })
     }
+
+    /// The lists for the other side of a leaf link. They leave out what it cannot evaluate, patterns and responses, and so allow
+    /// at least what this side does.
+    pub fn permissions_for_link(&self) -> config::Permissions {
+        let mut lists = self.subject_permissions().unwrap_or_default();
+        if let Some(rules) = &self.permissions {
+            for (list, allow) in [
+                (&mut lists.publish, &rules.publish_allow),
+                (&mut lists.subscribe, &rules.subscribe_allow),
+            ] {
+                if allow.as_ref().is_some_and(|allow| !allow.patterns.is_empty()) {
+                    list.allow = None;
+                }
+            }
+        }
+        if lists.allow_responses.is_some() {
+            lists.publish = SubjectPermission::default();
+        }
+        lists
+    }
 }
 
 fn entries(set: &SubjectSet) -> Vec<String> {
@@ -28,4 +48,45 @@ fn entries(set: &SubjectSet) -> Vec<String> {
         None => subject.clone(),
     };
     set.filters.iter().map(entry).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::account::Accounts;
+    use crate::permissions::{Pattern, PatternRule, Side};
+
+    #[derive(Debug)]
+    struct Sensors;
+
+    impl Pattern for Sensors {
+        fn covers(&self, filter: &[u8]) -> bool {
+            filter.starts_with(b"sensor")
+        }
+    }
+
+    #[test]
+    fn a_link_gets_no_allow_list_that_a_pattern_extends() {
+        let list = SubjectPermission {
+            allow: Some(vec!["a".into()]),
+            deny: vec!["b".into()],
+        };
+        let config = config::Permissions {
+            publish: list.clone(),
+            subscribe: list.clone(),
+            ..config::Permissions::default()
+        };
+        let rule = PatternRule {
+            side: Side::Publish,
+            is_deny: false,
+            pattern: Arc::new(Sensors),
+        };
+        let mut user = Principal::service("link", Accounts::default().global(), None);
+        user.permissions = Some(Arc::new(Permissions::with_patterns(&config, &[rule])));
+        let lists = user.permissions_for_link();
+        assert_eq!((lists.publish.allow, &lists.publish.deny), (None, &list.deny));
+        assert_eq!(lists.subscribe, list);
+    }
 }

@@ -10,7 +10,7 @@ use crate::subject;
 pub(super) struct SubjectSet {
     trie: Trie<Entries>,
     pub(super) filters: Vec<(String, Option<String>)>,
-    patterns: Vec<Arc<dyn Pattern>>,
+    pub(super) patterns: Vec<Arc<dyn Pattern>>,
 }
 
 #[derive(Clone, Default)]

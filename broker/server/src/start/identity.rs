@@ -56,7 +56,7 @@ impl Broker {
             client_only.tap_accounts();
         }
         self.serving.recheck_clients().await;
-        self.leaf.recheck_links().await;
+        self.serving.front.recheck_leaf_links().await;
         self.frontends.recheck_clients(&self.options).await;
         if let Some(running) = &self.streams {
             running.queues.reauthorize().await;

@@ -1,20 +1,11 @@
 //! Connects leaf nodes to the running broker.
 
-use mainstem_config::options::ClusterOptions;
-
 use super::Broker;
 use super::cluster::urls::leaf_urls;
 
 impl Broker {
     /// Accepts links, and dials the remotes.
     pub(super) async fn open_leaf_nodes(&mut self) {
-        let has_default_name = self.options.cluster.name == ClusterOptions::default().name;
-        if self.cluster.is_some() && has_default_name && !self.options.leaf.remotes.is_empty() {
-            tracing::warn!(
-                "this leaf cluster has the default cluster.name: a hub passes no messages between leaves of the same \
-                 name, and refuses those with its own"
-            );
-        }
         self.advertise_standalone_hub();
         self.leaf.open().await;
     }

@@ -140,7 +140,7 @@ fn admit(connection: &Connection, conn: &Rc<Conn>, admission: Admission) -> Resu
     let front = front(connection);
     let session = connection.session.borrow();
     let far = &session.far;
-    if front.cluster() == Some(&*far.cluster) {
+    if link::cluster_name(front).as_ref() == Some(&far.cluster) {
         return Err(End::SameCluster);
     }
     let origin = match (&*far.cluster, &*far.name) {
@@ -148,8 +148,9 @@ fn admit(connection: &Connection, conn: &Rc<Conn>, admission: Admission) -> Resu
         ("", name) | (name, _) => name.to_owned(),
     };
     let role = if far.is_hub {
+        let user = link::user_of(&admission.principal);
         Role::Spoke {
-            remote: format!("accepted {origin} {}", far.account),
+            remote: format!("accepted {user:?} {origin:?} {}", far.account),
         }
     } else {
         Role::Hub { origin }

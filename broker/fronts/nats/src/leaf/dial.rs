@@ -30,6 +30,8 @@ use crate::front::Front;
 pub struct Dial {
     pub(super) remote: Arc<Remote>,
     pub(super) is_tls: bool,
+    /// The cluster's name in CONNECT.
+    pub(super) cluster: Option<String>,
     pub(super) ended: oneshot::Sender<Outcome>,
     principal: Principal,
     /// The CONNECT line, until it is sent.
@@ -50,9 +52,10 @@ pub(super) async fn attempt(
     let (dialed, info, is_tls) = connect_to_host(remote, url).await?;
     let principal = Principal::service(&format!("leafnode:{}", config.display_name()), account, None);
     let server = front.info(false);
+    let cluster = link::cluster_name(front);
     let connect = Connect {
         login: secrets.login(config, url, &info.nonce)?,
-        cluster: front.cluster().unwrap_or(&server.server_name).replace(' ', "_"),
+        cluster: cluster.as_ref().unwrap_or(&server.server_name).replace(' ', "_"),
         server_id: server.server_id,
         name: server.server_name,
         version: server.version,
@@ -71,6 +74,7 @@ pub(super) async fn attempt(
     let mut dial = Dial {
         remote: Arc::clone(remote),
         is_tls,
+        cluster,
         ended,
         principal,
         connect: Vec::new(),
@@ -122,7 +126,7 @@ async fn connect_to(
         let path = format!("{path}{WEBSOCKET_PATH}");
         dialed.start_websocket(&url.authority(), &path).await?;
     }
-    *stage = "INFO (does the hub have tls.handshake_first?)";
+    *stage = "INFO (the network or the hub is stalled, or the hub has tls.handshake_first)";
     let info = parse_greeting(&dialed.read_line(MAX_LINE_BYTES).await?)?;
     if is_first {
         return Ok((dialed, info, wants_tls));
@@ -204,7 +208,7 @@ pub(super) fn on_info(connection: &Connection, conn: &Rc<Conn>, json: &[u8]) -> 
         outgoing: Permission::merge(info.export.as_ref(), &config.deny_exports),
     };
     if let Phase::Linked(linked) = &mut session.phase {
-        if info.import.is_some() || info.export.is_some() {
+        if (info.import.is_some() || info.export.is_some()) && linked.rules != rules {
             linked.rules = rules.clone();
             let link = Rc::clone(&linked.link);
             drop(session);

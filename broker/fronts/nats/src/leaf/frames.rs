@@ -238,7 +238,7 @@ fn on_error(connection: &Connection, conn: &Conn, text: &[u8]) -> Result<(), End
         let exceeded = linked.far_max_payload.min(front.config.load().max_payload_bytes);
         let limit = front
             .leaf
-            .learn_limit(conn.account(), &session.far.server_id, exceeded);
+            .learn_limit(conn.account(), &linked.server_key, exceeded);
         line += &format!(
             ": its next link gets no messages above {limit} bytes; give both sides the same max_payload"
         );

@@ -34,6 +34,8 @@ pub(super) struct Linked {
     pub rules: Rules,
     /// Larger messages are not sent.
     pub far_max_payload: usize,
+    /// The other side's user and server ID.
+    pub server_key: String,
     basis: Basis,
     dialer: Option<Dialer>,
 }
@@ -48,17 +50,27 @@ pub(super) struct Terms {
 
 impl Terms {
     pub(super) fn of(front: &Front, principal: &Principal) -> Self {
-        let mut permissions = principal.subject_permissions().unwrap_or_default();
-        // The other side cannot tell responses from other messages, so this side alone applies the allow list.
-        if permissions.allow_responses.is_some() {
-            permissions.publish.allow = None;
-        }
+        let permissions = principal.permissions_for_link();
         Self {
             max_payload: front.config.load().max_payload_bytes.min(principal.max_payload()),
             publish: permissions.publish,
             subscribe: permissions.subscribe,
         }
     }
+}
+
+/// A server chooses its own names, so they identify it only among the links of its user.
+pub(super) fn user_of(principal: &Principal) -> &str {
+    principal.user().or(principal.service_name()).unwrap_or_default()
+}
+
+/// The name of this node's cluster on links.
+pub(super) fn cluster_name(front: &Front) -> Option<String> {
+    let name = front.cluster()?.replace(' ', "_");
+    Some(match front.leaf.cluster_id.load(Ordering::Relaxed) {
+        0 => name,
+        id => format!("{name}-{id:x}"),
+    })
 }
 
 /// Turns the connection into a link. `answer` is the last frame of the handshake, if this side sends it.
@@ -76,13 +88,16 @@ pub(super) fn establish(
     let far = &session.far;
     let account = &principal.account().name;
     let is_identified = session.dial.is_none() && !far.name.is_empty() && !far.account.is_empty();
-    let dialer = is_identified.then(|| [far.name.clone(), far.cluster.clone(), far.account.clone()]);
+    let user = user_of(&principal);
+    let dialer = is_identified.then(|| [user, &far.name, &far.cluster, &far.account].map(str::to_owned));
+    let server_key = format!("{user:?} {}", far.server_id);
     let place = (worker.index(), conn.id());
     let added = front
         .leaf
         .add_link(account, place, dialer.as_ref(), link_limit(front, account));
     let replaced = added.map_err(|AccountFull| refuse_for_limit(account))?;
-    let learned = front.leaf.learned_limit(principal.account().id, &far.server_id);
+    warn_of_shared_domain(connection, conn, account);
+    let learned = front.leaf.learned_limit(principal.account().id, &server_key);
     let far_max_payload = far
         .max_payload
         .into_iter()
@@ -101,6 +116,7 @@ pub(super) fn establish(
         role,
         rules: rules.clone(),
         write_interest,
+        is_dialed: connection.session.borrow().dial.is_some(),
         is_system_account: *account == front.system_account,
         max_payload: far_max_payload,
     };
@@ -110,6 +126,7 @@ pub(super) fn establish(
         identity: principal.connect_exempt(),
         rules,
         far_max_payload,
+        server_key,
         basis,
         dialer,
     };
@@ -127,6 +144,28 @@ pub(super) fn establish(
     connection.report_connect(conn);
     timers::ping(connection, conn);
     Ok(())
+}
+
+fn warn_of_shared_domain(connection: &Connection, conn: &Conn, account: &str) {
+    let front = front(connection);
+    let session = connection.session.borrow();
+    let far = &session.far;
+    let other = match &session.dial {
+        _ if front.node.domain.name() == Some(&*far.domain) => Some("this server".to_owned()),
+        Some(_) => None,
+        None => front
+            .leaf
+            .domains
+            .add(account, far, conn.id())
+            .map(|other| format!("{other:?}")),
+    };
+    if let Some(other) = other {
+        let text = format!(
+            "Each side needs its own JetStream domain, but {other} has {:?} too",
+            far.domain
+        );
+        disconnects::log_as(Level::WARN, connection.label(conn), text);
+    }
 }
 
 fn write_interest(out: &mut Vec<u8>, filter: &[u8], queue: Option<&[u8]>, weight: u32) {
@@ -169,7 +208,9 @@ fn check_settings(connection: &Connection, basis: &Basis) -> Result<(), End> {
     let is_pinned = || login::endpoint(&front.config.load(), &leaf, &connection.info).passes_pinning();
     match &connection.session.borrow().dial {
         _ if front.is_out_of_service() => Err(CloseReason::OutOfService.into()),
-        Some(dial) if dial.remote.is_stopped() => Err(End::Reconfigured),
+        Some(dial) if dial.remote.is_stopped() || dial.cluster != cluster_name(front) => {
+            Err(End::Reconfigured)
+        }
         None if !basis.holds(&leaf) || !is_pinned() => Err(CloseReason::CredentialsChanged.into()),
         _ => Ok(()),
     }
@@ -238,6 +279,10 @@ pub(super) fn on_closed(connection: &Connection, conn: &Conn, reason: &End) {
     let was_linked = matches!(phase, Phase::Linked(_));
     if let Phase::Linked(linked) = phase {
         nodes.remove_link(&linked.identity.account().name, conn.id(), linked.dialer.as_ref());
+        let account = &linked.identity.account().name;
+        nodes
+            .domains
+            .remove(account, &connection.session.borrow().far, conn.id());
         nodes.closed_traffic.lock().add(&conn.traffic());
         count(&counters.disconnects);
         let discarded = conn.pending_bytes() as u64;

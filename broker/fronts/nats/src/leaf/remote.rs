@@ -138,10 +138,9 @@ impl Remote {
     /// Replaces the addresses that the hub has advertised.
     pub(super) fn discover(&self, authorities: &[String]) {
         let configured = &self.config.urls;
-        let Some(template) = configured
-            .first()
-            .filter(|_| !self.config.ignore_discovered_servers)
-        else {
+        // What a hub advertises over TLS must not get the credentials in plaintext.
+        let template = configured.iter().find(|url| url.is_tls).or(configured.first());
+        let Some(template) = template.filter(|_| !self.config.ignore_discovered_servers) else {
             return;
         };
         let urls = authorities.iter().filter_map(|authority| template.at(authority));
@@ -255,6 +254,17 @@ mod tests {
             [delay(0, 0.0), delay(0, 1.0), delay(1, 1.0), delay(99, 1.0)],
             [500, 1000, 2000, 8000]
         );
+    }
+
+    #[test]
+    fn advertised_urls_use_tls_if_any_configured_one_does() {
+        let config = RemoteConfig {
+            urls: vec!["a:1".parse().unwrap(), "tls://b:2".parse().unwrap()],
+            ..RemoteConfig::default()
+        };
+        let remote = Remote::new(config, String::new());
+        remote.discover(&["c:3".to_owned()]);
+        assert_eq!(remote.snapshot().urls[2], "tls://c:3");
     }
 
     #[test]

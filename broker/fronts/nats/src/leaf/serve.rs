@@ -108,7 +108,7 @@ impl LeafServing {
     /// Brings remotes and links in line with the configuration, and with whether the node is in service.
     pub async fn update(&self) {
         self.update_remotes();
-        self.recheck_links().await;
+        self.front.recheck_leaf_links().await;
     }
 
     fn update_remotes(&self) {
@@ -136,19 +136,6 @@ impl LeafServing {
             }
         }
         *front.leaf.remotes.lock() = remotes;
-    }
-
-    /// Applies the current users and limits to all links.
-    pub async fn recheck_links(&self) {
-        let recheck = |worker: &Rc<Worker>| {
-            for pair in open_pairs::<Session>() {
-                if let Err(reason) = link::recheck(&pair.connection, &pair.conn) {
-                    pair.connection.close(reason);
-                }
-            }
-            worker.finish_batch();
-        };
-        self.front.node.query_workers(recheck).await;
     }
 
     /// Stops accepting, and sends the leaves of a cluster's node to the other nodes. Other links serve the remaining clients.
@@ -202,6 +189,19 @@ impl Front {
         let mut links = self.node.query_workers(collect).await.concat();
         links.sort_by_key(|link| link.id);
         links
+    }
+
+    /// Applies the current users and limits to all links.
+    pub async fn recheck_leaf_links(&self) {
+        let recheck = |worker: &Rc<Worker>| {
+            for pair in open_pairs::<Session>() {
+                if let Err(reason) = link::recheck(&pair.connection, &pair.conn) {
+                    pair.connection.close(reason);
+                }
+            }
+            worker.finish_batch();
+        };
+        self.node.query_workers(recheck).await;
     }
 
     /// Closes a link. Returns whether there is one with this ID.

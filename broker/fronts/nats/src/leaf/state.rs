@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -12,6 +13,7 @@ use mainstem_core::account::AccountId;
 use parking_lot::Mutex;
 
 use super::config::LeafConfig;
+use super::domains::Domains;
 use super::remote::Remote;
 use super::status::{LeafCounters, RemoteSnapshot};
 
@@ -31,13 +33,16 @@ pub struct LeafNodes {
     pub(super) closed_traffic: Mutex<Traffic>,
     /// Returns whether the peers know leaf links. A cluster without streams records no format.
     pub(super) peer_check: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
+    /// 0 unless the cluster has the default name.
+    pub(super) cluster_id: AtomicU64,
+    pub(super) domains: Domains,
     accounts: Mutex<HashMap<String, AccountLinks>>,
-    /// By account and server ID, so that no link can lower the limit of another account's.
+    /// By account and [server](super::link::Linked::server_key).
     learned_limits: Mutex<HashMap<(AccountId, String), (usize, Instant)>>,
 }
 
-/// The name, cluster and account of a server that has dialed. It has one link to each account of this node.
-pub(super) type Dialer = [String; 3];
+/// The user, name, cluster and account of a server that has dialed. It has one link to each account of this node.
+pub(super) type Dialer = [String; 4];
 
 /// A connection's worker and ID.
 pub(super) type Place = (usize, u64);
@@ -59,6 +64,12 @@ impl LeafNodes {
     /// Makes links wait while `check` says that a peer is too old. Only the first call has an effect.
     pub fn set_peer_check(&self, check: impl Fn() -> bool + Send + Sync + 'static) {
         self.peer_check.get_or_init(|| Box::new(check));
+    }
+
+    /// Sets the number that tells this cluster from others of the same name. A recheck then closes the links that were dialed
+    /// with another.
+    pub fn set_cluster_id(&self, id: u64) {
+        self.cluster_id.store(id, Ordering::Relaxed);
     }
 
     /// The configured remotes, in their order.
@@ -132,19 +143,19 @@ impl LeafNodes {
     }
 
     /// The payload limit to assume for a server that has refused a message.
-    pub(super) fn learned_limit(&self, account: AccountId, server_id: &str) -> Option<usize> {
+    pub(super) fn learned_limit(&self, account: AccountId, server: &str) -> Option<usize> {
         let limits = self.learned_limits.lock();
-        let (limit, at) = limits.get(&(account, server_id.to_owned()))?;
+        let (limit, at) = limits.get(&(account, server.to_owned()))?;
         (at.elapsed() < LEARNED_LIMIT_LIFETIME).then_some(*limit)
     }
 
     /// Records that a server refused a message of at most `exceeded` bytes, and returns the limit for its next link. Limits are
     /// usually powers of two, so that is the next lower one.
-    pub(super) fn learn_limit(&self, account: AccountId, server_id: &str, exceeded: usize) -> usize {
+    pub(super) fn learn_limit(&self, account: AccountId, server: &str, exceeded: usize) -> usize {
         let limit = 1 << exceeded.saturating_sub(1).max(1).ilog2();
         let mut limits = self.learned_limits.lock();
         limits.retain(|_, (_, at)| at.elapsed() < LEARNED_LIMIT_LIFETIME);
-        let key = (account, server_id.to_owned());
+        let key = (account, server.to_owned());
         if limits.len() < MAX_LEARNED_LIMITS || limits.contains_key(&key) {
             limits.insert(key, (limit, Instant::now()));
         }
@@ -159,7 +170,7 @@ mod tests {
     #[test]
     fn a_replacement_needs_no_room_and_outlives_the_old_link() {
         let nodes = LeafNodes::default();
-        let dialer = ["edge", "edge", "A"].map(str::to_owned);
+        let dialer = ["user", "edge", "edge", "A"].map(str::to_owned);
         let add = |id, dialer| nodes.add_link("A", (0, id), dialer, 1).ok();
         assert_eq!(add(1, Some(&dialer)), Some(None));
         assert_eq!(add(2, None), None);

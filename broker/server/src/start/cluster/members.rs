@@ -19,6 +19,8 @@ pub(in crate::start) struct Members {
     reachable_changed: Notify,
     /// The other members, to be saved for the next start.
     to_save: watch::Sender<BTreeMap<NodeId, String>>,
+    /// The highest ID of this node and its peers.
+    highest_id: watch::Sender<NodeId>,
 }
 
 #[derive(Default)]
@@ -48,6 +50,7 @@ impl Members {
             live: Arc::clone(live),
             reachable_changed: Notify::new(),
             to_save: watch::Sender::new(saved.clone()),
+            highest_id: watch::Sender::new(saved.keys().copied().fold(transport.node_id(), NodeId::max)),
             peers_state: Mutex::new(PeerAddresses {
                 // A node without peers has no member to wait for.
                 is_renamed: is_renamed && !saved.is_empty(),
@@ -60,6 +63,11 @@ impl Members {
     /// Subscribes to changes of the other members and their addresses.
     pub(super) fn subscribe(&self) -> watch::Receiver<BTreeMap<NodeId, String>> {
         self.to_save.subscribe()
+    }
+
+    /// Subscribes to the highest node ID, on which all nodes agree once they know each other.
+    pub(super) fn highest_id(&self) -> watch::Receiver<NodeId> {
+        self.highest_id.subscribe()
     }
 
     /// Returns the other members and their last known addresses.
@@ -125,6 +133,9 @@ impl Members {
         // Discovery also finds removed nodes, and remembers them for a while.
         peers.retain(|id, _| *id != self.own_id && !self.transport.is_removed(*id));
         self.transport.set_peers(peers.clone());
+        let highest = peers.keys().copied().fold(self.own_id, NodeId::max);
+        self.highest_id
+            .send_if_modified(|id| std::mem::replace(id, highest) != highest);
         if peers_state.is_removed {
             peers.clear();
         }

@@ -1,6 +1,7 @@
 //! This node's cluster membership: the cluster listener, peer discovery, bootstrap, and advertising client addresses.
 
 mod duplicate_names;
+mod leaf_name;
 mod members;
 mod rename;
 mod routes;
@@ -217,6 +218,10 @@ impl ClusterNode {
         let peers = Arc::downgrade(&self.live_cluster);
         let are_current = move || peers.upgrade().is_some_and(|peers| peers.supports_leaf_links());
         front.leaf.set_peer_check(are_current);
+        if options.name == ClusterOptions::default().name {
+            self.tasks
+                .push(leaf_name::follow(front, self.members.highest_id()));
+        }
         self.advertise_urls(front);
         let initialised = match &streams {
             Some(streams) => streams.is_bootstrapped().await,

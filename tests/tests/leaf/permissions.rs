@@ -1,0 +1,94 @@
+//! What a logged-in leaf cannot do to the hub's clients and its other leaves.
+
+use anyhow::Result;
+use serde_json::{Value, json};
+
+use super::logins::{RawLeaf, linked};
+use super::support::*;
+
+const USERS: &str = r#"
+authorization { users: [
+  {user: app, password: pw}
+  {user: other, password: pw}
+  {user: sensor, password: pw, permissions: {publish: ["sensors.>", "$JS.S.>"], subscribe: "jobs.open"}}
+  {user: service, password: pw, permissions: {publish: {deny: ">"}, allow_responses: true}}
+] }"#;
+
+/// Links under the same names whatever the user, and sends `frames`.
+async fn link(hub: &Hub, user: &str, is_hub: bool, frames: &str) -> Result<RawLeaf> {
+    let login = json!({"user": user, "pass": "pw", "name": "edge", "cluster": "edge", "server_id": "N",
+        "remote_account": "$G", "headers": true, "is_hub": is_hub});
+    let mut leaf = linked(hub.port, login).await?;
+    leaf.send(format!("{frames}PING\r\n")).await?;
+    leaf.await_line("PONG").await?;
+    Ok(leaf)
+}
+
+#[tokio::test]
+async fn another_users_names_take_nothing_from_a_link() -> Result<()> {
+    let hub = Hub::start("", &format!("max_payload: 1024\n{USERS}"))?;
+    let mut app = client(&hub.server, "app").await?;
+    for is_hub in [false, true] {
+        let mut before = link(&hub, "other", is_hub, "-ERR 'Maximum Payload Violation'\r\n").await?;
+        let mut own = link(&hub, "app", is_hub, "LS+ down\r\n").await?;
+        let _after = link(&hub, "sensor", is_hub, "").await?;
+        app.publish("down", [b'x'; 1000]).await?;
+        assert_eq!(own.await_line("LMSG ").await?, "down 1000");
+        before.send("PING\r\n").await?;
+        before.await_line("PONG").await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_links_permissions_hold_for_deliveries_groups_and_responses() -> Result<()> {
+    let hub = Hub::start("", USERS)?;
+    let mut app = client(&hub.server, "app").await?;
+    app.send("SUB > 1\r\n").await?;
+    app.round_trip().await?;
+
+    // A subscriber sees a delivery under its stored subject.
+    let delivery = |route, stored| format!("LMSG {route} $JS.ACK.S.c.1.1.1.1.0@{stored} 0\r\n\r\n");
+    let frames = [
+        delivery("sensors.a", "door.open"),
+        delivery("_R_.a", "door.open"),
+        delivery("sensors.a", "sensors.b"),
+        delivery("$JS.S.a", "copied"),
+        "LS+ jobs.* q 999999999\r\n".to_owned(),
+    ];
+    let mut sensor = link(&hub, "sensor", false, &frames.concat()).await?;
+    assert_eq!(app.message().await?.subject, "sensors.b");
+    assert_eq!(app.message().await?.subject, "copied");
+
+    // Only the hub that this node has dialed may name a requester.
+    let headers = "NATS/1.0\r\nNats-Request-Info: {}\r\nKept: 1\r\n\r\n";
+    let forged = format!("HMSG forged {0} {0}\r\n{headers}\r\n", headers.len());
+    link(&hub, "other", true, &forged).await?;
+    let headers = String::from_utf8(app.message().await?.headers)?;
+    assert!(
+        headers.contains("Kept") && !headers.contains("Nats-Request-Info"),
+        "{headers}"
+    );
+
+    // A group's messages do not go to a member that may not read them.
+    app.send("UNSUB 1\r\nPUB jobs.open 0\r\n\r\n").await?;
+    assert_eq!(sensor.await_line("LMSG ").await?, "jobs.open | q 0");
+    let mut worker = link(&hub, "app", false, "LS+ jobs.* q 1\r\n").await?;
+    app.publish("jobs.secret", "").await?;
+    assert_eq!(worker.await_line("LMSG ").await?, "jobs.secret | q 0");
+
+    app.send("SUB _INBOX.* 2\r\n").await?;
+    app.round_trip().await?;
+    let mut service = link(&hub, "service", false, "LS+ ask\r\n").await?;
+    assert_eq!(service.info["export"], Value::Null);
+    app.send("SUB _INBOX.b.* 3\r\nPUB ask _INBOX.b.1 0\r\n\r\nPUB ask _INBOX.b.2 0\r\n\r\n")
+        .await?;
+    service.await_line("LS+ _INBOX.b.*").await?;
+    service.await_line("LMSG ask _INBOX.b.2").await?;
+    for inbox in ["a", "b.1", "b.1", "b.2"] {
+        service.send(format!("LMSG _INBOX.{inbox} 0\r\n\r\n")).await?;
+    }
+    assert_eq!(app.message().await?.subject, "_INBOX.b.1");
+    assert_eq!(app.message().await?.subject, "_INBOX.b.2");
+    Ok(())
+}
