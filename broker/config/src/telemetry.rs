@@ -176,6 +176,14 @@ fn add_warnings(environment: &[(String, String)], options: &mut Options, report:
         config.tls != Default::default() && endpoints.iter().flatten().all(|url| url.starts_with("http://")),
         "telemetry.tls has no effect, because the endpoint starts with http://",
     );
+    for subject in config.trace_settings.rules.iter().map(|rule| &rule.subject) {
+        warn(
+            subject.split('/').any(|level| matches!(level, "#" | "+")),
+            &format!(
+                "telemetry.traces.sample: {subject:?} looks like an MQTT filter, but a rule takes a subject such as \"sensors.>\""
+            ),
+        );
+    }
     for (name, _) in environment {
         let own = name.strip_prefix(VARIABLE_PREFIX).unwrap_or_default();
         let matters = [

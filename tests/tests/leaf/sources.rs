@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use super::domains::{EDGE, HUB};
 use super::support::{Hub, Proxy, listener, reload, remote, start_leaf};
+use crate::management::support::cli;
 
 /// A hub, and a leaf behind a proxy. `config` is added to the hub's.
 async fn start(config: &str) -> Result<(Hub, Server, Proxy)> {
@@ -270,6 +271,49 @@ async fn a_cluster_copies_and_is_copied_across_failovers() -> Result<()> {
                 .map(Some)
         })
         .await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_outage_shows_in_the_status_and_on_the_command_line() -> Result<()> {
+    let (hub, leaf, proxy) = start("").await?;
+    let mut up = Api::open(&hub.server).await?;
+    let mut down = Api::open(&leaf).await?;
+    down.stream("log", json!({})).await?;
+    publish(&mut down, "log.a", 1..=1).await?;
+    let config = json!({"sources": [origin("edge", "log", json!({}))]});
+    up.stream("copy", copy_config(config)).await?;
+    expect(&mut up, "copy", 1..=1).await?;
+
+    proxy.freeze();
+    until("the silence shows before any error", async || {
+        let info = up.call_ok("STREAM.INFO.copy", &Value::Null).await?;
+        let status = &info["sources"][0];
+        Ok((status["error"].is_null() && status["active"].as_i64() > Some(1_500_000_000)).then_some(()))
+    })
+    .await?;
+    proxy.cut();
+    await_error(&mut up, "copy", "leaf link is down").await?;
+    for (command, expected) in [
+        ("stream info copy", "log at $JS.edge.API, lag 0, active "),
+        ("stream info copy", "error: the leaf link is down"),
+        (
+            "stream info log --domain edge",
+            "\nno responders in domain \"edge\"",
+        ),
+        ("kv get b k --domain edge", "\nno responders in domain \"edge\""),
+        ("leaf ls", "\n/leafz on a node's monitoring port"),
+    ] {
+        let output = cli(&hub.server, &command.split(' ').collect::<Vec<_>>())?;
+        let text = String::from_utf8([output.stdout, output.stderr].concat())?;
+        assert!(text.contains(expected), "{command}: {text}");
+    }
+    for log in [hub.server.log(), leaf.log()] {
+        assert!(
+            log.matches("format version 6 is now in use").count() <= 1,
+            "{log}"
+        );
     }
     Ok(())
 }

@@ -280,3 +280,25 @@ async fn metrics_are_pushed_over_both_transports() -> Result<()> {
         .await?;
     Ok(())
 }
+
+#[test]
+fn a_failure_names_the_requested_url_and_a_likely_cause() -> Result<()> {
+    use std::io::{Read as _, Write as _};
+
+    /// An empty SETTINGS frame, with which an HTTP/2 server begins.
+    const SETTINGS: &[u8] = b"\0\0\0\x04\0\0\0\0\0";
+    let collector = std::net::TcpListener::bind("127.0.0.1:0")?;
+    let endpoint = format!("http://{}", collector.local_addr()?);
+    std::thread::spawn(move || {
+        let (mut stream, _) = collector.accept()?;
+        stream.read_exact(&mut [0])?;
+        stream.write_all(SETTINGS)?;
+        stream.read_to_end(&mut Vec::new())
+    });
+    let server = watch::start_with_yaml(&format!(
+        "telemetry: {{endpoint: '{endpoint}', metrics: {{enabled: true, interval: 200ms}}}}"
+    ))?;
+    let log = server.await_log(&format!("cannot export metrics to {endpoint}/v1/metrics: "))?;
+    assert!(log.contains("needs the protocol grpc"), "{log}");
+    Ok(())
+}

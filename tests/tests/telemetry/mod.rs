@@ -1,6 +1,7 @@
 //! OpenTelemetry traces and metrics.
 
 mod export;
+mod leaf;
 mod live;
 mod propagation;
 mod sampling;

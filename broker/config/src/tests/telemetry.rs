@@ -168,3 +168,15 @@ fn rules_survive_printing() {
         options.telemetry
     );
 }
+
+#[test]
+fn a_rule_in_mqtt_syntax_is_a_warning() {
+    for (subject, count) in [("sensors/#", 1), ("a/+/b", 1), ("sensors.>", 0)] {
+        let yaml = format!("telemetry: {{traces: {{sample: [{{subject: '{subject}', ratio: 1}}]}}}}");
+        assert_eq!(
+            with_variables(&yaml, &[ENDPOINT]).warnings.len(),
+            count,
+            "{subject}"
+        );
+    }
+}

@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use super::publisher::{Forbidden, Publisher};
 use crate::conn::Conn;
+use crate::leaf::split_delivery;
 use crate::message::{Entry, Run};
 use crate::subject;
 use crate::subscription::Subscription;
@@ -196,13 +197,12 @@ impl Worker {
         taken
     }
 
-    /// Makes the spans of a run that was written to a leaf link. That of a consumer's delivery is made on the other side.
+    /// Makes the spans of a run that was written to a leaf link.
     #[inline(never)]
     pub(crate) fn record_link_deliveries(&self, link: &Conn, groups: &[u8], run: &Run<'_>) {
         for (index, entry) in run.entries.iter().enumerate() {
             if entry.header_len > 0
                 && let Some(context) = TraceContext::sampled(run.parts(entry).0)
-                && !run.reply(entry).starts_with(ACK_PREFIX)
             {
                 self.record_delivery(link, groups, &run.single(index), context);
             }
@@ -215,8 +215,16 @@ impl Worker {
             return true;
         };
         let (headers, payload) = run.parts(entry);
-        if telemetry::stored::deliver_acked(&local.account, &context, run.subject, run.reply(entry), conn) {
-            return true;
+        let reply = run.reply(entry);
+        let (reply, subject) = split_delivery(reply).unwrap_or((reply, run.subject));
+        if reply.starts_with(ACK_PREFIX) {
+            // What a consumer behind a leaf link has delivered is live here.
+            let is_own = !self.node.domain.is_foreign(&local.account, reply)
+                && telemetry::stored::deliver_acked(&local.account, &context, subject, reply, conn);
+            // A mirror or source is no client, and has its commit span.
+            if is_own || conn.io().client().protocol.is_empty() {
+                return true;
+            }
         }
         if is_direct_get(run.subject, headers) {
             return true;
@@ -225,7 +233,7 @@ impl Worker {
             return false;
         };
         span.child_of(recent::find_receive(&context, payload).unwrap_or(context.span))
-            .text(Text::Destination, run.subject)
+            .text(Text::Destination, subject)
             .text(Text::ConsumerGroup, group)
             .number(Number::BodySize, payload.len() as u64)
             .client(conn)

@@ -3,10 +3,13 @@
 use anyhow::{Result, anyhow};
 use tokio::sync::watch;
 
+use crate::exit::{Exit, Failure};
 use crate::{Server, escape};
 
 /// How the server's error for a denied publish or subscription begins. A denied request gets no response.
 const DENIAL: &str = "Permissions Violation";
+/// What the NATS client says when nobody serves a JetStream request.
+const NO_RESPONDERS: &str = "requested JetStream resource does not exist";
 /// What the layers of the NATS client and Tokio each add to one timeout.
 const TIMEOUT_CAUSES: [&str; 4] = [
     "timed out",
@@ -77,6 +80,19 @@ impl Server {
             anyhow!(text)
         })
     }
+}
+
+/// The failure of a command that was run with the `--domain` `domain`.
+pub fn failure(error: &anyhow::Error, domain: Option<&str>) -> Failure {
+    let text = describe(error);
+    let unreached = domain.filter(|_| text.contains(NO_RESPONDERS));
+    let mut failure = Failure::new(Exit::General, text);
+    failure.lines.extend(unreached.map(|domain| {
+        format!(
+            "no responders in domain {domain:?}: check its name, that its leaf link is up, and that the link permits the request"
+        )
+    }));
+    failure
 }
 
 /// Formats an error with its causes, escaped for the terminal. Omits causes that an outer message already quotes, and names a

@@ -91,6 +91,7 @@ pub struct StreamInfo {
     pub state: StreamState,
     #[serde(deserialize_with = "nullable")]
     pub sources: Vec<SourceInfo>,
+    pub mirror: Option<SourceInfo>,
     /// The server's time.
     pub ts: String,
 }

@@ -1,6 +1,6 @@
 //! `mainstem leaf`.
 
-use anyhow::{Context as _, Result};
+use anyhow::{Result, anyhow};
 use clap::{Args, Subcommand};
 use serde::{Deserialize, Serialize};
 
@@ -63,8 +63,9 @@ const TITLES: [&str; 11] = [
 impl Server {
     pub(super) async fn list_leaf_links(&self) -> Result<()> {
         let responses = self.request_all_nodes("$SYS.REQ.SERVER.PING.LEAFZ").await;
-        let responses: Vec<Report<Leafz>> =
-            responses.context("/leafz on the monitoring port shows leaf links as well")?;
+        let responses: Vec<Report<Leafz>> = responses.map_err(|error| {
+            anyhow!("{error:#}\n/leafz on a node's monitoring port shows its leaf links too")
+        })?;
         let mut all = Vec::new();
         for Report { server, data, .. } in responses {
             let down = data.remotes.into_iter();

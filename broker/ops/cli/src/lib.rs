@@ -37,6 +37,7 @@ mod recover;
 mod response;
 mod status;
 mod stream;
+mod stream_flow;
 pub mod topic;
 
 use std::io::{IsTerminal as _, Write as _};
@@ -180,6 +181,7 @@ pub fn run(command: Command, request_recovery: RequestRecovery) -> Result<Exit, 
         let server = connect(client)
             .await
             .map_err(|error| Failure::new(Exit::Unavailable, describe(&error)))?;
+        let domain = client.domain.clone();
         let work = async {
             match command {
                 Command::Stream(stream) => server.stream(stream).await,
@@ -209,7 +211,7 @@ pub fn run(command: Command, request_recovery: RequestRecovery) -> Result<Exit, 
         match server.unless_denied("", work).await {
             Ok(()) => Ok(Exit::Ok),
             Err(error) if is_broken_pipe(&error) => Ok(Exit::Ok),
-            Err(error) => Err(Failure::new(Exit::General, describe(&error))),
+            Err(error) => Err(errors::failure(&error, domain.as_deref())),
         }
     })
 }

@@ -19,7 +19,7 @@ use super::internal::Change;
 use super::jetstream::{Page, StreamInfo};
 use super::message::{Delivery, has_binary};
 use super::response::WithJson;
-use super::{Server, confirm, escape, print};
+use super::{Server, confirm, escape, print, stream_flow};
 
 /// Fields of a stream configuration, by their JetStream names.
 type Settings = Map<String, Value>;
@@ -168,7 +168,7 @@ impl Server {
             0 => seq.to_string(),
             _ => format!("{seq} at {time}"),
         };
-        print::pairs(&[
+        let mut rows = vec![
             ("Name", config.name.clone()),
             ("Subjects", config.subjects.join(", ")),
             ("Created", info.created.clone()),
@@ -198,7 +198,9 @@ impl Server {
             ("Subjects stored", print::or_dash(state.num_subjects)),
             ("Interior deletes", print::or_dash(state.num_deleted)),
             ("Consumers", state.consumer_count.to_string()),
-        ])
+        ];
+        rows.extend(stream_flow::rows(info));
+        print::pairs(&rows)
     }
 
     async fn tail(

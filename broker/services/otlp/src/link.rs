@@ -8,7 +8,7 @@ use opentelemetry_proto::tonic::resource::v1::Resource;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::config::Signal;
+use crate::config::{Protocol, Signal};
 use crate::plan::Plan;
 use crate::request::{self, Client, Failure};
 use crate::resource::NodeInfo;
@@ -123,6 +123,11 @@ impl Link {
         let is_due = self.warned_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL);
         let Some(endpoint) = plan.config.endpoint_of(self.signal).filter(|_| is_due) else {
             return false;
+        };
+        // The appended path shows an endpoint that has it already.
+        let endpoint = match plan.target(self.signal) {
+            Some(target) if target.protocol == Protocol::Http => target.url.to_string(),
+            _ => endpoint.to_owned(),
         };
         self.warned_at = Some(Instant::now());
         tracing::warn!("cannot export {} to {endpoint}: {cause}", self.signal.name());

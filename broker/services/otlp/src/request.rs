@@ -86,6 +86,15 @@ pub(crate) async fn send(
         // The collector may have taken the request, so a retry would only duplicate it.
         if error.is::<LengthLimitError>() {
             Failure::permanent("the response is too large".to_owned())
+        } else if error
+            .source()
+            .and_then(|cause| cause.downcast_ref())
+            .is_some_and(hyper::Error::is_parse)
+        {
+            Failure::transient(format!(
+                "{} (a gRPC port needs the protocol grpc)",
+                describe(&*error)
+            ))
         } else {
             Failure::transient(describe(&*error))
         }

@@ -36,7 +36,7 @@ pub(super) enum FeedError {
     Paused(&'static str),
     #[error("{0}")]
     NotImported(String),
-    #[error("no service import or leaf link leads from {0:?} to the origin")]
+    #[error("the leaf link is down, or no link or service import leads from {0:?} to the origin")]
     NotLinked(String),
     #[error("the origin does not answer")]
     NoAnswer,

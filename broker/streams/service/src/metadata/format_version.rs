@@ -23,6 +23,8 @@ pub(crate) struct FormatState {
     active: AtomicU32,
     /// Bit `N` is set while a background task tries to activate version `N`.
     activating: AtomicU32,
+    /// Bit `N` is set once the activation of version `N` is logged. Several tasks may request it at once.
+    logged: AtomicU32,
 }
 
 impl Streams {
@@ -111,9 +113,12 @@ impl Streams {
             self.change_metadata(&MetaCommand::ActivateFormat(version))
                 .await?;
             self.note_format(version);
-            tracing::info!(
-                "format version {version} is now in use: releases that do not support it can no longer join"
-            );
+            let bit = 1 << version;
+            if self.format_state.logged.fetch_or(bit, Ordering::Relaxed) & bit == 0 {
+                tracing::info!(
+                    "format version {version} is now in use: releases that do not support it can no longer join"
+                );
+            }
         }
         Ok(true)
     }

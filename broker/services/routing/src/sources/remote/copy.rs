@@ -147,6 +147,16 @@ impl RemoteFeed {
         next: SourceSeq,
     ) -> Result<(), FeedError> {
         if next.seq > copier.previous.seq {
+            if next.stored_ns < copier.previous.stored_ns {
+                tracing::warn!(
+                    account = self.account.name,
+                    stream = &*self.config.name,
+                    origin = &*self.source.name,
+                    "the origin's sequence {} is older than the last copied message: its clock was set back, or two sides have \
+                     its domain and messages may be copied twice",
+                    next.seq
+                );
+            }
             return Ok(());
         }
         tracing::warn!(

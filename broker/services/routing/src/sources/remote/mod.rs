@@ -48,6 +48,8 @@ pub(super) struct RemoteFeed {
 struct State {
     /// The lag at the last contact with the origin, if there was any.
     lag: Option<u64>,
+    /// The time of that contact. An idle origin sends heartbeats.
+    heard: Option<Instant>,
     /// The error that stalled the feed, and when the stall began.
     fault: Option<(FeedError, Instant)>,
     logged: Option<Instant>,
@@ -171,6 +173,7 @@ impl RemoteFeed {
     fn report_contact(&self, lag: u64, fault: Option<FeedError>) {
         self.state.send_modify(|state| {
             state.lag = Some(lag);
+            state.heard = Some(Instant::now());
             match fault {
                 Some(fault) => self.stall(state, fault, false),
                 None => state.fault = None,
@@ -252,10 +255,13 @@ impl Service {
         }
         let state = feed.state.borrow();
         let fault = state.fault.as_ref();
-        let stalled_ns = fault.map_or(0, |(_, since)| since.elapsed().as_nanos() as u64);
+        // The origin may be heard from while the destination refuses its messages.
+        let active = state
+            .heard
+            .map(|heard| fault.map_or(heard, |(_, since)| heard.min(*since)));
         Some(Status {
             lag: state.lag.unwrap_or(0),
-            inactive_ns: state.lag.map(|_| stalled_ns),
+            inactive_ns: active.map(|at| at.elapsed().as_nanos() as u64),
             ..fault.map(|(fault, _)| error_status(fault)).unwrap_or_default()
         })
     }
