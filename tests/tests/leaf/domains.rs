@@ -103,3 +103,20 @@ async fn a_domain_prefix_opens_nothing_that_is_denied() -> Result<()> {
     assert_eq!(info["state"]["messages"], 2);
     Ok(())
 }
+
+#[test]
+fn a_shared_domain_is_logged() -> Result<()> {
+    let hub = Hub::start("", HUB)?;
+    let start =
+        |name: &str, domain: &str| start_leaf(hub.port, "", "", &format!("server_name: {name}\n{domain}"));
+    let _first = start("first", EDGE)?;
+    let log = hub.server.await_log("Leafnode connection established")?;
+    assert!(!log.contains("its own JetStream domain"), "{log}");
+    let _clone = start("clone", EDGE)?;
+    hub.server.await_log(r#"but "first" has "edge" too"#)?;
+    let namesake = start("namesake", HUB)?;
+    for server in [&hub.server, &namesake] {
+        server.await_log(r#"but this server has "hub" too"#)?;
+    }
+    Ok(())
+}

@@ -10,6 +10,7 @@
 mod accept;
 pub mod config;
 mod dial;
+mod domains;
 mod encoder;
 mod end;
 mod frames;

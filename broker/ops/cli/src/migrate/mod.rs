@@ -193,7 +193,10 @@ async fn streams_in_copy_order(origin: &Server, wanted: &[String]) -> Result<Vec
             eprintln!("{}: skipped: MQTT state is not migrated", name.escape_debug());
             continue;
         }
-        let upstreams: Vec<_> = config.local_upstreams().map(|source| source.name.as_str()).collect();
+        let upstreams: Vec<_> = config
+            .local_upstreams()
+            .map(|source| source.name.as_str())
+            .collect();
         waiting.insert(name, upstreams);
     }
     let mut names = Vec::new();
