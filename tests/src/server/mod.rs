@@ -264,6 +264,12 @@ impl Server {
     }
 
     /// # Errors
+    /// As for [`await_log`](Self::await_log).
+    pub fn await_log_where(&self, condition: impl Fn(&str) -> bool) -> Result<()> {
+        self.log.wait(|state| condition(&state.text).then_some(()))
+    }
+
+    /// # Errors
     /// The process no longer exists.
     pub fn signal(&self, signal: Signal) -> Result<()> {
         let pid = i32::try_from(self.child.id())

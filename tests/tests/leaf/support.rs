@@ -64,13 +64,7 @@ pub fn reload(server: &Server, config: &str) -> Result<()> {
 
 /// Waits until `text` is in the log `count` times.
 pub fn await_log_count(server: &Server, text: &str, count: usize) -> Result<()> {
-    let deadline = Deadline::start();
-    let backoff = Backoff::start(POLL_INTERVAL);
-    while server.log().matches(text).count() < count {
-        deadline.check().map_err(|error| error.context(server.log()))?;
-        std::thread::sleep(backoff.delay());
-    }
-    Ok(())
+    server.await_log_where(|log| log.matches(text).count() >= count)
 }
 
 /// Logs in with the password `pw`, or anonymously if `user` is empty.

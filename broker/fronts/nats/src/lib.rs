@@ -10,6 +10,7 @@
 //! - Sizes are delivered in canonical form (see `wire-nats`).
 
 mod collect;
+mod collect_leaf;
 pub mod config;
 mod connect;
 mod connection;
@@ -19,6 +20,7 @@ mod front;
 mod handshake;
 mod info;
 mod inspect;
+pub mod leaf;
 mod message_trace;
 pub mod monitor;
 mod ops;

@@ -30,7 +30,7 @@ impl MetricSource for CrossingMetrics {
             );
             let mut dropped = Family::counter(
                 "mainstem_account_dropped_messages_total",
-                "Messages that an account's mappings and imports dropped.",
+                "Messages that an account's mappings, imports and leaf links dropped.",
             );
             for account in self.0.accounts.all().iter() {
                 let name = ("account", account.name.as_str());

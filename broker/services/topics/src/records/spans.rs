@@ -130,7 +130,7 @@ impl TracedBatch {
     /// Returns a replacement for `outcome`. A task awaits the original, so that the commit spans end with the commit, even if
     /// the producer has disconnected or earlier responses hold back its own.
     pub(crate) fn on_submitted(
-        self: Box<Self>,
+        self,
         client: Client<'_>,
         count: u64,
         outcome: BoxFuture<'static, Result<Stored, Error>>,

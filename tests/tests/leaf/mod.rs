@@ -1,0 +1,10 @@
+//! Leaf nodes.
+
+mod destinations;
+mod domains;
+mod links;
+mod logins;
+mod monitoring;
+mod permissions;
+mod sources;
+pub mod support;
