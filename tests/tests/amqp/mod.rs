@@ -3,9 +3,12 @@
 
 use anyhow::{Context, Result};
 use mainstem_tests::clients::{self, check_amqp, check_celery, load_amqp};
+use mainstem_tests::protocols::Nats;
 use mainstem_tests::server::{Server, Signal};
 use mainstem_tests::stomp::{Client, address, start, start_cluster};
 use mainstem_tests::{amqp, watch};
+
+use crate::management::support::endpoint;
 
 mod bench;
 mod compatibility;
@@ -56,6 +59,21 @@ fn confirmed_messages_and_declarations_survive_a_kill() -> Result<()> {
     check_amqp(&amqp_url(&server)?, "store")?;
     server.restart(Signal::KILL)?;
     check_amqp(&amqp_url(&server)?, "verify").with_context(|| format!("the broker wrote:\n{}", server.log()))
+}
+
+#[test]
+fn a_delay_queue_whose_creation_was_interrupted_is_completed() -> Result<()> {
+    let mut server = start("kafka: {port: 0}")?;
+    let deliver = |server: &Server| {
+        check_amqp(&amqp_url(server)?, "store")?;
+        check_amqp(&amqp_url(server)?, "verify")
+    };
+    deliver(&server)?;
+    // A crash can leave the queue's stream without its consumer.
+    let deletion = "CONSUMER.DELETE.$QUEUE_amq%2Edelay%2E896.queue";
+    Nats::connect(&endpoint(&server, "")?)?.call(deletion, &serde_json::json!({}))?;
+    server.restart(Signal::TERM)?;
+    deliver(&server)
 }
 
 #[test]

@@ -88,12 +88,13 @@ fn planned_remaining_ms(delay_ms: u64, waited_ms: u64) -> u64 {
 }
 
 impl Queues {
-    /// The first delay queue for `left_ms`, if this node knows of it.
+    /// The first delay queue for `left_ms`, if this node has used it before.
     pub fn find_delay_queue(&self, account: &str, left_ms: u64) -> Option<StreamRef> {
         let streams = self.streams().ok()?;
         streams
             .find(account, &names::stream_name_of(&delay_queue_name(left_ms)))
             .ok()
+            .filter(|queue| self.confirmed_delay_queues.lock().contains(&queue.id()))
     }
 
     /// Finds or creates the first delay queue for `left_ms`.
@@ -116,7 +117,9 @@ impl Queues {
             arguments: arguments.ok(),
             ..QueueDeclaration::default()
         };
-        self.get_or_create(account, &declaration, None).await
+        let queue = self.get_or_create(account, &declaration, None).await?;
+        self.confirmed_delay_queues.lock().insert(queue.id());
+        Ok(queue)
     }
 }
 

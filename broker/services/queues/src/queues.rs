@@ -1,6 +1,6 @@
 //! Creates and finds queues, and routes commands to their leaders.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -137,6 +137,9 @@ pub struct Queues {
     pub(crate) death_counts: DeathCounts,
     pub pending_deletions: Arc<PendingDeletions>,
     pub(crate) declared_at_us: Mutex<HashMap<StreamId, u64>>,
+    /// The delay queues whose consumer this node has confirmed. A crash during a queue's creation leaves it without one, and
+    /// its messages would never expire.
+    pub(crate) confirmed_delay_queues: Mutex<HashSet<StreamId>>,
     pub(crate) sweep_inbox: SweepInbox,
     /// Serialize the updates of an auto-delete queue's consumer, by stream ID.
     consumer_locks: [tokio::sync::Mutex<()>; CONSUMER_LOCK_STRIPES],
@@ -155,6 +158,7 @@ impl Queues {
             death_counts: DeathCounts::default(),
             pending_deletions: Arc::default(),
             declared_at_us: Mutex::default(),
+            confirmed_delay_queues: Mutex::default(),
             sweep_inbox: SweepInbox::default(),
             consumer_locks: std::array::from_fn(|_| tokio::sync::Mutex::default()),
             config_update_lock: tokio::sync::Mutex::default(),
