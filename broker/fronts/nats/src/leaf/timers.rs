@@ -59,7 +59,7 @@ pub(super) fn on_timer(connection: &Connection, conn: &Rc<Conn>) {
 pub(super) fn ping(connection: &Connection, conn: &Rc<Conn>) {
     let config = front(connection).config.load();
     let interval = Duration::from_millis(config.ping_interval_ms).min(MAX_PING_INTERVAL);
-    let patience = interval.saturating_mul(config.max_pings_out.max(1));
+    let timeout = interval.saturating_mul(config.max_pings_out.max(1));
     let worker = &connection.local.worker;
     let now = Instant::now();
     let mut session = connection.session.borrow_mut();
@@ -67,7 +67,7 @@ pub(super) fn ping(connection: &Connection, conn: &Rc<Conn>) {
     session.next_ping = now + interval;
     drop(session);
     let heard = connection.last_heard(conn, connection.last_activity.get());
-    if now.saturating_duration_since(heard.max(unanswered_since)) >= patience && !worker.is_stalled(conn) {
+    if now.saturating_duration_since(heard.max(unanswered_since)) >= timeout && !worker.is_stalled(conn) {
         return connection.close(CloseReason::StaleConnection.into());
     }
     worker.enqueue(conn, |out| out.extend_from_slice(encode::PING));

@@ -55,12 +55,12 @@ impl<'a> Consumer<'a> {
         feed: &'a RemoteFeed,
         sources: &Sources,
         start: Start,
-        patience_ticks: u32,
+        timeout_ticks: u32,
     ) -> Result<Self, FeedError> {
         let inbox = Inbox::new(&sources.node, &feed.account, &sources.received);
         let reply = api::reply_subject();
         inbox.subscribe(Channel::Responses, &reply).await?;
-        let call = |subject, body| call(feed, &inbox, (subject, &reply, body), patience_ticks);
+        let call = |subject, body| call(feed, &inbox, (subject, &reply, body), timeout_ticks);
         let mut info = call(feed.open_subject(), feed.open_request(start)).await;
         // nats-server does not change a deliver subject while any subscription matches it, so continue with the old one.
         if matches!(info, Err(FeedError::Streams(Error::ConsumerNameInUse))) {
@@ -206,10 +206,10 @@ async fn call(
     feed: &RemoteFeed,
     inbox: &Inbox,
     (subject, reply, body): (String, &str, Vec<u8>),
-    patience_ticks: u32,
+    timeout_ticks: u32,
 ) -> Result<Created, FeedError> {
     inbox.send(subject.as_bytes(), reply, b"", &body);
-    for _ in 0..patience_ticks {
+    for _ in 0..timeout_ticks {
         match timeout(TICK, inbox.next()).await {
             Ok(response) => return Created::parse(&response?.payload),
             Err(_) => feed.check_linked()?,

@@ -18,8 +18,8 @@ const MIRROR_IS_AHEAD: FeedError =
     FeedError::Interrupted("the origin was recreated, and has not reached the mirror's last sequence");
 
 impl RemoteFeed {
-    /// Copies until the first error. `patience_ticks` limits the wait for each response.
-    pub(super) async fn copy(&self, service: &Service, patience_ticks: u32) -> Result<Infallible, FeedError> {
+    /// Copies until the first error. `timeout_ticks` limits the wait for each response.
+    pub(super) async fn copy(&self, service: &Service, timeout_ticks: u32) -> Result<Infallible, FeedError> {
         if self.config.sealed {
             return Err(FeedError::Paused("the stream is sealed"));
         }
@@ -31,7 +31,7 @@ impl RemoteFeed {
         let streams = &*service.streams;
         streams.require_format_6().await?.ok_or(FeedError::Format)?;
         let mark = position(streams, &self.destination, self.mark_key()).await?;
-        let mut consumer = self.resume(service, mark, patience_ticks).await?;
+        let mut consumer = self.resume(service, mark, timeout_ticks).await?;
         let is_durable = consumer.info.is_durable;
         let is_mirror = self.config.mirror.is_some();
         let mut copier = Copier {
@@ -78,9 +78,9 @@ impl RemoteFeed {
         &self,
         service: &Service,
         mark: SourceSeq,
-        patience_ticks: u32,
+        timeout_ticks: u32,
     ) -> Result<Consumer<'_>, FeedError> {
-        let open = |start| Consumer::open(self, &service.sources, start, patience_ticks);
+        let open = |start| Consumer::open(self, &service.sources, start, timeout_ticks);
         let next_seq = mark.seq.saturating_add(1);
         if mark.seq == 0 {
             let start = match self.source.opt_start_time_ns {

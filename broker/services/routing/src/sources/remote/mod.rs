@@ -25,8 +25,8 @@ use super::status::error_status;
 use super::{Destination, Feeds, Service, Status, external, rules};
 
 /// Seconds to wait for a response. They double while there is none, because a slow link may first carry earlier deliveries.
-const MIN_PATIENCE_TICKS: u32 = 2;
-const MAX_PATIENCE_TICKS: u32 = 16;
+const MIN_TIMEOUT_TICKS: u32 = 2;
+const MAX_TIMEOUT_TICKS: u32 = 16;
 /// A stall is logged once it has lasted this long.
 const LOG_DELAY: Duration = Duration::from_secs(3);
 /// How long a status request waits for the outcome of a feed's first attempt.
@@ -128,13 +128,13 @@ impl RemoteFeed {
 
     async fn copy_with_retries(&self, service: &Service) {
         let mut backoff = MIN_BACKOFF;
-        let mut patience_ticks = MIN_PATIENCE_TICKS;
+        let mut timeout_ticks = MIN_TIMEOUT_TICKS;
         loop {
             let began = Instant::now();
-            let Err(fault) = self.copy(service, patience_ticks).await;
-            patience_ticks = match fault {
-                FeedError::NoAnswer => MAX_PATIENCE_TICKS.min(2 * patience_ticks),
-                _ => MIN_PATIENCE_TICKS,
+            let Err(fault) = self.copy(service, timeout_ticks).await;
+            timeout_ticks = match fault {
+                FeedError::NoAnswer => MAX_TIMEOUT_TICKS.min(2 * timeout_ticks),
+                _ => MIN_TIMEOUT_TICKS,
             };
             backoff = if began.elapsed() < MAX_BACKOFF {
                 MAX_BACKOFF.min(2 * backoff)
