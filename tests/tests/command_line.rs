@@ -260,7 +260,10 @@ fn reported_commit() -> String {
     let (code, out, err) = run(mainstem_command(&["version", "--verbose"]));
     assert_eq!((code, err.as_str()), (0, ""));
     let commit = out.strip_prefix(&format!("{VERSION_LINE}commit "));
-    commit.expect(&out).trim_end().to_owned()
+    commit
+        .and_then(|rest| rest.lines().next())
+        .expect(&out)
+        .to_owned()
 }
 
 #[test]

@@ -36,6 +36,7 @@ mod monitoring;
 mod mqtt;
 mod package;
 mod queues;
+mod quick_build;
 mod slow_consumers;
 mod stomp;
 mod systemd;

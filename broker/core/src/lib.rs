@@ -30,6 +30,7 @@ mod outbound;
 mod peers;
 mod permissions;
 pub mod pools;
+pub mod profile;
 pub mod quota;
 pub mod reserved;
 mod restricted;

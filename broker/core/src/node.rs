@@ -21,7 +21,7 @@ use crate::peers::Peers;
 use crate::worker::Worker;
 
 /// Stack size of a worker thread. Matching recurses once per token, and a control line can hold 2,000 tokens.
-const STACK_BYTES: usize = 4 << 20;
+const STACK_BYTES: usize = 2 * crate::profile::STACK_BYTES;
 
 /// A closure to run on a worker's thread.
 pub(crate) type Call = Box<dyn FnOnce(&Rc<Worker>) + Send>;

@@ -295,7 +295,7 @@ fn ungrouped_command() -> Command {
         .subcommand(subcommand::<manual::Man>("man", "Write man pages to a directory"))
         .subcommand(Command::new("version").about("Print the version").arg(switch(
             "verbose",
-            "Also print the commit that this binary was built from",
+            "Also print the commit that this binary was built from, and whether it is a quick build",
         )))
         .subcommand(
             Command::new("help")

@@ -19,6 +19,7 @@ use std::process::ExitCode;
 use mainstem_cli::{self as client, exit};
 use mainstem_config::options::{Options, Personality};
 use mainstem_config::{self as config, nats_server};
+use mainstem_core::profile::BUILD_WARNING;
 
 use crate::cli::{Action, Mode, Serve};
 use crate::exit::{Exit, Failure};
@@ -39,9 +40,14 @@ fn run(args: &[OsString], commit: &str) -> Result<ExitCode, Failure> {
     }
     match cli::parse(args)? {
         Action::Serve(command) => serve(command, commit),
-        Action::Bench(args) => mainstem_load::cli::run(*args)
-            .map(|()| Exit::Ok.into())
-            .map_err(|error| Failure::new(Exit::General, format!("{error:#}"))),
+        Action::Bench(args) => {
+            if let Some(warning) = BUILD_WARNING {
+                eprintln!("warning: {warning}");
+            }
+            mainstem_load::cli::run(*args)
+                .map(|()| Exit::Ok.into())
+                .map_err(|error| Failure::new(Exit::General, format!("{error:#}")))
+        }
         Action::Client(command) => client::run(*command, start::data_dir::recover::request).map(Into::into),
         Action::Identity(command) => client::identity::run(*command).map(Into::into),
         Action::Doctor(args) => doctor::run(&args).map(Into::into),
@@ -50,7 +56,10 @@ fn run(args: &[OsString], commit: &str) -> Result<ExitCode, Failure> {
         Action::User(args) => users::run(&args).map(Into::into),
         Action::NatsServer(args) => nats_server(&args, commit),
         Action::Print(text) => print(&text),
-        Action::VerboseVersion => print(&format!("{}commit {commit}\n", cli::VERSION_LINE)),
+        Action::VerboseVersion => {
+            let warning = BUILD_WARNING.map(|text| format!("{text}\n")).unwrap_or_default();
+            print(&format!("{}commit {commit}\n{warning}", cli::VERSION_LINE))
+        }
     }
 }
 

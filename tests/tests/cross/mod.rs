@@ -8,6 +8,7 @@ mod headers;
 mod jetstream;
 mod limits;
 mod matrix;
+mod nesting;
 mod permissions;
 mod republish;
 mod routing;

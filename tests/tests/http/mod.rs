@@ -6,4 +6,4 @@ mod connections;
 mod gateway;
 mod registry;
 mod registry_migration;
-mod rest;
+pub mod rest;

@@ -4,6 +4,7 @@ use front_http_common::Api;
 use front_nats::monitor::snapshot::MonitoringAddress;
 use front_nats::{Front, ListenAddrs, NATS_VERSION};
 use mainstem_config::options::{Options, Personality};
+use mainstem_core::profile::BUILD_WARNING;
 
 pub(super) fn starting(options: &Options, commit: &str) {
     match options.personality {
@@ -12,6 +13,9 @@ pub(super) fn starting(options: &Options, commit: &str) {
             "Starting mainstem {} (commit {commit})",
             env!("CARGO_PKG_VERSION")
         ),
+    }
+    if let Some(warning) = BUILD_WARNING {
+        tracing::warn!("{warning}");
     }
 }
 

@@ -99,6 +99,7 @@ fn runtime(name: &str, threads: usize) -> std::io::Result<Runtime> {
     Builder::new_multi_thread()
         .worker_threads(threads)
         .thread_name(name)
+        .thread_stack_size(mainstem_core::profile::STACK_BYTES)
         .enable_all()
         .build()
 }

@@ -55,7 +55,8 @@ impl Readers {
         for _ in 0..threads {
             let (end, ended) = oneshot::channel();
             let receiver = receiver.clone();
-            thread::Builder::new().name("reader".into()).spawn(move || {
+            let builder = thread::Builder::new().stack_size(mainstem_core::profile::STACK_BYTES);
+            builder.name("reader".into()).spawn(move || {
                 receiver.into_iter().for_each(|read| read());
                 // The receiver is gone if the service was dropped.
                 let _ = end.send(());

@@ -5,6 +5,7 @@ export interface Overview {
   cluster: string;
   node: string;
   version: string;
+  build_warning?: string;
   totals: Record<"connections" | "streams" | "topics" | "queues" | "buckets" | "messages" | "bytes", number>;
   nodes: ClusterNode[];
   replication: Record<"groups" | "healthy" | "degraded" | "unavailable" | "max_lag" | "under_replicated", number>;

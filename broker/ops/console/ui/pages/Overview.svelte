@@ -36,7 +36,7 @@
 </script>
 
 <Loaded resource={monitor.overview}>
-  {#snippet content({ cluster, version, totals, nodes, replication, alarms })}
+  {#snippet content({ cluster, version, build_warning, totals, nodes, replication, alarms })}
     <Heading title="Overview" about="{cluster ? `Cluster ${cluster}` : 'Standalone node'} · version {version}">
       <select aria-label="Unit" bind:value={unit}>
         <option value="messages">Messages</option>
@@ -44,6 +44,7 @@
       </select>
       <Period />
     </Heading>
+    {#if build_warning}<Notice tone="muted">{build_warning}</Notice>{/if}
     {#each alarms as alarm, index (index)}<Notice tone={alarm.severity}>{alarm.message}</Notice>{/each}
     <Figures
       figures={{

@@ -14,6 +14,9 @@ pub struct Overview {
     /// The node that answered.
     pub node: String,
     pub version: String,
+    /// Present if the node that answered runs an unoptimized build.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub build_warning: Option<String>,
     pub totals: Totals,
     pub nodes: Vec<Node>,
     pub replication: Replication,

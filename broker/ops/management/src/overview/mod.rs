@@ -91,6 +91,7 @@ impl Service {
             cluster: store.streams.cluster_name().to_owned(),
             node: self.node_name.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
+            build_warning: mainstem_core::profile::BUILD_WARNING.map(str::to_owned),
             totals,
             nodes,
             replication,

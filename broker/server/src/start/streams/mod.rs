@@ -151,6 +151,7 @@ pub(super) async fn start(
         .worker_threads(pools.stream_threads(cluster.is_some()))
         .event_interval(TASKS_PER_EVENT_POLL)
         .thread_name("streams")
+        .thread_stack_size(mainstem_core::profile::STACK_BYTES)
         .enable_all()
         .build()
         .map_err(StartError::Threads)?;

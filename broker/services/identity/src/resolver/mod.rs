@@ -123,7 +123,9 @@ impl LoadedResolver {
             account,
             server: Box::new(server),
         };
-        let builder = std::thread::Builder::new().name("resolver".to_owned());
+        let builder = std::thread::Builder::new()
+            .name("resolver".to_owned())
+            .stack_size(mainstem_core::profile::STACK_BYTES);
         let runtime = tokio::runtime::Handle::current();
         builder.spawn(move || {
             // Setting up a new account may spawn tasks.

@@ -1,0 +1,46 @@
+//! A quick build says what it is wherever users might judge its speed, and an optimized build does not.
+
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use mainstem_tests::process::Timed as _;
+use mainstem_tests::{binaries, http, kafka};
+use serde_json::Value;
+
+/// Tells the builds apart without asking the broker: only an unoptimized one has the standard library's precondition checks.
+fn is_unoptimized() -> Result<bool> {
+    let mut grep = Command::new("grep");
+    grep.args(["--quiet", "--fixed-strings", "precondition_check"]);
+    Ok(grep.arg(binaries::broker()?).timed_status()?.success())
+}
+
+#[test]
+fn only_an_unoptimized_binary_warns_about_its_speed() -> Result<()> {
+    let server = kafka::start("")?;
+    server.await_log("Server is ready")?;
+    let overview = http::Client::for_api(&server, "console")?
+        .get("/api/v1/overview")?
+        .ok()?;
+    let version = Command::new(binaries::broker()?)
+        .args(["version", "--verbose"])
+        .timed_output()?;
+    let bench = Command::new(binaries::broker()?)
+        .args(["bench", "pub", "--msgs", "10", "--json", "--url"])
+        .arg(format!("nats://{}", server.nats_address()?))
+        .timed_output()?;
+    ensure!(bench.status.success(), "{bench:?}");
+    // Programs parse the report, so the warning must not be part of it.
+    serde_json::from_slice::<Value>(&bench.stdout)?;
+
+    let is_unoptimized = is_unoptimized()?;
+    for text in [
+        server.log(),
+        overview["build_warning"].to_string(),
+        String::from_utf8(version.stdout)?,
+        String::from_utf8(bench.stderr)?,
+    ] {
+        assert_eq!(text.contains("quick build"), is_unoptimized, "{text}");
+        assert_eq!(text.contains("`make build`"), is_unoptimized, "{text}");
+    }
+    Ok(())
+}
