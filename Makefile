@@ -9,8 +9,11 @@ MAKEFLAGS += --no-builtin-rules
 CACHE := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/mainstem
 export CARGO_TARGET_DIR ?= $(CACHE)/target
 CLIENTS := $(CACHE)/clients
-# One profile for the product and its tests, and exactly the dependencies of Cargo.lock.
-CARGO_FLAGS := --release --locked
+RELEASE_FLAGS := --release --locked
+# The quick binary and the test programs share these flags, so that libraries are compiled once. The only default feature is jemalloc.
+QUICK_FLAGS := --profile quick --locked --no-default-features --config 'build.rustc-wrapper="$(CURDIR)/.ci/quick-rustc"'
+CHECK_FLAGS := $(RELEASE_FLAGS) --workspace --all-targets
+BUILD_RELEASE := cargo build $(RELEASE_FLAGS) --package mainstem
 # Provides RocksDB: prebuilt where possible, or compiled once with ROCKSDB=source.
 WITH_ROCKSDB := $(CURDIR)/.ci/rocksdb
 # Cargo reads these from .cargo/local.toml, with and without make.
@@ -18,6 +21,7 @@ unexport ROCKSDB_LIB_DIR ROCKSDB_STATIC
 
 ifdef DEBUG_INFO
 export CARGO_PROFILE_RELEASE_DEBUG := line-tables-only
+export CARGO_PROFILE_QUICK_DEBUG := line-tables-only
 endif
 
 # Sizes the thread pools and Raft groups of every broker that a target starts.
@@ -33,32 +37,38 @@ help: ## list the targets
 	    /^[a-z-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 .PHONY: build
-build: configure ## build bin/mainstem, and bin/nats-server as a link to it; DEBUG_INFO=1 adds line tables
-	cargo build $(CARGO_FLAGS) --package mainstem
-	@mkdir -p bin && $(WITH_ROCKSDB) --install bin
-	@install -m 755 $(CARGO_TARGET_DIR)/release/mainstem bin/.mainstem && mv bin/.mainstem bin/mainstem
-	@ln -sfn mainstem bin/nats-server
+build: configure ## build the optimized bin/mainstem, for production and benchmarks; DEBUG_INFO=1 adds line tables
+	@.ci/binary release $(BUILD_RELEASE)
+
+.PHONY: quick
+quick: configure ## build an unoptimized bin/mainstem in less than half the time, unless the optimized one is current
+	@.ci/binary quick cargo build $(QUICK_FLAGS) --package mainstem
+
+# Compiles what `build` installs. CI does so while its tests still use the quick binary.
+.PHONY: compile-release
+compile-release: configure
+	$(BUILD_RELEASE)
 
 .PHONY: run
-run: build ## build, then start a broker with ARGS="--nats-port 4333"
+run: quick ## quick build, then start a broker with ARGS="--nats-port 4333"
 	exec bin/mainstem serve $(ARGS)
 
 .PHONY: demo
-demo: build clients-python ## build, then start the event-bus example and its live page; ARGS=--free-ports avoids the standard ports
+demo: quick clients-python ## quick build, then start the event-bus example and its live page; ARGS=--free-ports avoids the standard ports
 	exec $(CLIENTS)/python/venv/bin/python deploy/examples/event-bus/run.py bin/mainstem $(ARGS)
 
 .PHONY: demo-edge
-demo-edge: build clients-python ## build, then start the edge example: MQTT at a leaf node, Kafka at its hub, and a link that you can cut
+demo-edge: quick clients-python ## quick build, then start the edge example: MQTT at a leaf node, Kafka at its hub, and a link that you can cut
 	exec $(CLIENTS)/python/venv/bin/python -B deploy/examples/edge/start.py bin/mainstem $(ARGS)
 
 CLUSTER_FOLDER ?= $(CACHE)/cluster
 
 .PHONY: cluster
-cluster: build ## build, then start three nodes of one cluster in CLUSTER_FOLDER, until Ctrl-C
+cluster: quick ## quick build, then start three nodes of one cluster in CLUSTER_FOLDER, until Ctrl-C
 	exec deploy/local/cluster.sh bin/mainstem $(CLUSTER_FOLDER)
 
 .PHONY: restart
-restart: build ## build, then do a rolling restart of `make cluster`
+restart: quick ## quick build, then do a rolling restart of `make cluster`
 	@test -f $(CLUSTER_FOLDER)/pid || { echo "no cluster runs in $(CLUSTER_FOLDER): make cluster"; exit 1; }
 	kill -HUP "$$(<$(CLUSTER_FOLDER)/pid)"
 
@@ -73,11 +83,15 @@ clients: clients-python clients-node clients-go clients-rust clients-natscli cli
 	@.ci/need ip chromium
 
 .PHONY: test
-test: build clients nextest ## install what the tests need, then run all of them
+test: quick clients-python nextest ## run the crates' tests and the light black-box tests on the quick build
+	ONLY_PYTHON_CLIENTS=1 $(RUN_TESTS) $(WORKSPACE) --tests -E 'default()'
+
+.PHONY: test-all
+test-all: build clients nextest ## install all clients, then run every test, the black-box ones on the optimized build
 	$(RUN_TESTS) $(WORKSPACE) --tests
 
 .PHONY: tests
-tests: build clients nextest ## run some tests, as TESTS=mqtt::flow or TESTS="-p mainstem-routing"
+tests: quick clients nextest ## run any tests, as TESTS="--test black_box mqtt::flow" or TESTS="-p mainstem-routing"
 	$(RUN_TESTS) $(SELECTED)
 
 .PHONY: lint
@@ -86,7 +100,13 @@ lint: configure lint-python lint-javascript lint-console lint-workflows ## check
 	.ci/links
 	cargo fmt --all -- --check
 	cargo fmt --manifest-path $(CLIENT_SOURCES)/rust/Cargo.toml -- --check
-	cargo clippy $(CARGO_FLAGS) --workspace --all-targets -- -D warnings
+	cargo clippy $(CHECK_FLAGS) -- -D warnings
+
+BASE ?= origin/main
+
+.PHONY: check-commits
+check-commits: configure ## run `cargo check` on the tree of each commit after BASE (origin/main)
+	@.ci/check-commits '$(BASE)' cargo check $(CHECK_FLAGS) --quiet --config $(CURDIR)/.cargo/local.toml
 
 # The first two define the programs that later targets depend on.
 include tests/tools.mk benches/peers.mk

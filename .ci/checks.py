@@ -3,7 +3,6 @@
 import os
 import subprocess
 import sys
-import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -21,7 +20,9 @@ SLOWEST = 10
 LINES = 60
 WIDTH = 400
 # Steps that run in parallel must not wait for cargo's lock only to learn that there is nothing to build.
-BUILT = ("--assume-old=build", "--assume-old=clients")
+BUILT = tuple(f"--assume-old={target}" for target in ("quick", "build", "clients", "clients-python"))
+# While this file exists, `make quick` may keep an optimized binary.
+OPTIMIZED_MARKER = Path("bin/.optimized")
 
 
 def show(line: str) -> None:
@@ -65,36 +66,33 @@ def beside(foreground: Callable[[], list[Result]], *arguments: str, niceness: in
     return results
 
 
-def test_and_lint() -> list[Result]:
-    """Lints in the CPU time that tests leave. Clippy holds cargo's lock, so it starts once the tests have."""
-    started = threading.Event()
-
-    def on_line(line: str) -> None:
-        show(line)
-        if "Nextest run ID" in line:
-            started.set()
-
-    JUNIT.unlink(missing_ok=True)
-    with ThreadPoolExecutor() as pool:
-        tests = pool.submit(
-            make, "test", "NEXTEST_PROFILE=ci", *BUILT, on_line=on_line, read=lambda _: read_junit(JUNIT)
-        )
-        tests.add_done_callback(lambda _: started.set())
-        started.wait()
-        return beside(tests.result, "lint", niceness=19)
+def run_tests(target: str) -> list[Result]:
+    """Runs a nextest target, and keeps its report under the target's name."""
+    report = JUNIT.with_stem(target)
+    for outdated in (JUNIT, report):
+        outdated.unlink(missing_ok=True)
+    results = make(target, "NEXTEST_PROFILE=ci", *BUILT, read=lambda _: read_junit(JUNIT))
+    if JUNIT.exists():
+        JUNIT.rename(report)
+    return results
 
 
 def run_all() -> list[Result]:
-    """Pairs each step that mostly waits with one that needs the CPU."""
+    """Pairs each step that leaves CPU time with one that needs it. Cargo locks each profile separately."""
+
+    def test_quick_build() -> list[Result]:
+        OPTIMIZED_MARKER.unlink(missing_ok=True)
+        return beside(lambda: make("quick"), "clients-python", "nextest", "kubernetes", niceness=0) + run_tests("test")
 
     def test_chart() -> list[Result]:
         return make("test-chart", "CASES=--quick", *BUILT, read=read_chart) + make("test-monitoring", *BUILT)
 
     return [
         *make("configure"),
-        *beside(lambda: make("build"), "clients", "nextest", "kubernetes", niceness=0),
-        *beside(test_chart, "test-programs", *BUILT, niceness=19),
-        *test_and_lint(),
+        *beside(test_quick_build, "compile-release", niceness=19),
+        *make("build"),
+        *beside(test_chart, "clients", "--assume-old=clients-python", niceness=19),
+        *beside(lambda: run_tests("test-heavy"), "lint", niceness=19),
     ]
 
 

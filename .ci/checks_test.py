@@ -7,7 +7,7 @@ import tempfile
 import unittest
 from pathlib import Path
 
-from checks import JUNIT
+from checks import JUNIT, OPTIMIZED_MARKER
 
 CHECKS = Path(__file__).resolve().with_name("checks.py")
 PASSED = '<testcase classname="p" name="good"/>'
@@ -15,7 +15,9 @@ FLAKY = '<testcase classname="p" name="unsteady"><flakyFailure/></testcase>'
 FAILED = '<testcase classname="p" name="bad"><failure/><system-err>Error: 7 is lost</system-err></testcase>'
 
 
-def run(cases: str, test: str = "cp junit.xml $junit", chart: str = "", lint: str = "") -> tuple[int, list[str], bool]:
+def run(
+    cases: str, test: str = "cp junit.xml $junit", heavy: str = "", chart: str = "", lint: str = ""
+) -> tuple[int, list[str], bool]:
     """Takes each target's shell commands. Returns the exit status, the lines, and whether the commit has passed."""
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
@@ -23,12 +25,16 @@ def run(cases: str, test: str = "cp junit.xml $junit", chart: str = "", lint: st
         # The report of an earlier run.
         (folder / JUNIT).parent.mkdir(parents=True)
         (folder / JUNIT).write_text(f"<testsuites>{PASSED}</testsuites>")
+        (folder / OPTIMIZED_MARKER).touch()
+        os.mkfifo(folder / "linted")
         make = folder / "make"
         make.write_text(
             f"""#!/bin/sh
             junit={JUNIT}
             case $2 in
+                build) touch {OPTIMIZED_MARKER} ;;
                 test) {test} ;;
+                test-heavy) {heavy} ;;
                 test-chart) {chart} ;;
                 lint) {lint} ;;
             esac"""
@@ -77,9 +83,16 @@ class ChecksTest(unittest.TestCase):
         status, lines, _ = run(PASSED, lint="exit 2")
         self.assertEqual((status, lines[-2:]), (1, ["failed: make lint", "1 passed, 1 failed"]))
 
-    def test_lints_run_during_the_tests(self) -> None:
-        test = "mkfifo linted; echo ' Nextest run ID 1'; timeout 60 cat linted && cp junit.xml $junit"
-        status, lines, _ = run(PASSED, test=test, lint="timeout 60 sh -c ': >linted'")
+    def test_light_tests_use_the_quick_build_and_heavy_tests_the_optimized_one(self) -> None:
+        status, lines, _ = run(
+            PASSED,
+            test=f"[ ! -e {OPTIMIZED_MARKER} ] && cp junit.xml $junit",
+            heavy=f"[ -e {OPTIMIZED_MARKER} ] && cp junit.xml $junit",
+        )
+        self.assertEqual((status, lines[-1]), (0, "2 passed, 0 failed"))
+
+    def test_lints_run_during_the_heavy_tests(self) -> None:
+        status, lines, _ = run(PASSED, heavy="timeout 60 cat linted", lint="timeout 60 sh -c ': >linted'")
         self.assertEqual((status, lines[-1]), (0, "1 passed, 0 failed"))
 
     def test_nothing_is_no_success(self) -> None:

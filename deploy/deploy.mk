@@ -7,7 +7,7 @@ package: ## build a self-contained Debian package and tarball in bin/packages; c
 	@.ci/need cargo cc c++ libclang dh objcopy
 	ROCKSDB=source CARGO_PROFILE_RELEASE_DEBUG=line-tables-only \
 	    $(WITH_ROCKSDB) $(if $(PGO),deploy/package/optimize $(PACKAGE_TARGET_DIR)/release/mainstem) \
-	    cargo build $(CARGO_FLAGS) --package mainstem --target-dir $(PACKAGE_TARGET_DIR)
+	    cargo build $(RELEASE_FLAGS) --package mainstem --target-dir $(PACKAGE_TARGET_DIR)
 	@rm -rf bin/packages
 	deploy/package/build $(PACKAGE_TARGET_DIR)/release/mainstem bin/packages
 	@ls -sh bin/packages

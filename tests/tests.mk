@@ -1,11 +1,11 @@
 # The micro benchmarks are excluded: the features that they enable would rebuild half of the workspace.
 WORKSPACE := --workspace --exclude mainstem-micro
-TEST_FLAGS := $(CARGO_FLAGS) --config 'build.rustc-wrapper="$(CURDIR)/.ci/unoptimized"'
 # More tests at a time than cores, because they mostly wait for elections, timers and redeliveries.
 TEST_THREADS ?= $(shell expr 4 \* $$(getconf _NPROCESSORS_ONLN))
 # nextest does not follow the `include` in .cargo/config.toml, and needs the runner.
 RUN_TESTS = MAINSTEM_BIN=$(CURDIR)/bin/mainstem MAINSTEM_CLIENTS=$(CLIENTS) NEXTEST_TEST_THREADS=$(TEST_THREADS) \
-    .ci/keep-nohup $(NEXTEST)/bin/cargo-nextest nextest run $(TEST_FLAGS) --config .cargo/local.toml
+    .ci/keep-nohup $(NEXTEST)/bin/cargo-nextest nextest run $(subst --profile,--cargo-profile,$(QUICK_FLAGS)) \
+    --config .cargo/local.toml --ignore-default-filter
 
 # Without a package in TESTS, the libraries have the features of `make test`, so none is rebuilt. Without a target, no example is built.
 SELECTED = $(if $(filter -p% --package% --workspace,$(TESTS)),,$(WORKSPACE)) \
@@ -18,8 +18,12 @@ LONG := --profile long --no-capture
 
 ##@ Test
 .PHONY: test-programs
-test-programs: build ## compile the tests, and run none
-	cargo test --no-run $(TEST_FLAGS) $(SELECTED)
+test-programs: configure ## compile the tests, and run none
+	cargo test --no-run $(QUICK_FLAGS) $(SELECTED)
+
+.PHONY: test-heavy
+test-heavy: build clients nextest ## run the tests that `make test` leaves out, on the optimized build
+	$(RUN_TESTS) $(WORKSPACE) --tests -E 'not default()'
 
 .PHONY: tests/torture tests/black-box tests/crates
 tests/torture: build clients nextest
@@ -28,7 +32,7 @@ tests/torture: build clients nextest
 tests/black-box: build clients nextest
 	$(RUN_TESTS) $(BLACK_BOX) -E 'not test(/^(torture|manual)::/)'
 
-tests/crates: build nextest
+tests/crates: configure nextest
 	$(RUN_TESTS) $(WORKSPACE) --tests -E 'not binary(black_box)'
 
 .PHONY: test-scaled

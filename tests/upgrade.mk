@@ -27,7 +27,7 @@ $(PREVIOUS)/%/mainstem:
 	rm -rf $(PREVIOUS)/source
 	git worktree prune
 	git worktree add --detach $(PREVIOUS)/source $*
-	cd $(PREVIOUS)/source && $(WITH_ROCKSDB) cargo rustc $(CARGO_FLAGS) --package mainstem --bin mainstem \
+	cd $(PREVIOUS)/source && $(WITH_ROCKSDB) cargo rustc $(RELEASE_FLAGS) --package mainstem --bin mainstem \
 	    --config 'profile.release.package."*".debug=false' -- -C 'link-arg=-Wl,-rpath,$$ORIGIN/lib'
 	@mkdir -p $(@D) && $(WITH_ROCKSDB) --install $(@D)
 	@install -m 755 $(CARGO_TARGET_DIR)/release/mainstem $@

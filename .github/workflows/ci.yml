@@ -4,6 +4,12 @@ on:
   push:
     branches: ["**"]
   pull_request:
+  workflow_call:
+    inputs:
+      command:
+        description: What to run instead of .ci/run.
+        type: string
+        required: true
 
 permissions:
   contents: read
@@ -21,6 +27,9 @@ jobs:
     runs-on: ubuntu-24.04
     # Longer than the deadline of .ci/run, which then still prints its report.
     timeout-minutes: 100
+    env:
+      # Incremental state takes gigabytes, and would not fit in the cache.
+      CARGO_INCREMENTAL: 0
     container:
       # Debian, because Ubuntu's Chromium is a snap. A fixed Rust version, because each one adds lints.
       image: rust:1.95-bookworm
@@ -58,7 +67,7 @@ jobs:
             /usr/local/cargo/registry/cache
             /usr/local/cargo/registry/index
           key: test-${{ steps.node.outputs.node-version }}-${{ hashFiles('.github/workflows/ci.yml', 'Cargo.toml', 'Cargo.lock', '.cargo/config.toml', '.ci/lint.mk', 'tests/tools.mk', 'tests/clients/rust/Cargo.lock') }}
-      - run: .ci/run
+      - run: ${{ inputs.command || '.ci/run' }}
       - uses: actions/upload-artifact@v6
         if: ${{ !cancelled() }}
         with:

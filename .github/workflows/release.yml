@@ -39,6 +39,12 @@ jobs:
           # Image names are lowercase.
           echo "registry=ghcr.io/${GITHUB_REPOSITORY_OWNER,,}" >>"$GITHUB_OUTPUT"
 
+  test:
+    needs: version
+    uses: ./.github/workflows/ci.yml
+    with:
+      command: make test-all
+
   # Both architectures are built natively, because RocksDB takes hours to compile under emulation.
   packages:
     needs: version
@@ -134,7 +140,7 @@ jobs:
           if-no-files-found: error
 
   publish:
-    needs: [version, packages, image, chart]
+    needs: [version, test, packages, image, chart]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     permissions:

@@ -26,7 +26,7 @@ def prepare(binary: Path, directory: Path) -> dict[str, str]:
         (programs / name).symlink_to(binary)
     make = directory / "tools/make"
     make.parent.mkdir()
-    make.write_text(f'#!/bin/sh\nexec {shutil.which("make")} --old-file=build "$@"\n')
+    make.write_text(f'#!/bin/sh\nexec {shutil.which("make")} --old-file=build --old-file=quick "$@"\n')
     make.chmod(0o755)
     natscli = Path(os.environ["MAINSTEM_CLIENTS"]).resolve() / "natscli"
     path = [make.parent, natscli, Path(sys.executable).parent, os.environ["PATH"], "/usr/sbin"]

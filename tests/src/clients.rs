@@ -20,6 +20,9 @@ use crate::server::{Launch, Server, Signal};
 /// Environment variable that overrides the install directory of the client programs.
 pub const DIR_VARIABLE: &str = "MAINSTEM_CLIENTS";
 
+/// Environment variable that `make test` sets, so that a light test fails on every machine if it needs more than the Python clients.
+const ONLY_PYTHON_VARIABLE: &str = "ONLY_PYTHON_CLIENTS";
+
 /// The Python interpreter, relative to the install directory.
 const PYTHON: &str = "python/venv/bin/python";
 
@@ -311,6 +314,7 @@ pub fn mosquitto(program: &str, address: SocketAddr) -> Result<Command> {
 /// # Errors
 /// The program is not installed.
 pub fn installed_command(program: &str) -> Result<Command> {
+    ensure_allowed(program.as_ref())?;
     let path = env::var_os("PATH").unwrap_or_default();
     ensure!(
         env::split_paths(&path).any(|dir| dir.join(program).is_file()),
@@ -350,7 +354,17 @@ fn install_dir() -> Result<PathBuf> {
     Ok(cache.join("mainstem").join("clients"))
 }
 
+fn ensure_allowed(program: &Path) -> Result<()> {
+    ensure!(
+        program.ends_with(PYTHON) || env::var_os(ONLY_PYTHON_VARIABLE).is_none(),
+        "`make test` does not install {}: exclude this test from `default-filter` in .config/nextest.toml",
+        program.display()
+    );
+    Ok(())
+}
+
 fn command_at_path(program: &Path) -> Result<Command> {
+    ensure_allowed(program)?;
     ensure!(
         program.exists(),
         "no {}: run `make clients`, or set {DIR_VARIABLE}",

@@ -9,6 +9,7 @@ use std::process::ExitCode;
 
 /// jemalloc uses less CPU than the C library's allocator (a tenth to a seventh of the cost of a stored message), and returns
 /// freed memory to the OS after a burst. RocksDB uses it too.
+#[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
