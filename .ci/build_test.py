@@ -61,6 +61,11 @@ class BinaryTest(Checkout):
             self.output(*change.split())
             self.assertEqual(self.build("quick"), "quick", change)
 
+    def test_a_request_for_line_tables_is_not_ignored(self):
+        self.build("release")
+        self.environment["DEBUG_INFO"] = "1"
+        self.assertEqual(self.build("quick"), "quick")
+
     def test_an_edit_during_the_build_outdates_the_binary(self):
         self.build("release", afterwards="touch src/main.rs")
         self.assertEqual(self.build("quick"), "quick")

@@ -66,7 +66,7 @@ jobs:
             ~/.cache/mainstem
             /usr/local/cargo/registry/cache
             /usr/local/cargo/registry/index
-          key: test-${{ steps.node.outputs.node-version }}-${{ hashFiles('.github/workflows/ci.yml', 'Cargo.toml', 'Cargo.lock', '.cargo/config.toml', '.ci/lint.mk', 'tests/tools.mk', 'tests/clients/rust/Cargo.lock') }}
+          key: test-${{ steps.node.outputs.node-version }}-${{ hashFiles('.github/workflows/ci.yml', 'Cargo.toml', 'Cargo.lock', '.cargo/config.toml', '.ci/lint.mk', '.ci/quick-rustc', 'tests/tools.mk', 'tests/clients/rust/Cargo.lock') }}
       - run: ${{ inputs.command || '.ci/run' }}
       - uses: actions/upload-artifact@v6
         if: ${{ !cancelled() }}
