@@ -1,4 +1,4 @@
-"""Drives the web console with Playwright. `make test` runs `smoke` and `sign_on`; `make test-console`, the rest."""
+"""Drives the web console with Playwright. `make test-all` runs `smoke` and `sign_on`; `make test-console`, the rest."""
 
 import json
 import os
