@@ -7,11 +7,13 @@ use mainstem_tests::process::Timed as _;
 use mainstem_tests::{binaries, http, kafka};
 use serde_json::Value;
 
-/// Tells the builds apart without asking the broker: only an unoptimized one has the standard library's precondition checks.
+/// Tells the builds apart without asking the broker: a quick one has no jemalloc, and a plain `cargo build` writes to `debug/`.
 fn is_unoptimized() -> Result<bool> {
+    let broker = binaries::broker()?;
     let mut grep = Command::new("grep");
-    grep.args(["--quiet", "--fixed-strings", "precondition_check"]);
-    Ok(grep.arg(binaries::broker()?).timed_status()?.success())
+    grep.args(["--quiet", "--fixed-strings", "<jemalloc>"]);
+    let has_jemalloc = grep.arg(&broker).timed_status()?.success();
+    Ok(!has_jemalloc || broker.ends_with("debug/mainstem"))
 }
 
 #[test]
