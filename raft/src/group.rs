@@ -398,7 +398,8 @@ impl Group {
                 Ok(_) => return Ok(()),
                 // The floor has dropped: another replica still needs these entries, so they are purged later.
                 Err(WaitError::Timeout(..)) if floor() <= last => return Ok(()),
-                Err(WaitError::Timeout(..)) => {}
+                // If this node postponed the purge as the leader and then stepped down, only a newer snapshot resumes it.
+                Err(WaitError::Timeout(..)) => self.shared.snapshot_due.notify_one(),
                 Err(WaitError::ShuttingDown) => return Err(self.stopped_error()),
             }
         }

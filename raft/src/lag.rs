@@ -173,12 +173,16 @@ impl LagMonitor {
         }
     }
 
-    /// Triggers a snapshot and purge if at least `min_bytes` can be purged. Otherwise purges are triggered only by applying
-    /// entries, which an idle group never does.
+    /// Triggers a snapshot and purge if at least `min_bytes` can be purged, or an earlier purge is unfinished. Otherwise purges
+    /// are triggered only by applying entries, which an idle group never does.
     fn purge_if_worthwhile(&self, log: &dyn LogStore, group: GroupId, member: &Member, min_bytes: u64) {
-        let from = log.bounds(group).first.max(member.shared.purge_target());
+        let first = log.bounds(group).first;
+        let from = first.max(member.shared.purge_target());
         let to = retention_floor(&member.raft, &member.shared).min(member.shared.applied());
-        if from < to && log.bytes(group, from..to) >= min_bytes {
+        // An openraft leader postpones purging entries that it is replicating. If it steps down meanwhile, only a newer
+        // snapshot resumes the purge. The next leader's blank entry makes one possible.
+        let is_unfinished = first < from && followers(&member.raft, &member.shared).is_none();
+        if is_unfinished || (from < to && log.bytes(group, from..to) >= min_bytes) {
             member.shared.snapshot_due.notify_one();
         }
     }

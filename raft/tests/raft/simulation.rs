@@ -5,9 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use mainstem_raft::{MemberError, Options};
+use mainstem_storage::LogStore;
 use tokio::time::Instant;
 
-use crate::cluster::{Cluster, Simulated};
+use crate::cluster::{Cluster, GROUP, Simulated, TEST_TIMEOUT};
 use crate::sim::net::Net;
 
 const MS: Duration = Duration::from_millis(1);
@@ -213,4 +214,37 @@ async fn leader_keeps_its_term_while_follower_disks_stall() {
     let role = *cluster.nodes[&leader].group.role().borrow();
     assert_eq!((role.leads, role.term), (true, term));
     assert_eq!(cluster.wait_converged().await, (0..20).collect::<Vec<_>>());
+}
+
+/// A leader postpones a purge until its next attempt to reach an absent follower. Some of these handovers fall in between.
+#[tokio::test(start_paused = true)]
+async fn former_leader_completes_a_postponed_purge() {
+    for delay_ms in (0..2500).step_by(100) {
+        let options = Options {
+            snapshot_bytes: 128,
+            max_lag_bytes: 256,
+            ..Options::default()
+        };
+        let simulated = Simulated {
+            net: Net::new(MS),
+            fsync_latency: MS,
+            seed: 1,
+        };
+        let mut cluster = Cluster::simulate(3, options, simulated).await;
+        cluster.transfer_leadership(&[1, 2, 3], 1).await;
+        cluster.kill(3);
+        cluster.propose_all_at(&[1, 2], 0..50).await;
+        tokio::time::sleep(delay_ms * MS).await;
+        cluster.transfer_leadership(&[1, 2], 2).await;
+        let purged = async {
+            while cluster.nodes[&1].disk.bounds(GROUP).first < 50 {
+                tokio::time::sleep(100 * MS).await;
+            }
+        };
+        let outcome = tokio::time::timeout(TEST_TIMEOUT, purged).await;
+        assert!(outcome.is_ok(), "no purge after a handover at {delay_ms} ms");
+        for id in [1, 2] {
+            cluster.stop(id).await;
+        }
+    }
 }
