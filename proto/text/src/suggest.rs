@@ -5,9 +5,12 @@ use strsim::osa_distance as distance;
 /// The candidate nearest to `word`, if it is near enough to be a typo.
 pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let word = word.to_lowercase().replace('-', "_");
-    let max_distance = (word.chars().count() / 3).clamp(1, 3);
+    let length = word.chars().count();
+    let max_distance = (length / 3).clamp(1, 3);
     candidates
         .into_iter()
+        // The edit distance takes quadratic time, and is at least the difference in length.
+        .filter(|candidate| candidate.chars().count().abs_diff(length) <= max_distance)
         .map(|candidate| (distance(&word, &candidate.to_lowercase()), candidate))
         .filter(|(distance, _)| *distance <= max_distance)
         .min_by_key(|(distance, _)| *distance)
@@ -27,6 +30,8 @@ mod tests {
             ("max-payload", Some("max_payload")),
             ("maxpayload", Some("max_payload")),
             ("max_paylaod", Some("max_payload")),
+            ("max_payload_mb", Some("max_payload")),
+            ("max_payload_mib", None),
             ("zebra", None),
             ("", None),
         ] {
