@@ -87,12 +87,14 @@ def run_all() -> list[Result]:
     def test_chart() -> list[Result]:
         return make("test-chart", "CASES=--quick", *BUILT, read=read_chart) + make("test-monitoring", *BUILT)
 
+    def test_optimized_build() -> list[Result]:
+        return beside(test_chart, "clients", "--assume-old=clients-python", niceness=10) + run_tests("test-heavy")
+
     return [
         *make("configure"),
         *beside(test_quick_build, "compile-release", niceness=19),
         *make("build"),
-        *beside(test_chart, "clients", "--assume-old=clients-python", niceness=19),
-        *beside(lambda: run_tests("test-heavy"), "lint", niceness=19),
+        *beside(test_optimized_build, "lint", niceness=19),
     ]
 
 
