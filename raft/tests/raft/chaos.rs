@@ -161,13 +161,15 @@ async fn five_nodes_lose_nothing() {
 }
 
 /// Simulated time allows many more seeds and steps, and makes each seed reproducible.
-fn simulate(voters: u64, seeds: impl Iterator<Item = u64>) {
-    for seed in seeds {
+#[test]
+fn simulated_nodes_lose_nothing() {
+    for seed in seeds(50) {
         let simulated = Simulated {
             net: Net::new(Duration::from_micros(seed % 3000)),
             fsync_latency: Duration::from_micros(seed % 5000),
             seed,
         };
+        let voters = if seed % 2 == 0 { 3 } else { 5 };
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         let runtime = runtime.enable_time().start_paused(true).build().unwrap();
         runtime.block_on(async {
@@ -175,14 +177,4 @@ fn simulate(voters: u64, seeds: impl Iterator<Item = u64>) {
             run(cluster, seed, 30).await;
         });
     }
-}
-
-#[test]
-fn three_simulated_nodes_lose_nothing() {
-    simulate(3, seeds(50).into_iter().filter(|seed| seed % 2 == 0));
-}
-
-#[test]
-fn five_simulated_nodes_lose_nothing() {
-    simulate(5, seeds(50).into_iter().filter(|seed| seed % 2 == 1));
 }
