@@ -9,7 +9,7 @@ use mainstem_tests::operator::until;
 use mainstem_tests::server::{Server, Signal};
 use serde_json::json;
 
-const ACTIVATION_LOG_LINE: &str = "format version 6 is now in use";
+const ACTIVATION_LOG_LINE: &str = "format version 7 is now in use";
 
 fn is_activated(nodes: &[Server]) -> bool {
     nodes.iter().any(|node| node.log().contains(ACTIVATION_LOG_LINE))

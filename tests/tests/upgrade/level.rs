@@ -31,7 +31,7 @@ async fn topics_survive_a_rolling_upgrade_to_format_2() -> Result<()> {
     }
     produce_and_verify(&nodes[0], "transactional.id=t")?;
     until("the new format is logged", async || {
-        Ok(is_logged(&nodes, "format version 6 is now in use").then_some(()))
+        Ok(is_logged(&nodes, "format version 7 is now in use").then_some(()))
     })
     .await?;
     nodes[2].set_program(&previous);
@@ -44,7 +44,7 @@ async fn topics_survive_a_rolling_upgrade_to_format_2() -> Result<()> {
     std::fs::rename(&data_dir, &backup)?;
     nodes[2].start_again()?;
     until("it is turned away", async || {
-        Ok(is_logged(&nodes, "uses format version 6: upgrade it").then_some(()))
+        Ok(is_logged(&nodes, "uses format version 7: upgrade it").then_some(()))
     })
     .await?;
     // The old binary's failed start left the data directory intact.

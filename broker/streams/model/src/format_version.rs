@@ -2,7 +2,7 @@
 
 /// The newest format version that this build supports. Raise it with each new kind of command, since an unknown command stops
 /// the group on an older node.
-pub const FORMAT_VERSION: u32 = 6;
+pub const FORMAT_VERSION: u32 = 7;
 
 /// Proof that format version `N`, or a later one, is active.
 #[derive(Clone, Copy, Debug)]
@@ -15,8 +15,10 @@ pub type Format4 = ActiveFormat<4>;
 /// Proof of format version 5, which added the schema registry, HTTP sessions, stored Kafka groups and conditional stream
 /// updates.
 pub type Format5 = ActiveFormat<5>;
-/// Proof of format version 6, the current one. The architecture page lists its contents.
+/// Proof of format version 6. The architecture page lists its contents.
 pub type Format6 = ActiveFormat<6>;
+/// Proof of format version 7, the current one. The architecture page lists its contents.
+pub type Format7 = ActiveFormat<7>;
 
 impl From<Format6> for Format5 {
     fn from(_: Format6) -> Self {

@@ -53,7 +53,7 @@ pub use events::{
     Advisory, CallResponse, ClusterEvent, ConsumerEvent, Delivery, DeliveryCapacity, FrontId, Published,
     Selector, Status, Stored, StreamEvents, Target,
 };
-pub use format_version::{FORMAT_VERSION, Format2, Format4, Format5, Format6};
+pub use format_version::{FORMAT_VERSION, Format2, Format4, Format5, Format6, Format7};
 pub use handle::{ConsumerRef, StreamRef};
 pub use keys::transaction_state::TimestampPeriod;
 pub use kind::{StreamKind, TOPIC_KEY};

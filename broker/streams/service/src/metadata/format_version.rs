@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::Streams;
 use crate::error::Error;
 use crate::format_version::{
-    ActiveFormat, FORMAT_VERSION, Format2, Format4, Format5, Format6, assume_active,
+    ActiveFormat, FORMAT_VERSION, Format2, Format4, Format5, Format6, Format7, assume_active,
 };
 use crate::meta::{Members, MetaCommand};
 
@@ -46,6 +46,11 @@ impl Streams {
 
     /// Like [`require_format_2`](Streams::require_format_2), for version 6.
     pub async fn require_format_6(&self) -> Result<Option<Format6>, Error> {
+        self.require_format().await
+    }
+
+    /// Like [`require_format_2`](Streams::require_format_2), for version 7.
+    pub async fn require_format_7(&self) -> Result<Option<Format7>, Error> {
         self.require_format().await
     }
 
