@@ -9,6 +9,7 @@ const SCHEMAS: &[&str] = &[
     "http.proto",
     "maintenance.proto",
     "management.proto",
+    "rebuild.proto",
     "registry.proto",
     "sources.proto",
     "topics.proto",

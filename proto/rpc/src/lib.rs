@@ -59,6 +59,16 @@ pub mod drain {
     }
 }
 
+/// The quorum check of a damaged node: `proto/rebuild.proto`.
+pub mod rebuild {
+    tonic::include_proto!("mainstem.rebuild.v1");
+
+    impl crate::Call for Request {
+        const NUMBER: u8 = 207;
+        type Response = Response;
+    }
+}
+
 /// Calls of the schema registry: `proto/registry.proto`.
 pub mod registry {
     tonic::include_proto!("mainstem.registry.v1");
