@@ -124,7 +124,6 @@ impl DataDir {
     /// Writes the `FORMAT` file, which marks initialization as complete, and syncs it and the directory.
     pub fn mark_initialized(&self) -> Result<(), StorageError> {
         let written = || -> io::Result<()> {
-            self.write_format(FORMAT)?;
             // Parent directories may be new too. Any that cannot be opened must have existed before.
             let parents = self
                 .0
@@ -134,9 +133,15 @@ impl DataDir {
             for parent in parents.filter_map(|parent| File::open(parent).ok()) {
                 parent.sync_all()?;
             }
-            Ok(())
+            self.write_format(FORMAT)
         };
         written().map_err(|error| io_error(&self.0.join("FORMAT"), &error))
+    }
+
+    /// Makes the names in the directory durable. An earlier process may have renamed a file and failed to sync that.
+    pub fn sync_names(&self) -> Result<(), StorageError> {
+        let synced = File::open(&self.0).and_then(|dir| dir.sync_all());
+        synced.map_err(|error| write_error(&self.0, &error))
     }
 
     /// Keeps builds that do not know blobs from opening the store, and syncs the directory.
@@ -179,6 +184,26 @@ pub fn is_unreadable(error: &io::Error) -> bool {
 
 pub fn io_error(path: &Path, error: &io::Error) -> StorageError {
     StorageError::Io(format!("{}: {error}", path.display()))
+}
+
+/// Converts the error of a write or fsync.
+pub fn write_error(path: &Path, error: &io::Error) -> StorageError {
+    match error.kind() {
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => StorageError::Full {
+            free_bytes: 0,
+            min_free_bytes: 1,
+        },
+        _ => io_error(path, error),
+    }
+}
+
+/// The error for a write that startup read from the page cache, and that was evicted before it could be made durable. The write
+/// was never acknowledged, so the store is not damaged.
+pub fn evicted_error(path: &Path) -> StorageError {
+    StorageError::Io(format!(
+        "{}: a write that never reached the disk disappeared during recovery; start again",
+        path.display()
+    ))
 }
 
 pub fn damaged_error(path: &Path, detail: String) -> StorageError {

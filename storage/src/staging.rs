@@ -26,7 +26,10 @@ impl Staging {
         let write = || {
             if !self.0.exists() {
                 fs::create_dir_all(&self.0)?;
-                File::open(self.0.parent().unwrap_or(&self.0))?.sync_all()?;
+                // A directory that stayed would pass for durable at the next attempt.
+                File::open(self.0.parent().unwrap_or(&self.0))
+                    .and_then(|parent| parent.sync_all())
+                    .inspect_err(|_| drop(fs::remove_dir(&self.0)))?;
             }
             let mut file = File::create(&path)?;
             file.write_all(value)?;

@@ -20,7 +20,7 @@ use crate::rocks::error::storage_error;
 use crate::rocks::log::{LogParts, RocksLog};
 use crate::rocks::meta;
 use crate::rocks::recover::{Recovered, recover_skipping_damage};
-use crate::rocks::reindex::store_unindexed;
+use crate::rocks::reindex::{evict_log, store_unindexed};
 use crate::rocks::salvage::{LostRows, remove_quarantined, salvage};
 use crate::rocks::state::RocksState;
 use crate::rocks::verify::{VerifyScope, verify};
@@ -75,7 +75,14 @@ impl Storage {
         }
         if let Err(error @ StorageError::Full { .. }) = opened {
             (access, read_only) = (Access::Read, Some(error));
-            opened = open(access);
+            opened = if options.accept_loss {
+                open(access)
+            } else {
+                evict_log(&dir, recovered.active)?;
+                let (on_disk, damage) = inspect(&dir, &options)?;
+                read_only = damage.or(read_only);
+                OpenedFiles::new(&dir, access, &options, &lock, &on_disk)
+            };
         }
         let OpenedFiles {
             db,
@@ -216,6 +223,7 @@ impl OpenedFiles {
         if access.is_read() {
             db.include_unindexed(&recovered.unindexed);
         } else {
+            dir.sync_names()?;
             store_unindexed(&db, &recovered)?;
             recovered = start_new_segment(&db, discard_lost_entries(&db, recovered, &marks, options)?)?;
             // Later blobs exist only if a repair has given up their segments, whose numbers will be used again.

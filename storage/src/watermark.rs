@@ -187,8 +187,8 @@ impl Watermark {
 
 /// Evicts a file from the page cache. After a large read or write the kernel caches it as one large folio, and accounts each
 /// small write as the whole folio. That would add half a megabyte to the process's `write_bytes` many times per second.
-fn evict_page_cache(file: &File) {
-    // This is only a hint. A failure affects nothing but the statistics.
+pub fn evict_page_cache(file: &File) {
+    // This is only a hint, which a file system may ignore anyway.
     let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
 }
 

@@ -4,6 +4,10 @@
  *
  * FAULTFS_ROOT     folder that is watched; an absolute path
  * FAULTFS_LIE      a file: while it is there, syncs succeed and are not recorded: a disk that lies
+ * FAULTFS_FAIL     a file with `<errno> <part of the path>`: while it is there, syncs of such files fail if they have
+ *                  anything to write. As on Linux, the pages stay readable and count as clean, so later syncs skip them,
+ *                  and every descriptor that is open for writing reports the error once. Each failure creates
+ *                  `<this name>.met`
  * FAULTFS_JOURNAL  folder for the undo log, in the same file system; it holds a hard link `f.<inode>` to every watched
  *                  file, so that a file can be found under any name and after it was removed
  *
@@ -14,7 +18,7 @@
  * the last record before the sync began: all up to there is durable.
  *
  *     kind  inode       a              b            names             bytes
- *     W     written     offset         old size     -                 old bytes from the offset on, up to the old end
+ *     W     written     offset         old size     -                 u64 length of the write; old bytes from the offset on
  *     T     truncated   new size       old size     -                 old bytes from the new end on
  *     C     created     -              -            path              -
  *     U     unlinked    -              -            path              -
@@ -22,6 +26,7 @@
  *                       replaces, or 0              path
  *     M     -           -              -            path of a folder  -
  *     S     synced      last record    -            -                 -
+ *     F     not synced  last record    -            -                 -
  *     D     -           last record    -            path of a folder  -
  *
  * A mutex is held over record and deed, so that their orders agree; a sync runs outside of it. What is written through a
@@ -51,6 +56,8 @@ enum { NOTHING, FILE_FD, FOLDER_FD };
 struct watched {
     char what;
     int appends;
+    int is_dirty; /* written through this descriptor since its last sync began */
+    int error; /* of a failed sync, yet to be reported through this descriptor */
     int reader; /* a descriptor for reading the same file, as the other may be for writing alone */
     uint64_t inode;
     char *path; /* of a folder */
@@ -59,7 +66,7 @@ struct watched {
 static struct watched table[MAX_FD];
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 static pthread_once_t once = PTHREAD_ONCE_INIT;
-static char root[PATH_MAX], journal[PATH_MAX], lie[PATH_MAX];
+static char root[PATH_MAX], journal[PATH_MAX], lie[PATH_MAX], fail[PATH_MAX];
 static size_t root_length;
 static int journal_fd = -1;
 static uint64_t last_record;
@@ -115,6 +122,8 @@ static void start(void) {
     last_record = (uint64_t)lseek(journal_fd, 0, SEEK_END);
     const char *mark = getenv("FAULTFS_LIE");
     snprintf(lie, sizeof lie, "%s", mark ? mark : "");
+    const char *rule = getenv("FAULTFS_FAIL");
+    snprintf(fail, sizeof fail, "%s", rule ? rule : "");
 }
 
 static void begin(void) {
@@ -150,11 +159,15 @@ static void put(const void *bytes, size_t length) {
     }
 }
 
-/* Writes one record; the lock is held. `length` bytes follow from `reader` at `offset`. */
+/* Writes one record; the lock is held. `length` bytes follow from `reader` at `offset`, for a write only up to
+ * the old size. */
 static void record(char kind, uint64_t inode, uint64_t a, uint64_t b, const char *one, const char *two, int reader,
                    off_t offset, size_t length) {
     uint16_t one_length = one ? strlen(one) : 0, two_length = two ? strlen(two) : 0;
-    size_t total = HEADER - 4 + one_length + two_length + length;
+    uint64_t written = length;
+    if (kind == 'W')
+        length = a >= b ? 0 : b - a < length ? b - a : length;
+    size_t total = HEADER - 4 + one_length + two_length + (kind == 'W' ? 8 : 0) + length;
     unsigned char *buffer = malloc(4 + total), *at = buffer;
     if (!buffer)
         give_up("no memory");
@@ -172,6 +185,8 @@ static void record(char kind, uint64_t inode, uint64_t a, uint64_t b, const char
         memcpy(at, one, one_length), at += one_length;
     if (two)
         memcpy(at, two, two_length), at += two_length;
+    if (kind == 'W')
+        memcpy(at, &written, 8), at += 8;
     for (size_t got = 0; got < length;) {
         ssize_t part = pread(reader, at + got, length - got, offset + (off_t)got);
         if (part <= 0)
@@ -210,8 +225,8 @@ static void before_write(struct watched *file, uint64_t offset, size_t length) {
     uint64_t size = size_of(file->reader);
     if (file->appends)
         offset = size;
-    size_t old = offset >= size ? 0 : size - offset < length ? size - offset : length;
-    record('W', file->inode, offset, size, NULL, NULL, file->reader, (off_t)offset, old);
+    file->is_dirty = 1;
+    record('W', file->inode, offset, size, NULL, NULL, file->reader, (off_t)offset, length);
 }
 
 static void before_truncate(struct watched *file, uint64_t size) {
@@ -462,10 +477,35 @@ ssize_t sendfile(int out, int in, off_t *offset, size_t count) {
 }
 ssize_t sendfile64(int out, int in, off_t *offset, size_t count) { return sendfile(out, in, offset, count); }
 
+/* Fails the writeback of a file if the rule selects it. The lock is held. */
+static void fail_if_ordered(int fd) {
+    int rule = real_openat(AT_FDCWD, fail, O_RDONLY | O_CLOEXEC, 0), error = 0;
+    if (rule < 0)
+        return;
+    char text[512] = "", part[256] = "", name[PATH_MAX + 16], path[PATH_MAX] = "";
+    ssize_t length = read(rule, text, sizeof text - 1);
+    real_close(rule);
+    snprintf(name, sizeof name, "/proc/self/fd/%d", fd);
+    if (length <= 0 || sscanf(text, "%d %255s", &error, part) < 1 || readlink(name, path, sizeof path - 1) < 0 ||
+        !strstr(path, part))
+        return;
+    record('F', table[fd].inode, last_record, 0, NULL, NULL, -1, 0, 0);
+    for (int other = 0; other < MAX_FD; other++)
+        if (table[other].what == FILE_FD && table[other].inode == table[fd].inode)
+            table[other].error = error;
+    snprintf(name, sizeof name, "%s.met", fail);
+    real_close(real_openat(AT_FDCWD, name, O_WRONLY | O_CREAT | O_CLOEXEC, 0600));
+}
+
 static int sync_any(int fd, int (*real)(int)) {
     pthread_mutex_lock(&lock);
+    struct watched *file = watched_fd(fd, FILE_FD);
+    if (file && file->is_dirty) {
+        file->is_dirty = 0;
+        fail_if_ordered(fd);
+    }
     uint64_t upto = last_record;
-    int is_file = watched_fd(fd, FILE_FD) != NULL, is_folder = watched_fd(fd, FOLDER_FD) != NULL;
+    int is_file = file != NULL, is_folder = watched_fd(fd, FOLDER_FD) != NULL;
     uint64_t inode = is_file ? table[fd].inode : 0;
     char *path = is_folder ? strdup(table[fd].path) : NULL;
     struct stat now;
@@ -478,11 +518,15 @@ static int sync_any(int fd, int (*real)(int)) {
     int lies = lie[0] && access(lie, F_OK) == 0;
     int result = real(fd);
     int saved = errno;
-    if (result == 0 && !lies && (is_file || is_folder)) {
-        pthread_mutex_lock(&lock);
-        record(is_file ? 'S' : 'D', inode, upto, 0, path, NULL, -1, 0, 0);
-        pthread_mutex_unlock(&lock);
+    pthread_mutex_lock(&lock);
+    if (file && file->error) {
+        result = -1;
+        saved = file->error;
+        file->error = 0;
     }
+    if (result == 0 && !lies && (is_file || is_folder))
+        record(is_file ? 'S' : 'D', inode, upto, 0, path, NULL, -1, 0, 0);
+    pthread_mutex_unlock(&lock);
     free(path);
     errno = saved;
     return result;

@@ -6,6 +6,7 @@ use anyhow::{Result, ensure};
 use mainstem_tests::faultfs::{Loss, PowerFailureSimulator};
 use mainstem_tests::process::Timed as _;
 use mainstem_tests::random::Random;
+use rustix::io::Errno;
 use tempfile::TempDir;
 
 /// A directory subject to simulated power failures.
@@ -75,6 +76,25 @@ fn data_is_lost_when_the_disk_ignores_fsync() -> Result<()> {
     disk.power
         .simulate_failure(Loss::Everything, &mut Random::new(1))?;
     assert_eq!(disk.read_text("a").as_deref(), Some("hello"));
+    Ok(())
+}
+
+#[test]
+fn pages_of_a_failed_fsync_are_lost_unless_they_are_written_again() -> Result<()> {
+    let disk = Disk::new()?;
+    let pages = |letters: [&str; 4]| Some(letters.map(|letter| letter.repeat(4096)).concat());
+    disk.run_script("fill 4096 a | put a; sync a; sync .")?;
+    disk.power.fail_syncs(Errno::IO, "data/a")?;
+    disk.run_script("! fill 12288 b | dd of=a conv=notrunc,fsync status=none")?;
+    assert!(disk.power.has_failed_sync());
+    disk.power.heal_syncs()?;
+    disk.run_script(
+        "printf b | dd of=a bs=1 seek=5000 conv=notrunc status=none; fill 4096 c | add a; sync a",
+    )?;
+    assert_eq!(disk.read_text("a"), pages(["b", "b", "b", "c"]));
+    disk.power
+        .simulate_failure(Loss::Everything, &mut Random::new(1))?;
+    assert_eq!(disk.read_text("a"), pages(["a", "b", "\0", "c"]));
     Ok(())
 }
 

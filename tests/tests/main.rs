@@ -17,6 +17,7 @@ mod damage;
 mod dashboards;
 mod disconnects;
 mod disk_full;
+mod failed_fsync;
 mod faultfs;
 mod golden;
 mod http;

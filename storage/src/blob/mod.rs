@@ -10,6 +10,7 @@ mod writer;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, IoSliceMut, Read as _, Seek as _, SeekFrom};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -19,12 +20,20 @@ use rustix::io::Errno;
 
 pub use self::record::{Header, Listed, POINTER_BYTES, Pointer};
 pub use self::writer::BlobWriter;
-use crate::data_dir::{DataDir, io_error, is_unreadable};
+use crate::data_dir::{DataDir, evicted_error, io_error, is_unreadable, write_error};
 use crate::files::concurrent_blob_reads;
 use crate::frame::Frame;
 use crate::log::StorageError;
 
 const EXTENSION: &str = "blob";
+
+/// A record that recovery found without its pointers.
+#[derive(Clone, Debug)]
+pub struct Adopted {
+    pub header: Header,
+    /// The frames whose checksums recovery has verified.
+    pub intact: Vec<Listed>,
+}
 
 /// A store's blobs. A file is open only during a read, so any number of them needs few descriptors.
 pub struct Blobs {
@@ -127,9 +136,26 @@ impl Blobs {
         Ok(headers)
     }
 
-    /// Makes a blob durable. After a kill, its last record may be only in the page cache.
-    pub fn sync(&self, segment: u64) -> Result<(), StorageError> {
-        sync(&self.path(segment))?;
+    /// Makes records durable by writing them again in place. An fsync alone would skip the pages of one that failed, which stay
+    /// readable in the page cache.
+    pub fn rewrite(&self, segment: u64, records: &[Adopted]) -> Result<(), StorageError> {
+        let path = self.path(segment);
+        let failed = |error| write_error(&path, &error);
+        let file = File::options().write(true).open(&path).map_err(failed)?;
+        for Adopted { header, intact } in records {
+            let start = header.start();
+            file.write_all_at(&header.encode(segment, start), start)
+                .map_err(failed)?;
+            for frame in intact {
+                let Pointer { offset, length, .. } = frame.pointer;
+                let value = read_at(&path, offset, [length as usize])
+                    .map_err(failed)?
+                    .swap_remove(0);
+                Frame::decode(frame.group, frame.first, value.clone()).map_err(|_| evicted_error(&path))?;
+                file.write_all_at(&value, offset).map_err(failed)?;
+            }
+        }
+        file.sync_all().map_err(failed)?;
         self.sync_names()
     }
 
@@ -196,7 +222,7 @@ fn buffer(length: usize) -> Vec<u8> {
 
 fn sync(path: &Path) -> Result<(), StorageError> {
     let synced = File::open(path).and_then(|file| file.sync_all());
-    synced.map_err(|error| io_error(path, &error))
+    synced.map_err(|error| write_error(path, &error))
 }
 
 fn is_out_of_descriptors(error: &io::Error) -> bool {

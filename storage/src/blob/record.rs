@@ -105,6 +105,14 @@ impl Header {
         FIXED_BYTES + u64::from(count) * BYTES_PER_FRAME
     }
 
+    /// The offset of this record.
+    pub fn start(&self) -> u64 {
+        let length = Header::length(self.frames.len() as u32);
+        self.frames
+            .first()
+            .map_or(0, |frame| frame.pointer.offset - length)
+    }
+
     /// The offset of the next record.
     pub fn end(&self) -> u64 {
         self.frames.last().map_or(0, |frame| frame.pointer.end())
@@ -176,6 +184,7 @@ mod tests {
         fn header_is_valid_only_where_it_was_written(header in header(700)) {
             let bytes = header.encode(3, 700);
             prop_assert_eq!(header.frames[0].pointer.offset, 700 + bytes.len() as u64);
+            prop_assert_eq!(header.start(), 700);
             prop_assert_eq!(Header::decode(4, 700, &bytes), None);
             prop_assert_eq!(Header::decode(3, 701, &bytes), None);
             for frame in &header.frames {

@@ -8,6 +8,7 @@
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use crate::log::StorageError;
@@ -28,25 +29,31 @@ pub struct ManifestMark {
 
 impl ManifestMark {
     /// Syncs the manifest in `dir` and returns its current mark. Returns `None` if it has not grown beyond this mark, or cannot
-    /// be read right now.
+    /// be synced right now.
+    ///
+    /// The new records are first written again in place: if RocksDB's own fsync of them has failed, another would skip them.
     pub fn sync_and_advance(self, dir: &Path) -> Option<ManifestMark> {
         let (path, number) = current_manifest(dir)?;
-        let mut file = File::open(path).ok()?;
-        let bytes = file.metadata().ok()?.len();
-        if self == (ManifestMark { number, bytes }) {
+        let durable = if number == self.number { self.bytes } else { 0 };
+        if path.metadata().ok()?.len() == durable {
             return None;
         }
-        let start = file
-            .seek(SeekFrom::Start(bytes - bytes % BLOCK_BYTES as u64))
+        let mut file = File::options().read(true).write(true).open(path).ok()?;
+        let mut bytes = file
+            .seek(SeekFrom::Start(durable - durable % BLOCK_BYTES as u64))
             .ok()?;
         let mut block = Vec::new();
-        read_block(&mut file, &mut block).ok()?;
-        file.sync_data().ok()?;
-        Some(ManifestMark {
-            number,
-            bytes: start + valid_bytes(&block) as u64,
-        })
-        .filter(|latest| latest.number != self.number || latest.bytes > self.bytes)
+        loop {
+            read_block(&mut file, &mut block).ok()?;
+            let valid = valid_bytes(&block);
+            let new = block.get(durable.saturating_sub(bytes) as usize..valid)?;
+            file.write_all_at(new, bytes.max(durable)).ok()?;
+            bytes += valid as u64;
+            if valid < BLOCK_BYTES {
+                break;
+            }
+        }
+        (bytes > durable && file.sync_data().is_ok()).then_some(ManifestMark { number, bytes })
     }
 
     /// Checks that the records up to this mark are still intact.

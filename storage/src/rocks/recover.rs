@@ -9,7 +9,7 @@ use super::db::{self, LogDb};
 use super::frame_rows::{FrameRows, Unindexed};
 use super::meta::{self, MetaRow};
 use super::reindex::find_unindexed;
-use crate::blob::{Listed, Pointer};
+use crate::blob::{Adopted, Listed, Pointer};
 use crate::frame::{FRAME_OVERHEAD, Frame, key, parse_key};
 use crate::group::RecoveredGroup;
 use crate::log::{GroupId, StorageError};
@@ -26,6 +26,10 @@ pub struct Recovered {
     /// The indexed length of each segment's blob.
     pub blob_lengths: BTreeMap<u64, u64>,
     pub unindexed: Unindexed,
+    /// The records that hold the unindexed frames.
+    pub adopted: Vec<Adopted>,
+    /// RocksDB's sequence number of the last recovered write.
+    pub sequence: u64,
     /// The number of the next cold segment.
     pub next_cold: u64,
 }
@@ -49,14 +53,12 @@ fn recover_with(
 ) -> Result<Recovered, StorageError> {
     let mut recovered = Recovered {
         active: 1,
+        sequence: db.raw().latest_sequence_number(),
         next_cold: COLD_FLAG,
         ..Recovered::default()
     };
     read_meta(db, &mut recovered).or_else(&on_damage)?;
-    match find_unindexed(db, &recovered) {
-        Ok(unindexed) => recovered.unindexed = unindexed,
-        Err(error) => on_damage(error)?,
-    }
+    find_unindexed(db, &mut recovered).or_else(&on_damage)?;
     db.include_unindexed(&recovered.unindexed);
     // After corruption in one group's frames, continue with the next group.
     let mut from = GroupId(0);

@@ -3,28 +3,33 @@
 //! RocksDB's rows are the authority up to the blob's *indexed length*. A truncation or a reset raises it, so that the frames
 //! which they remove stay removed. Every complete record behind it is part of the log.
 
+use std::fs::{self, File};
+
 use rocksdb::WriteBatch;
 
 use super::db::{self, LogDb};
-use super::frame_rows::Unindexed;
 use super::meta::blob_length_key;
 use super::recover::Recovered;
+use crate::blob::{Adopted, Blobs};
+use crate::data_dir::{DataDir, evicted_error, io_error};
 use crate::frame::{key, parse_key};
 use crate::log::StorageError;
+use crate::watermark::evict_page_cache;
 
-/// Finds the frames of the active segment's blob that RocksDB has no row for.
-pub fn find_unindexed(db: &LogDb, recovered: &Recovered) -> Result<Unindexed, StorageError> {
+/// Adds the frames of the active segment's blob that RocksDB has no row for.
+pub fn find_unindexed(db: &LogDb, recovered: &mut Recovered) -> Result<(), StorageError> {
     let segment = recovered.active;
     let indexed = recovered.blob_lengths.get(&segment).copied().unwrap_or(0);
     let hot = db.family(db::HOT_FAMILY)?;
-    let mut unindexed = Unindexed::new();
-    for header in db.blobs.scan(segment, indexed)? {
+    let mut headers = db.blobs.scan(segment, indexed)?.into_iter().peekable();
+    while let Some(header) = headers.next() {
         // The WAL has lost a synced write, which may have been a truncation. The log must stay a prefix of what it was.
-        if header.sequence > db.raw().latest_sequence_number() {
+        if header.sequence > recovered.sequence {
             break;
         }
         let mut missing = Vec::new();
-        for frame in header.frames {
+        let mut intact = Vec::new();
+        for &frame in &header.frames {
             let key = key(segment, frame.group, frame.first);
             let row = db
                 .raw()
@@ -34,24 +39,50 @@ pub fn find_unindexed(db: &LogDb, recovered: &Recovered) -> Result<Unindexed, St
                 continue;
             }
             match db.blobs.frame(segment, frame) {
-                Ok(_) => missing.push((key, frame.pointer.encode())),
+                Ok(_) => intact.push(frame),
+                // A record is written only once the previous one is durable, so this frame was damaged later. Reads report it.
+                Err(StorageError::Damaged { .. }) if headers.peek().is_some() => (),
                 // A torn write. If it had been acknowledged, the watermark reveals the loss.
-                Err(StorageError::Damaged { .. }) => return Ok(unindexed),
+                Err(StorageError::Damaged { .. }) => return Ok(()),
                 Err(error) => return Err(error),
             }
+            missing.push((key, frame.pointer.encode()));
         }
-        unindexed.extend(missing);
+        if !missing.is_empty() {
+            recovered.unindexed.extend(missing);
+            recovered.adopted.push(Adopted { header, intact });
+        }
     }
-    Ok(unindexed)
+    Ok(())
+}
+
+/// Drops the WAL and a segment's blob from the page cache, so that recovery sees only what the disk has. It is for a store that
+/// has no space to write the recovered commits again.
+pub fn evict_log(dir: &DataDir, segment: u64) -> Result<(), StorageError> {
+    let files = fs::read_dir(dir.log()).map_err(|error| io_error(&dir.log(), &error))?;
+    let wals = files
+        .flatten()
+        .map(|file| file.path())
+        .filter(|path| path.extension().is_some_and(|extension| extension == "log"));
+    for file in wals.chain([Blobs::open(dir)?.path(segment)]).flat_map(File::open) {
+        // Only clean pages are evicted. An fsync cleans them even if it fails.
+        let _ = file.sync_data();
+        evict_page_cache(&file);
+    }
+    Ok(())
 }
 
 /// Durably stores the unindexed pointers, and raises the indexed length to the blob's end. This must be the first write after
 /// opening: any other raises the sequence number, and a repeated scan would then accept more records.
 pub fn store_unindexed(db: &LogDb, recovered: &Recovered) -> Result<(), StorageError> {
-    let mut batch = WriteBatch::default();
-    if let Some((segment, ..)) = recovered.unindexed.keys().next().and_then(|key| parse_key(key)) {
-        db.blobs.sync(segment)?;
+    // Opening for writing has read the WAL a second time, and copied it to tables.
+    if db.raw().latest_sequence_number() < recovered.sequence {
+        return Err(evicted_error(db.dir()));
     }
+    if let Some((segment, ..)) = recovered.unindexed.keys().next().and_then(|key| parse_key(key)) {
+        db.blobs.rewrite(segment, &recovered.adopted)?;
+    }
+    let mut batch = WriteBatch::default();
     for (key, pointer) in &recovered.unindexed {
         batch.put_cf(db.family(db::HOT_FAMILY)?, key, pointer);
     }

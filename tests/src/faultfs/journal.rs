@@ -10,6 +10,7 @@ pub enum FileOp {
     Write {
         inode: u64,
         offset: u64,
+        length: u64,
         old_size: u64,
         old_bytes: Vec<u8>,
     },
@@ -39,6 +40,10 @@ pub enum FileOp {
         inode: u64,
         last_synced_record: u64,
     },
+    /// An fsync that failed, and marked the pages of all earlier writes clean.
+    FailedSync {
+        inode: u64,
+    },
     SyncDir {
         path: PathBuf,
         last_synced_record: u64,
@@ -51,7 +56,7 @@ pub struct Record {
     pub op: FileOp,
 }
 
-/// Reads all records. A truncated last record is ignored, because its operation never ran.
+/// Reads all records. A truncated last record is removed, because its operation never ran. The process must have exited.
 pub fn read(file: &Path) -> Result<Vec<Record>> {
     let bytes = match std::fs::read(file) {
         Ok(bytes) => bytes,
@@ -69,6 +74,10 @@ pub fn read(file: &Path) -> Result<Vec<Record>> {
         records.push(parse(record).context("a record of the undo log is not whole")?);
         rest = tail;
     }
+    if !rest.is_empty() {
+        let file = std::fs::File::options().write(true).open(file)?;
+        file.set_len((bytes.len() - rest.len()) as u64)?;
+    }
     Ok(records)
 }
 
@@ -85,19 +94,19 @@ fn parse(mut bytes: &[u8]) -> Result<Record> {
     let [one, two] = lengths.map(|length| read_path(input, length));
     let one = one?;
     let two = two?;
-    let rest = input.to_vec();
     let op = match kind {
         b'W' => FileOp::Write {
             inode,
             offset: a,
             old_size: b,
-            old_bytes: rest,
+            length: read_u64(input)?,
+            old_bytes: input.to_vec(),
         },
         b'T' => FileOp::Truncate {
             inode,
             size: a,
             old_size: b,
-            removed: rest,
+            removed: input.to_vec(),
         },
         b'C' => FileOp::Create { path: one },
         b'U' => FileOp::Unlink { inode, path: one },
@@ -111,6 +120,7 @@ fn parse(mut bytes: &[u8]) -> Result<Record> {
             inode,
             last_synced_record: a,
         },
+        b'F' => FileOp::FailedSync { inode },
         b'D' => FileOp::SyncDir {
             path: one,
             last_synced_record: a,

@@ -7,12 +7,14 @@ mod clock;
 mod errors;
 mod journal;
 mod undo;
+mod unwritten;
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use rustix::io::Errno;
 
 use crate::process::Timed as _;
 use crate::random::Random;
@@ -27,6 +29,8 @@ pub struct PowerFailureSimulator {
     journal: PathBuf,
     /// Marker file. While it exists, fsync reports success without making anything durable.
     fake_sync_marker: PathBuf,
+    /// While this file exists, the fsyncs that it selects fail.
+    failure_rule: PathBuf,
 }
 
 impl PowerFailureSimulator {
@@ -42,6 +46,7 @@ impl PowerFailureSimulator {
             watched: dir.to_path_buf(),
             journal,
             fake_sync_marker: journal_parent.join("faultfs.lie"),
+            failure_rule: journal_parent.join("faultfs-fail"),
         })
     }
 
@@ -49,12 +54,13 @@ impl PowerFailureSimulator {
     ///
     /// # Errors
     /// The C compiler is missing or fails.
-    pub fn environment(&self) -> Result<[(&'static str, PathBuf); 4]> {
+    pub fn environment(&self) -> Result<[(&'static str, PathBuf); 5]> {
         Ok([
             ("LD_PRELOAD", preload_library("faultfs")?),
             ("FAULTFS_ROOT", self.watched.clone()),
             ("FAULTFS_JOURNAL", self.journal.clone()),
             ("FAULTFS_LIE", self.fake_sync_marker.clone()),
+            ("FAULTFS_FAIL", self.failure_rule.clone()),
         ])
     }
 
@@ -64,6 +70,41 @@ impl PowerFailureSimulator {
     /// The marker file cannot be written.
     pub fn fake_syncs(&self) -> Result<()> {
         Ok(std::fs::write(&self.fake_sync_marker, "")?)
+    }
+
+    /// Makes fsync fail with `error` on files whose path contains `part`. As on Linux, the data stays readable and later fsyncs
+    /// skip it, so the next power failure loses it unless it is written again.
+    ///
+    /// # Errors
+    /// The rule file cannot be written.
+    pub fn fail_syncs(&self, error: Errno, part: &str) -> Result<()> {
+        if self.has_failed_sync() {
+            std::fs::remove_file(self.failure_rule.with_extension("met"))?;
+        }
+        let rule = format!("{} {part}", error.raw_os_error());
+        Ok(std::fs::write(&self.failure_rule, rule)?)
+    }
+
+    /// Whether an fsync has failed since the last call of [`Self::fail_syncs`].
+    #[must_use]
+    pub fn has_failed_sync(&self) -> bool {
+        self.failure_rule.with_extension("met").exists()
+    }
+
+    /// Lets fsyncs succeed again.
+    ///
+    /// # Errors
+    /// They are not failing.
+    pub fn heal_syncs(&self) -> Result<()> {
+        Ok(std::fs::remove_file(&self.failure_rule)?)
+    }
+
+    /// Prepares the undo log of a process that has exited for the next one, which inherits the page cache.
+    ///
+    /// # Errors
+    /// The undo log cannot be read or truncated.
+    pub fn keep_journal(&self) -> Result<()> {
+        journal::read(&self.journal.join("journal")).map(drop)
     }
 
     /// Rolls back unsynced changes according to `loss`, then resets the undo log. The process must have exited.

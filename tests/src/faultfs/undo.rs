@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 
 use super::journal::{FileOp, Record};
+use super::unwritten;
 use crate::random::Random;
 
 /// Sector size in bytes. A sector is written atomically.
@@ -37,14 +38,20 @@ pub struct LossStats {
 pub fn undo(links: &Path, records: &[Record], loss: Loss, random: &mut Random) -> Result<LossStats> {
     let synced = SyncedRecords::from_records(records);
     let mut lost = LossStats::default();
-    for (inode, ops) in unsynced_data(records, &synced) {
+    let open = |inode: u64| {
         let link = links.join(format!("f.{inode}"));
         let file = OpenOptions::new().read(true).write(true).open(&link);
-        let file = file.with_context(|| format!("no link to file {inode}"))?;
-        let bytes = undo_data(&file, &ops, loss, random)?;
-        lost.files += u64::from(bytes > 0);
-        lost.bytes += bytes;
+        file.with_context(|| format!("no link to file {inode}"))
+    };
+    let mut bytes = BTreeMap::new();
+    for (inode, ops) in unsynced_data(records, &synced) {
+        bytes.insert(inode, undo_data(&open(inode)?, &ops, loss, random)?);
     }
+    for inode in unwritten::files(records) {
+        *bytes.entry(inode).or_default() += unwritten::undo(&open(inode)?, inode, records)?;
+    }
+    lost.files = bytes.values().filter(|bytes| **bytes > 0).count() as u64;
+    lost.bytes = bytes.values().sum();
     let names = unsynced_directory_changes(records, &synced);
     let kept = match loss {
         Loss::Everything => 0,
@@ -76,6 +83,8 @@ impl<'a> SyncedRecords<'a> {
                     inode,
                     last_synced_record: upto,
                 } => (synced.files.entry(*inode).or_default(), *upto),
+                // The size becomes durable, as on ext4. `unwritten` rolls back the data.
+                FileOp::FailedSync { inode } => (synced.files.entry(*inode).or_default(), record.number),
                 FileOp::SyncDir {
                     path,
                     last_synced_record: upto,

@@ -48,7 +48,8 @@ impl AuditFile {
             lines.push(b'\n');
         }
         file.write_all(&lines)?;
-        file.sync_all()?;
+        // The lines of a failed fsync may turn into zeros, which would also spoil the line after them.
+        file.sync_all().inspect_err(|_| drop(file.set_len(length)))?;
         if length + lines.len() as u64 >= self.max_bytes {
             for pair in paths.windows(2).rev() {
                 ignore_not_found(fs::rename(&pair[0], &pair[1]))?;

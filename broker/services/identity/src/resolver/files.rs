@@ -86,7 +86,7 @@ pub(super) fn save(dir: &Path, key: &str, record: &Record) -> io::Result<()> {
         let _ = fs::remove_file(path(TEMPORARY));
         return written;
     }
-    File::open(dir)?.sync_all()?;
+    sync_names(dir)?;
     // The replaced file usually does not exist. If it remains, it loses against the new one when they are loaded.
     let _ = match record.jwt {
         Some(_) => fs::remove_file(path(TOMBSTONE)),
@@ -115,5 +115,11 @@ fn create(dir: &Path) -> io::Result<()> {
     let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
     parent.map_or(Ok(()), create)?;
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-    File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
+    // A directory that stayed would pass for durable at the next attempt.
+    sync_names(parent.unwrap_or(Path::new("."))).inspect_err(|_| drop(fs::remove_dir(dir)))
+}
+
+/// Makes the names in a directory durable.
+pub(super) fn sync_names(dir: &Path) -> io::Result<()> {
+    File::open(dir)?.sync_all()
 }

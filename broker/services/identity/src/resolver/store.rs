@@ -110,7 +110,8 @@ impl Store {
                 });
             }
             if own.is_same(&record) && !self.unsaved.contains(key) {
-                return Ok(());
+                // The record may have been loaded from a file whose rename was never synced.
+                return files::sync_names(&self.config.dir).or_else(|_| self.save(key, own));
             }
             record.received_ms = record.received_ms.max(own.received_ms.saturating_add(1));
         }
