@@ -15,7 +15,7 @@ use crate::segment_index::{Run, Runs};
 /// Entries sampled to estimate the size of a range in an in-memory group.
 const SIZE_SAMPLES: u64 = 1024;
 /// Maximum notes per group.
-const MAX_NOTES: usize = 8;
+const MAX_NOTES: usize = 9;
 
 /// One group's log.
 pub struct Group {

@@ -6,6 +6,7 @@ use crate::data_dir::{DataDir, damaged_error};
 use crate::group::RecoveredGroup;
 use crate::log::{Bounds, GroupId, Note, StorageError};
 use crate::options::Options;
+use crate::rocks::damage::Suspect;
 use crate::rocks::db::{Access, LogDb};
 use crate::rocks::recover::{Recovered, recover};
 use crate::rocks::salvage::check_repair_finished;
@@ -19,6 +20,9 @@ const VERIFIED_STATE_BYTES: u64 = 64 << 20;
 
 /// Checks a group's rows against the bounds of its log. The caller supplies it, because rows are opaque to this crate.
 pub type CheckGroup = fn(&dyn StateStore, GroupId, Bounds) -> Result<(), Mismatch>;
+
+/// Returns the index below which the store's owner can deal with a group's damaged entries, given its [`Note::Committed`].
+pub type RepairableEnd = fn(&dyn StateStore, GroupId, Option<&[u8]>) -> u64;
 
 /// An inconsistency between a group's state and log. The variant names the side that lost data.
 #[derive(Debug)]
@@ -38,7 +42,7 @@ pub fn inspect(dir: &DataDir, options: &Options) -> Result<(Recovered, Option<St
     check_manifests(dir, &databases)?;
     let db = LogDb::open(dir, Access::Read, options)?;
     let state = RocksState::open(&dir.state(), Access::Read, options, None)?;
-    let recovered = recover(&db)?;
+    let mut recovered = recover(&db)?;
     check_staged(&state, &recovered)?;
     let mut damage = find_missing_writes(dir, &db, &recovered, &(marks, databases));
     if state.table_bytes() <= VERIFIED_STATE_BYTES {
@@ -49,12 +53,26 @@ pub fn inspect(dir: &DataDir, options: &Options) -> Result<(Recovered, Option<St
     }
     damage.extend(find_mismatches(dir, &state, &recovered, options));
     if damage.is_empty() {
-        damage.extend(
-            verify(&db, &recovered, VerifyScope::Unpurged)?
-                .lost
+        for lost in verify(&db, &recovered, VerifyScope::Unpurged)?.lost {
+            let mut notes = recovered
+                .groups
+                .get(&lost.group)
                 .into_iter()
-                .map(|lost| lost.error),
-        );
+                .flat_map(|log| &log.notes);
+            let committed = notes
+                .find(|(note, _)| *note == Note::Committed as u8)
+                .map(|(_, value)| &value[..]);
+            if lost.error.is_damage()
+                && lost.indexes.end <= (options.repairable_end)(&state, lost.group, committed)
+            {
+                recovered.damaged.push(Suspect {
+                    group: lost.group,
+                    indexes: lost.indexes,
+                });
+            } else {
+                damage.push(lost.error);
+            }
+        }
     }
     Ok((recovered, damage.into_iter().next()))
 }

@@ -14,6 +14,7 @@ mod files;
 mod frame;
 mod group;
 mod inspect;
+mod integrity;
 pub mod log;
 pub mod metrics;
 mod options;
@@ -30,7 +31,8 @@ mod watermark;
 pub use data_dir::{has_store, is_unreadable};
 pub use env::{Clock, Disk, DiskFree, Env};
 pub use files::open_files;
-pub use inspect::{CheckGroup, Mismatch};
+pub use inspect::{CheckGroup, Mismatch, RepairableEnd};
+pub use integrity::{Damage, DamageCounts, Integrity, ScrubStatus};
 pub use log::{
     Bounds, CleanStats, Completion, Durability, Entry, FreeSpace, GroupId, LiveEntries, Liveness, LogStore,
     Note, StorageError,

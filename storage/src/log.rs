@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::integrity::Integrity;
 use crate::pins::{Pin, Pins};
 
 /// The ID of a replication group. It is never reused for another group.
@@ -46,6 +47,8 @@ pub enum Note {
     Lossy = 6,
     /// The last entry of a log that was discarded to make room for a snapshot.
     Discarded = 7,
+    /// The owner's count of the erasures that this replica has completed.
+    Erased = 8,
 }
 
 /// The range of unpurged entries. Entries below `first` may still be readable (see [`LogStore::purge`]).
@@ -117,6 +120,12 @@ pub enum StorageError {
     Missing { group: u32, index: u64 },
     #[error("{0}")]
     Io(String),
+}
+
+impl StorageError {
+    pub fn is_damage(&self) -> bool {
+        matches!(self, StorageError::Damaged { .. })
+    }
 }
 
 /// Formats the free and required space. A minimum of 1 means that they are unknown: the error came from RocksDB, or concerns a
@@ -283,6 +292,10 @@ pub trait LogStore: Send + Sync + 'static {
     /// Lets large commits go to blob files from now on. Builds before format 6 cannot open a store that has had one.
     fn allow_blobs(&self) {}
 
+    fn integrity(&self) -> &dyn Integrity {
+        &()
+    }
+
     /// Frees dead segments, and copies the live remainder of mostly dead ones forward. Blocks; a dedicated thread calls it
     /// periodically. `checkpoint` must make the current state durable. It is called after dead data is identified and before it
     /// is deleted, so that a state recovered after a crash never refers to deleted data.
@@ -308,6 +321,11 @@ pub struct CleanStats {
 pub trait Liveness: Send + Sync {
     /// Approximate live bytes in the entries of `range`.
     fn live_bytes(&self, range: Range<u64>) -> u64;
+
+    /// Returns the entries whose live bytes may have changed since the last call, or `None` if any may have.
+    fn take_changed(&self) -> Option<Vec<Range<u64>>> {
+        None
+    }
     /// Returns the entry without its dead parts, or `None` if it is entirely dead. [`LogStore::get`] later returns this in place
     /// of the original, so the live parts must remain addressable as before.
     fn strip(&self, index: u64, entry: &Bytes) -> Option<Bytes>;

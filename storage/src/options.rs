@@ -1,9 +1,10 @@
 //! Storage options.
 
 use std::path::Path;
+use std::time::Duration;
 
 use crate::env::Env;
-use crate::inspect::CheckGroup;
+use crate::inspect::{CheckGroup, RepairableEnd};
 
 /// A store's sizes and limits.
 #[derive(Clone, Debug)]
@@ -42,6 +43,12 @@ pub struct Options {
     pub accept_loss: bool,
     /// Compares a group's rows with its log, before anything is opened for writing.
     pub check_group: CheckGroup,
+    /// Decides which damaged entries still let the store open for writing.
+    pub repairable_end: RepairableEnd,
+    /// Time between the starts of two scrubs. If it is zero, they run only on request.
+    pub scrub_interval: Duration,
+    /// Rate limit of a scrub; 0 means unlimited.
+    pub scrub_bytes_per_s: u64,
     pub env: Env,
 }
 
@@ -118,6 +125,9 @@ impl Default for Options {
             ballast_bytes: 144 << 20,
             accept_loss: false,
             check_group: |_, _, _| Ok(()),
+            repairable_end: |_, _, _| 0,
+            scrub_interval: Duration::ZERO,
+            scrub_bytes_per_s: 8 << 20,
             env: Env::default(),
         }
     }

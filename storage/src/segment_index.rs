@@ -45,6 +45,12 @@ impl Runs {
         self.find(index).or_else(after)
     }
 
+    /// Returns the runs that have an index in `range`, from the last to the first.
+    pub fn overlapping(&self, range: Range<u64>) -> impl Iterator<Item = Run> {
+        let from_the_end = self.0.range(..range.end).rev().map(|(_, run)| *run);
+        from_the_end.take_while(move |run| run.last >= range.start)
+    }
+
     /// One past the last index of the last run, or `None` if there are no runs.
     pub fn next(&self) -> Option<u64> {
         self.0.last_key_value().map(|(_, run)| run.last + 1)
@@ -56,10 +62,8 @@ impl Runs {
 
     /// Approximate size of the entries in a range.
     pub fn bytes(&self, range: Range<u64>) -> u64 {
-        let from_the_end = self.0.range(..range.end).rev().map(|(_, run)| run);
-        from_the_end
-            .take_while(|run| run.last >= range.start)
-            .filter_map(|run| slice_run(run, run.first.max(range.start)..range.end.min(run.last + 1)))
+        self.overlapping(range.clone())
+            .filter_map(|run| slice_run(&run, run.first.max(range.start)..range.end.min(run.last + 1)))
             .map(|part| part.bytes)
             .sum()
     }

@@ -106,8 +106,8 @@ impl Storage {
             read_only,
             lock,
         };
-        let log = Arc::new(RocksLog::start(parts)?);
-        state.attach_log(log.shared().clone());
+        let log = Arc::new(RocksLog::start(parts, &state)?);
+
         Ok(Storage {
             log: log.clone(),
             state: state.clone(),

@@ -1,4 +1,4 @@
-//! Builds the write batches that modify the existing log: truncations, resets and the cleaner's relocations.
+//! Builds the write batches that modify the existing log: truncations, resets, the cleaner's relocations and repairs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use rocksdb::WriteBatch;
 
 use super::db;
 use super::meta;
-use super::op::Relocation;
+use super::op::{Relocation, Replacement};
 use super::recover::decode;
 use super::shared::Shared;
 use crate::frame;
@@ -124,7 +124,6 @@ pub fn relocate(
     moved: &[Relocation],
     batch: &mut WriteBatch,
 ) -> Result<Vec<(Arc<Group>, Runs)>, StorageError> {
-    let meta = shared.db.family(db::META_FAMILY)?;
     let mut changed: BTreeMap<GroupId, (Arc<Group>, Runs)> = BTreeMap::new();
     let mut touched = BTreeSet::new();
     for Relocation { group, pin, from, to } in moved {
@@ -164,13 +163,49 @@ pub fn relocate(
         if segment & COLD_FLAG != 0 {
             runs.merge(segment, group.lock().first);
         }
-        let key = meta::segment_index_key(segment, id);
-        let runs = runs.in_segment(segment);
-        if runs.is_empty() {
-            batch.delete_cf(meta, key);
-        } else {
-            batch.put_cf(meta, key, meta::encode_runs(&runs));
-        }
+        put_runs(shared, segment, id, runs, batch)?;
     }
     Ok(changed.into_values().collect())
+}
+
+/// Points the segment index at the replacement of damaged entries, unless they were moved or truncated meanwhile. Returns the
+/// group's runs, to be applied once the batch is durable.
+pub fn replace(
+    shared: &Shared,
+    Replacement { group, damage, to }: &Replacement,
+    batch: &mut WriteBatch,
+) -> Result<Runs, StorageError> {
+    let state = group.lock();
+    let mut runs = state.runs.clone();
+    let is_unmoved = |run: Run| run.segment == damage.segment && run.last + 1 >= damage.indexes.end;
+    if state.truncation_generation == damage.generation
+        && runs.find(damage.indexes.start).is_some_and(is_unmoved)
+    {
+        runs.remove_range(damage.indexes.clone());
+        put_runs(shared, damage.segment, group.id, &runs, batch)?;
+        if let Some(to) = to {
+            runs.insert(*to);
+            put_runs(shared, to.segment, group.id, &runs, batch)?;
+        }
+    }
+    Ok(runs)
+}
+
+/// Writes a group's row of a closed segment's index.
+fn put_runs(
+    shared: &Shared,
+    segment: u64,
+    group: GroupId,
+    runs: &Runs,
+    batch: &mut WriteBatch,
+) -> Result<(), StorageError> {
+    let meta = shared.db.family(db::META_FAMILY)?;
+    let key = meta::segment_index_key(segment, group);
+    let runs = runs.in_segment(segment);
+    if runs.is_empty() {
+        batch.delete_cf(meta, key);
+    } else {
+        batch.put_cf(meta, key, meta::encode_runs(&runs));
+    }
+    Ok(())
 }

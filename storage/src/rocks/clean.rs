@@ -7,16 +7,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::mpsc;
 
 use super::copy::Copier;
+use super::db::MAX_MEMTABLES;
 use super::log::RocksLog;
 use super::memory::MemoryCleaner;
 use super::op::{Op, Relocation};
 use super::pace::FlushPace;
+use super::rewrite::Rewrites;
+use super::shared::Shared;
 use super::shrink::FileShrinker;
+use super::usage::UsageCache;
 use crate::group::Group;
-use crate::log::{CleanStats, Durability, StorageError};
+use crate::log::{CleanStats, Durability, Entry, GroupId, StorageError};
 use crate::segment_index::{COLD_FLAG, Run};
 
 /// Fraction of dead bytes at which a segment is copied when the disk is full.
@@ -25,6 +28,10 @@ const FULL_DISK_GARBAGE_RATIO: f64 = 0.1;
 /// Consecutive passes that may fail for lack of space before the store must be reopened. RocksDB takes a while to notice freed
 /// space.
 const MAX_FAILED_PASSES: u32 = 15;
+/// Passes that skip a segment after its copy met damage, so that it does not keep the others from being cleaned.
+const SKIPPED_PASSES: u32 = 3;
+/// A rewrite leaves small segments behind. The next one merges those below the maximum size divided by this.
+const SMALL_SEGMENT_DIVISOR: u64 = 64;
 
 /// State kept between cleaning passes.
 pub struct Cleaner {
@@ -38,6 +45,14 @@ pub struct Cleaner {
     shrinker: FileShrinker,
     /// The estimated live bytes of each cold segment when it was written. Until that falls, another copy would free nothing.
     live_when_copied: BTreeMap<u64, u64>,
+    usage: UsageCache,
+    pub rewrites: Rewrites,
+    /// The number of passes for which each segment is still skipped.
+    skipped: BTreeMap<u64, u32>,
+    /// The active and the referenced segments when no dead file was left; `None` if there may be one.
+    swept: Option<(u64, BTreeSet<u64>)>,
+    /// Whether the last pass failed, or may have left work for the next.
+    pub has_work_left: bool,
 }
 
 /// A group's run in a segment, with its estimated live bytes.
@@ -60,7 +75,26 @@ impl Cleaner {
             failed_passes: 0,
             shrinker: FileShrinker::default(),
             live_when_copied: BTreeMap::new(),
+            usage: UsageCache::default(),
+            rewrites: Rewrites::default(),
+            skipped: BTreeMap::new(),
+            swept: None,
+            has_work_left: true,
         }
+    }
+
+    /// Durably writes entries to a new cold segment, and returns their run.
+    pub fn write_cold(
+        &mut self,
+        shared: &Arc<Shared>,
+        group: GroupId,
+        entries: Vec<Entry>,
+    ) -> Result<Option<Run>, StorageError> {
+        let mut copier = Copier::new(shared, self.next_cold);
+        let written = copier.write_entries(group, entries);
+        self.next_cold = copier.next_unused();
+        self.swept = None;
+        written
     }
 
     pub fn clean(
@@ -89,10 +123,21 @@ impl Cleaner {
     ) -> Result<CleanStats, StorageError> {
         let shared = log.shared();
         let mut stats = CleanStats::default();
+        self.has_work_left = true;
         if let Some(reason) = shared.read_only() {
             return Err(StorageError::ReadOnly(reason.to_string()));
         }
+        // Only the erasure depends on this, and the next pass tries again.
+        if let Err(error) = self.rewrites.clear_wal(log) {
+            tracing::warn!("cannot erase the write-ahead log: {error}");
+        }
+        self.skipped.retain(|_, passes| {
+            *passes -= 1;
+            *passes > 0
+        });
+        let mut is_held_back = !self.skipped.is_empty() || shared.damage.counts().outstanding > 0;
         for group in shared.groups.load_full().values() {
+            is_held_back |= group.pins.end() > 0;
             if group.durability() == Durability::Memory {
                 stats.bytes_freed += self.memory.clean(group);
             }
@@ -117,7 +162,13 @@ impl Cleaner {
                 shared.db.set_pace(true, pace);
             }
             let mut copier = Copier::new(shared, self.next_cold);
-            let moved = copy_live_data(&mut copier, selected, &mut stats);
+            let moved = copy_live_data(&mut copier, selected, &mut stats, &mut self.skipped);
+            if moved.as_ref().is_err_and(StorageError::is_damage) {
+                // The partial copy gets a file of its own, which the next pass deletes.
+                let _ = copier.finish();
+            }
+            let written = self.next_cold..copier.next_unused();
+            self.swept = None;
             // Advance even after a failure, so that a partly written cold segment is never reused.
             self.next_cold = copier.next_unused();
             let moved = moved?;
@@ -127,7 +178,11 @@ impl Cleaner {
                 }
             }
             checkpoint()?;
-            relocate(log, moved)?;
+            log.call(|done| Op::Relocate { moved, done })?;
+            // A pin has cancelled some of the relocations, so the sources and the copies both have unlisted frames.
+            if !referenced_segments(shared).is_disjoint(&freed) {
+                self.rewrites.add_stale(freed.iter().copied().chain(written));
+            }
             shared
                 .metrics
                 .segments_freed
@@ -145,11 +200,16 @@ impl Cleaner {
         }
         self.delete_files(log)?;
         self.shrinker.shrink();
+        self.has_work_left = is_held_back
+            || stats != CleanStats::default()
+            || self.swept.is_none()
+            || !self.shrinker.is_empty()
+            || shared.space.free_space().is_low();
         Ok(stats)
     }
 
     /// Selects the closed segments that are dead or worth copying, within one pass's copy budget.
-    fn select_segments(&self, log: &RocksLog) -> BTreeMap<u64, Vec<RunUsage>> {
+    fn select_segments(&mut self, log: &RocksLog) -> BTreeMap<u64, Vec<RunUsage>> {
         let shared = log.shared();
         let options = &shared.options;
         let is_full = shared.space.is_full().is_some();
@@ -167,7 +227,16 @@ impl Cleaner {
         // Live bytes are an estimate, so there must be space to copy a segment whole.
         let mut space = shared.space.free_bytes() / 2;
         let mut selected = BTreeMap::new();
-        let closed = segment_usage(log);
+        let mut rewrite_budget = if is_full { 0 } else { options.segment_bytes };
+        let closed = self.usage.segment_usage(shared);
+        let is_copyable = |segment: u64, usages: &[RunUsage]| {
+            !self.skipped.contains_key(&segment)
+                && !shared.damage.affects(segment)
+                && !usages.iter().any(|usage| self.rewrites.must_wait(usage))
+        };
+        let has_rewrite = closed
+            .iter()
+            .any(|(segment, usages)| self.rewrites.contains(*segment) && is_copyable(*segment, usages));
         shared
             .closed_segments
             .store(closed.len() as u64, Ordering::Relaxed);
@@ -181,7 +250,13 @@ impl Cleaner {
                 .get(&segment)
                 .is_some_and(|live_then| live >= *live_then);
             if live > 0 {
-                if !is_worth_it || is_unchanged || live > budget || bytes > space {
+                if bytes > space || !is_copyable(segment, &usages) {
+                    continue;
+                }
+                let is_merged = has_rewrite && bytes < options.segment_bytes / SMALL_SEGMENT_DIVISOR;
+                if rewrite_budget > 0 && (is_merged || self.rewrites.contains(segment)) {
+                    rewrite_budget = rewrite_budget.saturating_sub(bytes);
+                } else if !is_worth_it || is_unchanged || live > budget {
                     continue;
                 }
                 space -= bytes;
@@ -197,28 +272,67 @@ impl Cleaner {
     }
 
     /// Deletes the files of segments that no run refers to. Files still in level 0 are left for a later pass.
-    fn delete_files(&self, log: &RocksLog) -> Result<(), StorageError> {
+    fn delete_files(&mut self, log: &RocksLog) -> Result<(), StorageError> {
         let shared = log.shared();
         let active = shared.active.load(Ordering::Acquire);
-        let mut referenced = BTreeSet::new();
-        for group in shared.groups.load_full().values() {
-            referenced.extend(group.lock().runs.iter().map(|run| run.segment));
+        let referenced = referenced_segments(shared);
+        if self
+            .swept
+            .as_ref()
+            .is_none_or(|(then, segments)| *then != active || *segments != referenced)
+        {
+            self.swept = None;
+            if !self.sweep(shared, active, &referenced)? {
+                self.swept = Some((active, referenced.clone()));
+            }
         }
-        let is_dead = |segment| segment < active && !referenced.contains(&segment);
-        shared.db.blobs.delete(is_dead)?;
+        self.rewrites.on_pass_ended(&referenced, self.swept.is_none());
+        Ok(())
+    }
+
+    /// Deletes the files of the closed segments that are not `referenced`. Returns whether any is left.
+    fn sweep(
+        &mut self,
+        shared: &Shared,
+        active: u64,
+        referenced: &BTreeSet<u64>,
+    ) -> Result<bool, StorageError> {
+        // A dead segment that is still being flushed has no file yet. Only the latest ones can be in that state.
+        let mut latest = active.saturating_sub(MAX_MEMTABLES as u64)..active;
+        let mut has_dead_files =
+            shared.db.is_flushing() && latest.any(|segment| !referenced.contains(&segment));
+        shared
+            .db
+            .blobs
+            .delete(|segment| segment < active && !referenced.contains(&segment))?;
         for (is_cold, segments) in [(false, 0..active), (true, COLD_FLAG..self.next_cold)] {
             let frames = shared.db.frames(is_cold)?;
-            let referenced = referenced.range(segments.clone()).copied();
             let mut from = segments.start;
-            for to in referenced.chain([segments.end]) {
+            for to in referenced.range(segments.clone()).copied().chain([segments.end]) {
                 if to > from {
                     frames.delete_files(from..to)?;
                 }
                 from = to + 1;
             }
+            let is_dead = |segment| segments.contains(&segment) && !referenced.contains(&segment);
+            for in_file in frames.segments_by_file()? {
+                if in_file.clone().all(is_dead) {
+                    has_dead_files = true;
+                } else if in_file.clone().any(is_dead) {
+                    self.rewrites.add_stale(in_file);
+                }
+            }
         }
-        Ok(())
+        Ok(has_dead_files)
     }
+}
+
+fn referenced_segments(shared: &Shared) -> BTreeSet<u64> {
+    let mut referenced = BTreeSet::new();
+    for group in shared.groups.load_full().values() {
+        referenced.extend(group.lock().runs.iter().map(|run| run.segment));
+    }
+    referenced
 }
 
 /// Returns the number and total size of the closed segments, without consulting [`Liveness`](crate::Liveness).
@@ -237,63 +351,12 @@ pub fn closed_segment_stats(log: &RocksLog) -> (u64, u64) {
     (segments.len() as u64, bytes)
 }
 
-/// Returns the runs of each closed segment, with their live sizes.
-fn segment_usage(log: &RocksLog) -> BTreeMap<u64, Vec<RunUsage>> {
-    let active = log.shared().active.load(Ordering::Acquire);
-    let mut segments: BTreeMap<u64, Vec<RunUsage>> = BTreeMap::new();
-    for group in log.shared().groups.load_full().values() {
-        let (first, runs) = {
-            let state = group.lock();
-            (state.first, state.runs.iter().copied().collect::<Vec<_>>())
-        };
-        // Read the pins before checking liveness. A later pin is detected when the runs are relocated.
-        let pin = group.pins.newest_number();
-        let pinned = group.pins.end();
-        for run in runs
-            .into_iter()
-            .filter(|run| run.is_cold() || run.segment < active)
-        {
-            let is_pinned = run.first < pinned;
-            let live = if is_pinned {
-                run.bytes
-            } else {
-                live_bytes(group, &run, first)
-            };
-            segments.entry(run.segment).or_default().push(RunUsage {
-                group: group.clone(),
-                run,
-                live_bytes: live,
-                is_pinned,
-                pin,
-            });
-        }
-    }
-    segments
-}
-
-/// Estimates the live bytes of a run. `first` is the group's first unpurged index.
-fn live_bytes(group: &Group, run: &Run, first: u64) -> u64 {
-    // An unopened group has no liveness information, so keep everything.
-    if group.opened_durability().is_none() || first <= run.first {
-        return run.bytes;
-    }
-    let purged_end = first.min(run.last + 1);
-    let entry_count = u128::from(run.last - run.first + 1);
-    let unpurged = u128::from(run.bytes) * u128::from(run.last + 1 - purged_end) / entry_count;
-    let unpurged = u64::try_from(unpurged).unwrap_or(run.bytes);
-    let min_unpurged = u64::from(purged_end <= run.last);
-    let purged = group
-        .liveness()
-        .map_or(0, |liveness| liveness.live_bytes(run.first..purged_end));
-    // Saturate, because `u64::MAX` stands for unknown liveness.
-    purged.saturating_add(unpurged.max(min_unpurged)).min(run.bytes)
-}
-
 /// Copies the live data of the selected segments and flushes it.
 fn copy_live_data(
     copier: &mut Copier<'_>,
     selected: BTreeMap<u64, Vec<RunUsage>>,
     stats: &mut CleanStats,
+    skipped: &mut BTreeMap<u64, u32>,
 ) -> Result<Vec<Relocation>, StorageError> {
     let mut moved = Vec::new();
     for (segment, usages) in selected {
@@ -301,7 +364,11 @@ fn copy_live_data(
         let copied = if is_dead(&usages) {
             drop_all(&usages)
         } else {
-            copier.copy(segment, &usages)?
+            copier.copy(segment, &usages).inspect_err(|error| {
+                if error.is_damage() {
+                    skipped.insert(segment, SKIPPED_PASSES);
+                }
+            })?
         };
         let after: u64 = copied
             .iter()
@@ -330,60 +397,4 @@ fn drop_all(usages: &[RunUsage]) -> Vec<Relocation> {
 /// Whether a segment has no live data.
 fn is_dead(usages: &[RunUsage]) -> bool {
     usages.iter().all(|usage| usage.live_bytes == 0)
-}
-
-/// Has the writer point the segment index at the copies, and waits until that is durable.
-fn relocate(log: &RocksLog, moved: Vec<Relocation>) -> Result<(), StorageError> {
-    let (done, finished) = mpsc::sync_channel(1);
-    log.send(Op::Relocate {
-        moved,
-        done: Box::new(move |result| {
-            // The receiver is waiting below, so this cannot fail.
-            let _ = done.send(result);
-        }),
-    });
-    finished
-        .recv()
-        .unwrap_or_else(|_| Err(StorageError::Io("log writer has stopped".into())))
-}
-
-#[cfg(test)]
-mod tests {
-    use std::ops::Range;
-
-    use bytes::Bytes;
-
-    use super::*;
-    use crate::group::RecoveredGroup;
-    use crate::log::{GroupId, Liveness};
-
-    /// Reports the live size as unknown.
-    struct UnknownLiveness;
-
-    impl Liveness for UnknownLiveness {
-        fn live_bytes(&self, _: Range<u64>) -> u64 {
-            u64::MAX
-        }
-
-        fn strip(&self, _: u64, entry: &Bytes) -> Option<Bytes> {
-            Some(entry.clone())
-        }
-    }
-
-    #[test]
-    fn run_with_unknown_liveness_is_entirely_live() {
-        let group = Group::new(GroupId(1), RecoveredGroup::default());
-        group.open(Durability::Synced);
-        group.set_liveness(Arc::new(UnknownLiveness));
-        // A sparse run, as in a cold segment: the share of its one unpurged entry rounds down to zero bytes.
-        let run = Run {
-            first: 0,
-            last: 9_999,
-            segment: COLD_FLAG,
-            bytes: 1000,
-        };
-        for first in [1, 5_000, 9_999, 10_000] {
-            assert_eq!(live_bytes(&group, &run, first), run.bytes, "{first}");
-        }
-    }
 }

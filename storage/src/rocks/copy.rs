@@ -11,7 +11,7 @@ use super::op::Relocation;
 use super::reader::Reader;
 use super::recover::FrameScanner;
 use super::shared::Shared;
-use crate::log::{Liveness, StorageError};
+use crate::log::{Entry, GroupId, Liveness, StorageError};
 use crate::segment_index::Run;
 
 /// Writes cold segments.
@@ -104,10 +104,7 @@ impl<'a> Copier<'a> {
         stripper: &Stripper,
         target: &mut RunCopy,
     ) -> Result<(), StorageError> {
-        let Shared {
-            db, cache, metrics, ..
-        } = &**self.shared;
-        let reader = Reader { db, cache, metrics };
+        let reader = Reader::new(self.shared);
         for index in target.next..=usage.run.last {
             let data = match reader.get(&usage.group, index, None) {
                 Err(StorageError::Missing { .. }) => continue,
@@ -118,6 +115,25 @@ impl<'a> Copier<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Writes and flushes entries that come from elsewhere, and returns their run.
+    pub fn write_entries(
+        &mut self,
+        group: GroupId,
+        entries: Vec<Entry>,
+    ) -> Result<Option<Run>, StorageError> {
+        let mut target = RunCopy {
+            builder: FrameBuilder::new(group),
+            run: None,
+            next: 0,
+        };
+        for Entry { index, data } in entries {
+            self.add(&mut target, index, data)?;
+        }
+        self.write_frame(&mut target)?;
+        self.finish()?;
+        Ok(target.run)
     }
 
     /// Flushes the last cold segment.

@@ -4,10 +4,11 @@
 //! cannot allow that: a gap in the WAL would look like its end.
 
 use std::collections::BTreeSet;
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::{fs, io};
 
 use bytes::Bytes;
 use rocksdb::properties::{NUM_IMMUTABLE_MEM_TABLE, SIZE_ALL_MEM_TABLES};
@@ -23,7 +24,7 @@ use super::manifest;
 use super::pace::FlushPace;
 use super::pinned;
 use crate::blob::Blobs;
-use crate::data_dir::DataDir;
+use crate::data_dir::{DataDir, io_error};
 use crate::files::open_tables;
 use crate::frame::{key, parse_key};
 use crate::log::{GroupId, StorageError};
@@ -38,6 +39,8 @@ const FAMILIES: [&str; 3] = [DEFAULT_COLUMN_FAMILY_NAME, HOT_FAMILY, META_FAMILY
 
 /// WAL files kept for reuse. Overwriting a block syncs faster than allocating a new one.
 const RECYCLED_WALS: usize = 4;
+/// One active memtable of frames and two being flushed. Beyond that, appends wait for the disk.
+pub const MAX_MEMTABLES: i32 = 3;
 /// Size of the log's RocksDB block cache, for index blocks and [pinned] frames. Frames have their own cache.
 const BLOCK_CACHE_BYTES: usize = (8 << 20) + pinned::MAX_PINNED_BYTES;
 
@@ -212,6 +215,28 @@ impl LogDb {
             .map_err(|error| self.error(&error))
     }
 
+    /// Flushes the memtables, and empties all WAL files. Nothing may be written meanwhile. The current file then has no record yet,
+    /// but like those that wait to be recycled, it holds the bytes of its earlier uses.
+    pub fn clear_wal(&self) -> Result<(), StorageError> {
+        let families = [self.family(HOT_FAMILY)?, self.family(META_FAMILY)?];
+        self.db
+            .flush_cfs_opt(&families, &FlushOptions::default())
+            .map_err(|error| self.error(&error))?;
+        let clear = || -> io::Result<()> {
+            for file in fs::read_dir(&self.dir)? {
+                let path = file?.path();
+                if path.extension().is_some_and(|extension| extension == "log") {
+                    match fs::File::options().write(true).truncate(true).open(path) {
+                        Err(error) if error.kind() == io::ErrorKind::NotFound => (),
+                        file => file?.sync_all()?,
+                    }
+                }
+            }
+            Ok(())
+        };
+        clear().map_err(|error| io_error(&self.dir, &error))
+    }
+
     pub fn set_compression(&self, is_enabled: bool) {
         self.wants_compression.store(is_enabled, Ordering::Relaxed);
     }
@@ -331,6 +356,12 @@ impl<'a> FrameFamily<'a> {
             segments.contains(&segment).then(|| self.dir.join(name))
         };
         Ok(self.live_files()?.into_iter().filter_map(path).collect())
+    }
+
+    /// Returns the segments of each table file. A file has several if they were flushed together.
+    pub fn segments_by_file(&self) -> Result<Vec<RangeInclusive<u64>>, StorageError> {
+        let segments = |file: LiveFile| Some(parse_key(&file.start_key?)?.0..=parse_key(&file.end_key?)?.0);
+        Ok(self.live_files()?.into_iter().filter_map(segments).collect())
     }
 
     /// Returns the key ranges of the table files, from RocksDB's metadata.
@@ -466,8 +497,7 @@ fn family_options(base: &rocksdb::Options, name: &str, options: &Options, cache:
     if name == META_FAMILY {
         return family;
     }
-    // One active memtable and two being flushed. Beyond that, appends wait for the disk.
-    family.set_max_write_buffer_number(3);
+    family.set_max_write_buffer_number(MAX_MEMTABLES);
     family.set_target_file_size_base(2 * memtable_bytes(options) as u64);
     // Compact eagerly, because files can be deleted only once they have left level 0.
     family.set_level_zero_file_num_compaction_trigger(1);

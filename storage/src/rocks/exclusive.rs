@@ -1,4 +1,4 @@
-//! Writer operations that need their own batch because they read the database: truncation, reset and relocation.
+//! Writer operations that need their own batch because they read the database or change the segment index.
 //!
 //! A group's runs are updated in memory only after the batch is durable, because files that no run refers to get deleted.
 
@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::alter;
 use super::error::WriteFailure;
-use super::op::{Op, Relocation};
+use super::op::{Op, Relocation, Replacement};
 use super::retry::WriteRetry;
 use super::writer::{Commit, Writer, refuse};
 use crate::group::Group;
@@ -22,9 +22,21 @@ impl Writer {
                 group, next, note, ..
             } => self.reset(group, *next, note),
             Op::Relocate { moved, .. } => self.relocate(moved),
+            Op::Replace { replacement, .. } => self.replace(replacement),
+            Op::CloseSegment { clears_wal, .. } if *clears_wal || self.active_bytes > 0 => self.rotate(),
             _ => Ok(()),
         };
         self.shared.watermark_changed();
+        // A failure to clear the WAL leaves the log intact, so the writer continues.
+        if written.is_ok()
+            && let Op::CloseSegment {
+                clears_wal: true,
+                done,
+            } = op
+        {
+            done(self.shared.db.clear_wal());
+            return Ok(());
+        }
         match &written {
             Ok(()) => self.complete(op),
             Err(error) => refuse(op, error),
@@ -57,6 +69,14 @@ impl Writer {
         for (group, runs) in changed {
             group.lock().runs = runs;
         }
+        Ok(())
+    }
+
+    fn replace(&mut self, replacement: &Replacement) -> Result<(), StorageError> {
+        let runs = self.persist(Commit::Synced { bytes: 0 }, |writer, batch| {
+            alter::replace(&writer.shared, replacement, batch)
+        })?;
+        replacement.group.lock().runs = runs;
         Ok(())
     }
 

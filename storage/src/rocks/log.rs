@@ -11,14 +11,17 @@ use crossbeam::channel::{self, Sender};
 use parking_lot::Mutex;
 
 use super::db::LogDb;
-use super::op::Op;
+use super::op::{self, Op};
 use super::reader::Reader;
 use super::recover::Recovered;
 use super::retry::retry_read;
+use super::scrub::Scrubber;
 use super::shared::{Shared, run_maintenance, wait_for_space};
+use super::state::RocksState;
 use super::writer::Writer;
 use crate::data_dir::{DataDir, DirLock};
 use crate::group::{Group, RecoveredGroup};
+use crate::integrity::Integrity;
 use crate::log::{
     Bounds, CleanStats, Completion, Durability, Entry, FreeSpace, GroupId, LiveEntries, Liveness, LogStore,
     Note, StorageError,
@@ -77,19 +80,24 @@ pub struct RocksLog {
     /// Held while a group is added.
     add_group_lock: Mutex<()>,
     pub(super) cleaner: Mutex<super::clean::Cleaner>,
+    /// `None` if the store was opened read-only.
+    pub(super) scrubber: Option<Scrubber>,
 }
 
 impl RocksLog {
-    pub fn start(parts: LogParts) -> Result<RocksLog, StorageError> {
+    pub fn start(parts: LogParts, state: &Arc<RocksState>) -> Result<RocksLog, StorageError> {
         let active = parts.recovered.active;
         let next_cold = parts.recovered.next_cold;
+        let scrub_file = parts.dir.path().join("scrub");
         let shared = Arc::new(Shared::new(parts));
+        state.attach_log(shared.clone());
         let read_only = shared.read_only();
         let mut log = RocksLog {
             shared,
             ops: None,
             writer: None,
             maintenance: None,
+            scrubber: None,
             add_group_lock: Mutex::default(),
             cleaner: Mutex::new(super::clean::Cleaner::new(next_cold)),
         };
@@ -100,6 +108,10 @@ impl RocksLog {
             }
             Some(StorageError::Full { .. }) => log.spawn_maintenance(wait_for_space)?,
             Some(_) => (),
+        }
+        if let Some(ops) = log.ops.clone() {
+            let scrubber = Scrubber::spawn(log.shared.clone(), Arc::downgrade(state), ops, scrub_file);
+            log.scrubber = Some(scrubber.map_err(spawn_error)?);
         }
         Ok(log)
     }
@@ -131,11 +143,7 @@ impl RocksLog {
     }
 
     pub(super) fn reader(&self) -> Reader<'_> {
-        Reader {
-            db: &self.shared.db,
-            cache: &self.shared.cache,
-            metrics: &self.shared.metrics,
-        }
+        Reader::new(&self.shared)
     }
 
     pub(super) fn group(&self, id: GroupId) -> Result<Arc<Group>, StorageError> {
@@ -143,11 +151,9 @@ impl RocksLog {
         self.shared.groups.load().get(&id).cloned().ok_or_else(unknown)
     }
 
-    /// Queues an operation for the writer, or fails it if there is no writer.
-    pub(super) fn send(&self, op: Op) {
-        if let Err(op) = self.queue(op) {
-            self.refuse(op);
-        }
+    /// Has the writer perform an operation, and waits for its result.
+    pub(super) fn call(&self, op: impl FnOnce(Completion) -> Op) -> Result<(), StorageError> {
+        op::call(self.ops.as_ref(), op)
     }
 
     /// Queues an operation, or returns it if there is no writer.
@@ -199,6 +205,7 @@ impl RocksLog {
 
     fn close(&mut self) {
         self.shared.space.fail_blocked_writes();
+        self.scrubber = None;
         self.ops = None;
         let current_thread = thread::current().id();
         if let Some((stop, maintenance)) = self.maintenance.take() {
@@ -436,6 +443,10 @@ impl LogStore for RocksLog {
         self.shared.db.set_compression(is_enabled);
     }
 
+    fn integrity(&self) -> &dyn Integrity {
+        self
+    }
+
     fn allow_blobs(&self) {
         self.shared.allows_blobs.store(true, Ordering::Relaxed);
     }
@@ -452,14 +463,21 @@ impl LogStore for RocksLog {
     ) -> Result<CleanStats, StorageError> {
         let mut cleaner = self.cleaner.lock();
         let cleaned = cleaner.clean(self, checkpoint);
-        cleaned.inspect_err(|error| self.shared.on_error(error))
+        cleaned.inspect_err(|error| self.on_read_error(error))
     }
 }
 
 impl RocksLog {
-    /// Runs a read, retrying while file descriptors are exhausted, and records any corruption that it finds.
+    /// Runs a read, retrying while file descriptors are exhausted.
     fn checked_read<T>(&self, read: impl FnMut() -> Result<T, StorageError>) -> Result<T, StorageError> {
-        retry_read(&self.shared.space, read).inspect_err(|error| self.shared.on_error(error))
+        retry_read(&self.shared.space, read).inspect_err(|error| self.on_read_error(error))
+    }
+
+    /// A damaged frame leaves the store writable, because the reader has listed it for repair.
+    fn on_read_error(&self, error: &StorageError) {
+        if !error.is_damage() {
+            self.shared.on_error(error);
+        }
     }
 }
 

@@ -1,11 +1,13 @@
 //! Operations queued for the log writer.
 
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
+use crossbeam::channel::Sender;
 
 use crate::group::Group;
-use crate::log::{Completion, Entry, Note};
+use crate::integrity::Damage;
+use crate::log::{Completion, Entry, Note, StorageError};
 use crate::segment_index::Run;
 
 /// An operation for the log writer.
@@ -54,6 +56,34 @@ pub enum Op {
         moved: Vec<Relocation>,
         done: Completion,
     },
+    /// Updates the segment index for damaged entries that have been written again.
+    Replace {
+        replacement: Box<Replacement>,
+        done: Completion,
+    },
+    /// Closes the active segment. With `clears_wal`, it also waits for the flush and empties all WAL files.
+    CloseSegment {
+        clears_wal: bool,
+        done: Completion,
+    },
+}
+
+pub struct Replacement {
+    pub group: Arc<Group>,
+    pub damage: Damage,
+    /// `None` if none of the entries is needed.
+    pub to: Option<Run>,
+}
+
+/// Queues an operation for the writer, if there is one, and waits until it has completed.
+pub fn call(ops: Option<&Sender<Op>>, op: impl FnOnce(Completion) -> Op) -> Result<(), StorageError> {
+    let (done, finished) = mpsc::sync_channel(1);
+    // The receiver is waiting below, so this cannot fail.
+    let op = op(Box::new(move |result| drop(done.send(result))));
+    let result = ops
+        .and_then(|ops| ops.send(op).ok())
+        .and_then(|()| finished.recv().ok());
+    result.unwrap_or_else(|| Err(StorageError::Io("log writer has stopped".into())))
 }
 
 /// A run that the cleaner has copied or dropped.
@@ -77,7 +107,14 @@ impl Op {
 
     /// Whether the operation reads the database, and so cannot share a batch with earlier operations.
     pub fn needs_own_batch(&self) -> bool {
-        matches!(self, Op::Truncate { .. } | Op::Reset { .. } | Op::Relocate { .. })
+        matches!(
+            self,
+            Op::Truncate { .. }
+                | Op::Reset { .. }
+                | Op::Relocate { .. }
+                | Op::Replace { .. }
+                | Op::CloseSegment { .. }
+        )
     }
 
     /// Whether the operation waits for the next batch instead of triggering a write.
@@ -99,6 +136,8 @@ impl Op {
             | Op::Reset { done, .. }
             | Op::Restore { done, .. }
             | Op::Sync { done }
+            | Op::Replace { done, .. }
+            | Op::CloseSegment { done, .. }
             | Op::Relocate { done, .. } => Some(done),
         }
     }

@@ -5,9 +5,11 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
+use super::damage::DamageList;
 use super::db::{self, LogDb};
 use super::frame_rows::FrameRows;
 use super::recover::{damaged_error, decode};
+use super::shared::Shared;
 use crate::blob::{Listed, Pointer};
 use crate::cache::FrameCache;
 use crate::frame::{Frame, KEY_BYTES, key, parse_key};
@@ -34,10 +36,27 @@ type RunRef<'a> = (&'a Group, Run, u64);
 pub struct Reader<'a> {
     pub db: &'a LogDb,
     pub cache: &'a FrameCache,
+    pub damage: &'a DamageList,
     pub metrics: &'a Metrics,
 }
 
 impl Reader<'_> {
+    pub fn new(shared: &Shared) -> Reader<'_> {
+        let Shared {
+            db,
+            cache,
+            damage,
+            metrics,
+            ..
+        } = shared;
+        Reader {
+            db,
+            cache,
+            damage,
+            metrics,
+        }
+    }
+
     /// `last` is the last entry that the caller goes on to read, if it knows that.
     pub fn get(&self, group: &Group, index: u64, last: Option<u64>) -> Result<Bytes, StorageError> {
         let missing = || StorageError::Missing {
@@ -161,6 +180,7 @@ impl Reader<'_> {
 
     /// Reports corruption: the segment index lists an entry that is not on disk.
     pub(super) fn lost_entry_error<T>(&self, group: &Group, index: u64) -> Result<T, StorageError> {
+        self.damage.report(group, index);
         Err(damaged_error(
             self.db,
             format!("entry {index} of group {} no longer exists", group.id.0),
@@ -182,6 +202,10 @@ impl Reader<'_> {
         match self.read_frame(run_ref, index, last) {
             // The cleaner has deleted the segment's blob meanwhile.
             Err(StorageError::Damaged { .. }) if !self.is_still_in_segment(group, run, index) => Ok(None),
+            Err(error) if error.is_damage() => {
+                self.damage.report(group, index);
+                Err(error)
+            }
             read => read,
         }
     }

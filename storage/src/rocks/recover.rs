@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use rocksdb::IteratorMode;
 
+use super::damage::Suspect;
 use super::db::{self, LogDb};
 use super::frame_rows::{FrameRows, Unindexed};
 use super::meta::{self, MetaRow};
@@ -32,6 +33,8 @@ pub struct Recovered {
     pub sequence: u64,
     /// The number of the next cold segment.
     pub next_cold: u64,
+    /// Damaged entries that the store's owner will repair.
+    pub damaged: Vec<Suspect>,
 }
 
 /// Reads the notes and the segment index, and scans the active segment. The database must be read-only.
@@ -78,7 +81,7 @@ fn recover_with(
     Ok(recovered)
 }
 
-fn read_meta(db: &LogDb, recovered: &mut Recovered) -> Result<(), StorageError> {
+pub fn read_meta(db: &LogDb, recovered: &mut Recovered) -> Result<(), StorageError> {
     for row in db
         .raw()
         .iterator_cf(db.family(db::META_FAMILY)?, IteratorMode::Start)

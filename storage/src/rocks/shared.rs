@@ -9,6 +9,7 @@ use std::time::Duration;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use crossbeam::atomic::AtomicCell;
 
+use super::damage::DamageList;
 use super::db::LogDb;
 use super::error::{abort, is_stale_file_handle};
 use super::log::LogParts;
@@ -37,6 +38,7 @@ pub struct Shared {
     pub options: Options,
     pub metrics: Metrics,
     pub cache: FrameCache,
+    pub damage: DamageList,
     pub space: SpaceMonitor,
     pub groups: ArcSwap<BTreeMap<GroupId, Arc<Group>>>,
     /// The segment that receives appends.
@@ -79,6 +81,7 @@ impl Shared {
             db,
             metrics: Metrics::default(),
             cache: FrameCache::new(options.cache_bytes),
+            damage: DamageList::open(dir.path().join("unreadable"), recovered.damaged),
             space,
             groups: ArcSwap::new(Arc::new(groups)),
             active: AtomicU64::new(recovered.active),

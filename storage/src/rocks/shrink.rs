@@ -33,6 +33,10 @@ impl FileShrinker {
         self.0.extend(paths.into_iter().filter_map(open).take(free_slots));
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Truncates the files that have been deleted, and keeps the others: RocksDB delays deleting a file that a flush or reader
     /// may use. Blocks.
     pub fn shrink(&mut self) {

@@ -23,6 +23,9 @@ pub struct LostEntries {
 #[derive(Clone, Debug, Default)]
 pub struct Verified {
     pub frames: u64,
+    pub bytes: u64,
+    /// The index at which the verification of a [part](verify_part) ended.
+    pub next: u64,
     pub lost: Vec<LostEntries>,
 }
 
@@ -57,19 +60,34 @@ pub fn verify(db: &LogDb, recovered: &Recovered, extent: VerifyScope) -> Result<
                 || short_blobs.contains(&run.segment)
         };
         for run in log.runs.iter().filter(is_wanted) {
-            let source = db.frames(run.is_cold())?;
-            let rows = source.scan();
-            RunVerifier {
-                source: &source,
-                rows,
-                group: *group,
-                run: *run,
-                log_first: log.first,
-                verified: &mut verified,
-            }
-            .verify_run();
+            let part = verify_part(db, *group, log.first, *run, run.range(), u64::MAX)?;
+            verified.frames += part.frames;
+            verified.lost.extend(part.lost);
         }
     }
+    Ok(verified)
+}
+
+/// Verifies the frames of a run that hold the entries `part`, up to about `max_bytes`. `log_first` is the group's first unpurged index.
+pub fn verify_part(
+    db: &LogDb,
+    group: GroupId,
+    log_first: u64,
+    run: Run,
+    part: Range<u64>,
+    max_bytes: u64,
+) -> Result<Verified, StorageError> {
+    let source = db.frames(run.is_cold())?;
+    let mut verified = Verified::default();
+    let verifier = RunVerifier {
+        source: &source,
+        rows: source.scan(),
+        group,
+        run,
+        log_first,
+        verified: &mut verified,
+    };
+    verified.next = verifier.verify(part.start.max(run.first)..part.end.min(run.last + 1), max_bytes);
     Ok(verified)
 }
 
@@ -85,21 +103,37 @@ struct RunVerifier<'a> {
 }
 
 impl RunVerifier<'_> {
-    fn verify_run(mut self) {
-        let mut index = self.run.first;
+    /// Returns the index at which it stopped.
+    fn verify(mut self, part: Range<u64>, max_bytes: u64) -> u64 {
+        let mut index = part.start;
         self.rows.seek_for_prev(key(self.run.segment, self.group, index));
+        let seek_error = self.rows.status().err();
         if self.is_outside_run() {
-            self.rows.seek(key(self.run.segment, self.group, index));
+            let following = self.seek(index);
+            // Unless a frame starts here, the entry belongs to the preceding one, whose block is unreadable.
+            if let (Some(error), Ok(frame)) = (seek_error, following) {
+                let next = frame.map_or(self.run.last + 1, |frame| frame.first());
+                if next > index {
+                    self.record_lost(index..next, self.source.error(&error));
+                }
+                index = next;
+            }
         }
-        while index <= self.run.last {
+        while index < part.end && self.verified.bytes < max_bytes {
             match self.current_frame() {
                 Ok(Some(frame)) => {
                     self.on_missing(index..frame.first());
-                    self.verified.frames += 1;
-                    index = frame.next().max(index);
+                    if frame.next() > index {
+                        self.verified.frames += 1;
+                        self.verified.bytes += frame.size() as u64;
+                        index = frame.next();
+                    }
                     self.rows.next();
                 }
-                Ok(None) => return self.on_missing(index..self.run.last + 1),
+                Ok(None) => {
+                    self.on_missing(index..self.run.last + 1);
+                    index = self.run.last + 1;
+                }
                 Err(error) => {
                     let next = self.skip_damage(index);
                     self.record_lost(index..next, error);
@@ -107,6 +141,7 @@ impl RunVerifier<'_> {
                 }
             }
         }
+        index
     }
 
     fn is_outside_run(&self) -> bool {

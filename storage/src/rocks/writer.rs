@@ -51,7 +51,7 @@ pub struct Writer {
     ops: Receiver<Op>,
     /// The active segment's number and size.
     pub(super) active_segment: u64,
-    active_bytes: u64,
+    pub(super) active_bytes: u64,
     /// Bytes written since the last free space check.
     bytes_since_space_check: u64,
     active_groups: BTreeMap<GroupId, Arc<Group>>,
@@ -429,7 +429,7 @@ impl Writer {
     }
 
     /// Closes the active segment: writes its index rows, starts its flush, and begins the next segment.
-    fn rotate(&mut self) -> Result<(), StorageError> {
+    pub(super) fn rotate(&mut self) -> Result<(), StorageError> {
         let deleted = self.shared.db.blobs.take_deleted();
         self.persist(Commit::Indexed, |writer, batch| {
             writer.put_segment_index(&deleted, batch)

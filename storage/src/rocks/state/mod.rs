@@ -94,6 +94,23 @@ impl RocksState {
         rows.status().map(|()| count).map_err(|error| self.error(&error))
     }
 
+    /// Verifies about `max_bytes` of rows from the key `from` on. Returns the key to continue at, or `None` at the end.
+    pub fn verify_page(&self, from: &[u8], max_bytes: u64) -> Result<Option<Vec<u8>>, StorageError> {
+        let mut read_options = ReadOptions::default();
+        read_options.fill_cache(false);
+        let mut rows = self.iterate(read_options);
+        rows.seek(from)?;
+        let mut bytes = 0;
+        while let Some((key, value)) = rows.current() {
+            if bytes >= max_bytes {
+                return Ok(Some(key.to_vec()));
+            }
+            bytes += (key.len() + value.len()) as u64;
+            rows.next()?;
+        }
+        Ok(None)
+    }
+
     pub fn table_bytes(&self) -> u64 {
         self.db
             .live_files()

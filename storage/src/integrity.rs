@@ -1,0 +1,95 @@
+//! The [`Integrity`] trait: finding and replacing damaged entries, scrubbing, and erasing deleted data.
+
+use std::ops::Range;
+
+use crate::log::{Entry, GroupId, StorageError};
+
+/// Consecutive entries that cannot be read from the disk.
+#[derive(Clone, Debug)]
+pub struct Damage {
+    pub group: GroupId,
+    pub indexes: Range<u64>,
+    pub error: StorageError,
+    pub(crate) segment: u64,
+    /// The group's truncation generation when the damage was found.
+    pub(crate) generation: u64,
+}
+
+/// Numbers of damaged ranges since the store was opened.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DamageCounts {
+    pub found: u64,
+    /// Ranges that were replaced or deleted, or that became readable again.
+    pub repaired: u64,
+    pub outstanding: u64,
+}
+
+/// The progress of the background verification. Sizes are approximate, and those of the current or last pass.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ScrubStatus {
+    pub is_running: bool,
+    pub verified_bytes: u64,
+    pub total_bytes: u64,
+    /// The end of the last complete pass; 0 if there was none.
+    pub completed_unix_s: u64,
+    /// The start of the current or next pass; 0 if none is scheduled.
+    pub due_unix_s: u64,
+}
+
+/// Maintenance of a log's files. The defaults suit a store that has none.
+///
+/// A damaged entry fails only its own reads. The store lists it, and the store's owner supplies a good copy.
+pub trait Integrity: Send + Sync {
+    /// Sets the function that is called when damage is suspected. It runs before the failed read returns, and must not block.
+    fn on_damage(&self, _listener: Box<dyn Fn() + Send + Sync>) {}
+
+    /// Whether any entry has been suspected of damage since the store was opened.
+    fn has_met_damage(&self) -> bool {
+        false
+    }
+
+    /// Verifies the suspected and the known damage again, and returns all that remains. Blocks.
+    fn find_damage(&self) -> Result<Vec<Damage>, StorageError> {
+        Ok(Vec::new())
+    }
+
+    fn damage_counts(&self) -> DamageCounts {
+        DamageCounts::default()
+    }
+
+    /// Durably replaces `indexes`, a part of `damage`, with `entries`. They ascend, and may omit purged entries that nothing
+    /// needs. It has no effect if the entries were moved or truncated since the damage was found. Blocks.
+    fn replace(
+        &self,
+        damage: &Damage,
+        _indexes: Range<u64>,
+        _entries: Vec<Entry>,
+    ) -> Result<(), StorageError> {
+        Err(damage.error.clone())
+    }
+
+    /// Makes the store read-only because of damage that cannot be repaired in place.
+    fn give_up(&self, _error: &StorageError) {}
+
+    /// Has the next cleaning passes remove the dead parts of these purged entries from all files. Blocks during a pass.
+    fn erase(&self, _group: GroupId, _indexes: &[Range<u64>]) {}
+
+    /// Whether a file may still hold data that the group has asked to [erase](Self::erase). Blocks during a cleaning pass.
+    fn is_erasing(&self, _group: GroupId) -> bool {
+        false
+    }
+
+    /// Whether another cleaning pass may have work even if no group applies or purges anything. Blocks during a pass.
+    fn has_cleaning_left(&self) -> bool {
+        true
+    }
+
+    /// Starts a scrub, unless one is running or the store is read-only.
+    fn start_scrub(&self) {}
+
+    fn scrub_status(&self) -> ScrubStatus {
+        ScrubStatus::default()
+    }
+}
+
+impl Integrity for () {}
