@@ -105,6 +105,9 @@ impl Applier {
         }
         // State found on disk is durable, so it counts as a snapshot.
         let snapshot = applied.last.is_some().then(|| snapshot_meta(&applied));
+        // Until entries are purged, their space cannot be reclaimed, however often the node restarts.
+        let store = log.store();
+        let bytes_since_snapshot = store.bytes(group, store.bounds(group).first..applied.last.next_index());
         Ok(Applier {
             group,
             durability,
@@ -117,7 +120,7 @@ impl Applier {
             checkpointed: applied.last,
             checkpointed_at: Instant::now(),
             applied,
-            bytes_since_snapshot: 0,
+            bytes_since_snapshot,
             snapshot: Arc::new(Mutex::new(snapshot)),
             watch: None,
         })
@@ -316,10 +319,15 @@ impl RaftStateMachine<Types> for Applier {
     {
         while let Some((entry, responder)) = entries.try_next().await? {
             let index = entry.log_id.index;
-            let waiting = self.shared.read_ahead.release(entry);
-            let entry = waiting.map_or_else(|| self.log.entry(index), Ok);
-            let reply = entry.and_then(|entry| self.apply_entry(entry));
-            let reply = reply.map_err(|error| self.shared.fail(error))?;
+            let mut waiting = self.shared.read_ahead.release(entry);
+            let mut attempts = 0;
+            let reply = loop {
+                let entry = waiting.take().map_or_else(|| self.log.entry(index), Ok);
+                match entry.and_then(|entry| self.apply_entry(entry)) {
+                    Ok(reply) => break reply,
+                    Err(error) => self.log.wait_for_repair(error, &mut attempts).await?,
+                }
+            };
             if let Some(responder) = responder {
                 responder.send(reply);
             }

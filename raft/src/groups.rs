@@ -23,6 +23,7 @@ use crate::network::Network;
 use crate::peer::GroupNetwork;
 use crate::quiescence;
 use crate::rejoin::{self, Rejoin, RejoinOutcome, RejoinPeers, RejoinTask};
+use crate::repair::CopySource;
 use crate::retire;
 use crate::runtime;
 use crate::shared::Shared;
@@ -103,7 +104,11 @@ impl Groups {
                 transport.clone(),
                 RateLimiter::new(options.snapshot_send_bytes_per_s),
             );
-            inbound::serve(&transport, &network);
+            let copies = CopySource {
+                log: Arc::downgrade(&log),
+                state: Arc::downgrade(&state),
+            };
+            inbound::serve(&transport, &network, copies);
             lag::spawn_monitor(&network, &log, options);
             quiescence::spawn_monitor(&network, options.quiesce_after);
             network

@@ -17,6 +17,7 @@ use crate::log_store::GroupLog;
 use crate::network::Network;
 use crate::read::ReadBarriers;
 use crate::rejoin::{self, Rejoin, ReplicaStatus};
+use crate::repair::CopySource;
 use crate::rollback::{self, LeaderReport};
 use crate::shared::Shared;
 use crate::snapshot::{SnapshotHandler, SnapshotReceiver};
@@ -85,12 +86,12 @@ where
 
 /// Registers the handlers for appends, control requests and snapshots. Each has its own stream, so that they do not block each
 /// other.
-pub fn serve(transport: &Transport, network: &Arc<Network>) {
+pub fn serve(transport: &Transport, network: &Arc<Network>, copies: CopySource) {
     let entries = AppendHandler(Arc::downgrade(network));
     transport.serve(Service::Append, Arc::new(entries));
     let control = ControlHandler(Arc::downgrade(network));
     transport.serve(Service::Beat, Arc::new(control));
-    let snapshots = SnapshotHandler(Arc::downgrade(network));
+    let snapshots = SnapshotHandler(Arc::downgrade(network), copies);
     transport.serve(Service::Snapshot, Arc::new(snapshots));
 }
 

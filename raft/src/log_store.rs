@@ -4,8 +4,9 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
+use std::time::Duration;
 
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::{Stream, stream};
 use mainstem_storage::log::Completion;
 use mainstem_storage::{Durability, Entry as StoredEntry, GroupId, LogStore, Note, StorageError};
 use openraft::EntryPayload;
@@ -21,6 +22,9 @@ use crate::types::{Entry, LogId, Types, Vote};
 
 /// Maximum bytes per log read, unless a single entry is larger.
 const MAX_READ_BYTES: usize = 1 << 20;
+/// The interval and the number of attempts to read a damaged entry that must be applied.
+const REPAIR_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const MAX_REPAIR_POLLS: u32 = 600;
 
 /// One group's log. Clones are readers of the same log.
 #[derive(Clone)]
@@ -207,6 +211,21 @@ impl GroupLog {
         start.max(bounds.first)..end.min(bounds.next)
     }
 
+    /// Pauses before the next attempt of a read that a repair may let succeed. Any other error stops the group. So does a repair
+    /// that takes too long, and that also makes the store read-only.
+    pub async fn wait_for_repair(&self, error: StorageError, attempts: &mut u32) -> Result<(), io::Error> {
+        let is_read_only = matches!(self.store.is_full(), Some(StorageError::ReadOnly(_)));
+        if error.is_damage() && self.store.integrity().has_met_damage() && !is_read_only {
+            *attempts += 1;
+            if *attempts <= MAX_REPAIR_POLLS {
+                tokio::time::sleep(REPAIR_POLL_INTERVAL).await;
+                return Ok(());
+            }
+            self.store.integrity().give_up(&error);
+        }
+        Err(self.shared.fail(error))
+    }
+
     /// Reads one entry, which must be in the log.
     pub fn entry(&self, index: u64) -> Result<Entry, StorageError> {
         let group = self.group.0;
@@ -259,6 +278,17 @@ impl Entries {
         self.remaining.start += 1;
         Ok(Some(entry))
     }
+
+    /// Like [`read_next`](Self::read_next), but waits for the repair of a damaged entry. An error stops the group.
+    async fn read_next_repaired(&mut self) -> Result<Option<Entry>, io::Error> {
+        let mut attempts = 0;
+        loop {
+            match self.read_next() {
+                Ok(entry) => return Ok(entry),
+                Err(error) => self.log.wait_for_repair(error, &mut attempts).await?,
+            }
+        }
+    }
 }
 
 impl Iterator for Entries {
@@ -280,12 +310,11 @@ impl RaftLogReader<Types> for GroupLog {
         RB: RangeBounds<u64> + Clone + Debug + Send,
     {
         let range = self.clamp_to_log(range);
-        let shared = self.shared.clone();
-        let admit = move |entry: Result<Entry, io::Error>| entry.map(|entry| shared.read_ahead.admit(entry));
-        stream::iter(self.entries(range).map(admit)).then(|entry| async {
+        stream::try_unfold(self.entries(range), |mut entries| async move {
             // A long backlog must not block the other groups on this thread.
             tokio::task::consume_budget().await;
-            entry
+            let entry = entries.read_next_repaired().await?;
+            Ok(entry.map(|entry| (entries.log.shared.read_ahead.admit(entry), entries)))
         })
     }
 
@@ -294,7 +323,12 @@ impl RaftLogReader<Types> for GroupLog {
         RB: RangeBounds<u64> + Clone + Debug + Send,
     {
         let range = self.clamp_to_log(range);
-        self.entries(range).collect()
+        let mut entries = self.entries(range);
+        let mut all = Vec::new();
+        while let Some(entry) = entries.read_next_repaired().await? {
+            all.push(entry);
+        }
+        Ok(all)
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
@@ -314,7 +348,16 @@ impl RaftLogReader<Types> for GroupLog {
             // corruption.
             return Ok(Vec::new());
         }
-        let stored = read.map_err(|error| self.shared.fail(error))?;
+        let stored = match read {
+            Ok(stored) => stored,
+            // No other replica can supply an entry that is not committed.
+            Err(error) if error.is_damage() && start >= self.shared.committed() => {
+                self.store.integrity().give_up(&error);
+                return Err(self.shared.fail(error));
+            }
+            // Only one follower waits, so there is no limit on the attempts.
+            Err(error) => return self.wait_for_repair(error, &mut 0).await.map(|()| Vec::new()),
+        };
         let decoded = stored
             .iter()
             .map(|entry| codec::decode_entry(entry.index, &entry.data));

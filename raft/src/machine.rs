@@ -17,7 +17,8 @@ pub type Reply = Box<dyn Any + Send + Sync>;
 pub trait Machine: Send + Sync + 'static {
     /// Applies one entry, whose proposed bytes are `data`. Must not depend on clocks, randomness or node-local configuration.
     ///
-    /// An error, such as corrupt state, is fatal: the group stops and reports it.
+    /// An error, such as corrupt state, is fatal: the group stops and reports it. While damaged log entries are being repaired,
+    /// the call is repeated instead. The machine must then resume the entry, or fail again.
     fn apply(&self, index: u64, data: &Bytes) -> Result<Reply, StorageError>;
 
     /// Adds all rows changed since the last checkpoint to the batch. They must not be read from the state store until

@@ -23,6 +23,8 @@ struct RetentionState {
     abandoned: BTreeSet<NodeId>,
     /// Set on a follower that lacks the disk space to honor the leader's floor.
     ignores_leader_floor: bool,
+    /// Entries below this index are damaged or must be erased, so they are retained only during a snapshot transfer.
+    min_floor: u64,
     /// Followers that were sent a snapshot.
     snapshots: BTreeMap<NodeId, SentSnapshot>,
     /// The last time a follower reported that it is waiting for its disk.
@@ -73,6 +75,11 @@ impl FollowerRetention {
     /// Replaces the set of followers for which the log is not retained.
     pub fn set_abandoned(&self, ids: BTreeSet<NodeId>) {
         self.lock().abandoned = ids;
+    }
+
+    pub fn raise_min_floor(&self, index: u64) {
+        let mut state = self.lock();
+        state.min_floor = state.min_floor.max(index);
     }
 
     pub fn set_ignores_leader_floor(&self, ignores: bool) {
@@ -147,10 +154,11 @@ pub fn followers(raft: &Raft, shared: &Shared) -> Option<Vec<Follower>> {
 pub fn retention_floor(raft: &Raft, shared: &Shared) -> u64 {
     let Some(followers) = followers(raft, shared) else {
         // A follower uses the floor from the leader's heartbeats.
-        return if shared.followers.lock().ignores_leader_floor {
+        let inner = shared.followers.lock();
+        return if inner.ignores_leader_floor {
             u64::MAX
         } else {
-            shared.retention_floor()
+            shared.retention_floor().max(inner.min_floor)
         };
     };
     let inner = shared.followers.lock();
@@ -158,7 +166,13 @@ pub fn retention_floor(raft: &Raft, shared: &Shared) -> u64 {
         .iter()
         .filter(|follower| !inner.abandoned.contains(&follower.id));
     let floor = retained_for
-        .map(|follower| follower.next)
+        .map(|follower| {
+            if follower.is_receiving_snapshot() {
+                follower.next
+            } else {
+                follower.next.max(inner.min_floor)
+            }
+        })
         .min()
         .unwrap_or(u64::MAX);
     shared.set_retention_floor(floor);

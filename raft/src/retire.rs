@@ -126,6 +126,7 @@ fn remove(
         Note::Committed,
         Note::Installing,
         Note::Lossy,
+        Note::Erased,
         Note::Removing,
     ] {
         snapshot::wait_blocking(|done| log.remove_note(id, note, done))?;

@@ -53,12 +53,18 @@ pub enum SnapshotMessage {
         session: u64,
         chunks: u64,
     },
+    /// Asks for a [`LogCopy`](crate::LogCopy), outside any transfer. Requires format version 7.
+    Copy {
+        group: GroupId,
+        indexes: std::ops::Range<u64>,
+    },
 }
 
 const BEGIN: u8 = 1;
 const CHUNK: u8 = 2;
 const END: u8 = 3;
 const BEGIN_INCREMENTAL: u8 = 4;
+const COPY: u8 = 5;
 
 pub fn encode_message(message: &SnapshotMessage) -> Vec<Bytes> {
     let mut header = versioned_buffer(64);
@@ -99,6 +105,12 @@ pub fn encode_message(message: &SnapshotMessage) -> Vec<Bytes> {
             header.put_u64_le(*session);
             header.put_u64_le(*chunks);
         }
+        SnapshotMessage::Copy { group, indexes } => {
+            header.put_u8(COPY);
+            header.put_u32_le(group.0);
+            header.put_u64_le(indexes.start);
+            header.put_u64_le(indexes.end);
+        }
     }
     vec![header.freeze(), body]
 }
@@ -134,6 +146,10 @@ pub fn decode_message(message: &Bytes) -> Result<SnapshotMessage, Malformed> {
             },
             input,
         )?,
+        COPY => {
+            let indexes = get_u64(input)?..get_u64(input)?;
+            codec::expect_end(SnapshotMessage::Copy { group, indexes }, input)?
+        }
         _ => return Err(Malformed("unknown snapshot message type")),
     })
 }

@@ -19,6 +19,7 @@ use crate::codec::Applied;
 use crate::flusher::Flusher;
 use crate::inbound::Member;
 use crate::network::Network;
+use crate::repair::CopySource;
 use crate::types::{LogId, Raft, Snapshot, SnapshotMeta, Vote};
 use crate::wire::{self, PeerResult, Refusal, WireValue};
 
@@ -207,7 +208,7 @@ async fn discard_when_idle(incoming: Weak<SnapshotReceiver>, number: u64) {
 }
 
 /// Handles the snapshot stream for all groups.
-pub struct SnapshotHandler(pub Weak<Network>);
+pub struct SnapshotHandler(pub Weak<Network>, pub CopySource);
 
 impl Handler for SnapshotHandler {
     fn message(&self, _from: NodeId, body: Bytes) {
@@ -222,8 +223,12 @@ impl Handler for SnapshotHandler {
             tracing::warn!(peer = from, "malformed snapshot chunk");
             return responder.send(wire::encode_response::<bool>(&Err(Refusal::Malformed)));
         };
+        let copies = self.1.clone();
         tokio::spawn(async move {
             match message {
+                SnapshotMessage::Copy { group, indexes } => {
+                    respond(responder, &copies.serve(network, group, indexes).await)
+                }
                 SnapshotMessage::Begin {
                     group,
                     vote,

@@ -37,7 +37,7 @@ pub struct Backup {
     /// Replace the file if it exists
     #[arg(long, short)]
     force: bool,
-    /// Omit streams that have no leader, instead of failing
+    /// Omit streams that have no leader and messages that have no good copy, instead of failing
     #[arg(long)]
     skip_unavailable: bool,
     /// Omit the managed users, roles, accounts, ACLs, quotas and revocations
@@ -166,7 +166,7 @@ impl Server {
             self.transfer_request("$JS.API.BACKUP.CREATE", serde_json::to_vec(&request)?)
                 .await
         };
-        let Outcome { warnings } = match create(Some(!args.skip_users)).await {
+        let Outcome { mut warnings } = match create(Some(!args.skip_users)).await {
             // A release without managed users.
             Err(error) if error.to_string().contains(r#"unknown field "users""#) => create(None).await?,
             response => response?,
@@ -186,6 +186,7 @@ impl Server {
                     escape::text(&chunk.description.unwrap_or_default())
                 );
                 let summary = summary(&verifier, file.metadata()?.len())?;
+                warnings.extend(summary.warnings);
                 return Ok(Summary { warnings, ..summary });
             }
             verifier.write(&chunk.payload)?;
@@ -212,7 +213,7 @@ impl Server {
         let outcome = self
             .while_connected(self.upload(File::open(&args.file)?, users))
             .await?;
-        summary.warnings = outcome.warnings;
+        summary.warnings.extend(outcome.warnings);
         if users == Users::Skipped {
             summary.directory_rows = 0;
         }
@@ -306,15 +307,24 @@ fn read_chunk(file: &mut File, max_bytes: usize) -> Result<Option<Vec<u8>>> {
 
 fn summary(verifier: &Verifier, archive_bytes: u64) -> Result<Summary> {
     let (header, digest) = verifier.finish()?;
+    let omitted = verifier.omitted_messages();
+    let mut warnings =
+        Vec::from_iter((omitted > 0).then(|| format!("damaged messages that the archive lacks: {omitted}")));
+    warnings.extend(verifier.omissions().iter().map(|range| {
+        format!(
+            "stream {:?} of account {:?} lacks sequences {} to {}",
+            range.stream, range.account, range.first, range.last
+        )
+    }));
     Ok(Summary {
         taken_unix_s: header.taken_ns / 1_000_000_000,
         streams: header.streams,
-        messages: header.messages,
+        messages: header.messages.saturating_sub(omitted),
         bytes: header.bytes,
         directory_rows: header.directory_rows,
         archive_bytes,
         checksum: digest.iter().map(|byte| format!("{byte:02x}")).collect(),
-        warnings: Vec::new(),
+        warnings,
     })
 }
 

@@ -4,19 +4,24 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
+use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use crossbeam::channel::{Sender, bounded};
 use mainstem_core::limits::Limit;
+use mainstem_storage::StorageError;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::error::Error;
 use crate::from_storage;
+use crate::integrity::RepairRequests;
 use crate::machine::{GroupMachine, MissHistory, Scan, View};
 
 /// Maximum queued reads. Further ones are refused, and may be retried by the caller.
 const MAX_QUEUED_READS: usize = 1024;
+/// Maximum time that a read waits for the repair of a damaged entry.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(5);
 
 type ReadJob = Box<dyn FnOnce() + Send>;
 
@@ -35,6 +40,7 @@ struct Pool {
     decompressing: Arc<Semaphore>,
     /// The same share for deferred scans, which can take seconds.
     scanning: Arc<Semaphore>,
+    repairs: RepairRequests,
 }
 
 /// Counts one read as in flight until it is dropped.
@@ -67,6 +73,7 @@ impl Readers {
             reads: ArcSwapOption::from_pointee(sender),
             in_flight: Arc::default(),
             ended: Mutex::new(all_ended),
+            repairs: RepairRequests::default(),
             decompressing: Arc::new(Semaphore::new(threads.div_ceil(4))),
             scanning: Arc::new(Semaphore::new(threads.div_ceil(4))),
         })))
@@ -127,6 +134,24 @@ impl Readers {
         }
     }
 
+    pub(crate) fn repairs(&self) -> &RepairRequests {
+        &self.0.repairs
+    }
+
+    /// Like [`run`](Self::run), for a read of the log. If it meets damage, it is repeated after the repair, and holds no thread
+    /// meanwhile.
+    pub(crate) async fn read_log<R: Send + 'static>(
+        &self,
+        read: impl Fn() -> Result<R, StorageError> + Send + 'static,
+    ) -> Result<R, Error> {
+        let (mut found, read) = self.run(move || (read(), read)).await?;
+        if found.as_ref().is_err_and(StorageError::is_damage) {
+            Box::pin(self.repairs().wait_until_served(REPAIR_TIMEOUT)).await;
+            found = self.run(read).await?;
+        }
+        found.map_err(from_storage)
+    }
+
     /// Runs CPU-bound work on a large batch. Calls start in order.
     pub(crate) async fn decompress<R: Send + 'static>(
         &self,
@@ -178,12 +203,11 @@ impl Readers {
             let machine = Arc::clone(machine);
             let is_long_scan = missed.is_long_scan();
             let fetch = move || machine.fetch(&missed, ahead_bytes);
-            let fetched = if is_long_scan {
-                self.scan(fetch).await?
+            if is_long_scan {
+                self.scan(fetch).await?.map_err(from_storage)?;
             } else {
-                self.run(fetch).await?
-            };
-            fetched.map_err(from_storage)?;
+                self.read_log(fetch).await?;
+            }
         }
     }
 }

@@ -323,9 +323,10 @@ async fn open_in(options: &Options, dir: PathBuf) -> Result<OpenedStore, StartEr
     log_banner(&options.streams, &dir, &bounds);
     let opening = (options.streams.clone(), dir.clone());
     let jobs = options.limits.pools.storage_jobs();
+    let has_peers = damage::has_peers(options);
     // Open on a blocking thread, so that signals are still handled while a large store opens.
     #[allow(clippy::disallowed_methods, reason = "once, at the start")]
-    let opened = tokio::task::spawn_blocking(move || open(&opening.0, &opening.1, jobs)).await;
+    let opened = tokio::task::spawn_blocking(move || open(&opening.0, &opening.1, jobs, has_peers)).await;
     let store = opened.map_err(|panic| StartError::Streams(panic.to_string()))?;
     Ok(OpenedStore { dir, bounds, store })
 }
@@ -522,7 +523,12 @@ pub(super) fn store_dir(options: &Options) -> PathBuf {
     }
 }
 
-fn open(options: &StreamsOptions, dir: &Path, background_jobs: usize) -> Result<Storage, StartError> {
+fn open(
+    options: &StreamsOptions,
+    dir: &Path,
+    background_jobs: usize,
+    has_peers: bool,
+) -> Result<Storage, StartError> {
     let defaults = mainstem_storage::Options::for_dir(dir);
     let store_options = mainstem_storage::Options {
         blob_bytes: options.blob_threshold_bytes,
@@ -532,6 +538,11 @@ fn open(options: &StreamsOptions, dir: &Path, background_jobs: usize) -> Result<
         min_free_bytes: options.min_free_bytes.unwrap_or(defaults.min_free_bytes),
         garbage_ratio: f64::from(options.max_garbage_percent) / 100.0,
         check_group: mainstem_streams::check_group,
+        repairable_end: if has_peers {
+            mainstem_streams::committed_end
+        } else {
+            mainstem_streams::applied_end
+        },
         background_jobs,
         ..defaults
     };

@@ -86,6 +86,16 @@ pub enum Command {
         stream: StreamId,
         seq: u64,
     },
+    /// Like `DeleteMessage`, and has every replica erase the message from its files. Requires format version 7.
+    EraseMessage {
+        stream: StreamId,
+        seq: u64,
+    },
+    /// Removes the lost messages in the inclusive `ranges`, even from a stream that forbids deletions. Requires format version 7.
+    DiscardMessages {
+        stream: StreamId,
+        ranges: Vec<(u64, u64)>,
+    },
     /// Removes messages older than `before_ns`.
     Expire {
         stream: StreamId,
@@ -231,6 +241,8 @@ const SET_TIME: u8 = 71;
 const ADVANCE_JOBS: u8 = 80;
 const CHECK_JOBS: u8 = 81;
 const LAST_MATCH: u8 = 90;
+const ERASE_MESSAGE: u8 = 100;
+const DISCARD_MESSAGES: u8 = 101;
 
 /// A decoded command of any kind. Messages borrow from the log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -365,6 +377,14 @@ impl Command {
                 put_header(out, DELETE_MESSAGE, *stream);
                 out.put_varint(*seq);
             }
+            Self::EraseMessage { stream, seq } => {
+                put_header(out, ERASE_MESSAGE, *stream);
+                out.put_varint(*seq);
+            }
+            Self::DiscardMessages { stream, ranges } => {
+                put_header(out, DISCARD_MESSAGES, *stream);
+                moving::put_ranges(out, ranges);
+            }
             Self::Expire { stream, before_ns } => {
                 put_header(out, EXPIRE, *stream);
                 out.put_varint(*before_ns);
@@ -471,6 +491,14 @@ impl Command {
             DELETE_MESSAGE => Self::DeleteMessage {
                 stream,
                 seq: reader.varint()?,
+            },
+            ERASE_MESSAGE => Self::EraseMessage {
+                stream,
+                seq: reader.varint()?,
+            },
+            DISCARD_MESSAGES => Self::DiscardMessages {
+                stream,
+                ranges: moving::get_ranges(reader)?,
             },
             EXPIRE => Self::Expire {
                 stream,

@@ -256,21 +256,33 @@ impl Streams {
         Ok(removed)
     }
 
+    /// Removes one message. With `erase`, each replica then removes it from its files, in the background.
     #[crate::boxed]
     pub async fn delete_message(
         &self,
         account: &str,
         name: &str,
         seq: u64,
-        _erase: bool,
+        erase: bool,
     ) -> Result<(), Error> {
         let (record, replica) = self.locate_arrived(account, name).await?;
-        let command = Command::DeleteMessage {
-            stream: record.id,
-            seq,
-        };
         let id = record.id;
-        self.repeat_until_done(id, &command).await?;
+        let needs_erasure = erase && record.config.storage == crate::config::Storage::File;
+        if needs_erasure && self.require_format_7().await?.is_some() {
+            self.repeat_until_done(id, &Command::EraseMessage { stream: id, seq })
+                .await?;
+        } else {
+            self.repeat_until_done(id, &Command::DeleteMessage { stream: id, seq })
+                .await?;
+            if needs_erasure {
+                tracing::warn!(
+                    account,
+                    stream = name,
+                    seq,
+                    "a deleted message is not erased, because that needs format version 7 on all nodes"
+                );
+            }
+        }
         self.on_removed(&replica, move |engine| engine.on_message_deleted(id, seq));
         Ok(())
     }

@@ -44,7 +44,7 @@ impl Streams {
     }
 
     /// Repeats a command until it completes. Returns the number of messages removed.
-    pub(super) async fn repeat_until_done(&self, stream: StreamId, command: &Command) -> Result<u64, Error> {
+    pub(crate) async fn repeat_until_done(&self, stream: StreamId, command: &Command) -> Result<u64, Error> {
         let mut total = 0;
         loop {
             match self.propose_to_stream(stream, command).await? {

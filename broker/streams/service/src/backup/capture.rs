@@ -1,12 +1,14 @@
 //! A snapshot of one group, which its leader holds while a backup reads it.
 
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use mainstem_raft::Export;
 use mainstem_rpc::backup::cursor::Section;
-use mainstem_rpc::backup::{Cursor, Response, StreamState};
+use mainstem_rpc::backup::{Cursor, Omitted, Response, StreamState};
 use mainstem_storage::StorageError;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -16,6 +18,7 @@ use super::Backups;
 use crate::api::streams::summarize_stream;
 use crate::command::{Command, MoveStep, StreamId};
 use crate::error::Error;
+use crate::integrity::add_range;
 use crate::machine::{Commands, GroupMachine, MsgIdWatermark, OutgoingMove};
 use crate::meta::OperationId;
 use crate::replica_manager::replica::Replica;
@@ -26,6 +29,8 @@ use mainstem_streams_state::backup::BackupError;
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 const DRAIN_INTERVAL: Duration = Duration::from_millis(1);
 const COORDINATOR_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// Maximum wait for a repair within one call, which has a timeout of its own.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_BYTES: usize = 512 << 10;
 
 pub(super) struct GroupCapture {
@@ -36,6 +41,8 @@ pub(super) struct GroupCapture {
     machine: OnceLock<Result<Arc<GroupMachine>, Error>>,
     /// Keeps the group's proposals paused until it is dropped.
     pause: Mutex<Option<oneshot::Sender<()>>>,
+    /// The damaged messages that were skipped, by stream.
+    omitted: Mutex<BTreeMap<u64, Vec<RangeInclusive<u64>>>>,
 }
 
 impl Backups {
@@ -66,6 +73,7 @@ impl Backups {
             export,
             machine: OnceLock::new(),
             pause: Mutex::new(pause),
+            omitted: Mutex::default(),
         };
         let mut captures = self.captures.lock();
         if !captures.contains_key(&id) {
@@ -164,35 +172,84 @@ impl GroupCapture {
     }
 
     pub(super) async fn read(self: Arc<Self>, cursor: Cursor) -> Result<Response, BackupError> {
-        self.run_on_reader_thread(move |machine| {
-            let mut response = Response {
-                next: Some(cursor),
-                ..Response::default()
-            };
-            let mut len = 0;
-            while len < RESPONSE_BYTES
-                && let Some(cursor) = response.next.take()
-            {
-                let (commands, next) = read_section(machine, cursor)?;
-                let bytes = Bytes::from(commands.bytes);
-                let mut start = 0;
-                for end in commands.ends {
-                    response.commands.push(bytes.slice(start..end as usize));
-                    start = end as usize;
-                }
-                (response.next, len) = (next, len + bytes.len());
-            }
-            Ok(response)
-        })
-        .await
+        // The first attempt reports all damage that it meets, so that one round of repairs covers it.
+        let (response, has_skipped) = Arc::clone(&self).read_once(cursor.clone(), true).await?;
+        if !has_skipped {
+            return Ok(response);
+        }
+        if !self
+            .replica
+            .readers
+            .repairs()
+            .wait_until_served(REPAIR_TIMEOUT)
+            .await
+        {
+            return Err(Error::NotAvailable.into());
+        }
+        let may_skip = cursor.omits_damaged;
+        Ok(self.read_once(cursor, may_skip).await?.0)
     }
 
-    async fn run_on_reader_thread(
+    /// Also returns whether it has skipped a damaged message.
+    async fn read_once(
         self: Arc<Self>,
-        read: impl FnOnce(&GroupMachine) -> Result<Response, Error> + Send + 'static,
-    ) -> Result<Response, BackupError> {
+        cursor: Cursor,
+        may_skip: bool,
+    ) -> Result<(Response, bool), BackupError> {
+        Arc::clone(&self)
+            .run_on_reader_thread(move |machine| {
+                let stream = cursor.stream;
+                let mut by_stream = self.omitted.lock();
+                let omitted = by_stream.entry(stream).or_default();
+                // A repeated read may find some of its messages repaired.
+                if matches!(cursor.section(), Section::Start | Section::Messages) {
+                    omitted.retain(|seqs| *seqs.start() < cursor.number);
+                }
+
+                let mut has_skipped = false;
+                let mut response = Response {
+                    next: Some(cursor),
+                    ..Response::default()
+                };
+                let mut len = 0;
+                while len < RESPONSE_BYTES
+                    && let Some(cursor) = response.next.take()
+                {
+                    let mut skipped = Vec::new();
+                    let skip = |seq| {
+                        add_range(&mut skipped, seq..=seq);
+                        may_skip
+                    };
+                    let (commands, next) = read_section(machine, cursor, omitted, skip)?;
+                    has_skipped |= !skipped.is_empty();
+                    omitted.extend(skipped);
+                    let bytes = Bytes::from(commands.bytes);
+                    let mut start = 0;
+                    for end in commands.ends {
+                        response.commands.push(bytes.slice(start..end as usize));
+                        start = end as usize;
+                    }
+                    (response.next, len) = (next, len + bytes.len());
+                }
+                if response.next.is_none() {
+                    let listed = |seqs: &RangeInclusive<u64>| Omitted {
+                        first: *seqs.start(),
+                        last: *seqs.end(),
+                        ..Omitted::default()
+                    };
+                    response.omitted = omitted.iter().map(listed).collect();
+                }
+                Ok((response, has_skipped))
+            })
+            .await
+    }
+
+    async fn run_on_reader_thread<R: Send + 'static>(
+        self: Arc<Self>,
+        read: impl FnOnce(&GroupMachine) -> Result<R, Error> + Send + 'static,
+    ) -> Result<R, BackupError> {
         let readers = self.replica.readers.clone();
-        let read = move || -> Result<Response, Error> {
+        let read = move || -> Result<R, Error> {
             let Some(export) = &self.export else {
                 return read(&self.replica.machine);
             };
@@ -212,8 +269,14 @@ impl GroupCapture {
     }
 }
 
-/// Returns the next commands from `cursor`, and the cursor to continue at.
-fn read_section(machine: &GroupMachine, cursor: Cursor) -> Result<(Commands, Option<Cursor>), Error> {
+/// Returns the next commands from `cursor`, and the cursor to continue at. `skip` decides on each damaged message, and `omitted`
+/// has those skipped before.
+fn read_section(
+    machine: &GroupMachine,
+    cursor: Cursor,
+    omitted: &[RangeInclusive<u64>],
+    skip: impl FnMut(u64) -> bool,
+) -> Result<(Commands, Option<Cursor>), Error> {
     let leaving = OutgoingMove {
         stream: StreamId(cursor.stream),
         move_id: 0,
@@ -236,7 +299,7 @@ fn read_section(machine: &GroupMachine, cursor: Cursor) -> Result<(Commands, Opt
             at(Section::Messages, 0),
         ),
         Section::Messages => match leaving
-            .messages(machine, cursor.number, RESPONSE_BYTES)
+            .readable_messages(machine, cursor.number, RESPONSE_BYTES, skip)
             .map_err(from_storage)?
         {
             (commands, next) if !commands.is_empty() => (commands, at(Section::Messages, next)),
@@ -297,14 +360,18 @@ fn read_section(machine: &GroupMachine, cursor: Cursor) -> Result<(Commands, Opt
             let marks = machine
                 .with(|view| leaving.forwarding_steps(view))
                 .map_err(from_storage)?;
-            (
-                encode_commands(
-                    marks
-                        .into_iter()
-                        .chain(machine.with(|view| leaving.verify_step(view))),
-                ),
-                None,
-            )
+            let mut verify = machine.with(|view| leaving.verify_step(view));
+            if let Some(Command::Moving {
+                step: MoveStep::Verify { summary, .. },
+                ..
+            }) = &mut verify
+            {
+                let seqs = omitted.iter().cloned().flatten();
+                machine
+                    .with(|view| view.omit_from_summary(leaving.stream, seqs, summary))
+                    .map_err(from_storage)?;
+            }
+            (encode_commands(marks.into_iter().chain(verify)), None)
         }
     })
 }

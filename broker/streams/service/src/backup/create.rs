@@ -7,18 +7,18 @@ use futures_util::future::join_all;
 use mainstem_core::auth::Reader;
 use mainstem_rpc::Message as _;
 use mainstem_rpc::backup::request::Action;
-use mainstem_rpc::backup::{Cursor, Empty, ManifestEntry, StreamIds, StreamState};
+use mainstem_rpc::backup::{Cursor, Empty, ManifestEntry, Omitted, StreamIds, StreamState};
 use mainstem_rpc::directory::Row;
 use tokio::time::{Instant, sleep};
 
 use super::{Backups, Operation, RETRY_DELAY, RETRY_TIMEOUT, retry, row_bytes};
+use crate::Streams;
 use crate::command::{Command, MoveStep, MoveSummary};
 use crate::config::{MAX_SEQ, StreamConfig};
 use crate::error::Error;
 use crate::meta::StreamRecord;
 use crate::proposer::Leader;
 use crate::types::StreamSummary;
-use crate::{FORMAT_VERSION, Streams};
 use mainstem_streams_state::backup::{BackupError, Encoder, Header, Kind, may_export};
 
 const DESCRIBE_BATCH_SIZE: usize = 1024;
@@ -35,6 +35,8 @@ pub struct Backup {
     remaining: VecDeque<Arc<StreamRecord>>,
     states: HashMap<u64, StreamState>,
     with_consumers: bool,
+    /// Whether messages without a good copy are omitted and listed, instead of failing the backup.
+    omits_damaged: bool,
     /// Read position within the first remaining stream.
     cursor: Option<Cursor>,
     /// `None` once the archive is complete.
@@ -95,6 +97,7 @@ impl Backups {
     ) -> Result<(Backup, Vec<String>), BackupError> {
         let service = self.service()?;
         let mut backup = Backup::new(&service, true).await?;
+        backup.omits_damaged = skips_unavailable && !service.has_peer_below(7);
         let mut groups = BTreeSet::new();
         let mut skipped = BTreeSet::new();
         let mut deadline = None;
@@ -175,6 +178,7 @@ impl Backup {
             states: HashMap::new(),
             with_consumers,
             cursor: None,
+            omits_damaged: false,
             encoder: None,
         })
     }
@@ -257,7 +261,8 @@ impl Backup {
             }
         }
         let header = Header {
-            format: FORMAT_VERSION,
+            // Format 7 adds only the list of omitted messages, so the previous release can read all other archives.
+            format: 6,
             is_cluster,
             taken_ns,
             next_stream_id,
@@ -323,6 +328,7 @@ impl Backup {
                 let start = Cursor {
                     stream: record.id.0,
                     with_consumers: self.with_consumers,
+                    omits_damaged: self.omits_damaged,
                     ..Cursor::default()
                 };
                 let cursor = self.cursor.clone().unwrap_or(start);
@@ -331,13 +337,30 @@ impl Backup {
                         .send(node, record.group, Action::Read(cursor.clone()))
                 })
                 .await;
-                let response =
-                    read.map_err(|error| BackupError::Failed(describe_read_failure(record, &error)))?;
+                let response = read.map_err(|error| {
+                    let mut reason = describe_read_failure(record, &error);
+                    if reason.contains(" is damaged at ") {
+                        reason.push_str("; `mainstem backup --skip-unavailable` omits damaged messages");
+                    }
+                    BackupError::Failed(reason)
+                })?;
                 for command in &response.commands {
                     if reader.is_restricted() && !may_export(reader, command) {
                         return Err(BackupError::Denied);
                     }
                     encoder.push(Kind::Command, command);
+                }
+                for seqs in response.omitted {
+                    let (account, stream) = (record.account.to_string(), record.config.name.to_string());
+                    encoder.push(
+                        Kind::Omitted,
+                        &Omitted {
+                            account,
+                            stream,
+                            ..seqs
+                        }
+                        .encode_to_vec(),
+                    );
                 }
                 self.cursor = response.next;
             }

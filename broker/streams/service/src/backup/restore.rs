@@ -179,6 +179,7 @@ impl Restore {
                     )));
                 }
                 Item::Message { message: taken, .. } => staging.loader()?.load_message(taken).await?,
+                Item::Omitted => {}
                 Item::Step(step) => {
                     if staging.loader()?.load_step(*step, permissions).await? {
                         (staging.loader, staging.loaded) = (None, staging.loaded + 1);

@@ -88,6 +88,12 @@ impl Planner {
             ..Proposal::default()
         };
         if let Some(seq) = due.first_unindexed_seq {
+            // Every replica will read these messages, and would wait for ever if none had a good copy.
+            let mut positions = self.machine.lookup(|view| view.backlog_positions(id, seq))?;
+            positions.dedup_by_key(|position| position.index);
+            for position in positions {
+                self.load(|view| view.position(id, position.seq))?;
+            }
             self.push(&mut proposal, seq, TimedAction::Index, None);
         }
         let headers = &timed::marker_headers(marker_ttl_s);

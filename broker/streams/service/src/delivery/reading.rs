@@ -236,6 +236,8 @@ fn read_entries(
         let entry = match log.get(group, index) {
             Ok(stored) => Some(mainstem_raft::payload(&stored)),
             Err(StorageError::Missing { .. }) => None,
+            // The messages before a damaged one are delivered. The next read reports the error.
+            Err(_) if !entries.is_empty() => break,
             Err(error) => return Err(error),
         };
         entries.insert(index, entry);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::thread::JoinHandle;
@@ -12,12 +13,17 @@ use mainstem_storage::{GroupId, LogStore, Pin, StateStore, StorageError};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
+/// Time after which a pass stops waiting for a checkpoint while entries are damaged.
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// The cleaner thread's inputs.
 pub(crate) struct CleanerParts {
     pub(crate) log: Arc<dyn LogStore>,
     pub(crate) state: Arc<dyn StateStore>,
     /// Returns the current groups.
     pub(crate) groups: Box<dyn Fn() -> Vec<Arc<Group>> + Send>,
+    /// Periodic work that needs no timer of its own. It runs before each pass, even one that is skipped.
+    pub(crate) on_tick: Box<dyn FnMut() + Send>,
     pub(crate) base_interval: Duration,
 }
 
@@ -33,7 +39,7 @@ pub(crate) struct Cleaner {
 
 impl Cleaner {
     /// Starts the thread. It runs group checkpoints on `runtime`.
-    pub(crate) fn start(parts: CleanerParts, runtime: Handle) -> std::io::Result<Self> {
+    pub(crate) fn start(mut parts: CleanerParts, runtime: Handle) -> std::io::Result<Self> {
         let (stop, stopped) = sync_channel(1);
         let (end, ended) = oneshot::channel();
         let thread = std::thread::Builder::new()
@@ -42,8 +48,14 @@ impl Cleaner {
                 let mut failed = FailedGroupPins::new();
                 let mut interval = parts.base_interval;
                 let mut applied = 0;
+                let mut cleaned_at = Vec::new();
                 while let Err(RecvTimeoutError::Timeout) = stopped.recv_timeout(interval) {
-                    parts.clean(&runtime, &mut failed);
+                    (parts.on_tick)();
+                    let positions = parts.log_positions();
+                    if positions != cleaned_at || parts.log.integrity().has_cleaning_left() {
+                        cleaned_at = positions;
+                        parts.clean(&runtime, &mut failed);
+                    }
                     interval = parts.next_interval(&mut applied);
                 }
                 drop(parts);
@@ -65,6 +77,12 @@ impl Cleaner {
 }
 
 impl CleanerParts {
+    /// The first unpurged and the next unapplied index of each group. Nothing dies while these stay the same.
+    fn log_positions(&self) -> Vec<Range<u64>> {
+        let position = |group: &Arc<Group>| self.log.bounds(group.id()).first..group.metrics().applied;
+        (self.groups)().iter().map(position).collect()
+    }
+
     /// Returns the delay until the next pass. It is shorter while the log grows on a disk that could fill up between two passes.
     fn next_interval(&self, applied: &mut u64) -> Duration {
         let total = (self.groups)().iter().map(|group| group.metrics().applied).sum();
@@ -113,9 +131,19 @@ impl CleanerParts {
         for group in (self.groups)() {
             // A group that has only just failed has no pin yet, so it is skipped only from the next pass on.
             if group.failure().is_none() || !failed.contains_key(&group.id()) {
-                runtime.block_on(group.checkpoint())?;
+                runtime.block_on(self.checkpoint_group(&group))?;
             }
         }
         self.state.flush()
+    }
+
+    /// A group may be waiting for a repair, which in turn waits for the end of the pass.
+    async fn checkpoint_group(&self, group: &Group) -> Result<(), StorageError> {
+        if !self.log.integrity().has_met_damage() {
+            return group.checkpoint().await;
+        }
+        let checkpoint = tokio::time::timeout(CHECKPOINT_TIMEOUT, group.checkpoint()).await;
+        checkpoint
+            .map_err(|_| StorageError::Io(format!("the checkpoint of group {} timed out", group.id().0)))?
     }
 }

@@ -185,7 +185,7 @@ impl Replica {
                 None => log.get(group, index),
             })
         };
-        self.readers.run(read).await?.map_err(from_storage)
+        self.readers.read_log(read).await
     }
 }
 

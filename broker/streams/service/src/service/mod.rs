@@ -80,6 +80,7 @@ pub struct Streams {
     pub(crate) metadata_sync_lock: Mutex<()>,
     pub(crate) format_state: FormatState,
     pub(crate) handlers: Handlers,
+    pub(crate) integrity: crate::integrity::IntegrityState,
     pub(crate) metering: crate::api::turnover::Metering,
     pub(crate) controller: Controller,
     pub(crate) backups: backup::Backups,
@@ -244,6 +245,7 @@ impl Streams {
         }
         drop(self.standalone.creating.lock().await);
         self.replicas.close().await;
+        self.stop_repairs().await;
         self.readers.close().await;
         let cleaner = self.cleaner.lock().take();
         if let Some(cleaner) = cleaner {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use mainstem_raft::{Groups, RejoinPeers};
@@ -21,6 +22,8 @@ use crate::clock::Clock;
 use crate::controller::Controller;
 use crate::delivery::EngineInbox;
 use crate::events::StreamEvents;
+use crate::integrity::erasure::Eraser;
+use crate::integrity::repair::Repair;
 use crate::machine::GroupMachine;
 use crate::meta::{Members, MetaMachine, StartId};
 use crate::options::Options;
@@ -34,6 +37,9 @@ use crate::replica_manager::availability::Alarms;
 use crate::replica_manager::cleaner::{self, Cleaner};
 use crate::replica_manager::replica::{self, GroupIngress, Replica};
 use crate::replica_manager::standalone::Standalone;
+
+/// Delay between attempts to repair the log of the metadata group.
+const REPAIR_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
@@ -49,6 +55,8 @@ pub enum StartError {
     NewerFormat(u32),
     #[error("forced recovery failed: {0}")]
     Recovery(String),
+    #[error("{0}")]
+    Repair(crate::Error),
     #[error("cannot start thread: {0}")]
     Thread(#[from] std::io::Error),
 }
@@ -135,6 +143,8 @@ impl Streams {
             None => None,
         };
         let opening = groups.open(GroupId(replica::META), Durability::Synced)?;
+        let readers = Readers::start(options.reader_threads)?;
+        repair_metadata_log(&groups, &log, &readers, cluster.as_ref()).await;
         if is_recovering_alone {
             mainstem_raft::force_single_voter(
                 &log,
@@ -182,7 +192,7 @@ impl Streams {
             return Err(StartError::MissingNodeId);
         }
         let registry = Registry::new(&options);
-        let readers = Readers::start(options.reader_threads)?;
+
         let meta_route = LeaderRoute::new(replica::META, Some(Arc::clone(&meta_group)), peers.clone());
         let replicas = Arc::default();
         let streams = Arc::new_cyclic(|streams| Self {
@@ -214,6 +224,7 @@ impl Streams {
             metadata_sync_lock: Mutex::default(),
             format_state: Default::default(),
             handlers: Default::default(),
+            integrity: Default::default(),
             metering: Default::default(),
             replica_manager: Mutex::default(),
             stopping: watch::Sender::new(false),
@@ -235,6 +246,7 @@ impl Streams {
             streams.recover_alone().await?;
         }
         streams.watch_elections(&streams.meta_group);
+        streams.start_repairs();
         let cleaner = streams.start_cleaner()?;
         *streams.cleaner.lock() = Some(cleaner);
         Ok(streams)
@@ -258,19 +270,26 @@ impl Streams {
 
     fn start_cleaner(self: &Arc<Self>) -> std::io::Result<Cleaner> {
         let streams = Arc::downgrade(self);
-        let alarms = Mutex::new(Alarms::default());
+        let service = Weak::clone(&streams);
         let groups = move || {
-            let Some(streams) = streams.upgrade() else {
-                return Vec::new();
-            };
-            // Checked with each cleaner pass, so that alarms need no timer of their own.
-            alarms.lock().check(&streams);
-            streams.local_groups()
+            service
+                .upgrade()
+                .map(|streams| streams.local_groups())
+                .unwrap_or_default()
+        };
+        let mut alarms = Alarms::default();
+        let mut eraser = Eraser::default();
+        let on_tick = move || {
+            if let Some(streams) = streams.upgrade() {
+                alarms.check(&streams);
+                eraser.advance(&streams.replicas.all());
+            }
         };
         let parts = cleaner::CleanerParts {
             log: Arc::clone(&self.log),
             state: Arc::clone(&self.state),
             groups: Box::new(groups),
+            on_tick: Box::new(on_tick),
             base_interval: self.options.clean_interval,
         };
         Cleaner::start(parts, tokio::runtime::Handle::current())
@@ -336,6 +355,19 @@ impl Streams {
             Arc::new(MachineLiveness(Weak::new(), Arc::downgrade(&self.events))),
         );
         let opening = self.groups.open(GroupId(number), durability)?;
+        let record = self.meta.with_members(|members| members.group(number).cloned());
+        let mut peers = record.map(|record| record.members.clone()).unwrap_or_default();
+        peers.retain(|id| *id != self.node_id() && !self.is_recovering_alone);
+        let repair = Repair {
+            groups: &self.groups,
+            log: &self.log,
+            readers: &self.readers,
+            peers,
+        };
+        repair
+            .before_start(GroupId(number))
+            .await
+            .map_err(StartError::Repair)?;
         if self.is_recovering_alone && bootstrap.is_some() {
             mainstem_raft::force_single_voter(&self.log, GroupId(number), durability, self.node_id()).await?;
         }
@@ -386,6 +418,33 @@ impl Streams {
     }
 }
 
+/// Waits until the metadata group's log can be replayed, or is known to be beyond repair.
+async fn repair_metadata_log(
+    groups: &Groups,
+    log: &Arc<dyn LogStore>,
+    readers: &Readers,
+    cluster: Option<&ClusterSetup>,
+) {
+    loop {
+        // The list of members may itself be in the damaged entries.
+        let known = cluster
+            .filter(|cluster| !cluster.is_recovering_alone)
+            .map(|cluster| cluster.transport.peers());
+        let peers = known.into_iter().flatten().map(|peer| peer.id).collect();
+        let repair = Repair {
+            groups,
+            log,
+            readers,
+            peers,
+        };
+        let Err(error) = repair.before_start(GroupId(replica::META)).await else {
+            return;
+        };
+        tracing::error!("cannot open the metadata group: {error}");
+        tokio::time::sleep(REPAIR_RETRY_DELAY).await;
+    }
+}
+
 /// Tells the log cleaner which data a state machine still needs. The references are weak, because the machine owns the log.
 struct MachineLiveness(Weak<GroupMachine>, Weak<dyn StreamEvents>);
 
@@ -395,6 +454,10 @@ impl Liveness for MachineLiveness {
         self.0
             .upgrade()
             .map_or(u64::MAX, |machine| machine.live_bytes(range))
+    }
+
+    fn take_changed(&self) -> Option<Vec<Range<u64>>> {
+        self.0.upgrade()?.take_changed()
     }
 
     fn strip(&self, index: u64, entry: &Bytes) -> Option<Bytes> {

@@ -26,6 +26,7 @@ pub enum Kind {
     Command = 3,
     Digest = 4,
     Directory = 5,
+    Omitted = 6,
 }
 
 pub struct Encoder {
@@ -128,6 +129,7 @@ impl Decoder {
             Kind::Command,
             Kind::Digest,
             Kind::Directory,
+            Kind::Omitted,
         ]
         .into_iter()
         .find(|kind| *kind as u8 == tag);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mainstem_record::Record;
 use mainstem_rpc::Message as _;
-use mainstem_rpc::backup::ManifestEntry;
+use mainstem_rpc::backup::{ManifestEntry, Omitted};
 use mainstem_rpc::directory::Row;
 
 use super::BackupError::Damaged;
@@ -28,6 +28,9 @@ pub const MAX_DIRECTORY_BYTES: usize = 264 << 20;
 /// No valid row has fewer than 12 bytes.
 const MAX_DIRECTORY_ROWS: u64 = MAX_DIRECTORY_BYTES as u64 / 12;
 
+/// Ranges of omitted messages that are kept for the report. All are counted.
+const MAX_LISTED_OMISSIONS: usize = 10_000;
+
 pub enum Item<'a> {
     Header(Header),
     /// A row of the directory. It has a value.
@@ -40,6 +43,8 @@ pub enum Item<'a> {
         headers: &'a [u8],
     },
     Step(Box<MoveStep>),
+    /// A note of messages that the archive lacks: see [`Verifier::omissions`].
+    Omitted,
 }
 
 /// Checks an archive as its bytes arrive.
@@ -63,6 +68,8 @@ struct Contents {
     /// Last sequence of the current stream; `None` between streams.
     last_seq: Option<u64>,
     messages: u64,
+    omissions: Vec<Omitted>,
+    omitted_messages: u64,
 }
 
 impl Verifier {
@@ -84,7 +91,23 @@ impl Verifier {
     /// Returns the number of messages read so far, and the total that the archive's header declares.
     pub fn progress(&self) -> (u64, u64) {
         let total = self.contents.header.map_or(0, |header| header.messages);
-        (self.contents.messages.min(total), total)
+        (
+            self.contents
+                .messages
+                .saturating_add(self.contents.omitted_messages)
+                .min(total),
+            total,
+        )
+    }
+
+    /// The first ranges of the damaged messages that the archive lacks.
+    pub fn omissions(&self) -> &[Omitted] {
+        &self.contents.omissions
+    }
+
+    /// The number of damaged messages that the archive lacks. Its header counts them too.
+    pub fn omitted_messages(&self) -> u64 {
+        self.contents.omitted_messages
     }
 
     pub fn feed(&mut self, bytes: &[u8]) {
@@ -112,6 +135,7 @@ impl Verifier {
                     return contents.manifest_entry(&header, &self.record).map(Some);
                 }
                 (Kind::Command, _) if has_manifest => return contents.command(&self.record).map(Some),
+                (Kind::Omitted, _) if has_manifest => return contents.omission(&self.record).map(Some),
                 (Kind::Digest, _) if has_manifest && contents.remaining_streams.is_empty() => {
                     self.digest = Some(self.record.clone())
                 }
@@ -184,6 +208,19 @@ impl Contents {
             config: Arc::new(config),
             moves: Moves::default(),
         }))
+    }
+
+    fn omission(&mut self, record: &[u8]) -> Result<Item<'static>, BackupError> {
+        const INVALID: &str = "invalid list of omitted messages";
+        ensure(record.len() <= MAX_ROW_BYTES / MAX_LISTED_OMISSIONS, INVALID)?;
+        let omitted = Omitted::decode(record).map_err(|_| Damaged(INVALID))?;
+        ensure((1..=omitted.last).contains(&omitted.first), INVALID)?;
+        self.omitted_messages = self
+            .omitted_messages
+            .saturating_add(omitted.last - omitted.first + 1);
+        self.omissions.push(omitted);
+        self.omissions.truncate(MAX_LISTED_OMISSIONS);
+        Ok(Item::Omitted)
     }
 
     fn command<'a>(&mut self, record: &'a [u8]) -> Result<Item<'a>, BackupError> {

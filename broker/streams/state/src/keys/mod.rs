@@ -7,6 +7,7 @@ pub(crate) mod bucket;
 pub mod consumer;
 pub mod deadline;
 pub(crate) mod deleted;
+pub(crate) mod erasure;
 pub(crate) mod group;
 pub(crate) mod job;
 pub(crate) mod mark;
@@ -51,6 +52,7 @@ pub enum Kind {
     Deadline = 60,
     Job = 80,
     Reclaim = 81,
+    Erasure = 100,
 }
 
 /// The kinds of rows that belong to a stream.

@@ -8,7 +8,7 @@ use super::MAX_SEQ;
 use super::publish::LogSlot;
 use super::stream::StreamState;
 use super::view::View;
-use crate::command::{Command, Decoded, Outcome, Publish, StreamId};
+use crate::command::{Command, Decoded, Outcome, Publish, StreamId, TimedAction};
 use crate::config::{Storage, StreamConfig};
 use crate::error::Error;
 use crate::matching::Filters;
@@ -23,7 +23,7 @@ const NOTHING_REMOVED: Outcome = Outcome::Done { removed: 0 };
 
 impl View {
     /// Applies an entry and returns one outcome per command. After an error, the state is broken and rejects all further
-    /// entries.
+    /// entries, unless the entry is only [paused](View::paused).
     pub(super) fn apply(&mut self, index: u64, data: &Bytes) -> Result<Vec<Outcome>, StorageError> {
         if let Some(error) = &self.broken {
             return Err(error.clone());
@@ -38,7 +38,7 @@ impl View {
                 Ok(outcomes)
             }
             Err(error) => {
-                self.broken = Some(error.clone());
+                self.broken = self.paused.is_none().then(|| error.clone());
                 Err(error)
             }
         }
@@ -46,13 +46,16 @@ impl View {
 
     fn apply_all(&mut self, index: u64, data: &Bytes) -> Result<Vec<Outcome>, StorageError> {
         let entry = EntryReader::new(data).map_err(|error| self.cx.bad_entry_error(index, &error))?;
-        // Keep time monotonic within the group, even across leaders.
-        self.pass_time_of(index, &entry)?;
-        self.cx.proposed_ns = entry.timestamp_ns();
-        self.cx.jobs.begin_entry(entry.is_stepped());
-        self.cx.searches.begin_entry(&entry);
-        self.prefetch(&entry);
-        let mut outcomes = Vec::with_capacity(entry.count());
+        let resumed = self.paused.take();
+        if resumed.is_none() {
+            // Keep time monotonic within the group, even across leaders.
+            self.pass_time_of(index, &entry)?;
+            self.cx.proposed_ns = entry.timestamp_ns();
+            self.cx.jobs.begin_entry(entry.is_stepped());
+            self.cx.searches.begin_entry(&entry);
+            self.prefetch(&entry);
+        }
+        let mut outcomes = resumed.unwrap_or_else(|| Vec::with_capacity(entry.count()));
         while outcomes.len() < entry.count() {
             let ordinal = outcomes.len();
             let command = entry.command(ordinal).unwrap_or_default();
@@ -85,9 +88,16 @@ impl View {
                     Ok((stream, cx)) => stream.import(cx, slot, &import)?,
                     Err(refused) => refused,
                 },
-                Decoded::Timed(stream, timed) => self
-                    .resident(stream)
-                    .map_or_else(Ok, |(stream, cx)| stream.apply_timed(cx, slot, &timed))?,
+                Decoded::Timed(stream, timed) => {
+                    if timed.action == TimedAction::Index
+                        && let Err(error) = self.check_backlog(stream, timed.seq)
+                    {
+                        self.paused = error.is_damage().then_some(outcomes);
+                        return Err(error);
+                    }
+                    self.resident(stream)
+                        .map_or_else(Ok, |(stream, cx)| stream.apply_timed(cx, slot, &timed))?
+                }
                 Decoded::Other(command) => self.command(index, *command)?,
             };
             outcomes.push(outcome);
@@ -141,6 +151,11 @@ impl View {
                 keep,
             } => self.purge(stream, &filter, below_seq, keep),
             Command::DeleteMessage { stream, seq } => self.delete_message(stream, seq),
+            Command::EraseMessage { stream, seq } => self.erase_message(stream, seq),
+            Command::DiscardMessages { stream, ranges } => match self.resident(stream) {
+                Ok((stream, cx)) => Ok(stream.receive_deletions(cx, 0, &ranges)?.outcome()),
+                Err(refused) => Ok(refused),
+            },
             Command::Expire { stream, before_ns } => match self.resident(stream) {
                 Ok((stream, cx)) => Ok(stream.expire(cx, before_ns)?.outcome()),
                 Err(refused) => Ok(refused),
@@ -296,7 +311,7 @@ impl View {
         Ok(removal.outcome())
     }
 
-    fn delete_message(&mut self, id: StreamId, seq: u64) -> Result<Outcome, StorageError> {
+    pub(super) fn delete_message(&mut self, id: StreamId, seq: u64) -> Result<Outcome, StorageError> {
         let (stream, cx) = match self.resident(id) {
             Ok(parts) => parts,
             Err(refused) => return Ok(refused),

@@ -198,6 +198,8 @@ impl GroupMachine {
                 Ok(entry) => bytes += entry.len(),
                 // The entry was reclaimed, or the log ends here.
                 Err(StorageError::Missing { .. }) => break,
+                // The query may not need what is only read ahead.
+                Err(_) if next > index => break,
                 Err(error) => return Err(error),
             }
             if bytes >= ahead_bytes {

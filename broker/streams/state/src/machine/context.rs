@@ -9,6 +9,8 @@ use mainstem_storage::{GroupId, LogStore, StateStore, StorageError};
 
 use super::Position;
 use super::cached_read::CacheMiss;
+use super::damage::IndexedSubjects;
+use super::erasure;
 use super::jobs::Jobs;
 use super::live_bytes::LiveBytes;
 use super::rows::Rows;
@@ -32,6 +34,8 @@ pub(crate) struct Context {
     pub(super) stale_entry: Option<u64>,
     /// The leader's clock when it proposed the current entry. Unlike the group's time, it is right before a rewind too.
     pub(super) proposed_ns: u64,
+    pub(super) erasure_count: u64,
+    pub(super) indexed_subjects: IndexedSubjects,
     log: Arc<dyn LogStore>,
     /// The log entry that was read last, cached with its index.
     entry: Option<(u64, Bytes)>,
@@ -68,6 +72,8 @@ impl Context {
         let rows = Rows::new(group.0, state);
         Ok(Self {
             jobs: Jobs::load(&rows)?,
+            erasure_count: erasure::load_count(&rows)?,
+            indexed_subjects: IndexedSubjects::default(),
             rows,
             searches: Searches::default(),
             live: LiveBytes::default(),

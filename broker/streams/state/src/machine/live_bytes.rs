@@ -2,17 +2,22 @@
 
 use std::ops::{ControlFlow, Range};
 
-use foldhash::HashMap;
+use foldhash::{HashMap, HashSet};
 use mainstem_storage::StorageError;
 
 use super::rows::Rows;
 use crate::keys::{Kind, bucket, kind_prefix};
+
+/// Changed buckets that are tracked for the cleaner. Beyond that, it estimates the whole log again.
+const MAX_UNREPORTED: usize = 64 << 10;
 
 /// The log bytes that belong to messages that have not been removed.
 #[derive(Debug, Default)]
 pub(crate) struct LiveBytes {
     /// Change in bytes per bucket since the last checkpoint.
     changed: HashMap<u64, i64>,
+    /// The buckets saved since the last [`take_changed`](Self::take_changed); `None` stands for all.
+    unreported: Option<HashSet<u64>>,
 }
 
 impl LiveBytes {
@@ -34,9 +39,26 @@ impl LiveBytes {
         self.changed.len() * 24
     }
 
+    /// Returns the entries whose live bytes may have changed since the last call, or `None` if any may have.
+    pub(crate) fn take_changed(&mut self) -> Option<Vec<Range<u64>>> {
+        let saved = self.unreported.replace(HashSet::default())?;
+        let entries =
+            |number: &u64| number * bucket::ENTRIES_PER_BUCKET..(number + 1) * bucket::ENTRIES_PER_BUCKET;
+        Some(saved.iter().chain(self.changed.keys()).map(entries).collect())
+    }
+
+    /// Has the next [`take_changed`](Self::take_changed) report all entries.
+    pub(crate) fn mark_all_changed(&mut self) {
+        self.unreported = None;
+    }
+
     /// Folds the pending changes into the rows.
     pub(crate) fn save(&mut self, rows: &mut Rows) -> Result<(), StorageError> {
         let changed = std::mem::take(&mut self.changed);
+        self.unreported.take_if(|buckets| buckets.len() > MAX_UNREPORTED);
+        if let Some(buckets) = &mut self.unreported {
+            buckets.extend(changed.keys());
+        }
         for (bucket, change) in changed {
             let key = bucket::key(rows.group(), bucket);
             let bytes = read_bucket_bytes(rows, &key)?.saturating_add_signed(change);

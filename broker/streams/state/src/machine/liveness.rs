@@ -27,8 +27,13 @@ impl Liveness for GroupMachine {
         let bytes = self.lookup(|view| view.cx.live.bytes(&view.cx.rows, range.clone(), end));
         bytes.unwrap_or_else(|error| {
             tracing::error!(group = self.group().0, %error, "cannot determine the live bytes in the log");
+            self.with(|view| view.cx.live.mark_all_changed());
             u64::MAX
         })
+    }
+
+    fn take_changed(&self) -> Option<Vec<Range<u64>>> {
+        self.with(|view| view.cx.live.take_changed())
     }
 
     fn strip(&self, index: u64, entry: &Bytes) -> Option<Bytes> {
@@ -80,7 +85,9 @@ impl GroupMachine {
                 record,
             }
             .encode(id, &mut command);
-            (command.len() < reader.command(ordinal)?.len()).then_some((ordinal, command))
+            // A removed message may have to be erased, even if the batch compresses worse without it.
+            (command.len() < reader.command(ordinal)?.len() || self.erasure_count() > 0)
+                .then_some((ordinal, command))
         };
         let mut compacted = (0..reader.count()).filter_map(compact).peekable();
         compacted.peek()?;
@@ -96,8 +103,8 @@ impl GroupMachine {
 }
 
 impl View {
-    /// Offsets of the removed messages within a batch record. Empty unless the stream has transaction state, which proves that
-    /// all nodes can read compacted batches.
+    /// Offsets of the removed messages within a batch record. Empty unless the stream has transaction state or the group has had an
+    /// erasure, which proves that all nodes can read compacted batches.
     fn deleted_in_batch(
         &mut self,
         id: StreamId,
@@ -105,7 +112,10 @@ impl View {
         messages: u32,
     ) -> Result<Vec<u64>, StorageError> {
         let has_txn_state = self.stream(id).is_some_and(|stream| stream.txn_state.is_some());
-        let Some(first) = self.seq_at(id, index, ordinal)?.filter(|_| has_txn_state) else {
+        let Some(first) = self
+            .seq_at(id, index, ordinal)?
+            .filter(|_| has_txn_state || self.cx.erasure_count > 0)
+        else {
             return Ok(Vec::new());
         };
         let deleted = self.missing_seqs(id, first..first + u64::from(messages))?;

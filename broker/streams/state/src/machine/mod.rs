@@ -11,8 +11,10 @@ mod consumers;
 mod context;
 mod count;
 mod counter;
+mod damage;
 mod deadlines;
 mod deleted;
+mod erasure;
 mod group;
 mod import;
 mod interest;
@@ -59,6 +61,7 @@ mod writers;
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -70,6 +73,7 @@ pub use crate::keys::move_state::MoveState;
 pub use cached_read::{CacheMiss, MissHistory};
 pub use consumer::{Activity, ConsumerState};
 pub use context::Change;
+pub use damage::{LiveSpan, LiveSpans};
 pub use deadlines::DueWork;
 pub use length::Padding;
 pub use length::{MAX_READY_BYTES_KEY, MAX_READY_KEY, PADDED_FROM_KEY};
@@ -116,6 +120,8 @@ pub struct GroupMachine {
     log: Arc<dyn LogStore>,
     store: Arc<dyn StateStore>,
     state: Mutex<View>,
+    /// A copy of the state's count that needs no lock.
+    erasure_count: AtomicU64,
     /// Called without the lock held, after an entry that changed something or failed to apply.
     on_change: Box<dyn Fn() + Send + Sync>,
 }
@@ -135,6 +141,7 @@ impl GroupMachine {
             group,
             log,
             store: state,
+            erasure_count: AtomicU64::new(cx.erasure_count),
             state: Mutex::new(View::open(cx)?),
             on_change: Box::new(on_change),
         }))
@@ -185,6 +192,7 @@ impl Machine for GroupMachine {
         let (applied, is_changed) = {
             let mut view = self.lock();
             let applied = view.apply(index, data);
+            self.erasure_count.store(view.cx.erasure_count, Ordering::Relaxed);
             (applied, view.is_changed() || !view.cx.jobs.is_empty())
         };
         if is_changed || applied.is_err() {
@@ -210,6 +218,7 @@ impl Machine for GroupMachine {
         let mut view = View::open(cx)?;
         let mut state = self.lock();
         view.cx.usage.inherit_reported(&state.cx.usage);
+        self.erasure_count.store(view.cx.erasure_count, Ordering::Relaxed);
         *state = view;
         drop(state);
         (self.on_change)();

@@ -78,9 +78,20 @@ impl OutgoingMove {
         from: u64,
         max_bytes: usize,
     ) -> Result<(Commands, u64), StorageError> {
+        self.readable_messages(machine, from, max_bytes, |_| false)
+    }
+
+    /// Like [`messages`](Self::messages), but skips each damaged message for whose sequence `omit` returns `true`.
+    pub fn readable_messages(
+        &self,
+        machine: &GroupMachine,
+        from: u64,
+        max_bytes: usize,
+        mut omit: impl FnMut(u64) -> bool,
+    ) -> Result<(Commands, u64), StorageError> {
         let mut commands = Commands::default();
         let mut next = from;
-        let mut entry: Option<(u64, Bytes)> = None;
+        let mut entry: Option<(u64, Result<Bytes, StorageError>)> = None;
         while commands.bytes.len() < max_bytes {
             let positions = machine.lookup(|view| {
                 let mut positions = Vec::new();
@@ -105,16 +116,20 @@ impl OutgoingMove {
                     continue;
                 }
                 let cached = entry.take().filter(|(index, _)| *index == position.index);
-                let read = match cached {
-                    Some((_, read)) => Ok(read),
-                    None => machine.entry(position.index),
+                let (_, read) =
+                    entry.insert(cached.unwrap_or_else(|| (position.index, machine.entry(position.index))));
+                let encoded = match read {
+                    Ok(read) => self.encode_message(read, position, &mut commands),
+                    Err(error) if error.is_damage() => {
+                        if !omit(position.seq) {
+                            return Err(error.clone());
+                        }
+                        next = position.seq + 1;
+                        continue;
+                    }
+                    Err(_) => None,
                 };
-                let encoded = read.ok().map(|read| {
-                    let encoded = self.encode_message(&read, position, &mut commands);
-                    entry = Some((position.index, read));
-                    encoded
-                });
-                next = match encoded.flatten() {
+                next = match encoded {
                     Some(next) => next,
                     None => self.skip_removed(machine, position)?,
                 };

@@ -54,6 +54,7 @@ impl View {
             rewinds,
             doubt,
             broken: None,
+            paused: None,
             matcher: Matcher::default(),
             meter: Default::default(),
             commands_since_sweep: 0,
@@ -126,6 +127,7 @@ impl View {
     pub(super) fn delete_rows(&mut self, id: StreamId) {
         let group_id = self.cx.rows.group();
         self.cx.jobs.forget(id);
+        self.cx.indexed_subjects = Default::default();
         // Removing the messages has deleted their positions, or left them to the steps that release their log space.
         let is_position = |kind: &Kind| matches!(kind, Kind::Runs | Kind::Deleted);
         for kind in keys::STREAM_KINDS.into_iter().filter(|kind| !is_position(kind)) {

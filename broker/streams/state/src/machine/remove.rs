@@ -8,6 +8,7 @@ use bytes::Bytes;
 use mainstem_storage::StorageError;
 
 use super::context::Context;
+use super::damage::IndexedSubjects;
 use super::live_bytes::LiveBytes;
 use super::stream::StreamState;
 use super::{Position, postings};
@@ -62,11 +63,22 @@ impl StreamState {
         Ok(true)
     }
 
-    /// The subject of a message. Reads the log unless the stream has only one subject.
+    /// The subject of a message. Reads the log unless the stream has only one subject. If the entry is damaged, the subject index
+    /// gives the same result, so that no replica has to wait or to skip the message.
     pub(super) fn subject_at(&self, cx: &mut Context, position: &Position) -> Result<Bytes, StorageError> {
-        match &self.sole_subject {
-            Some(subject) => Ok(subject.clone()),
-            None => cx.subject_at(position),
+        if let Some(subject) = self
+            .sole_subject
+            .clone()
+            .or_else(|| cx.indexed_subjects.get(self.id, position.seq))
+        {
+            return Ok(subject);
+        }
+        match cx.subject_at(position) {
+            Err(error @ (StorageError::Damaged { .. } | StorageError::Missing { .. })) => {
+                cx.indexed_subjects = IndexedSubjects::scan(&cx.rows, self, position.seq)?;
+                cx.indexed_subjects.get(self.id, position.seq).ok_or(error)
+            }
+            read => read,
         }
     }
 

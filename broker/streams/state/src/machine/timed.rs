@@ -7,8 +7,8 @@ use super::context::{Context, record_at_position};
 use super::publish::{LogSlot, RecordInfo};
 use super::remove::MAX_MESSAGES_PER_COMMAND;
 use super::stream::StreamState;
-use super::{MAX_SEQ, Position};
-use crate::command::{Conditions, Cycle, Outcome, Publish, Rollup, Timed, TimedAction};
+use super::{MAX_SEQ, Position, View};
+use crate::command::{Conditions, Cycle, Outcome, Publish, Rollup, StreamId, Timed, TimedAction};
 use crate::config::StreamConfig;
 use crate::error::Error;
 use crate::keys::deadline::{BLOCK_SEQS, Index};
@@ -207,30 +207,71 @@ impl StreamState {
         Ok(())
     }
 
-    fn index_backlog(&mut self, cx: &mut Context, mut from: u64) -> Result<(), StorageError> {
+    fn index_backlog(&mut self, cx: &mut Context, from: u64) -> Result<(), StorageError> {
+        let Some(step) = self.backlog_step(cx, from)? else {
+            return Ok(());
+        };
+        for position in step.positions {
+            let entry = cx.entry(position.index)?;
+            let message = record_at_position(&entry, &position)
+                .as_ref()
+                .and_then(RecordInfo::from_record)
+                .ok_or_else(|| cx.missing_record_error(&position))?;
+            self.index_message(cx, &position, &message)?;
+        }
+        self.set_unindexed_range(&mut cx.rows, step.remaining.start, step.remaining.end);
+        Ok(())
+    }
+
+    /// Selects the messages that one command indexes. `None` unless the unindexed ones start at `from`.
+    fn backlog_step(&mut self, cx: &Context, mut from: u64) -> Result<Option<BacklogStep>, StorageError> {
         let Some((_, end)) = self
             .unindexed_range(&cx.rows)?
             .filter(|(first, _)| *first == from)
         else {
-            return Ok(());
+            return Ok(None);
         };
         let end = end.min(self.last_seq + 1);
+        let mut positions = Vec::new();
         let mut count = 0;
         let mut bytes = 0;
         while from < end && count < MAX_MESSAGES_PER_COMMAND && bytes < MAX_INDEX_READ_BYTES {
             let seq = self.next_live(&cx.rows, from)?.unwrap_or(end);
             if let Some(position) = self.position(&cx.rows, seq)? {
-                let entry = cx.entry(position.index)?;
-                let message = record_at_position(&entry, &position)
-                    .as_ref()
-                    .and_then(RecordInfo::from_record)
-                    .ok_or_else(|| cx.missing_record_error(&position))?;
-                self.index_message(cx, &position, &message)?;
+                positions.push(position);
                 bytes += u64::from(position.size);
             }
             (from, count) = (seq + 1, count + 1);
         }
-        self.set_unindexed_range(&mut cx.rows, from, end);
-        Ok(())
+        Ok(Some(BacklogStep {
+            positions,
+            remaining: from..end,
+        }))
+    }
+}
+
+struct BacklogStep {
+    positions: Vec<Position>,
+    remaining: std::ops::Range<u64>,
+}
+
+impl View {
+    /// Returns the messages whose headers a [`TimedAction::Index`] reads. Nothing else in `apply` needs more than a subject.
+    pub fn backlog_positions(&mut self, id: StreamId, from: u64) -> Result<Vec<Position>, StorageError> {
+        let Some((stream, cx)) = self.stream_and_context(id) else {
+            return Ok(Vec::new());
+        };
+        Ok(stream
+            .backlog_step(cx, from)?
+            .map(|step| step.positions)
+            .unwrap_or_default())
+    }
+
+    /// Fails if a [`TimedAction::Index`] would meet a damaged entry. Changes nothing.
+    pub(super) fn check_backlog(&mut self, id: StreamId, from: u64) -> Result<(), StorageError> {
+        let positions = self.backlog_positions(id, from)?;
+        positions
+            .iter()
+            .try_for_each(|position| self.cx.entry(position.index).map(drop))
     }
 }

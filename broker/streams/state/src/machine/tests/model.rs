@@ -424,7 +424,9 @@ impl Model {
             | Command::CheckJobs { .. }
             | Command::LastMatch(_)
             | Command::ImportConsumer { .. }
-            | Command::Compact { .. } => None,
+            | Command::Compact { .. }
+            | Command::EraseMessage { .. }
+            | Command::DiscardMessages { .. } => None,
         }
     }
 }
