@@ -43,8 +43,8 @@ pub(super) fn pending(replica: &Replica) -> u64 {
 }
 
 impl Eraser {
-    /// Advances the erasures of all replicas. The cleaner thread calls it before each pass.
-    pub(crate) fn advance(&mut self, replicas: &[Arc<Replica>]) {
+    /// Advances the erasures of all replicas, and returns whether any remain. The cleaner thread calls it before each pass.
+    pub(crate) fn advance(&mut self, replicas: &[Arc<Replica>]) -> bool {
         self.passes_until_round = self.passes_until_round.saturating_sub(1);
         let may_start = self.passes_until_round == 0;
         let mut before = std::mem::take(&mut self.groups);
@@ -83,6 +83,7 @@ impl Eraser {
             erasures.rewrite_if_purged();
             self.groups.insert(id, erasures);
         }
+        !self.groups.is_empty()
     }
 }
 

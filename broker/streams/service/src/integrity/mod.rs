@@ -184,6 +184,7 @@ impl Streams {
             }
         }
         self.set_unreadable(unreadable);
+        self.cleaner_waker.wake();
         Ok(!repair::find_damage(&self.readers, &self.log).await?.is_empty())
     }
 

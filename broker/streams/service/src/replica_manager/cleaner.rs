@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded, select};
 use mainstem_raft::Group;
 use mainstem_storage::{GroupId, LogStore, Pin, StateStore, StorageError};
 use tokio::runtime::Handle;
@@ -16,14 +16,40 @@ use tokio::sync::oneshot;
 /// Time after which a pass stops waiting for a checkpoint while entries are damaged.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Interval between the ticks of an idle cleaner, which notice a disk that another process has filled.
+const IDLE_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Ends the sleep of an idle cleaner.
+#[derive(Clone)]
+pub(crate) struct CleanerWaker {
+    sender: Sender<()>,
+    receiver: Receiver<()>,
+}
+
+impl Default for CleanerWaker {
+    fn default() -> Self {
+        let (sender, receiver) = bounded(1);
+        Self { sender, receiver }
+    }
+}
+
+impl CleanerWaker {
+    pub(crate) fn wake(&self) {
+        // A full channel already holds a signal.
+        let _ = self.sender.try_send(());
+    }
+}
+
 /// The cleaner thread's inputs.
 pub(crate) struct CleanerParts {
     pub(crate) log: Arc<dyn LogStore>,
     pub(crate) state: Arc<dyn StateStore>,
     /// Returns the current groups.
     pub(crate) groups: Box<dyn Fn() -> Vec<Arc<Group>> + Send>,
-    /// Periodic work that needs no timer of its own. It runs before each pass, even one that is skipped.
-    pub(crate) on_tick: Box<dyn FnMut() + Send>,
+    /// Periodic work that needs no timer of its own. It runs before each pass, even one that is skipped, and returns whether
+    /// it needs the next tick.
+    pub(crate) on_tick: Box<dyn FnMut() -> bool + Send>,
+    pub(crate) waker: CleanerWaker,
     pub(crate) base_interval: Duration,
 }
 
@@ -32,7 +58,7 @@ type FailedGroupPins = BTreeMap<GroupId, Pin>;
 
 /// Handle to the cleaner thread.
 pub(crate) struct Cleaner {
-    stop: SyncSender<()>,
+    stop: Sender<()>,
     ended: oneshot::Receiver<()>,
     _thread: JoinHandle<()>,
 }
@@ -40,7 +66,7 @@ pub(crate) struct Cleaner {
 impl Cleaner {
     /// Starts the thread. It runs group checkpoints on `runtime`.
     pub(crate) fn start(mut parts: CleanerParts, runtime: Handle) -> std::io::Result<Self> {
-        let (stop, stopped) = sync_channel(1);
+        let (stop, stopped) = bounded(1);
         let (end, ended) = oneshot::channel();
         let thread = std::thread::Builder::new()
             .name("cleaner".into())
@@ -50,11 +76,17 @@ impl Cleaner {
                 let mut applied = 0;
                 let mut cleaned_at = Vec::new();
                 while let Err(RecvTimeoutError::Timeout) = stopped.recv_timeout(interval) {
-                    (parts.on_tick)();
+                    let needs_tick = (parts.on_tick)();
                     let positions = parts.log_positions();
                     if positions != cleaned_at || parts.log.integrity().has_cleaning_left() {
                         cleaned_at = positions;
                         parts.clean(&runtime, &mut failed);
+                    } else if !needs_tick {
+                        select! {
+                            recv(stopped) -> _ => break,
+                            recv(parts.waker.receiver) -> _ => {}
+                            default(IDLE_INTERVAL) => {}
+                        }
                     }
                     interval = parts.next_interval(&mut applied);
                 }

@@ -35,7 +35,7 @@ use crate::peers::{PeerRequest, PeerResponse, Peers};
 use crate::proposer::{Leader, LeaderRoute, ProposalQueue};
 use crate::readers::Readers;
 use crate::registry::Registry;
-use crate::replica_manager::cleaner::Cleaner;
+use crate::replica_manager::cleaner::{Cleaner, CleanerWaker};
 use crate::replica_manager::replica::Replica;
 use crate::replica_manager::replica_table::Replicas;
 use crate::replica_manager::standalone::Standalone;
@@ -88,6 +88,7 @@ pub struct Streams {
     pub(crate) replica_manager: Mutex<Option<JoinHandle<()>>>,
     pub(crate) stopping: watch::Sender<bool>,
     cleaner: Mutex<Option<Cleaner>>,
+    pub(crate) cleaner_waker: CleanerWaker,
 }
 
 impl Streams {

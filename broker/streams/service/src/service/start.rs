@@ -229,6 +229,7 @@ impl Streams {
             replica_manager: Mutex::default(),
             stopping: watch::Sender::new(false),
             cleaner: Mutex::default(),
+            cleaner_waker: Default::default(),
         });
         Backups::serve_backups(&streams);
         Controller::serve_progress(&streams);
@@ -280,16 +281,19 @@ impl Streams {
         let mut alarms = Alarms::default();
         let mut eraser = Eraser::default();
         let on_tick = move || {
-            if let Some(streams) = streams.upgrade() {
-                alarms.check(&streams);
-                eraser.advance(&streams.replicas.all());
-            }
+            let Some(streams) = streams.upgrade() else {
+                return false;
+            };
+            alarms.check(&streams);
+            // No event reports that a group of a cluster has stalled.
+            eraser.advance(&streams.replicas.all()) || streams.is_clustered()
         };
         let parts = cleaner::CleanerParts {
             log: Arc::clone(&self.log),
             state: Arc::clone(&self.state),
             groups: Box::new(groups),
             on_tick: Box::new(on_tick),
+            waker: self.cleaner_waker.clone(),
             base_interval: self.options.clean_interval,
         };
         Cleaner::start(parts, tokio::runtime::Handle::current())
@@ -374,10 +378,12 @@ impl Streams {
         let inbox = ingress.inbox.clone();
         let (watermarks, notifier) = HighWatermarks::new();
         let notified = Arc::clone(&watermarks);
+        let cleaner = self.cleaner_waker.clone();
         let log = Arc::clone(&self.log);
         let state = Arc::clone(&self.state);
         let machine = GroupMachine::open(GroupId(number), log, state, move || {
             inbox.wake();
+            cleaner.wake();
             notified.on_applied();
         })?;
         tokio::spawn(notifier.run(Arc::downgrade(&watermarks), Arc::downgrade(&machine)));
