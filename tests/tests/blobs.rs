@@ -105,7 +105,7 @@ async fn failed_fsync_of_a_blob_ends_the_process_without_an_acknowledgement() ->
 }
 
 #[tokio::test]
-async fn unreadable_blob_is_named_and_makes_the_store_read_only() -> Result<()> {
+async fn unreadable_blob_is_named_and_served_again_once_it_is_readable() -> Result<()> {
     let errors = ErrorInjector::new()?;
     let (server, mut api) = start(&errors).await?;
     bulk::allow_blobs(&server).await?;
@@ -113,7 +113,10 @@ async fn unreadable_blob_is_named_and_makes_the_store_read_only() -> Result<()> 
     errors.inject("r", Errno::IO, Path::new(".blob"))?;
     let response = api.call("STREAM.MSG.GET.large", &json!({"seq": 1})).await?;
     ensure!(response["error"].is_object(), "{}", response["message"]["seq"]);
-    let log = server.await_log("the store is now read-only")?;
+    let log = server.await_log("messages are unreadable")?;
     ensure!(log.contains(".blob is damaged at offset"), "{log}");
-    Ok(())
+    api.publish_stored("large.a", "the store stays writable").await?;
+    errors.clear()?;
+    api.call_ok("STREAM.MSG.GET.large", &json!({"seq": 1})).await?;
+    watch::until_metric(&server, "mainstem_storage_unreadable_messages 0").await
 }

@@ -43,6 +43,8 @@ enum StartupOutcome {
     Refused,
     /// The broker runs read-only and reports the damage.
     ReadOnly,
+    /// The broker stores new messages, and names each one that it cannot read.
+    Degraded,
 }
 
 fn store_dir(dir: &Path) -> PathBuf {
@@ -311,7 +313,7 @@ async fn classify_startup(kind: &str, dir: &Path, original: &IntactStore) -> Res
         .next()
         .is_some_and(|log| log.contains("read-only"));
     let mut api = Api::open(&server).await?;
-    let missing = find_missing(&mut api, &original.messages).await?.len();
+    let missing = find_missing(&mut api, &original.messages).await?;
     let published = api.request(&format!("{STREAM}.new"), &[], b"new").await?;
     let ack: serde_json::Value = serde_json::from_slice(&published.payload).unwrap_or_default();
     server.signal(Signal::TERM)?;
@@ -319,9 +321,17 @@ async fn classify_startup(kind: &str, dir: &Path, original: &IntactStore) -> Res
     let log = server.log();
     ensure!(!log.contains("panicked"), "{log}");
     if ack["seq"].is_u64() && ack["error"].is_null() {
-        ensure!(missing == 0, "{missing} messages are silently lost: {log}");
+        let reported = reported_as_unreadable(&log);
+        ensure!(
+            missing.iter().eq(&reported),
+            "{missing:?} are lost, and {reported:?} are reported: {log}"
+        );
         ensure!(ack["seq"] == original.messages.len() + 1, "{ack}: {log}");
-        return Ok(StartupOutcome::Intact);
+        return Ok(if missing.is_empty() {
+            StartupOutcome::Intact
+        } else {
+            StartupOutcome::Degraded
+        });
     }
     ensure!(
         log.contains("read-only"),
@@ -334,6 +344,22 @@ async fn classify_startup(kind: &str, dir: &Path, original: &IntactStore) -> Res
         check_unchanged(dir, &before).context(log)?;
     }
     Ok(StartupOutcome::ReadOnly)
+}
+
+/// The sequences of the test stream that a broker's log reports as unreadable.
+fn reported_as_unreadable(log: &str) -> BTreeSet<u64> {
+    let lines = log
+        .lines()
+        .filter(|line| line.contains("messages are unreadable") && line.contains(STREAM));
+    let range = |text: &str| {
+        let (first, last) = text.split_once("..=")?;
+        Some(first.parse::<u64>().ok()?..=last.parse().ok()?)
+    };
+    lines
+        .flat_map(|line| line.split(['[', ']', ',', ' ']))
+        .filter_map(range)
+        .flatten()
+        .collect()
 }
 
 /// Returns whether a line of the loss report covers `sequence` of the test stream.

@@ -38,6 +38,7 @@ mod mqtt;
 mod package;
 mod queues;
 mod quick_build;
+mod repair;
 mod slow_consumers;
 mod stomp;
 mod systemd;

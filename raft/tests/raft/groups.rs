@@ -334,3 +334,22 @@ async fn removal_interrupted_by_a_crash_is_completed_on_restart() {
     let (_, machine) = start(&disk, Durability::Synced).await.unwrap();
     assert!(machine.numbers().is_empty());
 }
+
+#[tokio::test]
+async fn log_is_purged_although_each_run_is_short() {
+    let disk = Disk::new();
+    for n in 0..40 {
+        let (group, _) = start(&disk, Durability::Synced).await.unwrap();
+        group.propose(encode_number(n)).await.unwrap();
+        group.shutdown().await;
+    }
+    let _running = start(&disk, Durability::Synced).await.unwrap();
+    let purged = async {
+        while disk.bounds(GROUP).first == 0 {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), purged)
+        .await
+        .unwrap();
+}

@@ -291,6 +291,7 @@ fn cleaning_deletes_blobs_under_concurrent_readers() {
         }
     });
     assert_eq!(blobs(dir.path()), Vec::<PathBuf>::new());
+    assert!(!log.integrity().has_met_damage());
     assert!(storage.read_only().is_none(), "{:?}", storage.read_only());
     drop(storage);
     let storage = damage::open(dir.path()).unwrap();

@@ -6,6 +6,7 @@ mod blobs;
 mod conformance;
 mod damage;
 mod full;
+mod integrity;
 mod sim_crashes;
 mod suite;
 mod truncation;

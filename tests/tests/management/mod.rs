@@ -6,7 +6,7 @@ mod budget;
 mod clients;
 mod cluster;
 mod command_output;
-mod commands;
+pub mod commands;
 mod data;
 mod definitions;
 mod editing;

@@ -1,5 +1,6 @@
 //! Tests the state machine against a naive model.
 
+mod damage;
 mod jobs;
 mod marks;
 mod model;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use bytes::Bytes;
 use mainstem_storage::state::Op;
@@ -45,7 +45,12 @@ impl MissInjector {
 }
 
 #[derive(Default)]
-pub(super) struct Log(Mutex<BTreeMap<u64, Bytes>>, pub(super) MissInjector);
+pub(super) struct Log(
+    Mutex<BTreeMap<u64, Bytes>>,
+    pub(super) MissInjector,
+    /// Whether all entries are damaged.
+    pub(super) AtomicBool,
+);
 
 impl Log {
     pub(super) fn push(&self, index: u64, data: &Bytes) {
@@ -110,6 +115,13 @@ impl LogStore for Log {
     }
 
     fn get(&self, group: GroupId, index: u64) -> Result<Bytes, StorageError> {
+        if self.2.load(Ordering::Relaxed) {
+            return Err(StorageError::Damaged {
+                file: "log".into(),
+                offset: index,
+                detail: String::new(),
+            });
+        }
         let missing = StorageError::Missing {
             group: group.0,
             index,

@@ -1,0 +1,228 @@
+//! Bit rot in stored messages, and the erasure of deleted ones.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use data_encoding::BASE64;
+use mainstem_tests::jetstream::Api;
+use mainstem_tests::operator::until;
+use mainstem_tests::server::{Server, Signal};
+use mainstem_tests::{binaries, bulk, kafka, watch};
+use serde_json::{Value, json};
+
+use crate::management::commands::{run_failing, run_json, run_ok};
+
+/// Each message is a frame in a blob, and the later ones push the first out of memory.
+const CONFIG: &str = "
+streams: {tail: 1MiB, log_cache: 64KiB, blob_threshold: 64KiB}
+auth: {no_auth_user: app, users: [{name: app, password: app}, {name: sys, password: sys, account: $SYS}]}
+";
+const LOGIN: &str = "--user sys --password sys --timeout 30s";
+const COUNT: u64 = 24;
+
+fn marker(sequence: u64) -> String {
+    format!("<payload {sequence}>")
+}
+
+fn payload(sequence: u64) -> String {
+    marker(sequence) + &"z".repeat(100_000)
+}
+
+/// The files below `path` that hold `text`, each with its offset.
+fn find(path: &Path, text: &str) -> Vec<(PathBuf, u64)> {
+    if let Ok(entries) = fs::read_dir(path) {
+        let entries = entries.flatten().filter(|entry| entry.file_name() != "ballast");
+        return entries.flat_map(|entry| find(&entry.path(), text)).collect();
+    }
+    let bytes = fs::read(path).unwrap_or_default();
+    let at = (0..bytes.len())
+        .find(|at| bytes[*at] == text.as_bytes()[0] && bytes[*at..].starts_with(text.as_bytes()));
+    Vec::from_iter(at.map(|at| (path.into(), at as u64)))
+}
+
+fn damage(node: &Server, sequence: u64) -> Result<()> {
+    let mut places = find(node.dir(), &marker(sequence));
+    places.retain(|(file, _)| file.extension().is_some_and(|extension| extension != "log"));
+    ensure!(!places.is_empty(), "message {sequence} is in no blob or table");
+    for (file, at) in places {
+        File::options()
+            .write(true)
+            .open(file)?
+            .write_all_at(b"y", at + 100)?;
+    }
+    Ok(())
+}
+
+async fn start_cluster() -> Result<Vec<Server>> {
+    let nodes = kafka::start_cluster_with(&binaries::broker()?, CONFIG)?;
+    until("the format is active", async || {
+        Ok(logs(&nodes).contains("is now in use").then_some(()))
+    })
+    .await?;
+    Ok(nodes)
+}
+
+fn logs(nodes: &[Server]) -> String {
+    nodes.iter().map(Server::log).collect()
+}
+
+/// Fills the stream `S`, with a subject for each message. A scrub then moves out of the WAL whatever went there.
+async fn fill(nodes: &[Server]) -> Result<Api> {
+    let mut api = Api::open(&nodes[0]).await?;
+    let config = bulk::config(nodes.len(), COUNT as i64);
+    until("the stream exists", async || {
+        api.stream("S", config.clone()).await.map(Some)
+    })
+    .await?;
+    for sequence in 1..=COUNT {
+        api.publish_stored(&format!("S.{sequence}"), payload(sequence))
+            .await?;
+    }
+    for node in nodes {
+        await_message(node, COUNT).await?;
+    }
+    run_ok(&nodes[0], &format!("cluster scrub {LOGIN}"))?;
+    Ok(api)
+}
+
+async fn await_message(node: &Server, sequence: u64) -> Result<()> {
+    let payload = payload(sequence).into_bytes();
+    bulk::StoredMessage {
+        stream: "S",
+        sequence,
+        payload,
+    }
+    .await_at(node.nats_address()?)
+    .await
+}
+
+/// The sequences that a single get does not return.
+async fn unreadable(api: &mut Api) -> Result<Vec<u64>> {
+    let mut missing = Vec::new();
+    for sequence in 1..=COUNT {
+        let response = api.call("STREAM.MSG.GET.S", &json!({"seq": sequence})).await?;
+        match response["message"]["data"].as_str() {
+            Some(data) => ensure!(BASE64.decode(data.as_bytes())? == payload(sequence).as_bytes()),
+            None => missing.push(sequence),
+        }
+    }
+    Ok(missing)
+}
+
+#[tokio::test]
+async fn replicas_repair_each_other_while_running_and_at_startup() -> Result<()> {
+    let mut nodes = start_cluster().await?;
+    let test = async {
+        let mut api = fill(&nodes).await?;
+        // Each message keeps one good copy, and each node's damage overlaps that of the others.
+        let rot = |nodes: &[Server], first: u64| {
+            (0..)
+                .zip(nodes)
+                .try_for_each(|(at, node)| damage(node, first + at).and(damage(node, first + (at + 1) % 3)))
+        };
+        rot(&nodes, 1)?;
+        assert_eq!(unreadable(&mut api).await?, [0; 0]);
+        for node in &mut nodes {
+            node.signal(Signal::KILL)?;
+            node.await_exit()?;
+        }
+        rot(&nodes, 6)?;
+        for node in &mut nodes {
+            node.start_again()?;
+        }
+        nodes.iter_mut().try_for_each(Server::await_ready)?;
+        for node in &nodes {
+            for sequence in 1..=COUNT {
+                await_message(node, sequence).await?;
+            }
+        }
+        bulk::store(&mut Api::open(&nodes[0]).await?, "S", 1, 10).await?;
+        ensure!(!logs(&nodes).contains("read-only"));
+        Ok(())
+    };
+    test.await.with_context(|| logs(&nodes))
+}
+
+#[tokio::test]
+async fn a_damaged_standalone_broker_is_backed_up_and_outlives_the_damage() -> Result<()> {
+    let mut server = kafka::start(CONFIG)?;
+    fill(std::slice::from_ref(&server)).await?;
+    // A restart writes the WAL's frames to a table.
+    server.restart(Signal::TERM)?;
+    damage(&server, 1)?;
+    damage(&server, 3)?;
+    server.restart(Signal::TERM)?;
+    let mut api = Api::open(&server).await?;
+    assert_eq!(unreadable(&mut api).await?, [1, 3]);
+
+    let archive = server.dir().join("archive");
+    let backup = format!("backup {} {LOGIN}", archive.display());
+    let error = run_failing(&server, &backup)?;
+    ensure!(error.contains("--skip-unavailable"), "{error}");
+    let taken = run_json(&server, &format!("{backup} --skip-unavailable"))?;
+    let target = kafka::start(CONFIG)?;
+    let restored = run_json(&target, &format!("restore {} {LOGIN}", archive.display()))?;
+    let lacks = |sequence| format!(r#"stream "S" of account "$G" lacks sequences {sequence} to {sequence}"#);
+    for summary in [taken, restored] {
+        assert_eq!(
+            summary["warnings"],
+            json!(["damaged messages that the archive lacks: 2", lacks(1), lacks(3)])
+        );
+        assert_eq!(summary["messages"], COUNT - 2);
+    }
+    assert_eq!(unreadable(&mut Api::open(&target).await?).await?, [1, 3]);
+
+    // The stream's limit removes the damaged messages, although their subjects cannot be read.
+    watch::until_metric(&server, "mainstem_storage_unreadable_messages 2").await?;
+    api.fill("S.new", 3).await?;
+    assert_eq!(api.state("S").await?["num_subjects"], COUNT - 2);
+    watch::until_metric(&server, "mainstem_storage_damage_repaired_total 2").await?;
+    watch::until_metric(&server, "mainstem_storage_unreadable_messages 0").await
+}
+
+async fn until_erased(node: &Server, texts: &[&str]) -> Result<()> {
+    until("no file holds the messages", async || {
+        let found: Vec<_> = texts.iter().flat_map(|text| find(node.dir(), text)).collect();
+        ensure!(found.is_empty(), "{found:?}");
+        Ok(Some(()))
+    })
+    .await?;
+    watch::until_metric(node, "mainstem_storage_pending_erasures 0").await
+}
+
+#[tokio::test]
+async fn secure_delete_erases_on_every_replica_despite_restarts() -> Result<()> {
+    let mut nodes = start_cluster().await?;
+    let test = async {
+        let mut api = fill(&nodes).await?;
+        nodes[2].signal(Signal::TERM)?;
+        nodes[2].await_exit()?;
+        // The stopped node has the first secret, and would get the second with the log.
+        let secrets = [&*marker(5), "a small secret"];
+        let small = api.publish_stored("S.a", secrets[1]).await?;
+        ensure!(
+            secrets
+                .iter()
+                .all(|secret| !find(nodes[0].dir(), secret).is_empty())
+        );
+        for sequence in [5, small] {
+            let response = api.call("STREAM.MSG.DELETE.S", &json!({"seq": sequence})).await?;
+            ensure!(response["success"] == Value::Bool(true), "{response}");
+        }
+        nodes[1].restart(Signal::KILL)?;
+        until_erased(&nodes[0], &secrets).await?;
+        until_erased(&nodes[1], &secrets).await?;
+        nodes[2].start_again()?;
+        nodes[2].await_ready()?;
+        until_erased(&nodes[2], &secrets).await?;
+        for node in &nodes {
+            for sequence in [4, 6, COUNT] {
+                await_message(node, sequence).await?;
+            }
+        }
+        Ok(())
+    };
+    test.await.with_context(|| logs(&nodes))
+}
