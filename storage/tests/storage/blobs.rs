@@ -205,6 +205,23 @@ fn damage_to_an_acknowledged_record_is_not_taken_for_a_torn_write() {
 }
 
 #[test]
+fn records_behind_a_damaged_frame_are_recovered() {
+    let mut machine = Machine::new();
+    machine.append(BULK);
+    let end = fs::metadata(&blobs(machine.dir.path())[0]).unwrap().len();
+    machine.append(BULK);
+    let image = machine.after_power_failure();
+    flip_bit(&blobs(image.path())[0], end - 1);
+    let storage = open(image.path());
+    for index in BULK..2 * BULK {
+        assert_eq!(
+            storage.log.get(A, index).unwrap(),
+            machine.entries[index as usize]
+        );
+    }
+}
+
+#[test]
 fn records_behind_a_lost_truncation_do_not_join_the_log() {
     let mut machine = Machine::new();
     machine.append(BULK);
