@@ -41,6 +41,8 @@ pub struct SpaceMonitor {
     is_closing: AtomicBool,
     /// The reason that the store must be reopened, if any.
     reopen_reason: OnceLock<String>,
+    /// Called after the store has become read-only, or has requested to be reopened.
+    pub failure_listener: OnceLock<Box<dyn Fn() + Send + Sync>>,
 }
 
 impl SpaceMonitor {
@@ -60,6 +62,7 @@ impl SpaceMonitor {
             blocked_writes: AtomicUsize::new(0),
             is_closing: AtomicBool::new(false),
             reopen_reason: OnceLock::new(),
+            failure_listener: OnceLock::new(),
         }
     }
 
@@ -224,6 +227,13 @@ impl SpaceMonitor {
     pub fn request_reopen(&self, reason: &str) {
         if self.reopen_reason.set(reason.to_owned()).is_ok() {
             tracing::warn!("the store must be reopened to recover from: {reason}");
+            self.notify_failure();
+        }
+    }
+
+    pub fn notify_failure(&self) {
+        if let Some(listener) = self.failure_listener.get() {
+            listener();
         }
     }
 

@@ -139,6 +139,13 @@ impl Storage {
         self.rocks_log.shared().space.reopen_reason()
     }
 
+    /// Calls `listener` after [`read_only`](Self::read_only) or [`reopen_reason`](Self::reopen_reason) is set. It must not block.
+    /// Only the first listener is kept.
+    pub fn on_failure(&self, listener: impl Fn() + Send + Sync + 'static) {
+        let space = &self.rocks_log.shared().space;
+        space.failure_listener.get_or_init(|| Box::new(listener));
+    }
+
     /// Makes all current and future writes that are blocked on the disk fail. Call it before the process exits.
     pub fn fail_blocked_writes(&self) {
         self.rocks_log.shared().space.fail_blocked_writes();
@@ -147,6 +154,7 @@ impl Storage {
     /// Returns a snapshot of the metrics.
     pub fn metrics(&self) -> Snapshot {
         let shared = self.rocks_log.shared();
+        shared.resume_space_checks();
         let metrics = &shared.metrics;
         let read = |counter: &std::sync::atomic::AtomicU64| counter.load(Ordering::Relaxed);
         let (segments, segment_bytes) = closed_segment_stats(&self.rocks_log);

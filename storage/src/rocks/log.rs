@@ -251,12 +251,14 @@ impl LogStore for RocksLog {
     }
 
     fn is_full(&self) -> Option<StorageError> {
+        self.shared.resume_space_checks();
         let read_only = self.shared.read_only();
         let read_only = read_only.map(|reason| StorageError::ReadOnly(reason.to_string()));
         read_only.or_else(|| self.shared.space.is_full())
     }
 
     fn free_space(&self) -> FreeSpace {
+        self.shared.resume_space_checks();
         self.shared.space.free_space()
     }
 

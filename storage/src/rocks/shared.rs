@@ -1,7 +1,7 @@
 //! State shared by the log's threads, and the periodic maintenance thread.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread::{self, Thread};
 use std::time::Duration;
@@ -27,6 +27,11 @@ use crate::watermark::{Marks, Watermark};
 const WATERMARK_INTERVAL: Duration = Duration::from_millis(50);
 /// Interval between free space checks.
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Number of checks without a write or a query of the free space, after which the store is idle.
+const CHECKS_UNTIL_IDLE: u32 = 4;
+/// Interval between the checks of an idle store. No event reports that another process fills the disk, or that a compaction has
+/// extended a manifest.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Minimum time before reopening the store. Reopening disconnects clients, so this limits the harm if the disk only appears to
 /// have space.
@@ -54,6 +59,8 @@ pub struct Shared {
     /// interrupted repair finds the same loss again.
     pub frozen_marks: ArcSwapOption<Marks>,
     is_watermark_dirty: AtomicBool,
+    /// Free space checks since the last write or query.
+    unused_checks: AtomicU32,
     /// The maintenance thread, which writes the watermark.
     maintenance_thread: OnceLock<Thread>,
     read_only: ArcSwap<Option<StorageError>>,
@@ -92,6 +99,7 @@ impl Shared {
             watermark,
             frozen_marks: ArcSwapOption::from_pointee(frozen_marks),
             is_watermark_dirty: AtomicBool::new(true),
+            unused_checks: AtomicU32::new(0),
             maintenance_thread: OnceLock::new(),
             read_only: ArcSwap::new(Arc::new(read_only)),
             options,
@@ -101,6 +109,7 @@ impl Shared {
 
     pub fn set_read_only(&self, reason: StorageError) {
         self.read_only.store(Arc::new(Some(reason)));
+        self.space.notify_failure();
     }
 
     /// Reacts to an error at run time. Corruption makes the store read-only, because it can no longer prove that it is intact. A
@@ -152,6 +161,27 @@ impl Shared {
         {
             maintenance_thread.unpark();
         }
+    }
+
+    /// Keeps the free space current; call it before reading that. Only the first call on an idle store accesses the disk.
+    pub fn resume_space_checks(&self) {
+        let unused_checks = self.unused_checks.load(Ordering::Acquire);
+        if unused_checks >= CHECKS_UNTIL_IDLE {
+            self.check_space();
+        }
+        if unused_checks > 0
+            && self.unused_checks.swap(0, Ordering::AcqRel) >= CHECKS_UNTIL_IDLE
+            && let Some(maintenance_thread) = self.maintenance_thread.get()
+        {
+            maintenance_thread.unpark();
+        }
+    }
+
+    fn check_space(&self) {
+        self.space.check();
+        self.metrics
+            .free_bytes
+            .store(self.space.free_bytes(), Ordering::Relaxed);
     }
 
     /// Durably lowers the watermark before a group's log is truncated.
@@ -212,23 +242,26 @@ pub fn run_maintenance(shared: &Shared, stop: &AtomicBool) {
     let mut checked_at = None;
     while !stop.load(Ordering::Acquire) {
         let began = clock.now_ns();
+        let has_written = shared.is_watermark_dirty.load(Ordering::Acquire);
         shared.write_watermark();
         if checked_at.is_none_or(|at| since(at) >= SPACE_CHECK_INTERVAL) {
             checked_at = Some(began);
             shared.record_manifests();
-            shared.space.check();
-            shared
-                .metrics
-                .free_bytes
-                .store(shared.space.free_bytes(), Ordering::Relaxed);
+            shared.check_space();
+            shared.unused_checks.fetch_add(1, Ordering::AcqRel);
+        }
+        if has_written || shared.space.is_full().is_some() {
+            shared.unused_checks.store(0, Ordering::Release);
         }
         // Wait at least `WATERMARK_INTERVAL`, and until the next space check if the watermark is unchanged.
         while !stop.load(Ordering::Acquire) {
             let is_dirty = shared.is_watermark_dirty.load(Ordering::Acquire);
             let until = if is_dirty {
                 WATERMARK_INTERVAL
-            } else {
+            } else if shared.unused_checks.load(Ordering::Acquire) < CHECKS_UNTIL_IDLE {
                 SPACE_CHECK_INTERVAL
+            } else {
+                IDLE_CHECK_INTERVAL
             };
             let Some(remaining) = until
                 .checked_sub(since(began))

@@ -133,6 +133,13 @@ impl Topics {
         let one = Arc::clone(self);
         let other = Arc::clone(self);
         tasks.spawn(async move {
+            // The sender is in `one`, so this does not fail.
+            let _ = one
+                .routes
+                .has_offsets_stream
+                .subscribe()
+                .wait_for(|exists| *exists)
+                .await;
             loop {
                 tokio::time::sleep(TRANSACTION_CHECK_INTERVAL).await;
                 one.maintain_transactions().await;

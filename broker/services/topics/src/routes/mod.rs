@@ -54,6 +54,8 @@ pub struct TopicRoutes {
     /// The accounts that lost a partition since their offsets were last checked.
     pub(crate) deletions: Mutex<HashSet<Arc<str>>>,
     changes: watch::Sender<()>,
+    /// Set once any account has a stream for offsets and transactions.
+    pub(crate) has_offsets_stream: watch::Sender<bool>,
     chunks: Semaphore,
     position_requests: Semaphore,
     /// Counts the stalled forwarders by its reference count: each holds a clone.
@@ -137,6 +139,7 @@ impl TopicRoutes {
             accounts: Mutex::default(),
             deletions: Mutex::default(),
             changes: watch::Sender::default(),
+            has_offsets_stream: watch::Sender::default(),
             chunks: Semaphore::new(MAX_NODE_CHUNKS),
             position_requests: Semaphore::new(MAX_POSITION_REQUESTS),
             stalled: Arc::default(),
@@ -150,6 +153,9 @@ impl TopicRoutes {
 
     /// Updates a topic's routes and forwarders after one of its streams was created, changed or deleted (`config` is `None`).
     pub fn stream_changed(&self, stream: &StreamRef, config: Option<&Arc<StreamConfig>>) {
+        if stream.name()[..] == *crate::groups::offsets::STREAM {
+            self.has_offsets_stream.send_replace(true);
+        }
         if config.is_some() && stream.name()[..] == *mainstem_schema_registry::STREAM {
             let source = SchemaSource(self.registry.validator(stream.account()));
             self.router
