@@ -24,6 +24,7 @@ mod streams;
 
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -42,7 +43,7 @@ use tokio::sync::watch;
 
 pub use self::check::check;
 use self::config_watcher::ConfigWatcher;
-use self::data_dir::damage;
+use self::data_dir::{damage, rebuild};
 pub use self::error::StartError;
 pub use self::fixtures::fixture_warnings;
 use self::fronts::Frontends;
@@ -68,22 +69,9 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Runs the broker until it stops, and returns the exit code.
 pub fn run(options: Options, log: LogHandle, reload: Reload, commit: &str) -> ExitCode {
     announce::starting(&options, commit);
-    let runtimes = runtime("services", options.limits.pools.service_threads())
-        .and_then(|services| Ok((services, runtime("monitor", MONITOR_THREADS)?)));
-    let outcome = match runtimes {
-        Ok((services, monitor)) => {
-            let outcome = services.block_on(serve(options.clone(), log.clone(), reload, monitor.handle()));
-            monitor.shutdown_timeout(Duration::from_millis(200));
-            services.shutdown_timeout(Duration::from_millis(200));
-            outcome
-        }
-        Err(error) => Err(StartError::Threads(error)),
-    };
-    match outcome {
+    match run_broker(&options, &log, reload) {
         Ok(code) => code,
-        Err(StartError::Damaged { what, directory: dir }) => {
-            damage::quarantine_and_restart(&what, &dir, &log)
-        }
+        Err(StartError::Damaged { directory, .. }) => damage::quarantine_and_restart(&directory, &log),
         Err(StartError::MustReopen(reason)) => damage::restart_to_reopen(&reason, &log),
         Err(error) => {
             crate::fatal!("{error}");
@@ -93,6 +81,45 @@ pub fn run(options: Options, log: LogHandle, reload: Reload, commit: &str) -> Ex
             }
         }
     }
+}
+
+/// Runs the broker on its runtimes. Returns [`StartError::Damaged`] only once the node may be rebuilt.
+fn run_broker(options: &Options, log: &LogHandle, reload: Reload) -> Result<ExitCode, StartError> {
+    let services = runtime("services", options.limits.pools.service_threads())?;
+    let monitor = runtime("monitor", MONITOR_THREADS)?;
+    let mut signals = services.block_on(async { Signals::listen() })?;
+    let watchdog = ExitWatchdog::default();
+    let outcome = services.block_on(serve(
+        options.clone(),
+        log.clone(),
+        reload,
+        monitor.handle(),
+        &mut signals,
+        &watchdog,
+    ));
+    monitor.shutdown_timeout(Duration::from_millis(200));
+    // This also closes all connections to peers, even if the broker did not stop in time.
+    services.shutdown_timeout(Duration::from_millis(200));
+    if let Err(error @ StartError::Damaged { directory, .. }) = &outcome {
+        tracing::error!("{error}");
+        watchdog.cancel();
+        let waiting = runtime("services", 1)?;
+        let waited = waiting.block_on(async {
+            tokio::select! {
+                waited = rebuild::wait_for_quorums(options, directory) => waited,
+                () = signals.next_stop() => {
+                    tracing::info!("stopped while waiting to rebuild");
+                    log.flush();
+                    crate::exit::terminate_now(Exit::Ok);
+                }
+            }
+        });
+        waiting.shutdown_background();
+        // A hung disk must not block the quarantine forever.
+        ExitWatchdog::default().start(2 * SHUTDOWN_TIMEOUT, Exit::IoError, log);
+        waited?;
+    }
+    outcome
 }
 
 fn runtime(name: &str, threads: usize) -> std::io::Result<Runtime> {
@@ -136,8 +163,9 @@ async fn serve(
     log: LogHandle,
     reload: Reload,
     monitor: &Handle,
+    signals: &mut Signals,
+    watchdog: &ExitWatchdog,
 ) -> Result<ExitCode, StartError> {
-    let mut signals = Signals::listen()?;
     let config_watcher = ConfigWatcher::with_baseline(&options);
     // Opening a large store can take long, so a stop signal aborts startup.
     let mut broker = tokio::select! {
@@ -150,13 +178,13 @@ async fn serve(
     };
     let restart = broker.wait_until_restart_needed();
     let ended = tokio::select! {
-        code = broker.handle_signals(&mut signals, config_watcher, &log, &reload) => Ok(code),
+        code = broker.handle_signals(signals, config_watcher, &log, &reload) => Ok(code),
         restart = restart => Err(restart),
     };
     match ended {
         Ok(code) => {
             systemd::stopping(SHUTDOWN_TIMEOUT);
-            start_exit_watchdog(SHUTDOWN_TIMEOUT, Exit::Ok, &log);
+            watchdog.start(SHUTDOWN_TIMEOUT, Exit::Ok, &log);
             let handles = broker.current_streams.get();
             let is_full = handles.is_some_and(|handles| handles.store.log.is_full().is_some());
             broker.stop().await;
@@ -170,7 +198,7 @@ async fn serve(
         }
         Err(error) => {
             tracing::error!("the broker cannot continue: {error}");
-            start_exit_watchdog(2 * SHUTDOWN_TIMEOUT, Exit::IoError, &log);
+            watchdog.start(2 * SHUTDOWN_TIMEOUT, Exit::IoError, &log);
             // Stop serving the damaged data. Anything that does not stop in time is ended by the restart.
             let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, broker.stop()).await;
             Err(error)
@@ -178,19 +206,34 @@ async fn serve(
     }
 }
 
-/// Starts a watchdog that exits the process after `limit`. This is safe at any moment, because acknowledged data is already on
+/// Exits the process after a time limit, even once dropped. This is safe at any moment, because acknowledged data is already on
 /// disk.
-fn start_exit_watchdog(limit: Duration, exit: Exit, log: &LogHandle) {
-    let log = log.clone();
-    let end = move || {
-        #[allow(clippy::disallowed_methods, reason = "it is a thread of its own")]
-        thread::sleep(limit);
-        tracing::warn!("shutdown timed out after {} s: forcing exit", limit.as_secs());
-        log.flush();
-        crate::exit::terminate_now(exit);
-    };
-    if let Err(error) = thread::Builder::new().name("end".into()).spawn(end) {
-        tracing::warn!("cannot start the shutdown watchdog: {error}");
+#[derive(Default)]
+struct ExitWatchdog {
+    is_cancelled: Arc<AtomicBool>,
+}
+
+impl ExitWatchdog {
+    fn cancel(&self) {
+        self.is_cancelled.store(true, Ordering::Relaxed);
+    }
+
+    fn start(&self, limit: Duration, exit: Exit, log: &LogHandle) {
+        let is_cancelled = Arc::clone(&self.is_cancelled);
+        let log = log.clone();
+        let end = move || {
+            #[allow(clippy::disallowed_methods, reason = "it is a thread of its own")]
+            thread::sleep(limit);
+            if is_cancelled.load(Ordering::Relaxed) {
+                return;
+            }
+            tracing::warn!("shutdown timed out after {} s: forcing exit", limit.as_secs());
+            log.flush();
+            crate::exit::terminate_now(exit);
+        };
+        if let Err(error) = thread::Builder::new().name("end".into()).spawn(end) {
+            tracing::warn!("cannot start the shutdown watchdog: {error}");
+        }
     }
 }
 

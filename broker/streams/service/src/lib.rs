@@ -70,6 +70,7 @@ pub use metadata::enforce::ROUTE_LEASE;
 pub use metadata::replication::{Replication, UnderReplicated};
 pub use options::Options;
 pub use peers::calls::Service;
+pub use peers::rebuild::{RebuildBlocked, check_rebuild};
 pub use peers::{CapturedSubjects, CapturesChanged, ClientOnlyNode};
 pub use proposer::{Pipeline, PublishBatch, Sharing, StreamPublisher};
 pub use reads::fetch::{FetchedRecord, GrowthWatch, RecordContent, StreamBounds};

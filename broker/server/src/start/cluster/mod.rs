@@ -73,17 +73,13 @@ impl ClusterNode {
         let bound_addr = listener.local_addr();
         let (address, anywhere) = own_address(&options.cluster, bound_addr);
         let name = front.server_name();
-        let tls = options.cluster.tls.as_ref().map(load_tls).transpose()?;
+        let transport_options = transport_options(&options.cluster)?;
+        let tls = transport_options.tls.clone();
         let transport = Transport::new(mainstem_transport::Options {
             node_id: node_identity.node_id,
-            cluster: options.cluster.name.clone(),
             name: name.clone(),
-            format_version: mainstem_streams::FORMAT_VERSION,
             max_connections,
-            tls: tls.clone(),
-            required_login: options.cluster.login.clone(),
-            own_login: options.cluster.own_login.clone(),
-            ..mainstem_transport::Options::default()
+            ..transport_options
         });
         let live_cluster = Cluster::new(
             Arc::clone(&front.node),
@@ -427,6 +423,18 @@ async fn forward_reachable_nodes(members: Arc<Members>, mut seen: watch::Receive
         let now = seen.borrow_and_update().clone();
         members.set_reachable(now);
     }
+}
+
+/// Returns the transport settings that do not depend on the node's identity.
+pub(super) fn transport_options(options: &ClusterOptions) -> Result<mainstem_transport::Options, StartError> {
+    Ok(mainstem_transport::Options {
+        cluster: options.name.clone(),
+        format_version: mainstem_streams::FORMAT_VERSION,
+        tls: options.tls.as_ref().map(load_tls).transpose()?,
+        required_login: options.login.clone(),
+        own_login: options.own_login.clone(),
+        ..mainstem_transport::Options::default()
+    })
 }
 
 pub(super) fn load_tls(files: &ClusterTls) -> Result<Tls, StartError> {

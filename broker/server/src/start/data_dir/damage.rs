@@ -1,5 +1,7 @@
 //! Detects damaged data on a cluster node, and restarts the process without it.
 
+use std::fs::{self, File};
+use std::io;
 use std::net::IpAddr;
 use std::path::Path;
 use std::process::ExitCode;
@@ -14,8 +16,31 @@ use crate::logging::LogHandle;
 use crate::start::StartError;
 use crate::start::streams::{CurrentStreams, StreamHandles};
 
-/// Interval between checks for damage.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Interval at which a damaged cluster node without peers checks whether it has gained any.
+const PEER_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Marker file of a directory that was rolled back.
+const STALE_MARKER: &str = "stale";
+
+pub(super) const ROLLED_BACK: &str = "data directory is stale: it was rolled back";
+
+/// Records a rollback. The node may be restarted before it is rebuilt, and its peers may have lost the evidence by then.
+pub(in crate::start) fn mark_stale(dir: &Path) {
+    if let Err(error) = File::create(dir.join(STALE_MARKER)).and_then(|_| File::open(dir)?.sync_all()) {
+        tracing::warn!("cannot mark {} as stale: {error}", dir.display());
+    }
+}
+
+pub(super) fn is_marked_stale(dir: &Path) -> bool {
+    dir.join(STALE_MARKER).exists()
+}
+
+pub(super) fn clear_stale_marker(dir: &Path) -> io::Result<()> {
+    match fs::remove_file(dir.join(STALE_MARKER)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
 
 /// Whether the node has known or configured peers, from which it can restore lost data. A node without peers keeps its damaged
 /// data, and serves what is still readable.
@@ -59,14 +84,22 @@ pub(in crate::start) async fn wait_for_restart_cause(
     is_clustered: bool,
 ) -> StartError {
     loop {
-        // Hold no handles between checks, because a reload may stop or replace the streams.
-        if let Some(error) = current_streams
-            .get()
-            .and_then(|handles| restart_cause(&handles, options, is_clustered))
-        {
+        let Some(handles) = current_streams.get() else {
+            current_streams.changed.notified().await;
+            continue;
+        };
+        let mut rollback = handles.streams.controller().rollback_changes();
+        if let Some(error) = restart_cause(&handles, options, is_clustered) {
             return error;
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        let lacks_peers = is_clustered && (*rollback.borrow() || store_damage(&handles.store).is_some());
+        // Hold no handles between checks, because a reload may stop or replace the streams.
+        drop(handles);
+        tokio::select! {
+            () = current_streams.changed.notified() => {}
+            Ok(()) = rollback.changed() => {}
+            () = tokio::time::sleep(PEER_POLL_INTERVAL), if lacks_peers => {}
+        }
     }
 }
 
@@ -74,23 +107,19 @@ fn restart_cause(handles: &StreamHandles, options: &Options, is_clustered: bool)
     if let Some(reason) = handles.store.reopen_reason() {
         return Some(StartError::MustReopen(reason.to_owned()));
     }
-    let rolled_back = "data directory is stale: it was rolled back";
+    let is_rolled_back = handles.streams.controller().is_rolled_back();
     let cause = store_damage(&handles.store).map(|damage| damage.to_string());
-    let cause = cause.or_else(|| {
-        handles
-            .streams
-            .controller()
-            .is_rolled_back()
-            .then(|| rolled_back.to_owned())
-    });
+    let cause = cause.or_else(|| is_rolled_back.then(|| ROLLED_BACK.to_owned()));
     let what = cause.filter(|_| is_clustered && has_peers(options))?;
     let dir = crate::start::streams::store_dir(options);
+    if is_rolled_back {
+        mark_stale(&dir);
+    }
     Some(StartError::Damaged { what, directory: dir })
 }
 
 /// Quarantines a cluster node's damaged data directory, and restarts the process without it.
-pub(in crate::start) fn quarantine_and_restart(what: &str, dir: &Path, log: &LogHandle) -> ExitCode {
-    tracing::error!("{} is damaged: {what}", dir.display());
+pub(in crate::start) fn quarantine_and_restart(dir: &Path, log: &LogHandle) -> ExitCode {
     let error = match quarantine::quarantine_dir(dir) {
         Ok(quarantined) => {
             tracing::error!(

@@ -71,6 +71,10 @@ pub(in crate::start) fn load(options: &Options) -> Result<NodeIdentity, StartErr
             what: "the node has an ID but no data".to_owned(),
             directory: dir,
         }),
+        Ok(_) if has_peers && damage::is_marked_stale(&dir) => Err(StartError::Damaged {
+            what: damage::ROLLED_BACK.to_owned(),
+            directory: dir,
+        }),
         Ok(identity) => Ok(identity),
         Err(error) if has_peers && error.kind() == io::ErrorKind::InvalidData => Err(StartError::Damaged {
             what: "cannot read the node ID file".to_owned(),
@@ -78,6 +82,11 @@ pub(in crate::start) fn load(options: &Options) -> Result<NodeIdentity, StartErr
         }),
         Err(error) => Err(failed(error)),
     }
+}
+
+/// Returns the ID in `dir`, if it is readable.
+pub(super) fn stored_id(dir: &Path) -> Option<u64> {
+    decode(&fs::read(dir.join(FILE)).ok()?).map(|(node_id, _)| node_id)
 }
 
 /// Reads the ID in `dir`, or generates and stores one if there is none.
@@ -227,7 +236,7 @@ pub(in crate::start) fn write_atomically(file: &Path, bytes: &[u8]) -> io::Resul
 }
 
 /// Returns a random ID other than 0, which means none, and [`STANDALONE_ID`].
-fn random_id() -> u64 {
+pub(super) fn random_id() -> u64 {
     rand::random::<u64>().max(STANDALONE_ID + 1)
 }
 

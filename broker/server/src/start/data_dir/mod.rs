@@ -4,5 +4,6 @@ pub(super) mod damage;
 pub(super) mod identity;
 pub mod peer_file;
 pub(super) mod quarantine;
+pub(super) mod rebuild;
 pub mod recover;
 pub(super) mod removed;

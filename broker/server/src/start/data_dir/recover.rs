@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
-use super::{peer_file, removed};
+use super::{damage, peer_file, removed};
 
 const FILE: &str = "recover";
 
@@ -15,6 +15,7 @@ const FILE: &str = "recover";
 pub fn request(dir: &Path) -> io::Result<()> {
     File::create(dir.join(FILE))?.sync_all()?;
     removed::clear(dir)?;
+    damage::clear_stale_marker(dir)?;
     // Forget the peers: none is left from which this node could restore lost data.
     peer_file::remove(dir)
 }

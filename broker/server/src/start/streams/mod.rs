@@ -19,6 +19,7 @@ use mainstem_storage::{Storage, StorageError};
 use mainstem_streams::{ClientOnlyNode, Service, ServiceParts, Streams, SystemClock};
 use parking_lot::Mutex;
 use tokio::runtime::{Handle, Runtime};
+use tokio::sync::Notify;
 
 use self::settings::{
     StorageLimits, account_limits, default_limits, enabled_accounts, format_bytes, front_config, log_banner,
@@ -49,19 +50,28 @@ pub(super) struct StreamHandles {
 
 /// The currently running streams, if any. A reload may stop or replace them.
 #[derive(Clone, Default)]
-pub(super) struct CurrentStreams(Arc<Mutex<Option<StreamHandles>>>);
+pub(super) struct CurrentStreams {
+    handles: Arc<Mutex<Option<StreamHandles>>>,
+    /// Notified when the streams are replaced, or their store fails.
+    pub(super) changed: Arc<Notify>,
+}
 
 impl CurrentStreams {
     pub(super) fn set(&self, running: Option<&RunningStreams>) {
-        *self.0.lock() = running.map(|running| StreamHandles {
+        *self.handles.lock() = running.map(|running| StreamHandles {
             store: Arc::clone(&running.store),
             streams: Arc::clone(&running.streams),
             router: Arc::clone(&running.router),
         });
+        if let Some(running) = running {
+            let changed = Arc::clone(&self.changed);
+            running.store.on_failure(move || changed.notify_one());
+        }
+        self.changed.notify_one();
     }
 
     pub(super) fn get(&self) -> Option<StreamHandles> {
-        self.0.lock().clone()
+        self.handles.lock().clone()
     }
 
     /// Returns a health check that fails while the store is read-only.
@@ -214,6 +224,9 @@ pub(super) async fn start(
     let streams = match runtime_guard.handle().spawn(starting).await {
         Ok(Ok(streams)) => streams,
         Ok(Err(error)) if has_peers && (error.is_loss() || damage::store_damage(&store).is_some()) => {
+            if error.is_rollback() {
+                damage::mark_stale(&dir);
+            }
             return Err(StartError::Damaged {
                 what: error.to_string(),
                 directory: dir,

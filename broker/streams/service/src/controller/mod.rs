@@ -13,6 +13,7 @@ mod placement;
 mod plan;
 mod progress;
 mod reassign;
+mod rebuild;
 mod replace;
 pub(crate) mod service_state;
 mod step;
@@ -20,13 +21,13 @@ pub(crate) mod transfer;
 mod voters;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use mainstem_raft::Group;
 use mainstem_storage::Durability;
 use parking_lot::Mutex;
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
@@ -76,8 +77,8 @@ pub struct Controller {
     recent_moves: crowding::RecentMoves,
     started_at: Instant,
     /// Peers know of a later start of this node than its data directory records.
-    is_rolled_back: AtomicBool,
-    service_state: tokio::sync::watch::Sender<service_state::ServiceState>,
+    is_rolled_back: watch::Sender<bool>,
+    service_state: watch::Sender<service_state::ServiceState>,
     /// Background tasks that track the cluster. They are aborted first at shutdown.
     tasks: Mutex<Vec<JoinHandle<()>>>,
 }
@@ -102,7 +103,7 @@ impl Controller {
             pinned_leaders: PinnedLeaders::default(),
             recent_moves: crowding::RecentMoves::default(),
             started_at: Instant::now(),
-            is_rolled_back: AtomicBool::new(false),
+            is_rolled_back: watch::Sender::new(false),
             service_state: Default::default(),
             tasks: Mutex::default(),
         }
@@ -117,6 +118,7 @@ impl Controller {
             tags: cluster.tags.clone(),
         };
         Self::serve_maintenance(service);
+        Self::serve_rebuild_check(service);
         let weak = || Arc::downgrade(service);
         let mut tasks = vec![
             tokio::spawn(announce(weak(), own, cluster.start, is_announced)),
@@ -168,7 +170,12 @@ impl Controller {
 
     /// Whether the data directory is older than the cluster last knew it. Such a node must not participate.
     pub fn is_rolled_back(&self) -> bool {
-        self.is_rolled_back.load(Ordering::Relaxed)
+        *self.is_rolled_back.borrow()
+    }
+
+    /// Watches [`is_rolled_back`](Self::is_rolled_back).
+    pub fn rollback_changes(&self) -> watch::Receiver<bool> {
+        self.is_rolled_back.subscribe()
     }
 
     /// Returns the address of each cluster node.
@@ -239,7 +246,7 @@ impl Controller {
         match self.change_metadata(&MetaCommand::Started { node, start }).await {
             Ok(_) => true,
             Err(Error::NodeRolledBack) => {
-                self.is_rolled_back.store(true, Ordering::Relaxed);
+                self.is_rolled_back.send_replace(true);
                 true
             }
             Err(_) => false,

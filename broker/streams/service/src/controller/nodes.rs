@@ -419,7 +419,7 @@ pub(super) fn stream_label(stream: &StreamRecord) -> String {
     format!("{} of account {}", stream.config.name, stream.account)
 }
 
-pub(super) fn format_list(names: Vec<String>) -> String {
+pub(crate) fn format_list(names: Vec<String>) -> String {
     truncate_list(names).join(", ")
 }
 

@@ -1,7 +1,5 @@
 //! Whether this node serves clients, and how it learns that it was removed from the cluster.
 
-use std::sync::atomic::Ordering;
-
 use tokio::sync::watch;
 
 use super::Controller;
@@ -109,7 +107,7 @@ impl Controller {
             tracing::warn!(
                 "this node was replaced while it ran with another data directory, and no stream depends on this one"
             );
-            self.is_rolled_back.store(true, Ordering::Relaxed);
+            self.is_rolled_back.send_replace(true);
         } else if *response == PeerResponse::Refused(Error::NodeGone) || state == NodeState::Gone {
             self.mark_removed();
         }

@@ -3,6 +3,7 @@
 pub(crate) mod calls;
 mod client_only;
 mod codec;
+pub(crate) mod rebuild;
 mod serve;
 
 use std::collections::{BTreeSet, HashMap};

@@ -81,6 +81,14 @@ impl StartError {
                 | Self::RolledBack
         )
     }
+
+    /// Whether the peers know of a later state of the data directory.
+    pub fn is_rollback(&self) -> bool {
+        matches!(
+            self,
+            Self::RolledBack | Self::Group(mainstem_raft::StartError::RolledBack { .. })
+        )
+    }
 }
 
 /// The dependencies and options that the service starts with.
