@@ -39,6 +39,7 @@ mod package;
 mod queues;
 mod quick_build;
 mod repair;
+mod scrub;
 mod slow_consumers;
 mod stomp;
 mod systemd;

@@ -141,6 +141,43 @@ groups:
           summary: "The store on {{ $labels.instance }} is read-only"
           action: "Check the log for a full disk or a corrupt file. For corruption, stop the broker, copy the data directory and run `mainstem doctor` on it."
           page: docs/troubleshooting.md#corrupt-or-read-only-store
+      - alert: MainstemMessagesUnreadable
+        expr: mainstem_storage_unreadable_messages{job="mainstem"} > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has found no good copy of {{ $value }} damaged messages"
+          action: "List them with `mainstem cluster scrub --status`, and start any replica that is down. If they are lost, run `mainstem cluster accept-loss`."
+          page: docs/troubleshooting.md#damaged-messages
+      # The second term covers damage found at startup, before the first scrape.
+      - alert: MainstemDamageFound
+        expr: >-
+          increase(mainstem_storage_damage_found_total{job="mainstem"}[1h]) > 0
+          or (mainstem_storage_damage_found_total{job="mainstem"} > 0 and time() - process_start_time_seconds{job="mainstem"} < 3600)
+          or mainstem_storage_damage_outstanding{job="mainstem"} > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has found damaged data on its disk"
+          action: "Run `mainstem cluster scrub`, and check the kernel log and the disk's health. Replace the disk if damage recurs."
+          page: docs/troubleshooting.md#damaged-messages
+      - alert: MainstemScrubOverdue
+        expr: time() - (mainstem_storage_scrub_due_timestamp_seconds{job="mainstem"} != 0) > 7 * 24 * 3600
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has not finished the scrub that was due {{ $value | humanizeDuration }} ago"
+          action: "Check its progress with `mainstem cluster scrub --status`. Raise streams.scrub_rate if it is too slow for the store."
+          page: docs/operations.md#scrub
+      - alert: MainstemErasuresStuck
+        expr: >-
+          mainstem_storage_pending_erasures{job="mainstem"} > 0
+          and resets(mainstem_storage_pending_erasures{job="mainstem"}[15m]) == 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has {{ $value }} secure deletes whose bytes are not being erased"
+          action: "Check its log, and that its disk has free space and its store is writable."
+          page: docs/jetstream.md#secure-delete
       - alert: MainstemDiskFull
         expr: mainstem_log_free_bytes{job="mainstem"} < 256 * 1024 * 1024
         for: 1m

@@ -342,3 +342,32 @@ tests:
           - { labels: '{alertname="MainstemQueueRoutesSuspended", cluster="ill"}', value: 1 }
           - { labels: '{alertname="MainstemRoutingFailures", cluster="ill"}', value: 1 }
           - { labels: '{alertname="MainstemUndeliverableMessages", cluster="ill"}', value: 1 }
+
+  - name: data integrity
+    interval: 1m
+    input_series:
+      - { series: 'up{job="mainstem"}', values: 1x120 }
+      - { series: 'process_start_time_seconds{job="mainstem", instance="well"}', values: 0x120 }
+      - { series: 'process_start_time_seconds{job="mainstem", instance="started"}', values: _x60 3600x60 }
+      - { series: 'mainstem_storage_unreadable_messages{job="mainstem", instance="ill"}', values: 1x120 }
+      - { series: 'mainstem_storage_unreadable_messages{job="mainstem", instance="well"}', values: 0x89 1 0x30 }
+      - { series: 'mainstem_storage_damage_found_total{job="mainstem", instance="ill"}', values: 0x60 1x60 }
+      - { series: 'mainstem_storage_damage_found_total{job="mainstem", instance="well"}', values: 7x120 }
+      - { series: 'mainstem_storage_damage_found_total{job="mainstem", instance="started"}', values: _x60 1x60 }
+      - { series: 'mainstem_storage_damage_outstanding{job="mainstem", instance="unrepaired"}', values: 1x120 }
+      - { series: 'mainstem_storage_damage_outstanding{job="mainstem", instance="well"}', values: 0x120 }
+      - { series: 'mainstem_storage_pending_erasures{job="mainstem", instance="ill"}', values: 1+1x120 }
+      - { series: 'mainstem_storage_pending_erasures{job="mainstem", instance="well"}', values: 500-1x120 }
+      # The test's clock starts at 0, so these scrubs were due eight and six days earlier.
+      - { series: 'mainstem_storage_scrub_due_timestamp_seconds{job="mainstem", instance="ill"}', values: -691200x120 }
+      - { series: 'mainstem_storage_scrub_due_timestamp_seconds{job="mainstem", instance="well"}', values: -518400x120 }
+    promql_expr_test:
+      - expr: count without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 90m
+        exp_samples:
+          - { labels: '{alertname="MainstemMessagesUnreadable", instance="ill"}', value: 1 }
+          - { labels: '{alertname="MainstemDamageFound", instance="ill"}', value: 1 }
+          - { labels: '{alertname="MainstemDamageFound", instance="started"}', value: 1 }
+          - { labels: '{alertname="MainstemDamageFound", instance="unrepaired"}', value: 1 }
+          - { labels: '{alertname="MainstemScrubOverdue", instance="ill"}', value: 1 }
+          - { labels: '{alertname="MainstemErasuresStuck", instance="ill"}', value: 1 }

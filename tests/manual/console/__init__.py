@@ -80,9 +80,9 @@ def cluster() -> None:
 
     def kill_node(console: Console) -> None:
         console.visit("queue", "expired", name="refunds.dead")
-        console.visit("overview", "n3", "0 degraded")
+        console.visit("overview", "n3", "0 degraded", "Data integrity")
         os.kill(int(re.search(r"Started n3: pid (\d+)", job.output)[1]), signal.SIGKILL)
-        expect(console.row("n3")).to_contain_text("Offline")
+        expect(console.row("n3").first).to_contain_text("Offline")
         console.sees(re.compile(r"[1-9]\d*\s+degraded\s+0\s+unavailable"))
         expect(console.page.get_by_role("link", name=re.compile(r"\d alarm"))).to_be_visible()
         # The MQTT fixture feeds a Kafka topic, which is not traffic of Kafka clients.

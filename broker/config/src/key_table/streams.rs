@@ -98,6 +98,21 @@ pub static STREAMS: &[Key<StreamsOptions>] = &[
         at!(StreamsOptions, max_garbage_percent),
         "Percentage of deleted data in a log segment above which the segment is compacted.",
     ),
+    Key::value(
+        "scrub_interval",
+        Kind::Duration {
+            min: 0,
+            max: 366 * 24 * HOUR_MS,
+        },
+        at!(StreamsOptions, scrub_interval_ms),
+        "Time between scrubs, which verify all data that the node stores. 0 scrubs only on request.",
+    ),
+    Key::value(
+        "scrub_rate",
+        Kind::Size { min: 0, max: TIB },
+        at!(StreamsOptions, scrub_bytes_per_s),
+        "Maximum data that a scrub reads per second. 0 removes the limit.",
+    ),
     Key::optional(
         "max_ack_pending",
         COUNT,

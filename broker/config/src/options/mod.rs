@@ -105,6 +105,10 @@ pub struct StreamsOptions {
     pub min_free_bytes: Option<u64>,
     /// Percentage of deleted data above which a log segment is compacted. Default 50.
     pub max_garbage_percent: u32,
+    /// Time between scrubs; 0: only on request. Default 7 days.
+    pub scrub_interval_ms: u64,
+    /// Bytes that a scrub reads per second; 0: unlimited. Default 8 MiB.
+    pub scrub_bytes_per_s: u64,
     /// Limits on individual streams and consumers, in any account.
     pub limits: StreamLimits,
     /// Accounts with explicit settings. All others follow `others_enabled`.
@@ -263,6 +267,8 @@ impl Default for StreamsOptions {
             index_cache_bytes: 64 << 20,
             min_free_bytes: None,
             max_garbage_percent: 50,
+            scrub_interval_ms: 7 * 24 * 3_600_000,
+            scrub_bytes_per_s: 8 << 20,
             limits: StreamLimits::default(),
             accounts: Vec::new(),
             others_enabled: true,

@@ -150,6 +150,23 @@ pub enum ClusterVerb {
     },
     /// Balance Raft groups across nodes and crowded streams across leaders, one at a time
     Rebalance,
+    /// Verify the stored data of every node, and repair damage from replicas
+    Scrub {
+        /// Show the current state without starting a scrub
+        #[arg(long)]
+        status: bool,
+    },
+    /// Delete a stream's damaged messages that have no good copy, so that its consumers continue
+    AcceptLoss {
+        /// The stream, as `mainstem cluster scrub --status` names it
+        stream: String,
+        /// The stream's account, if several have unreadable messages in a stream of this name
+        #[arg(long, value_name = "name")]
+        account: Option<String>,
+        /// Do not ask for confirmation
+        #[arg(long, short)]
+        force: bool,
+    },
     /// Recover from permanent quorum loss: make a stopped node restart as a single-node cluster
     Recover {
         /// The node's data directory; in nats-server mode, `jetstream` under store_dir

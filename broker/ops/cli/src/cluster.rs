@@ -50,6 +50,12 @@ impl Server {
                 }
             }
             ClusterVerb::Rebalance => self.rebalance().await,
+            ClusterVerb::Scrub { status } => self.scrub(status).await,
+            ClusterVerb::AcceptLoss {
+                stream,
+                account,
+                force,
+            } => self.accept_loss(&stream, account.as_deref(), force).await,
             // Handled earlier, without a server connection.
             ClusterVerb::Recover { .. } => Ok(()),
             ClusterVerb::Status => {

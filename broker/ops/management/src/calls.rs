@@ -53,6 +53,8 @@ const HANDLERS: &[(&str, Handler)] = &[
     handler::<crate::history::ReadTrafficHistory>(),
     handler::<crate::identity::DeleteStream>(),
     handler::<crate::identity::GetThrottling>(),
+    handler::<crate::integrity::Scrub>(),
+    handler::<crate::model::AcceptLoss>(),
     handler::<crate::leafnodes::ListLeafLinks>(),
     handler::<crate::overview::GetNodeReport>(),
     handler::<crate::rabbitmq::CollectActivity>(),

@@ -17,6 +17,7 @@ mod groups;
 mod history;
 pub mod http;
 mod identity;
+mod integrity;
 mod large_replies;
 mod leafnodes;
 pub mod message_ops;

@@ -302,7 +302,7 @@ fn revert_restart_only_settings(old: &Options, new: &mut Options) -> Vec<&'stati
         );
         let streams = old.streams.with_reloadable_from(&new.streams);
         pending.revert_if_changed(
-            "stream cache sizes or streams.min_free",
+            "streams.scrub_*, stream cache sizes or streams.min_free",
             &streams,
             &mut new.streams,
         );

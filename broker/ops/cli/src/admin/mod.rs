@@ -4,6 +4,7 @@ pub mod connection;
 pub mod flow;
 pub mod group;
 pub mod schema;
+mod scrub;
 
 use std::collections::{BTreeSet, HashSet};
 use std::fmt::Display;

@@ -33,6 +33,19 @@ export interface NodeStats {
   disk_free_bytes: number;
   groups: number;
   groups_led: number;
+  integrity?: Integrity | null;
+}
+
+export interface Integrity {
+  scrubbing: boolean;
+  verified_bytes: number;
+  total_bytes: number;
+  scrub_completed: string | null;
+  scrub_due: string | null;
+  damage_found: number;
+  damage_repaired: number;
+  damage_outstanding: number;
+  pending_erasures: number;
 }
 
 export type Traffic = Record<"connections" | "messages_in" | "messages_out" | "bytes_in" | "bytes_out", number>;

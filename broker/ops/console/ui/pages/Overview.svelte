@@ -10,6 +10,7 @@
   import Period from "../history/Period.svelte";
   import { bytes, compact, perSecond, sum } from "../lib/format";
   import { PROTOCOLS } from "../lib/protocols";
+  import Integrity from "../overview/Integrity.svelte";
   import Nodes from "../overview/Nodes.svelte";
   import Replication from "../overview/Replication.svelte";
   import { getMonitor } from "../overview/monitor.svelte";
@@ -72,5 +73,6 @@
     </div>
     <Nodes {nodes} />
     <Replication {replication} />
+    <Integrity {nodes} />
   {/snippet}
 </Loaded>

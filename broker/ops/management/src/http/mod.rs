@@ -4,6 +4,7 @@
 
 mod clients;
 mod identity;
+mod integrity;
 mod json;
 mod policies;
 mod queues;
@@ -82,6 +83,7 @@ pub fn router(service: Arc<Service>) -> Router {
         .merge(schemas::routes())
         .merge(clients::routes())
         .merge(identity::routes())
+        .merge(integrity::routes())
         .merge(crate::message_ops::routes())
         .merge(crate::message_ops::live::routes())
         .merge(crate::access::routes())

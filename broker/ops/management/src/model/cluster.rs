@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{Protocol, U64};
+use super::{Integrity, Protocol, U64};
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 pub struct Overview {
@@ -74,6 +74,8 @@ pub struct NodeStats {
     /// Raft groups with a replica here, and those that it leads.
     pub groups: usize,
     pub groups_led: usize,
+    /// Null if the node has no streams, or runs an earlier release.
+    pub integrity: Option<Integrity>,
 }
 
 /// `in` is what clients sent.

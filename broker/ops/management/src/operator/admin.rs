@@ -1,4 +1,4 @@
-//! `$JS.API.ADMIN.`: the admin API's groups, connections, schemas and flows, under the admin API's access rules.
+//! `$JS.API.ADMIN.`: the admin API's groups, connections, schemas, flows and scrubs, under the admin API's access rules.
 //!
 //! The requester's node responds, and only to the requester's connection: other subscribers of the reply subject may have no role.
 
@@ -46,6 +46,7 @@ struct Selection {
     #[serde(default, alias = "id", alias = "subject")]
     name: String,
     topic: Option<String>,
+    stream: Option<String>,
     version: Option<u32>,
     #[serde(default)]
     permanent: bool,
@@ -76,6 +77,9 @@ impl admin_endpoint::AdminHandler for AdminApiHandler {
         "SCHEMA.DELETE",
         "FLOW.INFO",
         "FLOW.LIST",
+        "SCRUB.INFO",
+        "SCRUB.START",
+        "LOSS.ACCEPT",
     ];
     const IS_BROADCAST: bool = false;
     const TIMEOUT: Duration = Duration::from_secs(60);
@@ -144,6 +148,7 @@ async fn run(service: &Service, actor: &Actor, verb: &str, params: &Value) -> Re
     let Selection {
         name,
         topic,
+        stream,
         version,
         permanent,
     } = parse(params)?;
@@ -164,6 +169,9 @@ async fn run(service: &Service, actor: &Actor, verb: &str, params: &Value) -> Re
         "SCHEMA.REGISTER" => data(service.register_schema(actor, &parse(params)?).await),
         "SCHEMA.CONFIGURE" => data(service.set_schema_compatibility(actor, &parse(params)?).await),
         "SCHEMA.DELETE" => data(service.delete_schema(actor, &name, version, permanent).await),
+        "SCRUB.INFO" => data(service.scrub_status(actor, stream).await),
+        "SCRUB.START" => data(service.start_scrub(actor).await),
+        "LOSS.ACCEPT" => data(service.accept_loss(actor, &parse(params)?).await),
         "FLOW.LIST" => data(Ok(service.sharing(actor))),
         _ => data(service.flow(actor, &parse(params)?).await),
     }

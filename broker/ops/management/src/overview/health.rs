@@ -1,4 +1,4 @@
-//! Replication health and alarms. Alarms never name a stream, because the users of all accounts see them.
+//! Replication health and alarms. These alarms never name a stream, because the users of all accounts see them.
 
 use mainstem_streams::{GroupInfo, RosterNode};
 use serde::{Deserialize, Serialize};

@@ -3,6 +3,7 @@
 mod health;
 mod limits;
 mod report;
+mod unreadable;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

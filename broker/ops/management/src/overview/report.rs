@@ -8,7 +8,7 @@ use mainstem_core::account::AccountId;
 use serde::{Deserialize, Serialize};
 
 use super::health::{self, GroupView};
-use super::limits;
+use super::{limits, unreadable};
 use crate::calls::NodeCall;
 use crate::catalog::EntryClass;
 use crate::model::{Alarm, NodeStats, Protocol, Totals, Traffic};
@@ -79,6 +79,13 @@ impl NodeCall for GetNodeReport {
         }
         reply.alarms = health::local_alarms(&reply, store.as_deref());
         let viewer = self.clients_of.as_deref();
+        if let Some(store) = &store {
+            let status = store.streams.integrity();
+            reply.stats.integrity = Some((&status).into());
+            reply
+                .alarms
+                .extend(unreadable::alarms(&service.node_name, viewer, &status.unreadable));
+        }
         let refusals = limits::recent_refusals();
         reply.alarms.extend(limits::alarms(
             &service.node_name,

@@ -139,7 +139,9 @@ pub(super) async fn health(request: Request) -> Reply {
         .alarms
         .iter()
         .filter(|alarm| {
-            alarm.severity == Severity::Critical && alarm.kind != "node_down" && is_relevant(alarm)
+            alarm.severity == Severity::Critical
+                && !matches!(&*alarm.kind, "node_down" | "messages_unreadable")
+                && is_relevant(alarm)
         })
         .collect();
     let (status, body) = health_response(&alarms, &overview.node);

@@ -3,7 +3,7 @@
 use mainstem_monitoring::BoxFuture;
 use mainstem_monitoring::metrics::{Family, Histogram, MetricSource};
 use mainstem_storage::metrics::{HistogramSnapshot, Snapshot};
-use mainstem_streams::Streams;
+use mainstem_streams::{IntegrityStatus, Streams};
 
 use crate::start::streams::{CurrentStreams, StreamHandles};
 
@@ -36,10 +36,65 @@ impl MetricSource for CurrentStreams {
             }
             families.push(undeliverable);
             families.extend(replication_metrics(&streams));
+            families.extend(integrity_metrics(&streams.integrity()));
             families.extend(clock_metrics());
             families
         })
     }
+}
+
+fn integrity_metrics(status: &IntegrityStatus) -> [Family; 10] {
+    let ranges = status.unreadable.iter().flat_map(|messages| &messages.sequences);
+    let unreadable: u64 = ranges.map(|range| range.end() - range.start() + 1).sum();
+    [
+        Family::counter(
+            "mainstem_storage_damage_found_total",
+            "Damaged log ranges found by reads and scrubs.",
+        )
+        .with(&[], status.damage_found),
+        Family::counter(
+            "mainstem_storage_damage_repaired_total",
+            "Damaged log ranges repaired.",
+        )
+        .with(&[], status.damage_repaired),
+        Family::gauge(
+            "mainstem_storage_damage_outstanding",
+            "Damaged log ranges that are not yet repaired.",
+        )
+        .with(&[], status.damage_outstanding),
+        Family::gauge(
+            "mainstem_storage_unreadable_messages",
+            "Damaged messages for which this node has found no good copy.",
+        )
+        .with(&[], unreadable),
+        Family::gauge(
+            "mainstem_storage_pending_erasures",
+            "Secure deletes whose bytes this node has yet to erase.",
+        )
+        .with(&[], status.pending_erasures),
+        Family::gauge("mainstem_storage_scrub_running", "1 while a scrub runs.")
+            .with(&[], u64::from(status.scrub.is_running)),
+        Family::gauge(
+            "mainstem_storage_scrub_verified_bytes",
+            "Bytes that the current or last scrub has verified.",
+        )
+        .with(&[], status.scrub.verified_bytes),
+        Family::gauge(
+            "mainstem_storage_scrub_size_bytes",
+            "Approximate bytes that the current or last scrub covers.",
+        )
+        .with(&[], status.scrub.total_bytes),
+        Family::gauge(
+            "mainstem_storage_scrub_due_timestamp_seconds",
+            "When the next or current scrub is or was due; 0 if none is scheduled.",
+        )
+        .with(&[], status.scrub.due_unix_s),
+        Family::gauge(
+            "mainstem_storage_scrub_completed_timestamp_seconds",
+            "When the last complete scrub ended; 0 if none has.",
+        )
+        .with(&[], status.scrub.completed_unix_s),
+    ]
 }
 
 fn clock_metrics() -> [Family; 3] {

@@ -548,6 +548,8 @@ fn open(
         tail_bytes: options.tail_bytes,
         cache_bytes: options.log_cache_bytes,
         state_cache_bytes: options.index_cache_bytes,
+        scrub_interval: std::time::Duration::from_millis(options.scrub_interval_ms),
+        scrub_bytes_per_s: options.scrub_bytes_per_s,
         min_free_bytes: options.min_free_bytes.unwrap_or(defaults.min_free_bytes),
         garbage_ratio: f64::from(options.max_garbage_percent) / 100.0,
         check_group: mainstem_streams::check_group,

@@ -172,7 +172,8 @@ impl Streams {
             .with_members(|members| lowest_format_version(members, version))
     }
 
-    pub(crate) fn format_version_of(&self, node: u64) -> u32 {
+    /// Returns the newest version that a node is known to support.
+    pub fn format_version_of(&self, node: u64) -> u32 {
         match &self.peers {
             Some(peers) => peers.transport().format_version(node),
             None => FORMAT_VERSION,

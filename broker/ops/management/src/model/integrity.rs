@@ -1,0 +1,74 @@
+//! Scrubs, damage and unreadable messages.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::U64;
+
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct ScrubReport {
+    /// The nodes that answered, by name.
+    pub nodes: Vec<NodeScrub>,
+    /// Nodes that did not answer.
+    pub missing: Vec<String>,
+    /// Nodes whose release cannot scrub.
+    pub unsupported: Vec<String>,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+pub struct NodeScrub {
+    pub id: U64,
+    pub name: String,
+    /// The store rejects writes, for a reason that is in the node's log.
+    pub read_only: bool,
+    pub integrity: Integrity,
+    /// At most 100 streams.
+    pub unreadable: Vec<UnreadableStream>,
+}
+
+/// The state of one node's stored data, for all accounts.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+pub struct Integrity {
+    pub scrubbing: bool,
+    /// The approximate progress of the current or last scrub.
+    pub verified_bytes: u64,
+    pub total_bytes: u64,
+    /// When the last complete scrub ended.
+    pub scrub_completed: Option<String>,
+    /// When the next or current scrub is or was due.
+    pub scrub_due: Option<String>,
+    /// Damaged log ranges since the node started.
+    pub damage_found: u64,
+    pub damage_repaired: u64,
+    pub damage_outstanding: u64,
+    pub pending_erasures: u64,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+pub struct UnreadableStream {
+    pub account: String,
+    pub stream: String,
+    /// At most 1,024 ranges.
+    pub sequences: Vec<SequenceRange>,
+    /// Every other replica has answered, and none has a good copy.
+    pub lost: bool,
+}
+
+/// Both ends are included.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize, ToSchema)]
+pub struct SequenceRange {
+    pub first: U64,
+    pub last: U64,
+}
+
+/// A stream with lost messages, named as in a scrub report.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+pub struct AcceptLoss {
+    pub account: String,
+    pub stream: String,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+pub struct AcceptedLoss {
+    pub deleted: Vec<SequenceRange>,
+}
