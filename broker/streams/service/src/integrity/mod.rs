@@ -200,7 +200,7 @@ impl Streams {
             .members()
             .addresses
             .into_keys()
-            .filter(|id| *id != self.node_id())
+            .filter(|id| self.is_clustered() && *id != self.node_id())
             .collect();
         let repair = Repair {
             groups: &self.groups,
