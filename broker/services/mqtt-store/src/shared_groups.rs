@@ -74,6 +74,7 @@ impl Store {
 
     /// Ensures that a shared subscription's consumer exists, retrying while the stream has no leader.
     pub async fn ensure_share_consumer(self: &Arc<Self>, account: &str, filter: &str) -> Result<(), Error> {
+        self.start_share_refresh();
         let deadline = Instant::now() + LEADER_TIMEOUT;
         loop {
             match self.try_ensure_share_consumer(account, filter).await {

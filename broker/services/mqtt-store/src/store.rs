@@ -1,8 +1,8 @@
 //! The frontend's durable state: its internal streams in each account.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use aws_lc_rs::digest::{SHA256, digest};
@@ -139,6 +139,7 @@ pub struct Store {
     departing: Mutex<HashMap<(StreamId, Vec<u8>), u64>>,
     /// Per-account locks, so that an account's streams are opened once without blocking other accounts.
     open_locks: Mutex<HashMap<Box<str>, Arc<tokio::sync::Mutex<()>>>>,
+    share_refresh: Once,
 }
 
 /// Starts a publish to an internal stream. Updates of existing sessions, fences and claims are accepted even when storage is
@@ -193,11 +194,18 @@ impl Store {
             accounts: Mutex::default(),
             departing: Mutex::default(),
             open_locks: Mutex::default(),
+            share_refresh: Once::new(),
         });
         store.tickets.attach_store(&store);
-        store.runtime.spawn(shared_groups::run(Arc::downgrade(&store)));
         store.runtime.spawn(cleanup::run(Arc::downgrade(&store)));
         store
+    }
+
+    /// Starts the timer of shared subscriptions on first use, so that it does not wake a broker without MQTT clients.
+    pub(crate) fn start_share_refresh(self: &Arc<Self>) {
+        self.share_refresh.call_once(|| {
+            self.runtime.spawn(shared_groups::run(Arc::downgrade(self)));
+        });
     }
 
     pub fn configure(&self, config: &Limits) {
@@ -283,6 +291,7 @@ impl Store {
         account.add_tap(takeover::SUBJECT, Arc::new(takeover_tap));
         let heartbeats = expiry::send_heartbeats(Arc::downgrade(self), Arc::downgrade(&account_streams));
         self.runtime.spawn(heartbeats);
+        self.start_share_refresh();
         self.runtime.spawn(feed::run(
             Arc::downgrade(self),
             Arc::clone(&account_streams),
