@@ -284,13 +284,30 @@ impl Cluster {
     /// # Errors
     /// The node is still running, or fails to start; the error includes its log.
     pub fn start_again(&mut self, number: usize) -> Result<()> {
+        self.spawn_again(number)?;
+        self.await_listening(number)
+    }
+
+    /// Like [`start_again`](Self::start_again), but returns at once.
+    ///
+    /// # Errors
+    /// The node is still running, or cannot be spawned.
+    pub fn spawn_again(&mut self, number: usize) -> Result<()> {
         let node = &mut self.nodes[number];
         ensure!(!node.is_up, "n{number} is running");
         node.earlier_logs.push_str(&node.server.log());
         node.earlier_logs.push_str("--- started again\n");
         node.server.start_again()?;
         node.is_up = true;
-        node.server.await_ready()
+        Ok(())
+    }
+
+    /// Waits until a spawned node accepts clients.
+    ///
+    /// # Errors
+    /// The node fails to start; the error includes its log.
+    pub fn await_listening(&mut self, number: usize) -> Result<()> {
+        self.nodes[number].server.await_ready()
     }
 
     /// Stops a node with SIGTERM and starts `program` in its directory. Returns once it accepts clients.

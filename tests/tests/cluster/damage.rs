@@ -1,4 +1,5 @@
-//! Tests of storage damage on one of three nodes. The node logs the damage, rejoins with a new node ID and recovers all data.
+//! Tests of storage damage in a cluster of three. A node repairs damaged messages in place. After other damage it rejoins with a new
+//! node ID and recovers all data, unless that would cost a quorum.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::FileExt as _;
@@ -11,11 +12,13 @@ use async_nats::jetstream::consumer::pull;
 use futures_util::StreamExt as _;
 use mainstem_tests::cluster::Cluster;
 use mainstem_tests::faultfs::ErrorInjector;
+use mainstem_tests::http;
 use mainstem_tests::operator::{
-    CONFIG, check_stored, connect_jetstream, publish, run, run_binary, until, until_replicas_on,
+    CONFIG, check_stored, connect_jetstream, publish, run, run_binary, run_command, until, until_replicas_on,
     until_three_voters,
 };
 use mainstem_tests::process::Timed as _;
+use mainstem_tests::server::Signal;
 use rustix::io::Errno;
 use serde_json::json;
 
@@ -152,7 +155,7 @@ async fn data_dir_rolled_back_within_one_run_loses_no_data() -> Result<()> {
         let mut acknowledged = publish(cluster, 0, "before", 20).await?;
         for round in 0..ROUNDS {
             until_replicas_on(cluster, 0, &["n0", "n1", "n2"]).await?;
-            let leader = leader_index(cluster).await?;
+            let leader = stream_leader(cluster, "s").await?;
             let follower = (0..3).find(|node| *node != leader).context("a follower")?;
             let dir = data_dir(cluster, follower);
             let old = dir.with_extension(format!("old-{round}"));
@@ -179,10 +182,10 @@ async fn data_dir_rolled_back_within_one_run_loses_no_data() -> Result<()> {
     .await
 }
 
-/// Returns the index of the node that leads stream `s`.
-async fn leader_index(cluster: &Cluster) -> Result<usize> {
+/// Returns the index of the node that leads a stream.
+async fn stream_leader(cluster: &Cluster, name: &str) -> Result<usize> {
     until("somebody leads the stream", async || {
-        let mut stream = connect_jetstream(cluster, 0).await?.get_stream("s").await?;
+        let mut stream = connect_jetstream(cluster, 0).await?.get_stream(name).await?;
         let info = stream.info().await?.cluster.as_ref();
         let name = info.and_then(|cluster| cluster.leader.as_deref());
         Ok(name.and_then(|name| name.strip_prefix('n')?.parse().ok()))
@@ -255,6 +258,102 @@ async fn rejoined_node_can_restart() -> Result<()> {
     .await
 }
 
+fn check_not_rebuilt(cluster: &Cluster, number: usize) -> Result<()> {
+    let log = cluster.node(number).log();
+    ensure!(!log.contains("quarantined as"), "n{number} gave up its data");
+    Ok(())
+}
+
+const REPAIRED: &str = "repaired damaged log entries";
+const NO_METADATA_QUORUM: &str = "the metadata group has no confirmed quorum";
+
+/// Waits until a damaged node postpones its rebuild for `reason`, and checks that it is unhealthy and has kept its data.
+fn await_postponed_rebuild(cluster: &Cluster, number: usize, reason: &str) -> Result<()> {
+    let node = cluster.node(number);
+    node.await_log_where(|log| log.contains(reason) || log.contains("quarantined as"))?;
+    check_not_rebuilt(cluster, number)?;
+    let probes = http::Client::new(node.logged_address("health probes on ")?);
+    for (path, status) in [("/healthz", 503), ("/readyz", 503), ("/livez", 200)] {
+        let response = probes.get(path)?;
+        ensure!(response.status == status, "{path}: {}", response.text());
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_damaged_nodes_keep_their_data_until_one_is_restored() -> Result<()> {
+    run(3, async |cluster| {
+        let acknowledged = publish(cluster, 0, "before", 20).await?;
+        until_replicas_on(cluster, 0, &["n0", "n1", "n2"]).await?;
+        cluster.kill(1)?;
+        cluster.kill(2)?;
+        let id_file = data_dir(cluster, 1).join("node");
+        let id = std::fs::read(&id_file)?;
+        std::fs::write(&id_file, "damaged")?;
+        std::fs::remove_dir_all(data_dir(cluster, 2).join("log"))?;
+        cluster.spawn_again(1)?;
+        cluster.spawn_again(2)?;
+        await_postponed_rebuild(cluster, 1, NO_METADATA_QUORUM)?;
+        await_postponed_rebuild(cluster, 2, NO_METADATA_QUORUM)?;
+        cluster.stop(1, Signal::TERM)?;
+        cluster.node(1).await_log("stopped while waiting to rebuild")?;
+        std::fs::write(&id_file, id)?;
+        cluster.start_again(1)?;
+        cluster.await_listening(2)?;
+        until_rejoined(cluster, 2).await?;
+        until_replicas_on(cluster, 0, &["n0", "n1", "n2"]).await?;
+        check_stored(cluster, 2, &acknowledged).await
+    })
+    .await
+}
+
+/// The node is rolled back, and must remember that when it restarts without a peer to tell it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_replica_stream_postpones_a_rebuild_but_single_replica_stream_does_not() -> Result<()> {
+    run(3, async |cluster| {
+        until_replicas_on(cluster, 0, &["n0", "n1", "n2"]).await?;
+        cluster
+            .create_stream(0, "pair", json!({"num_replicas": 2}))
+            .await?;
+        let stale = stream_leader(cluster, "pair").await?;
+        let others = [(stale + 1) % 3, (stale + 2) % 3];
+        for number in 0.. {
+            ensure!(number < 50, "no single-replica stream is placed on n{stale}");
+            let name = format!("single{number}");
+            cluster
+                .create_stream(0, &name, json!({"num_replicas": 1}))
+                .await?;
+            if stream_leader(cluster, &name).await? == stale {
+                break;
+            }
+        }
+        cluster.kill(stale)?;
+        // Without its start counter, the directory is older than the peers know it.
+        std::fs::remove_file(data_dir(cluster, stale).join("starts"))?;
+        cluster.spawn_again(stale)?;
+        await_postponed_rebuild(cluster, stale, "these groups have no confirmed quorum")?;
+
+        (0..3).try_for_each(|number| cluster.kill(number))?;
+        cluster.spawn_again(stale)?;
+        await_postponed_rebuild(cluster, stale, NO_METADATA_QUORUM)?;
+        others
+            .iter()
+            .try_for_each(|number| cluster.start_again(*number))?;
+        let acknowledged = publish(cluster, others[0], "meanwhile", 5).await?;
+        await_postponed_rebuild(cluster, stale, "these groups have no confirmed quorum")?;
+
+        let jetstream = connect_jetstream(cluster, others[0]).await?;
+        until("the stream is deleted", async || {
+            Ok(Some(jetstream.delete_stream("pair").await?))
+        })
+        .await?;
+        cluster.await_listening(stale)?;
+        until_rejoined(cluster, stale).await?;
+        check_stored(cluster, stale, &acknowledged).await
+    })
+    .await
+}
+
 /// Payload size. [`MESSAGE_COUNT`] of these exceed a node's in-memory cache, so the first ones must be read from disk.
 const PAYLOAD_BYTES: usize = 400_000;
 const MESSAGE_COUNT: u64 = 150;
@@ -268,7 +367,7 @@ async fn publish_many(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// With unreadable disk sectors, leadership moves to another node, consumers continue, and the affected node rejoins empty.
+/// With unreadable disk sectors, the leader fetches the messages from a replica, and consumers continue.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn disk_read_errors_lose_no_data() -> Result<()> {
     let errors = ErrorInjector::new()?;
@@ -276,7 +375,7 @@ async fn disk_read_errors_lose_no_data() -> Result<()> {
         publish_many(cluster).await?;
         let acknowledged = publish(cluster, 0, "before", 20).await?;
         until_replicas_on(cluster, 0, &["n0", "n1", "n2"]).await?;
-        let leader = leader_index(cluster).await?;
+        let leader = stream_leader(cluster, "s").await?;
         let other = (leader + 1) % 3;
         let mut files = Vec::new();
         collect_files(&data_dir(cluster, leader), ".blob", &mut files)?;
@@ -290,7 +389,6 @@ async fn disk_read_errors_lose_no_data() -> Result<()> {
         let consumer = stream.create_consumer(config).await?;
         let mut seen = BTreeSet::new();
         let consuming = until("the consumer has received all messages", async || {
-            // A request to a leader that stops gets no response, so it needs a timeout.
             let fetch = consumer.fetch().max_messages(100).expires(Duration::from_secs(1));
             let mut messages = fetch.messages().await?;
             while let Some(message) = messages.next().await {
@@ -300,13 +398,13 @@ async fn disk_read_errors_lose_no_data() -> Result<()> {
             }
             Ok((seen.len() as u64 >= MESSAGE_COUNT + 20).then_some(()))
         });
-        let healing = until("the data directory is quarantined", async || {
-            let is_quarantined = cluster.node(leader).log().contains("quarantined as");
-            // On a real disk, the new data directory would occupy other sectors.
-            is_quarantined.then(|| errors.clear()).transpose()
+        let healing = until("the leader repairs its log", async || {
+            let is_repaired = cluster.node(leader).log().contains(REPAIRED);
+            // On a real disk, the new copies would occupy other sectors.
+            is_repaired.then(|| errors.clear()).transpose()
         });
         tokio::try_join!(consuming, healing)?;
-        until_rejoined(cluster, leader).await?;
+        check_not_rebuilt(cluster, leader)?;
         until_replicas_on(cluster, other, &["n0", "n1", "n2"]).await?;
         check_stored(cluster, leader, &acknowledged).await
     })
@@ -329,14 +427,11 @@ async fn corruption_on_a_running_node_loses_no_data() -> Result<()> {
         let stream = connect_jetstream(cluster, 2).await?.get_stream("s").await?;
         until("the node has read what is damaged", async || {
             for sequence in 1..=MESSAGE_COUNT {
-                // Errors are ignored: the node may already have stopped after detecting the corruption.
-                drop(stream.direct_get(sequence).await);
+                stream.direct_get(sequence).await?;
             }
-            let log = cluster.node(2).log();
-            Ok(log.contains("quarantined as").then_some(()))
+            Ok(cluster.node(2).log().contains(REPAIRED).then_some(()))
         })
         .await?;
-        until_rejoined(cluster, 2).await?;
         until_replicas_on(cluster, 0, &["n0", "n1", "n2"]).await?;
         cluster.kill(0)?;
         check_stored(cluster, 2, &acknowledged).await?;
@@ -348,7 +443,43 @@ async fn corruption_on_a_running_node_loses_no_data() -> Result<()> {
                 "{sequence} is another one"
             );
         }
-        Ok(())
+        check_not_rebuilt(cluster, 2)
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn corrupt_state_on_a_running_node_loses_no_data() -> Result<()> {
+    run(3, async |cluster| {
+        // Long subjects fill blocks of the state that a start does not read into the cache.
+        let jetstream = connect_jetstream(cluster, 0).await?;
+        for number in 0..100 {
+            jetstream
+                .publish(format!("s.{number:x<1000}"), "".into())
+                .await?
+                .await?;
+        }
+        let acknowledged = publish(cluster, 0, "before", 20).await?;
+        until_replicas_on(cluster, 0, &["n0", "n1", "n2"]).await?;
+        // A clean stop writes the state to table files.
+        cluster.stop(2, Signal::TERM)?;
+        cluster.start_again(2)?;
+        until_replicas_on(cluster, 0, &["n0", "n1", "n2"]).await?;
+        let mut files = Vec::new();
+        collect_files(&data_dir(cluster, 2).join("state"), ".sst", &mut files)?;
+        for (len, file) in files {
+            std::fs::File::options()
+                .write(true)
+                .open(file)?
+                .write_all_at(&vec![0xff; len as usize], 0)?;
+        }
+        // The command may fail, because the node stops when it finds the damage.
+        drop(run_command(cluster, 0, &["scrub"]));
+        until_rejoined(cluster, 2).await?;
+        cluster.await_listening(2)?;
+        until_replicas_on(cluster, 0, &["n0", "n1", "n2"]).await?;
+        cluster.kill(0)?;
+        check_stored(cluster, 2, &acknowledged).await
     })
     .await
 }
