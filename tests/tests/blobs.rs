@@ -117,6 +117,8 @@ async fn unreadable_blob_is_named_and_served_again_once_it_is_readable() -> Resu
     ensure!(log.contains(".blob is damaged at offset"), "{log}");
     api.publish_stored("large.a", "the store stays writable").await?;
     errors.clear()?;
-    api.call_ok("STREAM.MSG.GET.large", &json!({"seq": 1})).await?;
-    watch::until_metric(&server, "mainstem_storage_unreadable_messages 0").await
+    watch::until_metric(&server, "mainstem_storage_damage_repaired_total 1").await?;
+    api.call_ok("STREAM.MSG.GET.large", &json!({"seq": 1}))
+        .await
+        .map(drop)
 }

@@ -178,7 +178,7 @@ async fn a_damaged_standalone_broker_is_backed_up_and_outlives_the_damage() -> R
     watch::until_metric(&server, "mainstem_storage_unreadable_messages 2").await?;
     api.fill("S.new", 3).await?;
     assert_eq!(api.state("S").await?["num_subjects"], COUNT - 2);
-    watch::until_metric(&server, "mainstem_storage_damage_repaired_total 2").await?;
+    watch::until_metric(&server, "mainstem_storage_damage_outstanding 0").await?;
     watch::until_metric(&server, "mainstem_storage_unreadable_messages 0").await
 }
 

@@ -57,7 +57,8 @@ impl DamageList {
 
     /// Records that an entry could not be read, unless its damage is known.
     pub fn report(&self, group: &Group, index: u64) {
-        let Some(run) = group.lock().runs.find(index) else {
+        let run = group.lock().runs.find(index);
+        let Some(run) = run.filter(|_| self.covering(group.id, index).is_none()) else {
             return;
         };
         let suspect = Suspect {
@@ -65,8 +66,7 @@ impl DamageList {
             indexes: run.range(),
         };
         let mut state = self.state.lock();
-        let covers = |damage: &Damage| damage.group == group.id && damage.indexes.contains(&index);
-        if state.known.iter().any(covers) || state.suspects.contains(&suspect) {
+        if state.suspects.contains(&suspect) {
             return;
         }
         state.suspects.push(suspect);
@@ -74,6 +74,12 @@ impl DamageList {
         if let Some(listener) = self.listener.get() {
             listener();
         }
+    }
+
+    /// Returns the known damage of an entry.
+    pub fn covering(&self, group: GroupId, index: u64) -> Option<Damage> {
+        let covers = |damage: &&Damage| damage.group == group && damage.indexes.contains(&index);
+        self.state.lock().known.iter().find(covers).cloned()
     }
 
     pub fn has_met_damage(&self) -> bool {

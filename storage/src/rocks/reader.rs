@@ -10,6 +10,7 @@ use super::db::{self, LogDb};
 use super::frame_rows::FrameRows;
 use super::recover::{damaged_error, decode};
 use super::shared::Shared;
+use super::verify::verify_part;
 use crate::blob::{Listed, Pointer};
 use crate::cache::FrameCache;
 use crate::frame::{Frame, KEY_BYTES, key, parse_key};
@@ -198,6 +199,12 @@ impl Reader<'_> {
             self.metrics.cache_hits.fetch_add(1, Ordering::Relaxed);
             return Ok(Some(frame));
         }
+        // A bad sector can take seconds to fail, so only the repair reads it again.
+        if let Some(damage) = self.damage.covering(group.id, index)
+            && (damage.segment, damage.generation) == (run.segment, generation)
+        {
+            return Err(damage.error);
+        }
         self.metrics.disk_reads.fetch_add(1, Ordering::Relaxed);
         match self.read_frame(run_ref, index, last) {
             // The cleaner has deleted the segment's blob meanwhile.
@@ -309,7 +316,7 @@ impl Reader<'_> {
     fn find_near_damage(
         &self,
         source: &db::FrameFamily<'_>,
-        run_ref @ (group, run, _): RunRef<'_>,
+        (group, run, generation): RunRef<'_>,
         index: u64,
     ) -> Result<Option<Frame>, StorageError> {
         let mut rows = source.scan();
@@ -319,17 +326,28 @@ impl Reader<'_> {
             rows.seek_for_prev(key(run.segment, group.id, index - step));
             step *= 2;
         }
-        if !rows.valid() {
-            rows = source.scan();
-            rows.seek(key(run.segment, group.id, run.first));
+        let start = rows
+            .key()
+            .and_then(parse_key)
+            .filter(|(segment, id, _)| (*segment, *id) == (run.segment, group.id));
+        let from = start.map_or(run.first, |(.., first)| first);
+        let verified = verify_part(
+            self.db,
+            group.id,
+            group.bounds().first,
+            run,
+            from..index + 1,
+            u64::MAX,
+        )?;
+        if let Some(lost) = verified
+            .lost
+            .into_iter()
+            .find(|lost| lost.indexes.contains(&index))
+        {
+            return Err(lost.error);
         }
-        while let Some(frame) = self.load_frame(source, &rows, run_ref)? {
-            if frame.covers(index) {
-                return Ok(Some(frame));
-            }
-            rows.next();
-        }
-        rows.status().map(|()| None).map_err(|error| source.error(&error))
+        let frame = verified.last_frame.filter(|frame| frame.covers(index));
+        Ok(frame.inspect(|frame| self.cache.put(group.id, run.segment, generation, frame.clone())))
     }
 
     /// Decodes and caches the frame at the iterator's position. Returns `None` at the end, or if it belongs to another segment

@@ -26,6 +26,8 @@ pub struct Verified {
     pub bytes: u64,
     /// The index at which the verification of a [part](verify_part) ended.
     pub next: u64,
+    /// The last intact frame of a part.
+    pub last_frame: Option<Frame>,
     pub lost: Vec<LostEntries>,
 }
 
@@ -127,6 +129,7 @@ impl RunVerifier<'_> {
                         self.verified.frames += 1;
                         self.verified.bytes += frame.size() as u64;
                         index = frame.next();
+                        self.verified.last_frame = Some(frame);
                     }
                     self.rows.next();
                 }
