@@ -392,19 +392,6 @@ impl Group {
         is_purged
     }
 
-    /// Starts a leadership transfer, if this node leads and another voter can take over.
-    #[crate::boxed]
-    pub async fn yield_leadership(&self) {
-        let Some(raft) = self.raft().filter(|_| self.is_leader()) else {
-            return;
-        };
-        let mut voters = self.members().voters.into_iter();
-        if let Some(successor) = voters.find(|id| id != raft.node_id() && self.can_take_over(*id)) {
-            // A group that has stopped leads nothing.
-            let _ = raft.trigger().transfer_leader(successor).await;
-        }
-    }
-
     async fn purge(&self, applied: u64) -> Result<(), StorageError> {
         let Some(raft) = self.raft() else { return Ok(()) };
         let floor = || retention::retention_floor(raft, &self.shared);

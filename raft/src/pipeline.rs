@@ -97,13 +97,18 @@ impl Pipeline {
         let group = self.peer.group.group;
         let next = append.prev_log_id.next_index();
         let members = self.network.members();
-        !append.entries.is_empty()
-            && members.get(&group).is_some_and(|member| {
-                next < member.shared.purge_target()
-                    || self
-                        .network
-                        .exceeds_spare_space(self.peer.target, group, member, next)
-            })
+        let Some(member) = members.get(&group) else {
+            return false;
+        };
+        let is_purging = next < member.shared.purge_target();
+        if append.entries.is_empty() {
+            // A pipeline that has reached a damaged entry sends only empty requests.
+            return is_purging && next < member.shared.followers.min_floor();
+        }
+        is_purging
+            || self
+                .network
+                .exceeds_spare_space(self.peer.target, group, member, next)
     }
 
     /// Tries to determine a request's response with two empty appends. That works if the peer already has the entries or cannot

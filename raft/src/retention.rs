@@ -23,7 +23,8 @@ struct RetentionState {
     abandoned: BTreeSet<NodeId>,
     /// Set on a follower that lacks the disk space to honor the leader's floor.
     ignores_leader_floor: bool,
-    /// Entries below this index are damaged or must be erased, so they are retained only during a snapshot transfer.
+    /// Entries below this index are damaged or must be erased, so they are retained only for a follower that is catching up
+    /// from a snapshot.
     min_floor: u64,
     /// Followers that were sent a snapshot.
     snapshots: BTreeMap<NodeId, SentSnapshot>,
@@ -75,6 +76,10 @@ impl FollowerRetention {
     /// Replaces the set of followers for which the log is not retained.
     pub fn set_abandoned(&self, ids: BTreeSet<NodeId>) {
         self.lock().abandoned = ids;
+    }
+
+    pub fn min_floor(&self) -> u64 {
+        self.lock().min_floor
     }
 
     pub fn raise_min_floor(&self, index: u64) {
@@ -167,7 +172,7 @@ pub fn retention_floor(raft: &Raft, shared: &Shared) -> u64 {
         .filter(|follower| !inner.abandoned.contains(&follower.id));
     let floor = retained_for
         .map(|follower| {
-            if follower.is_receiving_snapshot() {
+            if follower.next < follower.lag_start {
                 follower.next
             } else {
                 follower.next.max(inner.min_floor)

@@ -21,7 +21,7 @@ use crate::machine::{GroupMachine, MissHistory, Scan, View};
 /// Maximum queued reads. Further ones are refused, and may be retried by the caller.
 const MAX_QUEUED_READS: usize = 1024;
 /// Maximum time that a read waits for the repair of a damaged entry.
-const REPAIR_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const REPAIR_TIMEOUT: Duration = Duration::from_secs(5);
 
 type ReadJob = Box<dyn FnOnce() + Send>;
 

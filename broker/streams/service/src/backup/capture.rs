@@ -21,6 +21,7 @@ use crate::error::Error;
 use crate::integrity::add_range;
 use crate::machine::{Commands, GroupMachine, MsgIdWatermark, OutgoingMove};
 use crate::meta::OperationId;
+use crate::readers::REPAIR_TIMEOUT;
 use crate::replica_manager::replica::Replica;
 use crate::{Streams, from_storage};
 use mainstem_streams_state::backup::BackupError;
@@ -29,8 +30,6 @@ use mainstem_streams_state::backup::BackupError;
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 const DRAIN_INTERVAL: Duration = Duration::from_millis(1);
 const COORDINATOR_CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// Maximum wait for a repair within one call, which has a timeout of its own.
-const REPAIR_TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_BYTES: usize = 512 << 10;
 
 pub(super) struct GroupCapture {

@@ -12,6 +12,7 @@ use super::consumer::Consumer;
 use super::input::ConsumerKey;
 use crate::clock::Clock;
 use crate::machine::{CacheMiss, Position};
+use crate::readers::REPAIR_TIMEOUT;
 use crate::unpack::Unpacked;
 
 /// Maximum concurrent reads per engine. With more, a single-message get would wait behind all of them.
@@ -177,7 +178,16 @@ impl ConsumerEngine {
         if let Some((next, request)) = self.reads.waiting.pop_front() {
             self.begin_read(next, request);
         }
-        self.serve_after_read(key, read);
+        let repairs = self.parts.readers.repairs();
+        if !read.as_ref().is_err_and(StorageError::is_damage) || !repairs.are_pending() {
+            return self.serve_after_read(key, read);
+        }
+        // The consumer reads again after the repair, and holds no reader thread meanwhile.
+        let (repairs, inbox) = (repairs.clone(), self.parts.inbox.clone());
+        tokio::spawn(async move {
+            repairs.wait_until_served(REPAIR_TIMEOUT).await;
+            inbox.run(move |engine| engine.serve_after_read(key, Ok(Entries::default())));
+        });
     }
 
     fn serve_after_read(&mut self, key: ConsumerKey, read: Result<Entries, StorageError>) {

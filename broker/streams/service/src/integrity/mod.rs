@@ -60,6 +60,10 @@ impl RepairRequests {
         self.0.send_modify(|count| *count += 1);
     }
 
+    pub(crate) fn are_pending(&self) -> bool {
+        *self.0.borrow() > 0
+    }
+
     /// Waits until a repair of all damage found so far has been attempted. Returns `false` after `limit`.
     pub(crate) async fn wait_until_served(&self, limit: Duration) -> bool {
         timeout(limit, self.0.subscribe().wait_for(|count| *count == 0))

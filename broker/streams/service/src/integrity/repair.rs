@@ -168,8 +168,6 @@ impl Repair<'_> {
             }
         };
         if timeout(GROUP_TIMEOUT, purge).await.is_err() {
-            // A leader does not purge what it is trying to replicate.
-            group.yield_leadership().await;
             return Ok(unrepaired);
         }
         let mut unrepaired = Unrepaired::default();
@@ -283,14 +281,18 @@ impl Repair<'_> {
     ) -> Result<(), Error> {
         let log = Arc::clone(self.log);
         let write = move || {
-            let (group, copied) = (damage.group, entries.len());
+            let group = damage.group;
+            let outcome = if entries.is_empty() {
+                "dropped damaged log entries that hold no message"
+            } else {
+                "repaired damaged log entries"
+            };
             log.integrity().replace(&damage, indexes.clone(), entries)?;
             tracing::info!(
                 group = group.0,
                 from = indexes.start,
                 to = indexes.end - 1,
-                copied,
-                "repaired damaged log entries"
+                "{outcome}"
             );
             // The other replica may not have completed an erasure that this one has.
             if may_hold_erased {

@@ -5,7 +5,7 @@ use std::collections::btree_map::Entry;
 use std::ops::Range;
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded, select};
 use mainstem_raft::Group;
@@ -18,6 +18,10 @@ const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Interval between the ticks of an idle cleaner, which notice a disk that another process has filled.
 const IDLE_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Interval between flushes of a state that has changed. A crash replays all later entries, and damage in one of those stops a
+/// node that has no other copy.
+const FLUSH_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Ends the sleep of an idle cleaner.
 #[derive(Clone)]
@@ -75,9 +79,21 @@ impl Cleaner {
                 let mut interval = parts.base_interval;
                 let mut applied = 0;
                 let mut cleaned_at = Vec::new();
+                let mut unflushed_since = None;
                 while let Err(RecvTimeoutError::Timeout) = stopped.recv_timeout(interval) {
                     let needs_tick = (parts.on_tick)();
                     let positions = parts.log_positions();
+                    if positions != cleaned_at {
+                        unflushed_since.get_or_insert_with(Instant::now);
+                    }
+                    if unflushed_since
+                        .take_if(|since| since.elapsed() >= FLUSH_INTERVAL)
+                        .is_some()
+                        && parts.log.is_full().is_none()
+                        && let Err(error) = parts.checkpoint(&runtime, &failed)
+                    {
+                        tracing::warn!(%error, "cannot flush the state");
+                    }
                     if positions != cleaned_at || parts.log.integrity().has_cleaning_left() {
                         cleaned_at = positions;
                         parts.clean(&runtime, &mut failed);
