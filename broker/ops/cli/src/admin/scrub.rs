@@ -14,7 +14,7 @@ use crate::{Server, confirm, escape, print};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
-/// How long the command waits for repairs, and for nodes that stopped answering, after the last scrub has ended.
+/// How long a command waits for repairs, and for nodes that stopped answering, after a scrub or an accepted loss.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Deserialize)]
@@ -145,7 +145,30 @@ impl Server {
         let params = json!({ "account": lost.account, "stream": stream });
         let show =
             |loss: &AcceptedLoss| note(&format!("deleted sequences {target}: {}", joined(&loss.deleted)));
-        api.show("LOSS.ACCEPT", &params, show).await.map(drop)
+        api.show("LOSS.ACCEPT", &params, show).await?;
+        if !matches!(
+            tokio::time::timeout(SETTLE_TIMEOUT, await_cleared(&api, lost)).await,
+            Ok(Ok(()))
+        ) {
+            warn("the stream may have more unreadable messages: see `mainstem cluster scrub --status`");
+        }
+        Ok(())
+    }
+}
+
+/// Polls until no node lists the stream. A replica updates its list at its next attempt to repair.
+async fn await_cleared(api: &Api<'_>, lost: &Unreadable) -> Result<()> {
+    loop {
+        let report: Report = api
+            .request("SCRUB.INFO", &json!({ "stream": lost.stream }))
+            .await?;
+        if report
+            .unreadable()
+            .all(|messages| messages.account != lost.account)
+        {
+            return Ok(());
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
