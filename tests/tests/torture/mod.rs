@@ -23,6 +23,7 @@ mod nodes;
 mod queues;
 mod receipts;
 mod report;
+mod rot;
 mod run;
 mod run_state;
 mod self_test;
@@ -37,7 +38,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use nemesis::{FAULTS, Fault};
+use nemesis::{FAILING_DISKS, FAULTS, Fault};
 use nodes::ClusterOptions;
 use run::RunPlan;
 
@@ -48,7 +49,14 @@ fn env_or<T: FromStr<Err: std::error::Error + Send + Sync + 'static>>(name: &str
     }
 }
 
+/// The faults that `TORTURE_FAULTS` names, except those of failing disks.
 fn selected_faults() -> Vec<Fault> {
+    let mut faults = named_faults();
+    faults.retain(|fault| !FAILING_DISKS.contains(fault));
+    faults
+}
+
+fn named_faults() -> Vec<Fault> {
     let picked = std::env::var("TORTURE_FAULTS").unwrap_or_default();
     let is_picked = |name: &str| picked.is_empty() || picked.split(',').any(|part| name.contains(part));
     FAULTS
@@ -58,11 +66,28 @@ fn selected_faults() -> Vec<Fault> {
         .collect()
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Disks {
+    Normal,
+    Small,
+    Failing,
+}
+
+impl Disks {
+    fn needed_by(fault: Fault) -> Disks {
+        match fault {
+            _ if fault.needs_small_disks() => Disks::Small,
+            _ if FAILING_DISKS.contains(&fault) => Disks::Failing,
+            _ => Disks::Normal,
+        }
+    }
+}
+
 /// Runs one torture test and fails on any violation. Runs are serialized, and take about five minutes in total.
-async fn run_and_check(nodes: usize, minutes: f64, small_disks: bool, required: &[Fault]) -> Result<()> {
-    let mut faults = selected_faults();
+async fn run_and_check(nodes: usize, minutes: f64, disks: Disks, required: &[Fault]) -> Result<()> {
+    let mut faults = named_faults();
     ensure!(!faults.is_empty(), "TORTURE_FAULTS names none");
-    faults.retain(|fault| fault.needs_small_disks() == small_disks);
+    faults.retain(|fault| Disks::needed_by(*fault) == disks);
     if faults.is_empty() {
         return Ok(());
     }
@@ -71,7 +96,7 @@ async fn run_and_check(nodes: usize, minutes: f64, small_disks: bool, required: 
         duration: Duration::from_secs_f64(minutes * 60.0),
         options: ClusterOptions {
             count: nodes,
-            with_power: !small_disks,
+            with_power: disks != Disks::Small,
         },
         fake_fsync: false,
         faults,
@@ -80,7 +105,11 @@ async fn run_and_check(nodes: usize, minutes: f64, small_disks: bool, required: 
     let report = run::run(&plan).await?;
     println!("{report}");
     if let Some(directory) = std::env::var_os("TORTURE_REPORT") {
-        let suffix = if small_disks { "-small-disks" } else { "" };
+        let suffix = match disks {
+            Disks::Normal => "",
+            Disks::Small => "-small-disks",
+            Disks::Failing => "-failing-disks",
+        };
         let file = report.write(
             directory.as_ref(),
             &format!("{nodes}-nodes-seed-{}{suffix}", plan.seed),
@@ -95,7 +124,7 @@ async fn a_cluster_loses_nothing() -> Result<()> {
     run_and_check(
         env_or("TORTURE_NODES", 3)?,
         env_or("TORTURE_MINUTES", 2.0)?,
-        false,
+        Disks::Normal,
         &[Fault::ClockAhead, Fault::ClockBehind, Fault::RemoveOne],
     )
     .await
@@ -103,7 +132,7 @@ async fn a_cluster_loses_nothing() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn five_nodes_lose_nothing() -> Result<()> {
-    run_and_check(5, 1.5, false, &[]).await
+    run_and_check(5, 1.5, Disks::Normal, &[]).await
 }
 
 /// This run is always short, because the streams of most workloads have no size limits and would fill the small disks.
@@ -112,7 +141,20 @@ async fn five_nodes_lose_nothing() -> Result<()> {
 async fn a_cluster_loses_nothing_on_small_disks() -> Result<()> {
     let minutes = env_or("TORTURE_MINUTES", 0.1_f64)?.min(0.5);
     let required = [Fault::SmallDisks, Fault::FullLeader];
-    run_and_check(env_or("TORTURE_NODES", 3)?, minutes, true, &required).await
+    run_and_check(env_or("TORTURE_NODES", 3)?, minutes, Disks::Small, &required).await
+}
+
+/// By default, each fault is injected once.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_cluster_loses_nothing_on_failing_disks() -> Result<()> {
+    let minutes = env_or("TORTURE_MINUTES", 0.0)?;
+    run_and_check(
+        env_or("TORTURE_NODES", 3)?,
+        minutes,
+        Disks::Failing,
+        &FAILING_DISKS,
+    )
+    .await
 }
 
 /// The plan of a run in which the cluster is connected to another broker.
@@ -140,7 +182,12 @@ async fn bridges_lose_nothing() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_hub_and_its_leaf_lose_nothing() -> Result<()> {
-    leaves::run(&linked_plan()?, leaves::Role::Hub).await
+    let plan = linked_plan()?;
+    // `make torture` also runs this test if only the faults of other runs are selected.
+    if plan.faults.is_empty() {
+        return Ok(());
+    }
+    leaves::run(&plan, leaves::Role::Hub).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]

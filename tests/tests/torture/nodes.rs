@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
 use mainstem_tests::binaries;
 use mainstem_tests::cluster::free_ports;
 use mainstem_tests::faultfs::{Loss, LossStats, PowerFailureSimulator, WallClock};
+use mainstem_tests::http;
 use mainstem_tests::mount::Mount;
 use mainstem_tests::process::Timed as _;
 use mainstem_tests::random::Random;
@@ -19,7 +20,8 @@ use crate::torture::damage::Damage;
 use crate::torture::net::Network;
 
 /// Each node's listeners and their ports.
-const PORTS: [(&str, u16); 7] = [
+const PORTS: [(&str, u16); 8] = [
+    ("admin", 8222),
     ("leaf", 7422),
     ("cluster", 6222),
     ("nats", 4222),
@@ -124,7 +126,7 @@ impl Nodes {
                 launch = launch.args([format!("--{front}-host"), host, format!("--{front}-port"), port]);
             }
             let launch = launch
-                .args(["--admin-port", "off", "--set", "nats.max_payload=8MiB"])
+                .args(["--set", "nats.max_payload=8MiB"])
                 // Some commits of every workload go to blobs.
                 .env("MAINSTEM_STREAMS_BLOB_THRESHOLD", "2KiB")
                 .args(["--drain-timeout", "1s"])
@@ -168,6 +170,28 @@ impl Nodes {
         self.nodes.iter().all(|node| node.power.is_some())
     }
 
+    pub fn power(&self, number: usize) -> Result<&PowerFailureSimulator> {
+        self.nodes[number].power.as_ref().context("no undo log")
+    }
+
+    /// Returns a node's data directory.
+    pub fn store(&self, number: usize) -> PathBuf {
+        self.nodes[number].server.dir().join("store")
+    }
+
+    /// Returns the value of a node's metric that has no labels.
+    pub fn metric(&self, number: usize, name: &str) -> Result<u64> {
+        let metrics = http::Client::new(self.nodes[number].ports["admin"])
+            .get("/metrics")?
+            .text();
+        let value = metrics
+            .lines()
+            .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+        Ok(value
+            .with_context(|| format!("n{number} has no {name}"))?
+            .parse()?)
+    }
+
     pub fn pid(&self, number: usize) -> u32 {
         self.nodes[number].server.pid()
     }
@@ -200,6 +224,17 @@ impl Nodes {
         self.await_ready(&[number])
     }
 
+    /// Kills and starts nodes. What they have not synced can still be lost in a later power failure.
+    pub fn restart_with_page_cache(&mut self, numbers: &[usize]) -> Result<()> {
+        for &number in numbers {
+            self.signal(number, Signal::KILL)?;
+            self.nodes[number].server.await_exit()?;
+            self.power(number)?.keep_journal()?;
+        }
+        self.start_again(numbers)?;
+        self.await_ready(numbers)
+    }
+
     pub fn skew_clock(&self, number: usize, seconds: i64) -> Result<()> {
         self.nodes[number].clock.set_offset(seconds)
     }
@@ -223,7 +258,7 @@ impl Nodes {
     fn erase(&mut self, number: usize) -> Result<()> {
         self.kill(&[number], None, &mut Random::new(0))?;
         // The directory itself may be a mount point.
-        for entry in std::fs::read_dir(self.nodes[number].server.dir().join("store"))? {
+        for entry in std::fs::read_dir(self.store(number))? {
             let path = entry?.path();
             if path.is_dir() {
                 std::fs::remove_dir_all(path)?;
@@ -261,7 +296,7 @@ impl Nodes {
 
     /// Damages a file of a stopped node, and returns a description of the damage.
     pub fn corrupt(&self, number: usize, damage: Damage, random: &mut Random) -> Result<String> {
-        damage.apply(&self.nodes[number].server.dir().join("store"), random)
+        damage.apply(&self.store(number), random)
     }
 
     /// Returns each replicated group's commit index, by group number. Fails if a group has no leader.
@@ -403,6 +438,20 @@ impl Nodes {
     pub fn quarantine_count(&self, number: usize) -> usize {
         let log = self.nodes[number].server.log();
         log.matches("damaged data directory quarantined").count()
+    }
+
+    /// Checks that no node has ever given up its store because of damage.
+    pub fn check_stores_kept(&self) -> Result<()> {
+        for (number, node) in self.nodes.iter().enumerate() {
+            let log = node.server.log();
+            for line in node.earlier_log.lines().chain(log.lines()) {
+                ensure!(
+                    !line.contains("quarantined") && !line.contains("is now read-only"),
+                    "n{number}: {line}"
+                );
+            }
+        }
+        Ok(())
     }
 
     /// Writes all nodes' logs to `dir`.

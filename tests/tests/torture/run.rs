@@ -16,11 +16,12 @@ use crate::torture::bucket::Bucket;
 use crate::torture::consumer::ConsumerWorkload;
 use crate::torture::crossings::CrossProtocolWorkload;
 use crate::torture::final_check::check_streams;
-use crate::torture::nemesis::{BULK_STREAM, Fault, Nemesis, PROBE_STREAM};
+use crate::torture::nemesis::{BULK_STREAM, FAILING_DISKS, Fault, Nemesis, PROBE_STREAM};
 use crate::torture::nodes::{ClusterOptions, Nodes};
 use crate::torture::queues::AmqpWorkload;
 use crate::torture::receipts::StompWorkload;
 use crate::torture::report::Report;
+use crate::torture::rot;
 use crate::torture::run_state::{RunState, Violation, login, with_timeout};
 use crate::torture::sessions::MqttWorkload;
 use crate::torture::timeline::Timeline;
@@ -51,9 +52,14 @@ pub async fn run(plan: &RunPlan) -> Result<Report> {
     let run_lock = RUN_LOCK.lock().await;
     let world = RunState::new();
     let mut random = Random::new(plan.seed);
-    let nodes = Nodes::start(plan.options)?;
+    let has_failing_disks = plan.faults.iter().any(|fault| FAILING_DISKS.contains(fault));
+    let settings = if has_failing_disks { rot::SETTINGS } else { "" };
+    let nodes = Nodes::start_with(plan.options, |_| Ok(settings.to_owned()))?;
     let mut nemesis = Nemesis::new(nodes, &plan.faults, random.split(), &world);
-    let result = run_workloads_with_faults(plan, &world, &mut nemesis, &mut random, run_lock).await;
+    let mut result = run_workloads_with_faults(plan, &world, &mut nemesis, &mut random, run_lock).await;
+    if has_failing_disks {
+        result = nemesis.nodes.check_stores_kept().and(result);
+    }
     let mut logs = None;
     let has_findings = world.findings.count() > 0 && !plan.fake_fsync;
     if result.is_err() || has_findings {
@@ -82,7 +88,7 @@ async fn run_workloads_with_faults(
     let sessions = MqttWorkload::begin(
         addresses("mqtt").into(),
         world,
-        plan.faults.iter().any(|fault| fault.needs_small_disks()),
+        plan.faults.iter().any(|fault| fault.causes_refusals()),
     )
     .await
     .context("no sessions of MQTT")?;

@@ -52,11 +52,13 @@ impl Symptoms {
     fn for_first_node(fault: Fault) -> Symptoms {
         match fault {
             Fault::KillOne | Fault::KillLeader | Fault::PowerOne | Fault::SmallDisks => Symptoms::dead([0]),
-            Fault::FlipBits | Fault::TruncateFile | Fault::DeleteFile | Fault::ClockSkew => {
-                Symptoms::dead([0])
-            }
+            Fault::FlipBits
+            | Fault::TruncateFile
+            | Fault::DeleteFile
+            | Fault::ClockSkew
+            | Fault::FsyncLeader => Symptoms::dead([0]),
             Fault::KillMajority => Symptoms::dead([0, 1]),
-            Fault::KillAll | Fault::PowerAll => Symptoms::dead([0, 1, 2]),
+            Fault::KillAll | Fault::PowerAll | Fault::FsyncAll => Symptoms::dead([0, 1, 2]),
             Fault::PauseOne | Fault::PauseLeader => Symptoms::paused([0]),
             Fault::PauseMajority => Symptoms::paused([0, 1]),
             Fault::IsolateLeader | Fault::IsolateOne => Symptoms::cut([(0, 1), (0, 2), (1, 0), (2, 0)]),
@@ -65,6 +67,7 @@ impl Symptoms {
             Fault::DropFromLeader => Symptoms::cut([(0, 1), (0, 2)]),
             Fault::OneWay => Symptoms::cut([(0, 1)]),
             Fault::SlowLinks | Fault::RollingRestart | Fault::RemoveOne => Symptoms::default(),
+            Fault::RotRunning | Fault::RotStopped => Symptoms::default(),
             Fault::ClockAhead | Fault::ClockBehind | Fault::FullLeader => Symptoms::default(),
         }
     }

@@ -1,5 +1,7 @@
 //! The nemesis: injects faults into the cluster in a seeded random order.
 
+mod failing_disks;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,6 +17,7 @@ use crate::torture::append;
 use crate::torture::damage::Damage;
 use crate::torture::net::node_pairs;
 use crate::torture::nodes::Nodes;
+use crate::torture::rot::Rot;
 use crate::torture::run_state::{RunState, Violation, login, with_timeout};
 use crate::torture::timeline::FaultEvent;
 
@@ -55,11 +58,15 @@ pub enum Fault {
     FlipBits,
     TruncateFile,
     DeleteFile,
+    RotRunning,
+    RotStopped,
+    FsyncLeader,
+    FsyncAll,
     PowerOne,
     PowerAll,
 }
 
-pub const FAULTS: [(Fault, &str); 26] = [
+pub const FAULTS: [(Fault, &str); 30] = [
     (Fault::KillOne, "kill -9 of one"),
     (Fault::KillLeader, "kill -9 of the leader"),
     (Fault::KillMajority, "kill -9 of a majority"),
@@ -84,8 +91,20 @@ pub const FAULTS: [(Fault, &str); 26] = [
     (Fault::FlipBits, "flipped bytes in one"),
     (Fault::TruncateFile, "a cut file in one"),
     (Fault::DeleteFile, "a lost file in one"),
+    (Fault::RotRunning, "bit rot in all, running"),
+    (Fault::RotStopped, "bit rot in all, stopped"),
+    (Fault::FsyncLeader, "failed fsyncs of the leader"),
+    (Fault::FsyncAll, "failed fsyncs of all"),
     (Fault::PowerOne, "power loss of one"),
     (Fault::PowerAll, "power loss of all"),
+];
+
+/// The faults that need [`rot::SETTINGS`](crate::torture::rot::SETTINGS), and a run in which no node loses its data.
+pub const FAILING_DISKS: [Fault; 4] = [
+    Fault::FsyncAll,
+    Fault::RotRunning,
+    Fault::FsyncLeader,
+    Fault::RotStopped,
 ];
 
 impl Fault {
@@ -99,11 +118,19 @@ impl Fault {
         matches!(
             self,
             ClockSkew | KillLeader | PauseLeader | IsolateLeader | DropToLeader | DropFromLeader
-        ) || matches!(self, Fault::ClockAhead | Fault::ClockBehind | Fault::FullLeader)
+        ) || matches!(
+            self,
+            Fault::ClockAhead | Fault::ClockBehind | Fault::FullLeader | Fault::FsyncLeader
+        )
     }
 
     pub fn needs_small_disks(self) -> bool {
         matches!(self, Fault::SmallDisks | Fault::FullLeader)
+    }
+
+    /// Whether the fault can make a node refuse messages for lack of space.
+    pub fn causes_refusals(self) -> bool {
+        self.needs_small_disks() || matches!(self, Fault::FsyncLeader | Fault::FsyncAll)
     }
 
     /// Whether the fault corrupts a node's files.
@@ -112,7 +139,7 @@ impl Fault {
     }
 
     pub fn needs_power(self) -> bool {
-        self >= Fault::PowerOne
+        self >= Fault::FsyncLeader
     }
 
     pub fn name(self) -> &'static str {
@@ -142,6 +169,9 @@ pub struct Nemesis {
     remaining: Vec<Fault>,
     /// The only node whose files may be corrupted or deleted.
     damage_target: usize,
+    rot: Rot,
+    /// How often fsyncs have been made to fail.
+    sync_failures: usize,
     /// The last of the large messages published during the current fault, which every replica must have after recovery.
     last_bulk_message: Option<StoredMessage>,
     random: Random,
@@ -160,6 +190,8 @@ impl Nemesis {
             faults: faults.iter().copied().filter(is_supported).collect(),
             remaining: Vec::new(),
             last_bulk_message: None,
+            rot: Rot::default(),
+            sync_failures: 0,
             damage_target: random.within(0..nodes.len() as u64) as usize,
             nodes,
             fault_stats: BTreeMap::new(),
@@ -280,6 +312,10 @@ impl Nemesis {
             Fault::FlipBits => self.corrupt(pick_victim, Damage::Flip),
             Fault::TruncateFile => self.corrupt(pick_victim, Damage::Truncate),
             Fault::DeleteFile => self.corrupt(pick_victim, Damage::Delete),
+            Fault::RotRunning => self.rot(&[]).await,
+            Fault::RotStopped => self.rot(&all).await,
+            Fault::FsyncLeader => self.fail_syncs(&[pick_victim]).await,
+            Fault::FsyncAll => self.fail_syncs(&all).await,
             Fault::PowerOne => self.lose_power(&[pick_victim]),
             Fault::PowerAll => self.lose_power(&all),
             Fault::SlowLinks => {
