@@ -250,13 +250,15 @@ impl Scrub {
             self.save();
         }
         read_meta(&shared.db, &mut Recovered::default()).inspect_err(|error| shared.on_error(error))?;
-        let mut from = start.next_row;
-        while let Some(next) = self.state()?.verify_page(&from, STEP_BYTES)? {
-            self.control.lock().progress.next_row.clone_from(&next);
-            self.save();
-            self.advance(STEP_BYTES)?;
-            from = next;
-        }
+        self.verify_rows(start.next_row).inspect_err(|error| {
+            // A second instance of the database also fails on files that the first is replacing.
+            if let StorageError::Damaged { file, .. } = error
+                && file.extension().is_some_and(|extension| extension == "sst")
+                && file.exists()
+            {
+                shared.on_error(error);
+            }
+        })?;
         // The counts of a complete pass include everything that it found.
         shared.damage.refresh(shared)?;
         let mut control = self.control.lock();
@@ -266,6 +268,21 @@ impl Scrub {
         tracing::info!(bytes = control.progress.verified_bytes, "scrub completed");
         drop(control);
         self.save();
+        Ok(())
+    }
+
+    fn verify_rows(&self, mut from: Vec<u8>) -> Result<(), StorageError> {
+        let mut state = self.state()?;
+        // The block cache may hold all of a small state, and would hide damage on the disk.
+        if state.table_bytes() <= self.shared.options.state_cache_bytes as u64 {
+            state = Arc::new(state.open_uncached(&self.shared.options)?);
+        }
+        while let Some(next) = state.verify_page(&from, STEP_BYTES)? {
+            self.control.lock().progress.next_row.clone_from(&next);
+            self.save();
+            self.advance(STEP_BYTES)?;
+            from = next;
+        }
         Ok(())
     }
 

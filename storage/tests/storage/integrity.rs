@@ -224,6 +224,8 @@ fn a_scheduled_scrub_finds_damaged_rows() {
             ..options()
         },
     );
+    // The damaged block is also in the cache.
+    storage.state.get(&[0; 4]).unwrap().unwrap();
     flip_bit(
         &files(&dir.path().join("state"), |name| name.ends_with(".sst"))[0],
         100,

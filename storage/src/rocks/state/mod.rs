@@ -2,6 +2,7 @@
 
 mod snapshot;
 
+use std::fs::{self, File};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
@@ -24,6 +25,7 @@ use crate::log::StorageError;
 use crate::options::Options;
 use crate::staging::Staging;
 use crate::state::{Batch, Op, Rows, StateStore, delete_existing};
+use crate::watermark::evict_page_cache;
 
 /// After each write of a range deletion, the next read sorts all those in the memtable, with quadratic cost if they overlap.
 const MAX_MEMTABLE_RANGE_DELETIONS: u64 = 1_000;
@@ -92,6 +94,21 @@ impl RocksState {
             rows.next();
         }
         rows.status().map(|()| count).map_err(|error| self.error(&error))
+    }
+
+    /// Evicts the files from the page cache, and opens them again, read-only and with an empty block cache.
+    pub fn open_uncached(&self, options: &Options) -> Result<RocksState, StorageError> {
+        let files = fs::read_dir(&self.dir)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|file| file.path());
+        // Closing RocksDB's lock file would release its lock.
+        let tables = files.filter(|path| path.extension().is_some_and(|extension| extension == "sst"));
+        tables
+            .flat_map(File::open)
+            .for_each(|table| evict_page_cache(&table));
+        RocksState::open(&self.dir, Access::Read, options, None)
     }
 
     /// Verifies about `max_bytes` of rows from the key `from` on. Returns the key to continue at, or `None` at the end.

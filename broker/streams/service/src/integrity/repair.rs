@@ -74,10 +74,10 @@ impl Page {
             if is_good {
                 self.wanted.remove(&index);
                 self.found.insert(index, data);
-            } else {
-                self.may_have_copy |= index < self.first && !is_caught_up;
             }
         }
+        // What the other replica lacks may have been deleted by entries that are not applied here yet.
+        self.may_have_copy |= !is_caught_up && self.indexes.start < self.first;
     }
 }
 
