@@ -48,6 +48,11 @@ pub trait Integrity: Send + Sync {
         false
     }
 
+    /// Returns an entry's known damage, without reading the disk.
+    fn damage_at(&self, _group: GroupId, _index: u64) -> Option<Damage> {
+        None
+    }
+
     /// Verifies the suspected and the known damage again, and returns all that remains. Blocks.
     fn find_damage(&self) -> Result<Vec<Damage>, StorageError> {
         Ok(Vec::new())

@@ -157,6 +157,15 @@ async fn a_damaged_standalone_broker_is_backed_up_and_outlives_the_damage() -> R
     let mut api = Api::open(&server).await?;
     assert_eq!(unreadable(&mut api).await?, [1, 3]);
 
+    // The damaged messages are no obstacle for a filter that does not match them.
+    api.consumer("S", "c", json!({"filter_subject": "*.4"})).await?;
+    ensure!(api.consume("S", "c", 1).await? == [payload(4)]);
+    // A batch returns the messages in front of a damaged one.
+    let batch = api
+        .request("$JS.API.DIRECT.GET.S", &[], br#"{"seq":2,"batch":5}"#)
+        .await?;
+    ensure!(batch.text() == payload(2), "{}", batch.description());
+
     let archive = server.dir().join("archive");
     let backup = format!("backup {} {LOGIN}", archive.display());
     let error = run_failing(&server, &backup)?;
@@ -180,6 +189,18 @@ async fn a_damaged_standalone_broker_is_backed_up_and_outlives_the_damage() -> R
     assert_eq!(api.state("S").await?["num_subjects"], COUNT - 2);
     watch::until_metric(&server, "mainstem_storage_damage_outstanding 0").await?;
     watch::until_metric(&server, "mainstem_storage_unreadable_messages 0").await
+}
+
+#[tokio::test]
+async fn a_filtered_consumer_reads_more_than_the_cache_holds() -> Result<()> {
+    let server = kafka::start(CONFIG)?;
+    let mut api = fill(std::slice::from_ref(&server)).await?;
+    api.consumer("S", "c", json!({"filter_subject": "S.*"})).await?;
+    let pull = api.pull("S", "c", json!({"batch": COUNT})).await?;
+    for sequence in 1..=COUNT {
+        ensure!(api.next(&pull).await?.text() == payload(sequence));
+    }
+    Ok(())
 }
 
 async fn until_erased(node: &Server, texts: &[&str]) -> Result<()> {

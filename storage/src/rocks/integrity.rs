@@ -18,6 +18,10 @@ impl Integrity for RocksLog {
         self.shared().damage.has_met_damage()
     }
 
+    fn damage_at(&self, group: GroupId, index: u64) -> Option<Damage> {
+        self.shared().damage.covering(group, index)
+    }
+
     fn find_damage(&self) -> Result<Vec<Damage>, StorageError> {
         self.shared().damage.refresh(self.shared())
     }

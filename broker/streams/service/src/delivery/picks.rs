@@ -218,13 +218,24 @@ fn pick_new_messages(
     }
     let wanted = limit.saturating_sub(picks.list.len()).min(capacity.max(1));
     let mut positions = Vec::with_capacity(wanted);
-    view.next_matches(
+    let searched = view.next_matches(
         consumer.key.0,
         &consumer.filters,
         cursor.next_seq,
         wanted,
         &mut positions,
-    )?;
+    );
+    // A filter reads each message, and more than a slice of them may never be in the cache at once.
+    let is_cut_short = matches!(searched, Err(StorageError::NotCached))
+        && positions.last().is_some_and(|last| last.seq <= stable_seq)
+        && positions
+            .iter()
+            .map(|position| u64::from(position.size))
+            .sum::<u64>()
+            >= MAX_SLICE_BYTES;
+    if !is_cut_short {
+        searched?;
+    }
     positions.truncate(positions.partition_point(|position| position.seq <= stable_seq));
     let all = positions.len();
     for position in positions {
@@ -234,7 +245,7 @@ fn pick_new_messages(
         cursor.next_seq = position.seq + 1;
         cursor.matched += 1;
     }
-    if all < wanted {
+    if all < wanted && !is_cut_short {
         picks.stop = StopReason::End;
     }
     Ok(cursor)

@@ -89,11 +89,15 @@ impl ConsumerEngine {
         };
         let mut picks = self.cached_lookup(key, collect)?;
         let consumer = self.consumers.get_mut(&key)?;
-        consumer.misses = None;
+
         consumer.apply_replay_pace(&mut picks, now_ns);
         let before = consumer.delivered.consumer;
         let is_new_pin = !picks.list.is_empty() && consumer.offer_pin(&self.parts, now_ns);
         let outcome = dispatch(&self.parts, consumer, &mut picks, (now_ns, read));
+        // The lookup is repeated after a read, and must then get past the same cache misses, or the read would be in vain.
+        if consumer.delivered.consumer > before || (picks.unread.is_empty() && picks.compressed.is_none()) {
+            consumer.misses = None;
+        }
         if picks.deferred_count > 0 {
             consumer.adjust_cached_count(&picks);
         }

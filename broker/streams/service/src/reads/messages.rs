@@ -151,6 +151,8 @@ pub struct Batch {
     first_unread_seq: u64,
     /// A message was skipped that the stream still has, but this replica's log lacks.
     pub(crate) has_gap: bool,
+    /// The error that ended the last read early. The next one returns it.
+    failure: Option<Error>,
     multi_last: bool,
     messages_left: usize,
     bytes_left: usize,
@@ -195,6 +197,7 @@ impl Batch {
             end: last_seq,
             first_unread_seq: last_seq + 1,
             has_gap: false,
+            failure: None,
             multi_last: get.multi_last,
             messages_left: limit_or_unlimited(get.batch),
             bytes_left: limit_or_unlimited(get.max_bytes),
@@ -341,6 +344,7 @@ impl Batch {
     /// Returns the next messages, or none at the end of the batch. Not cancel safe: dropping the future loses messages.
     #[crate::boxed]
     pub async fn read(&mut self) -> Result<Vec<StoredMessage>, Error> {
+        self.failure.clone().map_or(Ok(()), Err)?;
         let mut messages = Vec::new();
         while messages.is_empty() && self.messages_left > 0 && self.bytes_left > 0 {
             let next_positions = self.next_positions().await?;
@@ -349,7 +353,13 @@ impl Batch {
             }
             let mut rest = &next_positions[..];
             while !rest.is_empty() && self.bytes_left > 0 {
-                let loaded = self.replica.load(rest).await?;
+                let loaded = match self.replica.load(rest).await {
+                    Err(error @ Error::StoreBroken(_)) if !messages.is_empty() => {
+                        self.failure = Some(error);
+                        break;
+                    }
+                    loaded => loaded?,
+                };
                 let (now, later) = rest.split_at(loaded.len());
                 for (position, message) in now.iter().zip(loaded) {
                     if self.bytes_left == 0 {

@@ -96,7 +96,13 @@ impl Context {
         let group = GroupId(self.rows.group());
         let read_mode = &self.rows.read_mode;
         let stored = if read_mode.is_cache_only() {
-            let cached = self.log.get_cached(group, index);
+            // Fetching a damaged entry would fail the query, which may need only a subject.
+            let cached = self.log.get_cached(group, index).map_err(|error| {
+                self.log
+                    .integrity()
+                    .damage_at(group, index)
+                    .map_or(error, |damage| damage.error)
+            });
             cached.inspect_err(|error| read_mode.record(error, || CacheMiss::Entry(index)))?
         } else {
             self.log.get(group, index)?
