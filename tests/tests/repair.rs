@@ -105,7 +105,10 @@ async fn unreadable(api: &mut Api) -> Result<Vec<u64>> {
         let response = api.call("STREAM.MSG.GET.S", &json!({"seq": sequence})).await?;
         match response["message"]["data"].as_str() {
             Some(data) => ensure!(BASE64.decode(data.as_bytes())? == payload(sequence).as_bytes()),
-            None => missing.push(sequence),
+            None => {
+                println!("{sequence}: {response}");
+                missing.push(sequence);
+            }
         }
     }
     Ok(missing)
@@ -123,7 +126,10 @@ async fn replicas_repair_each_other_while_running_and_at_startup() -> Result<()>
                 .try_for_each(|(at, node)| damage(node, first + at).and(damage(node, first + (at + 1) % 3)))
         };
         rot(&nodes, 1)?;
-        assert_eq!(unreadable(&mut api).await?, [0; 0]);
+        let missing = unreadable(&mut api).await?;
+        ensure!(missing.is_empty(), "{missing:?}");
+        // The gets have met only the damage of the leader.
+        run_ok(&nodes[0], &format!("cluster scrub {LOGIN}"))?;
         for node in &mut nodes {
             node.signal(Signal::KILL)?;
             node.await_exit()?;

@@ -177,26 +177,32 @@ impl RunVerifier<'_> {
                 return self.resume_index(frame, index);
             }
         }
-        // An unreadable block invalidates the iterator, so find the next readable frame by exponential and binary search.
-        let mut bad = index;
-        let mut step = 1;
-        while self.seek(index.saturating_add(step)).is_err() {
-            bad = index.saturating_add(step);
-            if bad > self.run.last {
-                return self.run.last + 1;
-            }
-            step *= 2;
-        }
-        let mut good = index.saturating_add(step);
-        while good - bad > 1 {
-            let middle = bad + (good - bad) / 2;
-            match self.seek(middle) {
-                Ok(_) => good = middle,
-                Err(_) => bad = middle,
+        // An unreadable block invalidates the iterator. Blocks are skipped one by one, because a good one may lie between two bad ones.
+        let mut next = index + 1;
+        while next <= self.run.last {
+            match self.seek(next) {
+                Ok(frame) => return self.resume_index(frame, index),
+                Err(error) => next = self.skip_block(next, &error.to_string()),
             }
         }
-        let found = self.seek(good).unwrap_or(None);
-        self.resume_index(found, index)
+        self.run.last + 1
+    }
+
+    /// Returns the first index after `bad` whose seek does not fail with `error`, which names a block. It uses exponential and then
+    /// binary search.
+    fn skip_block(&mut self, mut bad: u64, error: &str) -> u64 {
+        let mut end = self.run.last + 1;
+        let mut step = 1_u64;
+        while end - bad > 1 {
+            let middle = bad + step.min((end - bad) / 2);
+            step = step.saturating_mul(2);
+            if self.seek(middle).is_err_and(|other| other.to_string() == error) {
+                bad = middle;
+            } else {
+                end = middle;
+            }
+        }
+        end
     }
 
     fn seek(&mut self, index: u64) -> Result<Option<Frame>, StorageError> {

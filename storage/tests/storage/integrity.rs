@@ -113,6 +113,30 @@ fn damaged_entries_are_replaced_piece_by_piece() {
 }
 
 #[test]
+fn a_good_block_between_damaged_ones_stays_readable() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = Options {
+        segment_bytes: 1 << 20,
+        ..options()
+    };
+    append(&*open_with(dir.path(), options.clone()).log, A, 20, 20_000);
+    let storage = open_with(dir.path(), options);
+    let damaged = [1, 2, 3, 5, 7, 8, 9, 10, 11, 13];
+    damaged
+        .into_iter()
+        .for_each(|index| damage_entry(dir.path(), index));
+    assert_eq!(
+        Vec::from_iter((0..20).filter(|index| storage.log.get(A, *index).is_err())),
+        damaged
+    );
+    let found = storage.log.integrity().find_damage().unwrap();
+    assert_eq!(
+        Vec::from_iter(found.into_iter().flat_map(|damage| damage.indexes)),
+        damaged
+    );
+}
+
+#[test]
 fn a_replacement_in_the_active_segment_survives_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let storage = open_with(
