@@ -311,7 +311,10 @@ async fn an_outage_shows_in_the_status_and_on_the_command_line() -> Result<()> {
     }
     for log in [hub.server.log(), leaf.log()] {
         assert!(
-            log.matches("format version 6 is now in use").count() <= 1,
+            (6..=7).all(|version| log
+                .matches(&format!("format version {version} is now in use"))
+                .count()
+                <= 1),
             "{log}"
         );
     }
