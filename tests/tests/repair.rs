@@ -14,9 +14,10 @@ use serde_json::{Value, json};
 
 use crate::management::commands::{run_failing, run_json, run_ok};
 
-/// Each message is a frame in a blob, and the later ones push the first out of memory.
+/// Each message gets a table block of its own, and the later ones push the first out of memory. With blobs, a message that went to
+/// the WAL would share its block with the pointers of others.
 const CONFIG: &str = "
-streams: {tail: 1MiB, log_cache: 64KiB, blob_threshold: 64KiB}
+streams: {tail: 1MiB, log_cache: 64KiB, blob_threshold: 1GiB}
 auth: {no_auth_user: app, users: [{name: app, password: app}, {name: sys, password: sys, account: $SYS}]}
 ";
 const LOGIN: &str = "--user sys --password sys --timeout 30s";
@@ -68,7 +69,7 @@ fn logs(nodes: &[Server]) -> String {
     nodes.iter().map(Server::log).collect()
 }
 
-/// Fills the stream `S`, with a subject for each message. A scrub then moves out of the WAL whatever went there.
+/// Fills the stream `S`, with a subject for each message. A scrub then moves them from the WAL to a table.
 async fn fill(nodes: &[Server]) -> Result<Api> {
     let mut api = Api::open(&nodes[0]).await?;
     let config = bulk::config(nodes.len(), COUNT as i64);
@@ -84,6 +85,15 @@ async fn fill(nodes: &[Server]) -> Result<Api> {
         await_message(node, COUNT).await?;
     }
     run_ok(&nodes[0], &format!("cluster scrub {LOGIN}"))?;
+    let is_flushed = |node: &Server| {
+        find(node.dir(), &marker(COUNT))
+            .iter()
+            .any(|(file, _)| file.extension().is_some_and(|extension| extension == "sst"))
+    };
+    until("the messages are in a table", async || {
+        Ok(nodes.iter().all(is_flushed).then_some(()))
+    })
+    .await?;
     Ok(api)
 }
 

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::protocols::retry;
@@ -52,6 +52,21 @@ fn payload(sequence: u64) -> Vec<u8> {
 
 /// Fills the stream `S`, so that every node has its first messages only in blob files.
 async fn fill(nodes: &[Server]) -> Result<jetstream::Api> {
+    let counts =
+        || -> Result<Vec<usize>> { nodes.iter().map(|node| Ok(copies(node.dir())?.len())).collect() };
+    // A commit goes to the WAL instead if it includes a vote, as it may while a new cluster creates its groups.
+    for _ in 0..10 {
+        let before = counts()?;
+        let mut api = create_and_publish(nodes).await?;
+        if counts()?.iter().zip(before).all(|(now, before)| *now > before) {
+            return Ok(api);
+        }
+        api.call_ok("STREAM.DELETE.S", &Value::Null).await?;
+    }
+    anyhow::bail!("the first message never goes to a blob on all nodes")
+}
+
+async fn create_and_publish(nodes: &[Server]) -> Result<jetstream::Api> {
     let mut api = jetstream::Api::open(&nodes[0]).await?;
     let create = format!("stream create S --subjects S.> --replicas {}", nodes.len());
     retry(WAIT_TIMEOUT, || run_ok(&nodes[0], &create))?;
@@ -70,25 +85,33 @@ async fn fill(nodes: &[Server]) -> Result<jetstream::Api> {
     Ok(api)
 }
 
-/// Flips a bit of the first message in each blob file below `path`, and returns how many had it.
-fn damage(path: &Path) -> Result<usize> {
+/// The places of the first message's payload in the blob files below `path`.
+fn copies(path: &Path) -> Result<Vec<(PathBuf, u64)>> {
+    let mut found = Vec::new();
     if path.is_dir() {
-        return fs::read_dir(path)?.map(|entry| damage(&entry?.path())).sum();
+        for entry in fs::read_dir(path)? {
+            found.extend(copies(&entry?.path())?);
+        }
+    } else if path.extension().is_some_and(|extension| extension == "blob") {
+        let needle = &payload(1)[..16];
+        let bytes = fs::read(path)?;
+        let matches = (0..)
+            .zip(bytes.windows(needle.len()))
+            .filter(|(_, window)| *window == needle);
+        found.extend(matches.map(|(offset, _)| (path.into(), offset)));
     }
-    if path.extension().is_none_or(|extension| extension != "blob") {
-        return Ok(0);
-    }
-    let needle = &payload(1)[1000..1016];
-    let Some(offset) = fs::read(path)?
-        .windows(needle.len())
-        .position(|window| window == needle)
-    else {
-        return Ok(0);
-    };
-    let file = File::options().write(true).open(path)?;
-    file.write_all_at(&[needle[0] ^ 1], offset as u64)?;
-    file.sync_data()?;
-    Ok(1)
+    Ok(found)
+}
+
+/// Flips a bit of the first message, in its newest copy below `path`.
+fn damage(path: &Path) -> Result<()> {
+    let (blob, offset) = copies(path)?
+        .into_iter()
+        .max()
+        .context("no blob has the message")?;
+    let file = File::options().write(true).open(blob)?;
+    file.write_all_at(&[payload(1)[0] ^ 1], offset)?;
+    Ok(file.sync_data()?)
 }
 
 fn start_cluster() -> Result<Vec<Server>> {
@@ -116,7 +139,7 @@ fn alarms(server: &Server, user: &str) -> Result<Vec<String>> {
 async fn scrub_repairs_a_flipped_bit_and_reports_a_missing_node() -> Result<()> {
     let nodes = start_cluster()?;
     fill(&nodes).await?;
-    ensure!(damage(nodes[1].dir())? == 1);
+    damage(nodes[1].dir())?;
     let node = |count| json!({"integrity": {"damage_found": count, "damage_repaired": count, "damage_outstanding": 0}});
     // The second scrub finds nothing new.
     for _ in 0..2 {
@@ -145,7 +168,7 @@ async fn scrub_repairs_a_flipped_bit_and_reports_a_missing_node() -> Result<()> 
 async fn lose_a_message(nodes: &[Server]) -> Result<()> {
     let mut api = fill(nodes).await?;
     for node in nodes {
-        ensure!(damage(node.dir())? == 1);
+        damage(node.dir())?;
     }
     let server = nodes.last().context("no nodes")?;
     let output = run(server, &command("sys", "scrub --json"))?;
