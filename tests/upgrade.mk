@@ -12,7 +12,7 @@ NOT_FROM = $(if $(call has,ba538af),,--skip upgrade::queues:: --skip upgrade::le
     $(if $(call has_format,[123]),,--skip upgrade::batches::) \
     $(if $(call has_format,1),,--skip upgrade::level::) \
     $(if $(call has_format,[23]),,--skip upgrade::routing::) \
-    $(if $(and $(call has,fc8c57df),$(call has_format,5)),,--skip upgrade::format_6:: --skip upgrade::identity::)
+    $(if $(and $(call has,fc8c57df),$(call has_format,5)),,--skip upgrade::format_6:: --skip upgrade::identity:: --skip upgrade::schemas::)
 
 # The old binary is built first, so that the target directory ends up with the current one.
 .PHONY: upgrade

@@ -69,7 +69,7 @@ fn formats_are_checked_only_for_schemas_registered_after_the_upgrade() -> Result
         ensure!(
             nodes
                 .iter()
-                .any(|node| node.log().contains("format version 6 is now in use"))
+                .any(|node| node.log().contains("format version 7 is now in use"))
         );
         Ok(())
     })?;
