@@ -22,8 +22,8 @@ test-programs: configure ## compile the tests, and run none
 	cargo test --no-run $(QUICK_FLAGS) $(SELECTED)
 
 .PHONY: test-heavy
-test-heavy: build clients nextest ## run the tests that `make test` leaves out, on the optimized build
-	$(RUN_TESTS) $(WORKSPACE) --tests -E 'not default()'
+test-heavy: build clients nextest ## run the tests that `make test` leaves out, on the optimized build; failing disks are left to `make torture` and `make test-all`
+	$(RUN_TESTS) $(WORKSPACE) --tests -E 'not default() and not test(=torture::a_cluster_loses_nothing_on_failing_disks)'
 
 .PHONY: tests/torture tests/black-box tests/crates
 tests/torture: build clients nextest
