@@ -21,16 +21,16 @@ upgrade: ## upgrade three nodes of commit FROM (HEAD~1) under load, one after th
 	@$(MAKE) --no-print-directory build clients-kcat nextest
 	MAINSTEM_PREVIOUS=$(PREVIOUS_BIN) $(RUN_TESTS) $(call module,upgrade) --run-ignored only --no-capture -- $(NOT_FROM)
 
-# All commits are built in one worktree, so that their common dependencies are compiled once. It has no .cargo/local.toml.
+# Older commits are built unoptimized, and in a profile of their own: cargo would mistake their packages for the current ones.
+PREVIOUS_PROFILE := inherits='"dev"' debug=false incremental=false debug-assertions=false overflow-checks=false \
+    'package."*".codegen-units=1' $(foreach name,blowfish crc32c sha2,package.$(name).opt-level=2)
+
 $(PREVIOUS)/%/mainstem:
 	@.ci/need cargo cc c++ libclang
+	rm -rf $(PREVIOUS)/source && mkdir -p $(PREVIOUS)/source $(@D)
+	git archive $* | tar --extract --touch --directory $(PREVIOUS)/source
+	cd $(PREVIOUS)/source && EXTRA_CFLAGS=-g0 $(WITH_ROCKSDB) cargo rustc --locked --package mainstem --bin mainstem \
+	    --profile previous $(addprefix --config profile.previous.,$(PREVIOUS_PROFILE)) -- -C 'link-arg=-Wl,-rpath,$$ORIGIN/lib'
+	@$(WITH_ROCKSDB) --install $(@D)
+	install -m 755 $(CARGO_TARGET_DIR)/previous/mainstem $@
 	rm -rf $(PREVIOUS)/source
-	git worktree prune
-	git worktree add --detach $(PREVIOUS)/source $*
-	cd $(PREVIOUS)/source && $(WITH_ROCKSDB) cargo rustc $(RELEASE_FLAGS) --package mainstem --bin mainstem \
-	    --config 'profile.release.package."*".debug=false' -- -C 'link-arg=-Wl,-rpath,$$ORIGIN/lib'
-	@mkdir -p $(@D) && $(WITH_ROCKSDB) --install $(@D)
-	@install -m 755 $(CARGO_TARGET_DIR)/release/mainstem $@
-	@# Cargo takes packages of two directories for one: what was built there must not count as built here.
-	@git ls-files -z '*.rs' '*Cargo.toml' | xargs -0 touch
-	git worktree remove --force $(PREVIOUS)/source
