@@ -25,8 +25,6 @@ use crate::inbound::Member;
 use crate::network::Network;
 use crate::types::{NodeId, Raft};
 
-/// The format version that introduced these messages.
-const NOTICE_FORMAT_VERSION: u32 = 3;
 /// A node repeats its notices every second.
 pub const NOTICE_TTL: Duration = Duration::from_millis(2500);
 /// The metadata group is small, and deleting any stream needs it: it is always replicated.
@@ -104,23 +102,13 @@ impl Member {
 }
 
 impl Network {
-    fn peers_support_notices(&self) -> bool {
-        let is_older = |id| {
-            self.transport.is_connected(id, Service::Beat)
-                && self.transport.format_version(id) < NOTICE_FORMAT_VERSION
-        };
-        !self.transport.peers().iter().any(|peer| is_older(peer.id))
-    }
-
     /// Sends a peer the size of the snapshot that follows.
     pub fn announce_snapshot(&self, peer: NodeId, group: GroupId, bytes: u64) {
-        if self.peers_support_notices() {
-            let mut notice = versioned_buffer(16);
-            notice.put_u32_le(group.0);
-            notice.put_u64_le(bytes);
-            // If this fails, so does the snapshot.
-            let _ = self.transport.send(peer, Service::Snapshot, notice.freeze());
-        }
+        let mut notice = versioned_buffer(16);
+        notice.put_u32_le(group.0);
+        notice.put_u64_le(bytes);
+        // If this fails, so does the snapshot.
+        let _ = self.transport.send(peer, Service::Snapshot, notice.freeze());
     }
 
     pub fn on_snapshot_announced(&self, mut notice: &[u8]) {
@@ -135,9 +123,6 @@ impl Network {
     /// Sends a disk-full notice to all peers if this node's store is full or read-only.
     pub fn announce_if_full(&self, log: &dyn LogStore) {
         if log.is_full().is_none() {
-            return;
-        }
-        if !self.peers_support_notices() {
             return;
         }
         let mut notice = versioned_buffer(16);

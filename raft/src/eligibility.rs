@@ -20,8 +20,6 @@ use crate::groups::Groups;
 use crate::network::Network;
 use crate::types::NodeId;
 
-/// The format version that introduced the maintenance notice.
-const NOTICE_FORMAT_VERSION: u32 = 6;
 /// Size of the maintenance notice, which tells it from the disk-full notice.
 const NOTICE_BYTES: usize = 2;
 /// Time for which a node that should not lead sits out an election. The others get about three attempts.
@@ -102,10 +100,8 @@ impl Network {
         notice.put_u8(u8::from(own.is_in_maintenance));
         let notice = notice.freeze();
         for peer in self.transport.peers() {
-            if self.transport.format_version(peer.id) >= NOTICE_FORMAT_VERSION {
-                // A missed notice is repeated, or the previous one expires.
-                let _ = self.transport.send(peer.id, Service::Beat, notice.clone());
-            }
+            // A missed notice is repeated, or the previous one expires.
+            let _ = self.transport.send(peer.id, Service::Beat, notice.clone());
         }
     }
 

@@ -117,8 +117,7 @@ impl Peer {
         append: &AppendRequest,
         timeout: Duration,
     ) -> impl Future<Output = Result<AppendResponse, RPCError<Types>>> + Send + use<> {
-        let format_version = network.transport.format_version(self.target);
-        let pieces = wire::encode_append(self.group.group, append, format_version);
+        let pieces = wire::encode_append(self.group.group, append);
         let call = network
             .transport
             .call(self.target, Service::Append, pieces, timeout);

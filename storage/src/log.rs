@@ -289,9 +289,6 @@ pub trait LogStore: Send + Sync + 'static {
     /// Whether segments that close from now on are compressed. Both kinds are always readable. It does not block.
     fn set_compression(&self, _is_enabled: bool) {}
 
-    /// Lets large commits go to blob files from now on. Builds before format 6 cannot open a store that has had one.
-    fn allow_blobs(&self) {}
-
     fn integrity(&self) -> &dyn Integrity {
         &()
     }

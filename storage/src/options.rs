@@ -18,7 +18,7 @@ pub struct Options {
     pub frame_bytes: usize,
     /// Approximate maximum size of one synced write.
     pub batch_bytes: usize,
-    /// Size from which a write goes to a blob instead of the WAL, once blobs are [allowed](crate::LogStore::allow_blobs).
+    /// Size from which a write goes to a blob instead of the WAL.
     pub blob_bytes: usize,
     /// Memory for recent entries, over all groups. Unwritten entries are kept in addition.
     pub tail_bytes: usize,

@@ -132,16 +132,6 @@ impl Cluster {
         links.values().map(|link| link.snapshot()).collect()
     }
 
-    /// Whether no peer is known to be of a release without leaf links.
-    pub fn supports_leaf_links(&self) -> bool {
-        !self
-            .shared
-            .links
-            .load()
-            .values()
-            .any(|link| link.lacks_leaf_links())
-    }
-
     /// Whether the link is open in both directions, so that interest is exchanged and messages flow.
     pub fn is_linked(&self, id: NodeId) -> bool {
         let links = self.shared.links.load();

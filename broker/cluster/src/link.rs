@@ -50,8 +50,6 @@ struct PeerInfo {
     address: String,
     name: String,
     urls: ClientUrls,
-    /// The peer was of a release without leaf links when the link last opened.
-    lacks_leaf_links: bool,
     /// The times at which the link opened and the peer last responded.
     opened_at: Option<SystemTime>,
     last_response_at: Option<SystemTime>,
@@ -83,10 +81,6 @@ impl Link {
 
     pub(crate) fn urls(&self) -> ClientUrls {
         self.info().urls.clone()
-    }
-
-    pub(crate) fn lacks_leaf_links(&self) -> bool {
-        self.info().lacks_leaf_links
     }
 
     pub(crate) fn set_connected(&self, is_connected: bool) {
@@ -264,7 +258,6 @@ impl Link {
         peer.open();
         self.is_open.store(true, Ordering::Release);
         self.info().opened_at = Some(SystemTime::now());
-        self.info().lacks_leaf_links = outgoing.newest_record() < crate::codec::LEAF_URLS;
         let mut urls = shared.urls.subscribe();
         let end = match self.send_initial_state(outgoing, peer, &mut urls).await {
             Ok(()) => self.send_loop(outgoing, peer, urls).await,
@@ -281,7 +274,7 @@ impl Link {
         urls: &mut OwnUrls,
     ) -> Result<(), LinkEnd> {
         let mut packer = Packer::default();
-        packer.urls(&urls.borrow_and_update(), outgoing.newest_record());
+        packer.urls(&urls.borrow_and_update());
         peer.visit_local_interest(&mut |interest| packer.interest(interest));
         packer.interest_complete();
         outgoing.send_all(&mut packer).await?;
@@ -305,7 +298,7 @@ impl Link {
                 () = self.interest_requested.notified() => outgoing.send_fence(),
                 answered = outgoing.wait_for_ack(), if outgoing.has_pending_fence() => answered?,
                 _ = urls.changed() => {
-                    packer.urls(&urls.borrow_and_update(), outgoing.newest_record());
+                    packer.urls(&urls.borrow_and_update());
                     outgoing.send_all(&mut packer).await?;
                 }
                 _ = keepalive.tick() => {

@@ -11,7 +11,7 @@ use mainstem_transport::{CallError, SendError, Service};
 use tokio::time::Instant;
 
 use crate::cluster::Shared;
-use crate::codec::{Malformed, Packer, Request, Status, newest_record};
+use crate::codec::{Malformed, Packer, Request, Status};
 use crate::link::Link;
 
 /// The reason that a link ended.
@@ -58,7 +58,6 @@ pub(crate) struct Outgoing<'a> {
     /// Bytes sent that no fence response has acknowledged.
     unacked_bytes: usize,
     fences: VecDeque<Fence>,
-    newest_record: u8,
 }
 
 impl<'a> Outgoing<'a> {
@@ -81,13 +80,7 @@ impl<'a> Outgoing<'a> {
             unfenced_bytes: 0,
             unacked_bytes: 0,
             fences: VecDeque::new(),
-            newest_record: newest_record(&response),
         })
-    }
-
-    /// The newest kind of record that the peer knows.
-    pub(crate) fn newest_record(&self) -> u8 {
-        self.newest_record
     }
 
     /// Whether the window allows more data to be sent.

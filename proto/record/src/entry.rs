@@ -146,7 +146,7 @@ impl<'a> EntryReader<'a> {
         self.count
     }
 
-    /// Whether the entry's commands may leave part of a large removal to later entries. Requires format version 6.
+    /// Whether the entry's commands may leave part of a large removal to later entries.
     pub fn is_stepped(&self) -> bool {
         self.bytes[1] & STEPPED != 0
     }

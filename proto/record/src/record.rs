@@ -135,8 +135,7 @@ impl<'a> Record<'a> {
 }
 
 impl Native<'_> {
-    /// A value for [`properties`](Self::properties) that exempts the headers from the 64 KiB limit of streams. Requires format
-    /// 4.
+    /// A value for [`properties`](Self::properties) that exempts the headers from the 64 KiB limit of streams.
     pub const LONG_HEADERS: &'static [u8] = &[1];
 
     fn encode(&self, out: &mut Vec<u8>) {

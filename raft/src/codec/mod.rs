@@ -33,7 +33,7 @@ enum Kind {
     Membership = 2,
 }
 
-/// Takes the place of the kind in an append, for a normal entry whose data is followed by its trailer. Needs format 6.
+/// Takes the place of the kind in an append, for a normal entry whose data is followed by its trailer.
 const STORED_FORM: u8 = 3;
 
 /// Smaller entries are copied when they arrive, because they would keep a much larger buffer in memory.
@@ -156,15 +156,13 @@ pub fn encode_entry(entry: Entry) -> Bytes {
     buffer.freeze()
 }
 
-/// Writes an entry's data length and trailer to `buffer`, and returns the data without copying it. With
-/// `allows_stored_form`, a large entry is returned as the log stores it, so that the receiver need not copy it either.
-pub fn put_entry_head(buffer: &mut BytesMut, entry: &Entry, allows_stored_form: bool) -> Bytes {
+/// Writes an entry's data length and trailer to `buffer`, and returns the data without copying it. A large entry is
+/// returned as the log stores it, so that the receiver need not copy it either.
+pub fn put_entry_head(buffer: &mut BytesMut, entry: &Entry) -> Bytes {
     let (kind, data) = match &entry.payload {
         EntryPayload::Blank => (Kind::Blank as u8, Bytes::new()),
         EntryPayload::Normal(data) => match stored_form(entry) {
-            Some(stored) if allows_stored_form && stored.len() >= MIN_STORED_FORM_BYTES => {
-                (STORED_FORM, stored.clone())
-            }
+            Some(stored) if stored.len() >= MIN_STORED_FORM_BYTES => (STORED_FORM, stored.clone()),
             _ => (Kind::Normal as u8, data.bytes.clone()),
         },
         EntryPayload::Membership(membership) => {

@@ -36,7 +36,7 @@ pub enum SnapshotMessage {
         vote: Vote,
         applied: Applied,
         /// If set, all live entries are sent and the response is just the session number. Otherwise the response is a
-        /// [`BeginResponse`], which older nodes do not support.
+        /// [`BeginResponse`].
         is_full: bool,
     },
     /// One chunk. Chunks are numbered consecutively from 1.

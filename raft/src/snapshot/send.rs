@@ -188,8 +188,6 @@ async fn begin(
             to,
             "replica log has diverged: sending a full snapshot"
         ),
-        // The receiver is too old to support incremental snapshots.
-        Err(SendError::Refused(Refusal::Malformed)) => {}
         Err(error) => return Err(error),
     }
     let session = call(transport, to, &message(true), CHUNK_TIMEOUT).await?;

@@ -141,8 +141,8 @@ const REPLICA_STATUS: u8 = 6;
 const LEADER_REPORTS: u8 = 7;
 const QUIESCE: u8 = 8;
 
-/// Encodes an append as a header followed by each entry's data, for a node that supports `format_version`.
-pub fn encode_append(group: GroupId, append: &AppendRequest, format_version: u32) -> Vec<Bytes> {
+/// Encodes an append as a header followed by each entry's data.
+pub fn encode_append(group: GroupId, append: &AppendRequest) -> Vec<Bytes> {
     let mut head = versioned_buffer(128 + append.entries.len() * 24);
     head.put_u32_le(group.0);
     put_vote(&mut head, &append.vote);
@@ -151,7 +151,7 @@ pub fn encode_append(group: GroupId, append: &AppendRequest, format_version: u32
     put_count(&mut head, append.entries.len());
     let mut parts = vec![Bytes::new()];
     for entry in &append.entries {
-        parts.push(put_entry_head(&mut head, entry, format_version >= 6));
+        parts.push(put_entry_head(&mut head, entry));
     }
     parts[0] = head.freeze();
     parts

@@ -112,7 +112,7 @@ fn append_response() -> impl Strategy<Value = PeerResult<AppendResponse>> {
 proptest! {
     #[test]
     fn entries_round_trip(group: u32, append in append()) {
-        let message = Bytes::from(encode_append(GroupId(group), &append, 6).concat());
+        let message = Bytes::from(encode_append(GroupId(group), &append).concat());
         let (to, received) = decode_append(&message).unwrap();
         prop_assert_eq!(to.0, group);
         prop_assert_eq!(received.vote, append.vote);
@@ -169,7 +169,7 @@ fn data_is_not_copied_on_either_side() {
         leader_commit: None,
         entries: vec![Entry::new(id, EntryPayload::Normal(data.into()))],
     };
-    let parts = encode_append(GroupId(1), &append, 6);
+    let parts = encode_append(GroupId(1), &append);
     assert_eq!(parts[1].as_ptr(), at);
     let message = Bytes::from(parts.concat());
     let (_, received) = decode_append(&message).unwrap();
@@ -180,7 +180,7 @@ fn data_is_not_copied_on_either_side() {
 }
 
 #[test]
-fn large_entry_keeps_its_buffer_from_the_proposal_to_the_log_of_a_follower_with_format_6() {
+fn large_entry_keeps_its_buffer_from_the_proposal_to_the_log_of_a_follower() {
     let leader_id = LeaderId { term: 4, node_id: 2 };
     let mut buffer = Vec::with_capacity(20_000 + crate::TRAILER_BYTES);
     buffer.resize(20_000, 7);
@@ -202,12 +202,11 @@ fn large_entry_keeps_its_buffer_from_the_proposal_to_the_log_of_a_follower_with_
         leader_commit: None,
         entries: vec![decode_entry(0, &stored).unwrap()],
     };
-    for (format_version, is_shared) in [(5, false), (6, true)] {
-        let message = Bytes::from(encode_append(GroupId(1), &append, format_version).concat());
-        let received = encode_entry(decode_append(&message).unwrap().1.entries.remove(0));
-        assert_eq!(received, stored);
-        assert_eq!(message.as_ptr_range().contains(&received.as_ptr()), is_shared);
-    }
+
+    let message = Bytes::from(encode_append(GroupId(1), &append).concat());
+    let received = encode_entry(decode_append(&message).unwrap().1.entries.remove(0));
+    assert_eq!(received, stored);
+    assert!(message.as_ptr_range().contains(&received.as_ptr()));
 }
 
 /// Nodes of different releases run in one cluster, so the bytes must not follow openraft's types.

@@ -65,6 +65,12 @@ pub enum StreamError {
     SameNodeId(NodeId),
     #[error("peer supports format version {theirs}, but the cluster uses format version {used}: upgrade it")]
     FormatVersion { theirs: u32, used: u32 },
+    #[error(
+        "a release with format version {0} cannot share a cluster with one that requires {min}: upgrade all nodes to release \
+         379b8e16 first, or stop all nodes and upgrade them together",
+        min = crate::MIN_FORMAT_VERSION
+    )]
+    UnsupportedFormat(u32),
     #[error("address belongs to a different node ({found})")]
     WrongNode { found: NodeId },
     #[error("the node was removed from the cluster")]

@@ -67,10 +67,9 @@ impl Peer {
         self.format_version.load(Ordering::Relaxed)
     }
 
-    /// Records the format version from a handshake, where 0 means that none was announced.
+    /// Records the format version from a handshake.
     pub fn set_format_version(&self, format_version: u32) {
-        self.format_version
-            .store(format_version.max(FIRST_FORMAT_VERSION), Ordering::Relaxed);
+        self.format_version.store(format_version, Ordering::Relaxed);
     }
 
     pub fn add_task(&self, task: AbortHandle) {

@@ -33,8 +33,8 @@ use crate::peer::{Peer, PeerStatus};
 use crate::rpc;
 use crate::tls::Tls;
 use crate::{
-    CallError, FIRST_FORMAT_VERSION, Handler, Hello, NodeId, PROTOCOL_VERSION, PeerConnectError, SendError,
-    Service, dial,
+    CallError, FIRST_FORMAT_VERSION, Handler, Hello, MIN_FORMAT_VERSION, NodeId, PROTOCOL_VERSION,
+    PeerConnectError, SendError, Service, dial,
 };
 
 /// HTTP/2 flow control window.
@@ -81,7 +81,7 @@ impl Default for Options {
             node_id: 1,
             cluster: String::new(),
             name: String::new(),
-            format_version: FIRST_FORMAT_VERSION,
+            format_version: MIN_FORMAT_VERSION,
             max_waiting_bytes: 32 << 20,
             max_connections: 256,
             tls: None,
@@ -166,6 +166,9 @@ impl Shared {
         }
         node_names::record(greeting.node_id, &greeting.name, Source::Node);
         let theirs = greeting.level.max(FIRST_FORMAT_VERSION);
+        if theirs < MIN_FORMAT_VERSION {
+            return Err(StreamError::UnsupportedFormat(theirs));
+        }
         let used = self.min_format_version.load(Ordering::Relaxed);
         if theirs < used {
             return Err(StreamError::FormatVersion { theirs, used });
@@ -252,7 +255,7 @@ impl Transport {
                 hello: Mutex::new(hello),
                 blocked_peers: ArcSwap::default(),
                 removed: ArcSwap::default(),
-                min_format_version: AtomicU32::new(FIRST_FORMAT_VERSION),
+                min_format_version: AtomicU32::new(MIN_FORMAT_VERSION),
                 stream_opened: Notify::new(),
                 discovered: Mutex::default(),
                 log_throttle: Mutex::default(),
@@ -394,7 +397,7 @@ impl Transport {
         self.peers.load().values().map(|peer| peer.status()).collect()
     }
 
-    /// The newest format version that a node announced. It is 1 if the node has never connected or is too old to announce one.
+    /// The newest format version that a node announced. It is 1 if the node has never connected.
     pub fn format_version(&self, node: NodeId) -> u32 {
         if node == self.node_id() {
             self.shared.options.format_version
@@ -536,5 +539,32 @@ mod tests {
             let reached = peer_address(&greeting, from.parse().ok());
             assert_eq!(reached.as_deref(), expected, "{address} {from}");
         }
+    }
+
+    #[tokio::test]
+    async fn peers_below_the_minimum_or_the_active_format_are_rejected() {
+        let transport = Transport::new(Options::default());
+        let check = |level| {
+            let greeting = Greeting {
+                node_id: 2,
+                level,
+                ..transport.shared.greeting(Service::Ask, 1)
+            };
+            transport.shared.check_greeting(&greeting)
+        };
+        for level in 0..MIN_FORMAT_VERSION {
+            let message = check(level).unwrap_err().to_string();
+            assert!(
+                message.contains("379b8e16") && message.contains("stop all nodes"),
+                "{message}"
+            );
+        }
+        check(6).unwrap();
+        transport.require_format_version(7);
+        assert!(matches!(
+            check(6),
+            Err(StreamError::FormatVersion { theirs: 6, used: 7 })
+        ));
+        check(7).unwrap();
     }
 }

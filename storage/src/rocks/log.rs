@@ -449,10 +449,6 @@ impl LogStore for RocksLog {
         self
     }
 
-    fn allow_blobs(&self) {
-        self.shared.allows_blobs.store(true, Ordering::Relaxed);
-    }
-
     fn set_liveness(&self, group: GroupId, liveness: Arc<dyn Liveness>) {
         if let Ok(group) = self.group(group) {
             group.set_liveness(liveness);

@@ -52,7 +52,6 @@ pub struct Shared {
     pub closed_segments: AtomicU64,
     /// The flush pacing of the most recently closed segment.
     pub pace: AtomicCell<FlushPace>,
-    pub allows_blobs: AtomicBool,
     dir: DataDir,
     watermark: Watermark,
     /// While a repair (`accept_loss`) is in progress, the watermark keeps these per-group durable indexes, so that an
@@ -94,7 +93,6 @@ impl Shared {
             active: AtomicU64::new(recovered.active),
             closed_segments: AtomicU64::new(0),
             pace: AtomicCell::default(),
-            allows_blobs: AtomicBool::new(false),
             dir,
             watermark,
             frozen_marks: ArcSwapOption::from_pointee(frozen_marks),

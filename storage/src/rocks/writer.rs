@@ -215,7 +215,6 @@ impl Writer {
         // Compression happens when a segment is flushed. A recycled WAL needs no new space.
         let is_suitable = bytes >= shared.options.blob_bytes
             && !frames.is_empty()
-            && shared.allows_blobs.load(Ordering::Relaxed)
             && !shared.db.wants_compression()
             && shared.space.is_full().is_none()
             && !ops.iter().any(Op::needs_synced_rows);

@@ -20,14 +20,13 @@ const BULK: u64 = 100;
 fn options() -> Options {
     Options {
         segment_bytes: 16 << 20,
-        ..damage::options()
+        ..damage::blob_options()
     }
 }
 
 fn open(dir: &Path) -> Storage {
     let storage = Storage::open(dir, options()).unwrap();
     storage.log.open_group(A, Durability::Synced).unwrap();
-    storage.log.allow_blobs();
     storage
 }
 
@@ -332,7 +331,6 @@ fn vote_in_a_large_commit_is_synced_and_compression_keeps_to_the_wal() {
     let gate = gate;
     let log = &*storage.log;
     log.open_group(A, Durability::Synced).unwrap();
-    log.allow_blobs();
     gate.hold();
     log.set_note(A, Note::Vote, "first".into(), Box::new(|result| result.unwrap()));
     gate.wait_blocked();

@@ -52,7 +52,6 @@ fn open(dir: &Path, gate: &WriterGate, blob_bytes: usize) -> Storage {
     };
     let storage = Storage::open(dir, options).unwrap();
     assert!(storage.read_only().is_none(), "{:?}", storage.read_only());
-    storage.log.allow_blobs();
     storage
 }
 

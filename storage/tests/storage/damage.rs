@@ -9,10 +9,10 @@ use mainstem_storage::{Batch, Durability, Note, Options, Storage, StorageError, 
 use crate::suite::{A, B, append, check_entries, data, wait};
 use crate::suite::{LiveSet, check_live, clean};
 
-/// Blobs are used only by tests that allow them.
+/// The options of a store that writes no blobs.
 pub fn options() -> Options {
     Options {
-        blob_bytes: 1 << 10,
+        blob_bytes: usize::MAX,
         segment_bytes: 64 << 10,
         frame_bytes: 4 << 10,
         tail_bytes: 0,
@@ -23,8 +23,19 @@ pub fn options() -> Options {
     }
 }
 
+pub fn blob_options() -> Options {
+    Options {
+        blob_bytes: 1 << 10,
+        ..options()
+    }
+}
+
 pub fn open(dir: &Path) -> Result<Storage, StorageError> {
-    let storage = Storage::open(dir, options())?;
+    open_with(dir, options())
+}
+
+fn open_with(dir: &Path, options: Options) -> Result<Storage, StorageError> {
+    let storage = Storage::open(dir, options)?;
     storage.log.open_group(A, Durability::Synced)?;
     storage.log.open_group(B, Durability::Synced)?;
     Ok(storage)
@@ -50,10 +61,11 @@ fn filled_store() -> tempfile::TempDir {
 /// Like [`filled_store`], with blobs from this round of 20 on.
 pub fn filled_store_with(first_blob_round: usize) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
-    let storage = open(dir.path()).unwrap();
+    let mut storage = open(dir.path()).unwrap();
     for (round, to) in (1..=20).enumerate() {
         if round == first_blob_round {
-            storage.log.allow_blobs();
+            storage.close().unwrap();
+            storage = open_with(dir.path(), blob_options()).unwrap();
         }
         append(&*storage.log, A, to * 100, 200);
         append(&*storage.log, B, to * 10, 200);

@@ -42,7 +42,7 @@ fn options(min_free_bytes: u64) -> Options {
         segment_bytes: 4 << 20,
         state_buffer_bytes: 4 << 20,
         batch_bytes: 1 << 20,
-        blob_bytes: 0,
+        blob_bytes: usize::MAX,
         min_free_bytes,
         ballast_bytes: 4 << 20,
         ..Options::default()
@@ -132,10 +132,15 @@ fn store_with_blobs_survives_a_disk_filled_by_another_process() {
 
 fn survive_a_full_disk(with_blobs: bool) {
     let disk = Tmpfs::mount(96);
-    let storage = Storage::open(disk.path(), options(0)).unwrap();
-    if with_blobs {
-        storage.log.allow_blobs();
-    }
+    let blob_bytes = if with_blobs { 0 } else { usize::MAX };
+    let storage = Storage::open(
+        disk.path(),
+        Options {
+            blob_bytes,
+            ..options(0)
+        },
+    )
+    .unwrap();
     storage.log.open_group(A, Durability::Synced).unwrap();
     wait_until("space is known", || storage.metrics().free_bytes > 0);
     let filler = disk.path().join("filler");

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use mainstem_storage::{Damage, Durability, Entry, Liveness, LogStore, Options, Storage, doctor};
 use parking_lot::Mutex;
 
-use crate::damage::{count_damaged_reads, files, filled_store_with, flip_bit, open, options};
+use crate::damage::{blob_options, count_damaged_reads, files, filled_store_with, flip_bit, open, options};
 use crate::suite::{A, B, LiveSet, append, check_entries, check_live, clean, data, wait};
 
 /// Arguments of `filled_store_with` that put all frames into blobs, and into tables.
@@ -146,7 +146,6 @@ fn a_replacement_in_the_active_segment_survives_a_restart() {
             ..options()
         },
     );
-    storage.log.allow_blobs();
     (1..=5).for_each(|to| append(&*storage.log, A, to, 200));
     damage_entry(dir.path(), 2);
     assert!(storage.log.get(A, 2).unwrap_err().is_damage());
@@ -259,13 +258,10 @@ fn a_scheduled_scrub_finds_damaged_rows() {
 
 #[test]
 fn an_erasure_waits_for_pins_and_reaches_every_file() {
-    for has_blobs in [false, true] {
+    for options in [options(), blob_options()] {
         let dir = tempfile::tempdir().unwrap();
-        let storage = open(dir.path()).unwrap();
+        let storage = open_with(dir.path(), options);
         let log = &*storage.log;
-        if has_blobs {
-            log.allow_blobs();
-        }
         (1..=20).for_each(|round| append(log, A, round * 100, 200));
         append(log, B, 10, 200);
         let erased = [40, 1500, 1998];

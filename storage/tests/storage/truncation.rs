@@ -18,7 +18,7 @@ use crate::suite::{A, B, WriteGate, WriterGate, append, check_entries, wait};
 fn options(gate: &WriterGate) -> Options {
     Options {
         segment_bytes: 64 << 10,
-        blob_bytes: 8 << 10,
+        blob_bytes: usize::MAX,
         frame_bytes: 4 << 10,
         tail_bytes: 16 << 10,
         cache_bytes: 32 << 10,
@@ -30,7 +30,11 @@ fn options(gate: &WriterGate) -> Options {
 }
 
 fn open(dir: &Path, gate: &WriterGate) -> Storage {
-    let storage = Storage::open(dir, options(gate)).unwrap();
+    open_with(dir, options(gate))
+}
+
+fn open_with(dir: &Path, options: Options) -> Storage {
+    let storage = Storage::open(dir, options).unwrap();
     assert!(storage.read_only().is_none(), "{:?}", storage.read_only());
     storage.log.open_group(A, Durability::Synced).unwrap();
     storage.log.open_group(B, Durability::Synced).unwrap();
@@ -214,12 +218,16 @@ impl Drop for SetOnDrop<'_> {
 fn run_random_operations(seed: u64, with_blobs: bool) -> (Vec<CrashPoint>, Vec<ExpectedLog>) {
     let dir = tempfile::tempdir().unwrap();
     let gate = WriterGate::default();
-    let storage = open(dir.path(), &gate);
+    let blob_bytes = if with_blobs { 8 << 10 } else { usize::MAX };
+    let storage = open_with(
+        dir.path(),
+        Options {
+            blob_bytes,
+            ..options(&gate)
+        },
+    );
     let log = &*storage.log;
     log.set_liveness(A, Arc::new(KeepAll));
-    if with_blobs {
-        log.allow_blobs();
-    }
     let submitted = Arc::new(AtomicUsize::new(0));
     let complete = Arc::new(AtomicUsize::new(0));
     let crash_points = Arc::new(Mutex::new(Vec::new()));

@@ -75,7 +75,7 @@ impl Encoder {
         self.url_list(URLS, urls);
     }
 
-    /// Adds the sender's WebSocket client URLs. Older peers do not support this record.
+    /// Adds the sender's WebSocket client URLs.
     pub(crate) fn websocket_urls(&mut self, urls: &[String]) {
         self.url_list(WEBSOCKET_URLS, urls);
     }

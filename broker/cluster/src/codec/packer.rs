@@ -4,7 +4,6 @@ use bytes::Bytes;
 use mainstem_core::{PeerInterest, PeerMessage, PeerRun, Run};
 
 use super::encode::Encoder;
-use super::{LEAF_URLS, WEBSOCKET_URLS};
 use crate::urls::ClientUrls;
 
 /// Target size of a message. Larger runs are split, but a single client message never is.
@@ -33,15 +32,11 @@ impl Packer {
         self.put(&PeerMessage::Interest(*interest));
     }
 
-    /// Adds the sender's client URLs. `newest_record` is the newest kind that the receiver knows.
-    pub(crate) fn urls(&mut self, urls: &ClientUrls, newest_record: u8) {
+    /// Adds the sender's client URLs.
+    pub(crate) fn urls(&mut self, urls: &ClientUrls) {
         self.encoder.urls(&urls.tcp);
-        if newest_record >= WEBSOCKET_URLS {
-            self.encoder.websocket_urls(&urls.websocket);
-        }
-        if newest_record >= LEAF_URLS {
-            self.encoder.leaf_urls(&urls.leaf);
-        }
+        self.encoder.websocket_urls(&urls.websocket);
+        self.encoder.leaf_urls(&urls.leaf);
     }
 
     /// Marks the end of the sender's initial interest.

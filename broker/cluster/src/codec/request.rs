@@ -33,14 +33,9 @@ pub(crate) enum Status {
 }
 
 /// Encodes [`Status::Accepted`] for [`Request::Open`], with an extra byte that announces the newest kind of record that
-/// this node knows. Nodes reject unknown records.
+/// this node knows. Peers with format 6 send no newer kind.
 pub(crate) fn open_response() -> Bytes {
     Bytes::from_static(&[VERSION, 0, LEAF_URLS])
-}
-
-/// The newest kind of record that a peer's response to [`Request::Open`] announces, or 0.
-pub(crate) fn newest_record(response: &[u8]) -> u8 {
-    response.get(2).copied().unwrap_or_default()
 }
 
 const OPEN: u8 = 1;

@@ -292,8 +292,7 @@ fn large_run_is_split_into_several_messages() {
 #[test]
 fn statuses_round_trip() {
     assert_eq!(Status::decode(&open_response()), Ok(Status::Accepted));
-    assert_eq!(newest_record(&open_response()), LEAF_URLS);
-    assert_eq!(newest_record(&Status::Accepted.encode()), 0);
+    assert_eq!(open_response()[2], LEAF_URLS);
     for status in [
         Status::Accepted,
         Status::Resync,

@@ -192,9 +192,7 @@ impl Access {
         verdict: Verdict<'_>,
     ) -> Login {
         match verdict {
-            Verdict::Accepted(principal) if principal.jwt_user().is_some() => {
-                self.admit_grant(label, principal)
-            }
+            Verdict::Accepted(principal) if principal.jwt_user().is_some() => Login::Done(Ok(principal)),
             Verdict::Accepted(principal) => Login::Done(users.renew(&principal)),
             Verdict::Denied(reason) => Login::Done(Err(log_refusal(label, &reason))),
             Verdict::Delegated { account, user, jwt } => self.call_out(
@@ -293,9 +291,7 @@ impl Access {
     pub fn implicit_principal(&self, presented: &Credentials<'_>) -> Option<Principal> {
         let users = self.users();
         match users.check(presented) {
-            Verdict::Accepted(principal) if principal.jwt_user().is_some() => {
-                self.pending_grant_support().is_none().then_some(principal)
-            }
+            Verdict::Accepted(principal) if principal.jwt_user().is_some() => Some(principal),
             Verdict::Accepted(principal) if !users.delegates(&principal) => users.renew(&principal).ok(),
             _ => None,
         }

@@ -30,12 +30,4 @@ impl Access {
         };
         self.conclude(label, &self.users(), presented, verdict)
     }
-
-    /// Whether all nodes of the cluster know leaf links. They came with the same format as the grants of JWTs.
-    pub async fn supports_leaf_links(&self) -> bool {
-        match self.pending_grant_support() {
-            Some(support) => support.await.is_ok(),
-            None => true,
-        }
-    }
 }

@@ -58,9 +58,7 @@ pub use principal::{Connected, Principal, TooLarge, UserSource};
 pub use reader::Reader;
 pub use scram_login::ScramLogin;
 pub(crate) use token::TokenGrant;
-pub use token::{
-    GrantSupport, MAX_TOKEN_BYTES, TokenClaims, TokenVerifier, Verification, is_jwt, owner_name,
-};
+pub use token::{MAX_TOKEN_BYTES, TokenClaims, TokenVerifier, Verification, is_jwt, owner_name};
 
 /// The credentials that a connection presents. Absent fields are empty.
 #[derive(Clone, Copy, Debug, Default)]

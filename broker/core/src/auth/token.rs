@@ -17,15 +17,7 @@ const GRANT_PREFIX: &str = "$oidc?";
 pub trait TokenVerifier: Send + Sync {
     /// Must not block.
     fn verify(&self, token: &str) -> Verification;
-
-    /// Returns `None` if all nodes can evaluate grants, which logins with a NATS JWT or through a callout need too.
-    fn pending_grant_support(&self) -> Option<GrantSupport> {
-        None
-    }
 }
-
-/// Waits until all nodes can evaluate grants, or yields the reason why they cannot.
-pub type GrantSupport = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
 
 /// The claims of a token, or the reason for refusing it. The reason is logged, so it must not contain the token.
 pub enum Verification {

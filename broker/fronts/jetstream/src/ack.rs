@@ -16,7 +16,7 @@ use super::pull;
 
 pub(crate) const PREFIX: &str = "$JS.ACK.";
 pub(crate) const FILTER: &str = "$JS.ACK.>";
-/// Payload of [`AckKind::Unseen`], used only between nodes. Older nodes treat it as a plain `-NAK`.
+/// Payload of [`AckKind::Unseen`], used only between nodes.
 const UNSEEN_PAYLOAD: &str = "-NAK unseen";
 /// Number of tokens after the prefix, in each of the two forms.
 const TOKENS: usize = 7;

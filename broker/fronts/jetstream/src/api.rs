@@ -193,7 +193,7 @@ async fn serve_requests(jetstream: Arc<JetStream>, mut waiting: mpsc::Receiver<R
                     Op::parse(&request.subject),
                     Some(Op::StreamNames | Op::StreamList)
                 )
-                && !owner::should_record(&jetstream, &request).await
+                && !owner::should_record(&request)
             {
                 request.owner = None;
             }

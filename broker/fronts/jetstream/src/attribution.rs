@@ -18,20 +18,10 @@ use super::requester::Requester;
 use super::subject::Op;
 use super::{headers, status};
 
-/// Names a user with subscribe deny rules. A node that does not know the user refuses the request. Requires format 4.
+/// Names a user with subscribe deny rules. A node that does not know the user refuses the request.
 const RESTRICTED_USER_HEADER: &str = "Mainstem-Puller";
-/// Names any user. Requires format 5.
+/// Names any user.
 const USER_HEADER: &str = timed::USER_HEADER;
-
-/// The format version that all nodes support.
-pub(super) fn format_version(jetstream: &JetStream) -> u32 {
-    jetstream
-        .streams()
-        .map_or(0, |streams| match streams.load_format_version() {
-            active @ 5.. => active,
-            active => active.max(streams.supported_format_version()),
-        })
-}
 
 /// The grant of the user who sent a request, or empty if unknown. Must be called on the publisher's worker.
 pub(super) fn requesting_user(source: Source, block: &[u8]) -> Box<str> {
@@ -100,9 +90,9 @@ fn user_header_block(user: &str, names: impl IntoIterator<Item = &'static str>) 
 }
 
 /// The headers of a request that a former leader forwards.
-pub(super) fn forwarding_headers(jetstream: &JetStream, requester: &[u8]) -> Vec<u8> {
+pub(super) fn forwarding_headers(requester: &[u8]) -> Vec<u8> {
     match Requester::unpack(requester) {
-        Ok(Requester { user, .. }) if !user.is_empty() && format_version(jetstream) >= 5 => {
+        Ok(Requester { user, .. }) if !user.is_empty() => {
             [&user_header_block(user, [USER_HEADER])[..], b"\r\n"].concat()
         }
         _ => Vec::new(),
@@ -119,7 +109,7 @@ pub(super) struct AttributedRun<'a> {
 impl<'a> AttributedRun<'a> {
     /// Returns `None` unless a local user pulls, schedules, configures a consumer or stream, or reads under deny rules. Must be
     /// called on the publisher's worker.
-    pub(super) fn new(source: Source, run: &Run<'a>, format_version: impl FnOnce() -> u32) -> Option<Self> {
+    pub(super) fn new(source: Source, run: &Run<'a>) -> Option<Self> {
         let parts = |entry: &Entry| run.body(entry).split_at(entry.header_len as usize);
         let is_pull = |entry| guard::pull_target(run.subject, parts(entry).1).is_some();
         let is_schedule = |entry: &Entry| headers::value(parts(entry).0, timed::SCHEDULE_HEADER).is_some();
@@ -152,16 +142,10 @@ impl<'a> AttributedRun<'a> {
                 (conn.owner()?, has_deny_rules)
             }
         };
-        let names = if is_read {
-            // Older nodes ignore the header in these requests, so it needs no format version.
-            [has_deny_rules.then_some(RESTRICTED_USER_HEADER), None]
-        } else {
-            let format_version = format_version();
-            [
-                (format_version >= 4 && has_deny_rules && is_request).then_some(RESTRICTED_USER_HEADER),
-                (format_version >= 5).then_some(USER_HEADER),
-            ]
-        };
+        let names = [
+            (has_deny_rules && is_request).then_some(RESTRICTED_USER_HEADER),
+            (!is_read).then_some(USER_HEADER),
+        ];
         if names == [None, None] {
             return None;
         }

@@ -148,7 +148,7 @@ impl Tap for ForwardingTap {
         if !self.responds(run) {
             return;
         }
-        let attributed = AttributedRun::new(source, run, || self.client_only.host_format_version());
+        let attributed = AttributedRun::new(source, run);
         let run = &attributed.as_ref().map_or(*run, AttributedRun::run);
         let host = self.client_only.host();
         let is_forwarded =

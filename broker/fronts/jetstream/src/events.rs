@@ -152,8 +152,8 @@ impl StreamEvents for JetStream {
 
     fn forward_to_leader(&self, consumer: &ConsumerRef, input: ConsumerInput) {
         let headers = match &input {
-            ConsumerInput::Pull(request) => attribution::forwarding_headers(self, &request.requester),
-            ConsumerInput::Ack(ack) => attribution::forwarding_headers(self, &ack.requester),
+            ConsumerInput::Pull(request) => attribution::forwarding_headers(&request.requester),
+            ConsumerInput::Ack(ack) => attribution::forwarding_headers(&ack.requester),
         };
         let account = self.account(consumer.stream().account());
         let (subject, reply, payload) = match input {

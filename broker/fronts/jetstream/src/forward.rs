@@ -23,8 +23,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 const VERSION: u8 = mainstem_streams::Service::JetStream as u8;
 const FLAG_REQUIRES_NEWER_API: u8 = 1;
 const FLAG_JETSTREAM_ENABLED: u8 = 2;
-/// Flag: a user name follows the subject. It is the owner to record, or the reading user if that user has deny rules. Requires
-/// format 4.
+/// Flag: a user name follows the subject. It is the owner to record, or the reading user if that user has deny rules.
 const FLAG_HAS_OWNER: u8 = 4;
 
 /// Handles a request here or on the leader. Retries it if it had no effect because of a leader change.

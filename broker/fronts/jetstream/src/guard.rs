@@ -19,7 +19,7 @@ use mainstem_streams::config::{AckPolicy, ConsumerConfig, Retention, StreamConfi
 use super::ack::{self, AckSubject};
 use super::json::request::{ConsumerCreate, MessageGet};
 use super::subject::{Op, PREFIX};
-use super::{attribution, backup, importer, is_domain_api_subject, json, tap};
+use super::{backup, importer, is_domain_api_subject, json, tap};
 use crate::FrontContext;
 
 /// Authorizes restricted users' requests to the JetStream API.
@@ -38,10 +38,6 @@ impl Guard for ApiGuard {
 /// Looks up the stream and consumer configurations known to this node.
 pub(super) trait ConfigCatalog {
     fn has_streams(&self) -> bool;
-    /// Whether all nodes support a format. A client-only node leaves that to the node that it forwards to.
-    fn supports_format(&self, _version: u32) -> bool {
-        true
-    }
     fn stream(&self, account: &str, name: &str) -> Option<Arc<StreamConfig>>;
     fn consumer(&self, account: &str, stream: &str, name: &str) -> Option<Arc<ConsumerConfig>>;
 }
@@ -55,12 +51,6 @@ impl ApiGuard {
 impl ConfigCatalog for ApiGuard {
     fn has_streams(&self) -> bool {
         self.streams().is_some()
-    }
-
-    fn supports_format(&self, version: u32) -> bool {
-        let jetstream = self.0.upgrade().and_then(|front| front.jetstream());
-        !self.has_streams()
-            || jetstream.is_some_and(|jetstream| attribution::format_version(&jetstream) >= version)
     }
 
     fn stream(&self, account: &str, name: &str) -> Option<Arc<StreamConfig>> {
@@ -168,7 +158,7 @@ pub(super) fn records_owner(subject: &[u8]) -> bool {
 }
 
 fn permits(principal: &Principal, subject: &[u8], payload: &[u8], catalog: &impl ConfigCatalog) -> bool {
-    if principal.importing_account().is_some() && !importer::permits(principal, subject, payload, catalog) {
+    if principal.importing_account().is_some() && !importer::permits(principal, subject, payload) {
         return false;
     }
     let Some(request) = strip_api_prefix(subject) else {

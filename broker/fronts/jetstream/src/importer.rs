@@ -4,24 +4,17 @@ use mainstem_core::auth::Principal;
 use mainstem_core::subject::collide;
 use mainstem_streams::config::StreamConfig;
 
-use super::guard::{ConfigCatalog, is_managed, parse_op};
+use super::guard::{is_managed, parse_op};
 use super::json::{self, request::ConsumerCreate};
 use super::subject::{Op, is_admin_route};
 
-/// The format in which all nodes know an importer's grant.
-const FORMAT_VERSION: u32 = 6;
 /// Subjects that a stream of an importer must not capture: those that cross only if an export names them, and responses to
 /// other importers.
 const PRIVATE_FILTERS: [&[u8]; 4] = [b"$QUEUE.>", b"$EXCHANGE.>", b"$SYS.>", b"_R_.>"];
 
 /// Whether an importer's request may proceed to the checks that apply to every restricted user.
-pub(super) fn permits(
-    principal: &Principal,
-    subject: &[u8],
-    payload: &[u8],
-    catalog: &impl ConfigCatalog,
-) -> bool {
-    if is_admin_route(subject) || !catalog.supports_format(FORMAT_VERSION) {
+pub(super) fn permits(principal: &Principal, subject: &[u8], payload: &[u8]) -> bool {
+    if is_admin_route(subject) {
         return false;
     }
     // A request that does not parse is let through, so that the API reports the error.

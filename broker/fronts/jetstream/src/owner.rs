@@ -1,7 +1,6 @@
 //! The permissions that apply to a push consumer: those of its owner, and of the members of its deliver group.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use mainstem_core::auth::{Reader, owner_name};
 use mainstem_core::subject::is_inbox;
@@ -12,9 +11,6 @@ use super::api::Request;
 use super::guard::{self, ApiGuard};
 use super::json::{self, request::ConsumerCreate};
 use super::{JetStream, importer};
-
-/// Time limit for activating format 4. Leaves time to respond before a client's default timeout.
-const ACTIVATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// See [`StreamEvents::authorize_push`](mainstem_streams::StreamEvents::authorize_push). Delivery continues if the owner was
 /// removed, so that users and keys can be rotated.
@@ -55,10 +51,8 @@ pub(super) fn authorize_push(
     Ok(readers)
 }
 
-/// Whether the requesting user should be recorded as the owner of the consumer or stream: it needs an owner, and all nodes
-/// support owners.
-pub(super) async fn should_record(jetstream: &JetStream, request: &Request) -> bool {
-    // A stream that needs an owner also needs format 5, so there is no need to check that the nodes support owners.
+/// Whether the requesting user should be recorded as the owner of the consumer or stream.
+pub(super) fn should_record(request: &Request) -> bool {
     if json::parse_body::<json::stream::StreamConfig>(&request.body, false)
         .is_ok_and(|config| StreamConfig::from(config).needs_owner())
     {
@@ -68,9 +62,5 @@ pub(super) async fn should_record(jetstream: &JetStream, request: &Request) -> b
         let config = ConsumerConfig::from(create.config);
         config.is_push() && !is_inbox(config.deliver_subject.as_bytes())
     });
-    let Some(streams) = jetstream.streams().filter(|_| needs_owner && request.enabled) else {
-        return false;
-    };
-    let format = tokio::time::timeout(ACTIVATION_TIMEOUT, streams.require_format_4()).await;
-    matches!(format, Ok(Ok(Some(_))))
+    needs_owner && request.enabled
 }

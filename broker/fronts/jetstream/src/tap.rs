@@ -182,7 +182,7 @@ impl Tap for ApiTap {
         };
         let attributed = location
             .filter(|location| *location != LeaderLocation::Local)
-            .and_then(|_| AttributedRun::new(source, run, || attribution::format_version(&self.jetstream)));
+            .and_then(|_| AttributedRun::new(source, run));
         let run = &attributed.as_ref().map_or(*run, AttributedRun::run);
         if forward_to_leader(&self.jetstream, source, location, run) {
             return;
@@ -446,7 +446,7 @@ impl Tap for AckTap {
         let location = streams.leader_location_by_name(&self.account.name, stream);
         let attributed = location
             .filter(|location| *location != LeaderLocation::Local)
-            .and_then(|_| AttributedRun::new(source, run, || attribution::format_version(&self.jetstream)));
+            .and_then(|_| AttributedRun::new(source, run));
         let run = &attributed.as_ref().map_or(*run, AttributedRun::run);
         if forward_to_leader(&self.jetstream, source, location, run) {
             return;

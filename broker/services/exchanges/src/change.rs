@@ -60,12 +60,10 @@ impl Topology {
                 user,
             )
         };
-        let has_new_owner = new_owners(&self.catalog()).is_some();
-        let records_owner = has_new_owner && self.shared.streams.require_format_4().await?.is_some();
         self.change(1, |catalog| match catalog.exchange(name) {
             Some(entry) => {
                 entry.exchange.check_equivalent(name, exchange)?;
-                Ok(match new_owners(catalog).filter(|_| records_owner) {
+                Ok(match new_owners(catalog) {
                     Some(owners) => WritePlan::Write(Row::AlternateOwners(entry.number).encode(), owners),
                     None => WritePlan::AlreadyApplied(seq_of(entry.number).unwrap_or(0)),
                 })

@@ -1,7 +1,7 @@
 //! Fences a connection whose node did not hand over its session, because the node is paused or partitioned.
 //!
 //! The connection's retained values, including its will, are written on the condition that its fence does not exist. The fence
-//! is an empty row in the same stream, which subscribers skip like any deleted value. It needs format 5.
+//! is an empty row in the same stream, which subscribers skip like any deleted value.
 
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ impl Fence {
     }
 
     pub(crate) async fn raise(self, store: &Store, account_streams: &AccountStreams) -> Result<(), Error> {
-        let Some(subject) = self.0.filter(|_| store.streams.try_format_5().is_some()) else {
+        let Some(subject) = self.0 else {
             return Ok(());
         };
         match store

@@ -72,11 +72,10 @@ impl Index {
         let streams = &store.streams;
         let table = store.table(account, &SESSIONS);
         let stream = streams.find(account, SESSIONS.name)?.id();
-        let sees_removals = streams.has_replica(account, SESSIONS.name) || streams.load_format_version() >= 5;
-        let lifetime = if sees_removals && !self.has_gaps {
-            Duration::MAX
-        } else {
+        let lifetime = if self.has_gaps {
             LIFETIME_PER_ROW.mul_f64(self.rows.len() as f64)
+        } else {
+            Duration::MAX
         };
         if self
             .source
@@ -89,7 +88,7 @@ impl Index {
             };
         }
         self.read_new_rows(table).await?;
-        if sees_removals && self.drop_removed(store, account).await? {
+        if self.drop_removed(store, account).await? {
             self.journals.forget_removed(|seq| self.rows.contains_key(&seq));
             // Some missing rows were replaced since the read, rather than removed.
             self.read_new_rows(table).await?;

@@ -1,4 +1,4 @@
-//! Incremental storage of a connected session's subscriptions, if they are many. It needs format 5.
+//! Incremental storage of a connected session's subscriptions, if they are many.
 //!
 //! The session's row becomes a *head*: the record without subscriptions, their latest changes, and a link to a chain of
 //! immutable *segments* with the earlier changes. Writing that row remains the only commit point. A segment repeats what a
@@ -153,12 +153,7 @@ pub struct Subscriber<'a> {
 }
 
 /// Encodes the next row of a connected session. `record` must not contain the subscriptions yet.
-pub fn encode_row(
-    slot: &mut Option<Box<Journal>>,
-    client: &Subscriber<'_>,
-    mut record: Record,
-    has_format_5: bool,
-) -> Vec<u8> {
+pub fn encode_row(slot: &mut Option<Box<Journal>>, client: &Subscriber<'_>, mut record: Record) -> Vec<u8> {
     let is_stored = |options: &Options| client.expiry_s > 0 || options.qos != QoS::AtMostOnce;
     // Restart the journal once most of it is obsolete. That bounds its size at a constant amortized cost.
     slot.take_if(|journal| journal.bytes > 2 * client.filter_cost);
@@ -171,7 +166,7 @@ pub fn encode_row(
             .map(|(filter, options)| (filter.clone(), *options))
             .collect();
         let row = record.encode();
-        if has_format_5 && estimated_bytes(&record.subscriptions) >= JOURNAL_THRESHOLD_BYTES {
+        if estimated_bytes(&record.subscriptions) >= JOURNAL_THRESHOLD_BYTES {
             let changes = record
                 .subscriptions
                 .into_iter()

@@ -39,7 +39,7 @@ pub struct Record {
     pub extension: Extension,
 }
 
-/// The optional end of a record. It is empty until format 5 is active.
+/// The optional end of a record. Records from before format 5 have none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Extension {
     /// For authorizing a will, if the record's subject has only a digest.
@@ -52,7 +52,7 @@ pub struct Extension {
     /// Sequences and encoded copies of unacknowledged retained messages, kept here because a newer value would remove them from
     /// their stream.
     pub retained_copies: Vec<(u64, Vec<u8>)>,
-    /// Publishes that a destination refused and the client is expected to resend. Empty until format 6 is active.
+    /// Publishes that a destination refused and the client is expected to resend.
     pub resends: Resends,
     /// The session has ended, and the record remains only for `resends`.
     pub has_ended: bool,

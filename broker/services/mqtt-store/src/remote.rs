@@ -33,7 +33,7 @@ pub(crate) enum MqttPeerRequest {
     EnsureShareConsumer { account: Box<str>, filter: Box<str> },
     /// Lists the consumers of shared subscriptions, with their ack floors.
     ListGroups { account: Box<str> },
-    /// See [`Store::removed_sessions`]. Requires format 5.
+    /// See [`Store::removed_sessions`].
     FindRemoved {
         account: Box<str>,
         end: u64,
@@ -141,7 +141,7 @@ impl Store {
         seqs: &[u64],
         end: u64,
     ) -> Result<(Vec<u64>, u64), Error> {
-        if !self.streams.has_replica(account, SESSIONS.name) && self.streams.load_format_version() >= 5 {
+        if !self.streams.has_replica(account, SESSIONS.name) {
             let request = MqttPeerRequest::FindRemoved {
                 account: account.into(),
                 end,

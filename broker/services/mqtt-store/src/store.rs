@@ -53,7 +53,7 @@ pub const SESSIONS: InternalStream = InternalStream {
     keeps_last_only: true,
 };
 
-/// The retained values that bridges share with their peers. Created on first use, with format 5.
+/// The retained values that bridges share with their peers. Created on first use.
 pub const BRIDGES: InternalStream = InternalStream {
     name: reserved::MQTT_BRIDGES,
     prefix: "$MQTT.bridges.",

@@ -18,8 +18,6 @@ pub(crate) const SUBJECT: &[u8] = b"$MQTT.taken";
 /// Time limit for the old node to hand the session over. A dead node never does.
 pub const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// How long a CONNECT waits for format 5 to be activated.
-const ACTIVATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Closes this process's connections on a takeover request.
 pub(crate) struct TakeoverTap {
@@ -65,8 +63,6 @@ impl Store {
             Err(Error::StreamNotFound) => return Err(Error::NotAvailable),
             opened => opened?,
         };
-        // Record extensions, fences and the writers of retained values need format 5. A session also works without them.
-        let _ = tokio::time::timeout(ACTIVATION_TIMEOUT, self.streams.require_format_5()).await;
         match self.take_over_session(&account_streams, client_id, user).await {
             Err(Error::StreamNotFound) => {
                 self.invalidate_account_streams(&account.name);

@@ -177,12 +177,9 @@ impl Queues {
         if id.is_some_and(|id| id != current.id().0) || is_declared() {
             return Ok(false);
         }
-        if is_conditional
-            && streams.is_clustered()
-            && let Some(format) = streams.require_format_5().await?
-        {
+        if is_conditional && streams.is_clustered() {
             // A new leader may accept a declaration before the deletion commits.
-            let intent = streams.prepare_deletion(&current, format).await?;
+            let intent = streams.prepare_deletion(&current).await?;
             streams.catch_up(account, stream).await?;
             if is_declared() {
                 return Ok(false);

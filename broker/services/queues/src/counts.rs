@@ -72,11 +72,10 @@ impl Counts {
         Ok(Self {
             ready: reader.varint()?,
             readers: reader.varint()?,
-            // Older nodes omit these fields.
-            unacked: reader.varint().unwrap_or_default(),
-            redelivered: reader.varint().unwrap_or_default(),
-            clock_us: reader.varint().unwrap_or_default(),
-            leader: reader.varint().unwrap_or_default(),
+            unacked: reader.varint()?,
+            redelivered: reader.varint()?,
+            clock_us: reader.varint()?,
+            leader: reader.varint()?,
         })
     }
 }
@@ -187,14 +186,7 @@ mod tests {
             leader: 3,
         };
         assert_eq!(Counts::decode(&counts.encode()), Ok(counts));
-        let from_older_node = Counts {
-            unacked: 0,
-            redelivered: 0,
-            clock_us: 0,
-            leader: 0,
-            ..counts
-        };
-        assert_eq!(Counts::decode(&counts.encode()[..3]), Ok(from_older_node));
+        assert!(Counts::decode(&counts.encode()[..3]).is_err());
         assert!(Counts::decode(b"").is_err());
     }
 }

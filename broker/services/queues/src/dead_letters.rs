@@ -460,7 +460,6 @@ impl Queues {
         let (number, outcome) = self.in_flight.register();
         let bytes = copy.subject.len() + copy.headers.len() + letter.payload.len();
         let mut message = crate::build_publish(
-            self.streams().ok().as_ref(),
             letter.origin,
             copy.subject.as_bytes(),
             &copy.headers,

@@ -5,16 +5,13 @@ use mainstem_streams::{Ack, AckKind, ConsumerInput, Leadership, StreamRef, Strea
 
 use crate::queues::CONSUMER;
 
-/// A leader on an older version sends a JetStream ack subject instead, with this prefix and the same fields.
-const LEGACY_PREFIX: &str = "$JS.ACK.";
-
 /// Identifies one delivery of the queue's consumer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DeliveryId {
     pub seq: u64,
     pub consumer_seq: u64,
     pub delivery_count: u64,
-    /// The Raft group and term of the leader that made the delivery. Left at its default if the leader runs an older version.
+    /// The Raft group and term of the leader that made the delivery.
     pub leadership: Leadership,
 }
 
@@ -86,35 +83,15 @@ impl InboxNotice {
             b"gone" => return Some(Self::NoConsumer),
             _ => {}
         }
-        if reply.starts_with(LEGACY_PREFIX.as_bytes()) {
-            let reply = std::str::from_utf8(reply).ok()?;
-            let mut numbers = reply.rsplit('.').map(str::parse);
-            let mut next = || numbers.next()?.ok();
-            let remaining = next()?;
-            let timestamp_ns = next()?;
-            let consumer_seq = next()?;
-            let seq = next()?;
-            let delivered = next()?;
-            let delivery_id = DeliveryId {
-                seq,
-                consumer_seq,
-                delivery_count: delivered,
-                leadership: Leadership::default(),
-            };
-            return Some(Self::Message {
-                delivery_id,
-                timestamp_ns,
-                remaining,
-            });
-        }
         let mut numbers = reply.split(|&byte| byte == b'.').map(parse_decimal);
         let mut next = || numbers.next()?;
         let seq = next()?;
         let consumer_seq = next()?;
         let delivered = next()?;
         let timestamp_ns = next()?;
-        // Older nodes omit these fields.
-        let [remaining, group, term] = [(); 3].map(|()| next().unwrap_or_default());
+        let remaining = next()?;
+        let group = next()?;
+        let term = next()?;
         let lead = Leadership {
             group: group.try_into().ok()?,
             term,
@@ -170,20 +147,11 @@ mod tests {
             notice.encode(&mut out);
             assert_eq!(InboxNotice::decode(&out), Some(notice));
         }
-        let older = InboxNotice::decode(b"$JS.ACK.$QUEUE_q.queue.1.7.18446744073709551615.9.0");
-        assert_eq!(
-            older,
-            Some(InboxNotice::Message {
-                delivery_id,
-                timestamp_ns: 9,
-                remaining: 0,
-            })
-        );
-        assert_eq!(InboxNotice::decode(b"7.18446744073709551615.1.9"), older);
+        assert_eq!(InboxNotice::decode(b"7.18446744073709551615.1.9"), None);
         assert_eq!(InboxNotice::decode(b"1.2.3"), None);
-        assert_eq!(InboxNotice::decode(b"1.2.x.4"), None);
-        assert_eq!(InboxNotice::decode(b"1.2..4"), None);
-        assert_eq!(InboxNotice::decode(b"99999999999999999999.2.3.4"), None);
+        assert_eq!(InboxNotice::decode(b"1.2.x.4.5.6.7"), None);
+        assert_eq!(InboxNotice::decode(b"1.2..4.5.6.7"), None);
+        assert_eq!(InboxNotice::decode(b"99999999999999999999.2.3.4.5.6.7"), None);
         assert_eq!(InboxNotice::decode(b""), None);
     }
 }

@@ -56,7 +56,7 @@ pub use pending_deletions::{PendingDeletion, PendingDeletions};
 pub use policies::{Policy, PolicyError, applied_policy_name as applied_policy, consumer_timeout};
 pub use priorities::{priority_subjects, subject_by_priority};
 pub use queues::{Backend, CONSUMER, QueueDeclaration, QueueError, Queues};
-pub use records::{MAX_SHORT_BLOCK_BYTES, build_publish};
+pub use records::build_publish;
 pub use routes::Presence;
 pub use stream_queues::{Offset, StreamCursor, StreamFilter, is_stream_queue};
 pub use tickets::{Outcome, Ticket, notify_workers};

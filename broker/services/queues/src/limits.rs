@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use mainstem_streams::QueuePolicy;
 use mainstem_streams::config::{Discard, Retention, StreamConfig};
 use mainstem_streams::machine::{MAX_READY_BYTES_KEY, MAX_READY_KEY, PADDED_FROM_KEY};
-use mainstem_streams::{Error, QueuePolicy, Streams};
 
 use crate::arguments::{Arguments, DEAD_LETTER_EXCHANGE, MAX_AGE, REJECT_PUBLISH_DLX, Value};
 use crate::names;
@@ -112,19 +112,11 @@ pub fn message_ttl_ns(block: &[u8]) -> Option<u64> {
 }
 
 /// Makes a queue's length limits count only ready messages, and its byte limit count only message bodies from `next_seq` on.
-/// Before format 5, the stream's own limits apply instead.
-pub(crate) async fn refine_limits(
-    streams: &Streams,
-    config: &mut StreamConfig,
-    next_seq: u64,
-) -> Result<(), Error> {
+pub(crate) fn refine_limits(config: &mut StreamConfig, next_seq: u64) {
     let arguments = Arguments::effective(&config.metadata).unwrap_or_default();
     let limits_bytes = arguments.number(MAX_LENGTH_BYTES).is_some();
-    if arguments.is_stream()
-        || !(limits_bytes || arguments.refuses_new())
-        || streams.require_format_5().await?.is_none()
-    {
-        return Ok(());
+    if arguments.is_stream() {
+        return;
     }
     if limits_bytes {
         config
@@ -145,7 +137,6 @@ pub(crate) async fn refine_limits(
             );
         }
     }
-    Ok(())
 }
 
 #[cfg(test)]

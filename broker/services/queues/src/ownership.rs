@@ -11,7 +11,7 @@ use crate::queues::{Backend, CONSUMER, Queues};
 /// Consumer metadata that is present while an auto-delete queue has consumers. If they are lost with their nodes, it tells the
 /// queue from one that still awaits its first consumer.
 pub(crate) const CONSUMED_KEY: &str = "mainstem.queue.consumed";
-/// The argument of [`QueueCommand::CreateConsumer`] that sets [`CONSUMED_KEY`]. An older leader takes it for a declaration.
+/// The argument of [`QueueCommand::CreateConsumer`] that sets [`CONSUMED_KEY`].
 pub(crate) const CONSUMED: &str = "consumed";
 
 /// Whether the connection that owns an exclusive queue is still open.

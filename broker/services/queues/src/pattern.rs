@@ -86,10 +86,6 @@ impl Pattern {
         })
     }
 
-    pub(crate) fn has_assertions(&self) -> bool {
-        !self.steps.is_empty()
-    }
-
     pub fn is_match(&self, name: &str) -> bool {
         let mut starts = vec![0];
         for step in &self.steps {

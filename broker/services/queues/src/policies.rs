@@ -77,8 +77,6 @@ pub enum PolicyError {
     MissingName,
     #[error("alternate-exchange must be a string")]
     Alternate,
-    #[error("this policy requires all nodes to be upgraded")]
-    Format,
     #[error("invalid pattern {0:?}: {1}")]
     Pattern(Box<str>, regex::Error),
     #[error(
@@ -130,16 +128,6 @@ impl ExchangePolicies {
 }
 
 impl Policy {
-    /// Whether the policy uses a feature that makes nodes older than format 5 ignore it.
-    fn needs_format_5(&self, rule: &CompiledPolicy) -> bool {
-        rule.pattern.has_assertions()
-            || rule.arguments.get(CONSUMER_TIMEOUT).is_some()
-            || NON_ARGUMENT_KEYS
-                .iter()
-                .any(|key| self.definition.contains_key(*key))
-            || Arguments::new(rule.arguments.iter().map(|(name, value)| (name, value.clone()))).is_err()
-    }
-
     fn validate(&self) -> Result<CompiledPolicy, PolicyError> {
         if self.name.is_empty() {
             return Err(PolicyError::MissingName);
@@ -313,10 +301,7 @@ impl Queues {
     pub async fn set_policy(&self, principal: &Principal, policy: &Policy) -> Result<(), PolicyError> {
         permissions::change_policies(principal)?;
         let account = &principal.account().name;
-        let needs_format_5 = policy.needs_format_5(&policy.validate()?);
-        if needs_format_5 && self.streams()?.require_format_5().await?.is_none() {
-            return Err(PolicyError::Format);
-        }
+        policy.validate()?;
         let config = StreamConfig {
             name: POLICY_STREAM.into(),
             subjects: vec![POLICY_STREAM.into()],
@@ -417,7 +402,7 @@ impl Queues {
             &mut config,
         ) {
             let next_seq = streams.tail(account, stream, 1)?.last_seq() + 1;
-            refine_limits(&streams, &mut config, next_seq).await?;
+            refine_limits(&mut config, next_seq);
             streams.update_stream(account, config, false).await?;
         }
         Ok(())

@@ -12,7 +12,7 @@ use mainstem_routing::Router;
 use mainstem_streams::command::StreamId;
 use mainstem_streams::config::{AckPolicy, ConsumerConfig, Retention, StreamConfig};
 use mainstem_streams::error::Error;
-use mainstem_streams::{Action, CallResponse, Format2, OWNED_KEY, PublishBatch, Sharing, StreamRef, Streams};
+use mainstem_streams::{Action, CallResponse, OWNED_KEY, StreamRef, Streams};
 use parking_lot::Mutex;
 use send_sync::SendSync;
 use tokio::runtime::Handle;
@@ -114,16 +114,6 @@ pub struct Backend {
     pub queues: Arc<Queues>,
     pub topologies: Arc<Topologies>,
     pub runtime: Handle,
-}
-
-impl Backend {
-    /// Starts a message that is written once for several queues. With an `id`, that requires format 4.
-    pub fn begin_shared_message(&self, batch: &mut PublishBatch, format: Format2, id: &[u8]) -> Sharing {
-        match (!id.is_empty()).then(|| self.streams.try_format_4()).flatten() {
-            Some(format) => batch.share_conditional(format),
-            None => batch.share(format),
-        }
-    }
 }
 
 /// A node's queue service.
@@ -341,7 +331,7 @@ impl Queues {
         arguments.apply_limits(&mut config);
         self.apply_policy_to_new(account, &declaration.name, &mut config);
         let streams = self.streams()?;
-        refine_limits(&streams, &mut config, 1).await?;
+        refine_limits(&mut config, 1);
         let queue = streams.get_or_create(account, &config).await?;
         // A concurrent policy change may have missed the new queue.
         if self.apply_policy_to_new(account, &declaration.name, &mut config) {

@@ -1,22 +1,18 @@
 //! The record of a message in a queue.
 
-use std::sync::Arc;
-
 use mainstem_record::{Native, Origin, Record};
-use mainstem_streams::Streams;
 use mainstem_streams::command::{Conditions, Publish};
 
-/// Longer header blocks need format 4.
-pub const MAX_SHORT_BLOCK_BYTES: usize = u16::MAX as usize;
+/// A record with a longer header block must be marked with [`Native::LONG_HEADERS`].
+const MAX_SHORT_BLOCK_BYTES: usize = u16::MAX as usize;
 
 pub fn build_publish<'a>(
-    streams: Option<&Arc<Streams>>,
     origin: Origin,
     subject: &'a [u8],
     headers: &'a [u8],
     payload: &'a [u8],
 ) -> Publish<'a> {
-    let is_long = headers.len() > MAX_SHORT_BLOCK_BYTES && streams.and_then(Streams::try_format_4).is_some();
+    let is_long = headers.len() > MAX_SHORT_BLOCK_BYTES;
     let native = Native {
         origin,
         subject,

@@ -294,15 +294,13 @@ impl Queues {
         })
     }
 
-    /// Adds `user` to the owners of the queue's dead-lettering and subscriptions. Before format 4, the owners stay as they are.
+    /// Adds `user` to the owners of the queue's dead-lettering and subscriptions.
     pub(crate) async fn add_owner(&self, queue: &StreamRef, user: Option<&str>) -> Result<(), Error> {
         let streams = self.streams()?;
         let metadata = streams
             .metadata(queue.account(), queue.name())
             .unwrap_or_default();
-        if owners_of(&metadata).after_redeclaration(user).is_some()
-            && streams.require_format_4().await?.is_some()
-        {
+        if owners_of(&metadata).after_redeclaration(user).is_some() {
             self.call_with(queue, QueueCommand::AddOwner, user.map(str::as_bytes).as_slice())
                 .await?;
             streams.refresh().await?;

@@ -16,8 +16,6 @@ pub enum VhostError {
     Name,
     #[error("too many virtual hosts: the limit is {MAX_ACCOUNTS}")]
     TooMany,
-    #[error("virtual hosts require all nodes to be upgraded")]
-    Format,
     #[error(transparent)]
     Streams(#[from] Error),
 }
@@ -40,7 +38,6 @@ impl Queues {
         if streams.accounts().len() >= MAX_ACCOUNTS {
             return Err(VhostError::TooMany);
         }
-        streams.require_format_5().await?.ok_or(VhostError::Format)?;
         let config = StreamConfig {
             name: VHOST_STREAM.into(),
             subjects: vec!["$MAINSTEM.vhost".into()],

@@ -18,7 +18,7 @@ use crate::sources;
 /// Minimum time between two writes of a checkpoint.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// One reader's checkpoint in an origin. It is stored only once format 6 is active.
+/// One reader's checkpoint in an origin.
 pub struct Checkpoint {
     streams: Arc<Streams>,
     origin: StreamRef,
@@ -75,10 +75,7 @@ impl Checkpoint {
         let mut stored = SourceSeq::default();
         while changes.wait_for(|position| *position != stored).await.is_ok() {
             let position = *changes.borrow();
-            if self.streams.load_format_version() < 6 {
-                // The sender is in `self`, so this does not fail.
-                let _ = changes.changed().await;
-            } else if self.store(position, stored.seq == 0).await.is_ok() {
+            if self.store(position, stored.seq == 0).await.is_ok() {
                 stored = position;
             }
             sleep(INTERVAL).await;
@@ -87,18 +84,15 @@ impl Checkpoint {
 
     async fn store(&self, position: SourceSeq, is_first: bool) -> Result<(), Error> {
         let streams = &*self.streams;
-        let format = streams.require_format_6().await?.ok_or(Error::NotAvailable)?;
         streams
-            .set_source_position(format, &self.origin, self.key, position)
+            .set_source_position(&self.origin, self.key, position)
             .await?;
         if let Some((destination, key)) = self.destination.as_ref().filter(|_| is_first) {
             let origin = SourceSeq {
                 seq: self.origin.id().0,
                 stored_ns: 1,
             };
-            streams
-                .set_source_position(format, destination, *key, origin)
-                .await?;
+            streams.set_source_position(destination, *key, origin).await?;
         }
         Ok(())
     }

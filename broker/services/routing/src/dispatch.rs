@@ -18,8 +18,6 @@ use crate::outcomes::{SUCCESS, Waiter, copy_ticket};
 use crate::pressure::LocalClient;
 use crate::{Committed, Copies, Message, Routes, Target, is_permanent};
 
-/// Limit for the extra copies of one message, while the cluster's format does not let destinations share it.
-const MAX_COPIED_BYTES: usize = 64 << 20;
 /// Upper bound on a stream's storage overhead per message.
 const RECORD_OVERHEAD_BYTES: usize = 34;
 
@@ -144,25 +142,6 @@ impl Routes {
         waiter: Waiter<'_>,
         mut chains: Option<&mut Chains>,
     ) {
-        let groups = || targets.chunk_by(|one, other| one.headers == other.headers);
-        let streams = groups()
-            .any(|group| group.len() > 1)
-            .then(|| self.shared.streams())
-            .flatten();
-        let (format_2, format_4) = match streams {
-            Some(streams) if message.id.is_empty() && chains.is_none() => (streams.try_format_2(), None),
-            // Sharing one record between only two destinations is not worth activating format 4, which rules out a downgrade.
-            Some(streams) if targets.len() > 2 || chains.is_some() => (None, streams.try_format_4()),
-            _ => (None, None),
-        };
-        let unshared = if format_2.is_some() || format_4.is_some() {
-            0
-        } else {
-            targets.len() - groups().count()
-        };
-        if unshared * message.bytes() > MAX_COPIED_BYTES {
-            return self.refuse(message, waiter, Error::TooManyRequests);
-        }
         let is_retried =
             message.is_retry || waiter.is_task() || (waiter.is_client() && message.may_quarantine);
         let mut payload = None;
@@ -176,11 +155,8 @@ impl Routes {
             self.fail_copy(&ticket, "", error);
         }
         with_batch(|batch| {
-            for group in groups() {
-                let sharing = match format_4 {
-                    Some(format) => Some(batch.share_conditional(format)),
-                    None => format_2.map(|format| batch.share(format)),
-                };
+            for group in targets.chunk_by(|one, other| one.headers == other.headers) {
+                let sharing = (group.len() > 1).then(|| batch.share());
                 for target in group {
                     let native = self.build_record(message, target);
                     if message.may_quarantine
@@ -280,12 +256,7 @@ impl Routes {
 
     fn build_record<'a>(&self, message: &Message<'a>, target: &'a Target) -> Native<'a> {
         let headers = target.headers.as_deref().unwrap_or(message.headers);
-        let has_long_headers = headers.len() > usize::from(u16::MAX)
-            && message.origin == Origin::AMQP
-            && self
-                .shared
-                .streams()
-                .is_some_and(|streams| streams.try_format_4().is_some());
+        let has_long_headers = headers.len() > usize::from(u16::MAX) && message.origin == Origin::AMQP;
         Native {
             origin: message.origin,
             subject: &target.subject,

@@ -11,7 +11,7 @@ use mainstem_core::subject::collide;
 use mainstem_core::{BackpressureGate, Injection};
 use mainstem_record::Origin;
 use mainstem_streams::command::{Conditions, Cycle, ForwardingLink, SourceSeq, StreamId};
-use mainstem_streams::{Error, Format4, Format6, StreamRef, Streams};
+use mainstem_streams::{Error, StreamRef, Streams};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -75,7 +75,7 @@ pub(crate) struct Chains {
     /// Set for `republish`, whose copies are JetStream publishes to the stream that captures them.
     republishing: Option<Arc<Streams>>,
     /// The destinations that are in a cycle with the source.
-    cycle: Option<(Format6, Vec<StreamId>)>,
+    cycle: Vec<StreamId>,
 }
 
 impl Chains {
@@ -115,11 +115,10 @@ impl Chains {
         message: &Message<'a>,
         destination: &StreamRef,
     ) -> Conditions<'a> {
-        let cycle = match &self.cycle {
-            Some((format, members)) if members.contains(&destination.id()) => {
-                Cycle::classify(*format, destination.name(), message.headers)
-            }
-            _ => Cycle::None,
+        let cycle = if self.cycle.contains(&destination.id()) {
+            Cycle::classify(destination.name(), message.headers)
+        } else {
+            Cycle::None
         };
         Conditions {
             link: self.link(message, destination),
@@ -188,7 +187,7 @@ pub struct Forwarder {
 }
 
 impl Forwarder {
-    pub fn new(routes: Arc<Routes>, marks: &Arc<Marks>, _: Format4) -> Self {
+    pub fn new(routes: Arc<Routes>, marks: &Arc<Marks>) -> Self {
         Self {
             routes,
             source: marks.origin(),
@@ -199,7 +198,7 @@ impl Forwarder {
                 only: None,
                 last: HashMap::default(),
                 republishing: None,
-                cycle: None,
+                cycle: Vec::new(),
             },
             requests: Vec::new(),
             has_gap: false,
@@ -230,8 +229,8 @@ impl Forwarder {
 
     /// Sets the source's [upstream](Streams::upstream) streams. Copies to them form a cycle, so their full outboxes must not
     /// block them.
-    pub(crate) fn set_cycle(&mut self, format: Format6, upstream: Vec<StreamId>) {
-        self.chains.cycle = Some((format, upstream));
+    pub(crate) fn set_cycle(&mut self, upstream: Vec<StreamId>) {
+        self.chains.cycle = upstream;
     }
 
     /// Stores a batch and then publishes it to live subscribers, also in the accounts whose services it addresses. All earlier

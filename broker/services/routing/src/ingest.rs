@@ -95,7 +95,7 @@ impl Ingest {
     }
 
     /// Stores a non-empty batch in the stream, and then in the other destinations. `done` must not publish. The stream must
-    /// allow batches, which implies format 5.
+    /// allow batches.
     ///
     /// # Errors
     /// Nothing is stored, and `done` is not called.

@@ -69,7 +69,7 @@ impl Marks {
 /// Makes a destination's `mark` for `source` cover no message. It keeps its sequence, so that a source does not count as new.
 ///
 /// # Errors
-/// The destination is unavailable, or a node does not support format 6.
+/// The destination is unavailable.
 pub(crate) async fn clear(
     streams: &Streams,
     origin: &StreamRef,
@@ -77,15 +77,8 @@ pub(crate) async fn clear(
     source: StreamId,
     mark: SourceSeq,
 ) -> Result<SourceSeq, Error> {
-    let reason = "forwarding reused sequences needs data format 6: upgrade all nodes first";
-    let format = streams
-        .require_format_6()
-        .await?
-        .ok_or(Error::InvalidStream(reason.into()))?;
     let cleared = SourceSeq { stored_ns: 0, ..mark };
-    streams
-        .set_source_position(format, destination, source, cleared)
-        .await?;
+    streams.set_source_position(destination, source, cleared).await?;
     tracing::warn!(
         ?origin,
         ?destination,

@@ -68,17 +68,6 @@ impl Row {
         String::from_utf8_lossy(&key).into_owned()
     }
 
-    /// The mark that only format 6 honors, if the row has it.
-    pub fn format_mark(&mut self) -> Option<&mut bool> {
-        match self {
-            Self::Schema {
-                definition: Some(definition),
-                ..
-            } if definition.checks_formats => Some(&mut definition.checks_formats),
-            _ => None,
-        }
-    }
-
     pub fn encode(&self) -> Result<Vec<u8>, Error> {
         let mut out = vec![VERSION];
         serde_json::to_writer(&mut out, self).map_err(|error| Code::Store.with_message(error.to_string()))?;

@@ -240,19 +240,8 @@ impl Store {
     }
 
     /// Writes the rows conditionally. Returns `false` if `state` is out of date; nothing visible was written then.
-    async fn commit(self: Arc<Self>, state: Arc<State>, mut rows: Vec<Row>) -> Result<bool, Error> {
+    async fn commit(self: Arc<Self>, state: Arc<State>, rows: Vec<Row>) -> Result<bool, Error> {
         let streams = self.streams()?;
-        if state.last_seq == 0 {
-            let format = streams.require_format_5().await?;
-            format.ok_or_else(|| {
-                Code::NotPermitted
-                    .with_message("The schema registry requires format 5: upgrade all nodes first")
-            })?;
-        }
-        // Older nodes ignore the mark, and every node must accept the same records.
-        if let Some(mark) = rows.iter_mut().find_map(Row::format_mark) {
-            *mark = streams.require_format_6().await?.is_some();
-        }
         let config = StreamConfig {
             name: STREAM.into(),
             max_msgs_per_subject: 1,

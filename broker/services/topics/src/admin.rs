@@ -162,9 +162,7 @@ impl Scope<'_> {
                 .map_err(refused)?;
             return Ok((partitions, config));
         }
-        if streams.require_format_5().await.map_err(refused)?.is_some() {
-            config.metadata.insert(SOFT_LIMIT_KEY.into(), "true".into());
-        }
+        config.metadata.insert(SOFT_LIMIT_KEY.into(), "true".into());
         if partitions > 1 && config.metadata.contains_key(rules::FROM) {
             config.metadata.insert(rules::INCOMPLETE.into(), "true".into());
         }

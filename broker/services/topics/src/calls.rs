@@ -30,7 +30,7 @@ pub struct AdvertisedListeners {
 }
 
 impl AdvertisedListeners {
-    /// Before format 5, nodes write and read only the first listener. Port 0 means no listener.
+    /// Port 0 means no listener.
     fn encode(&self) -> Bytes {
         let mut out = Vec::new();
         for listener in &self.listeners {

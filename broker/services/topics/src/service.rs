@@ -115,9 +115,9 @@ impl Topics {
         })
     }
 
-    /// Records when this node first validated a produced batch under format 5, from which point all nodes validate.
+    /// Records when this node first validated a produced batch. Earlier batches may be from before format 5, and unvalidated.
     pub(crate) fn record_validation_start(&self, now_ms: i64) {
-        if self.validated_since_ms.get().is_none() && self.streams.load_format_version() >= 5 {
+        if self.validated_since_ms.get().is_none() {
             let skew_ms = if self.streams.is_clustered() {
                 CLOCK_SKEW_MS
             } else {

@@ -301,8 +301,7 @@ pub enum Error {
     /// 10003. Only routing returns it, so it never travels between nodes.
     #[error("message has no schema ID that is registered for the topic")]
     SchemaViolation,
-    /// A refusal that only clients need to tell apart, with nats-server's HTTP-like status and `err_code`. Requires format
-    /// version 5.
+    /// A refusal that only clients need to tell apart, with nats-server's HTTP-like status and `err_code`.
     #[error("{text}")]
     Api {
         status: u16,

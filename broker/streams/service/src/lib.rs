@@ -54,7 +54,7 @@ pub use events::{
     Advisory, CallResponse, ClusterEvent, ConsumerEvent, Delivery, DeliveryCapacity, FrontId, Published,
     Selector, Status, Stored, StreamEvents, Target,
 };
-pub use format_version::{FORMAT_VERSION, Format2, Format4, Format5, Format6, Format7};
+pub use format_version::{FORMAT_VERSION, Format7};
 pub use handle::{ConsumerRef, StreamRef};
 pub use integrity::{IntegrityStatus, UnreadableMessages};
 pub use keys::transaction_state::TimestampPeriod;

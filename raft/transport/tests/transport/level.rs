@@ -45,9 +45,8 @@ async fn peer_format_version_comes_from_its_latest_handshake() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     own.set_peers(BTreeMap::from([(2, address.to_string())]));
-    // Version 0 is what a node sends that predates format versions.
     let mut listener = Some(listener);
-    for (announced, expected) in [(3, 3), (2, 2), (0, 1)] {
+    for announced in [8, 7, 6] {
         let (peer, _) = node(2, announced);
         let at = listener.take();
         let at = at.unwrap_or_else(|| TcpListener::bind(address).unwrap());
@@ -56,9 +55,9 @@ async fn peer_format_version_comes_from_its_latest_handshake() {
         for _ in Service::ALL {
             assert_eq!(timeout(TEST_TIMEOUT, connected.recv()).await.unwrap(), Some(2));
         }
-        assert_eq!(own.format_version(2), expected);
+        assert_eq!(own.format_version(2), announced);
         stop.send(true).unwrap();
         listening.await.unwrap().unwrap();
-        assert_eq!(own.format_version(2), expected, "also while it is away");
+        assert_eq!(own.format_version(2), announced, "also while it is away");
     }
 }

@@ -8,9 +8,7 @@ use nats_jwt::{Claims, KeyPair, User};
 use super::grant::{Issue, Labels, qualify};
 use super::user::{Origin, Refusal, Session, template_of, user_limit};
 use super::{JwtGrant, deadline, unix_now};
-use crate::auth::{
-    Access, AuthError, Authenticator, Credentials, GrantSupport, Login, Principal, Verdict, is_jwt,
-};
+use crate::auth::{Access, AuthError, Authenticator, Credentials, Login, Principal, Verdict, is_jwt};
 
 impl Access {
     /// Admits the user that an auth callout returned, under a `name` that is the same at each of its logins. The caller has
@@ -28,28 +26,9 @@ impl Access {
             address,
         };
         match self.users().admit_jwt(claims, Some(name), origin, false) {
-            Ok(principal) => self.admit_grant(label, principal),
+            Ok(principal) => Login::Done(Ok(principal)),
             Err(reason) => Login::Done(Err(log_refusal(label, &reason))),
         }
-    }
-
-    pub(in crate::auth) fn pending_grant_support(&self) -> Option<GrantSupport> {
-        self.verifier.get()?.pending_grant_support()
-    }
-
-    /// Completes a JWT user's login once all nodes can evaluate its grant.
-    pub(in crate::auth) fn admit_grant(self: &Arc<Self>, label: &str, principal: Principal) -> Login {
-        let Some(support) = self.pending_grant_support() else {
-            return Login::Done(Ok(principal));
-        };
-        let access = Arc::clone(self);
-        let label = label.to_owned();
-        Login::PendingLogin(Box::pin(async move {
-            let supported = support.await;
-            let renewed =
-                supported.and_then(|()| access.renew(&principal).map_err(|error| error.to_string()));
-            renewed.map_err(|reason| log_refusal(&label, &reason))
-        }))
     }
 }
 

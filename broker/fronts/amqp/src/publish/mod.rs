@@ -294,8 +294,7 @@ fn copied_bytes(connection: &Connection, content: &Content, queues: &[StreamRef]
     let Some(store) = connection.local.front.store().filter(|_| queues.len() > 1) else {
         return 0;
     };
-    let is_shared = store.streams.try_format_2().is_some();
-    let needs_copy = |queue: &&StreamRef| !is_shared || store.queues.dead_letters_rejected(queue);
+    let needs_copy = |queue: &&StreamRef| store.queues.dead_letters_rejected(queue);
     queues.iter().filter(needs_copy).count().min(queues.len() - 1) * content.received_bytes()
 }
 
@@ -362,35 +361,18 @@ pub(crate) fn send(
     };
     let store = connection.local.front.store();
     let streams = store.as_ref().map(|store| &*store.streams);
-    let headers: Rc<[u8]> = match store
-        .as_ref()
-        .filter(|_| !content.extra_routing_keys.is_empty())
-        .and_then(|store| store.streams.try_format_5())
-    {
-        Some(_) => {
-            let (cc, bcc) = content.extra_routing_keys.split_at(content.cc_count);
-            mainstem_message::with_cc_keys(&headers, cc, bcc).into()
-        }
-        None => headers,
+    let headers: Rc<[u8]> = if content.extra_routing_keys.is_empty() {
+        headers
+    } else {
+        let (cc, bcc) = content.extra_routing_keys.split_at(content.cc_count);
+        mainstem_message::with_cc_keys(&headers, cc, bcc).into()
     };
 
-    let format = store
-        .as_ref()
-        .filter(|_| queues.len() > 1)
-        .and_then(|store| store.streams.try_format_2());
     let id = connection.info.message_id();
-    let sharing = format.zip(store.as_ref()).map(|(format, store)| {
-        store.begin_shared_message(&mut connection.local.state.batch.borrow_mut(), format, &id)
-    });
+    let sharing = (queues.len() > 1).then(|| connection.local.state.batch.borrow_mut().share());
     for stream in queues {
         let subject = subject_by_priority(streams, stream, content.priority).into_bytes();
-        let mut message = mainstem_queues::build_publish(
-            store.as_ref().map(|store| &store.streams),
-            Origin::AMQP,
-            &subject,
-            &headers,
-            &content.body,
-        );
+        let mut message = mainstem_queues::build_publish(Origin::AMQP, &subject, &headers, &content.body);
         message.conditions.msg_id = &id;
         if let Some(store) = store
             .as_ref()

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use mainstem_core::Conn;
 use mainstem_exchanges::{Message, Topology};
-use mainstem_queues::{Backend, MAX_SHORT_BLOCK_BYTES, operations, stream_name_of, topics};
+use mainstem_queues::{Backend, operations, stream_name_of, topics};
 use mainstem_streams::StreamRef;
 use mainstem_streams::error::Error;
 use wire_amqp::{Properties, ReplyCode, Table, Value, encode};
@@ -51,44 +51,7 @@ pub(crate) fn publish(
         content.is_response = true;
     }
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
-    let needs_format_4 = has_long_headers(&content) && store.streams.try_format_4().is_none();
-    let wants_format_5 = !content.extra_routing_keys.is_empty() && store.streams.try_format_5().is_none();
-    if !needs_format_4 && !wants_format_5 {
-        return route(connection, conn, number, content, store);
-    }
-    let work = async move {
-        if wants_format_5 {
-            // Without format 5, the `CC` and `BCC` keys are not stored.
-            let _ = store.streams.require_format_5().await;
-        }
-        if !needs_format_4 {
-            return Ok(store);
-        }
-        match store.streams.require_format_4().await {
-            Ok(Some(_)) => Ok(store),
-            Ok(None) => Err(Refusal::precondition(
-                "headers over 64 KiB require all nodes to be upgraded",
-            )),
-            Err(error) => Err(Refusal::new(
-                ReplyCode::RESOURCE_ERROR,
-                format!("cannot store the message: {error}"),
-            )),
-        }
-    };
-    run_task(
-        connection,
-        (number, publish::BASIC_PUBLISH),
-        work,
-        move |connection, conn, store| route(connection, conn, number, content, store),
-    )
-}
-
-fn has_long_headers(content: &Content) -> bool {
-    let address = Some((&*content.exchange, &*content.key));
-    // Encode only if the block could be too long: encoding (percent-escapes plus a base64 copy) expands the properties less than
-    // fivefold.
-    content.properties.len() > MAX_SHORT_BLOCK_BYTES / 5
-        && mainstem_message::amqp::encode(address, &content.properties).len() > MAX_SHORT_BLOCK_BYTES
+    route(connection, conn, number, content, store)
 }
 
 fn route(
@@ -271,16 +234,10 @@ fn send_to_queues(
     queues.dedup_by_key(|queue| queue.id());
     // In a cluster, another node may have just created a missing queue.
     missing.retain(|_| store.streams.is_clustered());
-    // Storing one message for several queues needs format 2, which the first such message activates.
-    let activates_format_2 = queues.len() + missing.len() > 1 && store.streams.try_format_2().is_none();
-    if missing.is_empty() && !activates_format_2 {
+    if missing.is_empty() {
         return topic::find_receivers(connection, conn, number, content, queues);
     }
     let work = async move {
-        if activates_format_2 {
-            // Without format 2, each queue gets its own copy.
-            let _ = store.streams.require_format_2().await;
-        }
         for stream in &missing {
             match store.streams.look_up(&account, stream).await {
                 Ok(stream) => queues.push(stream),

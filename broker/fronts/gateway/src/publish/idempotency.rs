@@ -139,9 +139,6 @@ pub(crate) async fn read_row(call: &Call, id: &str) -> Result<Option<String>> {
 
 async fn record_key(streams: &Streams, account: &str, key: &str, row: &str) -> Result<(), StreamError> {
     if streams.find(account, TABLE.stream).is_err() {
-        if streams.require_format_5().await?.is_none() {
-            return Ok(());
-        }
         let config = StreamConfig {
             name: TABLE.stream.into(),
             description: "Idempotency keys of the HTTP gateway".into(),

@@ -15,7 +15,7 @@ use axum::response::Response;
 use futures_util::{StreamExt as _, stream};
 use mainstem_core::auth::Principal;
 use mainstem_rpc::http::{ForwardRequest, ForwardResponse, Header, HttpRequest, Identity};
-use mainstem_streams::{Error, Format4};
+use mainstem_streams::Error;
 
 pub use self::relay::Relay;
 use crate::app::Rejection;
@@ -24,7 +24,7 @@ use crate::caller::Caller;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ForwardError {
     /// The request had no effect.
-    #[error("the node that handles this request is unreachable, or the cluster is being upgraded")]
+    #[error("the node that handles this request is unreachable")]
     Unreachable,
     #[error("the node that handles this request stopped responding; the outcome is unknown")]
     OutcomeUnknown,
@@ -52,7 +52,7 @@ impl Caller {
     /// there.
     ///
     /// # Errors
-    /// [`ForwardError::Unreachable`] also if the request was already forwarded once, or format 5 is not active.
+    /// [`ForwardError::Unreachable`] also if the request was already forwarded once.
     #[crate::boxed]
     pub async fn forward(&self, node: u64, request: Request) -> Result<Response, ForwardError> {
         let relay = self
@@ -60,13 +60,6 @@ impl Caller {
             .relay
             .load_full()
             .filter(|_| !self.is_forwarded)
-            .ok_or(ForwardError::Unreachable)?;
-        let format = relay
-            .streams
-            .require_format_5()
-            .await
-            .ok()
-            .flatten()
             .ok_or(ForwardError::Unreachable)?;
         let config = self.config();
         let (mut head, body) = request.into_parts();
@@ -84,7 +77,6 @@ impl Caller {
         };
         let mut exchange = ForwardedExchange {
             relay,
-            format: format.into(),
             node,
             id: rand::random(),
             has_ended: false,
@@ -114,7 +106,6 @@ impl Caller {
 
 struct ForwardedExchange {
     relay: Arc<Relay>,
-    format: Format4,
     node: u64,
     id: u64,
     has_ended: bool,
@@ -127,7 +118,7 @@ impl ForwardedExchange {
             request,
             cancel: false,
         };
-        match self.relay.streams.call(self.format, self.node, &call).await {
+        match self.relay.streams.call(self.node, &call).await {
             Ok(part) => {
                 self.has_ended = part.end;
                 Ok(part)
@@ -142,7 +133,6 @@ impl Drop for ForwardedExchange {
     fn drop(&mut self) {
         if !self.has_ended {
             let streams = Arc::clone(&self.relay.streams);
-            let format = self.format;
             let node = self.node;
             let call = ForwardRequest {
                 exchange: self.id,
@@ -151,7 +141,7 @@ impl Drop for ForwardedExchange {
             };
             self.relay
                 .runtime
-                .spawn(async move { streams.call(format, node, &call).await });
+                .spawn(async move { streams.call(node, &call).await });
         }
     }
 }

@@ -87,7 +87,7 @@ pub(super) async fn start(mut session: TransferSession, request: &Request) -> Re
                 );
                 return Err(ApiError::new(403, 10003, reason));
             }
-            session.streams.backups().restore_cluster().await
+            session.streams.backups().restore_cluster()
         }
     };
     let restore = restore.map_err(restore_error)?;

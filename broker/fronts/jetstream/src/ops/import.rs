@@ -10,7 +10,7 @@ use mainstem_record::{Native, Record};
 use mainstem_routing::sources::{filters, hold_name, imported_conditions, source_id};
 use mainstem_streams::command::{Conditions, ForwardingLink, Import, SeqPair, SourceSeq};
 use mainstem_streams::config::{self, DeliverPolicy, Retention, StreamConfig, StreamSource};
-use mainstem_streams::{Error, Format5, StoreBatch, StreamRef};
+use mainstem_streams::{Error, StoreBatch, StreamRef};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -111,33 +111,26 @@ pub(super) async fn import(context: &Context<'_>, name: &str) -> Result<Success,
     if !config.is_importing() && !is_for_holder {
         return Err(ApiError::invalid_stream("stream is not being migrated"));
     }
-    let format = streams
-        .require_format_5()
-        .await?
-        .ok_or_else(|| ApiError::invalid_stream("all nodes must be upgraded before a migration"))?;
     let batch = build_batch(&stream, &config, &head, body)?;
-    if let Some(refusal) = batch.store(format).await?.into_iter().next() {
+    if let Some(refusal) = batch.store().await?.into_iter().next() {
         return Err(refusal.into());
     }
     if !head.deleted.is_empty() {
-        let format = streams.require_format_2().await?.ok_or(Error::NotAvailable)?;
-        streams.compact(format, stream.id(), head.deleted, &[]).await?;
+        streams.compact(stream.id(), head.deleted, &[]).await?;
     }
     if let Some(consumer) = head.consumer {
-        import_consumer(context, format, &stream, consumer).await?;
+        import_consumer(context, &stream, consumer).await?;
     }
     if let Some(Schedules { fired_until, next }) = head.schedules {
         let next: Vec<_> = next
             .into_iter()
             .map(|(seq, time)| (seq, time.map(|time| time.0)))
             .collect();
-        streams
-            .resume_schedules(format, &stream, &next, fired_until.0)
-            .await?;
+        streams.resume_schedules(&stream, &next, fired_until.0).await?;
     }
     if let Some(hold) = head.hold.filter(|_| config.retention != Retention::Limits) {
         let holder = holder.ok_or(Error::StreamNotFound)?;
-        import_holding_consumers(context, format, &stream, &holder, hold.consumer).await?;
+        import_holding_consumers(context, &stream, &holder, hold.consumer).await?;
     }
     Ok(Success::DONE)
 }
@@ -239,7 +232,6 @@ fn build_batch(
 
 async fn import_consumer(
     context: &Context<'_>,
-    format: Format5,
     stream: &StreamRef,
     consumer: ImportedConsumer,
 ) -> Result<(), ApiError> {
@@ -267,7 +259,7 @@ async fn import_consumer(
     };
     Ok(context
         .streams
-        .import_consumer(format, stream, config, consumer.created.0, position)
+        .import_consumer(stream, config, consumer.created.0, position)
         .await?)
 }
 
@@ -276,7 +268,6 @@ async fn import_consumer(
 /// they would start after those messages and leave them in the stream.
 async fn import_holding_consumers(
     context: &Context<'_>,
-    format: Format5,
     stream: &StreamRef,
     holder: &StreamConfig,
     consumer: ImportedConsumer,
@@ -307,10 +298,7 @@ async fn import_holding_consumers(
             &holder.name,
             filters,
         );
-        context
-            .streams
-            .create_hold(format, stream, hold, start_seq)
-            .await?;
+        context.streams.create_hold(stream, hold, start_seq).await?;
     }
     Ok(())
 }

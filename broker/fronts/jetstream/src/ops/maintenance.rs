@@ -39,7 +39,7 @@ pub(super) async fn execute(context: &Context<'_>) -> Result<Response, ApiError>
         }
         MaintenanceError::Node(error) => ApiError::from_node_error(error),
         MaintenanceError::NoOtherLeader(_) => ApiError::no_peers(error.to_string()),
-        MaintenanceError::Offline(_) | MaintenanceError::NotUpgraded | MaintenanceError::NoResponse(_) => {
+        MaintenanceError::Offline(_) | MaintenanceError::NoResponse(_) => {
             ApiError::new(400, 10003, error.to_string())
         }
     })?;

@@ -95,7 +95,7 @@ fn finish_session(connection: &Connection, conn: &Rc<Conn>, client: &Client, rea
     };
     let mut resends = client.inbound.unacknowledged(account_streams.sessions.id());
     let can_reconnect = !client.is_id_assigned || client.expiry_s > 0;
-    if !resends.is_empty() && (!can_reconnect || store.streams.try_format_6().is_none()) {
+    if !can_reconnect {
         resends = Resends::default();
     }
     if client.save_state.seq == 0 && client.save_state.is_idle() && resends.is_empty() {
@@ -108,9 +108,8 @@ fn finish_session(connection: &Connection, conn: &Rc<Conn>, client: &Client, rea
         final_record.detached_ms = now_ms();
     }
     final_record.will = delayed;
-    if store.streams.try_format_5().is_some() {
-        final_record.extension.retained_copies = client.replays.unacknowledged_copies();
-    }
+
+    final_record.extension.retained_copies = client.replays.unacknowledged_copies();
     if !resends.is_empty() && final_record.expiry_s == 0 && final_record.will.is_none() {
         final_record = Record {
             user: final_record.user,

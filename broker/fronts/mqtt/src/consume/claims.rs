@@ -30,7 +30,7 @@ enum ClaimOutcome {
     /// Holds the stream sequence of the claim.
     Won(u64),
     Lost,
-    /// Claims cannot be stored, for example while a node runs an older release. The message is delivered rather than stalled.
+    /// The claim cannot be stored. The message is delivered rather than stalled.
     Unchecked,
 }
 
@@ -61,9 +61,6 @@ impl Claim {
     }
 
     async fn attempt(&self, store: &Store, account_streams: &AccountStreams) -> Result<ClaimOutcome, Error> {
-        if store.streams.require_format_5().await?.is_none() {
-            return Ok(ClaimOutcome::Unchecked);
-        }
         let subject = [MESSAGES.prefix, SUBJECT].concat();
         // A claim is withdrawn by deleting it. The next claim includes the withdrawn claim's sequence in its message ID, to get
         // past deduplication.

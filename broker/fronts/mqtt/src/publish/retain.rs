@@ -86,10 +86,7 @@ pub(super) fn write(
         }
     });
     let subject = [RETAINED.prefix.as_bytes(), &incoming.subject].concat();
-    let headers = match store.streams.try_format_5() {
-        Some(_) => with_writer_process(&incoming.headers, store.process_id),
-        None => incoming.headers.clone(),
-    };
+    let headers = with_writer_process(&incoming.headers, store.process_id);
     let fence = Fence::new(&store, (store.process_id, conn.id()));
     let conditions = Conditions {
         msg_id: &incoming.msg_id,

@@ -208,10 +208,6 @@ fn may_be_stored(connection: &Connection, number: u64, error: &Error) -> bool {
 /// Disconnects after a delay, so that the client retransmits. MQTT 3 has no other way to refuse a message.
 fn disconnect_later(connection: &Connection, error: &Error) {
     connection.with_client(|client| client.inbound.is_refused = true);
-    // The session record needs format 6 for the resend, and the delay leaves time to activate it.
-    if let Some(store) = connection.local.front.store() {
-        store.streams.try_format_6();
-    }
     let reason = CloseReason::with_text(ReasonCode::QUOTA_EXCEEDED, error.to_string());
     connection.session.borrow_mut().step = Some(Step::new(async move {
         tokio::time::sleep(REFUSAL_DELAY).await;

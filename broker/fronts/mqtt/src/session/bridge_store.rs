@@ -30,8 +30,8 @@ pub struct BridgeStore {
     store: Arc<Store>,
     account_streams: Arc<AccountStreams>,
     bridge: String,
-    /// The stream that holds the bridges' rows; `None` until all nodes support format 5.
-    table: OnceCell<Option<StreamRef>>,
+    /// The stream that holds the bridges' rows.
+    table: OnceCell<StreamRef>,
 }
 
 impl Front {
@@ -172,18 +172,11 @@ impl BridgeStore {
         Ok(())
     }
 
-    /// Replaces a row and returns its sequence; 0 if the cluster cannot store rows yet.
+    /// Replaces a row and returns its sequence.
     #[crate::boxed]
     pub async fn put_row(&self, key: &str, value: &[u8]) -> Result<u64, Error> {
-        let open = || async {
-            match self.store.streams.require_format_5().await? {
-                Some(_) => self.store.ensure_stream(self.account(), &BRIDGES).await.map(Some),
-                None => Ok(None),
-            }
-        };
-        let Some(table) = self.table.get_or_try_init(open).await? else {
-            return Ok(0);
-        };
+        let open = || self.store.ensure_stream(self.account(), &BRIDGES);
+        let table = self.table.get_or_try_init(open).await?;
         let subject = format!(
             "{}{}.{}",
             BRIDGES.prefix,

@@ -201,15 +201,12 @@ fn write_next_record(connection: &Connection, conn: &Rc<Conn>) {
         let mut record = without_subscriptions(connection, client);
         (record.attached_process, record.conn) =
             (store.as_ref().map_or(0, |store| store.process_id), conn.id());
-        let has_format_5 = store
-            .as_ref()
-            .is_some_and(|store| store.streams.try_format_5().is_some());
         let subscriber = Subscriber {
             subscriptions: &client.subscriptions,
             filter_cost: client.filter_cost,
             expiry_s: client.expiry_s,
         };
-        let row = journal::encode_row(&mut client.save_state.journal, &subscriber, record, has_format_5);
+        let row = journal::encode_row(&mut client.save_state.journal, &subscriber, record);
         let submitted = put(connection, client, &row, || ticket);
         client.save_state.pending = Some(PendingRecord::new(row));
         submitted
@@ -260,8 +257,6 @@ fn without_subscriptions(connection: &Connection, client: &Client) -> Record {
     let interest = interests.get(&client.principal.account().id);
     let position = interest.map_or(0, |interest| interest.position);
     let in_flight = client.outbox.in_flight.iter().copied();
-    let store = connection.local.front.store();
-    let format = store.and_then(|store| store.streams.try_format_5());
     Record {
         user: client
             .principal
@@ -281,12 +276,12 @@ fn without_subscriptions(connection: &Connection, client: &Client) -> Record {
             .map(|(id, number)| (*id, *number))
             .collect(),
         will: client.will.clone(),
-        extension: format.map_or_else(Extension::default, |_| Extension {
+        extension: Extension {
             client_id: (client.id.len() > MAX_ID_BYTES && client.will.is_some()).then(|| client.id.clone()),
             claims: shared::unclaimed(client),
             retained_replays: client.replays.unsent(),
             ..Extension::default()
-        }),
+        },
         ..Record::default()
     }
 }

@@ -45,7 +45,7 @@ pub(super) async fn attempt(
     url: &RemoteUrl,
 ) -> Result<oneshot::Receiver<Outcome>, String> {
     let config = &remote.config;
-    login::check_node(front).await.map_err(|end| end.to_string())?;
+    login::check_node(front).map_err(|end| end.to_string())?;
     let account = front.node.accounts.by_name(&config.account);
     let account = account.ok_or_else(|| format!("there is no local account {:?}", config.account))?;
     let secrets = Secrets::load(config)?;

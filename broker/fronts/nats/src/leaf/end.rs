@@ -22,7 +22,6 @@ pub enum End {
     Loop(String),
     /// A newer link from the same server has replaced this one.
     Duplicate,
-    NotUpgraded,
     /// What was agreed when the link started no longer holds, or its remote was removed.
     Reconfigured,
     /// The other side has sent `-ERR`.
@@ -38,7 +37,6 @@ impl End {
             Self::SameCluster => "Cluster Names Identical",
             Self::Loop(_) => "Loop Detected",
             Self::Duplicate => "Duplicate Remote LeafNode Connection",
-            Self::NotUpgraded => "Cluster Not Upgraded",
             Self::Reconfigured => "Configuration Changed",
             Self::Refused => "Refused",
         }
@@ -79,9 +77,6 @@ impl fmt::Display for End {
             Self::WrongPort => f.write_str("attempted to connect to leaf node port"),
             Self::SameCluster => f.write_str(SAME_CLUSTER_ERROR),
             Self::Loop(account) => write!(f, "{LOOP_ERROR} for leafnode account={account:?}"),
-            Self::NotUpgraded => {
-                f.write_str("leaf links need format 6: upgrade all nodes of the cluster, and let it form")
-            }
             _ => f.write_str(self.name()),
         }
     }

@@ -100,7 +100,7 @@ pub(super) fn start(connection: &Connection, conn: &Conn, connect: Connect) -> P
     let front = std::sync::Arc::clone(front);
     Box::pin(async move {
         let principal = login.wait().await?;
-        check_node(&front).await?;
+        check_node(&front)?;
         Ok(Admission {
             principal,
             basis,
@@ -109,14 +109,10 @@ pub(super) fn start(connection: &Connection, conn: &Conn, connect: Connect) -> P
     })
 }
 
-/// Whether this node and its cluster can have links now.
-pub(super) async fn check_node(front: &Front) -> Result<(), End> {
+/// Fails if this node cannot have links now.
+pub(super) fn check_node(front: &Front) -> Result<(), End> {
     if front.is_out_of_service() {
         Err(CloseReason::OutOfService.into())
-    } else if let Some(are_peers_current) = front.leaf.peer_check.get()
-        && !(are_peers_current() && front.access.supports_leaf_links().await)
-    {
-        Err(End::NotUpgraded)
     } else {
         Ok(())
     }

@@ -31,8 +31,6 @@ pub struct LeafNodes {
     pub(super) urls: ArcSwap<Vec<String>>,
     pub(super) remotes: Mutex<Vec<Arc<Remote>>>,
     pub(super) closed_traffic: Mutex<Traffic>,
-    /// Returns whether the peers know leaf links. A cluster without streams records no format.
-    pub(super) peer_check: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
     /// 0 unless the cluster has the default name.
     pub(super) cluster_id: AtomicU64,
     pub(super) domains: Domains,
@@ -59,11 +57,6 @@ pub(super) struct AccountFull;
 impl LeafNodes {
     pub fn listening(&self) -> Option<SocketAddr> {
         self.listening.get().copied()
-    }
-
-    /// Makes links wait while `check` says that a peer is too old. Only the first call has an effect.
-    pub fn set_peer_check(&self, check: impl Fn() -> bool + Send + Sync + 'static) {
-        self.peer_check.get_or_init(|| Box::new(check));
     }
 
     /// Sets the number that tells this cluster from others of the same name. A recheck then closes the links that were dialed

@@ -13,12 +13,12 @@ use mainstem_message::reply::{self, CorrelatedReply};
 use mainstem_message::{stomp, with_route};
 use mainstem_queues::topics::{is_reserved, map_key, routed_subject};
 use mainstem_queues::{
-    MAX_COPIED_BYTES, MAX_SHORT_BLOCK_BYTES, QueueDeclaration, Ticket, build_publish, name_of, permissions,
-    priority_of, subject_by_priority, subject_of, subject_of_stream,
+    MAX_COPIED_BYTES, QueueDeclaration, Ticket, build_publish, name_of, permissions, priority_of,
+    subject_by_priority, subject_of, subject_of_stream,
 };
 use mainstem_record::Origin;
 use mainstem_routing::{Ack, Routes, Sender};
-use mainstem_streams::{Error, Format2, FrontId, Published, Sharing, StreamRef};
+use mainstem_streams::{FrontId, Published, Sharing, StreamRef};
 use wire_stomp::Frame;
 
 use crate::connection::dispatch::{Continuation, FrameStatus, PendingTask, complete_frame, on_outcome};
@@ -45,9 +45,7 @@ pub(crate) struct Message {
     /// Exchange name for metrics; empty for a queue, and `None` for a topic.
     exchange: Option<Box<str>>,
     headers: Vec<u8>,
-    /// Set if the message goes to several queues and is stored once for all of them.
-    shared_format: Option<Format2>,
-    /// Number of queues that still get their own copy, because they dead-letter the messages that they reject.
+    /// Number of queues that cannot share the stored message, because they dead-letter the messages that they reject.
     separate_copies: usize,
 }
 
@@ -74,9 +72,10 @@ impl Message {
     pub(crate) fn bytes(&self, payload: &[u8]) -> usize {
         let message_bytes = self.headers.len() + payload.len();
         let parts = self.outcome_count().max(1);
-        match self.shared_format {
-            Some(_) => message_bytes * parts.min(1 + self.separate_copies) + parts * SHARED_REFERENCE_BYTES,
-            None => message_bytes * parts,
+        if self.queues.len() > 1 {
+            message_bytes * parts.min(1 + self.separate_copies) + parts * SHARED_REFERENCE_BYTES
+        } else {
+            message_bytes * parts
         }
     }
 }
@@ -272,31 +271,15 @@ fn resolve_message(
     if let Some(route) = exchange_route {
         headers = with_route(&headers, &route.exchange, route.key.as_bytes());
     }
-    if headers.len() > MAX_SHORT_BLOCK_BYTES
-        && !queues.is_empty()
-        && let Some(store) = connection
-            .local
-            .front
-            .store()
-            .filter(|store| store.streams.try_format_4().is_none())
+    let separate_copies = if queues.len() > 1
+        && let Some(store) = connection.local.front.store()
     {
-        let work = async move {
-            Ok(store
-                .streams
-                .require_format_4()
-                .await?
-                .ok_or(Error::HeaderTooLarge)?)
-        };
-        return exchanges::spawn_pending(connection, frame, work, |_, _| ()).map(|()| None);
-    }
-    let (shared_format, separate_copies) = match (queues.len() > 1).then(|| connection.local.front.store()) {
-        Some(Some(store)) => {
-            let separate_copies = queues
-                .iter()
-                .filter(|queue| store.queues.dead_letters_rejected(queue));
-            (store.streams.try_format_2(), separate_copies.count())
-        }
-        _ => (None, 0),
+        queues
+            .iter()
+            .filter(|queue| store.queues.dead_letters_rejected(queue))
+            .count()
+    } else {
+        0
     };
     Ok(Some(Message {
         queues,
@@ -304,7 +287,6 @@ fn resolve_message(
         from_exchange,
         exchange,
         headers,
-        shared_format,
         separate_copies,
     }))
 }
@@ -463,16 +445,7 @@ pub(crate) fn dispatch(
     }
     let store = connection.local.front.store();
     let priority = priority_of(&message.headers);
-    let sharing = message
-        .shared_format
-        .zip(store.as_ref())
-        .map(|(shared_format, store)| {
-            store.begin_shared_message(
-                &mut connection.local.state.batch.borrow_mut(),
-                shared_format,
-                &connection.info.message_id(),
-            )
-        });
+    let sharing = (message.queues.len() > 1).then(|| connection.local.state.batch.borrow_mut().share());
     message.queues.iter().try_for_each(|queue| {
         let subject = subject_by_priority(store.as_ref().map(|store| &*store.streams), queue, priority);
         enqueue(
@@ -494,13 +467,7 @@ fn enqueue(
 ) -> Result<(), Refusal> {
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
     let id = connection.info.message_id();
-    let mut record = build_publish(
-        Some(&store.streams),
-        Origin::STOMP,
-        subject,
-        &message.headers,
-        payload,
-    );
+    let mut record = build_publish(Origin::STOMP, subject, &message.headers, payload);
     record.conditions.msg_id = &id;
     if store.queues.dead_letters_rejected(stream) {
         let node = Arc::clone(&store.node);

@@ -79,18 +79,8 @@ pub(crate) fn route(
     };
     // Another node may have just created the missing queue.
     let needs_refresh = has_missing_queue && store.streams.is_clustered();
-    // Storing a message once for several queues requires format 2, which is activated on first use.
-    let needs_format_2 = queues.len() > 1 && store.streams.try_format_2().is_none();
-    if !take_prepared(connection) && (needs_refresh || needs_format_2) {
-        let work = async move {
-            if needs_refresh {
-                store.streams.refresh().await?;
-            }
-            if needs_format_2 {
-                store.streams.require_format_2().await?;
-            }
-            Ok(())
-        };
+    if !take_prepared(connection) && needs_refresh {
+        let work = async move { Ok(store.streams.refresh().await?) };
         spawn_pending(connection, frame, work, |cache, ()| cache.is_prepared = true)?;
         return Ok(None);
     }

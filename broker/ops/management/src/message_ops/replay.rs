@@ -144,13 +144,8 @@ impl Service {
         let subject = subject_by_priority(Some(&store.streams), &queue, mainstem_message::priority(&block));
         // Include the timestamp, because an in-memory queue reuses its sequences after a restart.
         let id = format!("replay.{}.{}.{}", source.id().0, letter.seq, letter.timestamp_ns);
-        let mut copy = mainstem_queues::build_publish(
-            Some(&store.streams),
-            Origin::AMQP,
-            subject.as_bytes(),
-            &block,
-            &letter.payload,
-        );
+        let mut copy =
+            mainstem_queues::build_publish(Origin::AMQP, subject.as_bytes(), &block, &letter.payload);
         copy.conditions.msg_id = id.as_bytes();
         let stored = store.streams.store(&queue, &copy).await.map_err(Error::from);
         stored

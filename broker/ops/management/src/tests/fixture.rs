@@ -92,7 +92,7 @@ impl Fixture {
             system_account: SYSTEM_ACCOUNT.to_owned(),
             max_memory_bytes: 1 << 30,
             clients: Arc::new(clients),
-            oidc: Oidc::new(&managed),
+            oidc: Oidc::new(),
             directory: managed,
             mqtt: Arc::new(Absent),
             connections: Vec::new(),

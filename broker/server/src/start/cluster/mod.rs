@@ -211,9 +211,6 @@ impl ClusterNode {
                 front.broadcast_leaf_info().await;
             });
         });
-        let peers = Arc::downgrade(&self.live_cluster);
-        let are_current = move || peers.upgrade().is_some_and(|peers| peers.supports_leaf_links());
-        front.leaf.set_peer_check(are_current);
         if options.name == ClusterOptions::default().name {
             self.tasks
                 .push(leaf_name::follow(front, self.members.highest_id()));

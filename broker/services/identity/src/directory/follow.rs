@@ -1,6 +1,5 @@
 //! Keeps this node's `Access` current: from its replica of the metadata group, or on a node without streams from a peer.
 
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -16,8 +15,6 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Applies instead until the first response.
 const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const PERSIST_TIMEOUT: Duration = Duration::from_secs(2);
-/// The first format with grants and the directory.
-const FORMAT: u32 = 6;
 
 impl Directory {
     /// Loads the local replica's rows, and follows them on the current runtime.
@@ -58,19 +55,15 @@ impl Directory {
         self.set_follower(&tokio::spawn(async move {
             let mut interval = STARTUP_POLL_INTERVAL;
             while let Some(node) = node.upgrade() {
-                match node.host_format_version() {
-                    0 => interval = POLL_INTERVAL.min(interval + STARTUP_POLL_INTERVAL / 5),
-                    1..FORMAT => directory.is_upgrading.store(true, Relaxed),
-                    _ => {
-                        let read = |request: ReadRequest| {
-                            let node = &node;
-                            async move { node.read_from_host(&request).await }
-                        };
-                        if let Some(format) = directory.load_from(read).await {
-                            directory.is_upgrading.store(format < FORMAT, Relaxed);
-                        }
-                        interval = POLL_INTERVAL;
-                    }
+                if node.host().is_some() {
+                    let read = |request: ReadRequest| {
+                        let node = &node;
+                        async move { node.read_from_host(&request).await }
+                    };
+                    directory.load_from(read).await;
+                    interval = POLL_INTERVAL;
+                } else {
+                    interval = POLL_INTERVAL.min(interval + STARTUP_POLL_INTERVAL / 5);
                 }
                 drop(node);
                 let _ = timeout(interval, directory.is_behind.notified()).await;
@@ -90,26 +83,6 @@ impl Directory {
 
     pub fn mark_enforced(&self, revision: u64) {
         self.progress.send_modify(|progress| progress.enforced = revision);
-    }
-
-    /// Whether every node can evaluate a token's grant. An older one would take it for an unknown user, and allow some of what
-    /// that user does. The first call on a standalone node starts to activate the format.
-    pub(crate) fn supports_grants(&self, runtime: &tokio::runtime::Handle) -> bool {
-        let streams = self.streams.lock().upgrade();
-        let _runtime = runtime.enter();
-        match streams {
-            Some(streams) => streams.try_format_6().is_some() || !streams.is_clustered(),
-            None => !self.is_upgrading.load(Relaxed),
-        }
-    }
-
-    /// Like [`supports_grants`](Self::supports_grants), but waits for a new cluster to activate the format.
-    pub(crate) async fn await_grant_support(&self) -> bool {
-        let streams = self.streams.lock().upgrade();
-        match streams {
-            Some(streams) => matches!(streams.require_format_6().await, Ok(Some(_))),
-            None => !self.is_upgrading.load(Relaxed),
-        }
     }
 
     fn set_follower(&self, task: &JoinHandle<()>) {
@@ -135,12 +108,12 @@ impl Directory {
         (is_current || page.revision >= request.revision).then_some(page)
     }
 
-    /// Loads changes until there are none, and returns the source's format version. Rows that change during a listing are
+    /// Loads changes until there are none, or returns `None` if a read fails. Rows that change during a listing are
     /// read again afterwards.
     async fn load_from<F: Future<Output = Option<Page>>>(
         &self,
         read: impl Fn(ReadRequest) -> F,
-    ) -> Option<u32> {
+    ) -> Option<()> {
         loop {
             let revision = self.progress.borrow().loaded;
             let mut page = read(ReadRequest {
@@ -149,7 +122,7 @@ impl Directory {
             })
             .await?;
             if page.revision == revision && !page.is_listing {
-                return Some(page.format);
+                return Some(());
             }
             while page.has_more {
                 let after = Some(page.rows.last()?.key.clone());

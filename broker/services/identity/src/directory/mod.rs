@@ -9,7 +9,6 @@ mod follow;
 mod restore;
 mod rows;
 
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -64,8 +63,6 @@ pub struct Directory {
     follower: Mutex<Option<AbortHandle>>,
     /// Wakes the follower of a node without streams.
     is_behind: Notify,
-    /// On a node without streams: its cluster has not activated the format of grants.
-    is_upgrading: AtomicBool,
     /// Lets this node's changes take turns, instead of conflicting.
     changing: tokio::sync::Mutex<()>,
 }
@@ -80,7 +77,6 @@ impl Directory {
             streams: Mutex::default(),
             follower: Mutex::default(),
             is_behind: Notify::new(),
-            is_upgrading: AtomicBool::new(false),
             changing: tokio::sync::Mutex::default(),
         })
     }
@@ -133,8 +129,6 @@ impl Directory {
         }
         let streams = self.streams.lock().upgrade();
         let streams = streams.ok_or_else(|| unavailable("this node has no streams (streams.enabled)"))?;
-        let format = streams.require_format_6().await?;
-        let format = format.ok_or_else(|| unavailable("managed users require all nodes to be upgraded"))?;
         let deadline = Instant::now() + CHANGE_TIMEOUT;
         let busy = || unavailable("too many concurrent changes: try again");
         let turn = timeout(CHANGE_TIMEOUT, self.changing.lock())
@@ -152,7 +146,7 @@ impl Directory {
                 break revision;
             }
             check_size(&rows, streams.directory_bytes())?;
-            match streams.change_directory(format, revision, rows).await {
+            match streams.change_directory(revision, rows).await {
                 Ok(()) => break revision + 1,
                 Err(mainstem_streams::Error::WrongLastSequence { .. }) => {}
                 Err(error) => return Err(error.into()),
@@ -191,7 +185,7 @@ impl Directory {
                 self.reaches(|progress| progress.enforced >= revision).await
             } else {
                 let request = ConfirmRequest { revision };
-                let call = streams.call_if_upgraded(node.id, &request);
+                let call = streams.call(node.id, &request);
                 node.is_connected && matches!(timeout(CONFIRM_TIMEOUT, call).await, Ok(Ok(_)))
             };
             (!is_confirmed).then_some(node.name)

@@ -50,8 +50,6 @@ impl Directory {
     async fn write_missing(&self, rows: &[Row]) -> Result<Applied> {
         let streams = self.streams.lock().upgrade();
         let streams = streams.ok_or_else(|| unavailable("this node is stopping"))?;
-        let format = streams.require_format_6().await?;
-        let format = format.ok_or_else(|| unavailable("managed users require all nodes to be upgraded"))?;
         loop {
             streams.refresh().await?;
             let missing = streams.backups().missing_rows(rows);
@@ -65,7 +63,7 @@ impl Directory {
                 bytes <= MAX_CHANGE_BYTES
             });
             let batch = batch.cloned().collect();
-            match streams.change_directory(format, revision, batch).await {
+            match streams.change_directory(revision, batch).await {
                 Ok(()) | Err(mainstem_streams::Error::WrongLastSequence { .. }) => {}
                 Err(error) => return Err(error.into()),
             }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use mainstem_core::auth::{GrantSupport, TokenVerifier, Verification};
+use mainstem_core::auth::{TokenVerifier, Verification};
 use mainstem_core::config::IssuerConfig;
 use mainstem_streams::trusted_time;
 use parking_lot::Mutex;
@@ -25,21 +25,17 @@ use tokio::task::JoinSet;
 use self::provider::Provider;
 pub use self::sign_on::AuthorizationRequest;
 use self::token::{Token, quoted};
-use crate::Directory;
 
 /// Tokens that wait for keys. Each holds about twice its size.
 const MAX_WAITING_TOKENS: usize = 4_096;
 /// Requests to token endpoints, which anyone can cause.
 const MAX_CONCURRENT_SIGN_ONS: usize = 16;
 
-const NOT_UPGRADED: &str = "tokens require all nodes to be upgraded";
-
 #[derive(SendSync)]
 pub struct Oidc {
     providers: ArcSwap<Vec<Arc<Provider>>>,
     /// The tasks that refresh the providers' keys.
     tasks: Mutex<JoinSet<()>>,
-    directory: Arc<Directory>,
     runtime: Handle,
     waiting: Arc<Semaphore>,
     sign_ons: Semaphore,
@@ -69,11 +65,10 @@ impl PreparedIssuers {
 
 impl Oidc {
     /// Has no issuers until it is [configured](Self::configure). Its requests run on the current runtime.
-    pub fn new(directory: &Arc<Directory>) -> Arc<Self> {
+    pub fn new() -> Arc<Self> {
         Arc::new(Self {
             providers: ArcSwap::default(),
             tasks: Mutex::default(),
-            directory: Arc::clone(directory),
             runtime: Handle::current(),
             waiting: Arc::new(Semaphore::new(MAX_WAITING_TOKENS)),
             sign_ons: Semaphore::new(MAX_CONCURRENT_SIGN_ONS),
@@ -128,22 +123,14 @@ impl Oidc {
     fn try_verify(&self, token: &str) -> Result<Verification, String> {
         let token = Token::parse(token)?;
         let provider = self.provider_of(&token)?;
-        let refresh = provider.check_or_demand(&token)?;
-        let supports_grants = self.directory.supports_grants(&self.runtime);
-        if refresh.is_none() && supports_grants {
+        let Some(refresh) = provider.check_or_demand(&token)? else {
             return Ok(Verification::Done(token.claims(&provider.config, now())));
-        }
-        let directory = Arc::clone(&self.directory);
+        };
         let permit = Arc::clone(&self.waiting).try_acquire_owned();
         let permit = permit.map_err(|_| "too many tokens wait for their keys")?;
         Ok(Verification::Pending(Box::pin(async move {
             let _permit = permit;
-            if let Some(number) = refresh {
-                provider.check_after(number, &token).await?;
-            }
-            if !supports_grants && !directory.await_grant_support().await {
-                return Err(NOT_UPGRADED.to_owned());
-            }
+            provider.check_after(refresh, &token).await?;
             token.claims(&provider.config, now())
         })))
     }
@@ -153,19 +140,6 @@ impl TokenVerifier for Oidc {
     fn verify(&self, token: &str) -> Verification {
         self.try_verify(token)
             .unwrap_or_else(|reason| Verification::Done(Err(reason)))
-    }
-
-    fn pending_grant_support(&self) -> Option<GrantSupport> {
-        if self.directory.supports_grants(&self.runtime) {
-            return None;
-        }
-        let directory = Arc::clone(&self.directory);
-        let permit = Arc::clone(&self.waiting).try_acquire_owned();
-        Some(Box::pin(async move {
-            let _permit = permit.map_err(|_| "too many logins wait for the cluster to form")?;
-            let is_supported = directory.await_grant_support().await;
-            is_supported.then_some(()).ok_or_else(|| NOT_UPGRADED.to_owned())
-        }))
     }
 }
 

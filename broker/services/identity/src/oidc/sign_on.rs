@@ -10,7 +10,7 @@ use mainstem_core::auth::{MAX_TOKEN_BYTES, TokenClaims};
 use serde::Deserialize;
 
 use super::token::{Token, quoted};
-use super::{NOT_UPGRADED, Oidc, Provider, now};
+use super::{Oidc, Provider, now};
 
 /// One attempt to sign on. The caller generates the random values, and keeps them until the browser returns.
 pub struct AuthorizationRequest<'a> {
@@ -70,9 +70,6 @@ impl Oidc {
         code: &str,
     ) -> Result<TokenClaims, String> {
         let (provider, client_id) = self.sign_on_provider(request.issuer)?;
-        if !self.directory.supports_grants(&self.runtime) && !self.directory.await_grant_support().await {
-            return Err(NOT_UPGRADED.to_owned());
-        }
         let _permit = self
             .sign_ons
             .try_acquire()

@@ -48,8 +48,6 @@ pub struct SessionRoute {
     link_filters: Mutex<LinkFilters>,
     /// While the stored sessions are being read, every subject may match. Changes only under the lock of `progress`.
     is_loading: AtomicBool,
-    /// Whether some nodes predate format 4, and so do not announce their subscriptions.
-    has_old_peers: AtomicBool,
     progress: watch::Sender<Progress>,
     announcements: Mutex<HashMap<Box<[u8]>, Arc<Announcement>>>,
     announcement_rows: Mutex<HashMap<Box<[u8]>, AnnouncementRow>>,
@@ -89,7 +87,6 @@ impl SessionRoutes {
                 levels_changed: Notify::new(),
                 link_filters: Mutex::new(LinkFilters::new(routes.account())),
                 is_loading: AtomicBool::new(false),
-                has_old_peers: AtomicBool::new(false),
                 progress: watch::Sender::default(),
                 announcements: Mutex::default(),
                 announcement_rows: Mutex::default(),
@@ -230,10 +227,6 @@ impl SessionRoute {
     async fn extend_load_target(&self) -> Result<u64, Error> {
         let store = self.store()?;
         let end = store.last_seq_of(&self.account.name, &SESSIONS).await?;
-        self.has_old_peers.store(
-            store.streams.load_format_version() < 4 && store.streams.supported_format_version() < 4,
-            Ordering::Relaxed,
-        );
         self.progress
             .send_modify(|progress| progress.required_seq = progress.required_seq.max(end));
         Ok(end)
@@ -269,9 +262,7 @@ impl RouteSource for SessionRoute {
 impl Sessions for SessionRoute {
     fn may_match(&self, subject: &[u8]) -> bool {
         let has_subscriber = || self.account.has_interest(subject);
-        self.is_loading.load(Ordering::Acquire)
-            || self.levels.load().may_match(subject, has_subscriber)
-            || (self.has_old_peers.load(Ordering::Relaxed) && has_subscriber())
+        self.is_loading.load(Ordering::Acquire) || self.levels.load().may_match(subject, has_subscriber)
     }
 
     fn matches<'a>(&'a self, subject: &'a [u8]) -> BoxFuture<'a, Result<bool, Error>> {

@@ -128,7 +128,7 @@ impl Pump {
     /// The first pass: submits each outbox batch to the durable destinations once, then publishes it to live subscribers. Runs
     /// until an error.
     async fn offer(&self, retry: &mut Retry) -> Result<Infallible, Error> {
-        let mut forwarder = self.forwarder().await?.with_mark_timeout(MARK_TIMEOUT);
+        let mut forwarder = self.forwarder().with_mark_timeout(MARK_TIMEOUT);
         let saved = self
             .streams
             .source_position(&self.stream, Some(LIVE_MARK))
@@ -209,14 +209,12 @@ impl Pump {
     /// The second pass: resubmits the batches that a durable destination has not confirmed. Returns when it has caught up with
     /// the first pass.
     async fn resend(&self, retry: &mut Retry) -> Result<(), Error> {
-        let mut forwarder = self.forwarder().await?;
+        let mut forwarder = self.forwarder();
         // A destination reports a full outbox as `TooManyRequests`.
         if retry.error == Some(Error::TooManyRequests) {
             let upstream = self.streams.upstream_streams(&self.stream);
-            if upstream.contains(&self.stream.id())
-                && let Some(format) = self.streams.require_format_6().await?
-            {
-                forwarder.set_cycle(format, upstream);
+            if upstream.contains(&self.stream.id()) {
+                forwarder.set_cycle(upstream);
             }
         }
         while self.progress().is_stalled() {
@@ -235,14 +233,9 @@ impl Pump {
         Ok(())
     }
 
-    async fn forwarder(&self) -> Result<Forwarder, Error> {
-        let format = self
-            .streams
-            .require_format_4()
-            .await?
-            .ok_or(Error::NotAvailable)?;
+    fn forwarder(&self) -> Forwarder {
         let routes = self.republisher.router.routes(self.stream.account());
-        Ok(Forwarder::new(routes, &self.marks, format).republishing(&self.streams))
+        Forwarder::new(routes, &self.marks).republishing(&self.streams)
     }
 
     /// Waits for outbox messages after a sequence. Each is authorized separately, so that a denied one does not block the
@@ -301,12 +294,9 @@ impl Pump {
                 .trim_outbox(&self.stream, progress.completed())
                 .await?;
         }
-        if progress.live != recorded.live
-            && progress.live.seq > progress.completed()
-            && let Some(format) = self.streams.require_format_6().await?
-        {
+        if progress.live != recorded.live && progress.live.seq > progress.completed() {
             self.streams
-                .set_source_position(format, &self.stream, LIVE_MARK, progress.live)
+                .set_source_position(&self.stream, LIVE_MARK, progress.live)
                 .await?;
         }
         *recorded = progress;

@@ -7,7 +7,7 @@ use mainstem_core::telemetry::without_added;
 use mainstem_record::{Native, Record};
 use mainstem_streams::command::{Conditions, Cycle, ForwardingLink, Import, Publish, SourceSeq};
 use mainstem_streams::config::{StreamConfig, StreamSource};
-use mainstem_streams::{Format6, StoreBatch, StoredMessage};
+use mainstem_streams::{StoreBatch, StoredMessage};
 
 use super::feed::FeedError;
 use super::{external, rules};
@@ -22,7 +22,7 @@ pub(super) struct Copier {
     pub(super) source: StreamSource,
     pub(super) owner: Option<Principal>,
     /// Set if the destination republishes into a cycle with the origin, and a full outbox has stopped the feed.
-    pub(super) cycle: Option<Format6>,
+    pub(super) is_in_cycle: bool,
     /// The origin removes the messages that were copied.
     pub(super) consumes_origin: bool,
     /// The origin is in another account, where reply addresses mean something else.
@@ -85,9 +85,11 @@ impl Copier {
                 return Err(FeedError::TooLarge(seq));
             }
             let conditions = Conditions {
-                cycle: self.cycle.map_or(Cycle::None, |format| {
-                    Cycle::classify(format, &self.config.name, &message.headers)
-                }),
+                cycle: if self.is_in_cycle {
+                    Cycle::classify(&self.config.name, &message.headers)
+                } else {
+                    Cycle::None
+                },
                 ..rules::conditions(&self.config, &message.headers)
             };
             let record = Record::Native(native);

@@ -12,7 +12,7 @@ use mainstem_streams::command::{Import, SourceSeq};
 use mainstem_streams::config::{AckPolicy, ConsumerConfig, Retention, StreamConfig, StreamSource};
 use mainstem_streams::machine::Trace;
 use mainstem_streams::matching::Filters;
-use mainstem_streams::{Error, Format5, Format6, Leadership, StoreBatch, StoredMessage, StreamRef, Streams};
+use mainstem_streams::{Error, Leadership, StoreBatch, StoredMessage, StreamRef, Streams};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 
@@ -46,8 +46,6 @@ pub(super) enum FeedError {
     Interrupted(&'static str),
     #[error("it would form a cycle with streams of other accounts")]
     Cycle,
-    #[error("origins in other accounts or domains need data format 6: upgrade all nodes first")]
-    Format,
     #[error("consumer requires flow control ack policy")]
     AckPolicy,
     #[error("message {0} of the origin is too large for this stream")]
@@ -79,7 +77,6 @@ pub(super) struct Feed {
 
 /// One copying attempt, which lasts until the first error. The next attempt resumes from the destination's position.
 struct CopyAttempt {
-    format: Format5,
     copier: Copier,
     filters: Arc<Filters>,
     /// The origin's consumer for which copied messages are acknowledged.
@@ -218,7 +215,7 @@ impl Feed {
                     let before = session.copier.previous;
                     stop = session.copier.encode(&messages, &mut batch).err();
                     if session.copier.previous != before {
-                        let stored = batch.store(session.format);
+                        let stored = batch.store();
                         let last = session.copier.previous;
                         in_flight.push_back(async move { (stored.await, last, permit) });
                     }
@@ -293,9 +290,6 @@ impl Feed {
         }
         let owner = service.owner(&self.account, &self.config, &self.source, self.consumes_origin())?;
         self.check_imports(service)?;
-        if self.source.external.is_some() {
-            streams.require_format_6().await?.ok_or(FeedError::Format)?;
-        }
         if service.has_external_origins()
             && external::forms_cycle(
                 (&service.sources.node, streams),
@@ -306,7 +300,6 @@ impl Feed {
         {
             return Err(FeedError::Cycle);
         }
-        let format = streams.require_format_5().await?.ok_or(Error::NotAvailable)?;
         let source = self
             .config
             .mirror
@@ -339,7 +332,7 @@ impl Feed {
                 &holder,
                 rules::filters(&self.source).into_iter().map(Box::from).collect(),
             );
-            streams.create_hold(format, origin, hold, start_seq).await?;
+            streams.create_hold(origin, hold, start_seq).await?;
         }
         if let Some(consumer) = &consumer {
             streams
@@ -357,18 +350,17 @@ impl Feed {
                 seq: start_seq - 1,
                 ..Import::default()
             });
-            gap.store(format).await?.pop().map_or(Ok(()), Err)?;
+            gap.store().await?.pop().map_or(Ok(()), Err)?;
         }
         let filters = Arc::new(filters);
         self.state
             .send_modify(|state| state.backlog = Some((Arc::clone(&filters), start_seq)));
         Ok(CopyAttempt {
-            format,
             copier: Copier {
                 config: Arc::clone(&self.config),
                 source: self.source.clone(),
                 owner,
-                cycle: self.detect_cycle(streams).await?,
+                is_in_cycle: self.is_stopped_by_cycle(streams),
                 consumes_origin: self.consumes_origin(),
                 crosses_accounts: self.origin.account() != self.destination.account(),
                 previous,
@@ -379,20 +371,16 @@ impl Feed {
         })
     }
 
-    async fn detect_cycle(&self, streams: &Streams) -> Result<Option<Format6>, Error> {
+    fn is_stopped_by_cycle(&self, streams: &Streams) -> bool {
         let was_refused = matches!(
             self.state.borrow().fault,
             Some((FeedError::Streams(Error::TooManyRequests), _))
         );
-        if was_refused
+        was_refused
             && self.consumes_origin()
             && streams
                 .upstream_streams(&self.origin)
                 .contains(&self.destination.id())
-        {
-            return streams.require_format_6().await;
-        }
-        Ok(None)
     }
 
     /// Whether a recreated origin has uncopied messages at sequences that the mirror has already passed. A cumulative

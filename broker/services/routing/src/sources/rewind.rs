@@ -14,7 +14,7 @@ const FIRST_WINDOW: u64 = 256;
 /// of its copies that the stream still holds. Call it on the stream's leader, before the update lets those sources run.
 ///
 /// # Errors
-/// The stream is unavailable, or a node does not support format 6.
+/// The stream is unavailable.
 pub async fn rewind_added_sources(
     streams: &Streams,
     account: &str,
@@ -48,12 +48,7 @@ pub async fn rewind_added_sources(
             .filter(|position| !starts_after(source, *position))
             .unwrap_or_default();
         if position != mark {
-            let reason = "restarting a source needs data format 6: upgrade all nodes first";
-            let format = streams
-                .require_format_6()
-                .await?
-                .ok_or(Error::InvalidStream(reason.into()))?;
-            streams.set_source_position(format, &stream, id, position).await?;
+            streams.set_source_position(&stream, id, position).await?;
         }
     }
     Ok(())

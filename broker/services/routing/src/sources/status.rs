@@ -102,8 +102,7 @@ async fn call_leader<C: Call>(
         LeaderLocation::Local => Ok(None),
         LeaderLocation::Unknown => Err(Error::NotAvailable),
         LeaderLocation::Remote(node) => {
-            let format = streams.require_format_4().await?.ok_or(Error::NotAvailable)?;
-            let response = streams.call(format, node, request).await;
+            let response = streams.call(node, request).await;
             response
                 .map(Some)
                 .inspect_err(|_| streams.forget_leader(stream.account(), stream.name(), node))
@@ -159,10 +158,6 @@ impl Service {
             Err(FeedError::Streams(error)) => return Err(error),
             Err(fault) => return Ok(error_status(&fault)),
         };
-        // An older leader of the origin would never answer.
-        if source.external.is_some() && self.streams.require_format_6().await?.is_none() {
-            return Ok(error_status(&FeedError::Format));
-        }
         let request = StatusRequest {
             destination: destination.id().0,
             source: source_id(source).0,

@@ -31,7 +31,7 @@ async fn origin(fixture: &Fixture) -> (StreamRef, Vec<SourceSeq>) {
 }
 
 /// Stores one message that leaves `mark`, as an earlier incarnation of the origin would have.
-async fn leave_mark(fixture: &Fixture, destination: &StreamRef, source: StreamId, mark: SourceSeq) {
+async fn leave_mark(destination: &StreamRef, source: StreamId, mark: SourceSeq) {
     let mut batch = StoreBatch::new(destination);
     batch.push(&Publish {
         conditions: Conditions {
@@ -47,8 +47,7 @@ async fn leave_mark(fixture: &Fixture, destination: &StreamRef, source: StreamId
             ..Native::default()
         }),
     });
-    let format = fixture.streams.require_format_5().await.unwrap().unwrap();
-    assert!(batch.store(format).await.unwrap().is_empty());
+    assert!(batch.store().await.unwrap().is_empty());
 }
 
 /// Forwards the messages at `positions` as a new leader would.
@@ -61,22 +60,20 @@ async fn forward(fixture: &Fixture, origin: &StreamRef, positions: &[SourceSeq])
         payload: "".into(),
     };
     let messages: Vec<_> = positions.iter().map(copy).collect();
-    let format = fixture.streams.require_format_4().await.unwrap().unwrap();
     let marks = Marks::new(&fixture.streams, origin);
-    let mut forwarder = Forwarder::new(Arc::clone(&fixture.routes), &marks, format);
+    let mut forwarder = Forwarder::new(Arc::clone(&fixture.routes), &marks);
     let submitted = forwarder.submit(&messages).await.unwrap();
     submitted.wait_until_stored().await.unwrap();
 }
 
 #[tokio::test]
-async fn resent_copies_are_dropped_without_activating_format_6() {
+async fn resent_copies_are_dropped() {
     let fixture = Fixture::start().await;
     let (origin, positions) = origin(&fixture).await;
     fixture.create(stream("copy", &["out"])).await;
     forward(&fixture, &origin, &positions[..2]).await;
     forward(&fixture, &origin, &positions).await;
     assert_eq!(fixture.stored("copy").await, 3);
-    assert!(fixture.streams.load_format_version() < 6);
 }
 
 #[tokio::test]
@@ -87,8 +84,7 @@ async fn mark_of_a_lost_message_drops_no_copy_whatever_its_time() {
         let copy = fixture.create(stream("copy", &["out"])).await;
         fixture.bind("out", stream("other", &["other"])).await;
         let stored_ns = positions[2].stored_ns + lead_ns;
-        leave_mark(&fixture, &copy, origin.id(), SourceSeq { seq, stored_ns }).await;
-        assert!(fixture.streams.load_format_version() < 6);
+        leave_mark(&copy, origin.id(), SourceSeq { seq, stored_ns }).await;
         for _ in 0..2 {
             forward(&fixture, &origin, &positions).await;
             assert_eq!(fixture.stored("copy").await, 1 + 3);
@@ -113,7 +109,7 @@ async fn source_copies_a_recreated_origin_whatever_the_time_of_its_mark() {
         };
         let copy = fixture.create(config).await;
         let stored_ns = positions[2].stored_ns + lead_ns;
-        leave_mark(&fixture, &copy, source_id(&source), SourceSeq { seq, stored_ns }).await;
+        leave_mark(&copy, source_id(&source), SourceSeq { seq, stored_ns }).await;
 
         let node = &fixture.routes.shared.node;
         let access = Access::start(&AuthConfig::default(), &node.accounts, 1).unwrap();
@@ -139,7 +135,6 @@ async fn checkpoint_bounds_what_is_forwarded_again() {
     assert_eq!(checkpoint.resume(positions[2]).await, Ok(4));
     assert_eq!(checkpoint.resume(lost).await, Ok(1));
 
-    fixture.streams.require_format_6().await.unwrap().unwrap();
     checkpoint.advance(positions[1]);
     let is_stored = async {
         while checkpoint.resume(lost).await != Ok(3) {

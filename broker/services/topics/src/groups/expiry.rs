@@ -62,8 +62,6 @@ async fn maintain_account(store: &Topics, account: &str) -> Result<(), Error> {
     if !is_due {
         return Ok(());
     }
-    // Before format 5 membership is not stored, so it is unknown how long a group has been empty.
-    let retention = retention.filter(|_| store.streams.load_format_version() >= 5);
     let before_ns = retention.map_or(0, |age| {
         store.streams.wall_ns().saturating_sub(age.as_nanos() as u64)
     });

@@ -83,10 +83,6 @@ async fn read_local(store: &Topics, request: &CommittedRequest) -> Result<Commit
 
 async fn forward(store: &Topics, request: &CommittedRequest) -> Option<Committed> {
     let streams = &store.streams;
-    // A read must not activate the format, which would prevent a downgrade.
-    if streams.load_format_version() < 6 && streams.supported_format_version() < 6 {
-        return None;
-    }
     let stream = streams.find(&request.account, offsets::STREAM).ok()?;
     // The first attempt may go to a leader that is no longer one.
     for _ in 0..2 {
@@ -95,7 +91,7 @@ async fn forward(store: &Topics, request: &CommittedRequest) -> Option<Committed
             LeaderLocation::Remote(node) => node,
             LeaderLocation::Unknown => return None,
         };
-        match streams.call_if_upgraded(node, request).await {
+        match streams.call(node, request).await {
             Ok(response) => return decode(response),
             Err(_) => streams.forget_leader(&request.account, offsets::STREAM, node),
         }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use mainstem_streams::command::Conditions;
 use mainstem_streams::table::WriteCondition;
-use mainstem_streams::{Format5, Leadership, WriteChain};
+use mainstem_streams::{Leadership, WriteChain};
 use wire_kafka::ErrorCode;
 
 use super::offsets::{STREAM, TABLE, name_token};
@@ -20,7 +20,7 @@ pub struct InstanceTable {
 }
 
 impl InstanceTable {
-    pub fn open(store: &Topics, _: Format5, account: &str) -> Result<Self, ErrorCode> {
+    pub fn open(store: &Topics, account: &str) -> Result<Self, ErrorCode> {
         Ok(Self {
             account: account.to_owned(),
             leadership: store.coordinated_stream(account)?.1,

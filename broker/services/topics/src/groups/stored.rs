@@ -80,7 +80,7 @@ impl GroupEntry {
             return Ok(());
         }
         match Box::pin(self.write(store)).await {
-            Ok(is_written) => *is_unsaved = !is_written,
+            Ok(()) => *is_unsaved = false,
             Err(error) => match coordinator_code(&error) {
                 code @ (ErrorCode::NOT_COORDINATOR | ErrorCode::COORDINATOR_NOT_AVAILABLE) => {
                     return Err(code);
@@ -93,11 +93,8 @@ impl GroupEntry {
         Ok(())
     }
 
-    /// Writes the membership row. Returns false, without writing, while format 5 is not available.
-    async fn write(&self, store: &Topics) -> Result<bool, Error> {
-        if !matches!(store.streams.require_format_5().await, Ok(Some(_))) {
-            return Ok(false);
-        }
+    /// Writes the membership row.
+    async fn write(&self, store: &Topics) -> Result<(), Error> {
         let mut value = self.members().encode();
         if value.len() > MAX_ROW_BYTES {
             tracing::warn!(
@@ -122,6 +119,6 @@ impl GroupEntry {
             stored.await?;
             self.is_stored.store(has_members, Ordering::Relaxed);
         }
-        Ok(true)
+        Ok(())
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use mainstem_record::{Batch as Stored, Origin, Record};
-use mainstem_streams::command::{Conditions, ProducerSequence, Publish, Storable, Write};
+use mainstem_streams::command::{Conditions, ProducerSequence, Publish, Write};
 use mainstem_streams::{Error, FrontId, PublishBatch, Stored as StoredPosition, StreamRef};
 use tokio::time::{Instant, timeout_at};
 use wire_kafka::messages::ProduceTopic;
@@ -84,11 +84,6 @@ impl Scope<'_> {
         id: &[u8],
         deadline: Instant,
     ) -> Result<(), Refusal> {
-        self.store
-            .streams
-            .require_format_5()
-            .await?
-            .ok_or(Error::NotAvailable)?;
         let topic = self.topic(topic).ok_or(Error::StreamNotFound)?;
         let sequences = ProducerSequences::default();
         let stream = self.writable_stream(&topic, partition)?;
@@ -223,10 +218,6 @@ async fn validate_and_submit(
         max_timestamp_ms,
     } = validate::validate_batch(scope, topic, records, sampled).await?;
     crate::schemas::check_batch(scope, topic, records).await?;
-    let format = streams
-        .require_format_2()
-        .await
-        .map_err(|_| Error::NotAvailable)?;
     while stream.is_full() {
         tokio::time::sleep(STALL_POLL_INTERVAL).await;
     }
@@ -242,9 +233,7 @@ async fn validate_and_submit(
     let write = Write {
         produced_ms: appended_ms.unwrap_or(max_timestamp_ms),
         numbering: numbering(&batch),
-        leader_epoch: streams
-            .try_format_5()
-            .map(|_| streams.leader_and_epoch(&stream).1.unwrap_or(0)),
+        leader_epoch: Some(streams.leader_and_epoch(&stream).1.unwrap_or(0)),
         publish: Publish {
             conditions: Conditions {
                 msg_id: id.as_deref().unwrap_or(batch_id),
@@ -259,23 +248,18 @@ async fn validate_and_submit(
             }),
         },
     };
-    let command: &dyn Storable = match format {
-        Some(_) => &write,
-        None if batch.is_transactional() => return Err(Error::NotAvailable.into()),
-        None => &write.publish,
-    };
     let sequenced = sequence_key
         .map(|sequence_key| sequences.next(streams, &stream, sequence_key))
         .transpose()?;
     let outcome: Outcome = match &sequenced {
-        Some(sequenced) => Box::pin(streams.store_next(sequenced.chain(), &stream, command)),
+        Some(sequenced) => Box::pin(streams.store_next(sequenced.chain(), &stream, &write)),
         None => {
             let mut publishes = PublishBatch::for_front(FrontId::KAFKA);
             let mut publishing = publishes
                 .to(&stream, 1, data.len())
                 .map_err(|error| refusal(&stream, data.len(), error))?;
             let (ticket, outcome) = tickets.issue();
-            publishing.push(command, &ticket);
+            publishing.push(&write, &ticket);
             publishes.send();
             Box::pin(async move { outcome.await.unwrap_or(Err(Error::OutcomeUnknown)) })
         }

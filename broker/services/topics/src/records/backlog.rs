@@ -83,11 +83,7 @@ async fn ask_leader(streams: &Streams, request: BacklogRequest) -> Option<Backlo
         LeaderLocation::Remote(node) => node,
         LeaderLocation::Unknown => return None,
     };
-    // Reading a lag must not activate the format, which would prevent a downgrade.
-    if streams.load_format_version() < 6 && streams.supported_format_version() < 6 {
-        return Some(estimate(streams, request).await);
-    }
-    let response = streams.call_if_upgraded(node, &request).await.ok()?;
+    let response = streams.call(node, &request).await.ok()?;
     let answered: BTreeSet<u64> = response.backlogs.iter().map(|found| found.stream).collect();
     for partition in &request.partitions {
         if !answered.contains(&partition.stream)
@@ -124,29 +120,6 @@ async fn count(streams: &Streams, request: BacklogRequest) -> BacklogResponse {
                 records,
             }));
         }
-    }
-    BacklogResponse { backlogs }
-}
-
-/// Gives an upper bound from what leaders before format 6 report. It is exact for a partition without gaps.
-async fn estimate(streams: &Streams, request: BacklogRequest) -> BacklogResponse {
-    let partitions = request.partitions;
-    let ids: BTreeSet<_> = partitions
-        .iter()
-        .map(|partition| StreamId(partition.stream))
-        .collect();
-    let infos = streams.fetch_stream_infos(&Vec::from_iter(ids)).await;
-    let mut backlogs = Vec::new();
-    for PartitionOffsets { stream: id, offsets } in partitions {
-        let stream = streams.by_id(StreamId(id));
-        let info = stream.and_then(|stream| infos.iter().find(|info| *info.config.name == **stream.name()));
-        let Some(info) = info else { continue };
-        backlogs.extend(offsets.into_iter().map(|offset| OffsetBacklog {
-            stream: id,
-            offset,
-            end: info.state.last_seq,
-            records: info.state.last_seq.saturating_sub(offset).min(info.state.msgs),
-        }));
     }
     BacklogResponse { backlogs }
 }

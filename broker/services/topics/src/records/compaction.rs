@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use foldhash::HashMap;
 use mainstem_record::{Reader, Truncated, Writer as _};
-use mainstem_streams::{Error, Format2, StreamRef};
+use mainstem_streams::{Error, StreamRef};
 
 use crate::records::scan::Scan;
 use crate::service::{Topics, count};
@@ -148,10 +148,8 @@ impl CompactionRound<'_> {
         if !is_due && !tombstones_expired {
             return Ok(());
         }
-        let format = streams.require_format_2().await?.ok_or(Error::NotAvailable)?;
         let (latest, clean_seq) = self.find_latest(checkpoint.clean_seq + 1, cleanable_seq).await?;
         self.remove_superseded(
-            format,
             &latest,
             Checkpoint {
                 clean_seq,
@@ -186,7 +184,6 @@ impl CompactionRound<'_> {
 
     async fn remove_superseded(
         &self,
-        format: Format2,
         latest: &KeyIndex,
         mut checkpoint: Checkpoint,
         tombstones_expired: bool,
@@ -222,7 +219,7 @@ impl CompactionRound<'_> {
                     let removed = self
                         .store
                         .streams
-                        .compact(format, self.stream.id(), chunk.to_vec(), b"")
+                        .compact(self.stream.id(), chunk.to_vec(), b"")
                         .await?;
                     count(&self.store.counts.compacted, removed);
                 }
@@ -237,7 +234,7 @@ impl CompactionRound<'_> {
         }
         self.store
             .streams
-            .compact(format, self.stream.id(), Vec::new(), &checkpoint.encode())
+            .compact(self.stream.id(), Vec::new(), &checkpoint.encode())
             .await
             .map(drop)
     }

@@ -185,16 +185,10 @@ impl Scope<'_> {
 
     async fn call<C: Call>(&self, node: u64, request: &C) -> Result<C::Response, ErrorCode> {
         let streams = &self.store.streams;
-        let calling = async {
-            streams
-                .call(streams.require_format_5().await.ok()??.into(), node, request)
-                .await
-                .ok()
-        };
-        timeout(CALL_TIMEOUT, calling)
+        timeout(CALL_TIMEOUT, streams.call(node, request))
             .await
             .ok()
-            .flatten()
+            .and_then(Result::ok)
             .ok_or(ErrorCode::LEADER_NOT_AVAILABLE)
     }
 

@@ -43,7 +43,7 @@ async fn trim(store: &Topics, stream: &StreamRef) -> Result<(), Refused> {
         return Ok(());
     };
     // Partitions from before format 5 have a hard limit.
-    if !config.metadata.contains_key(SOFT_LIMIT_KEY) && streams.load_format_version() >= 5 {
+    if !config.metadata.contains_key(SOFT_LIMIT_KEY) {
         let change = ConfigChange {
             settings: vec![(SOFT_LIMIT_KEY.into(), Some("true".into()))],
             ..ConfigChange::default()

@@ -10,7 +10,7 @@ use foldhash::HashMap;
 use mainstem_routing::{Checkpoint, ForwardError, Forwarder, Marks};
 use mainstem_rpc::topics::Position;
 use mainstem_streams::command::SourceSeq;
-use mainstem_streams::{Error, Format4, LeaderLocation, StreamRef};
+use mainstem_streams::{Error, LeaderLocation, StreamRef};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -146,7 +146,7 @@ impl PartitionForwarder {
         let Topics { streams, routes, .. } = &*self.store;
         let account = self.stream.account();
         let name = self.stream.name();
-        let format = self.require_format_4().await?;
+        self.check_enabled()?;
         let Position { offset, stored_ns } = self.load_position().await?;
         let mut changes = routes.changes.subscribe();
         let mut growth = streams.watch_growth(account, name)?;
@@ -189,7 +189,7 @@ impl PartitionForwarder {
         let mut forwarder = state
             .forwarder
             .take()
-            .unwrap_or_else(|| Forwarder::new(table, &self.marks, format));
+            .unwrap_or_else(|| Forwarder::new(table, &self.marks));
         let forwarded = chunk.messages.len();
         forwarder.forward(&outbound.owner, &chunk.messages).await?;
         state.forwarder = Some(forwarder);
@@ -220,15 +220,11 @@ impl PartitionForwarder {
         self.position.send_replace(Some(position));
     }
 
-    async fn require_format_4(&self) -> Result<Format4, Error> {
+    fn check_enabled(&self) -> Result<(), Error> {
         if !self.store.streams.is_enabled(self.stream.account()) {
             return Err(Error::AccountDisabled);
         }
-        self.store
-            .streams
-            .require_format_4()
-            .await?
-            .ok_or(Error::NotAvailable)
+        Ok(())
     }
 
     /// Returns the forwarding position, loading the committed one on first use. Without one, forwarding starts at the earliest
@@ -241,8 +237,8 @@ impl PartitionForwarder {
         let stream = &self.stream;
         // After a restore, destinations may still be registering.
         streams.refresh_account(stream.account()).await?;
-        let committed =
-            position::commit_or_load(&self.store, self.require_format_4().await?, stream, None).await?;
+        self.check_enabled()?;
+        let committed = position::commit_or_load(&self.store, stream, None).await?;
         streams.catch_up(stream.account(), stream.name()).await?;
         let ends = streams.bounds(stream.account(), stream.name())?;
         let earliest = ends.start_seq.saturating_sub(1);
@@ -274,13 +270,8 @@ impl PartitionForwarder {
     async fn commit(&self, committed: &mut Option<Position>) -> Result<(), Error> {
         let position = *self.position.borrow();
         if position != *committed {
-            *committed = position::commit_or_load(
-                &self.store,
-                self.require_format_4().await?,
-                &self.stream,
-                position,
-            )
-            .await?;
+            self.check_enabled()?;
+            *committed = position::commit_or_load(&self.store, &self.stream, position).await?;
         }
         Ok(())
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use mainstem_rpc::topics::{Position, PositionRequest, PositionResponse};
 use mainstem_streams::command::StreamId;
-use mainstem_streams::{Error, Format4, LeaderLocation, StreamRef};
+use mainstem_streams::{Error, LeaderLocation, StreamRef};
 use wire_kafka::ErrorCode;
 
 use super::rules::TO;
@@ -19,7 +19,6 @@ pub(crate) const GROUP_PREFIX: &str = "mainstem.to.";
 /// Commits `position` if there is one, and returns the committed one.
 pub(super) async fn commit_or_load(
     store: &Arc<Topics>,
-    format: Format4,
     partition: &StreamRef,
     position: Option<Position>,
 ) -> Result<Option<Position>, Error> {
@@ -36,7 +35,7 @@ pub(super) async fn commit_or_load(
     };
     let response = match streams.await_leader_location(&table).await {
         LeaderLocation::Remote(node) => streams
-            .call(format, node, &request)
+            .call(node, &request)
             .await
             .inspect_err(|_| streams.forget_leader(account, offsets::STREAM, node))?,
         LeaderLocation::Local | LeaderLocation::Unknown => serve_position(Arc::clone(store), request)

@@ -152,12 +152,6 @@ impl Scope<'_> {
             return Err(invalid(format!("unknown topic config {name:.100}")));
         }
         let config = change.apply(&topic.config)?;
-        if !validate_only && crate::settings::schema_strategies(&config).is_some() {
-            let format = self.store.streams.require_format_5().await.map_err(refused)?;
-            format.ok_or_else(|| {
-                invalid("schema validation requires format 5: upgrade all nodes first".into())
-            })?;
-        }
         if !change.settings.iter().any(|(name, _)| is_routing_key(name)) {
             return Ok(config);
         }
@@ -183,17 +177,10 @@ impl Scope<'_> {
                 "routing cycle: the topic would capture its own records from {TO} of topic {last}"
             )));
         }
-        // Activating the format rules out a downgrade, which a dry run must not do.
-        if !validate_only {
-            let format = streams.require_format_4().await.map_err(refused)?;
-            format.ok_or_else(|| {
-                invalid("routing settings require format 4: upgrade all nodes first".into())
-            })?;
-            if route.to.is_some() {
-                offsets::get_or_create_stream(streams, self.account())
-                    .await
-                    .map_err(refused)?;
-            }
+        if !validate_only && route.to.is_some() {
+            offsets::get_or_create_stream(streams, self.account())
+                .await
+                .map_err(refused)?;
         }
         change.apply(&topic.config)
     }

@@ -205,15 +205,8 @@ impl Scope<'_> {
             .iter()
             .find(|known| known.writer == writer)
             .ok_or(ErrorCode::INVALID_PRODUCER_EPOCH)?;
-        let format = streams
-            .require_format_2()
-            .await
-            .map_err(|error| kafka_code(&error))?;
-        let (format, (number, _)) = format
-            .zip(known.open_transaction)
-            .ok_or(ErrorCode::INVALID_TXN_STATE)?;
+        let (number, _) = known.open_transaction.ok_or(ErrorCode::INVALID_TXN_STATE)?;
         let marked = streams.write_marker(
-            format,
             stream.id(),
             Marker {
                 writer,

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use mainstem_streams::command::{MarkerKind, StreamId};
 use mainstem_streams::table::WriteCondition;
-use mainstem_streams::{Error, Format2, PurgeOptions, WriteChain};
+use mainstem_streams::{Error, PurgeOptions, WriteChain};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::timeout;
 use wire_kafka::ErrorCode;
@@ -28,7 +28,6 @@ const MARKER_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) struct TransactionGuard<'a> {
     store: &'a Topics,
     id: &'a str,
-    format: Format2,
     table: Arc<TransactionTable>,
     slot: Arc<Slot>,
     _lock: OwnedMutexGuard<()>,
@@ -41,15 +40,11 @@ impl<'a> TransactionGuard<'a> {
             return Err(ErrorCode::INVALID_REQUEST);
         }
         let table = store.transaction_table(account).await?;
-        // Producers wait until all nodes are upgraded.
-        let format = store.streams.require_format_2().await.ok().flatten();
-        let format = format.ok_or(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)?;
         let slot = table.slot(id)?;
         let _lock = Arc::clone(&slot.lock).lock_owned().await;
         let guard = Self {
             store,
             id,
-            format,
             table,
             slot,
             _lock,
@@ -132,7 +127,7 @@ impl<'a> TransactionGuard<'a> {
         let marker = self.cached().transaction.marker();
         let marks: Vec<_> = partitions
             .iter()
-            .map(|stream| self.store.streams.write_marker(self.format, *stream, marker))
+            .map(|stream| self.store.streams.write_marker(*stream, marker))
             .collect();
         let marked = timeout(MARKER_TIMEOUT, join_all(marks)).await;
         let marked = marked.map_err(|_| ErrorCode::CONCURRENT_TRANSACTIONS)?;

@@ -3,8 +3,6 @@
 
 use mainstem_record::headers;
 
-use crate::format_version::Format6;
-
 /// The handling of a copy when the outbox is full. Format 6.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Cycle {
@@ -19,7 +17,7 @@ pub enum Cycle {
 
 impl Cycle {
     /// Classifies a republished copy by its headers (`block`), for a destination stream that is in a cycle with the sender.
-    pub fn classify(_: Format6, destination: &str, block: &[u8]) -> Self {
+    pub fn classify(destination: &str, block: &[u8]) -> Self {
         let origin = headers::value(block, "Nats-Stream-Source")
             .and_then(|value| value.split(|byte| *byte == b' ').next());
         if Self::republish_count(destination, block) > 0 || origin == Some(destination.as_bytes()) {

@@ -1,4 +1,4 @@
-//! The command that groups publishes whose outcomes depend on each other. Requires format version 5.
+//! The command that groups publishes whose outcomes depend on each other.
 
 use mainstem_record::{Reader, Writer};
 

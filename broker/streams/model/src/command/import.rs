@@ -1,4 +1,4 @@
-//! The command that stores a message with the sequence and timestamp that it has at its origin. Requires format version 5.
+//! The command that stores a message with the sequence and timestamp that it has at its origin.
 
 use mainstem_record::{Reader, Record, Writer};
 

@@ -1,4 +1,4 @@
-//! The command that tells apply where a wildcard matched last. Requires format version 6.
+//! The command that tells apply where a wildcard matched last.
 
 use mainstem_record::{EntryReader, Reader, Record, Writer};
 

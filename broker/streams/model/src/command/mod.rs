@@ -118,29 +118,29 @@ pub enum Command {
         consumer: ConsumerId,
     },
     Progress(Progress),
-    /// Changes nothing. Requires format version 6.
+    /// Changes nothing.
     LastMatch(LastMatch),
-    /// Corrects the time of the whole group. Requires format version 6.
+    /// Corrects the time of the whole group.
     SetTime(TimeChange),
-    /// Discards a consumer's delivery state and restarts it at `start_seq`. Requires format version 5.
+    /// Discards a consumer's delivery state and restarts it at `start_seq`.
     ResetConsumer {
         stream: StreamId,
         consumer: ConsumerId,
         start_seq: u64,
     },
-    /// Records that the stream's messages up to `seq` have been republished, which trims its outbox. Requires format version 5.
+    /// Records that the stream's messages up to `seq` have been republished, which trims its outbox.
     Republished {
         stream: StreamId,
         seq: u64,
     },
     /// Sets the highest sequence that `stream` has received by forwarding from `source` (its forwarding mark), even to a lower
-    /// value. Requires format version 6.
+    /// value.
     SetMark {
         stream: StreamId,
         source: StreamId,
         seq: SourceSeq,
     },
-    /// Creates or replaces a consumer of a stream that is being imported. Requires format version 5.
+    /// Creates or replaces a consumer of a stream that is being imported.
     ImportConsumer {
         stream: StreamId,
         consumer: ConsumerId,
@@ -152,22 +152,22 @@ pub enum Command {
         number: u64,
         step: MoveStep,
     },
-    /// Begins or ends a transaction. Requires format version 2.
+    /// Begins or ends a transaction.
     TransactionMarker {
         stream: StreamId,
         marker: Marker,
     },
-    /// Removes the messages in the inclusive `ranges`, and stores `note` unless it is empty. Requires format version 2.
+    /// Removes the messages in the inclusive `ranges`, and stores `note` unless it is empty.
     Compact {
         stream: StreamId,
         ranges: Vec<(u64, u64)>,
         note: Box<[u8]>,
     },
-    /// Takes a step of the stream's jobs: the removals that earlier commands left unfinished. Requires format version 6.
+    /// Takes a step of the stream's jobs: the removals that earlier commands left unfinished.
     AdvanceJobs {
         stream: StreamId,
     },
-    /// Changes nothing. The outcome is [`Partial`](Outcome::Partial) while the stream has jobs. Requires format version 6.
+    /// Changes nothing. The outcome is [`Partial`](Outcome::Partial) while the stream has jobs.
     CheckJobs {
         stream: StreamId,
     },
@@ -179,10 +179,9 @@ pub enum Outcome {
     /// Stored at this sequence; for a record of several messages, the sequence of the last.
     Stored { seq: u64 },
     /// The message was stored in a counter stream, and `total` is its counter's new value. Only the leader's proposer reports
-    /// it. Requires format version 5.
+    /// it.
     Counted { seq: u64, total: Box<str> },
-    /// Stored at this sequence, but a job is still removing the messages that it rolls up or evicts. Requires format
-    /// version 6.
+    /// Stored at this sequence, but a job is still removing the messages that it rolls up or evicts.
     RollingUp { seq: u64 },
     /// Not stored, because a message with the same ID already was.
     Duplicate { seq: u64 },

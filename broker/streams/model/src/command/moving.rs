@@ -43,17 +43,17 @@ pub enum MoveStep {
     },
     /// A consumer's encoded row.
     Consumer { consumer: ConsumerId, row: Box<[u8]> },
-    /// The encoded state of one idempotent or transactional producer. Requires format version 2.
+    /// The encoded state of one idempotent or transactional producer.
     Writer { writer: u64, row: Box<[u8]> },
-    /// The encoded row of the stream's transaction state. Requires format version 2.
+    /// The encoded row of the stream's transaction state.
     TransactionState { row: Box<[u8]> },
-    /// The forwarding mark of `source`: the last of its sequences that was forwarded to this stream. Requires format version 4.
+    /// The forwarding mark of `source`: the last of its sequences that was forwarded to this stream.
     Mark { source: StreamId, seq: SourceSeq },
-    /// A record that waits to be republished. Requires format version 5.
+    /// A record that waits to be republished.
     Outbox { seq: u64, row: Box<[u8]> },
-    /// The next firing time and the message sequence of each schedule. Requires format version 5.
+    /// The next firing time and the message sequence of each schedule.
     Schedules { firings: Vec<(u64, u64)> },
-    /// The encoded row of an unfinished removal. Requires format version 6.
+    /// The encoded row of an unfinished removal.
     Job { row: Box<[u8]> },
     /// Ends the copy, which then waits for the cutover. Refused unless the copy matches the source's `summary`.
     Verify {
@@ -61,7 +61,7 @@ pub enum MoveStep {
         config: StreamConfig,
     },
     /// Combines `Verify` and `CutOver` for a stream restored from a backup, whose size in bytes may be accounted differently
-    /// here. Requires format version 5.
+    /// here.
     Restored {
         summary: MoveSummary,
         config: StreamConfig,

@@ -29,9 +29,9 @@ pub struct Conditions<'a> {
     /// Subject for `expected_last_subject_seq`, if not the message's own. May have wildcards.
     pub expected_subject: Option<&'a [u8]>,
     pub rollup: Rollup,
-    /// Set on a message forwarded from another stream, to order and deduplicate it. Requires format version 4.
+    /// Set on a message forwarded from another stream, to order and deduplicate it.
     pub link: Option<ForwardingLink>,
-    /// Set on a copy that is republished within a cycle of streams. Requires format version 6.
+    /// Set on a copy that is republished within a cycle of streams.
     pub cycle: Cycle,
 }
 

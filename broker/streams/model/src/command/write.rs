@@ -1,4 +1,4 @@
-//! Commands of idempotent and transactional producers (writers). They require format version 2.
+//! Commands of idempotent and transactional producers (writers).
 
 use mainstem_record::{Reader, Writer as _};
 

@@ -145,7 +145,7 @@ impl ByteEnum for ReplayPolicy {
 impl StreamConfig {
     /// Appends the encoded configuration to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        let has_features = self.needs_format_5();
+        let has_features = self.needs_features_version();
         out.put_u8(match self.placement {
             _ if has_features => FEATURES_VERSION,
             Some(_) => PLACEMENT_VERSION,
@@ -257,7 +257,7 @@ impl StreamConfig {
 impl ConsumerConfig {
     /// Appends the encoded configuration to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        let has_features = self.needs_format_5();
+        let has_features = self.needs_features_version();
         out.put_u8(if has_features { FEATURES_VERSION } else { VERSION });
         out.put_bytes(self.durable.as_bytes());
         out.put_bytes(self.name.as_bytes());

@@ -141,7 +141,8 @@ impl ConsumerConfig {
         self
     }
 
-    pub fn needs_format_5(&self) -> bool {
+    /// Whether a setting is in use that only version 4 of the encoding has.
+    pub(super) fn needs_features_version(&self) -> bool {
         self.pause_until_ns > 0
             || self.priority_policy != PriorityPolicy::None
             || self.ack_policy == AckPolicy::FlowControl

@@ -29,8 +29,7 @@ use std::collections::BTreeMap;
 /// stream without subjects captures its own name.
 pub const CAPTURES_KEY: &str = "mainstem.captures";
 
-/// Metadata key that makes `max_bytes` a soft limit: the stream's owner trims it to that size with `Streams::trim`. Requires
-/// format version 5.
+/// Metadata key that makes `max_bytes` a soft limit: the stream's owner trims it to that size with `Streams::trim`.
 pub const SOFT_LIMIT_KEY: &str = "mainstem.soft_limit";
 
 /// Consumer metadata key that enables delivery ownership. An owner receives ack confirmations on subjects below its inbox, which

@@ -194,8 +194,8 @@ impl StreamConfig {
         self.origins().next().is_some() || self.subject_transform.is_some() || self.republish.is_some()
     }
 
-    /// Whether any setting cannot be decoded by nodes older than format version 5.
-    pub fn needs_format_5(&self) -> bool {
+    /// Whether a setting is in use that only version 4 of the encoding has.
+    pub(super) fn needs_features_version(&self) -> bool {
         self.needs_owner()
             || self.is_importing()
             || self.allow_msg_ttl

@@ -1,4 +1,4 @@
-//! The headers of per-message TTLs, subject delete markers and message schedules. They require format version 5.
+//! The headers of per-message TTLs, subject delete markers and message schedules.
 //!
 //! Patterns and time zones are evaluated by the publisher's node and by the leader. The state machine's `apply` sees only the
 //! resulting times.

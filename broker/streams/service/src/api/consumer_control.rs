@@ -38,7 +38,6 @@ impl Streams {
             return Ok(());
         }
         before.check_unmanaged()?;
-        self.require_consumer_features().await?;
         let mut config = ConsumerConfig {
             pause_until_ns: until_ns,
             ..(*before).clone()
@@ -104,7 +103,6 @@ impl Streams {
         seq: Option<u64>,
         guard: Option<SemaphorePermit<'_>>,
     ) -> Result<(u64, ConsumerInfo), Error> {
-        self.require_consumer_features().await?;
         let (start_seq, info) = query_engine(replica, move |engine| engine.reset(key, seq))
             .await?
             .ok_or(Error::NotAvailable)?;
@@ -142,14 +140,6 @@ impl Streams {
         }
         let key = (record.id, id);
         query_engine(&replica, move |engine| engine.unpin(key, group)).await
-    }
-
-    pub(super) async fn require_consumer_features(&self) -> Result<(), Error> {
-        let reason = "this consumer feature needs data format 5: upgrade all nodes first";
-        self.require_format_5()
-            .await?
-            .map(drop)
-            .ok_or_else(|| Error::ConsumerCreate(reason.into()))
     }
 }
 

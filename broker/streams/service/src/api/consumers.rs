@@ -47,11 +47,9 @@ impl Streams {
     pub(super) async fn finish_consumer_jobs(&self, account: &str, stream: &str) -> Result<(), Error> {
         if let Ok((record, replica)) = self.locate(account, stream)
             && record.config.retention != Retention::Limits
+            && self.finish_jobs(&replica, record.id).await?
         {
-            self.allow_steps(&replica, record.id).await;
-            if self.finish_jobs(&replica, record.id).await? {
-                replica.machine.with(|view| self.registry.record_usage(view));
-            }
+            replica.machine.with(|view| self.registry.record_usage(view));
         }
         Ok(())
     }
@@ -71,9 +69,6 @@ impl Streams {
         config
             .validate(&record.config, &self.consumer_limits(account), pedantic)
             .inspect_err(|error| self.report_consumer_limit(account, error))?;
-        if config.needs_format_5() {
-            self.require_consumer_features().await?;
-        }
         if !config.durable.is_empty() {
             config.name = config.durable.clone();
         }
@@ -294,7 +289,6 @@ impl Streams {
     pub async fn delete_consumer(&self, account: &str, stream: &str, name: &str) -> Result<(), Error> {
         let guard = self.stream_locks.lock(account, stream).await;
         let (record, replica) = self.locate_arrived(account, stream).await?;
-        self.allow_steps(&replica, record.id).await;
         let (consumer, _) = self
             .find_consumer(&replica, record.id, name)
             .ok_or(Error::ConsumerNotFound)?;

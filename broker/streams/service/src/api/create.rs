@@ -38,7 +38,7 @@ impl Streams {
         if !self.is_enabled(account) {
             return Err(Error::AccountDisabled);
         }
-        self.prepare_config(account, &mut config, pedantic).await?;
+        self.prepare_config(account, &mut config, pedantic)?;
         self.controller.await_nodes(&config).await;
         let guard = self.stream_locks.lock(account, &config.name).await;
         let created = match self.ensure_record(account, &config).await {
@@ -79,8 +79,8 @@ impl Streams {
         }
     }
 
-    /// Validates a configuration by itself, against the account's other streams, and against the cluster's format.
-    pub(crate) async fn prepare_config(
+    /// Validates a configuration by itself, and against the account's other streams.
+    pub(crate) fn prepare_config(
         &self,
         account: &str,
         config: &mut StreamConfig,
@@ -88,15 +88,6 @@ impl Streams {
     ) -> Result<(), Error> {
         self.validate_stream(account, config, pedantic)?;
         config.resolve_origins(&|name: &str| self.config(account, name), pedantic)?;
-        if config.needs_format_5() && self.require_format_5().await?.is_none() {
-            // Drop `allow_msg_ttl` instead of failing: nats.py sets it on every bucket, and buckets must be creatable during an
-            // upgrade.
-            config.allow_msg_ttl = false;
-            if config.needs_format_5() {
-                let reason = "these stream settings need data format 5: upgrade all nodes first";
-                return Err(Error::InvalidStream(reason.into()));
-            }
-        }
         Ok(())
     }
 

@@ -5,11 +5,11 @@
 
 use std::sync::Arc;
 
+use crate::Streams;
 use crate::config::StreamConfig;
 use crate::error::Error;
 use crate::handle::StreamRef;
 use crate::meta::{MetaCommand, StreamRecord};
-use crate::{Format5, Streams};
 
 /// Stream metadata key of a pending deletion. Its value is unique to each deletion intent.
 const INTENT_KEY: &str = "mainstem.deleting";
@@ -19,7 +19,7 @@ pub struct DeletionIntent(pub(crate) Arc<StreamRecord>);
 
 impl Streams {
     /// Records the intent to delete a stream, which stays usable.
-    pub async fn prepare_deletion(&self, stream: &StreamRef, _: Format5) -> Result<DeletionIntent, Error> {
+    pub async fn prepare_deletion(&self, stream: &StreamRef) -> Result<DeletionIntent, Error> {
         let token = format!("{}.{}", self.node_id(), self.clock.wall_ns());
         self.set_intent(stream, Some(token)).await.map(DeletionIntent)
     }
@@ -51,7 +51,7 @@ impl Streams {
             Some(token) => config.metadata.insert(INTENT_KEY.into(), token.into()),
             None => config.metadata.remove(INTENT_KEY),
         };
-        if config == *record.config || self.load_format_version() < 5 {
+        if config == *record.config {
             return Ok(record);
         }
         let expected = Box::new(StreamConfig::clone(&record.config));

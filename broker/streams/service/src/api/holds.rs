@@ -10,7 +10,7 @@ use crate::handle::StreamRef;
 use crate::machine::View;
 use crate::matching::Filters;
 use crate::metadata::reconcile::into_result;
-use crate::{Format5, Streams, from_storage};
+use crate::{Streams, from_storage};
 
 /// Maximum messages acknowledged by one command.
 const MAX_ACKS_PER_COMMAND: usize = 2048;
@@ -21,7 +21,6 @@ impl Streams {
     #[crate::boxed]
     pub async fn create_hold(
         &self,
-        _format: Format5,
         stream: &StreamRef,
         config: ConsumerConfig,
         start_seq: u64,

@@ -8,7 +8,7 @@ use crate::keys::consumer::ConsumerRow;
 use crate::machine::{Commands, View};
 use crate::metadata::reconcile::into_result;
 use crate::spans::PendingCommits;
-use crate::{Format5, Format6, Streams, from_storage};
+use crate::{Streams, from_storage};
 
 /// Target size of one submission. Its commands share a log entry, and reading any of them loads the whole entry.
 const SUBMISSION_BYTES: usize = 60 << 10;
@@ -41,7 +41,7 @@ impl StoreBatch {
     ///
     /// # Errors
     /// Only some of the messages may be stored.
-    pub fn store(mut self, _: Format5) -> impl Future<Output = Result<Vec<Error>, Error>> + Send + use<> {
+    pub fn store(mut self) -> impl Future<Output = Result<Vec<Error>, Error>> + Send + use<> {
         self.pieces
             .extend(Some(self.last).filter(|last| !last.is_empty()));
         let stream = self.stream;
@@ -103,7 +103,6 @@ impl Streams {
     #[crate::boxed]
     pub async fn set_source_position(
         &self,
-        _format: Format6,
         stream: &StreamRef,
         source: StreamId,
         seq: SourceSeq,
@@ -119,7 +118,6 @@ impl Streams {
     #[crate::boxed]
     pub async fn import_consumer(
         &self,
-        _format: Format5,
         stream: &StreamRef,
         config: ConsumerConfig,
         created_ns: u64,

@@ -18,21 +18,11 @@ const FIRST_CHECK_DELAY: Duration = Duration::from_millis(1);
 const MAX_CHECK_DELAY: Duration = Duration::from_millis(100);
 
 impl Streams {
-    /// Activates format 6 before an operation on all of a large stream. If that fails, the operation takes a single entry.
-    pub(super) async fn allow_steps(&self, replica: &Replica, id: StreamId) {
-        let is_large = |view: &mut View| view.stream(id).is_some_and(StreamState::is_large);
-        if replica.machine.with(is_large)
-            && let Err(error) = self.require_format_6().await
-        {
-            tracing::debug!(stream = id.0, %error, "cannot activate format version 6");
-        }
-    }
-
     /// Waits until the commands that were applied so far have had their whole effect on the stream. Returns whether they may
     /// have started a job. The caller must not hold a stream lock, which other streams share.
     pub(super) async fn finish_jobs(&self, replica: &Replica, id: StreamId) -> Result<bool, Error> {
         // After a leadership transfer, the local replica may not have applied the command yet.
-        let may_lag = !replica.is_leader() && self.load_format_version() >= 6;
+        let may_lag = !replica.is_leader();
         let may_have_jobs = |view: &mut View| {
             view.has_jobs(id) || (may_lag && view.stream(id).is_some_and(StreamState::is_large))
         };
@@ -47,7 +37,7 @@ impl Streams {
 }
 
 /// Waits until the stream has no jobs, or is deleted. It asks through the log, so it works on any node, and across leader changes
-/// and moves. Requires format version 6.
+/// and moves.
 ///
 /// # Errors
 /// [`Error::OutcomeUnknown`]: the stream's group does not respond. The jobs continue once it has a leader.

@@ -6,7 +6,7 @@ use crate::handle::StreamRef;
 use crate::machine::View;
 use crate::timed::{NEVER, Pattern, invalid_pattern};
 use crate::types::GetMessage;
-use crate::{Format5, StoreBatch, Streams, from_storage};
+use crate::{StoreBatch, Streams, from_storage};
 
 impl Streams {
     /// Sets the next firing of schedules in an importing stream, without firing them. Each is given by its sequence and the time that
@@ -14,7 +14,6 @@ impl Streams {
     #[crate::boxed]
     pub async fn resume_schedules(
         &self,
-        format: Format5,
         stream: &StreamRef,
         schedules: &[(u64, Option<u64>)],
         fired_until_ns: u64,
@@ -53,6 +52,6 @@ impl Streams {
                 record: None,
             });
         }
-        batch.store(format).await?.pop().map_or(Ok(()), Err)
+        batch.store().await?.pop().map_or(Ok(()), Err)
     }
 }

@@ -57,7 +57,7 @@ impl Streams {
         self.controller.await_nodes(&config).await;
         let guard = self.stream_locks.lock(account, &config.name).await;
         let (before, replica) = self.locate(account, &config.name)?;
-        self.prepare_config(account, &mut config, pedantic).await?;
+        self.prepare_config(account, &mut config, pedantic)?;
         check_stream_update(&before.config, &mut config)?;
         self.controller.check_placement(&config)?;
         check_consumers_within_limits(&replica, &before, &config)?;
@@ -69,7 +69,6 @@ impl Streams {
             return Err(Error::SubjectsOverlap);
         }
         prepare.await?;
-        self.allow_steps(&replica, before.id).await;
         let record = self
             .change_stream(&MetaCommand::Update {
                 id: before.id,
@@ -157,9 +156,6 @@ impl Streams {
         if replica.is_none() && (has_leader || self.peers.is_none()) {
             return Err(self.locate(account, name).err().unwrap_or(Error::NotAvailable));
         }
-        if let Some(replica) = &replica {
-            self.allow_steps(replica, record.id).await;
-        }
         let stream = self.registry.by_id(record.id);
         let consumers = replica.as_ref().map(|replica| consumers_of(replica, record.id));
         let unroute = || {
@@ -242,7 +238,6 @@ impl Streams {
             below_seq,
             keep: purge.keep,
         };
-        self.allow_steps(&replica, id).await;
         let take_count = || replica.machine.with(|view| view.take_purge_count(id, &filter));
         // Discard the count of an earlier purge whose caller has gone.
         take_count();
@@ -301,14 +296,6 @@ impl Streams {
         // Update usage before responding, so that the client can reuse the space at once.
         replica.machine.with(|view| self.registry.record_usage(view));
         replica.inbox.run(notify);
-    }
-
-    /// Fetches the info of streams from their leaders, omitting those whose leader is unavailable.
-    pub async fn fetch_stream_infos(&self, ids: &[StreamId]) -> Vec<StreamInfo> {
-        let record: Vec<_> = self
-            .meta
-            .with(|catalog| ids.iter().filter_map(|id| catalog.get(*id)).collect());
-        self.describe_all(&record).await
     }
 
     #[crate::boxed]

@@ -6,7 +6,7 @@ use crate::handle::StreamRef;
 use crate::keys::transaction_state::{TimestampPeriod, TransactionState};
 use crate::machine::{View, WriterInfo};
 use crate::types::PurgeOptions;
-use crate::{Format2, Streams, from_storage};
+use crate::{Streams, from_storage};
 
 /// Maximum records or writers visited per lookup.
 const LOOKUP_LIMIT: usize = 1024;
@@ -16,7 +16,7 @@ impl Streams {
     ///
     /// # Errors
     /// [`Error::Writer`] if the transaction cannot begin. Otherwise as [`store`](Streams::store).
-    pub async fn write_marker(&self, _: Format2, stream: StreamId, marker: Marker) -> Result<(), Error> {
+    pub async fn write_marker(&self, stream: StreamId, marker: Marker) -> Result<(), Error> {
         if self.meta.with(|catalog| catalog.get(stream).is_none()) {
             // The caller treats "not found" as final, so the metadata must be current.
             self.refresh().await?;
@@ -33,7 +33,6 @@ impl Streams {
     /// Some of the messages may not have been removed.
     pub async fn compact(
         &self,
-        _: Format2,
         stream: StreamId,
         ranges: Vec<(u64, u64)>,
         note: &[u8],

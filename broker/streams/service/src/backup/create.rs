@@ -61,7 +61,7 @@ impl Backups {
                 .ok_or(Error::StreamNotFound)
         };
         retry(|| async {
-            let mut backup = Backup::new(&service, with_consumers).await?;
+            let mut backup = Backup::new(&service, with_consumers);
             let group = find()?.group;
             backup.holders.insert(group, backup.capture(group, false).await?);
             service.barrier().await?;
@@ -96,7 +96,7 @@ impl Backups {
         with_rows: bool,
     ) -> Result<(Backup, Vec<String>), BackupError> {
         let service = self.service()?;
-        let mut backup = Backup::new(&service, true).await?;
+        let mut backup = Backup::new(&service, true);
         backup.omits_damaged = skips_unavailable && !service.has_peer_below(7);
         let mut groups = BTreeSet::new();
         let mut skipped = BTreeSet::new();
@@ -165,12 +165,8 @@ fn describe_read_failure(record: &StreamRecord, error: &BackupError) -> String {
 }
 
 impl Backup {
-    async fn new(streams: &Arc<Streams>, with_consumers: bool) -> Result<Self, BackupError> {
-        // Only the calls between nodes need the format. Activating it is a write, which a read-only store would refuse.
-        if streams.is_clustered() {
-            streams.backups.require_backup_format().await?;
-        }
-        Ok(Self {
+    fn new(streams: &Arc<Streams>, with_consumers: bool) -> Self {
+        Self {
             operation: Operation::start(streams),
             holders: BTreeMap::new(),
             rows: VecDeque::new(),
@@ -180,7 +176,7 @@ impl Backup {
             cursor: None,
             omits_damaged: false,
             encoder: None,
-        })
+        }
     }
 
     /// Has the group's leader take a snapshot, pausing proposals if `pauses` is set. Returns the node that holds the snapshot.

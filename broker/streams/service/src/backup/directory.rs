@@ -59,14 +59,7 @@ impl Backups {
         })
     }
 
-    pub(super) async fn expect_rows(
-        &self,
-        actor: Actor,
-        count: u64,
-    ) -> Result<ArchivedDirectory, BackupError> {
-        let reason = "managed users need format version 6 on all nodes: finish the upgrade first";
-        let format = self.service()?.require_format_6().await?;
-        format.ok_or_else(|| BackupError::failed(reason))?;
+    pub(super) fn expect_rows(&self, actor: Actor, count: u64) -> Result<ArchivedDirectory, BackupError> {
         let owner = self.directory_owner.lock().as_ref().and_then(Weak::upgrade);
         Ok(ArchivedDirectory {
             owner: owner.ok_or(Error::NotAvailable)?,

@@ -181,12 +181,6 @@ impl StreamLoader {
                     "the archive has too many generations of message IDs",
                 )?;
             }
-            MoveStep::Job { .. } => {
-                let reason =
-                    "the archive has an unfinished removal, which needs format version 6 on all nodes";
-                let format = self.streams.require_format_6().await?;
-                format.ok_or_else(|| BackupError::failed(reason))?;
-            }
             MoveStep::Mark { .. } => {
                 self.marks += 1;
                 self.require(
@@ -374,9 +368,7 @@ impl StreamLoader {
                 .map(|marker| Command::TransactionMarker { stream, marker })
                 .collect();
             commands.push(Command::UpdateStream { stream, config });
-            if self.streams.load_format_version() >= 6 {
-                commands.push(Command::CheckJobs { stream });
-            }
+            commands.push(Command::CheckJobs { stream });
             for command in &commands {
                 loop {
                     self.batch.push(|out| command.encode(out));

@@ -21,12 +21,12 @@ pub use self::create::Backup;
 pub use self::directory::{DirectoryOwner, row_bytes};
 pub use self::load::RestorePermissions;
 pub use self::restore::{Restore, RestoreOutcome};
+use crate::Streams;
 use crate::config::StreamConfig;
 use crate::error::Error;
 use crate::meta::{MetaMachine, OperationId};
 use crate::metadata::replication::is_managed;
 use crate::replica_manager::replica_table::Replicas;
-use crate::{Format5, Streams};
 pub use mainstem_streams_state::backup::{BackupError, Header, MAX_DIRECTORY_BYTES, Verifier};
 
 /// How long a step is retried: long enough for an election, and for a leader's next reconciliation.
@@ -138,12 +138,6 @@ async fn retry<T, E: Into<BackupError>, F: Future<Output = Result<T, E>>>(
 }
 
 impl Backups {
-    async fn require_backup_format(&self) -> Result<Format5, BackupError> {
-        self.service()?.require_format_5().await?.ok_or_else(|| {
-            BackupError::failed("all nodes must support format version 5: finish the upgrade first")
-        })
-    }
-
     async fn call_backup(
         &self,
         node: u64,
@@ -165,10 +159,7 @@ impl Backups {
     }
 
     async fn call_backup_peer(&self, node: u64, request: &Request) -> Result<Response, BackupError> {
-        let response = self
-            .service()?
-            .call(self.require_backup_format().await?.into(), node, request)
-            .await?;
+        let response = self.service()?.call(node, request).await?;
         if response.error.is_empty() {
             Ok(response)
         } else {

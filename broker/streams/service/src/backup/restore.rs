@@ -60,21 +60,20 @@ impl Backups {
         mut config: StreamConfig,
     ) -> Result<Restore, BackupError> {
         let service = self.service()?;
-        service.prepare_config(account, &mut config, false).await?;
+        service.prepare_config(account, &mut config, false)?;
         service.controller.await_nodes(&config).await;
         service.barrier().await?;
         self.meta
             .with(|catalog| catalog.check_new(account, &config, -1))?;
         service.controller.check_placement(&config)?;
         service.check_capacity(account, &config, 0)?;
-        Restore::start(&service, Some((account.into(), Arc::new(config)))).await
+        Ok(Restore::start(&service, Some((account.into(), Arc::new(config)))))
     }
 
     /// Starts to restore the archive of a cluster. There must be no streams.
-    #[crate::boxed]
-    pub async fn restore_cluster(&self) -> Result<Restore, BackupError> {
+    pub fn restore_cluster(&self) -> Result<Restore, BackupError> {
         let service = self.service()?;
-        Restore::start(&service, None).await
+        Ok(Restore::start(&service, None))
     }
 
     /// Discards restores into `group` whose coordinator is gone. Reconciliation then removes their data, which has no metadata
@@ -133,11 +132,7 @@ impl Backups {
 }
 
 impl Restore {
-    async fn start(
-        streams: &Arc<Streams>,
-        target: Option<(Arc<str>, Arc<StreamConfig>)>,
-    ) -> Result<Self, BackupError> {
-        streams.backups.require_backup_format().await?;
+    fn start(streams: &Arc<Streams>, target: Option<(Arc<str>, Arc<StreamConfig>)>) -> Self {
         let operation = Operation::start(streams);
         let staging = Staging {
             operation,
@@ -150,10 +145,10 @@ impl Restore {
             loader: None,
             warnings: Vec::new(),
         };
-        Ok(Self {
+        Self {
             verifier: Verifier::default(),
             staging,
-        })
+        }
     }
 
     /// Takes the next bytes of the archive. After an error, the restore must be dropped.
@@ -249,7 +244,7 @@ impl Staging {
         let streams = &self.operation.streams;
         if header.directory_rows > 0 {
             let actor = permissions.directory_actor()?;
-            self.directory = Some(streams.backups.expect_rows(actor, header.directory_rows).await?);
+            self.directory = Some(streams.backups.expect_rows(actor, header.directory_rows)?);
         }
         self.move_id = retry(|| async {
             streams.barrier().await?;

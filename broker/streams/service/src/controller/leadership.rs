@@ -89,12 +89,7 @@ pub(super) fn even_leaders(members: &Members) -> Leaders {
 impl Controller {
     /// Returns the node that leads each group while all are well. Do not call it while reading the metadata.
     pub(super) fn preferred_leaders(&self) -> Leaders {
-        // A node of an older release knows only the turns, and would hand its groups back for ever.
-        if self.service().is_ok_and(|service| service.has_peer_below(6)) {
-            self.meta.with_members(leaders_in_turn)
-        } else {
-            self.meta.with_members(even_leaders)
-        }
+        self.meta.with_members(even_leaders)
     }
 
     /// Returns how well a node is suited to lead. Every choice of a leader, or of a group for a stream, consults it.

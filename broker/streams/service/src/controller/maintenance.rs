@@ -9,9 +9,9 @@ use mainstem_rpc::maintenance::{Request, Response};
 
 use super::Controller;
 use super::nodes::{NodeError, find_meant_node, stream_label, truncate_list};
+use crate::Streams;
 use crate::error::Error;
 use crate::replica_manager::replica::META;
-use crate::{Format5, Streams};
 
 /// How far a node's maintenance has got.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,8 +27,6 @@ pub struct MaintenanceStatus {
 pub enum MaintenanceError {
     #[error("node {0:?} is offline; a node always starts outside maintenance")]
     Offline(Box<str>),
-    #[error("maintenance needs data format 6: upgrade all nodes first")]
-    NotUpgraded,
     #[error(
         "no other node could lead the groups of {0:?}: their other replicas are offline, full or in maintenance"
     )]
@@ -63,13 +61,11 @@ impl Controller {
         if !is_local && !self.peers.as_ref().is_some_and(|peers| peers.is_connected(id)) {
             return Err(MaintenanceError::Offline(node.into()));
         }
-        let format = service.require_format_6().await.map_err(NodeError::from)?;
-        let format = Format5::from(format.ok_or(MaintenanceError::NotUpgraded)?);
         let request = Request { is_on };
         let response = if is_local {
             self.handle_maintenance(&service, request)
         } else {
-            let response = service.call(format.into(), id, &request).await;
+            let response = service.call(id, &request).await;
             response.map_err(|error| match error {
                 Error::OutcomeUnknown => MaintenanceError::NoResponse(node.into()),
                 error => NodeError::from(error).into(),

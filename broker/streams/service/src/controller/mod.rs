@@ -37,6 +37,7 @@ use super::Streams;
 use crate::config::StreamConfig;
 use crate::error::Error;
 use crate::meta::{GroupRecord, MetaCommand, MetaMachine, MetaOutcome, NodeRecord, StartId};
+use crate::metadata::format_version::upgrade_cluster_format;
 use crate::peers::{PeerRequest, PeerResponse, Peers};
 use crate::proposer::{Leader, LeaderRoute};
 use crate::replica_manager::replica_table::Replicas;
@@ -121,6 +122,7 @@ impl Controller {
         Self::serve_rebuild_check(service);
         let weak = || Arc::downgrade(service);
         let mut tasks = vec![
+            tokio::spawn(upgrade_cluster_format(weak())),
             tokio::spawn(announce(weak(), own, cluster.start, is_announced)),
             tokio::spawn(run_controller(weak(), cluster.groups_per_node)),
             tokio::spawn(track_remote_leaders(weak())),
@@ -343,7 +345,6 @@ async fn run_controller(streams: Weak<Streams>, groups_per_node: usize) {
         let next = Instant::now() + CONTROL_INTERVAL;
         while Instant::now() < next {
             let Some(service) = streams.upgrade() else { return };
-            service.activate_newest_format().await;
             service.controller.balance_leaders(&mut not_before).await;
             // Promote the nodes of a new cluster quickly: until all vote, losing one can cost the quorum.
             if service.controller.started_recently() && service.meta_route.leader() == Leader::Local {

@@ -25,10 +25,10 @@ impl Controller {
 
     /// Returns the approximate bytes to copy before `node` has no replicas, or `None` if some node does not tell.
     pub(super) async fn bytes_left(&self, node: u64, survey: &ClusterSurvey) -> Option<u64> {
-        let service = self.service().ok().filter(|service| !service.has_peer_below(6))?;
+        let service = self.service().ok()?;
         let request = ProgressRequest { node };
         let others = survey.connected.iter().filter(|id| **id != self.node_id());
-        let calls = join_all(others.map(|id| service.call_if_upgraded(*id, &request)));
+        let calls = join_all(others.map(|id| service.call(*id, &request)));
         let responses = tokio::time::timeout(PROGRESS_TIMEOUT, calls).await.ok()?;
         let mut bytes = self.bytes_left_in_led_groups(node);
         for response in responses {

@@ -43,7 +43,7 @@ mod timers;
 mod waiting;
 
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use mainstem_storage::LogStore;
@@ -75,7 +75,6 @@ const TURN_BUDGET_NS: u64 = 2_000_000;
 
 /// The engine's dependencies.
 pub(crate) struct EngineParts {
-    pub(crate) streams: Weak<crate::Streams>,
     pub(crate) group: u32,
     /// The Raft term in which this node leads the group.
     pub(crate) term: u64,

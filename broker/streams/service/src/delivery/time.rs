@@ -37,20 +37,12 @@ impl ExpiryGate {
     }
 }
 
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
-enum ChangeError {
-    #[error("not all nodes support format version 6: upgrade or remove those that are older or offline")]
-    OlderNode,
-    #[error("{0}")]
-    Failed(String),
-}
-
 enum State {
     Idle,
     /// Consumers wait for a change that `blocks`.
     Changing {
         change: TimeChange,
-        outcome: BoxFuture<'static, Result<(), ChangeError>>,
+        outcome: BoxFuture<'static, Result<(), Error>>,
         blocks: bool,
     },
     Retrying(BoxFuture<'static, ()>),
@@ -140,12 +132,6 @@ impl GroupTime {
             late_ns: NOTHING_LATE,
         });
         accepted.or(self.advance).or(undo)
-    }
-
-    /// Drops a correction that has to wait for an upgrade, since the group's timers would wait with it for an unlimited time.
-    /// Returns whether `change` was one. The other corrections arise only once format 6 is active.
-    fn abandon(&mut self, change: TimeChange, error: &ChangeError) -> bool {
-        *error == ChangeError::OlderNode && self.advance.take_if(|own| *own == change).is_some()
     }
 
     /// The outstanding change that expiry need not wait for.
@@ -268,28 +254,13 @@ impl ConsumerEngine {
         }
     }
 
-    fn propose_time_change(&self, change: TimeChange) -> BoxFuture<'static, Result<(), ChangeError>> {
-        let streams = self.parts.streams.upgrade();
+    fn propose_time_change(&self, change: TimeChange) -> BoxFuture<'static, Result<(), Error>> {
         let proposals = Arc::clone(&self.parts.proposals);
         let machine = Arc::clone(&self.parts.machine);
-        let clock = Arc::clone(&self.parts.clock);
         let group = self.parts.group;
         let term = self.parts.term;
         let proposal = async move {
-            if streams
-                .ok_or(Error::NotAvailable)?
-                .require_format_6()
-                .await?
-                .is_none()
-            {
-                return Ok(false);
-            }
-            let mut change = change;
             let from_ns = machine.with(|view| view.last_timestamp_ns());
-            // Activating the format takes time, in which messages may have been stored.
-            if let TimeChange::Rewind { to_ns } = &mut change {
-                *to_ns = clock.wall_ns();
-            }
             let response = proposals.submit_in_term(&Command::SetTime(change), term);
             response.await.unwrap_or(Err(Error::OutcomeUnknown))?;
             if let TimeChange::Rewind { to_ns } = change {
@@ -300,28 +271,19 @@ impl ConsumerEngine {
                     "stored timestamps were ahead of the clock, and are set back to it"
                 );
             }
-            Ok::<bool, Error>(true)
+            Ok(())
         };
         Box::pin(async move {
-            match tokio::time::timeout(CHANGE_TIMEOUT, proposal).await {
-                Ok(Ok(true)) => Ok(()),
-                Ok(Ok(false)) => Err(ChangeError::OlderNode),
-                Ok(Err(error)) => Err(ChangeError::Failed(error.to_string())),
-                Err(elapsed) => Err(ChangeError::Failed(elapsed.to_string())),
-            }
+            tokio::time::timeout(CHANGE_TIMEOUT, proposal)
+                .await
+                .unwrap_or(Err(Error::OutcomeUnknown))
         })
     }
 
-    fn on_time_changed(&mut self, change: TimeChange, outcome: Result<(), ChangeError>) {
+    fn on_time_changed(&mut self, change: TimeChange, outcome: Result<(), Error>) {
         let had_failed = std::mem::replace(&mut self.time.has_failed, outcome.is_err());
         if let Err(error) = outcome {
-            if self.time.abandon(change, &error) {
-                tracing::warn!(
-                    group = self.parts.group,
-                    %error,
-                    "messages that were stored since the clock stepped keep the earlier time, and may expire early"
-                );
-            } else if !had_failed {
+            if !had_failed {
                 tracing::warn!(
                     group = self.parts.group,
                     %error,
@@ -427,18 +389,6 @@ mod tests {
             ..reading(NOW + 1, Some(DOUBT))
         };
         assert_eq!(time.upkeep(&in_doubt), None);
-    }
-
-    #[test]
-    fn expiry_waits_for_a_failed_correction_but_not_for_an_upgrade() {
-        let mut time = GroupTime::new();
-        let reading = reading(1000, None);
-        time.record_change(1, JUMP, 100);
-        assert!(!time.abandon(ADVANCE, &ChangeError::Failed("no quorum".to_owned())));
-        assert!(!time.abandon(TimeChange::Doubt(Some(DOUBT)), &ChangeError::OlderNode));
-        assert_eq!(time.correction(&reading), Some(ADVANCE));
-        assert!(time.abandon(ADVANCE, &ChangeError::OlderNode));
-        assert_eq!(time.correction(&reading), None);
     }
 
     #[test]

@@ -5,7 +5,7 @@ use tokio::sync::watch;
 
 use crate::error::Error;
 use crate::meta::MetaCommand;
-use crate::{Format6, Streams, from_storage};
+use crate::{Streams, from_storage};
 
 impl Streams {
     /// Reads the local replica, which needs no quorum.
@@ -35,12 +35,7 @@ impl Streams {
     /// # Errors
     /// [`Error::WrongLastSequence`]: the directory is no longer at `revision`.
     #[crate::boxed]
-    pub async fn change_directory(
-        &self,
-        _format: Format6,
-        revision: u64,
-        rows: Vec<Row>,
-    ) -> Result<(), Error> {
+    pub async fn change_directory(&self, revision: u64, rows: Vec<Row>) -> Result<(), Error> {
         let command = MetaCommand::ChangeDirectory { revision, rows };
         self.change_metadata(&command).await.map(drop)
     }

@@ -1,143 +1,113 @@
 //! Format versions: which one all nodes support, and which one is active.
 //!
-//! The active version is stored in the metadata group. A cluster raises it once every node has announced support, and a
-//! standalone node when a feature first needs it. Until then a downgrade works, and afterwards older nodes are rejected.
+//! The active version is stored in the metadata group. A standalone node raises it at startup, and a cluster once every node
+//! has announced support. Until then a downgrade works, and afterwards older nodes are rejected.
+//!
+//! Features up to [`MIN_FORMAT_VERSION`] are used without a check, so an older cluster commits that version before anything
+//! else: until it has, the metadata group refuses other commands, and no node acts as the leader of a data group.
 
-use std::sync::Arc;
+use std::sync::Weak;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use mainstem_transport::MIN_FORMAT_VERSION;
+
 use crate::Streams;
 use crate::error::Error;
-use crate::format_version::{
-    ActiveFormat, FORMAT_VERSION, Format2, Format4, Format5, Format6, Format7, assume_active,
-};
+use crate::format_version::{FORMAT_VERSION, Format7, assume_active};
 use crate::meta::{Members, MetaCommand};
 
-/// Minimum delay between background attempts to activate a version.
+/// Delay between attempts to activate a version just after startup, when clients may be waiting for it.
+const STARTUP_RETRY_DELAY: Duration = Duration::from_millis(20);
+/// Delay between later attempts to activate a version.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(crate) struct FormatState {
     /// A lock-free copy of the active version.
     active: AtomicU32,
-    /// Bit `N` is set while a background task tries to activate version `N`.
-    activating: AtomicU32,
-    /// Bit `N` is set once the activation of version `N` is logged. Several tasks may request it at once.
+    /// The newest version whose activation is logged. Several tasks may request one activation at once.
     logged: AtomicU32,
 }
 
+/// Raises a cluster's format version as far as its nodes allow, and returns once the newest is active. Waiting until a feature
+/// needs a version would be too late: a node may then be down, and its version unknown to those that have restarted since.
+pub(crate) async fn upgrade_cluster_format(streams: Weak<Streams>) {
+    let Some(mut role) = streams.upgrade().map(|service| service.meta_group.role()) else {
+        return;
+    };
+    while role.wait_for(|role| role.leader.is_some()).await.is_ok() {
+        let Some(service) = streams.upgrade() else { return };
+        // A new cluster has no members until its first leader has activated a format. A node that joins activates none.
+        let may_activate = service.is_member() || service.meta_group.is_leader();
+        if may_activate && let Err(error) = service.activate_supported_format().await {
+            tracing::debug!(%error, "cannot activate a newer format version; will retry");
+        }
+        if service.load_format_version() >= FORMAT_VERSION {
+            return;
+        }
+        let delay = if service.controller.started_recently() {
+            STARTUP_RETRY_DELAY
+        } else {
+            RETRY_DELAY
+        };
+        drop(service);
+        tokio::time::sleep(delay).await;
+    }
+}
+
 impl Streams {
-    /// Activates format version 2 if necessary, and returns proof that it is active. `None`: some node is not known to support
+    /// Activates format version 7 if necessary, and returns proof that it is active. `None`: some node is not known to support
     /// it.
-    pub async fn require_format_2(&self) -> Result<Option<Format2>, Error> {
-        self.require_format().await
-    }
-
-    /// Like [`require_format_2`](Streams::require_format_2), for version 4.
-    pub async fn require_format_4(&self) -> Result<Option<Format4>, Error> {
-        self.require_format().await
-    }
-
-    /// Like [`require_format_2`](Streams::require_format_2), for version 5.
-    pub async fn require_format_5(&self) -> Result<Option<Format5>, Error> {
-        self.require_format().await
-    }
-
-    /// Like [`require_format_2`](Streams::require_format_2), for version 6.
-    pub async fn require_format_6(&self) -> Result<Option<Format6>, Error> {
-        self.require_format().await
-    }
-
-    /// Like [`require_format_2`](Streams::require_format_2), for version 7.
     pub async fn require_format_7(&self) -> Result<Option<Format7>, Error> {
-        self.require_format().await
-    }
-
-    /// Returns proof that format version 2 is active, without waiting. If it is not, starts activation in the background, so it
-    /// needs a Tokio runtime.
-    pub fn try_format_2(self: &Arc<Self>) -> Option<Format2> {
-        self.try_format()
-    }
-
-    /// Like [`try_format_2`](Streams::try_format_2), for version 4.
-    pub fn try_format_4(self: &Arc<Self>) -> Option<Format4> {
-        self.try_format()
-    }
-
-    /// Like [`try_format_2`](Streams::try_format_2), for version 5.
-    pub fn try_format_5(self: &Arc<Self>) -> Option<Format5> {
-        self.try_format()
-    }
-
-    /// Like [`try_format_2`](Streams::try_format_2), for version 6.
-    pub fn try_format_6(self: &Arc<Self>) -> Option<Format6> {
-        self.try_format()
-    }
-
-    async fn require_format<const N: u32>(&self) -> Result<Option<ActiveFormat<N>>, Error> {
-        let is_active =
-            self.format_state.active.load(Ordering::Relaxed) >= N || self.activate_format(N).await?;
-        Ok(is_active.then_some(assume_active()))
-    }
-
-    fn try_format<const N: u32>(self: &Arc<Self>) -> Option<ActiveFormat<N>> {
-        if self.format_state.active.load(Ordering::Relaxed) >= N {
-            return Some(assume_active());
+        if self.format_state.active.load(Ordering::Relaxed) < 7 && !self.has_peer_below(7) {
+            // Another node may have activated the version.
+            self.refresh().await?;
+            self.activate_supported_format().await?;
         }
-        let activating = &self.format_state.activating;
-        let bit = 1 << N;
-        // The load keeps publishers in a mixed cluster from writing to a shared cache line.
-        if activating.load(Ordering::Relaxed) & bit == 0
-            && activating.fetch_or(bit, Ordering::Relaxed) & bit == 0
-        {
-            let streams = Arc::clone(self);
-            tokio::spawn(async move {
-                if streams.activate_format(N).await != Ok(true) {
-                    let _ = tokio::time::timeout(RETRY_DELAY, streams.wait_for_shutdown()).await;
-                    streams.format_state.activating.fetch_and(!bit, Ordering::Relaxed);
-                }
-            });
-        }
-        None
+        Ok((self.load_format_version() >= 7).then_some(assume_active()))
     }
 
+    /// Moves a standalone node to the newest format. A store that cannot be written keeps its format, and serves reads.
+    pub(crate) async fn upgrade_standalone_format(&self) {
+        let version = self.load_format_version();
+        let is_new_store = version == 1 && self.meta.next_id() == 1;
+        if is_new_store {
+            self.format_state.logged.store(FORMAT_VERSION, Ordering::Relaxed);
+        }
+        if let Err(error) = self.activate_supported_format().await {
+            tracing::warn!(%error, "the store keeps format version {version}, because it cannot be written");
+        }
+    }
+
+    /// Activates the newest version that all nodes support, unless it is active.
     #[crate::boxed]
-    async fn activate_format(&self, version: u32) -> Result<bool, Error> {
-        if self.load_format_version() < version {
-            if self.has_peer_below(version) {
-                return Ok(false);
-            }
+    async fn activate_supported_format(&self) -> Result<(), Error> {
+        if self.load_format_version() >= self.supported_format_version() {
+            return Ok(());
+        }
+        if self.is_clustered() {
             // Another node may have activated the version, or a new node may have joined.
             self.refresh().await?;
         }
-        if self.load_format_version() < version {
-            if self.supported_format_version() < version {
-                return Ok(false);
-            }
-            self.change_metadata(&MetaCommand::ActivateFormat(version))
-                .await?;
-            self.note_format(version);
-            let bit = 1 << version;
-            if self.format_state.logged.fetch_or(bit, Ordering::Relaxed) & bit == 0 {
-                tracing::info!(
-                    "format version {version} is now in use: releases that do not support it can no longer join"
-                );
-            }
+        let version = self.supported_format_version();
+        if self.load_format_version() >= version {
+            return Ok(());
         }
-        Ok(true)
+        self.change_metadata(&MetaCommand::ActivateFormat(version))
+            .await?;
+        self.note_format(version);
+        if self.format_state.logged.fetch_max(version, Ordering::Relaxed) < version {
+            tracing::info!(
+                "format version {version} is now in use: releases that do not support it can no longer join"
+            );
+        }
+        Ok(())
     }
 
-    /// Activates the newest version once all members support it. By the time a feature needs it, a node may be down, and its
-    /// version unknown to those that have restarted since.
-    pub(crate) async fn activate_newest_format(&self) {
-        if self.load_format_version() < FORMAT_VERSION
-            && self.is_member()
-            && self.supported_format_version() >= FORMAT_VERSION
-            && let Err(error) = self.activate_format(FORMAT_VERSION).await
-        {
-            tracing::debug!(%error, "cannot activate format version {FORMAT_VERSION}");
-        }
+    /// Whether this node's cluster has yet to commit [`MIN_FORMAT_VERSION`], as far as the node knows.
+    pub(crate) fn awaits_min_format(&self) -> bool {
+        self.is_clustered() && self.load_format_version() < MIN_FORMAT_VERSION
     }
 
     /// Reads the active version from the local metadata.
@@ -147,11 +117,16 @@ impl Streams {
 
     /// Notes that a version is active, and returns the newest one that is.
     fn note_format(&self, version: u32) -> u32 {
-        let before = self.format_state.active.fetch_max(version, Ordering::Relaxed);
-        if before < 6 && version >= 6 {
-            self.log.allow_blobs();
+        if version >= MIN_FORMAT_VERSION
+            && let Some(peers) = &self.peers
+        {
+            // Only the first call sets it.
+            let _ = peers.min_format_active.set(());
         }
-        before.max(version)
+        self.format_state
+            .active
+            .fetch_max(version, Ordering::Relaxed)
+            .max(version)
     }
 
     /// Whether a connected peer does not support `version`. Includes client-only nodes, which are not members.
@@ -164,12 +139,17 @@ impl Streams {
         })
     }
 
-    /// Returns the newest version that every member supports. Nodes announce theirs when they connect; one that has not
-    /// connected since this node started counts as version 1.
-    pub fn supported_format_version(&self) -> u32 {
-        let version = |node| self.format_version_of(node);
-        self.meta
-            .with_members(|members| lowest_format_version(members, version))
+    /// Returns the newest version that every member and every connected node supports. Nodes announce theirs when they connect.
+    /// A member that has not connected since this node started counts as [`MIN_FORMAT_VERSION`], because older ones are rejected.
+    fn supported_format_version(&self) -> u32 {
+        let version_of = |node| self.format_version_of(node);
+        let of_members = self
+            .meta
+            .with_members(|members| lowest_format_version(members, version_of));
+        let newest = of_members.min(version_of(self.node_id()));
+        (MIN_FORMAT_VERSION..=newest)
+            .rfind(|version| !self.has_peer_below(*version))
+            .unwrap_or(MIN_FORMAT_VERSION)
     }
 
     /// Returns the newest version that a node is known to support.

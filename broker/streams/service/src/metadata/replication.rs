@@ -162,10 +162,7 @@ impl Streams {
         // Another node may have updated the stream since this one read it.
         let id = record.id;
         let expected = Box::new(StreamConfig::clone(&record.config));
-        let update = match self.require_format_5().await? {
-            Some(_) => MetaCommand::UpdateIf { id, expected, config },
-            None => MetaCommand::Update { id, config },
-        };
+        let update = MetaCommand::UpdateIf { id, expected, config };
         let grown = self.change_stream(&update).await?;
         self.apply_newest_config(grown).await
     }

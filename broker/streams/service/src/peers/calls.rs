@@ -12,7 +12,7 @@ use crate::error::Error;
 use crate::events::CallResponse;
 use crate::handle::StreamRef;
 use crate::peers::{PeerRequest, PeerResponse};
-use crate::{Format4, LeaderLocation, Streams};
+use crate::{LeaderLocation, Streams};
 
 /// The services that predate format 4 and have their own encodings, by the first byte of their requests. New calls implement
 /// [`Call`] instead.
@@ -94,20 +94,7 @@ impl Streams {
     ///
     /// # Errors
     /// [`Error::NotAvailable`]: nothing took effect. [`Error::OutcomeUnknown`]: no valid response arrived in time.
-    pub async fn call<C: Call>(&self, _: Format4, node: u64, request: &C) -> Result<C::Response, Error> {
-        self.send_call(node, request).await
-    }
-
-    /// Like [`call`](Streams::call), for a call introduced with format 5 that stores nothing in that format. Does not activate
-    /// the format, so it needs no quorum and prevents no downgrade, but fails while an older node is connected.
-    pub async fn call_if_upgraded<C: Call>(&self, node: u64, request: &C) -> Result<C::Response, Error> {
-        if self.has_peer_below(5) {
-            return Err(Error::NotAvailable);
-        }
-        self.send_call(node, request).await
-    }
-
-    async fn send_call<C: Call>(&self, node: u64, request: &C) -> Result<C::Response, Error> {
+    pub async fn call<C: Call>(&self, node: u64, request: &C) -> Result<C::Response, Error> {
         let mut bytes = vec![C::NUMBER];
         request.encode(&mut bytes).map_err(|_| Error::BadRequest)?;
         let response = self

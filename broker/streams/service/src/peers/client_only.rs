@@ -142,11 +142,6 @@ impl ClientOnlyNode {
         }
     }
 
-    /// The format version that the host supports.
-    pub fn host_format_version(&self) -> u32 {
-        self.host().map_or(0, |host| self.transport.format_version(host))
-    }
-
     /// Whether the account is known to have no durable destination, so that a message can be confirmed without being stored.
     pub fn has_no_durable_destination(&self, account: &str) -> bool {
         match &**self.remote_streams.load() {
@@ -223,13 +218,6 @@ impl ClientOnlyNode {
                     return Some(node);
                 }
                 PeerResponse::Refused(Error::StreamNotFound) => without_streams += 1,
-                // Before format 5, a node without streams responded like this.
-                PeerResponse::NotLeader
-                    if self.transport.format_version(node) < 5
-                        && self.transport.is_connected(node, Service::Ask) =>
-                {
-                    without_streams += 1
-                }
                 _ => {}
             }
         }

@@ -15,6 +15,7 @@ use std::time::Duration;
 use mainstem_transport::{CallError, NodeId, Service, Transport};
 use parking_lot::Mutex;
 use send_sync::SendSync;
+use tokio::sync::SetOnce;
 
 pub(crate) use self::client_only::CapturePage;
 pub use self::client_only::{CapturedSubjects, CapturesChanged, ClientOnlyNode};
@@ -52,6 +53,8 @@ pub(crate) struct Peers {
     meta: Arc<MetaMachine>,
     /// Last known leader and term of the groups without a local replica. A term of 0 is unknown.
     leaders: Mutex<HashMap<u32, (NodeId, u64)>>,
+    /// Set once the cluster has committed the minimum format version. Until then, this node must write to no data group.
+    pub(crate) min_format_active: SetOnce<()>,
 }
 
 impl Peers {
@@ -61,6 +64,7 @@ impl Peers {
             cluster,
             meta,
             leaders: Mutex::default(),
+            min_format_active: SetOnce::new(),
         })
     }
 

@@ -14,7 +14,6 @@ use crate::error::Error;
 use crate::events::FrontId;
 use crate::handle::StreamRef;
 use crate::ingress::RedirectEpoch;
-use crate::{Format2, Format4};
 
 /// Estimated encoding overhead of a publish command.
 const COMMAND_ENCODING_BYTES: usize = 32;
@@ -45,25 +44,14 @@ struct OpenChunk {
 #[derive(Clone, Copy, Debug)]
 pub struct Sharing {
     id: u64,
-    allows_conditions: bool,
 }
 
 impl PublishBatch {
     /// Starts a message that is [written once](StreamPublisher::push_shared) for all of its streams in the same group.
-    pub fn share(&mut self, _: Format2) -> Sharing {
+    pub fn share(&mut self) -> Sharing {
         self.last_sharing_id += 1;
         Sharing {
             id: self.last_sharing_id,
-            allows_conditions: false,
-        }
-    }
-
-    /// Like [`share`](Self::share), but each stream's copy may have its own conditions.
-    pub fn share_conditional(&mut self, _: Format4) -> Sharing {
-        self.last_sharing_id += 1;
-        Sharing {
-            id: self.last_sharing_id,
-            allows_conditions: true,
         }
     }
 
@@ -194,7 +182,7 @@ impl StreamPublisher<'_> {
     }
 
     /// Like [`push`](Self::push), but stores the message's content only once in the log entry for all calls with the same
-    /// `sharing`. Their messages must be equal except for their subjects.
+    /// `sharing`. Their messages must be equal except for their subjects and conditions.
     pub fn push_shared(&mut self, sharing: Option<Sharing>, message: &Publish<'_>, ticket: &[u8]) {
         let sharing = sharing.filter(|_| !self.stream.has_active_transform());
         let (Some(sharing), Record::Native(native)) = (sharing, &message.record) else {
@@ -206,9 +194,7 @@ impl StreamPublisher<'_> {
         }
         let ordinal = self.chunk.ends.len();
         match self.chunk.shared {
-            Some((last, first))
-                if last == sharing.id && (sharing.allows_conditions || message.conditions.is_none()) =>
-            {
+            Some((last, first)) if last == sharing.id => {
                 let mut conditions = Vec::new();
                 if !message.conditions.is_none() {
                     message.conditions.encode(&mut conditions);

@@ -22,7 +22,6 @@ mod rollups;
 mod route;
 mod run;
 mod searches;
-mod stepping;
 #[cfg(test)]
 mod tests;
 mod tickets;
@@ -33,7 +32,6 @@ pub(crate) use chunk::ChunkResult;
 pub use pipeline::Pipeline;
 pub(crate) use proposal_queue::ProposalQueue;
 pub(crate) use route::{Leader, LeaderRoute, LocalState, refusal};
-pub(crate) use stepping::Stepping;
 
 /// Maximum size of a log entry, unless a single message is larger.
 const ENTRY_BYTES: usize = 64 << 10;

@@ -20,6 +20,7 @@ use crate::from_storage;
 use crate::machine::GroupMachine;
 use crate::peers::{PeerRequest, PeerResponse, Peers};
 use crate::readers::Readers;
+use crate::replica_manager::replica::META;
 
 /// The outcomes of proposed commands, or the reason why there are none.
 pub(super) type ProposalResult = Result<Vec<Outcome>, ProposalFailure>;
@@ -99,8 +100,6 @@ pub(crate) struct LeaderRoute {
     replica: ArcSwapOption<Group>,
     /// Set together with the replica.
     pub(crate) state: ArcSwapOption<LocalState>,
-    /// Set when the replica starts.
-    pub(crate) stepping: ArcSwapOption<super::Stepping>,
     /// `None` on a standalone node.
     peers: Option<Arc<Peers>>,
 }
@@ -115,7 +114,6 @@ impl LeaderRoute {
             group_number,
             replica: ArcSwapOption::new(replica),
             state: ArcSwapOption::empty(),
-            stepping: ArcSwapOption::empty(),
             peers,
         })
     }
@@ -148,6 +146,9 @@ impl LeaderRoute {
         let role = replica.role();
         let role = role.borrow();
         match role.leader {
+            _ if role.leads && self.group_number != META && !peers.min_format_active.initialized() => {
+                Leader::Unknown
+            }
             _ if role.leads => Leader::Local,
             // An unreachable leader counts as none until a successor is elected.
             Some(node) if node != peers.node_id() && peers.is_connected(node) => Leader::Remote(node),
@@ -185,9 +186,12 @@ impl LeaderRoute {
 
     /// Waits until this node leads, and returns the term. Returns `None` if the group has stopped.
     pub(crate) async fn wait_until_leading(&self) -> Option<u64> {
-        if self.peers.is_none() {
+        let Some(peers) = &self.peers else {
             // A standalone node leads even if it cannot write, so that stored data stays readable.
             return Some(self.term());
+        };
+        if self.group_number != META {
+            peers.min_format_active.wait().await;
         }
         let mut role = self.replica()?.role();
         let role = role.wait_for(|role| role.leads).await.ok()?;
@@ -237,12 +241,6 @@ impl LeaderRoute {
                 (None, None) => return,
             }
         }
-    }
-
-    /// Whether the next entry, of about this size, may leave work to later ones.
-    pub(super) fn is_stepped(&self, entry_bytes: usize) -> bool {
-        let stepping = self.stepping.load_full();
-        stepping.is_some_and(|stepping| stepping.is_stepped(entry_bytes))
     }
 
     /// Returns the storage error if proposals that grow the store must be refused.

@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use super::ENTRY_BYTES;
 use super::buffered::BufferedPublishes;
 use super::chunk::{Chunk, Waiters};
-use super::doubt::{self, ClockFormat};
+use super::doubt;
 use super::in_flight::NextEntry;
 use super::leader_tracker::LeaderTracker;
 use super::linger::Linger;
@@ -85,7 +85,6 @@ pub(crate) struct Proposer {
     pub(super) completed_count: u64,
     /// Completes when the group has a leader, or after [`LEADER_WAIT_NS`].
     leader_wait: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
-    clock_format: ClockFormat,
     last_timestamp_ns: u64,
     /// The value of `started_count` for the last proposal with counter increments. Nothing else is proposed until it completes.
     counter_proposal: u64,
@@ -120,7 +119,6 @@ impl Proposer {
             started_count: 0,
             completed_count: 0,
             leader_wait: None,
-            clock_format: ClockFormat::default(),
             last_timestamp_ns: 0,
             counter_proposal: 0,
             counter_gate: None,
@@ -222,7 +220,7 @@ impl Proposer {
             .is_none_or(|(chunk, _)| chunk.may_be_forwarded());
         if leader != Leader::Unknown || self.queue.is_closed() || !may_wait {
             self.leader_wait = None;
-            return self.poll_may_send(leader, cx);
+            return self.poll_may_send(leader);
         }
         let leader_wait = self.leader_wait.get_or_insert_with(|| {
             let route = Arc::clone(&self.route);
@@ -236,14 +234,11 @@ impl Proposer {
         });
         std::task::ready!(leader_wait.as_mut().poll(cx));
         self.leader_wait = None;
-        self.poll_may_send(self.route.leader(), cx)
+        self.poll_may_send(self.route.leader())
     }
 
-    /// Returns `Pending` while the next entry must wait for those in flight, or for format 6.
-    fn poll_may_send(&mut self, leader: Leader, cx: &mut Context<'_>) -> Poll<Leader> {
-        if !self.route.has_peers() {
-            std::task::ready!(self.clock_format.poll(&self.route, &*self.clock, cx));
-        }
+    /// Returns `Pending` while the next entry must wait for those in flight.
+    fn poll_may_send(&mut self, leader: Leader) -> Poll<Leader> {
         let has_in_flight = !self.in_flight.is_empty();
         if leader == Leader::Unknown
             || self
@@ -306,14 +301,13 @@ impl Proposer {
         if !contents.waiters.is_empty() {
             let (pending, sent) = match contents.bytes {
                 0 => route::empty_proposal(),
-                bytes => {
+                _ => {
                     let mut entry =
                         EntryBuilder::from_pieces(self.last_timestamp_ns, &contents.pieces, &contents.ends);
-                    let is_stepped = self.route.is_stepped(bytes);
-                    if let Some(step) = doubted_step.filter(|_| is_stepped) {
+                    if let Some(step) = doubted_step {
                         doubt::record(&self.route, &mut entry, step, self.last_timestamp_ns);
                     }
-                    self.propose_entry(entry.stepped(is_stepped).finish(), term)
+                    self.propose_entry(entry.stepped(true).finish(), term)
                 }
             };
             self.track(contents, pending, sent);

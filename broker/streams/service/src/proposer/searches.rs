@@ -81,7 +81,7 @@ impl Searches {
     }
 
     fn with_hints(&mut self, route: &LeaderRoute, data: &[u8]) -> Option<Bytes> {
-        let entry = EntryReader::new(data).ok().filter(EntryReader::is_stepped)?;
+        let entry = EntryReader::new(data).ok()?;
         let wanted: BTreeSet<(StreamId, &[u8])> = (0..entry.count())
             .filter_map(|ordinal| {
                 let stream = publish_target(entry.command(ordinal)?)?;

@@ -155,12 +155,12 @@ impl Streams {
 
     /// Fails while the stream's group is about to set its time back. Until then, new messages share a time from the future,
     /// which does not identify them.
-    pub(crate) async fn check_rewound(&self, account: &str, stream: &str) -> Result<(), Error> {
+    pub(crate) fn check_rewound(&self, account: &str, stream: &str) -> Result<(), Error> {
         let group_ns = {
             let (_, replica) = self.locate_complete(account, stream)?;
             replica.machine.with(|view| view.last_timestamp_ns())
         };
-        if is_ahead(group_ns, self.wall_ns()) && self.require_format_6().await?.is_some() {
+        if is_ahead(group_ns, self.wall_ns()) {
             return Err(Error::NotAvailable);
         }
         Ok(())

@@ -1,7 +1,7 @@
 //! The data groups of a standalone node, and the placement of streams in them.
 //!
 //! These groups have fixed numbers and no metadata record. The extra ones are created on first use, and from then on are opened at
-//! every start, whatever the configured count. Older releases would not open them, so they need format 5.
+//! every start, whatever the configured count.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -78,10 +78,7 @@ impl Streams {
         for (number, durability) in self.standalone_groups() {
             replicas.push(self.open_replica(number, durability, None).await?);
         }
-        if replicas.len() > BASE_GROUPS.len() {
-            // A repair may have lost the format version. This fails only on a store that cannot be written.
-            let _ = self.require_format_5().await;
-        }
+        self.upgrade_standalone_format().await;
         // Reconciliation is proposed before any consumer gets a message.
         for replica in replicas {
             let engine = self.supervise(&replica);
@@ -133,9 +130,6 @@ impl Streams {
         if *self.stopping.borrow() || self.replicas.get(number).is_some() || self.is_disk_full() {
             return;
         }
-        let Ok(Some(_)) = self.require_format_5().await else {
-            return;
-        };
         match self.open_replica(number, Durability::Synced, None).await {
             Ok(replica) => self.replicas.add(&replica, self.supervise(&replica)),
             Err(error) => tracing::warn!(group = number, "cannot create group: {error}"),

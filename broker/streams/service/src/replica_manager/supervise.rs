@@ -25,8 +25,6 @@ impl Streams {
         let streams = Arc::downgrade(self);
         let replica = Arc::clone(replica);
         self.watch_elections(&replica.group);
-        let stepping = crate::proposer::Stepping::new(self, &replica.machine);
-        replica.route.stepping.store(Some(Arc::new(stepping)));
         let registry = Arc::clone(&self.registry);
         let forwarder = AckForwarder::new(Arc::clone(&replica.route), Arc::clone(&self.events));
         tokio::spawn(async move {
@@ -70,7 +68,6 @@ impl Streams {
 
     fn new_engine(self: &Arc<Self>, replica: &Replica, term: u64) -> ConsumerEngine {
         ConsumerEngine::new(delivery::EngineParts {
-            streams: Arc::downgrade(self),
             group: replica.number(),
             term,
             route: Arc::clone(&replica.route),

@@ -359,8 +359,13 @@ impl Streams {
         &self,
         command: Bytes,
     ) -> impl Future<Output = PeerResponse<MetaChange>> + Send + use<> {
-        let proposal = self.meta_group.propose(command);
+        let may_propose = !self.awaits_min_format() || MetaCommand::is_format_activation(&command);
+        let proposal = may_propose.then(|| self.meta_group.propose(command));
         async move {
+            let Some(proposal) = proposal else {
+                // Callers retry after this response.
+                return PeerResponse::NotLeader;
+            };
             match proposal.await {
                 Ok(reply) => match reply.downcast::<MetaOutcome>() {
                     Ok(outcome) => outcome.map_or_else(PeerResponse::Refused, PeerResponse::Done),

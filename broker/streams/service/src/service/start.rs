@@ -264,6 +264,12 @@ impl Streams {
     /// Opens the groups known from the last run, and starts the controller tasks. `is_announced` is true if the cluster has
     /// already recorded this start.
     async fn start_clustered(self: &Arc<Self>, cluster: ClusterSetup, is_announced: bool) {
+        if self.awaits_min_format() && self.is_member() {
+            tracing::warn!(
+                "the cluster has format version {}: its streams are unavailable until a majority of its nodes is upgraded",
+                self.load_format_version()
+            );
+        }
         let service = peers::PeerService::new(Arc::downgrade(self));
         cluster.transport.serve(Service::Ask, Arc::new(service));
         self.meta.take_changed();

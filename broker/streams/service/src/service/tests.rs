@@ -264,14 +264,13 @@ async fn a_cancelled_deletion_cannot_commit() {
     let (_storage, streams) = start(dir.path()).await;
     create(&streams, "s").await;
     let stream = streams.find(ACCOUNT, "s").unwrap();
-    let format = streams.require_format_5().await.unwrap().unwrap();
-    let cancelled = streams.prepare_deletion(&stream, format).await.unwrap();
+    let cancelled = streams.prepare_deletion(&stream).await.unwrap();
     streams.cancel_deletion(&stream).await.unwrap();
     assert_eq!(
         streams.commit_deletion(cancelled).await,
         Err(crate::Error::NotAvailable)
     );
-    let intent = streams.prepare_deletion(&stream, format).await.unwrap();
+    let intent = streams.prepare_deletion(&stream).await.unwrap();
     streams.commit_deletion(intent).await.unwrap();
     assert_eq!(
         streams.cancel_deletion(&stream).await,

@@ -25,8 +25,6 @@ const PEER_INTERVAL: Duration = Duration::from_secs(10);
 const AGREED_INTERVAL: Duration = Duration::from_secs(60);
 /// A slower response says too little about the peer's clock.
 const PEER_TIMEOUT: Duration = Duration::from_millis(500);
-/// The format version from which nodes respond to the call.
-const CALL_FORMAT: u32 = 6;
 
 struct Watch {
     judge: Mutex<Judge>,
@@ -215,8 +213,7 @@ async fn ask_peers(streams: &Streams) -> (Vec<(Vote, i64)>, usize) {
     let mut others: Vec<u64> = streams
         .meta
         .with_members(|members| members.nodes().map(|node| node.id).collect());
-    let is_older = |node: u64| peers.is_connected(node) && streams.format_version_of(node) < CALL_FORMAT;
-    others.retain(|node| *node != peers.node_id() && !is_older(*node));
+    others.retain(|node| *node != peers.node_id());
     let members = others.len() + 1;
     others.retain(|node| peers.is_connected(*node));
     let responses = join_all(others.into_iter().map(|node| ask(streams, node))).await;
@@ -228,7 +225,7 @@ async fn ask(streams: &Streams, node: u64) -> Option<(Vote, i64)> {
         is_unsettled: status().skew_ns != 0 || STARTED_NS.load(Ordering::Relaxed) != 0,
     };
     let sent_ns = steady_ns();
-    let call = streams.call_if_upgraded(node, &request);
+    let call = streams.call(node, &request);
     let response = tokio::time::timeout(PEER_TIMEOUT, call).await.ok()?.ok()?;
     // The timeout does not fire if this process was paused.
     let round_trip_ns =

@@ -18,15 +18,12 @@ impl mainstem_rpc::Call for Add {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_restarts_while_a_peer_is_down_makes_format_4_calls() {
+async fn a_node_that_restarts_while_a_peer_is_down_makes_calls() {
     let (plan, mut nodes) = three_nodes().await;
     nodes.remove(2).shut_down().await;
     let restarted = plan.restart(2, nodes.remove(1).shut_down().await).await;
     let caller = restarted.streams();
     let callee = nodes.remove(0);
-    until("format 4 is active", async || caller.try_format_4().is_some()).await;
-    let format = caller.require_format_4().await.unwrap().unwrap();
-    assert!(caller.try_format_2().is_some());
 
     let owner = Arc::new(40_u64);
     callee
@@ -34,15 +31,15 @@ async fn a_node_that_restarts_while_a_peer_is_down_makes_format_4_calls() {
         .serve_call(&owner, |base, add: Add| async move { Some(*base + add.value) });
     let add = Add { value: 2 };
     until("the call is answered", async || {
-        caller.call(format, 1, &add).await == Ok(42)
+        caller.call(1, &add).await == Ok(42)
     })
     .await;
     for unknown in ["", "?"] {
         assert_eq!(caller.call_frontend(1, unknown.into()).await, Ok(None));
     }
-    assert_eq!(caller.call(format, 3, &add).await, Err(Error::NotAvailable));
+    assert_eq!(caller.call(3, &add).await, Err(Error::NotAvailable));
     drop(owner);
-    assert_eq!(caller.call(format, 1, &add).await, Err(Error::NotAvailable));
+    assert_eq!(caller.call(1, &add).await, Err(Error::NotAvailable));
     restarted.shut_down().await;
     callee.shut_down().await;
 }

@@ -51,7 +51,6 @@ async fn an_operation_is_confirmed_after_its_last_step() {
 
     streams.delete_consumer(ACCOUNT, "S", "a").await.unwrap();
     assert_eq!(messages(&harness).await, 3 * MESSAGES);
-    assert_eq!(streams.load_format_version(), 6);
 
     harness
         .create_consumer("S", "b", |config| config.filter_subject = "S.other".into())
@@ -77,7 +76,6 @@ async fn an_operation_is_confirmed_after_its_last_step() {
 #[tokio::test]
 async fn a_restart_resumes_the_steps() {
     let harness = Harness::new().await;
-    harness.streams.require_format_6().await.unwrap().unwrap();
     harness.create_stream("S", |_| {}).await;
     harness.fill("S", "S.a", 2 * MESSAGES).await;
     abandon_update(&harness).await;
@@ -94,7 +92,6 @@ async fn a_follower_acknowledges_a_rollup_after_its_last_step_and_a_new_leader_r
     create_stream(&nodes[0], "S", 3).await;
     wait_until_known(&nodes, "S").await;
     let first = leader(&nodes, "S").await;
-    first.streams().require_format_6().await.unwrap().unwrap();
     let config = StreamConfig {
         allow_rollup: true,
         ..first.harness.info("S").await.config

@@ -56,7 +56,6 @@ async fn it_is_decided_from_any_node_in_batches_and_after_a_failover() {
     create_stream(&nodes[0], "S", 3).await;
     wait_until_known(&nodes, "S").await;
     let first = leader(&nodes, "S").await;
-    first.streams().require_format_6().await.unwrap().unwrap();
     let at = nodes.iter().position(|node| std::ptr::eq(node, first)).unwrap();
     let local = &first.harness;
     let follower = &nodes[(at + 1) % 3].harness;

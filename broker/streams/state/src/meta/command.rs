@@ -47,7 +47,7 @@ pub enum MetaCommand {
         id: StreamId,
         config: StreamConfig,
     },
-    /// An update that is refused unless the configuration is still `expected`. Requires format 5.
+    /// An update that is refused unless the configuration is still `expected`.
     UpdateIf {
         id: StreamId,
         expected: Box<StreamConfig>,
@@ -56,7 +56,7 @@ pub enum MetaCommand {
     Delete {
         id: StreamId,
     },
-    /// A deletion that is refused unless the configuration is still `expected`. Requires format 5.
+    /// A deletion that is refused unless the configuration is still `expected`.
     DeleteIf {
         id: StreamId,
         expected: StreamConfig,
@@ -98,9 +98,8 @@ pub enum MetaCommand {
     },
     /// Activates a format version. Has no effect if a later one is active.
     ActivateFormat(u32),
-    /// Requires format 5.
     Restore(RestoreCommand),
-    /// Writes and removes rows of the directory, unless its revision has changed. Requires format 6.
+    /// Writes and removes rows of the directory, unless its revision has changed.
     ChangeDirectory {
         revision: u64,
         rows: Vec<Row>,
@@ -240,6 +239,11 @@ impl MetaCommand {
             }
         }
         out.into()
+    }
+
+    /// Whether the bytes are an [`ActivateFormat`](Self::ActivateFormat) command.
+    pub fn is_format_activation(bytes: &[u8]) -> bool {
+        bytes.starts_with(&[VERSION, ACTIVATE_FORMAT])
     }
 
     /// Whether the bytes decode as a command.

@@ -99,10 +99,6 @@ impl AccountInstances {
     async fn open(context: &Context) -> Result<Arc<Self>> {
         let topics = &context.proxy.topics;
         let name = &context.caller.principal.account().name;
-        let format = topics.streams().require_format_5().await.ok().flatten();
-        let format = format.ok_or_else(|| {
-            Code::RETRIABLE.with_message("consumer instances are unavailable until all nodes are upgraded")
-        })?;
         let account = {
             let mut accounts = context.proxy.instances.0.lock();
             if let Some(account) = accounts
@@ -111,7 +107,7 @@ impl AccountInstances {
             {
                 Arc::clone(account)
             } else {
-                let table = Arc::new(InstanceTable::open(topics, format, name)?);
+                let table = Arc::new(InstanceTable::open(topics, name)?);
                 let account = Arc::new(Self {
                     table,
                     loaded: OnceCell::new(),

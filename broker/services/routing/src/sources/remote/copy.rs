@@ -29,7 +29,6 @@ impl RemoteFeed {
         let owner = service.owner(&self.account, &self.config, &self.source, true)?;
         self.check_linked()?;
         let streams = &*service.streams;
-        streams.require_format_6().await?.ok_or(FeedError::Format)?;
         let mark = position(streams, &self.destination, self.mark_key()).await?;
         let mut consumer = self.resume(service, mark, timeout_ticks).await?;
         let is_durable = consumer.info.is_durable;
@@ -38,7 +37,7 @@ impl RemoteFeed {
             config: Arc::clone(&self.config),
             source: self.source.clone(),
             owner,
-            cycle: None,
+            is_in_cycle: false,
             consumes_origin: is_durable,
             crosses_accounts: false,
             previous: mark,
@@ -169,14 +168,13 @@ impl RemoteFeed {
         // Its clock is behind too, so the destination would ignore the message.
         if copier.previous.covers(next) {
             let streams = &*service.streams;
-            let format = streams.require_format_6().await?.ok_or(FeedError::Format)?;
             copier.previous = SourceSeq {
                 seq: next.seq - 1,
                 stored_ns: next.stored_ns.saturating_sub(1),
             };
             let source = rules::source_id(&self.source);
             streams
-                .set_source_position(format, &self.destination, source, copier.previous)
+                .set_source_position(&self.destination, source, copier.previous)
                 .await?;
         }
         Ok(())
@@ -197,12 +195,11 @@ impl RemoteFeed {
             if !self.is_current(streams) {
                 return Err(Error::NotAvailable.into());
             }
-            let format = streams.require_format_5().await?.ok_or(Error::NotAvailable)?;
             let (first, rest) = messages.split_at(count.min(messages.len()));
             let before = copier.previous;
             let mut batch = StoreBatch::new(&self.destination);
             let encoded = copier.encode(first, &mut batch);
-            let refusals = batch.store(format).await;
+            let refusals = batch.store().await;
             let stored = refusals.and_then(|refusals| service.count_skipped(&self.destination, refusals));
             let fault = match (stored, encoded) {
                 (Ok(()), Ok(())) => {

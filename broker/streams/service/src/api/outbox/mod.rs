@@ -61,7 +61,7 @@ impl Streams {
         let mut seen = None;
         let mut growth = self.watch_growth(stream.account(), stream.name())?;
         loop {
-            self.check_rewound(stream.account(), stream.name()).await?;
+            self.check_rewound(stream.account(), stream.name())?;
             let (_, replica) = self.locate_complete(stream.account(), stream.name())?;
             let query = |view: &mut View| {
                 Ok((
