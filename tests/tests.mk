@@ -60,7 +60,7 @@ crash: build nextest ## crash the broker LOOPS (200) times in each way, with SEE
 .PHONY: test-chart
 test-chart: build clients-python $(KUBERNETES)/installed ## install the Helm chart on a Kubernetes of this machine, run its pods there; CASES="..." runs some
 	@.ci/need curl ip jq openssl unshare
-	OLD_BIN=$(wildcard $(PREVIOUS)/4662c1f*/mainstem) PYTHONDONTWRITEBYTECODE=1 \
+	OLD_BIN=$(wildcard $(PREVIOUS)/$(OLDEST_FROM)*/mainstem) PYTHONDONTWRITEBYTECODE=1 \
 	    $(CLIENTS)/python/venv/bin/python tests/chart bin/mainstem $(KUBERNETES) $(CASES)
 
 .PHONY: test-monitoring

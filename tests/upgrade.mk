@@ -1,22 +1,19 @@
 # The upgrade test, and the older binaries that it starts from.
 
-FROM ?= HEAD~1
+# The oldest commit that a rolling upgrade can start from. It has format 6.
+OLDEST_FROM := 379b8e16
+FROM ?= $(OLDEST_FROM)
 PREVIOUS := $(CACHE)/previous
 PREVIOUS_BIN = $(PREVIOUS)/$(shell git rev-parse --verify --short=12 '$(FROM)^{commit}')/mainstem
 
-# Skips the tests that do not apply to FROM: it may predate queues and topics, and each format's test needs an older format.
-has = $(shell git merge-base --is-ancestor $(1) '$(FROM)' && echo yes)
-# Older commits call the constant LEVEL.
-has_format = $(shell git grep -lE '(LEVEL|FORMAT_VERSION): u32 = $(1)' '$(FROM)' -- broker/streams)
-NOT_FROM = $(if $(call has,ba538af),,--skip upgrade::queues:: --skip upgrade::level:: --skip upgrade::batches::) \
-    $(if $(call has_format,[123]),,--skip upgrade::batches::) \
-    $(if $(call has_format,1),,--skip upgrade::level::) \
-    $(if $(call has_format,[23]),,--skip upgrade::routing::) \
-    $(if $(and $(call has,fc8c57df),$(call has_format,5)),,--skip upgrade::format_6:: --skip upgrade::identity:: --skip upgrade::schemas::)
+# The test of format 7's activation needs a binary of format 6.
+NOT_FROM = $(if $(shell git grep -l 'const FORMAT_VERSION: u32 = 6' '$(FROM)' -- broker/streams),,--skip upgrade::format_7::)
 
 # The old binary is built first, so that the target directory ends up with the current one.
 .PHONY: upgrade
-upgrade: ## upgrade three nodes of commit FROM (HEAD~1) under load, one after the other, and one of them back and forth
+upgrade: ## upgrade three nodes of commit FROM (379b8e16) under load, one after the other, and one of them back and forth
+	@git merge-base --is-ancestor $(OLDEST_FROM) '$(FROM)' || \
+	    { echo 'FROM=$(FROM): a rolling upgrade starts from $(OLDEST_FROM) or a later commit; see docs/upgrading.md' >&2; exit 1; }
 	@$(MAKE) --no-print-directory $(PREVIOUS_BIN)
 	@$(MAKE) --no-print-directory build clients-kcat nextest
 	MAINSTEM_PREVIOUS=$(PREVIOUS_BIN) $(RUN_TESTS) $(call module,upgrade) --run-ignored only --no-capture -- $(NOT_FROM)

@@ -10,7 +10,6 @@ use tokio::time::timeout;
 use crate::jetstream::Api;
 use crate::operator::until;
 use crate::random::Random;
-use crate::server::Server;
 
 /// Timeout after which a publish is resent, because one that is in flight during a failover may get no response.
 const RETRY_AFTER: Duration = Duration::from_secs(15);
@@ -19,24 +18,6 @@ const RETRY_AFTER: Duration = Duration::from_secs(15);
 #[must_use]
 pub fn config(replicas: usize, max_msgs: i64) -> Value {
     json!({"num_replicas": replicas, "max_msgs": max_msgs, "allow_direct": true})
-}
-
-/// Makes a standalone broker activate format 6, and so write large commits to blobs. It leaves no stream behind.
-///
-/// # Errors
-/// The broker refuses the messages.
-pub async fn allow_blobs(server: &Server) -> Result<()> {
-    let mut api = Api::open(server).await?;
-    api.stream("bulk", json!({"storage": "memory"})).await?;
-    until("format 6 is active", async || {
-        store(&mut api, "bulk", 16, 900 << 10).await?;
-        Ok(server
-            .log()
-            .contains("format version 6 is now in use")
-            .then_some(()))
-    })
-    .await?;
-    api.call_ok("STREAM.DELETE.bulk", &Value::Null).await.map(drop)
 }
 
 /// An acknowledged message.

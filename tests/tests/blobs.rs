@@ -38,23 +38,22 @@ fn metric(server: &Server, name: &str) -> Result<u64> {
 }
 
 #[tokio::test]
-async fn large_messages_are_written_once_from_format_6_on() -> Result<()> {
+async fn large_messages_are_written_once() -> Result<()> {
     let errors = ErrorInjector::new()?;
     let (mut server, mut api) = start(&errors).await?;
-    let before = bulk::store(&mut api, "large", 1, MESSAGE_BYTES).await?;
+    let small = bulk::store(&mut api, "large", 1, 1_000).await?;
     ensure!(!server.dir().join("store/blobs").exists());
 
-    bulk::allow_blobs(&server).await?;
-    let after = bulk::store(&mut api, "large", COUNT, MESSAGE_BYTES).await?;
+    let large = bulk::store(&mut api, "large", COUNT, MESSAGE_BYTES).await?;
     let payload = COUNT * MESSAGE_BYTES as u64;
     let blob = written(&server, "blob")?;
     ensure!((payload..payload + payload / 100).contains(&blob), "{blob}");
     let rest = written(&server, "wal")? + written(&server, "flush")?;
-    ensure!(rest < 3 * MESSAGE_BYTES as u64, "{rest}");
+    ensure!(rest < MESSAGE_BYTES as u64, "{rest}");
 
     server.restart(Signal::KILL)?;
-    before.await_at(server.nats_address()?).await?;
-    after.await_at(server.nats_address()?).await
+    small.await_at(server.nats_address()?).await?;
+    large.await_at(server.nats_address()?).await
 }
 
 #[tokio::test]
@@ -67,7 +66,6 @@ async fn commit_goes_to_the_wal_if_its_blob_gets_no_space_or_descriptor() -> Res
     ] {
         let errors = ErrorInjector::new()?;
         let (mut server, mut api) = start(&errors).await?;
-        bulk::allow_blobs(&server).await?;
         errors.inject(operations, error, Path::new(".blob"))?;
         let in_wal = bulk::store(&mut api, "large", 1, MESSAGE_BYTES).await?;
         server.await_log("using the write-ahead log instead")?;
@@ -91,7 +89,6 @@ async fn commit_goes_to_the_wal_if_its_blob_gets_no_space_or_descriptor() -> Res
 async fn failed_fsync_of_a_blob_ends_the_process_without_an_acknowledgement() -> Result<()> {
     let errors = ErrorInjector::new()?;
     let (mut server, mut api) = start(&errors).await?;
-    bulk::allow_blobs(&server).await?;
     errors.inject("s", Errno::IO, Path::new(".blob"))?;
     let response = api.put("large.a", &[], &vec![0; MESSAGE_BYTES]).await;
     ensure!(response.is_err(), "{response:?}");
@@ -108,7 +105,6 @@ async fn failed_fsync_of_a_blob_ends_the_process_without_an_acknowledgement() ->
 async fn unreadable_blob_is_named_and_served_again_once_it_is_readable() -> Result<()> {
     let errors = ErrorInjector::new()?;
     let (server, mut api) = start(&errors).await?;
-    bulk::allow_blobs(&server).await?;
     bulk::store(&mut api, "large", 10, MESSAGE_BYTES).await?;
     errors.inject("r", Errno::IO, Path::new(".blob"))?;
     let response = api.call("STREAM.MSG.GET.large", &json!({"seq": 1})).await?;

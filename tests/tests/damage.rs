@@ -89,11 +89,14 @@ async fn publish(api: &mut Api, messages: &mut BTreeMap<u64, String>, count: u64
     Ok(())
 }
 
-fn start(dir: &Path) -> Result<Server> {
-    Launch::nats_server(&binaries::broker()?, "")?
+fn launch(dir: &Path) -> Result<Launch> {
+    Ok(Launch::nats_server(&binaries::broker()?, "")?
         .args(["-js", "-sd"])
-        .arg(store_dir(dir))
-        .start()
+        .arg(store_dir(dir)))
+}
+
+fn start(dir: &Path) -> Result<Server> {
+    launch(dir)?.start()
 }
 
 /// Publishes test messages mixed with short-lived ones, until log cleaning has copied surviving messages to a new SST file in
@@ -124,18 +127,20 @@ async fn build_store(is_log_purged: bool) -> Result<IntactStore> {
     let live = tempfile::tempdir()?;
     // A small disk has small segments, and purges its log early.
     let _disk = is_log_purged.then(|| Mount::new(live.path(), 64)).transpose()?;
-    let mut server = start(live.path())?;
+    // The first run writes no blobs, so that the log's tables hold messages and not only pointers.
+    let mut server = launch(live.path())?
+        .env("MAINSTEM_STREAMS_BLOB_THRESHOLD", "1GiB")
+        .start()?;
     let mut messages = BTreeMap::new();
     Api::open(&server).await?.stream(STREAM, json!({})).await?;
-    for round in 0..2 {
-        if round > 0 {
-            bulk::allow_blobs(&server).await?;
-        }
+    for _ in 0..2 {
         publish(&mut Api::open(&server).await?, &mut messages, 1000).await?;
         if is_log_purged {
             publish_until_log_cleaning(&mut Api::open(&server).await?, &mut messages, live.path()).await?;
         }
-        server.restart(Signal::TERM)?;
+        server.signal(Signal::TERM)?;
+        server.await_exit()?;
+        server = start(live.path())?;
     }
     publish(&mut Api::open(&server).await?, &mut messages, 500).await?;
     tokio::time::sleep(WATERMARK_LAG).await;

@@ -39,9 +39,6 @@ impl Broker {
             .await?
             .stream(STREAM, bulk::config(1, -1))
             .await?;
-        if message_bytes == BLOB_BYTES {
-            bulk::allow_blobs(&server).await?;
-        }
         let mut broker = Broker {
             server,
             disk,

@@ -56,16 +56,11 @@ fn damage(node: &Server, sequence: u64) -> Result<()> {
     Ok(())
 }
 
-async fn start_cluster() -> Result<Vec<Server>> {
-    let nodes = kafka::start_cluster_with(&binaries::broker()?, CONFIG)?;
-    until("the format is active", async || {
-        Ok(logs(&nodes).contains("is now in use").then_some(()))
-    })
-    .await?;
-    Ok(nodes)
+fn start_cluster() -> Result<Vec<Server>> {
+    kafka::start_cluster_with(&binaries::broker()?, CONFIG)
 }
 
-fn logs(nodes: &[Server]) -> String {
+pub fn logs(nodes: &[Server]) -> String {
     nodes.iter().map(Server::log).collect()
 }
 
@@ -126,7 +121,7 @@ async fn unreadable(api: &mut Api) -> Result<Vec<u64>> {
 
 #[tokio::test]
 async fn replicas_repair_each_other_while_running_and_at_startup() -> Result<()> {
-    let mut nodes = start_cluster().await?;
+    let mut nodes = start_cluster()?;
     let test = async {
         let mut api = fill(&nodes).await?;
         // Each message keeps one good copy, and each node's damage overlaps that of the others.
@@ -219,7 +214,8 @@ async fn a_filtered_consumer_reads_more_than_the_cache_holds() -> Result<()> {
     Ok(())
 }
 
-async fn until_erased(node: &Server, texts: &[&str]) -> Result<()> {
+/// Waits until no file of the node holds any of `texts`.
+pub async fn until_erased(node: &Server, texts: &[&str]) -> Result<()> {
     until("no file holds the messages", async || {
         let found: Vec<_> = texts.iter().flat_map(|text| find(node.dir(), text)).collect();
         ensure!(found.is_empty(), "{found:?}");
@@ -231,7 +227,7 @@ async fn until_erased(node: &Server, texts: &[&str]) -> Result<()> {
 
 #[tokio::test]
 async fn secure_delete_erases_on_every_replica_despite_restarts() -> Result<()> {
-    let mut nodes = start_cluster().await?;
+    let mut nodes = start_cluster()?;
     let test = async {
         let mut api = fill(&nodes).await?;
         nodes[2].signal(Signal::TERM)?;

@@ -115,15 +115,7 @@ fn damage(path: &Path) -> Result<()> {
 }
 
 fn start_cluster() -> Result<Vec<Server>> {
-    let nodes = kafka::start_cluster_with(&binaries::broker()?, CONFIG)?;
-    retry(WAIT_TIMEOUT, || {
-        ensure!(
-            nodes.iter().any(|node| node.log().contains("is now in use")),
-            "no format is active"
-        );
-        Ok(())
-    })?;
-    Ok(nodes)
+    kafka::start_cluster_with(&binaries::broker()?, CONFIG)
 }
 
 fn alarms(server: &Server, user: &str) -> Result<Vec<String>> {
@@ -225,7 +217,6 @@ async fn accepting_a_loss_lets_a_consumer_continue_in_a_cluster() -> Result<()> 
 #[tokio::test]
 async fn accepting_a_loss_lets_a_consumer_continue_on_a_standalone_broker() -> Result<()> {
     let nodes = [kafka::start(CONFIG)?];
-    bulk::allow_blobs(&nodes[0]).await?;
     lose_a_message(&nodes).await.with_context(|| nodes[0].log())
 }
 

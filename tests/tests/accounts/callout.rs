@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use async_nats::ConnectOptions;
 use futures_util::StreamExt as _;
+use mainstem_tests::operator::until;
 use mainstem_tests::protocols::{Endpoint, Protocol};
 use mainstem_tests::server::{Launch, Server, Signal};
 use mainstem_tests::wire::Wire;
@@ -278,6 +279,10 @@ async fn an_encrypted_service_on_one_node_decides_for_all() -> Result<()> {
     })
     .await?;
     for node in &nodes {
+        until("the cluster has formed", async || {
+            watch::get_text(node, "/healthz").map(Some)
+        })
+        .await?;
         watch::until(node, "/routez", |routez| routez["num_routes"] == 2).await?;
         Wire::login(node.nats_address()?, &login_fields("ann")).await?;
         ensure!(

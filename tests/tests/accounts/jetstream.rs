@@ -189,6 +189,56 @@ async fn an_account_without_jetstream_uses_the_imported_api_as_its_own() -> Resu
     Ok(())
 }
 
+#[tokio::test]
+async fn the_imported_api_keeps_working_after_another_account_creates_a_mirror() -> Result<()> {
+    let config = r#"accounts {
+        shop {
+            jetstream: enabled
+            users: [{user: shop, password: pw}]
+            exports: [{service: "$JS.API.CONSUMER.>", response_type: stream}, {service: "$JS.ACK.>"}]
+        }
+        books {
+            users: [{user: books, password: pw}]
+            imports: [
+                {service: {account: shop, subject: "$JS.API.CONSUMER.>"}, to: "shop.API.CONSUMER.>"}
+                {service: {account: shop, subject: "$JS.ACK.>"}}
+            ]
+        }
+        other { jetstream: enabled, users: [{user: other, password: pw}] }
+    }"#;
+    let server = Launch::jetstream(&binaries::broker()?, config)?.start()?;
+    let mut shop = Api::login(&server, r#""user":"shop","pass":"pw""#).await?;
+    let mut books = Api::login(&server, r#""user":"books","pass":"pw""#).await?;
+    let mut other = Api::login(&server, r#""user":"other","pass":"pw""#).await?;
+    shop.stream("orders", json!({})).await?;
+    shop.consumer(
+        "orders",
+        "c",
+        json!({"durable_name": "c", "ack_policy": "explicit"}),
+    )
+    .await?;
+    shop.fill("orders.new", 2).await?;
+    let sid = books.subscribe("pulled").await?;
+    let pull = encode_publish("shop.API.CONSUMER.MSG.NEXT.orders.c", "pulled", &[], b"1");
+    let mut consume = async |expected: &str| {
+        books.send_raw(&pull).await?;
+        let message = books.next(&sid).await?;
+        ensure!(message.text() == expected, "{message:?}");
+        books.request(&message.reply, &[], b"+ACK").await
+    };
+    consume("1").await?;
+
+    other.stream("log", json!({})).await?;
+    other.fill("log.a", 1).await?;
+    other
+        .stream("copy", json!({"subjects": [], "mirror": {"name": "log"}}))
+        .await?;
+    other.until_state("copy", |state| state["messages"] == 1).await?;
+    consume("2").await?;
+    ensure!(shop.consumer_info("orders", "c").await?["ack_floor"]["stream_seq"] == 2);
+    Ok(())
+}
+
 fn info(endpoint: &Endpoint, stream: &str) -> Result<Value> {
     Nats::connect(endpoint)?.call(&format!("STREAM.INFO.{stream}"), &json!({}))
 }

@@ -310,6 +310,12 @@ async fn an_import_ends_when_its_activation_token_expires() -> Result<()> {
 async fn what_a_jwt_user_sets_up_works_on_all_nodes_until_it_is_revoked() -> Result<()> {
     let operator = Operator::new();
     let mut nodes = stomp::start_cluster_with(&binaries::broker()?, &yaml(&operator))?;
+    for node in &nodes {
+        until("the cluster has formed", async || {
+            watch::get_text(node, "/healthz").map(Some)
+        })
+        .await?;
+    }
     let shop = Key::account();
     let version = |nats| operator.account(&shop, with_streams(nats), json!({}));
     push(&nodes[0], &operator, &version(json!({}))).await?;

@@ -15,7 +15,6 @@ use mainstem_tests::{binaries, kafka, watch};
 use serde_json::json;
 
 const CORES_ENV_VAR: &str = "MAINSTEM_LIMITS_CORES";
-const FORMAT_5_LOG_LINE: &str = "format version 5 is now in use";
 
 fn stream_groups_config(groups: usize) -> String {
     format!("limits: {{stream_groups: {groups}}}\n")
@@ -171,19 +170,6 @@ async fn the_group_count_can_change_between_restarts() -> Result<()> {
         check_streams(&server, streams + 4).await?;
     }
     Ok(())
-}
-
-#[tokio::test]
-async fn format_5_is_activated_only_when_a_second_group_is_used() -> Result<()> {
-    let mut server = kafka::start(&stream_groups_config(4))?;
-    create_streams(&server, 0..1).await?;
-    server.signal(Signal::TERM)?;
-    server.await_exit()?;
-    ensure!(!server.log().contains(FORMAT_5_LOG_LINE), "{}", server.log());
-    server.start_again()?;
-    server.await_ready()?;
-    create_streams(&server, 1..2).await?;
-    server.await_log(FORMAT_5_LOG_LINE).map(drop)
 }
 
 #[tokio::test]

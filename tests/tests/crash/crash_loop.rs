@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use futures_util::future;
+use mainstem_tests::binaries;
 use mainstem_tests::faultfs::{Loss, PowerFailureSimulator};
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::random::Random;
 use mainstem_tests::server::{Launch, Server, Signal};
-use mainstem_tests::{binaries, bulk};
 
 use crate::crash::bucket::Bucket;
 use crate::crash::consumer::ConsumerWorkload;
@@ -66,7 +66,6 @@ impl CrashRun {
             power_simulator = Some(failing);
         }
         let server = launch.start()?;
-        bulk::allow_blobs(&server).await?;
         let mut api = Api::open(&server).await?;
         Producer::create(&mut api).await?;
         Bucket::create(&mut api).await?;

@@ -9,7 +9,7 @@ use mainstem_tests::server::{Server, Signal};
 use serde_json::{Value, json};
 
 use super::domains::{EDGE, HUB};
-use super::support::{Hub, Proxy, listener, reload, remote, start_leaf};
+use super::support::{Hub, Proxy, await_linked, client, listener, reload, remote, start_leaf};
 use crate::management::support::cli;
 
 /// A hub, and a leaf behind a proxy. `config` is added to the hub's.
@@ -310,13 +310,48 @@ async fn an_outage_shows_in_the_status_and_on_the_command_line() -> Result<()> {
         assert!(text.contains(expected), "{command}: {text}");
     }
     for log in [hub.server.log(), leaf.log()] {
-        assert!(
-            (6..=7).all(|version| log
-                .matches(&format!("format version {version} is now in use"))
-                .count()
-                <= 1),
-            "{log}"
-        );
+        assert!(log.matches("is now in use").count() <= 1, "{log}");
     }
     Ok(())
+}
+
+#[tokio::test]
+async fn a_leaf_mirrors_a_stream_that_its_account_imports_at_the_hub() -> Result<()> {
+    let accounts = r#"accounts {
+        catalog {
+            jetstream: enabled
+            users: [{user: catalog, password: pw}]
+            exports: [{service: "$JS.API.CONSUMER.>", response_type: stream}, {service: "$JS.FC.>"}, {stream: "copy.>"}]
+        }
+        shop {
+            users: [{user: root, password: pw}]
+            imports: [
+                {service: {account: catalog, subject: "$JS.API.CONSUMER.>"}, to: "catalog.API.CONSUMER.>"}
+                {service: {account: catalog, subject: "$JS.FC.>"}}
+                {stream: {account: catalog, subject: "copy.>"}}
+            ]
+        }
+    }"#;
+    let (hub, leaf, _proxy) = start(accounts).await?;
+    await_linked(
+        &mut client(&hub.server, "root").await?,
+        &mut client(&leaf, "").await?,
+    )
+    .await?;
+    let mut catalog = Api::login(&hub.server, r#""user":"catalog","pass":"pw""#).await?;
+    catalog.stream("prices", json!({})).await?;
+    publish(&mut catalog, "prices.tea", 1..=5).await?;
+    let mut down = Api::open(&leaf).await?;
+    let mirror = json!({"name": "prices", "external": {"api": "catalog.API", "deliver": "copy.shop"}});
+    down.stream("prices", copy_config(json!({"mirror": mirror})))
+        .await?;
+    expect(&mut down, "prices", 1..=5).await?;
+
+    // These exceed the first window of flow control, whose replies also pass through an import.
+    for _ in 0..60 {
+        catalog.publish_stored("prices.tea", "x".repeat(50_000)).await?;
+    }
+    down.until_state("prices", |state| state["messages"] == 65)
+        .await
+        .map(drop)
 }

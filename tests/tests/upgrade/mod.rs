@@ -2,21 +2,22 @@
 //! between. Acknowledged messages must be stored once and in order, and no consumer's ack floor may decrease. Run by `make
 //! upgrade`.
 
-mod batches;
 mod durable_consumer;
-mod format_6;
+mod format_7;
+mod forwarding;
 mod identity;
 mod leadership;
-mod level;
 mod persistent;
 mod queues;
 mod routing;
 mod schemas;
+mod topics;
 mod transient;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use mainstem_tests::cluster::Cluster;
 use mainstem_tests::load::{Load, until_healthy};
+use mainstem_tests::server::{Server, Signal};
 use mainstem_tests::{binaries, operator, watch};
 use serde_json::{Value, json};
 
@@ -31,6 +32,30 @@ const PUBLISHERS: usize = 2;
 
 /// The node restarted at each step, and whether it gets the new binary (`true`) or the old one.
 const UPGRADE_STEPS: [(usize, bool); 5] = [(0, true), (1, true), (0, false), (0, true), (2, true)];
+
+/// Restarts a node with the new binary, or else with the old one.
+fn replace_binary(node: &mut Server, is_upgrade: bool) -> Result<()> {
+    let program = if is_upgrade {
+        binaries::broker()?
+    } else {
+        binaries::previous()?
+    };
+    node.set_program(&program.canonicalize()?);
+    node.restart(Signal::TERM)
+}
+
+/// Runs `exercise` on a cluster of the old binary, and again after each of the [`UPGRADE_STEPS`].
+fn exercise_during_upgrade(
+    nodes: &mut [Server],
+    mut exercise: impl FnMut(&[Server]) -> Result<()>,
+) -> Result<()> {
+    exercise(nodes).context("before the upgrade")?;
+    for (step, (node, is_upgrade)) in UPGRADE_STEPS.into_iter().enumerate() {
+        replace_binary(&mut nodes[node], is_upgrade)?;
+        exercise(nodes).with_context(|| format!("after step {step}"))?;
+    }
+    Ok(())
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs an older binary: make upgrade"]

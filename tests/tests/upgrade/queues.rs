@@ -8,11 +8,11 @@ use mainstem_tests::amqp::{Client, address};
 use mainstem_tests::binaries;
 use mainstem_tests::operator::until;
 use mainstem_tests::process::Timed as _;
-use mainstem_tests::server::{Server, Signal};
+use mainstem_tests::server::Server;
 use mainstem_tests::stomp::start_cluster_binary;
 use serde_json::Value;
 
-use crate::upgrade::UPGRADE_STEPS;
+use crate::upgrade::{UPGRADE_STEPS, replace_binary};
 
 const QUEUE: &str = "kept";
 /// Messages published through each node per round. Half as many are consumed through the next node.
@@ -22,16 +22,15 @@ const MESSAGES_PER_ROUND: u64 = 20;
 #[ignore = "needs an older binary: make upgrade"]
 async fn queues_survive_a_rolling_upgrade() -> Result<()> {
     let previous = binaries::previous()?;
-    let new = binaries::broker()?;
     let mut nodes = start_cluster_binary(&previous)?;
     let mut queue = QueueWorkload::default();
     queue.exercise(&nodes).await.context("before")?;
     for (node, is_upgrade) in UPGRADE_STEPS {
-        let program = if is_upgrade { &new } else { &previous };
-        println!("n{node} becomes a node of {}", program.display());
-        nodes[node].set_program(&std::fs::canonicalize(program)?);
-        nodes[node].restart(Signal::TERM)?;
-        queue.exercise(&nodes).await?;
+        replace_binary(&mut nodes[node], is_upgrade)?;
+        queue
+            .exercise(&nodes)
+            .await
+            .with_context(|| format!("after restarting node {node}"))?;
     }
     queue.consume(&nodes[0], queue.published - queue.consumed).await
 }

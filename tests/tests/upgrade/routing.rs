@@ -1,19 +1,17 @@
-//! Format 4 is refused while any node is older. Once it is active, older nodes are rejected.
+//! MQTT publishes reach an offline session and a Kafka topic during a rolling upgrade.
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use mainstem_tests::binaries;
 use mainstem_tests::deadline::Deadline;
 use mainstem_tests::kafka::start_cluster_binary;
 use mainstem_tests::protocols::{Endpoint, Kafka, Message, Protocol, retry};
-use mainstem_tests::server::{Server, Signal};
+use mainstem_tests::server::Server;
 
-use crate::upgrade::UPGRADE_STEPS;
+use crate::upgrade::exercise_during_upgrade;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// Log line that shows format 4 is active: the end of the upgrade activates format 6, which includes format 4.
-const ACTIVATION_LOG_LINE: &str = "format version 6 is now in use";
 
 /// Returns an endpoint whose addresses are valid only for MQTT and Kafka.
 fn endpoint(node: &Server) -> Result<Endpoint> {
@@ -41,20 +39,10 @@ fn set_topic_source(node: &Server) -> Result<()> {
     Kafka::connect(&endpoint(node)?)?.configure("readings", "mainstem.from", "sensors.{key}")
 }
 
-fn ensure_logged(nodes: &[Server], line: &str) -> Result<()> {
-    ensure!(
-        nodes.iter().any(|node| node.log().contains(line)),
-        "not logged: {line}"
-    );
-    Ok(())
-}
-
 #[test]
-#[ignore = "needs a binary of format 2 or 3: make upgrade FROM=4662c1f"]
-fn format_4_starts_after_the_last_upgrade() -> Result<()> {
-    let previous = binaries::previous()?.canonicalize()?;
-    let new = binaries::broker()?.canonicalize()?;
-    let mut nodes = start_cluster_binary(&previous)?;
+#[ignore = "needs an older binary: make upgrade"]
+fn routes_survive_a_rolling_upgrade() -> Result<()> {
+    let mut nodes = start_cluster_binary(&binaries::previous()?.canonicalize()?)?;
     let first = endpoint(&nodes[0])?;
     retry(TIMEOUT, || {
         first
@@ -63,41 +51,25 @@ fn format_4_starts_after_the_last_upgrade() -> Result<()> {
     })?;
     retry(TIMEOUT, || Kafka::connect(&first)?.create_topic("readings", &[]))?;
     let mut sent = Vec::new();
-    for (upgraded, is_upgrade) in UPGRADE_STEPS {
-        for node in &nodes {
+    exercise_during_upgrade(&mut nodes, |nodes| {
+        for node in nodes {
+            retry(TIMEOUT, || set_topic_source(node))?;
             let subject = format!("sensors.{}", sent.len());
             publish(node, &subject)?;
             sent.push(subject);
-            ensure!(
-                set_topic_source(node).is_err(),
-                "mainstem.from was accepted in a mixed cluster"
-            );
         }
-        assert!(ensure_logged(&nodes, "is now in use").is_err());
-        nodes[upgraded].set_program(if is_upgrade { &new } else { &previous });
-        nodes[upgraded].restart(Signal::TERM)?;
-    }
+        Ok(())
+    })?;
     let last = endpoint(&nodes[2])?;
-    let mut session = retry(TIMEOUT, || last.resume(Protocol::Mqtt, "offline", "sensors.>"))?;
-    let deadline = Deadline::start();
-    while !sent.is_empty() {
-        deadline.check()?;
-        let received = session.receive()?.subject;
-        sent.retain(|subject| *subject != received);
+    for (protocol, name) in [(Protocol::Mqtt, "offline"), (Protocol::Kafka, "readings")] {
+        let mut reader = retry(TIMEOUT, || last.resume(protocol, name, "sensors.>"))?;
+        let mut missing = sent.clone();
+        let deadline = Deadline::start();
+        while !missing.is_empty() {
+            deadline.check()?;
+            let received = reader.receive()?.subject;
+            missing.retain(|subject| *subject != received);
+        }
     }
-
-    retry(TIMEOUT, || set_topic_source(&nodes[0]))?;
-    retry(TIMEOUT, || ensure_logged(&nodes, ACTIVATION_LOG_LINE))?;
-    publish(&nodes[1], "sensors.linked")?;
-    let record = last.resume(Protocol::Kafka, "readings", "sensors.>")?.receive()?;
-    assert_eq!(record.subject, "sensors.linked");
-
-    nodes[2].signal(Signal::KILL)?;
-    nodes[2].await_exit()?;
-    std::fs::remove_dir_all(nodes[2].dir().join("mainstem-data"))?;
-    nodes[2].set_program(&previous);
-    nodes[2].start_again()?;
-    retry(TIMEOUT, || {
-        ensure_logged(&nodes, "uses format version 6: upgrade it")
-    })
+    Ok(())
 }

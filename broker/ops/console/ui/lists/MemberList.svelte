@@ -2,7 +2,6 @@
 <script lang="ts">
   import type { Group } from "../api/objects";
   import Card from "../components/Card.svelte";
-  import Notice from "../components/Notice.svelte";
   import Table from "../components/Table.svelte";
   import { badge, code, type Column, lag } from "../lib/cells";
   import { ranges } from "../lib/format";
@@ -35,7 +34,5 @@
 </script>
 
 <Card title="Members">
-  {#if group.members && !rows.length}
-    <Notice>The node that coordinates this group runs an earlier release, which does not report members.</Notice>
-  {:else}<Table {rows} {columns} key={(row) => row.id} />{/if}
+  <Table {rows} {columns} key={(row) => row.id} />
 </Card>

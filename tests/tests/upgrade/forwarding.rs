@@ -1,4 +1,4 @@
-//! Format 6 is not written while an older node remains, and the features that need it lose no messages meanwhile.
+//! Sources, a stalled republishing outbox and a refused MQTT publish during a rolling upgrade.
 
 use anyhow::{Result, ensure};
 use mainstem_tests::binaries;
@@ -6,14 +6,10 @@ use mainstem_tests::jetstream::Api;
 use mainstem_tests::kafka::start_cluster_binary;
 use mainstem_tests::mqtt::{Login, Publish, Version};
 use mainstem_tests::operator::until;
-use mainstem_tests::server::{Server, Signal};
+use mainstem_tests::server::Server;
 use serde_json::json;
 
-const ACTIVATION_LOG_LINE: &str = "format version 7 is now in use";
-
-fn is_activated(nodes: &[Server]) -> bool {
-    nodes.iter().any(|node| node.log().contains(ACTIVATION_LOG_LINE))
-}
+use crate::upgrade::replace_binary;
 
 /// Sends a publish that the stream `FULL` refuses, and returns when the broker has disconnected the client.
 async fn send_refused(node: &Server, dup: bool) -> Result<()> {
@@ -42,9 +38,8 @@ async fn restart_source(api: &mut Api) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs a binary of format 5: make upgrade FROM=fc8c57df"]
-async fn format_6_starts_after_the_last_upgrade() -> Result<()> {
-    let new = binaries::broker()?.canonicalize()?;
+#[ignore = "needs an older binary: make upgrade"]
+async fn forwarding_survives_a_rolling_upgrade() -> Result<()> {
     let mut nodes = start_cluster_binary(&binaries::previous()?.canonicalize()?)?;
     let mut api = Api::open(&nodes[2]).await?;
     let republish = json!({"src": "in", "dest": "full"});
@@ -69,18 +64,14 @@ async fn format_6_starts_after_the_last_upgrade() -> Result<()> {
         for node in &nodes {
             send_refused(node, true).await?;
         }
-        ensure!(!is_activated(&nodes), "activated with {upgraded} upgraded nodes");
-        nodes[upgraded].set_program(&new);
-        nodes[upgraded].restart(Signal::TERM)?;
+        replace_binary(&mut nodes[upgraded], true)?;
+        api = Api::open(&nodes[upgraded]).await?;
+        until("the restart of a source", async || {
+            restart_source(&mut api).await.map(Some)
+        })
+        .await?;
+        api.until_state("COPY", |state| state["messages"] == 2).await?;
     }
-
-    let mut api = Api::open(&nodes[0]).await?;
-    until("the restart of a source", async || {
-        Ok(restart_source(&mut api).await.ok())
-    })
-    .await?;
-    api.until_state("COPY", |state| state["messages"] == 2).await?;
-    ensure!(is_activated(&nodes), "not activated");
 
     let mut stored = Vec::new();
     for (node, dup) in nodes.iter().zip([false, true, true]) {

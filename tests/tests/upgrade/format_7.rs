@@ -1,0 +1,106 @@
+//! Format 7 is written only once all nodes support it. From then on, older nodes are rejected.
+
+use anyhow::{Context as _, Result, ensure};
+use mainstem_tests::binaries;
+use mainstem_tests::jetstream::Api;
+use mainstem_tests::kafka::start_cluster_binary;
+use mainstem_tests::operator::until;
+use mainstem_tests::server::{Server, Signal};
+use serde_json::json;
+
+use crate::repair::{logs, until_erased};
+use crate::upgrade::replace_binary;
+
+const ACTIVATED: &str = "format version 7 is now in use";
+const NOT_ERASED: &str = "a deleted message is not erased";
+
+async fn until_logged(nodes: &[Server], text: &str) -> Result<()> {
+    until(text, async || Ok(logs(nodes).contains(text).then_some(()))).await
+}
+
+async fn create_stream(node: &Server, name: &str) -> Result<()> {
+    until("the stream exists", async || {
+        Api::open(node)
+            .await?
+            .stream(name, json!({"num_replicas": 3}))
+            .await?;
+        Ok(Some(()))
+    })
+    .await
+}
+
+/// Stores a message and deletes it securely. Each attempt has its own payload; returns that of the successful one.
+async fn store_and_erase(node: &Server, stream: &str) -> Result<String> {
+    let mut attempts = 0;
+    until("a message is stored and deleted", async || {
+        attempts += 1;
+        let secret = format!("<secret {attempts} in {stream}>");
+        let mut api = Api::open(node).await?;
+        let sequence = api.publish_stored(&format!("{stream}.a"), &secret).await?;
+        api.call_ok(&format!("STREAM.MSG.DELETE.{stream}"), &json!({"seq": sequence}))
+            .await?;
+        Ok(Some(secret))
+    })
+    .await
+}
+
+/// Checks that the old binary neither opens the last node's data directory nor joins with an empty one, and upgrades it again.
+async fn check_downgrade_is_refused(nodes: &mut [Server]) -> Result<()> {
+    ensure!(
+        replace_binary(&mut nodes[2], false).is_err(),
+        "the old binary started"
+    );
+    nodes[2].await_exit()?;
+    nodes[2].await_log("the data directory uses format version 7")?;
+
+    let [data_dir, aside] = ["mainstem-data", "aside"].map(|name| nodes[2].dir().join(name));
+    std::fs::rename(&data_dir, &aside)?;
+    nodes[2].start_again()?;
+    until_logged(nodes, "uses format version 7: upgrade it").await?;
+    nodes[2].signal(Signal::KILL)?;
+    nodes[2].await_exit()?;
+
+    std::fs::remove_dir_all(&data_dir)?;
+    std::fs::rename(&aside, &data_dir)?;
+    nodes[2].set_program(&binaries::broker()?.canonicalize()?);
+    nodes[2].start_again()?;
+    nodes[2].await_ready()
+}
+
+#[tokio::test]
+#[ignore = "needs a binary of format 6: make upgrade"]
+async fn secure_delete_erases_only_after_the_last_upgrade() -> Result<()> {
+    let mut nodes = start_cluster_binary(&binaries::previous()?.canonicalize()?)?;
+    let test = async {
+        until_logged(&nodes, "format version 6 is now in use").await?;
+        create_stream(&nodes[0], "mixed").await?;
+        for node in &mut nodes[..2] {
+            replace_binary(node, true)?;
+        }
+        // The stream's leader decides whether to erase, and an old leader logs nothing.
+        until("an upgraded leader declines to erase", async || {
+            let placement = json!({"placement": {"preferred": "n0"}});
+            Api::open(&nodes[0])
+                .await?
+                .call("STREAM.LEADER.STEPDOWN.mixed", &placement)
+                .await?;
+            store_and_erase(&nodes[0], "mixed").await?;
+            Ok(logs(&nodes).contains(NOT_ERASED).then_some(()))
+        })
+        .await?;
+        ensure!(!logs(&nodes).contains(ACTIVATED), "activated despite an old node");
+
+        replace_binary(&mut nodes[2], true)?;
+        until_logged(&nodes, ACTIVATED).await?;
+        // A node that has applied this metadata change has applied the activation too.
+        create_stream(&nodes[2], "upgraded").await?;
+        check_downgrade_is_refused(&mut nodes).await?;
+
+        let secret = store_and_erase(&nodes[2], "upgraded").await?;
+        for node in &nodes {
+            until_erased(node, &[&secret]).await?;
+        }
+        Ok(())
+    };
+    test.await.with_context(|| logs(&nodes))
+}
