@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use mainstem_core::retry::Backoff;
 use mainstem_core::{Peer, PeerError};
 use mainstem_transport::{NodeId, Responder, Service};
 use parking_lot::{Mutex, MutexGuard};
@@ -22,7 +23,8 @@ use crate::urls::ClientUrls;
 /// Interval between keepalive fences, which confirm that the peer is processing messages.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// Initial and maximum delay before reopening a failed link.
-const REOPEN_BACKOFF: (Duration, Duration) = (Duration::from_millis(5), Duration::from_secs(1));
+const MIN_REOPEN_DELAY: Duration = Duration::from_millis(5);
+const MAX_REOPEN_DELAY: Duration = Duration::from_secs(1);
 
 type OwnUrls = watch::Receiver<Arc<ClientUrls>>;
 
@@ -192,14 +194,15 @@ impl Link {
             self.set_connected(true);
         }
         let mut connected = self.connected.subscribe();
-        let mut delay = REOPEN_BACKOFF.0;
+        let mut backoff = Backoff::new(MIN_REOPEN_DELAY, MAX_REOPEN_DELAY);
         let mut was_linked = false;
         let mut is_logged = false;
         while connected.wait_for(|connected| *connected).await.is_ok() {
             let (end, is_linked) = self.open_and_run(peer, &shared, was_linked).await;
             was_linked = is_linked && matches!(end, LinkEnd::Resync(_));
             if is_linked {
-                (delay, is_logged) = (REOPEN_BACKOFF.0, false);
+                backoff.reset();
+                is_logged = false;
             }
             if was_linked {
                 tracing::debug!(peer = self.id, "peer link: {end}");
@@ -209,10 +212,10 @@ impl Link {
                 tracing::info!(peer = self.id, "peer link is down: {end}");
             }
             self.on_unreachable(peer, &shared);
-            tokio::time::sleep(REOPEN_BACKOFF.0).await;
+            tokio::time::sleep(MIN_REOPEN_DELAY).await;
             // Retry early if the peer contacts this node, because it is then probably reachable.
-            let _ = tokio::time::timeout(delay - REOPEN_BACKOFF.0, self.interest_requested.notified()).await;
-            delay = (delay * 2).min(REOPEN_BACKOFF.1);
+            let rest = backoff.next_delay() - MIN_REOPEN_DELAY;
+            let _ = tokio::time::timeout(rest, self.interest_requested.notified()).await;
         }
     }
 
@@ -240,7 +243,7 @@ impl Link {
                 }
                 Err(_) => {}
             }
-            tokio::time::sleep(REOPEN_BACKOFF.0).await;
+            tokio::time::sleep(MIN_REOPEN_DELAY).await;
         }
     }
 

@@ -34,6 +34,7 @@ pub mod profile;
 pub mod quota;
 pub mod reserved;
 mod restricted;
+pub mod retry;
 mod route;
 mod route_cache;
 pub mod subject;

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use front_mqtt::{BridgeStore, Front, SessionLeader, StoreError};
 use futures_util::FutureExt as _;
+use mainstem_core::retry::{Backoff, jitter};
 use send_sync::SendSync;
 use tokio::sync::watch;
 
@@ -24,8 +25,7 @@ use crate::topics::TopicMappings;
 use crate::via::Via;
 
 /// Initial and maximum delay between connection attempts.
-const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
-const MAX_BACKOFF: Duration = Duration::from_secs(60);
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 /// A connection that ends sooner does not reset the backoff.
 const MIN_STABLE_DURATION: Duration = Duration::from_secs(10);
 /// Interval between checks of which node should run the bridge.
@@ -110,7 +110,7 @@ impl Bridge {
     pub(crate) async fn run(&self, mut peer_state: PeerState, mut stop: watch::Receiver<bool>) -> PeerState {
         let name = &self.config.name;
         let mut failed_attempts = 0_u32;
-        let mut backoff = 0_u32;
+        let mut backoff = BACKOFF;
         let mut is_announced = false;
         loop {
             let attempt = AssertUnwindSafe(self.run_connection(&mut peer_state, &mut stop));
@@ -124,18 +124,16 @@ impl Bridge {
             };
             if matches!(error, BridgeError::Moved) || self.is_owned_by_other_node().await {
                 // Another node has taken over both sessions.
-                (failed_attempts, backoff, is_announced) = (0, 0, false);
+                (failed_attempts, backoff, is_announced) = (0, BACKOFF, false);
                 continue;
             }
             let is_takeover = matches!(error, BridgeError::Takeover);
             let resets_backoff = std::mem::take(&mut peer_state.has_suspect)
                 || is_takeover
                 || connected_at.is_some_and(|since| since.elapsed() >= MIN_STABLE_DURATION);
-            backoff = if resets_backoff {
-                1
-            } else {
-                backoff.saturating_add(1)
-            };
+            if resets_backoff {
+                backoff.reset();
+            }
             failed_attempts = if connected_at.is_some() || is_takeover {
                 0
             } else {
@@ -173,7 +171,7 @@ impl Bridge {
             let delay = if is_exhausted {
                 Duration::MAX
             } else {
-                retry_delay(backoff)
+                jitter(backoff.next_delay())
             };
             if tokio::time::timeout(delay, stopped(&mut stop)).await.is_ok() {
                 return peer_state;
@@ -239,13 +237,6 @@ pub(crate) async fn stopped(stop: &mut watch::Receiver<bool>) {
     let _ = stop.wait_for(|is_stopping| *is_stopping).await;
 }
 
-/// Returns the retry delay: exponential backoff with jitter, so that the bridges of one peer do not reconnect in step.
-fn retry_delay(failures: u32) -> Duration {
-    let doublings = failures.saturating_sub(1).min(6);
-    let max_delay = (INITIAL_BACKOFF * (1 << doublings)).min(MAX_BACKOFF);
-    max_delay.mul_f64(rand::random_range(0.5..=1.0))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -255,7 +246,7 @@ mod tests {
         for (failures, max_s) in [(1, 1), (2, 2), (4, 8), (7, 60), (u32::MAX, 60)] {
             let max_delay = Duration::from_secs(max_s);
             for _ in 0..100 {
-                let delay = retry_delay(failures);
+                let delay = jitter(BACKOFF.delay_after(failures - 1));
                 assert!(
                     delay <= max_delay && delay >= max_delay / 2,
                     "{failures}: {delay:?}"

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use mainstem_core::retry::{Backoff, LogThrottle, jitter};
 use opentelemetry_proto::tonic::resource::v1::Resource;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -13,8 +14,7 @@ use crate::plan::Plan;
 use crate::request::{self, Client, Failure};
 use crate::resource::NodeInfo;
 
-const FIRST_BACKOFF: Duration = Duration::from_millis(200);
-const MAX_BACKOFF: Duration = Duration::from_secs(5);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
 /// Minimum time between warnings about one signal.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -32,7 +32,7 @@ pub(crate) struct Link {
     orders: watch::Receiver<Orders>,
     /// With the plan that it was made for.
     client: Option<(Arc<Plan>, Client)>,
-    warned_at: Option<Instant>,
+    warnings: LogThrottle,
     /// Whether the log's last word is that exports fail.
     is_logged_as_failing: bool,
 }
@@ -44,7 +44,7 @@ impl Link {
             node,
             orders,
             client: None,
-            warned_at: None,
+            warnings: LogThrottle::default(),
             is_logged_as_failing: false,
         }
     }
@@ -73,7 +73,7 @@ impl Link {
     /// response. After a reload, the next attempt goes to the new collector.
     pub(crate) async fn send(&mut self, message: Bytes) -> Result<Bytes, Failure> {
         let deadline = Instant::now() + self.orders().plan.config.retry_timeout;
-        let mut backoff = FIRST_BACKOFF;
+        let mut backoff = BACKOFF;
         loop {
             let orders = self.orders();
             let failure = match self.attempt(&orders.plan, &message).await {
@@ -86,16 +86,14 @@ impl Link {
                 Err(failure) => failure,
             };
             self.is_logged_as_failing |= self.warn(&failure.cause);
-            let jittered = backoff.mul_f64(rand::random_range(0.5..1.0));
             let Some(least) = failure.retry_after.filter(|_| !orders.is_stopping) else {
                 return Err(failure);
             };
-            let retry_at = Instant::now() + least.max(jittered);
+            let retry_at = Instant::now() + least.max(jitter(backoff.next_delay()));
             // Giving up early would send the next batch to a collector that has asked for a pause.
             if self.wait(sleep_until(retry_at.min(deadline))).await && retry_at >= deadline {
                 return Err(failure);
             }
-            backoff = MAX_BACKOFF.min(backoff * 2);
         }
     }
 
@@ -120,16 +118,17 @@ impl Link {
     /// Logs a problem at a limited rate. Returns whether it did.
     pub(crate) fn warn(&mut self, cause: &str) -> bool {
         let plan = Arc::clone(&self.orders.borrow().plan);
-        let is_due = self.warned_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL);
-        let Some(endpoint) = plan.config.endpoint_of(self.signal).filter(|_| is_due) else {
+        let Some(endpoint) = plan.config.endpoint_of(self.signal) else {
             return false;
         };
+        if !self.warnings.should_log(LOG_INTERVAL) {
+            return false;
+        }
         // The appended path shows an endpoint that has it already.
         let endpoint = match plan.target(self.signal) {
             Some(target) if target.protocol == Protocol::Http => target.url.to_string(),
             _ => endpoint.to_owned(),
         };
-        self.warned_at = Some(Instant::now());
         tracing::warn!("cannot export {} to {endpoint}: {cause}", self.signal.name());
         true
     }

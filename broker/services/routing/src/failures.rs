@@ -1,7 +1,8 @@
 //! Counts and logs failures to store a routed message in a destination stream.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use mainstem_core::retry::LogThrottle;
 use mainstem_streams::Error;
 use mainstem_streams::error::StoreRefusal;
 use parking_lot::Mutex;
@@ -51,18 +52,17 @@ pub fn is_transient(error: &Error) -> bool {
     FailureReason::from_error(error) == FailureReason::Unavailable
 }
 
-/// For each reason, the count and the time of the last log line.
+/// For each reason, the count and the log throttle.
 #[derive(Default)]
-pub(crate) struct Failures(Mutex<[(u64, Option<Instant>); LABELS.len()]>);
+pub(crate) struct Failures(Mutex<[(u64, LogThrottle); LABELS.len()]>);
 
 impl Failures {
     /// Counts a failure to store a routed message, and logs it at most once per [`LOG_INTERVAL`] for each reason. `stream` is
     /// `None` if the message failed before it had destinations.
     pub(crate) fn record(&self, account: &str, stream: Option<&str>, error: &Error) {
-        let (total, logged) = &mut self.0.lock()[FailureReason::from_error(error) as usize];
+        let (total, throttle) = &mut self.0.lock()[FailureReason::from_error(error) as usize];
         *total += 1;
-        if logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
-            *logged = Some(Instant::now());
+        if throttle.should_log(LOG_INTERVAL) {
             tracing::warn!(
                 account,
                 stream,

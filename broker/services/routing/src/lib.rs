@@ -26,6 +26,7 @@ mod republish;
 mod router;
 mod routes;
 pub mod sources;
+pub mod supervisor;
 mod table;
 #[cfg(test)]
 mod tests;

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use front_mqtt::BridgeStore;
+use mainstem_core::retry::Backoff;
 use rumqttc::v5::mqttbytes::QoS;
 use tokio::time::sleep;
 
@@ -399,14 +400,13 @@ impl Relay<'_> {
         let bridge = self.bridge;
         let last = self.relay_during(store.last_message_seq()).await??;
         self.relay_during(async {
-            let mut delay = Duration::from_millis(2);
+            let mut backoff = Backoff::new(Duration::from_millis(2), QUIET_PERIOD);
             while !bridge
                 .front
                 .has_delivered(&bridge.config.account, &bridge.local_client_id, last)
                 .await
             {
-                sleep(delay).await;
-                delay = QUIET_PERIOD.min(delay * 2);
+                backoff.wait().await;
             }
             // Persist the acknowledgements, because a retained message that is redelivered after a crash would replace a newer
             // one at the peer.

@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use mainstem_core::retry::{Backoff, jitter};
 use parking_lot::Mutex;
 use rand::seq::SliceRandom as _;
 use tokio::sync::Notify;
@@ -16,8 +17,8 @@ use super::status::RemoteSnapshot;
 use super::url::RemoteUrl;
 use crate::front::Front;
 
-/// The delay between rounds doubles this many times.
-const MAX_DOUBLINGS: u32 = 3;
+/// The delay between rounds doubles up to this multiple of the configured delay.
+const MAX_DELAY_FACTOR: u32 = 8;
 /// The delay after a loop or a clash of cluster names, as in nats-server.
 const MISCONFIGURED_DELAY: Duration = Duration::from_secs(30);
 /// A link that ends sooner counts as a failed attempt, so that a link that is closed at once is not dialed at full speed.
@@ -203,7 +204,7 @@ impl Remote {
                 }
             }
             let base = Duration::from_millis(front.leaf.config.load().reconnect_ms);
-            let delay = backoff(base, failed_rounds, rand::random());
+            let delay = jitter(round_delay(base, failed_rounds));
             failed_rounds = failed_rounds.saturating_add(1);
             // The jitter also keeps the links of a loop from returning at the same time.
             let _ = tokio::time::timeout(min_delay + delay, self.wake.notified()).await;
@@ -235,11 +236,9 @@ impl Remote {
     }
 }
 
-/// Between half and all of the round's delay, so that the leaves of a restarted hub do not return together. `random` is from 0
-/// to 1.
-fn backoff(base: Duration, failed_rounds: u32, random: f64) -> Duration {
+fn round_delay(base: Duration, failed_rounds: u32) -> Duration {
     let base = base.clamp(Duration::from_millis(10), Duration::from_secs(86_400));
-    (base * (1 << failed_rounds.min(MAX_DOUBLINGS))).mul_f64(0.5 + random / 2.0)
+    Backoff::new(base, base * MAX_DELAY_FACTOR).delay_after(failed_rounds)
 }
 
 #[cfg(test)]
@@ -248,12 +247,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_delay_doubles_up_to_a_limit_and_has_jitter() {
-        let delay = |rounds, random| backoff(Duration::from_secs(1), rounds, random).as_millis();
-        assert_eq!(
-            [delay(0, 0.0), delay(0, 1.0), delay(1, 1.0), delay(99, 1.0)],
-            [500, 1000, 2000, 8000]
-        );
+    fn the_delay_doubles_up_to_a_limit() {
+        let delays = [0, 1, 99].map(|rounds| round_delay(Duration::from_secs(1), rounds).as_millis());
+        assert_eq!(delays, [1000, 2000, 8000]);
     }
 
     #[test]

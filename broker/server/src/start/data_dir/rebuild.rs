@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use mainstem_config::options::Options;
+use mainstem_core::retry::LogThrottle;
 use mainstem_monitoring::{MonitoringServer, Registry, Reply, Unhealthy, handler};
 use mainstem_streams::RebuildBlocked;
 use mainstem_transport::{Hello, Transport};
@@ -38,15 +39,16 @@ pub(in crate::start) async fn wait_for_quorums(options: &Options, dir: &Path) ->
     let addresses = Vec::from_iter(addresses);
     let reason = watch::Sender::new(RebuildBlocked::Metadata);
     let _probes = serve_probes(options, reason.subscribe()).await?;
-    let mut logged_at: Option<Instant> = None;
+    let mut throttle = LogThrottle::default();
     loop {
         connect(&transport, &addresses).await;
         let Err(blocked) = mainstem_streams::check_rebuild(&transport, node).await else {
             return Ok(());
         };
-        let has_changed = reason.send_replace(blocked.clone()) != blocked;
-        if has_changed || logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
-            logged_at = Some(Instant::now());
+        if reason.send_replace(blocked.clone()) != blocked {
+            throttle = LogThrottle::default();
+        }
+        if throttle.should_log(LOG_INTERVAL) {
             tracing::error!(
                 "waiting to rebuild this node, and keeping its data in place: {blocked}. Start the nodes that are \
                  offline; `mainstem cluster status` lists the streams without a leader. To rebuild regardless, stop \

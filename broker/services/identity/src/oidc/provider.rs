@@ -7,6 +7,7 @@ use std::{fs, io};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use mainstem_core::config::IssuerConfig;
+use mainstem_core::retry::Backoff;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -108,12 +109,12 @@ impl Provider {
     /// Refreshes the keys now, periodically, and on demand.
     pub(super) async fn run(self: Arc<Self>, cache: Option<PathBuf>) {
         let name = &self.config.name;
-        let mut retry_delay = RETRY_DELAY;
+        let mut backoff = Backoff::new(RETRY_DELAY, REFRESH_INTERVAL);
         loop {
             self.refreshes.send_modify(|refreshes| refreshes.started += 1);
             let outcome = self.refresh(cache.as_deref()).await;
             match &outcome {
-                Ok(()) if retry_delay > RETRY_DELAY => {
+                Ok(()) if self.refreshes.borrow().has_last_failed => {
                     tracing::info!("issuer {name}: the keys are available again")
                 }
                 Ok(()) => {}
@@ -130,14 +131,10 @@ impl Provider {
                 refreshes.has_last_failed = outcome.is_err();
             });
             let delay = if outcome.is_ok() {
+                backoff.reset();
                 REFRESH_INTERVAL
             } else {
-                retry_delay
-            };
-            retry_delay = if outcome.is_ok() {
-                RETRY_DELAY
-            } else {
-                REFRESH_INTERVAL.min(2 * retry_delay)
+                backoff.next_delay()
             };
             let _ = timeout(delay, self.is_demanded.notified()).await;
         }

@@ -15,9 +15,9 @@ use mainstem_streams::{OutboxMessage, StoredMessage, StreamRef, Streams};
 use mainstem_text::time;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
-use tokio::task::{AbortHandle, JoinSet};
 
 use self::pump::Pump;
+use crate::supervisor::Supervisor;
 use crate::{ForwardedMessage, Router, permissions};
 
 type Configs = HashMap<StreamId, (StreamRef, Arc<StreamConfig>)>;
@@ -80,24 +80,16 @@ impl Republisher {
     pub async fn run(self: Arc<Self>, streams: Arc<Streams>) {
         let mut leader_changes = streams.leadership_changes();
         let mut reloads = self.access.reloads();
-        let mut tasks = JoinSet::new();
-        let mut running = HashMap::<StreamId, AbortHandle>::default();
+        let mut pumps = Supervisor::<StreamId>::default();
         loop {
-            let mut obsolete = std::mem::take(&mut running);
-            for stream in self
-                .refresh()
-                .into_iter()
-                .filter(|stream| streams.leadership_of(stream).is_some())
-            {
-                let id = stream.id();
-                let pump = || Pump::new(&self, &streams, stream);
-                running.insert(
-                    id,
-                    obsolete.remove(&id).unwrap_or_else(|| tasks.spawn(pump().run())),
-                );
+            let mut led = self.refresh();
+            led.retain(|_, stream| streams.leadership_of(stream).is_some());
+            pumps.retain(|id, ()| led.contains_key(id));
+            for (id, stream) in led {
+                if !pumps.contains(id) {
+                    pumps.start(id, (), Pump::new(&self, &streams, stream).run());
+                }
             }
-            obsolete.values().for_each(AbortHandle::abort);
-            while tasks.try_join_next().is_some() {}
             tokio::select! {
                 () = self.changed.notified() => {}
                 Ok(()) = leader_changes.changed() => {}
@@ -107,11 +99,13 @@ impl Republisher {
     }
 
     /// Authorizes all transforms again, and returns the streams that republish.
-    fn refresh(&self) -> Vec<StreamRef> {
-        let mut republishing = Vec::new();
+    fn refresh(&self) -> HashMap<StreamId, StreamRef> {
+        let mut republishing = HashMap::default();
         for (stream, config) in self.configs().values() {
             self.authorize_transform(stream, config);
-            republishing.extend(config.republish.is_some().then(|| stream.clone()));
+            if config.republish.is_some() {
+                republishing.insert(stream.id(), stream.clone());
+            }
         }
         republishing
     }

@@ -11,18 +11,17 @@ use std::time::Duration;
 use foldhash::HashSet;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use mainstem_core::retry::LogThrottle;
 use mainstem_streams::command::{Cycle, SourceSeq, StreamId};
 use mainstem_streams::{Error, StreamRef, Streams};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use super::{Republisher, refusal_reason, with_republish_headers};
+use crate::supervisor::{BACKOFF, LOG_INTERVAL, MAX_BACKOFF};
 use crate::{ForwardedMessage, Forwarder, Marks, sources};
 
 const TRIM_INTERVAL: Duration = Duration::from_millis(10);
-const MIN_BACKOFF: Duration = Duration::from_millis(20);
-const MAX_BACKOFF: Duration = Duration::from_secs(1);
-const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum time that live subscribers wait for the durable destinations to store a batch.
 const STORE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The part of `STORE_TIMEOUT` that the first pass waits for the marks of new destinations.
@@ -68,25 +67,27 @@ struct Batch {
 /// A pass's backoff and log throttling, kept across attempts.
 #[derive(Default)]
 struct Retry {
-    backoff: Duration,
+    /// Consecutive failures after the first.
+    retries: u32,
     /// The last attempt's error, cleared when a batch succeeds.
     error: Option<Error>,
-    stall_logged: Option<Instant>,
-    refusal_logged: Option<Instant>,
+    stall_log: LogThrottle,
+    refusal_log: LogThrottle,
 }
 
 impl Retry {
     async fn back_off(&mut self, stream: &StreamRef, error: Error) {
-        self.backoff = if self.error.is_some() {
-            MAX_BACKOFF.min(2 * self.backoff)
+        self.retries = if self.error.is_some() {
+            self.retries.saturating_add(1)
         } else {
-            MIN_BACKOFF
+            0
         };
-        if self.backoff == MAX_BACKOFF && is_log_due(&mut self.stall_logged) {
+        let delay = BACKOFF.delay_after(self.retries);
+        if delay == MAX_BACKOFF && self.stall_log.should_log(LOG_INTERVAL) {
             tracing::warn!(?stream, %error, "republishing is stalled; retrying");
         }
         self.error = Some(error);
-        sleep(self.backoff).await;
+        sleep(delay).await;
     }
 }
 
@@ -258,7 +259,7 @@ impl Pump {
             if let Some(reason) =
                 refusal_reason(&config, owner.as_ref(), &message.subject, &outgoing.destination)
             {
-                if is_log_due(&mut retry.refusal_logged) {
+                if retry.refusal_log.should_log(LOG_INTERVAL) {
                     tracing::warn!(?stream, seq = message.seq, "message is not republished: {reason}");
                 }
             } else if Cycle::republish_count(stream.name(), &message.headers) >= MAX_REPUBLISH_COUNT {
@@ -302,12 +303,4 @@ impl Pump {
         *recorded = progress;
         Ok(())
     }
-}
-
-fn is_log_due(logged: &mut Option<Instant>) -> bool {
-    let is_due = logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL);
-    if is_due {
-        *logged = Some(Instant::now());
-    }
-    is_due
 }

@@ -2,31 +2,29 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesOrdered;
 use mainstem_core::account::Account;
 use mainstem_core::auth::Principal;
+use mainstem_core::retry::LogThrottle;
 use mainstem_streams::command::{Import, SourceSeq};
 use mainstem_streams::config::{AckPolicy, ConsumerConfig, Retention, StreamConfig, StreamSource};
 use mainstem_streams::machine::Trace;
 use mainstem_streams::matching::Filters;
 use mainstem_streams::{Error, Leadership, StoreBatch, StoredMessage, StreamRef, Streams};
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::copier::Copier;
 use super::{Service, external, position, rules};
+use crate::supervisor::{BACKOFF, LOG_INTERVAL};
 use crate::{Checkpoint, marks};
 
 /// Batches start small, because a nearly full destination refuses most of a large one after logging it.
 pub(super) const MIN_BATCH: usize = 4;
 const MAX_BATCH: usize = 1024;
 const MAX_IN_FLIGHT: usize = 8;
-pub(super) const MIN_BACKOFF: Duration = Duration::from_millis(20);
-pub(super) const MAX_BACKOFF: Duration = Duration::from_secs(1);
-pub(super) const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug, thiserror::Error)]
 pub(super) enum FeedError {
@@ -135,8 +133,8 @@ impl Feed {
     }
 
     async fn copy_with_retries(&self, service: &Service, checkpoint: &Checkpoint) {
-        let mut backoff = MIN_BACKOFF;
-        let mut logged = None::<Instant>;
+        let mut backoff = BACKOFF;
+        let mut throttle = LogThrottle::default();
         let mut next_seq = None;
         loop {
             let Err(fault) = self.copy(service, checkpoint).await;
@@ -147,13 +145,14 @@ impl Feed {
                     .take()
                     .filter(|_| before == next_seq)
                     .map(|(_, since)| since);
-                backoff = since.map_or(MIN_BACKOFF, |_| MAX_BACKOFF.min(2 * backoff));
+                if since.is_none() {
+                    backoff.reset();
+                }
                 state.fault = Some((fault.clone(), since.unwrap_or_else(Instant::now)));
             });
-            if (backoff == MAX_BACKOFF || matches!(fault, FeedError::Forbidden | FeedError::NotImported(_)))
-                && logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL)
+            if (backoff.is_at_max() || matches!(fault, FeedError::Forbidden | FeedError::NotImported(_)))
+                && throttle.should_log(LOG_INTERVAL)
             {
-                logged = Some(Instant::now());
                 let account = &**self.destination.account();
                 let stream = &*self.config.name;
                 let origin = &*self.source.name;
@@ -164,7 +163,7 @@ impl Feed {
                 FeedError::Forbidden | FeedError::NotImported(_) | FeedError::Paused(_) => {
                     std::future::pending().await
                 }
-                _ => sleep(backoff).await,
+                _ => backoff.wait().await,
             }
         }
     }

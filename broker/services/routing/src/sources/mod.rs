@@ -41,8 +41,9 @@ const MAX_NODE_BATCHES: usize = 128;
 const MAX_RECEIVED_BYTES: usize = 256 << 20;
 
 type Destination = (StreamRef, Arc<StreamConfig>);
-/// Keyed by destination and [`source_id`].
-type Feeds<F = Feed> = HashMap<(StreamId, StreamId), Arc<F>>;
+/// A feed's destination and [`source_id`].
+type FeedKey = (StreamId, StreamId);
+type Feeds<F = Feed> = HashMap<FeedKey, Arc<F>>;
 
 /// A node's mirrors and sources. It is created before the stream service starts, to learn of the existing ones.
 pub struct Sources {

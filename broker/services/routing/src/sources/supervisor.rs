@@ -3,17 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use foldhash::HashMap;
+use foldhash::{HashMap, HashSet};
 use mainstem_streams::command::StreamId;
 use mainstem_streams::config::{ConsumerConfig, PersistMode, Storage, StreamConfig, StreamSource};
 use mainstem_streams::{Error, LeaderLocation, StreamRef};
 use tokio::sync::{Notify, watch};
-use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
 
 use super::feed::{Feed, FeedError};
-use super::remote::RemoteFeeds;
-use super::{ACCOUNT_SEPARATOR, Destination, Feeds, Service, external, rules};
+use super::{ACCOUNT_SEPARATOR, Destination, FeedKey, Service, external, rules};
+use crate::supervisor::Supervisor;
 
 /// Delay between two passes of the supervisor, because stream changes come in bursts.
 const DEBOUNCE: Duration = Duration::from_millis(10);
@@ -28,14 +27,13 @@ impl Service {
     async fn supervise(self: &Arc<Self>) {
         let mut leads = self.streams.leadership_changes();
         let mut imports = self.sources.node.accounts.table_changes();
-        let mut tasks = JoinSet::new();
-        let mut running: HashMap<_, (Arc<Feed>, AbortHandle)> = HashMap::default();
+        let mut feeds = Supervisor::<FeedKey, Arc<Feed>>::default();
         let mut volatile = HashMap::default();
-        let mut remote = RemoteFeeds::default();
+        let mut remote = Supervisor::default();
         loop {
-            let mut obsolete = std::mem::take(&mut running);
             let led = std::mem::take(&mut volatile);
             let destinations: Vec<_> = self.sources.destinations.lock().values().cloned().collect();
+            self.stop_obsolete_feeds(&mut feeds, &destinations);
             for destination in &destinations {
                 let (stream, config) = destination;
                 let is_volatile =
@@ -47,50 +45,49 @@ impl Service {
                 volatile.extend(lead.map(|lead| (stream.id(), lead)));
                 for source in config.origins() {
                     if lead.is_some() && led.get(&stream.id()) != lead.as_ref() {
-                        tasks.spawn(Arc::clone(self).restart_feed(stream.clone(), source.clone()));
+                        feeds.spawn(Arc::clone(self).restart_feed(stream.clone(), source.clone()));
                     }
                     let key = (stream.id(), rules::source_id(source));
-                    if obsolete
-                        .get(&key)
-                        .is_some_and(|(feed, task)| !task.is_finished() && self.is_current(feed))
+                    if !feeds.contains(key)
+                        && let Some(feed) = self.new_feed(destination, source)
                     {
-                        running.extend(obsolete.remove_entry(&key));
-                    } else if let Some(feed) = self
-                        .new_feed(destination, source)
-                        .filter(|_| !running.contains_key(&key))
-                    {
-                        let task = tasks.spawn(Arc::clone(&feed).run(Arc::clone(self)));
-                        running.insert(key, (feed, task));
+                        feeds.start(key, Arc::clone(&feed), feed.run(Arc::clone(self)));
                     }
                 }
             }
-            for (feed, task) in obsolete.into_values() {
-                task.abort();
-                if let Err(fault @ FeedError::NotImported(_)) =
-                    self.find_origin(&feed.destination, &feed.config, &feed.source)
-                {
-                    let account = &*feed.account.name;
-                    let stream = &*feed.config.name;
-                    tracing::warn!(
-                        account,
-                        stream,
-                        origin = &*feed.source.name,
-                        "mirror or source is stopped: {fault}"
-                    );
-                }
-            }
-            let feeds: Feeds = running
-                .iter()
-                .map(|(key, (feed, _))| (*key, Arc::clone(feed)))
-                .collect();
-            self.sources.feeds.send_replace(feeds);
-            remote.update(self, &destinations);
+            self.sources.feeds.send_replace(feeds.states());
+            self.update_remote_feeds(&mut remote, &destinations);
             sleep(DEBOUNCE).await;
             tokio::select! {
                 () = self.sources.changed.notified() => {}
                 _ = imports.changed() => {}
                 _ = leads.changed() => self.sources.holds_changed.notify_one(),
-                Some(_) = tasks.join_next() => while tasks.try_join_next().is_some() {},
+                () = feeds.task_ended() => {}
+            }
+        }
+    }
+
+    fn stop_obsolete_feeds(&self, feeds: &mut Supervisor<FeedKey, Arc<Feed>>, destinations: &[Destination]) {
+        let mut wanted = HashSet::<FeedKey>::default();
+        for (stream, config) in destinations {
+            wanted.extend(
+                config
+                    .origins()
+                    .map(|source| (stream.id(), rules::source_id(source))),
+            );
+        }
+        for feed in feeds.retain(|key, feed| wanted.contains(key) && self.is_current(feed)) {
+            if let Err(fault @ FeedError::NotImported(_)) =
+                self.find_origin(&feed.destination, &feed.config, &feed.source)
+            {
+                let account = &*feed.account.name;
+                let stream = &*feed.config.name;
+                tracing::warn!(
+                    account,
+                    stream,
+                    origin = &*feed.source.name,
+                    "mirror or source is stopped: {fault}"
+                );
             }
         }
     }

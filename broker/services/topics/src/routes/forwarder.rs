@@ -7,13 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use foldhash::HashMap;
+use mainstem_core::retry::LogThrottle;
+use mainstem_routing::supervisor::{BACKOFF, LOG_INTERVAL, MAX_BACKOFF, MIN_BACKOFF, Supervisor};
 use mainstem_routing::{Checkpoint, ForwardError, Forwarder, Marks};
 use mainstem_rpc::topics::Position;
-use mainstem_streams::command::SourceSeq;
+use mainstem_streams::command::{SourceSeq, StreamId};
 use mainstem_streams::{Error, LeaderLocation, StreamRef};
 use tokio::sync::{oneshot, watch};
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use super::chunk::Chunk;
 use super::position;
@@ -23,54 +24,43 @@ use crate::topic::Topic;
 const MAX_CHUNK_RECORDS: usize = 2048;
 const COMMIT_INTERVAL: Duration = Duration::from_millis(100);
 const FINAL_COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
-const MIN_BACKOFF: Duration = Duration::from_millis(20);
-const MAX_BACKOFF: Duration = Duration::from_secs(1);
-const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Keeps a forwarder running for each partition that this node leads.
 pub(crate) async fn supervise(store: Arc<Topics>) {
     let mut changes = store.routes.changes.subscribe();
     let mut leads = store.streams.leadership_changes();
-    let mut tasks = JoinSet::new();
-    let mut running = HashMap::default();
+    let mut forwarders = Supervisor::<StreamId>::default();
     loop {
-        // Dropping a sender stops its task.
-        let mut obsolete = std::mem::take(&mut running);
+        let mut led = HashMap::default();
         for (account, route) in store.routes.forwarded_topics() {
-            let partitions = (0..route.topic.partitions)
-                .filter_map(|number| route.topic.partition(&store.streams, &account, number as i32));
-            for stream in
-                partitions.filter(|stream| store.streams.leader_location(stream) == LeaderLocation::Local)
-            {
-                let id = stream.id();
-                let stop = obsolete
-                    .remove(&id)
-                    .filter(|stop: &oneshot::Sender<()>| !stop.is_closed())
-                    .unwrap_or_else(|| {
-                        let (stop, stopped) = oneshot::channel();
-                        tasks.spawn(
-                            PartitionForwarder {
-                                store: Arc::clone(&store),
-                                topic: route.topic.clone(),
-                                marks: Marks::new(&store.streams, &stream),
-                                checkpoint: Checkpoint::of_partition(&store.streams, &stream),
-                                stream,
-                                position: watch::Sender::default(),
-                            }
-                            .run(stopped),
-                        );
-                        stop
-                    });
-                running.insert(id, stop);
+            for number in 0..route.topic.partitions {
+                if let Some(stream) = route.topic.partition(&store.streams, &account, number as i32)
+                    && store.streams.leader_location(&stream) == LeaderLocation::Local
+                {
+                    led.insert(stream.id(), (stream, Arc::clone(&route)));
+                }
             }
         }
-        drop(obsolete);
+        forwarders.retain(|id, ()| led.contains_key(id));
+        for (id, (stream, route)) in led {
+            if !forwarders.contains(id) {
+                let forwarder = PartitionForwarder {
+                    store: Arc::clone(&store),
+                    topic: route.topic.clone(),
+                    marks: Marks::new(&store.streams, &stream),
+                    checkpoint: Checkpoint::of_partition(&store.streams, &stream),
+                    stream,
+                    position: watch::Sender::default(),
+                };
+                forwarders.start_graceful(id, (), |stopped| forwarder.run(stopped));
+            }
+        }
         // Changes come in bursts, one per partition.
         sleep(MIN_BACKOFF).await;
         tokio::select! {
             _ = changes.changed() => {}
             _ = leads.changed() => {}
-            Some(_) = tasks.join_next() => while tasks.try_join_next().is_some() {},
+            () = forwarders.task_ended() => {}
         }
     }
 }
@@ -117,24 +107,24 @@ impl PartitionForwarder {
     /// Forwards chunks, retrying after errors, until another node leads the partition.
     async fn forward(&self) {
         let mut max_records = MAX_CHUNK_RECORDS;
-        let mut backoff = MIN_BACKOFF;
+        let mut backoff = BACKOFF;
         let mut state = AttemptState::default();
-        let mut logged = None::<Instant>;
+        let mut throttle = LogThrottle::default();
         while self.store.streams.leader_location(&self.stream) == LeaderLocation::Local {
             match self.forward_chunk(max_records, &mut state).await {
                 Ok(()) => {
-                    (max_records, backoff, state.stall) =
-                        (MAX_CHUNK_RECORDS.min(2 * max_records), MIN_BACKOFF, None)
+                    max_records = MAX_CHUNK_RECORDS.min(2 * max_records);
+                    backoff.reset();
+                    state.stall = None;
                 }
                 Err(error) => {
                     state.stall = Some(Arc::clone(&self.store.routes.stalled));
-                    if backoff == MAX_BACKOFF && logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
-                        logged = Some(Instant::now());
+                    if backoff.is_at_max() && throttle.should_log(LOG_INTERVAL) {
                         tracing::warn!(account = &**self.stream.account(), stream = &**self.stream.name(), %error, "mainstem.to is stalled; retrying");
                     }
-                    sleep(backoff).await;
+                    backoff.wait().await;
                     // A nearly full destination accepts only small chunks.
-                    (max_records, backoff) = (max_records.div_ceil(4), MAX_BACKOFF.min(2 * backoff));
+                    max_records = max_records.div_ceil(4);
                 }
             }
             tokio::task::yield_now().await;

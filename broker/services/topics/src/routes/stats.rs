@@ -1,8 +1,9 @@
 //! Counts and logs the records that routes forward and skip.
 
 use std::sync::atomic::AtomicU64;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use mainstem_core::retry::LogThrottle;
 use parking_lot::Mutex;
 
 /// Each reason is logged at most this often.
@@ -34,8 +35,8 @@ pub(crate) enum SkipReason {
 #[derive(Default)]
 pub(super) struct Stats {
     pub(super) forwarded: AtomicU64,
-    /// For each reason, the count and the time of the last log line.
-    skipped: Mutex<[(u64, Option<Instant>); LABELS.len()]>,
+    /// For each reason, the count and the log throttle.
+    skipped: Mutex<[(u64, LogThrottle); LABELS.len()]>,
 }
 
 impl Stats {
@@ -47,10 +48,9 @@ impl Stats {
         reason: SkipReason,
         count: u64,
     ) {
-        let (total, logged) = &mut self.skipped.lock()[reason as usize];
+        let (total, throttle) = &mut self.skipped.lock()[reason as usize];
         *total += count;
-        if logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
-            *logged = Some(Instant::now());
+        if throttle.should_log(LOG_INTERVAL) {
             tracing::warn!(
                 account,
                 stream,

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use mainstem_core::retry::Backoff;
+use tokio::time::Instant;
 
 use crate::Streams;
 use crate::command::{Command, Outcome, StreamId};
@@ -13,9 +14,7 @@ use crate::metadata::cluster::LEADER_TIMEOUT;
 use crate::proposer::ProposalQueue;
 use crate::replica_manager::replica::Replica;
 
-/// The delay between two checks doubles from the first of these to the second.
-const FIRST_CHECK_DELAY: Duration = Duration::from_millis(1);
-const MAX_CHECK_DELAY: Duration = Duration::from_millis(100);
+const CHECK_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(100));
 
 impl Streams {
     /// Waits until the commands that were applied so far have had their whole effect on the stream. Returns whether they may
@@ -43,7 +42,7 @@ impl Streams {
 /// [`Error::OutcomeUnknown`]: the stream's group does not respond. The jobs continue once it has a leader.
 pub(crate) async fn await_jobs(stream: &StreamRef) -> Result<(), Error> {
     let check = Command::CheckJobs { stream: stream.id() };
-    let mut delay = FIRST_CHECK_DELAY;
+    let mut backoff = CHECK_BACKOFF;
     let mut failing_since = None;
     loop {
         let reply = stream.with_proposals(|proposals| proposals.submit([&check]));
@@ -53,7 +52,6 @@ pub(crate) async fn await_jobs(stream: &StreamRef) -> Result<(), Error> {
             _ if failing_since.get_or_insert_with(Instant::now).elapsed() < LEADER_TIMEOUT => {}
             _ => return Err(Error::OutcomeUnknown),
         }
-        sleep(delay).await;
-        delay = MAX_CHECK_DELAY.min(2 * delay);
+        backoff.wait().await;
     }
 }

@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use mainstem_streams::command::{SourceSeq, StreamId};
 use mainstem_streams::{Error, StoreBatch, StoredMessage};
-use tokio::time::sleep;
 
 use super::api::Start;
 use super::consumer::Consumer;
 use super::{RemoteFeed, position_of};
 use crate::sources::copier::Copier;
-use crate::sources::feed::{FeedError, MAX_BACKOFF, MIN_BACKOFF, MIN_BATCH};
+use crate::sources::feed::{FeedError, MIN_BATCH};
 use crate::sources::{Service, position, rules};
+use crate::supervisor::BACKOFF;
 
 const MIRROR_IS_AHEAD: FeedError =
     FeedError::Interrupted("the origin was recreated, and has not reached the mirror's last sequence");
@@ -190,7 +190,7 @@ impl RemoteFeed {
     ) -> Result<(), FeedError> {
         let streams = &*service.streams;
         let mut count = messages.len();
-        let mut backoff = MIN_BACKOFF;
+        let mut backoff = BACKOFF;
         while !messages.is_empty() {
             if !self.is_current(streams) {
                 return Err(Error::NotAvailable.into());
@@ -205,7 +205,7 @@ impl RemoteFeed {
                 (Ok(()), Ok(())) => {
                     messages = rest;
                     count *= 4;
-                    backoff = MIN_BACKOFF;
+                    backoff.reset();
                     continue;
                 }
                 (Ok(()), Err(fault)) => return Err(fault),
@@ -227,8 +227,7 @@ impl RemoteFeed {
                     &messages[messages.partition_point(|message| message.seq <= copier.previous.seq)..];
             }
             self.report_contact(pending.saturating_add(messages.len() as u64), Some(fault.into()));
-            sleep(backoff).await;
-            backoff = MAX_BACKOFF.min(2 * backoff);
+            backoff.wait().await;
             count = MIN_BATCH;
         }
         Ok(())

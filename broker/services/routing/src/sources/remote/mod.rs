@@ -10,19 +10,20 @@ mod inbox;
 use std::sync::Arc;
 use std::time::Duration;
 
-use foldhash::{HashMap, HashSet};
+use foldhash::HashSet;
 use mainstem_core::account::Account;
+use mainstem_core::retry::LogThrottle;
 use mainstem_core::{Injection, domain};
-use mainstem_streams::command::{SourceSeq, StreamId};
+use mainstem_streams::command::SourceSeq;
 use mainstem_streams::config::{StreamConfig, StreamSource};
 use mainstem_streams::{LeaderLocation, Leadership, StoredMessage, StreamRef, Streams};
 use tokio::sync::watch;
-use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::feed::{FeedError, LOG_INTERVAL, MAX_BACKOFF, MIN_BACKOFF};
+use super::feed::FeedError;
 use super::status::error_status;
-use super::{Destination, Feeds, Service, Status, external, rules};
+use super::{Destination, FeedKey, Feeds, Service, Status, external, rules};
+use crate::supervisor::{BACKOFF, LOG_INTERVAL, MAX_BACKOFF, MIN_BACKOFF, Supervisor};
 
 /// Seconds to wait for a response. They double while there is none, because a slow link may first carry earlier deliveries.
 const MIN_TIMEOUT_TICKS: u32 = 2;
@@ -52,39 +53,31 @@ struct State {
     heard: Option<Instant>,
     /// The error that stalled the feed, and when the stall began.
     fault: Option<(FeedError, Instant)>,
-    logged: Option<Instant>,
+    stall_log: LogThrottle,
 }
 
-/// The supervisor's running feeds.
-#[derive(Default)]
-pub(super) struct RemoteFeeds {
-    tasks: JoinSet<()>,
-    running: HashMap<(StreamId, StreamId), (Arc<RemoteFeed>, AbortHandle)>,
-}
-
-impl RemoteFeeds {
+impl Service {
     /// Keeps a feed running for each remote origin of the destinations that this node leads.
-    pub(super) fn update(&mut self, service: &Arc<Service>, destinations: &[Destination]) {
-        let node = &service.sources.node;
-        let streams = &*service.streams;
-        while self.tasks.try_join_next().is_some() {}
+    pub(super) fn update_remote_feeds(
+        self: &Arc<Self>,
+        feeds: &mut Supervisor<FeedKey, Arc<RemoteFeed>>,
+        destinations: &[Destination],
+    ) {
+        let node = &self.sources.node;
+        let streams = &*self.streams;
         let existing: HashSet<_> = destinations.iter().map(|(stream, _)| stream.id()).collect();
-        self.running.retain(|_, (feed, task)| {
-            let is_kept = existing.contains(&feed.destination.id())
+        let stopped = feeds.retain(|_, feed| {
+            existing.contains(&feed.destination.id())
                 && feed.is_current(streams)
-                && external::is_remote(node, &feed.account, &feed.source);
-            if !is_kept {
-                task.abort();
-                self.tasks
-                    .spawn(Arc::clone(feed).release_origin(Arc::clone(service)));
-            }
-            is_kept
+                && external::is_remote(node, &feed.account, &feed.source)
         });
+        for feed in stopped {
+            feeds.spawn(feed.release_origin(Arc::clone(self)));
+        }
         for (stream, config) in destinations {
             for source in config.origins().filter(|source| source.external.is_some()) {
                 let key = (stream.id(), rules::source_id(source));
-                if self.running.contains_key(&key) || streams.leader_location(stream) != LeaderLocation::Local
-                {
+                if feeds.contains(key) || streams.leader_location(stream) != LeaderLocation::Local {
                     continue;
                 }
                 let account = node.accounts.get_or_create(stream.account());
@@ -102,15 +95,10 @@ impl RemoteFeeds {
                     leadership: streams.leadership_of(stream),
                     state: watch::Sender::default(),
                 });
-                let task = self.tasks.spawn(Arc::clone(&feed).run(Arc::clone(service)));
-                self.running.insert(key, (feed, task));
+                feeds.start(key, Arc::clone(&feed), feed.run(Arc::clone(self)));
             }
         }
-        let feeds = self
-            .running
-            .iter()
-            .map(|(key, (feed, _))| (*key, Arc::clone(feed)));
-        service.sources.remote_feeds.send_replace(feeds.collect());
+        self.sources.remote_feeds.send_replace(feeds.states());
     }
 }
 
@@ -127,7 +115,9 @@ impl RemoteFeed {
     }
 
     async fn copy_with_retries(&self, service: &Service) {
-        let mut backoff = MIN_BACKOFF;
+        let mut backoff = BACKOFF;
+        // The shortest delay is only for attempts that ran for a while.
+        backoff.next_delay();
         let mut timeout_ticks = MIN_TIMEOUT_TICKS;
         loop {
             let began = Instant::now();
@@ -136,29 +126,24 @@ impl RemoteFeed {
                 FeedError::NoAnswer => MAX_TIMEOUT_TICKS.min(2 * timeout_ticks),
                 _ => MIN_TIMEOUT_TICKS,
             };
-            backoff = if began.elapsed() < MAX_BACKOFF {
-                MAX_BACKOFF.min(2 * backoff)
-            } else {
-                MIN_BACKOFF
-            };
+            if began.elapsed() >= MAX_BACKOFF {
+                backoff.reset();
+            }
             let is_final = matches!(fault, FeedError::Forbidden | FeedError::Paused(_));
-            let is_lasting = is_final || backoff == MAX_BACKOFF;
+            let is_lasting = is_final || backoff.is_at_max();
             self.state
                 .send_modify(|state| self.stall(state, fault, is_lasting));
             if is_final {
                 // A reload restarts this task, and an update of the stream replaces it.
                 std::future::pending::<()>().await;
             }
-            sleep(backoff).await;
+            backoff.wait().await;
         }
     }
 
     fn stall(&self, state: &mut State, fault: FeedError, is_lasting: bool) {
         let since = state.fault.take().map_or_else(Instant::now, |(_, since)| since);
-        if (is_lasting || since.elapsed() >= LOG_DELAY)
-            && state.logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL)
-        {
-            state.logged = Some(Instant::now());
+        if (is_lasting || since.elapsed() >= LOG_DELAY) && state.stall_log.should_log(LOG_INTERVAL) {
             tracing::warn!(
                 account = self.account.name,
                 stream = &*self.config.name,
@@ -240,7 +225,7 @@ impl RemoteFeed {
 
 impl Service {
     /// The status of a remote feed. It waits until this node runs that feed.
-    pub(super) async fn describe_remote(&self, key: (StreamId, StreamId)) -> Option<Status> {
+    pub(super) async fn describe_remote(&self, key: FeedKey) -> Option<Status> {
         let mut feeds = self.sources.remote_feeds.subscribe();
         let is_running =
             |feeds: &Feeds<RemoteFeed>| feeds.get(&key).is_some_and(|feed| feed.is_current(&self.streams));
