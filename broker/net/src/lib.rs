@@ -9,6 +9,7 @@ pub mod config;
 pub mod dial;
 pub mod disconnects;
 mod handshake;
+pub mod http;
 pub mod layers;
 mod linger;
 pub mod listener;

@@ -3,28 +3,14 @@
 use front_amqp::config::AmqpConfig;
 
 use super::fields::{FieldValue, at};
-use super::nats::TLS;
-use super::rules::HOST;
-use super::{GIB, HOUR_MS, MAX_COUNT, MIB};
+use super::listener::{self, tls_key};
+use super::{GIB, MAX_COUNT, MIB};
 use crate::kind::Kind;
-use crate::schema::{Key, Section};
+use crate::schema::Key;
 
 pub static AMQP: &[Key<AmqpConfig>] = &[
-    Key::value(
-        "enabled",
-        Kind::Switch,
-        at!(AmqpConfig, enabled),
-        "Listen for AMQP clients.",
-    )
-    .flag("amqp"),
-    Key::optional(
-        "host",
-        Kind::Text(HOST),
-        at!(AmqpConfig, host),
-        "all interfaces, or loopback only if anonymous clients are allowed",
-        "Bind address for AMQP clients.",
-    )
-    .flag("amqp-host"),
+    listener::enabled(at!(AmqpConfig, enabled), "Listen for AMQP clients.").flag("amqp"),
+    listener::host(at!(AmqpConfig, host), "Bind address for AMQP clients.").flag("amqp-host"),
     Key::optional(
         "port",
         Kind::ProtocolPort,
@@ -33,15 +19,7 @@ pub static AMQP: &[Key<AmqpConfig>] = &[
         "Port for AMQP clients. `off` disables AMQP.",
     )
     .flag("amqp-port"),
-    Key::value(
-        "max_connections",
-        Kind::Count {
-            min: 0,
-            max: MAX_COUNT,
-        },
-        at!(AmqpConfig, max_connections),
-        "Maximum concurrent connections. 0: no limit.",
-    ),
+    listener::max_connections(at!(AmqpConfig, max_connections), MAX_COUNT),
     Key::value(
         "max_channels",
         Kind::Count { min: 1, max: 65_535 },
@@ -96,33 +74,14 @@ pub static AMQP: &[Key<AmqpConfig>] = &[
         at!(AmqpConfig, heartbeat_s),
         "Heartbeat timeout; clients may negotiate another value. 0: disabled.",
     ),
-    Key::value(
-        "connect_timeout",
-        Kind::Duration {
-            min: 10,
-            max: HOUR_MS,
-        },
+    listener::connect_timeout(
         at!(AmqpConfig, connect_timeout_ms),
         "Timeout for the connection handshake.",
     ),
-    Key::value(
-        "write_deadline",
-        Kind::Duration {
-            min: 100,
-            max: HOUR_MS,
-        },
+    listener::write_deadline(
         at!(AmqpConfig, write_deadline_ms),
         "Write timeout, after which a client is disconnected. Consumers get backpressure instead.",
     ),
-    Key::tree(
-        "tls",
-        &Section {
-            keys: TLS,
-            get: |amqp: &AmqpConfig| amqp.tls.clone(),
-            put: |amqp, tls| amqp.tls = Some(tls),
-            fresh: Default::default,
-        },
-        "TLS for the AMQP port.",
-    ),
+    tls_key!(AmqpConfig, "TLS for the AMQP port."),
     super::fixtures::dir_key(at!(AmqpConfig, fixtures_dir)),
 ];

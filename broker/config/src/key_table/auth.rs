@@ -9,7 +9,7 @@ use mainstem_core::config::{
     VirtualHost,
 };
 
-use super::fields::{FieldValue, at};
+use super::fields::{FieldValue, at, optional_section};
 use super::issuers::ISSUERS;
 use super::nats_auth::{CALLOUT, OPERATOR};
 use super::permissions::PERMISSIONS;
@@ -303,12 +303,7 @@ static USER: &[Key<UserDraft>] = &[
     .restricts_access(),
     Key::tree(
         "permissions",
-        &Section {
-            keys: PERMISSIONS,
-            get: |draft: &UserDraft| draft.permissions.clone(),
-            put: |draft, permissions| draft.permissions = Some(permissions),
-            fresh: Default::default,
-        },
+        optional_section!(UserDraft, permissions, PERMISSIONS),
         "Publish and subscribe permissions of the user. Unrestricted if omitted.",
     ),
     Key::tree(

@@ -4,10 +4,10 @@ use mainstem_bridge::config::{BridgeConfig, Direction, TlsConfig, TopicConfig, V
 use mainstem_bridge::is_filter;
 
 use super::HOUR_MS;
-use super::fields::{FieldValue, at, empty_is_unset};
+use super::fields::{FieldValue, at, empty_is_unset, optional_section};
 use super::rules::{FILE, HOST, HOST_AND_PORT, WORD};
 use crate::kind::{Kind, Rule, Value};
-use crate::schema::{Field, Key, KeyError, Records, Section};
+use crate::schema::{Field, Key, KeyError, Records};
 
 const MAX_COUNT: u64 = u32::MAX as u64;
 
@@ -195,22 +195,12 @@ pub static BRIDGE: &[Key<BridgeConfig>] = &[
     ),
     Key::tree(
         "will",
-        &Section {
-            keys: WILL,
-            get: |bridge: &BridgeConfig| bridge.will.clone(),
-            put: |bridge, will| bridge.will = Some(will),
-            fresh: Default::default,
-        },
+        optional_section!(BridgeConfig, will, WILL),
         "Message that the remote broker publishes when it loses the bridge. Excludes state_topic.",
     ),
     Key::tree(
         "tls",
-        &Section {
-            keys: TLS,
-            get: |bridge: &BridgeConfig| bridge.tls.clone(),
-            put: |bridge, tls| bridge.tls = Some(tls),
-            fresh: Default::default,
-        },
+        optional_section!(BridgeConfig, tls, TLS),
         "TLS to the remote broker. An empty section uses the system CAs and no client certificate.",
     ),
     Key::tree(

@@ -1,11 +1,11 @@
 //! Keys of the `cluster` section.
 
-use super::fields::{FieldValue, at};
+use super::fields::{FieldValue, at, optional_section};
 use super::rules::{ADDRESS, FILE, WORD};
 use super::{MAX_BYTES, TIB};
 use crate::kind::{Kind, Rule};
 use crate::options::{ClusterOptions, ClusterTls};
-use crate::schema::{Key, Section};
+use crate::schema::Key;
 
 const ZONE: Rule = Rule {
     allowed: "a name of up to 63 bytes without whitespace",
@@ -87,12 +87,7 @@ pub static CLUSTER: &[Key<ClusterOptions>] = &[
     ),
     Key::tree(
         "tls",
-        &Section {
-            keys: TLS,
-            get: |cluster: &ClusterOptions| cluster.tls.clone(),
-            put: |cluster, tls| cluster.tls = Some(tls),
-            fresh: Default::default,
-        },
+        optional_section!(ClusterOptions, tls, TLS),
         "Mutual TLS between nodes, with certificates signed by ca_file.",
     ),
 ];

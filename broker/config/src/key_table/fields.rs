@@ -132,4 +132,28 @@ macro_rules! empty_is_unset {
     };
 }
 
-pub(super) use {at, empty_is_unset};
+/// Builds the [`Section`](crate::schema::Section) for a field that has nested keys: `section!(Options, log, LOG)`.
+macro_rules! section {
+    ($owner:ty, $field:ident, $keys:expr) => {
+        &$crate::schema::Section {
+            keys: $keys,
+            get: |owner: &$owner| Some(owner.$field.clone()),
+            put: |owner, section| owner.$field = section,
+            fresh: Default::default,
+        }
+    };
+}
+
+/// Like `section!`, for an `Option` field that is `None` unless the section is configured.
+macro_rules! optional_section {
+    ($owner:ty, $field:ident, $keys:expr) => {
+        &$crate::schema::Section {
+            keys: $keys,
+            get: |owner: &$owner| owner.$field.clone(),
+            put: |owner, section| owner.$field = Some(section),
+            fresh: Default::default,
+        }
+    };
+}
+
+pub(super) use {at, empty_is_unset, optional_section, section};

@@ -3,7 +3,7 @@
 use front_http_common::{Api, HttpConfig};
 
 use super::fields::{FieldValue, at, empty_is_unset};
-use super::nats::TLS;
+use super::listener::{self, tls_key};
 use super::rules::{HOST, ORIGIN, PATH_PREFIX};
 use super::{HOUR_MS, KIB, MAX_COUNT, MIB};
 use crate::kind::{Kind, Rule, Value};
@@ -22,27 +22,16 @@ const TIMEOUT: Kind = Kind::Duration {
     max: 24 * HOUR_MS,
 };
 
-macro_rules! section {
+macro_rules! api_section {
     ($api:expr, $name:literal, $what:literal, $port:literal, $note:literal $(, $extra:expr)*) => {
         Section {
             get: |options: &Options| Some(options.http[$api as usize].clone()),
             put: |options, config| options.http[$api as usize] = config,
             fresh: || HttpConfig::new($api),
             keys: &[
-                Key::value(
-                    "enabled",
-                    Kind::Switch,
-                    at!(HttpConfig, enabled),
-                    concat!("Serve ", $what, ".", $note),
-                )
+                listener::enabled(at!(HttpConfig, enabled), concat!("Serve ", $what, ".", $note))
                 .flag($name),
-                Key::optional(
-                    "host",
-                    Kind::Text(HOST),
-                    at!(HttpConfig, host),
-                    "all interfaces, or loopback only if anonymous clients are allowed",
-                    concat!("Bind address of ", $what, "."),
-                )
+                listener::host(at!(HttpConfig, host), concat!("Bind address of ", $what, "."))
                 .flag(concat!($name, "-host")),
                 Key::optional(
                     "port",
@@ -52,12 +41,7 @@ macro_rules! section {
                     concat!("Port of ", $what, ". `off` disables it."),
                 )
                 .flag(concat!($name, "-port")),
-                Key::value(
-                    "max_connections",
-                    Kind::Count { min: 0, max: MAX_COUNT },
-                    at!(HttpConfig, max_connections),
-                    "Maximum concurrent connections. 0: no limit.",
-                ),
+                listener::max_connections(at!(HttpConfig, max_connections), MAX_COUNT),
                 Key::value(
                     "max_body",
                     Kind::Size { min: KIB, max: 96 * MIB },
@@ -96,25 +80,16 @@ macro_rules! section {
                     "Write timeout, after which a client that is not reading its response is disconnected.",
                 ),
                 $($extra,)*
-                Key::tree(
-                    "tls",
-                    &Section {
-                        keys: TLS,
-                        get: |config: &HttpConfig| config.tls.clone(),
-                        put: |config, tls| config.tls = Some(tls),
-                        fresh: Default::default,
-                    },
-                    concat!("TLS for ", $what, "."),
-                ),
+                tls_key!(HttpConfig, concat!("TLS for ", $what, ".")),
             ],
         }
     };
 }
 
 pub static GATEWAY: Section<Options, HttpConfig> =
-    section!(Api::Gateway, "http", "the HTTP gateway", 8090, "");
+    api_section!(Api::Gateway, "http", "the HTTP gateway", 8090, "");
 
-pub static REGISTRY: Section<Options, HttpConfig> = section!(
+pub static REGISTRY: Section<Options, HttpConfig> = api_section!(
     Api::SchemaRegistry,
     "registry",
     "the schema registry",
@@ -122,7 +97,7 @@ pub static REGISTRY: Section<Options, HttpConfig> = section!(
     " Requires streams.enabled."
 );
 
-pub static REST: Section<Options, HttpConfig> = section!(
+pub static REST: Section<Options, HttpConfig> = api_section!(
     Api::RestProxy,
     "rest",
     "the Kafka REST proxy",
@@ -136,7 +111,7 @@ pub static REST: Section<Options, HttpConfig> = section!(
     )
 );
 
-pub static CONSOLE: Section<Options, HttpConfig> = section!(
+pub static CONSOLE: Section<Options, HttpConfig> = api_section!(
     Api::Console,
     "console",
     "the web console and the administration API",
@@ -157,7 +132,7 @@ pub static CONSOLE: Section<Options, HttpConfig> = section!(
     )
 );
 
-pub static MANAGEMENT: Section<Options, HttpConfig> = section!(
+pub static MANAGEMENT: Section<Options, HttpConfig> = api_section!(
     Api::Management,
     "management",
     "RabbitMQ's management API",

@@ -2,12 +2,12 @@
 
 use front_kafka::config::{ExternalConfig, KafkaConfig};
 
-use super::fields::{FieldValue, at};
-use super::nats::TLS;
-use super::rules::{HOST, HOST_AND_PORT};
+use super::fields::{FieldValue, at, optional_section};
+use super::listener::{self, tls_key};
+use super::rules::HOST_AND_PORT;
 use super::{GIB, HOUR_MS, MAX_COUNT, MIB};
 use crate::kind::Kind;
-use crate::schema::{Key, Section};
+use crate::schema::Key;
 
 const RETENTION: Kind = Kind::Duration {
     min: 0,
@@ -15,21 +15,12 @@ const RETENTION: Kind = Kind::Duration {
 };
 
 pub static KAFKA: &[Key<KafkaConfig>] = &[
-    Key::value(
-        "enabled",
-        Kind::Switch,
+    listener::enabled(
         at!(KafkaConfig, enabled),
         "Listen for Kafka clients. Requires streams.enabled.",
     )
     .flag("kafka"),
-    Key::optional(
-        "host",
-        Kind::Text(HOST),
-        at!(KafkaConfig, host),
-        "all interfaces, or loopback only if anonymous clients are allowed",
-        "Bind address for Kafka clients.",
-    )
-    .flag("kafka-host"),
+    listener::host(at!(KafkaConfig, host), "Bind address for Kafka clients.").flag("kafka-host"),
     Key::optional(
         "port",
         Kind::ProtocolPort,
@@ -46,15 +37,7 @@ pub static KAFKA: &[Key<KafkaConfig>] = &[
         "Address advertised to Kafka clients, if it differs from the bind address.",
     )
     .flag("kafka-advertise"),
-    Key::value(
-        "max_connections",
-        Kind::Count {
-            min: 0,
-            max: MAX_COUNT,
-        },
-        at!(KafkaConfig, max_connections),
-        "Maximum concurrent connections. 0: no limit.",
-    ),
+    listener::max_connections(at!(KafkaConfig, max_connections), MAX_COUNT),
     Key::value(
         "max_request",
         Kind::Size { min: MIB, max: GIB },
@@ -145,15 +128,7 @@ pub static KAFKA: &[Key<KafkaConfig>] = &[
         at!(KafkaConfig, max_session_ms),
         "Longest `session.timeout.ms` that a member of a classic group may request.",
     ),
-    Key::value(
-        "connect_timeout",
-        Kind::Duration {
-            min: 10,
-            max: HOUR_MS,
-        },
-        at!(KafkaConfig, connect_timeout_ms),
-        "Authentication timeout.",
-    ),
+    listener::connect_timeout(at!(KafkaConfig, connect_timeout_ms), "Authentication timeout."),
     Key::value(
         "idle_timeout",
         Kind::Duration {
@@ -163,44 +138,22 @@ pub static KAFKA: &[Key<KafkaConfig>] = &[
         at!(KafkaConfig, idle_timeout_ms),
         "Idle time after which a connection is closed. Clients reconnect on demand.",
     ),
-    Key::value(
-        "write_deadline",
-        Kind::Duration {
-            min: 100,
-            max: HOUR_MS,
-        },
+    listener::write_deadline(
         at!(KafkaConfig, write_deadline_ms),
         "Write timeout, after which a client that is not reading its response is disconnected.",
     ),
-    Key::tree(
-        "tls",
-        &Section {
-            keys: TLS,
-            get: |kafka: &KafkaConfig| kafka.tls.clone(),
-            put: |kafka, tls| kafka.tls = Some(tls),
-            fresh: Default::default,
-        },
-        "TLS for the Kafka port.",
-    ),
+    tls_key!(KafkaConfig, "TLS for the Kafka port."),
     Key::tree(
         "external",
-        &Section {
-            keys: EXTERNAL,
-            get: |kafka: &KafkaConfig| kafka.external.clone(),
-            put: |kafka, external| kafka.external = Some(external),
-            fresh: Default::default,
-        },
+        optional_section!(KafkaConfig, external, EXTERNAL),
         "A second listener, for Kafka clients that reach the brokers at other addresses.",
     ),
     super::fixtures::dir_key(at!(KafkaConfig, fixtures_dir)),
 ];
 
 static EXTERNAL: &[Key<ExternalConfig>] = &[
-    Key::optional(
-        "host",
-        Kind::Text(HOST),
+    listener::host(
         at!(ExternalConfig, host),
-        "all interfaces, or loopback only if anonymous clients are allowed",
         "Bind address of the external listener.",
     ),
     Key::value(
@@ -216,14 +169,8 @@ static EXTERNAL: &[Key<ExternalConfig>] = &[
         "the bind address, or the address that the client connected to",
         "Address of this node that is advertised to clients of any node's external listener.",
     ),
-    Key::tree(
-        "tls",
-        &Section {
-            keys: TLS,
-            get: |external: &ExternalConfig| external.tls.clone(),
-            put: |external, tls| external.tls = Some(tls),
-            fresh: Default::default,
-        },
-        "TLS for the external listener. It does not inherit kafka.tls.",
+    tls_key!(
+        ExternalConfig,
+        "TLS for the external listener. It does not inherit kafka.tls."
     ),
 ];

@@ -3,12 +3,12 @@
 use front_nats::leaf::{LeafConfig, RemoteConfig, RemoteTls, RemoteUrl, Secret};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
-use super::fields::{FieldValue, at, empty_is_unset};
+use super::fields::{FieldValue, at, empty_is_unset, optional_section};
 use super::leafnodes::TIMEOUT;
 use super::rules::{FILE, HOST, SUBJECT, TEXT, WORD};
 use crate::kind::{Kind, Rule, Value};
 use crate::leafnodes;
-use crate::schema::{Field, Key, KeyError, Section};
+use crate::schema::{Field, Key, KeyError};
 
 const URL: Rule = Rule {
     allowed: "a nats-leaf, tls, ws or wss URL, such as nats-leaf://hub:7422",
@@ -86,12 +86,7 @@ pub static REMOTE: &[Key<RemoteConfig>] = &[
     ),
     Key::tree(
         "tls",
-        &Section {
-            keys: TLS,
-            get: |remote: &RemoteConfig| remote.tls.clone(),
-            put: |remote, tls| remote.tls = Some(tls),
-            fresh: Default::default,
-        },
+        optional_section!(RemoteConfig, tls, TLS),
         "Requires TLS to the hub. An empty section uses the system CAs and no client certificate.",
     ),
     Key::value(

@@ -7,12 +7,12 @@ use front_nats::leaf::{LeafConfig, LeafUser};
 use mainstem_core::config::{Credential, GLOBAL_ACCOUNT};
 use mainstem_net::config::{ListenAddr, TlsConfig};
 
-use super::fields::{FieldValue, at};
-use super::nats::TLS;
+use super::fields::{FieldValue, at, optional_section};
+use super::listener::TLS;
 use super::rules::{FILE, HOST, HOST_AND_PORT, NKEY, WORD};
 use super::{HOUR_MS, leaf_remotes};
 use crate::kind::{Kind, Value};
-use crate::schema::{Field, Key, KeyError, Records, Section};
+use crate::schema::{Field, Key, KeyError, Records};
 use crate::secret;
 
 pub const TIMEOUT: Kind = Kind::Duration {
@@ -89,12 +89,7 @@ pub static LEAFNODES: &[Key<LeafConfig>] = &[
     ),
     Key::tree(
         "tls",
-        &Section {
-            keys: PORT_TLS,
-            get: |leaf: &LeafConfig| leaf.tls.clone(),
-            put: |leaf, tls| leaf.tls = Some(tls),
-            fresh: Default::default,
-        },
+        optional_section!(LeafConfig, tls, PORT_TLS),
         "TLS for the leaf port.",
     ),
     Key::optional(

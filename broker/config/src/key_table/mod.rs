@@ -14,6 +14,7 @@ mod issuers;
 mod kafka;
 mod leaf_remotes;
 mod leafnodes;
+mod listener;
 mod mqtt;
 mod nats;
 mod nats_auth;
@@ -28,13 +29,14 @@ use mainstem_core::config::CoreLimits;
 use mainstem_monitoring::config::AdminConfig;
 use tracing_subscriber::EnvFilter;
 
-use self::fields::{FieldValue, at, empty_is_unset};
+use self::fields::{FieldValue, at, empty_is_unset, section};
 pub use self::rules::host_of_url;
 use self::rules::{DIRECTORY, FILE, HOST, PATH_PREFIX, WORD};
 use super::kind::{Kind, Rule, Value};
-use super::schema::{Field, Key, Records, Section};
+use super::schema::{Field, Key, Records};
 use crate::options::{LogFormat, LogLevel, LogOptions, Options};
 
+const MINUTE_MS: u64 = 60_000;
 const HOUR_MS: u64 = 3_600_000;
 const TIB: u64 = 1 << 40;
 /// Upper bound of storage size settings.
@@ -95,52 +97,27 @@ pub static ROOT: &[Key<Options>] = &[
     ),
     Key::tree(
         "nats",
-        &Section {
-            keys: nats::NATS,
-            get: |options: &Options| Some(options.nats.clone()),
-            put: |options, nats| options.nats = nats,
-            fresh: Default::default,
-        },
+        section!(Options, nats, nats::NATS),
         "NATS protocol settings.",
     ),
     Key::tree(
         "mqtt",
-        &Section {
-            keys: mqtt::MQTT,
-            get: |options: &Options| Some(options.mqtt.clone()),
-            put: |options, mqtt| options.mqtt = mqtt,
-            fresh: Default::default,
-        },
+        section!(Options, mqtt, mqtt::MQTT),
         "MQTT protocol settings.",
     ),
     Key::tree(
         "stomp",
-        &Section {
-            keys: stomp::STOMP,
-            get: |options: &Options| Some(options.stomp.clone()),
-            put: |options, stomp| options.stomp = stomp,
-            fresh: Default::default,
-        },
+        section!(Options, stomp, stomp::STOMP),
         "STOMP protocol settings.",
     ),
     Key::tree(
         "amqp",
-        &Section {
-            keys: amqp::AMQP,
-            get: |options: &Options| Some(options.amqp.clone()),
-            put: |options, amqp| options.amqp = amqp,
-            fresh: Default::default,
-        },
+        section!(Options, amqp, amqp::AMQP),
         "AMQP 0-9-1 protocol settings.",
     ),
     Key::tree(
         "kafka",
-        &Section {
-            keys: kafka::KAFKA,
-            get: |options: &Options| Some(options.kafka.clone()),
-            put: |options, kafka| options.kafka = kafka,
-            fresh: Default::default,
-        },
+        section!(Options, kafka, kafka::KAFKA),
         "Kafka protocol settings.",
     ),
     Key::tree("http", &http::GATEWAY, "HTTP gateway settings."),
@@ -158,12 +135,7 @@ pub static ROOT: &[Key<Options>] = &[
     ),
     Key::tree(
         "leafnodes",
-        &Section {
-            keys: leafnodes::LEAFNODES,
-            get: |options: &Options| Some(options.leaf.clone()),
-            put: |options, leaf| options.leaf = leaf,
-            fresh: Default::default,
-        },
+        section!(Options, leaf, leafnodes::LEAFNODES),
         "Leaf nodes: links to a hub, and the port on which a hub accepts them.",
     ),
     Key::tree(
@@ -178,82 +150,42 @@ pub static ROOT: &[Key<Options>] = &[
     ),
     Key::tree(
         "fixtures",
-        &Section {
-            keys: fixtures::FIXTURES,
-            get: |options: &Options| Some(options.fixtures.clone()),
-            put: |options, fixtures| options.fixtures = fixtures,
-            fresh: Default::default,
-        },
+        section!(Options, fixtures, fixtures::FIXTURES),
         "Declarations and generated traffic from YAML files.",
     ),
     Key::tree(
         "streams",
-        &Section {
-            keys: streams::STREAMS,
-            get: |options: &Options| Some(options.streams.clone()),
-            put: |options, streams| options.streams = streams,
-            fresh: Default::default,
-        },
+        section!(Options, streams, streams::STREAMS),
         "Stream storage under data_dir, and its limits.",
     ),
     Key::tree(
         "cluster",
-        &Section {
-            keys: cluster::CLUSTER,
-            get: |options: &Options| Some(options.cluster.clone()),
-            put: |options, cluster| options.cluster = cluster,
-            fresh: Default::default,
-        },
+        section!(Options, cluster, cluster::CLUSTER),
         "Clustering and replication.",
     ),
     Key::tree(
         "admin",
-        &Section {
-            keys: ADMIN,
-            get: |options: &Options| Some(options.admin.clone()),
-            put: |options, admin| options.admin = admin,
-            fresh: Default::default,
-        },
+        section!(Options, admin, ADMIN),
         "Monitoring, health and metrics over HTTP.",
     ),
     Key::tree(
         "telemetry",
-        &Section {
-            keys: telemetry::TELEMETRY,
-            get: |options: &Options| Some(options.telemetry.clone()),
-            put: |options, telemetry| options.telemetry = telemetry,
-            fresh: Default::default,
-        },
+        section!(Options, telemetry, telemetry::TELEMETRY),
         "Export of spans and metrics to an OpenTelemetry collector. The standard OTEL_* variables fill in unset keys.",
     ),
     Key::tree(
         "limits",
-        &Section {
-            keys: LIMITS,
-            get: |options: &Options| Some(options.limits.clone()),
-            put: |options, limits| options.limits = limits,
-            fresh: Default::default,
-        },
+        section!(Options, limits, LIMITS),
         "Thread and memory limits shared by all protocols.",
     ),
     Key::tree(
         "auth",
-        &Section {
-            keys: auth::AUTH,
-            get: |options: &Options| Some(options.auth.clone()),
-            put: |options, auth| options.auth = auth,
-            fresh: Default::default,
-        },
+        section!(Options, auth, auth::AUTH),
         "Authentication and authorization. Disabled unless a token, users, issuers or an operator are configured.",
     ),
     Key::tree(
         "log",
-        &Section {
-            keys: LOG,
-            get: |options: &Options| Some(options.log.clone()),
-            put: |options, log| options.log = log,
-            fresh: Default::default,
-        },
+        section!(Options, log, LOG),
         "Log destination, format and level.",
     ),
 ];

@@ -3,31 +3,17 @@
 use front_mqtt::config::MqttConfig;
 use mainstem_net::config::WebsocketConfig;
 
-use super::fields::{FieldValue, at};
-use super::nats::TLS;
-use super::rules::{HOST, ORIGIN};
+use super::fields::{FieldValue, at, optional_section};
+use super::listener::{self, tls_key, websocket_keys};
 use super::{HOUR_MS, MIB};
 use crate::kind::Kind;
-use crate::schema::{Key, Section};
+use crate::schema::Key;
 
 const MAX_COUNT: u64 = 1 << 31;
 
 pub static MQTT: &[Key<MqttConfig>] = &[
-    Key::value(
-        "enabled",
-        Kind::Switch,
-        at!(MqttConfig, enabled),
-        "Listen for MQTT clients.",
-    )
-    .flag("mqtt"),
-    Key::optional(
-        "host",
-        Kind::Text(HOST),
-        at!(MqttConfig, host),
-        "all interfaces, or loopback only if anonymous clients are allowed",
-        "Bind address for MQTT clients.",
-    )
-    .flag("mqtt-host"),
+    listener::enabled(at!(MqttConfig, enabled), "Listen for MQTT clients.").flag("mqtt"),
+    listener::host(at!(MqttConfig, host), "Bind address for MQTT clients.").flag("mqtt-host"),
     Key::optional(
         "port",
         Kind::ProtocolPort,
@@ -36,15 +22,7 @@ pub static MQTT: &[Key<MqttConfig>] = &[
         "Port for MQTT clients; 8883 is conventional with TLS. `off` disables MQTT, including over WebSocket.",
     )
     .flag("mqtt-port"),
-    Key::value(
-        "max_connections",
-        Kind::Count {
-            min: 0,
-            max: MAX_COUNT,
-        },
-        at!(MqttConfig, max_connections),
-        "Maximum concurrent connections. 0: no limit.",
-    ),
+    listener::max_connections(at!(MqttConfig, max_connections), MAX_COUNT),
     Key::value(
         "max_packet",
         Kind::Size {
@@ -147,80 +125,21 @@ pub static MQTT: &[Key<MqttConfig>] = &[
         at!(MqttConfig, sys_interval_ms),
         "Publish interval of $SYS topics. 0s: disabled.",
     ),
-    Key::value(
-        "connect_timeout",
-        Kind::Duration {
-            min: 10,
-            max: HOUR_MS,
-        },
+    listener::connect_timeout(
         at!(MqttConfig, connect_timeout_ms),
         "Timeout for receiving CONNECT.",
     ),
-    Key::value(
-        "write_deadline",
-        Kind::Duration {
-            min: 100,
-            max: HOUR_MS,
-        },
+    listener::write_deadline(
         at!(MqttConfig, write_deadline_ms),
         "Write timeout, after which the client is disconnected as a slow consumer.",
     ),
-    Key::tree(
-        "tls",
-        &Section {
-            keys: TLS,
-            get: |mqtt: &MqttConfig| mqtt.tls.clone(),
-            put: |mqtt, tls| mqtt.tls = Some(tls),
-            fresh: Default::default,
-        },
-        "TLS for the MQTT port.",
-    ),
+    tls_key!(MqttConfig, "TLS for the MQTT port."),
     Key::tree(
         "websocket",
-        &Section {
-            keys: WEBSOCKET,
-            get: |mqtt: &MqttConfig| mqtt.websocket.clone(),
-            put: |mqtt, websocket| mqtt.websocket = Some(websocket),
-            fresh: Default::default,
-        },
+        optional_section!(MqttConfig, websocket, WEBSOCKET),
         "Listener for MQTT over WebSocket.",
     ),
     super::fixtures::dir_key(at!(MqttConfig, fixtures_dir)),
 ];
 
-static WEBSOCKET: &[Key<WebsocketConfig>] = &[
-    Key::value(
-        "host",
-        Kind::Text(HOST),
-        at!(WebsocketConfig, listen.host),
-        "Bind address for MQTT over WebSocket.",
-    ),
-    Key::value(
-        "port",
-        Kind::Port,
-        at!(WebsocketConfig, listen.port),
-        "Port for MQTT over WebSocket. Setting any other `mqtt.websocket` key changes the default to 8080.",
-    ),
-    Key::value(
-        "compression",
-        Kind::Switch,
-        at!(WebsocketConfig, compression),
-        "Accept compressed frames (permessage-deflate).",
-    ),
-    Key::value(
-        "allowed_origins",
-        Kind::Texts(ORIGIN),
-        at!(WebsocketConfig, allowed_origins),
-        "Allowed values of the Origin header. Empty: all.",
-    ),
-    Key::tree(
-        "tls",
-        &Section {
-            keys: TLS,
-            get: |websocket: &WebsocketConfig| websocket.tls.clone(),
-            put: |websocket, tls| websocket.tls = Some(tls),
-            fresh: Default::default,
-        },
-        "TLS for the WebSocket port.",
-    ),
-];
+static WEBSOCKET: &[Key<WebsocketConfig>] = websocket_keys!("mqtt", "MQTT");

@@ -1,16 +1,16 @@
-//! Keys of the NATS frontend, including its TLS and WebSocket sections.
+//! Keys of the NATS frontend, including its WebSocket section.
 
 use front_nats::config::NatsConfig;
-use mainstem_net::config::{HandshakeFirst, TlsConfig, WebsocketConfig};
+use mainstem_net::config::WebsocketConfig;
 
-use super::fields::{FieldValue, at};
-use super::rules::{FILE, FINGERPRINT, HOST, HOST_AND_PORT, ORIGIN, WORD};
-use super::{HOUR_MS, MIB};
+use super::fields::{FieldValue, at, optional_section};
+use super::listener::{self, tls_key};
+use super::rules::{HOST, HOST_AND_PORT, WORD};
+use super::{HOUR_MS, MIB, MINUTE_MS};
 use crate::kind::{Kind, Value};
-use crate::schema::{Field, Key, Section};
+use crate::schema::{Field, Key};
 
 const MAX_COUNT: u64 = 1 << 31;
-const MINUTE_MS: u64 = 60_000;
 
 pub static NATS: &[Key<NatsConfig>] = &[
     Key::value(
@@ -71,15 +71,7 @@ pub static NATS: &[Key<NatsConfig>] = &[
         at!(NatsConfig, max_control_line_bytes),
         "Maximum length of a protocol line.",
     ),
-    Key::value(
-        "max_connections",
-        Kind::Count {
-            min: 0,
-            max: MAX_COUNT,
-        },
-        at!(NatsConfig, max_connections),
-        "Maximum concurrent connections. 0: no limit.",
-    ),
+    listener::max_connections(at!(NatsConfig, max_connections), MAX_COUNT),
     Key::value(
         "max_subscriptions",
         Kind::Count {
@@ -119,12 +111,7 @@ pub static NATS: &[Key<NatsConfig>] = &[
         at!(NatsConfig, max_pings_out),
         "Maximum unanswered PINGs before a connection is closed as stale.",
     ),
-    Key::value(
-        "write_deadline",
-        Kind::Duration {
-            min: 100,
-            max: HOUR_MS,
-        },
+    listener::write_deadline(
         at!(NatsConfig, write_deadline_ms),
         "Write timeout, after which the client is disconnected as a slow consumer.",
     ),
@@ -164,115 +151,13 @@ pub static NATS: &[Key<NatsConfig>] = &[
         at!(NatsConfig, allow_non_tls),
         "Accept plaintext clients even when nats.tls is configured.",
     ),
-    Key::tree(
-        "tls",
-        &Section {
-            keys: TLS,
-            get: |nats: &NatsConfig| nats.tls.clone(),
-            put: |nats, tls| nats.tls = Some(tls),
-            fresh: Default::default,
-        },
-        "TLS for the NATS port.",
-    ),
+    tls_key!(NatsConfig, "TLS for the NATS port."),
     Key::tree(
         "websocket",
-        &Section {
-            keys: WEBSOCKET,
-            get: |nats: &NatsConfig| nats.websocket.clone(),
-            put: |nats, websocket| nats.websocket = Some(websocket),
-            fresh: Default::default,
-        },
+        optional_section!(NatsConfig, websocket, WEBSOCKET),
         "Listener for NATS over WebSocket.",
     ),
     super::fixtures::dir_key(at!(NatsConfig, fixtures_dir)),
-];
-
-pub static TLS: &[Key<TlsConfig>] = &[
-    Key::value(
-        "cert_file",
-        Kind::Text(FILE),
-        at!(TlsConfig, cert_file),
-        "Certificate chain, PEM. Required.",
-    ),
-    Key::value(
-        "key_file",
-        Kind::Text(FILE),
-        at!(TlsConfig, key_file),
-        "Private key, PEM. Required.",
-    ),
-    Key::optional(
-        "ca_file",
-        Kind::Text(FILE),
-        at!(TlsConfig, ca_file),
-        "client certificates cannot be verified",
-        "CA certificates for verifying clients, PEM.",
-    ),
-    Key::value(
-        "verify",
-        Kind::Switch,
-        at!(TlsConfig, verify),
-        "Require a client certificate signed by ca_file.",
-    ),
-    Key::value(
-        "verify_and_map",
-        Kind::Switch,
-        at!(TlsConfig, verify_and_map),
-        "Like verify, and map the certificate's identity to a user.",
-    ),
-    Key::value(
-        "handshake_first",
-        Kind::ChoiceOrDuration {
-            words: &["never", "always"],
-            min: 1,
-            max: MINUTE_MS,
-        },
-        Field {
-            get: |tls: &TlsConfig| match tls.handshake_first {
-                HandshakeFirst::Never => Value::Text("never".to_owned()),
-                HandshakeFirst::Always => Value::Text("always".to_owned()),
-                HandshakeFirst::Auto(ms) => Value::Number(ms),
-            },
-            set: |tls: &mut TlsConfig, value: Value| {
-                tls.handshake_first = match value {
-                    Value::Number(ms) => HandshakeFirst::Auto(ms),
-                    word if word.as_text() == "always" => HandshakeFirst::Always,
-                    _ => HandshakeFirst::Never,
-                }
-            },
-        },
-        "Perform the TLS handshake before sending INFO. With a duration, fall back to a plaintext INFO if the client \
-         sends nothing for that long.",
-    ),
-    Key::value(
-        "timeout",
-        Kind::Duration {
-            min: 10,
-            max: 10 * MINUTE_MS,
-        },
-        at!(TlsConfig, timeout_ms),
-        "TLS handshake timeout.",
-    ),
-    Key::optional(
-        "min_version",
-        Kind::Choice(&["1.2", "1.3"]),
-        at!(TlsConfig, min_version),
-        "1.2",
-        "Minimum TLS version.",
-    )
-    .restricts_access(),
-    Key::value(
-        "pinned_certs",
-        Kind::Texts(FINGERPRINT),
-        at!(TlsConfig, pinned_certs),
-        "SHA-256 fingerprints of the allowed client public keys (SPKI). Empty: all.",
-    ),
-    Key::optional(
-        "plaintext_port",
-        Kind::Port,
-        at!(TlsConfig, plaintext_port),
-        "TLS only",
-        "A second port on the same bind address that serves the protocol without TLS.",
-    ),
 ];
 
 static WEBSOCKET: &[Key<WebsocketConfig>] = &[
@@ -289,24 +174,14 @@ static WEBSOCKET: &[Key<WebsocketConfig>] = &[
         "Port for NATS over WebSocket. Setting any other `nats.websocket` key changes the default to 8080.",
     )
     .flag("websocket-port"),
-    Key::value(
-        "compression",
-        Kind::Switch,
-        at!(WebsocketConfig, compression),
-        "Accept compressed frames (permessage-deflate).",
-    ),
+    listener::WEBSOCKET_COMPRESSION,
     Key::value(
         "same_origin",
         Kind::Switch,
         at!(WebsocketConfig, same_origin),
         "The Origin header must match the Host header.",
     ),
-    Key::value(
-        "allowed_origins",
-        Kind::Texts(ORIGIN),
-        at!(WebsocketConfig, allowed_origins),
-        "Allowed values of the Origin header. Empty: all.",
-    ),
+    listener::WEBSOCKET_ORIGINS,
     Key::value(
         "handshake_timeout",
         Kind::Duration {
@@ -358,14 +233,5 @@ static WEBSOCKET: &[Key<WebsocketConfig>] = &[
         "no cookie",
         "Cookie that supplies the bearer JWT for CONNECT, in operator mode.",
     ),
-    Key::tree(
-        "tls",
-        &Section {
-            keys: TLS,
-            get: |websocket: &WebsocketConfig| websocket.tls.clone(),
-            put: |websocket, tls| websocket.tls = Some(tls),
-            fresh: Default::default,
-        },
-        "TLS for the WebSocket port.",
-    ),
+    tls_key!(WebsocketConfig, "TLS for the WebSocket port."),
 ];

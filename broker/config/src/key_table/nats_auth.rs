@@ -5,7 +5,7 @@ use std::time::Duration;
 use mainstem_core::config::{AuthConfig, CalloutConfig, GLOBAL_ACCOUNT, OperatorConfig, ResolverConfig};
 
 use super::MAX_COUNT;
-use super::fields::{FieldValue, at};
+use super::fields::{FieldValue, at, optional_section};
 use super::rules::{DIRECTORY, FILE, WORD};
 use crate::kind::{Kind, Rule, Value};
 use crate::nkey::{self, Role};
@@ -56,12 +56,7 @@ static OPERATOR_KEYS: &[Key<OperatorConfig>] = &[
     ),
     Key::tree(
         "resolver",
-        &Section {
-            keys: RESOLVER,
-            get: |operator: &OperatorConfig| operator.resolver.clone(),
-            put: |operator, resolver| operator.resolver = Some(resolver),
-            fresh: Default::default,
-        },
+        optional_section!(OperatorConfig, resolver, RESOLVER),
         "The full resolver, which stores the account JWTs that `nsc push` sends. If omitted, only preloaded accounts exist.",
     ),
 ];

@@ -2,7 +2,7 @@
 
 use mainstem_core::config::{Permissions, ResponsePermission, SubjectPermission};
 
-use super::fields::{FieldValue, at};
+use super::fields::{FieldValue, at, section};
 use super::rules::{NAME_OR_PREFIX, SUBJECT, SUBJECT_AND_QUEUE};
 use super::{HOUR_MS, MAX_COUNT};
 use crate::kind::{Kind, Value};
@@ -11,52 +11,27 @@ use crate::schema::{Field, Key, Section};
 pub static PERMISSIONS: &[Key<Permissions>] = &[
     Key::tree(
         "publish",
-        &Section {
-            keys: SUBJECTS,
-            get: |permissions: &Permissions| Some(permissions.publish.clone()),
-            put: |permissions, publish| permissions.publish = publish,
-            fresh: Default::default,
-        },
+        section!(Permissions, publish, SUBJECTS),
         "Publish permissions.",
     ),
     Key::tree(
         "subscribe",
-        &Section {
-            keys: SUBSCRIBE,
-            get: |permissions: &Permissions| Some(permissions.subscribe.clone()),
-            put: |permissions, subscribe| permissions.subscribe = subscribe,
-            fresh: Default::default,
-        },
+        section!(Permissions, subscribe, SUBSCRIBE),
         "Subscribe permissions. Follow a subject with a space and a queue group to match only that group.",
     ),
     Key::tree(
         "configure",
-        &Section {
-            keys: SUBJECTS,
-            get: |permissions: &Permissions| Some(permissions.configure.clone()),
-            put: |permissions, configure| permissions.configure = configure,
-            fresh: Default::default,
-        },
+        section!(Permissions, configure, SUBJECTS),
         "Further restricts which queues ($QUEUE.NAME) and exchanges ($EXCHANGE.NAME) can be declared, changed and deleted.",
     ),
     Key::tree(
         "groups",
-        &Section {
-            keys: NAMES,
-            get: |permissions: &Permissions| Some(permissions.groups.clone()),
-            put: |permissions, names| permissions.groups = names,
-            fresh: Default::default,
-        },
+        section!(Permissions, groups, NAMES),
         "Restricts the Kafka consumer groups that can be used.",
     ),
     Key::tree(
         "transactional_ids",
-        &Section {
-            keys: NAMES,
-            get: |permissions: &Permissions| Some(permissions.transactional_ids.clone()),
-            put: |permissions, names| permissions.transactional_ids = names,
-            fresh: Default::default,
-        },
+        section!(Permissions, transactional_ids, NAMES),
         "Restricts the Kafka transactional IDs that can be used.",
     ),
     Key::tree(

@@ -4,7 +4,7 @@ use mainstem_core::telemetry::{Ratio, SamplingRule, TRACE_ID_PLACEHOLDER};
 use mainstem_otlp::config::{Protocol, TelemetryConfig, TlsFiles};
 
 use super::HOUR_MS;
-use super::fields::{FieldValue, at};
+use super::fields::{FieldValue, at, section};
 use super::rules::{FILE, SUBJECT, TEXT, WORD, host_of_url};
 use crate::kind::{Kind, Rule, Value};
 use crate::schema::{Field, Key, KeyError, Records, Section};
@@ -125,12 +125,7 @@ pub static TELEMETRY: &[Key<TelemetryConfig>] = &[
     ),
     Key::tree(
         "tls",
-        &Section {
-            keys: TLS,
-            get: |config: &TelemetryConfig| Some(config.tls.clone()),
-            put: |config, tls| config.tls = tls,
-            fresh: Default::default,
-        },
+        section!(TelemetryConfig, tls, TLS),
         "Certificates for https endpoints.",
     ),
     Key::optional(

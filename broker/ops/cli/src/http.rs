@@ -1,22 +1,16 @@
 //! What the clients of HTTP APIs share.
 
 use std::path::Path;
-use std::sync::Arc;
 
 use anyhow::{Result, anyhow};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use http_body_util::{BodyExt as _, Full, Limited};
+use http_body_util::{BodyExt as _, Limited};
 use hyper::body::{Bytes, Incoming};
-use hyper::{Request, Response, Uri};
-use hyper_rustls::HttpsConnectorBuilder;
-use hyper_util::client::legacy::{Client, ResponseFuture};
-use hyper_util::rt::TokioExecutor;
+use hyper::{Response, Uri};
+use mainstem_net::http::{Client, Mode};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 const MAX_RESPONSE_BYTES: usize = 256 << 20;
-
-/// Sends requests over pooled connections. It follows no redirects, so credentials go only where the user sent them.
-pub type Sender = Box<dyn Fn(Request<Full<Bytes>>) -> ResponseFuture>;
 
 /// The request was not sent.
 #[derive(Debug, thiserror::Error)]
@@ -30,16 +24,12 @@ pub fn is_base_url(url: &str) -> bool {
 }
 
 /// `identity` is a client certificate and its key.
-pub fn sender(url: &str, ca_file: Option<&Path>, identity: Option<(&Path, &Path)>) -> Result<Sender> {
-    let builder = Client::builder(TokioExecutor::new());
-    if url.parse::<Uri>()?.scheme_str() != Some("https") {
-        let client = builder.build_http();
-        return Ok(Box::new(move |request| client.request(request)));
-    }
-    let tls = mainstem_net::tls::client_config(ca_file, identity)?;
-    let connector = HttpsConnectorBuilder::new().with_tls_config(Arc::unwrap_or_clone(tls));
-    let client = builder.build(connector.https_only().enable_http1().build());
-    Ok(Box::new(move |request| client.request(request)))
+pub fn client(url: &str, ca_file: Option<&Path>, identity: Option<(&Path, &Path)>) -> Result<Client> {
+    let tls = match url.parse::<Uri>()?.scheme_str() {
+        Some("https") => Some(mainstem_net::tls::client_config(ca_file, identity)?),
+        _ => None,
+    };
+    Ok(Client::new(tls, Mode::Http1))
 }
 
 /// The `Authorization` header. Without a user, the password is a token.

@@ -3,6 +3,7 @@
 use front_nats::leaf::PreparedLeafConfig;
 use mainstem_config::options::Options;
 use mainstem_identity::PreparedIssuers;
+use mainstem_net::config::WebsocketConfig;
 use mainstem_otlp::Plan;
 use tokio::time::timeout;
 
@@ -196,6 +197,17 @@ fn revert_plaintext_ports(old: &Options, new: &mut Options, pending: &mut Restar
     }
 }
 
+/// Whether a frontend's main port was enabled, disabled or moved.
+macro_rules! port_changed {
+    ($old:expr, $new:expr) => {
+        $old.enabled != $new.enabled || $old.host != $new.host || $old.port != $new.port
+    };
+}
+
+fn websocket_changed(old: &Option<WebsocketConfig>, new: &Option<WebsocketConfig>) -> bool {
+    old.as_ref().map(|old| &old.listen) != new.as_ref().map(|new| &new.listen)
+}
+
 /// Reverts the settings in `new` that cannot change at run time, and returns the names of those that differed.
 fn revert_restart_only_settings(old: &Options, new: &mut Options) -> Vec<&'static str> {
     let mut pending = RestartRequired::default();
@@ -215,48 +227,25 @@ fn revert_restart_only_settings(old: &Options, new: &mut Options) -> Vec<&'stati
         new.leaf.account.clone_from(&old.leaf.account);
     }
     pending.revert_if_changed("the leaf node port", &old.leaf.listen, &mut new.leaf.listen);
-    let mqtt = |options: &Options| {
-        let mqtt = &options.mqtt;
-        let websocket = mqtt.websocket.as_ref().map(|websocket| websocket.listen.clone());
-        (mqtt.enabled, mqtt.host.clone(), mqtt.port, websocket)
-    };
-    if mqtt(old) != mqtt(new) {
+    if port_changed!(old.mqtt, new.mqtt) || websocket_changed(&old.mqtt.websocket, &new.mqtt.websocket) {
         pending.revert_if_changed("the MQTT port", &old.mqtt, &mut new.mqtt);
     }
-    let stomp = |options: &Options| {
-        let stomp = &options.stomp;
-        let websocket = stomp.websocket.as_ref().map(|websocket| websocket.listen.clone());
-        (stomp.enabled, stomp.host.clone(), stomp.port, websocket)
-    };
-    if stomp(old) != stomp(new) {
+    if port_changed!(old.stomp, new.stomp) || websocket_changed(&old.stomp.websocket, &new.stomp.websocket) {
         pending.revert_if_changed("the STOMP port", &old.stomp, &mut new.stomp);
     }
-    let amqp = |options: &Options| {
-        let amqp = &options.amqp;
-        (amqp.enabled, amqp.host.clone(), amqp.port)
-    };
-    if amqp(old) != amqp(new) {
+    if port_changed!(old.amqp, new.amqp) {
         pending.revert_if_changed("the AMQP port", &old.amqp, &mut new.amqp);
     }
-    let kafka = |options: &Options| {
-        let kafka = &options.kafka;
-        let external = kafka
-            .external
-            .as_ref()
-            .map(|external| (external.host.clone(), external.port));
-        (kafka.enabled, kafka.host.clone(), kafka.port, external)
-    };
-    if kafka(old) != kafka(new) {
+    let old_external = old.kafka.external.as_ref().map(|at| (&at.host, at.port));
+    let new_external = new.kafka.external.as_ref().map(|at| (&at.host, at.port));
+    if port_changed!(old.kafka, new.kafka) || old_external != new_external {
         pending.revert_if_changed("the Kafka port", &old.kafka, &mut new.kafka);
     }
     for (old, new) in old.http.iter().zip(&mut new.http) {
-        let mut address = (new.enabled, new.host.take(), new.port);
-        pending.revert_if_changed(
-            "an HTTP port",
-            &(old.enabled, old.host.clone(), old.port),
-            &mut address,
-        );
-        (new.enabled, new.host, new.port) = address;
+        if port_changed!(old, new) {
+            pending.0.push("an HTTP port");
+            (new.enabled, new.host, new.port) = (old.enabled, old.host.clone(), old.port);
+        }
     }
     revert_plaintext_ports(old, new, &mut pending);
     pending.revert_if_changed("the monitoring port", &old.admin, &mut new.admin);

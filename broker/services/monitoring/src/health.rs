@@ -35,16 +35,6 @@ impl Unhealthy {
         }
     }
 
-    /// The process is not ready for clients: 500, as in nats-server.
-    #[must_use]
-    pub fn not_ready(error: impl Into<String>) -> Self {
-        Self {
-            status_code: 500,
-            status: "error",
-            error: error.into(),
-        }
-    }
-
     /// The query is invalid: 400.
     #[must_use]
     pub fn bad_request(error: impl Into<String>) -> Self {

@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mainstem_core::retry::{Backoff, LogThrottle, jitter};
+use mainstem_net::http::Client;
 use opentelemetry_proto::tonic::resource::v1::Resource;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::config::{Protocol, Signal};
 use crate::plan::Plan;
-use crate::request::{self, Client, Failure};
+use crate::request::{self, Failure};
 use crate::resource::NodeInfo;
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));

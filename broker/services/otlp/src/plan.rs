@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::{HeaderMap, Uri};
-use rustls::{ClientConfig, RootCertStore};
+use mainstem_net::tls::ClientConfig;
 
 use crate::config::{Protocol, Signal, TelemetryConfig, TlsFiles};
 
@@ -37,7 +37,7 @@ pub(crate) struct Target {
     pub(crate) url: Uri,
     pub(crate) protocol: Protocol,
     pub(crate) headers: HeaderMap,
-    pub(crate) tls: Arc<ClientConfig>,
+    pub(crate) tls: Option<Arc<ClientConfig>>,
 }
 
 impl Plan {
@@ -108,19 +108,15 @@ impl Target {
                 .map_err(|error| BadSetting::new(&key, error))?;
         }
 
-        let mut tls = if url.scheme_str() == Some("https") {
-            load_tls(&config.tls)?
-        } else {
-            trust_nobody()?
+        let tls = match url.scheme_str() {
+            Some("https") => Some(load_tls(&config.tls)?),
+            _ => None,
         };
-        if protocol == Protocol::Grpc {
-            tls.alpn_protocols = vec![b"h2".to_vec()];
-        }
         Ok(Self {
             url,
             protocol,
             headers,
-            tls: Arc::new(tls),
+            tls,
         })
     }
 }
@@ -157,25 +153,14 @@ fn add_headers(headers: &mut HeaderMap, list: &str) -> Result<(), String> {
     Ok(())
 }
 
-fn load_tls(files: &TlsFiles) -> Result<ClientConfig, BadSetting> {
+fn load_tls(files: &TlsFiles) -> Result<Arc<ClientConfig>, BadSetting> {
     let identity = match (files.cert_file.as_deref(), files.key_file.as_deref()) {
         (Some(_), None) => return Err(BadSetting::new("tls.cert_file", "also requires key_file")),
         (None, Some(_)) => return Err(BadSetting::new("tls.key_file", "also requires cert_file")),
         (cert, key) => cert.zip(key),
     };
     mainstem_net::tls::client_config(files.ca_file.as_deref(), identity)
-        .map(Arc::unwrap_or_clone)
         .map_err(|error| BadSetting::new(&format!("tls.{}", error.setting()), error))
-}
-
-/// The connector needs a TLS configuration even for `http`, and the system may have no CAs.
-fn trust_nobody() -> Result<ClientConfig, BadSetting> {
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let builder = builder.map_err(|error| BadSetting::new("tls", error))?;
-    Ok(builder
-        .with_root_certificates(RootCertStore::empty())
-        .with_no_client_auth())
 }
 
 #[cfg(test)]

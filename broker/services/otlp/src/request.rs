@@ -2,7 +2,6 @@
 
 use std::error::Error;
 use std::io::{Read as _, Write as _};
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,9 +11,7 @@ use flate2::write::GzEncoder;
 use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::header::{CONTENT_ENCODING, CONTENT_TYPE, RETRY_AFTER, TE, USER_AGENT};
 use hyper::{HeaderMap, Request, StatusCode};
-use hyper_rustls::HttpsConnector;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::TokioExecutor;
+use mainstem_net::http::{Client, Mode, describe};
 
 use crate::config::Protocol;
 use crate::plan::Target;
@@ -27,8 +24,6 @@ const GRPC_PREFIX_BYTES: usize = 5;
 /// CANCELLED, DEADLINE_EXCEEDED, ABORTED, OUT_OF_RANGE, UNAVAILABLE and DATA_LOSS.
 const TRANSIENT_GRPC_CODES: [&str; 6] = ["1", "4", "10", "11", "14", "15"];
 const RESOURCE_EXHAUSTED: &str = "8";
-
-pub(crate) type Client = hyper_util::client::legacy::Client<HttpsConnector<HttpConnector>, Full<Bytes>>;
 
 /// Why a collector did not take a request.
 #[derive(Debug, PartialEq, Eq)]
@@ -56,12 +51,11 @@ impl Failure {
 
 /// Returns a client that keeps its connection open, without any timer.
 pub(crate) fn client(target: &Target) -> Client {
-    let mut tcp = HttpConnector::new();
-    tcp.enforce_http(false);
-    tcp.set_nodelay(true);
-    hyper_util::client::legacy::Client::builder(TokioExecutor::new())
-        .http2_only(target.protocol == Protocol::Grpc)
-        .build(HttpsConnector::from((tcp, Arc::clone(&target.tls))))
+    let mode = match target.protocol {
+        Protocol::Http => Mode::Http1,
+        Protocol::Grpc => Mode::Http2,
+    };
+    Client::new(target.tls.clone(), mode)
 }
 
 /// Sends an encoded message, and returns the encoded response. Follows no redirects.
@@ -93,10 +87,10 @@ pub(crate) async fn send(
         {
             Failure::transient(format!(
                 "{} (a gRPC port needs the protocol grpc)",
-                describe(&*error)
+                quote(&describe(&*error))
             ))
         } else {
-            Failure::transient(describe(&*error))
+            Failure::transient(quote(&describe(&*error)))
         }
     })?;
     let Some(body) = body else {
@@ -203,14 +197,6 @@ pub(crate) fn quote(text: &str) -> String {
         .take(MAX_MESSAGE_CHARS)
         .map(printable)
         .collect()
-}
-
-/// Hyper's outermost error says only at which step it failed.
-fn describe(error: &(dyn Error + 'static)) -> String {
-    let causes: Vec<String> = std::iter::successors(Some(error), |&error| error.source())
-        .map(ToString::to_string)
-        .collect();
-    quote(&causes.join(": "))
 }
 
 #[cfg(test)]

@@ -8,7 +8,6 @@ use mainstem_record::{Reader, Truncated, Writer};
 use mainstem_streams::error::Error;
 use mainstem_streams::{ConsumerInfo, InfoOptions, PurgeOptions, StreamRef};
 
-use crate::arguments::Arguments;
 use crate::cleanup::clock_us;
 use crate::commands::QueueCommand;
 use crate::inboxes::is_consumer_inbox;
@@ -124,14 +123,6 @@ impl Queues {
     pub fn policy_of(&self, stream: &StreamRef) -> Option<Box<str>> {
         let metadata = self.streams().ok()?.metadata(stream.account(), stream.name())?;
         policies::applied_policy_name(&metadata)
-    }
-
-    /// The queue's arguments, from this node's metadata.
-    pub fn arguments_of(&self, stream: &StreamRef) -> Arguments {
-        let streams = self.streams().ok();
-        let metadata = streams.and_then(|streams| streams.metadata(stream.account(), stream.name()));
-        let arguments = metadata.and_then(|metadata| Arguments::from_metadata(&metadata));
-        arguments.unwrap_or_default()
     }
 
     pub(crate) async fn count_on_leader(&self, account: &str, stream: &str) -> Result<Bytes, Error> {

@@ -237,12 +237,12 @@ impl Api {
 
     async fn exchange(&self, request: Request<Full<Bytes>>) -> Result<Value> {
         let identity = self.args.tls_cert.as_deref().zip(self.args.tls_key.as_deref());
-        let send = http::sender(
+        let client = http::client(
             &self.args.url,
             args::ca_file(&self.args.tls_ca).as_deref(),
             identity,
         )?;
-        let response = match send(request).await {
+        let response = match client.request(request).await {
             Err(error) if error.is_connect() => {
                 return Err(anyhow!(error).context(Unreachable(self.args.url.clone())));
             }

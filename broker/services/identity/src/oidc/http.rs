@@ -2,7 +2,6 @@
 
 use std::error::Error;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,33 +9,21 @@ use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::header::ACCEPT;
 use hyper::http::request::Builder;
 use hyper::{Request, StatusCode};
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::TokioExecutor;
+use mainstem_net::http::{Client, Mode, describe};
 
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) enum HttpClient {
-    Plain(Client<HttpConnector, Full<Bytes>>),
-    /// Refuses `http` URLs.
-    Tls(Client<HttpsConnector<HttpConnector>, Full<Bytes>>),
-}
+pub(super) struct HttpClient(Client);
 
 impl HttpClient {
     /// A client for URLs with the same scheme as `url`, so that discovery cannot lead from HTTPS to HTTP.
     pub(super) fn new(url: &str, ca_file: Option<&Path>) -> Result<Self, String> {
-        let mut builder = Client::builder(TokioExecutor::new());
-        builder.pool_max_idle_per_host(0);
-        if !url.starts_with("https:") {
-            return Ok(Self::Plain(builder.build_http()));
+        let mut tls = None;
+        if url.starts_with("https:") {
+            tls = Some(mainstem_net::tls::client_config(ca_file, None).map_err(|error| error.to_string())?);
         }
-        let tls = mainstem_net::tls::client_config(ca_file, None).map_err(|error| error.to_string())?;
-        let connector = HttpsConnectorBuilder::new().with_tls_config(Arc::unwrap_or_clone(tls));
-        Ok(Self::Tls(
-            builder.build(connector.https_only().enable_http1().build()),
-        ))
+        Ok(Self(Client::new(tls, Mode::Http1Unpooled)))
     }
 
     pub(super) async fn get(&self, url: &str) -> Result<Bytes, String> {
@@ -50,10 +37,7 @@ impl HttpClient {
     pub(super) async fn send(&self, request: Builder, body: Bytes) -> Result<(StatusCode, Bytes), String> {
         let exchange = async {
             let request = request.header(ACCEPT, "application/json").body(Full::new(body))?;
-            let response = match self {
-                Self::Plain(client) => client.request(request).await?,
-                Self::Tls(client) => client.request(request).await?,
-            };
+            let response = self.0.request(request).await?;
             let status = response.status();
             let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES)
                 .collect()
@@ -62,9 +46,6 @@ impl HttpClient {
         };
         let outcome = tokio::time::timeout(REQUEST_TIMEOUT, exchange).await;
         let outcome = outcome.map_err(|_| format!("no response within {} s", REQUEST_TIMEOUT.as_secs()))?;
-        outcome.map_err(|error| {
-            let causes = std::iter::successors(Some(&*error as &dyn Error), |error| (*error).source());
-            causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
-        })
+        outcome.map_err(|error| describe(&*error))
     }
 }

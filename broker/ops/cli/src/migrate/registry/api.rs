@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::args::Client;
 use crate::escape;
-use crate::http::{self, Sender, Unreachable};
+use crate::http::{self, Unreachable};
 
 /// The delays before each further attempt. Every request of a migration is safe to repeat.
 const RETRY_DELAYS_MS: [u64; 3] = [250, 1000, 4000];
@@ -23,7 +23,7 @@ pub struct Api {
     pub url: String,
     authorization: Option<String>,
     timeout: Duration,
-    sender: Sender,
+    http: mainstem_net::http::Client,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -59,7 +59,7 @@ impl Api {
             url: url.to_owned(),
             authorization: password.map(|password| http::authorization(user, password)),
             timeout: client.timeout(),
-            sender: http::sender(url, client.ca_file().as_deref(), identity).context(role)?,
+            http: http::client(url, client.ca_file().as_deref(), identity).context(role)?,
         })
     }
 
@@ -121,7 +121,7 @@ impl Api {
         if let Some(authorization) = &self.authorization {
             request = request.header(AUTHORIZATION, authorization);
         }
-        let response = match (self.sender)(request.body(Full::from(body))?).await {
+        let response = match self.http.request(request.body(Full::from(body))?).await {
             Err(error) if error.is_connect() => {
                 return Err(anyhow!(error).context(Unreachable(self.url.clone())));
             }
