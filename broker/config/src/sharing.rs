@@ -1,7 +1,7 @@
 //! What both file formats need for mappings, exports and imports.
 
 use mainstem_core::config::{AccountConfig, AuthConfig, GLOBAL_ACCOUNT, MappingDestination, SYSTEM_ACCOUNT};
-use mainstem_core::crossing::{self, ConfigItem};
+use mainstem_core::imports::{self, ConfigItem};
 
 pub const FULL_WEIGHT: u8 = 100;
 
@@ -38,7 +38,7 @@ pub fn check(auth: &AuthConfig) -> Result<(), (Entry, String)> {
     if auth.system_account.is_none() && !accounts.iter().any(|one| one.name == SYSTEM_ACCOUNT) {
         accounts.push(named(SYSTEM_ACCOUNT));
     }
-    crossing::validate(&accounts).map_err(|error| {
+    imports::validate(&accounts).map_err(|error| {
         let (list, index) = match error.item {
             ConfigItem::Mapping(index) => ("mappings", index),
             ConfigItem::Export(index) => ("exports", index),

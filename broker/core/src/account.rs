@@ -1,4 +1,4 @@
-//! Accounts: isolated subject namespaces, between which messages cross only through [imports](crate::crossing).
+//! Accounts: isolated subject namespaces, between which messages cross only through [imports](crate::imports).
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use send_sync::SendSync;
 
 use crate::config::{AccountConfig, GLOBAL_ACCOUNT};
 use crate::counters::Counters;
-use crate::crossing::{Crossings, NodeCrossings};
+use crate::imports::{AccountImports, NodeImports};
 use crate::interest::{Members, NodeInterest};
 use crate::limits::{Limit, Usage};
 use crate::message::Run;
@@ -35,7 +35,7 @@ pub struct Account {
     /// Redelivery counts by queue, kept in each counter's `consumed` field.
     pub redeliveries: Counters,
     limits: ArcSwap<AccountConfig>,
-    pub(crate) crossings: Crossings,
+    pub(crate) imports: AccountImports,
     connections: AtomicU32,
     subscriptions: AtomicU32,
     /// Number of taps ever added, which provides their IDs.
@@ -146,7 +146,7 @@ impl Account {
         self.interest
             .visit(run.subject, |interest| tap::add_once(&mut taps, &interest.taps));
         taps.retain(|tap| !tap.is_shared());
-        tap::deliver(&taps, source, run);
+        tap::deliver(&taps, source, None, run);
         taps.iter().any(|tap| tap.responds(run))
     }
 
@@ -179,7 +179,7 @@ impl Account {
     /// Whether the subject has a subscriber on any worker of any node, also behind a stream import or as a pending reply.
     pub fn has_interest(&self, subject: &[u8]) -> bool {
         self.interest.has_subscribers(subject)
-            || self.holds_beyond(subject, |account, subject| {
+            || self.any_importer(subject, |account, subject| {
                 account.interest.has_subscribers(subject)
             })
     }
@@ -195,7 +195,7 @@ impl Account {
         let mut is_tapped = false;
         self.interest
             .visit(subject, |interest| is_tapped |= !interest.taps.is_empty());
-        is_tapped || self.interest.has_subscribers(subject) || self.holds_beyond(subject, |_, _| true)
+        is_tapped || self.interest.has_subscribers(subject) || self.any_importer(subject, |_, _| true)
     }
 
     /// Whether a subscription without wildcards has this subject.
@@ -227,7 +227,7 @@ type CreationHook = Box<dyn Fn(&Arc<Account>) + Send>;
 /// All accounts of the node. Lookup by ID takes no lock, and accounts are never removed.
 pub struct Accounts {
     list: Arc<ArcSwap<Vec<Arc<Account>>>>,
-    pub(crate) crossings: Arc<NodeCrossings>,
+    pub(crate) imports: Arc<NodeImports>,
     names: Mutex<HashMap<String, AccountId>>,
     /// Locked after `names`.
     creation_hooks: Mutex<Vec<CreationHook>>,
@@ -244,7 +244,7 @@ impl Accounts {
     pub(crate) fn new(peers: Arc<Peers>) -> Self {
         let list = Arc::default();
         let accounts = Self {
-            crossings: NodeCrossings::new(&list),
+            imports: NodeImports::new(&list),
             list,
             names: Mutex::default(),
             creation_hooks: Mutex::default(),
@@ -302,7 +302,7 @@ impl Accounts {
                 name: name.to_owned(),
                 ..AccountConfig::default()
             }),
-            crossings: Crossings::new(&self.crossings),
+            imports: AccountImports::new(&self.imports),
             connections: AtomicU32::new(0),
             subscriptions: AtomicU32::new(0),
             next_tap_id: AtomicU64::new(0),

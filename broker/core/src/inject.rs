@@ -15,14 +15,14 @@ use bytes::Bytes;
 
 use crate::account::{Account, AccountId};
 use crate::auth::Principal;
-use crate::crossing::{Acting, Departures, ServiceHop};
+use crate::imports::{Departures, ServiceHop};
 use crate::interest::destinations::{WORKER_MASK, is_worker};
 use crate::interest::{Destinations, Members, QueueInterest, destinations};
 use crate::leaf::{Ingress, LinkRoute};
 use crate::message::{Batch, Body, Message};
 use crate::node::Node;
 use crate::subscription::Subscription;
-use crate::tap::{self, Source, Tap};
+use crate::tap::{self, ImportContext, Source, Tap};
 use crate::worker::{LocalAccount, Worker};
 
 /// A batch of the broker's own messages for one account. Messages with the same route stay in order, also across injections from
@@ -169,8 +169,11 @@ impl Node {
             skips_storing_taps,
             ingress,
         } = injection;
-        let _acting = importer.as_ref().map(Acting::new);
-        let mut departures = (crosses && account.crossings.is_used()).then(Departures::default);
+        let import = importer.as_deref().map(|principal| ImportContext {
+            principal,
+            requester: None,
+        });
+        let mut departures = (crosses && account.imports.is_used()).then(Departures::default);
         let mut injected = InjectionResult::default();
         let mut destinations = 0;
         let mut begin = 0;
@@ -187,6 +190,7 @@ impl Node {
                         captured,
                         skips_storing_taps,
                         ingress.as_deref(),
+                        import.as_ref(),
                     )
                 });
                 cached = (are_alike && targets.is_plain).then_some(targets);
@@ -198,7 +202,8 @@ impl Node {
                     departures.add(
                         self,
                         &account,
-                        (batch.route(run), &batch.run(run)),
+                        batch.route(run),
+                        &batch.run(run),
                         batch.gate.as_ref(),
                     )
                 });
@@ -297,6 +302,7 @@ fn resolve_targets(
     captured: bool,
     skips_storing_taps: bool,
     ingress: Option<&Ingress>,
+    import: Option<&ImportContext<'_>>,
 ) -> Targets {
     let mut links = None;
     let mut plain = 0;
@@ -321,7 +327,7 @@ fn resolve_targets(
     if skips_storing_taps {
         taps.retain(|tap| !tap.stores());
     }
-    tap::deliver(&taps, Source::broker(account.id), &run);
+    tap::deliver(&taps, Source::broker(account.id), import, &run);
     let is_plain = queues.is_empty() && taps.is_empty() && links.is_none();
     let links = links.and_then(|links| links.finish(route));
     if let Some(ingress) = ingress {

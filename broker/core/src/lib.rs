@@ -15,9 +15,9 @@ pub mod client_events;
 pub mod config;
 mod conn;
 pub mod counters;
-pub mod crossing;
 mod deliver;
 pub mod domain;
+pub mod imports;
 mod inbox;
 mod inject;
 pub mod interest;
@@ -58,6 +58,6 @@ pub use peers::{
 };
 
 pub use subscription::Subscription;
-pub use tap::{Collector, Source, Tap, TapId, TapInterest};
+pub use tap::{Collector, ImportContext, Source, Tap, TapId, TapInterest};
 pub use trace::{MessageTracer, SkipReason};
 pub use worker::{SubscribeError, Worker};

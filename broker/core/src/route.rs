@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use crate::account::Account;
-use crate::crossing::Exits;
+use crate::imports::Exits;
 use crate::interest::destinations::is_worker;
 use crate::interest::{Destinations, LocalInterest, Members, QueueInterest, shard_of};
 use crate::leaf::{self, LinkRoute};

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::account::AccountId;
+use crate::auth::Principal;
 use crate::message::Run;
 
 /// The publisher of a run.
@@ -29,10 +30,20 @@ impl Source {
     }
 }
 
+/// Describes a run that an import has brought from another account. Its [`Source`] names no connection, but the run is not the
+/// broker's own: its headers are untrusted, and it has only the permissions of `principal`.
+pub struct ImportContext<'a> {
+    /// The principal as which the run acts in the tap's account.
+    pub principal: &'a Principal,
+    /// The connection that sent a service request, if it can be paused for backpressure. It has no rights in the tap's account.
+    pub requester: Option<Source>,
+}
+
 /// An internal subscriber that captures the messages matching its filters.
 pub trait Tap: Send + Sync + 'static {
-    /// Receives a run on the publisher's thread. Must not block.
-    fn take(&self, source: Source, run: &Run<'_>);
+    /// Receives a run on the publisher's thread. Must not block. `import` is set if the run has entered the account through an
+    /// import on this node.
+    fn take(&self, source: Source, import: Option<&ImportContext<'_>>, run: &Run<'_>);
 
     /// Returns the collector that buffers this tap's messages on the publisher's thread, if any.
     fn collector(&self) -> Option<&Arc<dyn Collector>> {
@@ -87,9 +98,14 @@ pub trait Collector: Send + Sync + 'static {
 }
 
 /// Passes a run to taps outside a read batch, flushing their collectors at once.
-pub(crate) fn deliver(taps: &[Arc<dyn Tap>], source: Source, run: &Run<'_>) {
+pub(crate) fn deliver(
+    taps: &[Arc<dyn Tap>],
+    source: Source,
+    import: Option<&ImportContext<'_>>,
+    run: &Run<'_>,
+) {
     for tap in taps {
-        tap.take(source, run);
+        tap.take(source, import, run);
         if let Some(collector) = tap.collector() {
             collector.flush();
         }

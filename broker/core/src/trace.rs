@@ -8,8 +8,8 @@ use bytes::Bytes;
 
 use crate::account::{Account, AccountId};
 use crate::conn::Conn;
-use crate::crossing::Exits;
 use crate::deliver::report_local_no_responders;
+use crate::imports::Exits;
 use crate::inject::{merge_queue, pick_worker};
 use crate::interest::QueueInterest;
 use crate::interest::destinations::{self, Destinations, WORKER_MASK, is_worker};

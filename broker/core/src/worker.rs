@@ -9,7 +9,7 @@ use std::time::Instant;
 use crate::account::{Account, AccountId};
 use crate::auth::Principal;
 use crate::conn::{Conn, DisconnectReason, MAX_STALL, Stall, Traffic};
-use crate::crossing::Scratch;
+use crate::imports::Scratch;
 use crate::interest::{LocalInterest, destinations};
 use crate::leaf::LocalLinks;
 use crate::limits::Limit;
@@ -59,7 +59,7 @@ pub struct Worker {
     pub(crate) entries: Cell<Vec<Entry>>,
     /// Scratch buffers for mapped subjects.
     pub(crate) subjects: Cell<[Vec<u8>; 2]>,
-    pub(crate) crossing_scratch: Cell<Scratch>,
+    pub(crate) import_scratch: Cell<Scratch>,
     /// A recipient that exceeded half its pending limit during this batch.
     pub(crate) slow_recipient: RefCell<Option<Rc<Conn>>>,
     /// The collector that holds the messages most recently captured by taps.
@@ -100,7 +100,7 @@ impl Worker {
             targets: Cell::default(),
             entries: Cell::default(),
             subjects: Cell::default(),
-            crossing_scratch: Cell::default(),
+            import_scratch: Cell::default(),
             slow_recipient: RefCell::default(),
             collector: RefCell::default(),
             skips_storing_taps: Cell::new(false),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::publisher::{Forbidden, MAX_RUN_MESSAGES, Publisher};
-use crate::crossing::{DropReason, Outcome, Seed, Table, seed_of_message, without_request_info};
+use crate::imports::{DropReason, Outcome, Seed, Table, seed_of_message, without_request_info};
 use crate::message::{Entry, Run, Span};
 use crate::worker::{LocalAccount, Worker};
 
@@ -25,7 +25,7 @@ impl Inspection {
     pub(super) fn new(worker: &Worker, local: Option<&LocalAccount>) -> Option<Self> {
         let table = local?
             .account
-            .crossings
+            .imports
             .table()
             .filter(|table| table.inspects_publishes())?;
         let [subject, next] = worker.subjects.take();

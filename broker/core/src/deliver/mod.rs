@@ -20,7 +20,7 @@ use crate::message::{Batch, BatchRun, Origin, Run, RunAddress};
 use crate::node::{Node, WorkerMessage};
 use crate::route::Route;
 use crate::subscription::Subscription;
-use crate::tap::{Source, Tap};
+use crate::tap::{ImportContext, Source, Tap};
 use crate::worker::{LocalAccount, Worker};
 
 /// Pending output at which a recipient is flushed at once, while the data is still in the CPU cache.
@@ -49,7 +49,7 @@ impl Worker {
         let route = self.route(local, run.subject);
         match &route.exits {
             None => self.send_within(&route, publisher, local, run, false),
-            Some(exits) => self.send_across((&route, exits), publisher, local, run),
+            Some(exits) => self.send_across(&route, exits, publisher, local, run),
         }
     }
 
@@ -123,7 +123,7 @@ impl Worker {
         }
         if route.links.is_some() || (!route.queues.is_empty() && self.links.is_publishing(publisher)) {
             let onward = Onward { delivered, ..onward };
-            return self.send_with_links(route, (publisher, origin), local, run, onward, &mut undelivered);
+            return self.send_with_links(route, publisher, local, run, onward, &mut undelivered);
         }
         if route.queues.is_empty() {
             return undelivered(delivered..run.entries.len());
@@ -164,7 +164,7 @@ impl Worker {
             if skips_storing_taps && tap.stores() {
                 continue;
             }
-            self.feed_tap(&**tap, source, run);
+            self.feed_tap(&**tap, source, None, run);
             if tap.is_full() {
                 *publisher.stall.borrow_mut() = Some(Stall::Tap(Arc::clone(tap)));
             }
@@ -172,12 +172,18 @@ impl Worker {
     }
 
     #[inline]
-    pub(crate) fn feed_tap(&self, tap: &dyn Tap, source: Source, run: &Run<'_>) {
+    pub(crate) fn feed_tap(
+        &self,
+        tap: &dyn Tap,
+        source: Source,
+        import: Option<&ImportContext<'_>>,
+        run: &Run<'_>,
+    ) {
         let collector = tap.collector();
         if collector.is_some() || !tap.is_observer() {
             self.switch_collector(collector);
         }
-        tap.take(source, run);
+        tap.take(source, import, run);
     }
 
     /// Implements [`deliver_plain`](Self::deliver_plain), and passes each subscription that got a message to `on_delivered`.
@@ -355,8 +361,10 @@ impl Node {
         if let Some(peer) = origin.peer {
             return self.peers.send_no_responders(peer, origin, subject, reply);
         }
-        let original = self.accounts.abandon_request(reply);
-        let [subject, reply] = original.unwrap_or_else(|| [subject.into(), reply.into()]);
+        let (subject, reply) = match self.accounts.abandon_request(reply) {
+            Some(request) => (request.subject, request.inbox),
+            None => (subject.into(), reply.into()),
+        };
         let call = Box::new(move |worker: &Rc<Worker>| {
             if let Some(conn) = worker.conn(origin.conn) {
                 conn.io().no_responders(&subject, &reply);

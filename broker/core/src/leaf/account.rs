@@ -1,4 +1,4 @@
-//! What an account's other parts ask of its links, and give to them.
+//! An account's interface to its leaf links: queries about their interest, and the tap for their incoming messages.
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -14,7 +14,7 @@ use crate::message::Run;
 use crate::tap::{Source, Tap};
 use crate::worker::Worker;
 
-/// A destination that only links need to know of: its counted filters, and its tap.
+/// A tap that gets only messages from leaf links, and the reference-counted filters that the links announce for it.
 #[derive(Default)]
 pub(super) struct LinkDestination {
     pub(super) filters: RwLock<HashMap<Box<[u8]>, usize>>,
@@ -38,7 +38,7 @@ impl Account {
         *self.interest.feeds.destination.tap.write() = Some(tap);
     }
 
-    /// Makes this node's links announce a filter for that tap.
+    /// Makes this node's links announce a filter on behalf of the [link tap](Self::set_link_tap).
     pub fn add_link_filter(&self, filter: &[u8]) {
         let feeds = &self.interest.feeds;
         *feeds
@@ -64,7 +64,7 @@ impl Account {
 }
 
 impl LeafLink {
-    /// Whether what arrives reaches the account's [link tap](Account::set_link_tap).
+    /// Whether this link's incoming messages reach the account's [link tap](Account::set_link_tap).
     pub fn has_tap(&self) -> bool {
         self.scope() == Scope::Everything && self.account.interest.feeds.destination.tap.read().is_some()
     }
@@ -88,7 +88,7 @@ impl Worker {
             conn: link.id(),
             ..Source::broker(account.id)
         };
-        self.feed_tap(&*tap, source, run);
+        self.feed_tap(&*tap, source, None, run);
         if tap.is_full() {
             *link.stall.borrow_mut() = Some(Stall::Tap(tap));
         }

@@ -8,8 +8,8 @@ use std::rc::Rc;
 use super::route::{Selection, links_of};
 use super::{LeafLink, LinkRoute};
 use crate::conn::{Conn, MAX_STALL};
-use crate::crossing::DropReason;
 use crate::deliver::{EAGER_FLUSH_BYTES, Onward, protected_subject};
+use crate::imports::DropReason;
 use crate::inject::BackpressureGate;
 use crate::message::{Batch, BatchRun, Entry, Origin, Run, RunAddress, Span};
 use crate::route::Route;
@@ -18,24 +18,30 @@ use crate::telemetry;
 use crate::worker::{LocalAccount, Worker};
 
 const ACK_PREFIX: &[u8] = b"$JS.ACK.";
-/// The tokens of an acknowledgement subject in its short form.
+/// The number of tokens in an acknowledgement subject without a domain.
 const ACK_TOKENS: usize = 9;
-/// A frame's size beyond its subjects and body, at most.
+/// An upper bound on the bytes that a frame adds to a message's subjects and body.
 const FRAME_BYTES: usize = 40;
 
 /// One worker's links.
 #[derive(Default)]
 pub(crate) struct LocalLinks {
     by_id: RefCell<HashMap<u64, Rc<LeafLink>, foldhash::fast::RandomState>>,
-    /// The links' IDs by those of their connections.
+    /// Maps a connection's ID to the ID of its leaf link.
     ids: RefCell<HashMap<u64, u64, foldhash::fast::RandomState>>,
     /// Describes the run that a link is publishing.
     pub(super) ingress: RefCell<Ingress>,
-    /// That run is not for this side's taps.
+    /// Whether the run that a link is publishing must bypass this server's taps.
     pub(crate) skips_taps: Cell<bool>,
     selection: RefCell<Selection>,
-    /// Buffers for the reply subjects and entries of a consumer's deliveries.
-    deliveries: Cell<(Vec<u8>, Vec<Entry>)>,
+    deliveries: Cell<DeliveryBuffers>,
+}
+
+/// Reusable buffers for rewriting the reply subjects of a consumer's deliveries.
+#[derive(Default)]
+struct DeliveryBuffers {
+    replies: Vec<u8>,
+    entries: Vec<Entry>,
 }
 
 impl LocalLinks {
@@ -55,13 +61,13 @@ impl LocalLinks {
     }
 }
 
-/// The arrival of a run by a link.
+/// Describes a run that has arrived over a leaf link.
 #[derive(Clone, Default)]
 pub(crate) struct Ingress {
     pub(super) conn: Option<u64>,
     pub(super) origin: u64,
     pub(super) subject: Vec<u8>,
-    /// The queue groups that the remote side has left to this one.
+    /// The queue groups that the remote side asks this server to deliver to, separated by whitespace.
     pub(super) groups: Vec<u8>,
 }
 
@@ -77,18 +83,18 @@ fn names_in(groups: &[u8]) -> impl Iterator<Item = &[u8]> {
         .filter(|name| !name.is_empty())
 }
 
-/// The publisher of a run for links.
+/// The publisher of a run that is sent to leaf links.
 #[derive(Clone, Copy)]
 pub(crate) struct Sender {
     pub(crate) origin: Origin,
-    /// The origin of the link that the run arrived by.
+    /// The remote cluster that the run came from, if any. The run is not sent back there.
     pub(crate) cluster: Option<u64>,
-    /// The run has no recipient but links.
+    /// Whether leaf links are the run's only recipients.
     pub(crate) sole: bool,
 }
 
 impl Worker {
-    /// Closes the connection's link, if it is one.
+    /// Closes the connection's leaf link, if it has one.
     pub(crate) fn close_link(&self, conn: &Conn) {
         let id = self.links.ids.borrow_mut().remove(&conn.id());
         let link = id.and_then(|id| self.links.by_id.borrow_mut().remove(&id));
@@ -103,15 +109,21 @@ impl Worker {
     pub(crate) fn send_with_links(
         &self,
         route: &Route,
-        (publisher, origin): (&Rc<Conn>, Origin),
+        publisher: &Rc<Conn>,
         local: &LocalAccount,
         run: &Run<'_>,
         onward: Onward,
         undelivered: &mut dyn FnMut(Range<usize>),
     ) {
+        let origin = Origin {
+            peer: None,
+            worker: self.index,
+            conn: publisher.id(),
+        };
         let ingress = self.links.ingress.borrow();
         let ingress = Some(&*ingress).filter(|ingress| ingress.conn == Some(publisher.id()));
-        // The remote side knows no queue group behind a mapping or an import.
+        // A run from a link goes only to the queue groups that its frame names. After a mapping or an import it goes to all
+        // groups, because the remote side cannot know them.
         let limit = ingress
             .filter(|ingress| local.account.id == publisher.account() && ingress.subject == run.subject);
         let is_named = |name: &[u8]| limit.is_none_or(|limit| limit.names(name));
@@ -125,12 +137,14 @@ impl Worker {
             links.is_some_and(|links| self.send_to_links(links, local, run, sender, is_wanted))
         };
         let queues = || route.queues.iter().filter(|queue| is_named(&queue.name));
+        // Without queue groups, the whole run goes to the same links.
         if queues().next().is_none() && !links.is_some_and(|links| links.has_group(is_named)) {
             if !send(run, onward.delivered > 0, &|_| false) {
                 undelivered(onward.delivered..run.entries.len());
             }
             return;
         }
+        // Offer each message to this cluster's queue members first, and leave the remaining groups to the links.
         let mut declined: Vec<&[u8]> = Vec::new();
         for index in 0..run.entries.len() {
             let single = run.single(index);
@@ -179,9 +193,9 @@ impl Worker {
             self.outgoing.borrow_mut().push(address, run);
             is_sent = true;
         };
-        if let Some((addresses, is_only)) = links.fixed(sender.cluster) {
-            for (destination, address) in addresses {
-                send(*destination, address, is_only);
+        if let Some(addresses) = links.fixed(sender.cluster) {
+            for address in addresses {
+                send(address.destination, &address.bytes, links.has_one_plain_link());
             }
         } else {
             let selection = &mut self.links.selection.borrow_mut();
@@ -199,7 +213,10 @@ impl Worker {
         } else {
             self.write_deliveries(address, route, &run, batch.gate.as_deref())
         };
-        if let Some(origin) = batch_run.origin.filter(|_| batch_run.sole && !is_sent) {
+        if let Some(origin) = batch_run.origin
+            && batch_run.sole
+            && !is_sent
+        {
             self.node.report_undelivered(origin, &run);
         }
     }
@@ -210,12 +227,13 @@ impl Worker {
         links.filter(|(link, _)| !link.conn.is_closed())
     }
 
-    /// Returns whether the rules of any of this worker's links let the run pass.
+    /// Writes a run to this worker's links in `address`. Returns whether the rules of any link permitted it.
     fn write_to_links(&self, address: &[u8], run: &Run<'_>) -> bool {
-        let links = self.addressed(address);
-        links.fold(false, |is_sent, (link, groups)| {
-            is_sent | link.send(self, run, groups)
-        })
+        let mut is_sent = false;
+        for (link, groups) in self.addressed(address) {
+            is_sent |= link.send(self, run, groups);
+        }
+        is_sent
     }
 
     /// As [`write_to_links`](Self::write_to_links), for a consumer's deliveries to the inbox `route`.
@@ -238,7 +256,9 @@ impl Worker {
             }
             is_sent |= link.send(self, &framed, groups);
             // A slow link holds back the consumers that it reads from, and nothing else.
-            if let Some(gate) = gate.filter(|_| link.conn.pending_bytes() > self.link_limit() / 2) {
+            if let Some(gate) = gate
+                && link.conn.pending_bytes() > self.link_limit() / 2
+            {
                 gate.close_for(MAX_STALL);
             }
         }
@@ -246,7 +266,8 @@ impl Worker {
         is_sent
     }
 
-    /// The pending bytes from which a link loses messages. The rest of a connection's limit is for interest and pings.
+    /// The number of pending bytes above which a link drops messages. The rest of the connection's buffer is reserved for
+    /// interest and pings.
     fn link_limit(&self) -> usize {
         self.node.limits.max_pending_bytes / 2
     }
@@ -256,7 +277,7 @@ impl Worker {
 fn under_route<'a>(
     route: &'a [u8],
     run: &Run<'a>,
-    (replies, entries): &'a mut (Vec<u8>, Vec<Entry>),
+    DeliveryBuffers { replies, entries }: &'a mut DeliveryBuffers,
 ) -> Run<'a> {
     replies.clear();
     entries.clear();
@@ -282,9 +303,10 @@ fn under_route<'a>(
 }
 
 impl LeafLink {
-    /// Returns whether the rules let the run pass.
+    /// Writes a run to this link, for its plain subscribers and for `groups`. Returns whether the link's rules permit the run.
     fn send(&self, worker: &Worker, run: &Run<'_>, groups: &[u8]) -> bool {
         let policy = self.policy.borrow();
+        // Remove the queue groups that may not receive this subject.
         let is_permitted = |name: &[u8]| policy.sends(run.subject, Some(name));
         let permitted: Vec<u8>;
         let groups = if groups.is_empty() || names_in(groups).all(is_permitted) {
@@ -299,6 +321,7 @@ impl LeafLink {
             return false;
         }
         drop(policy);
+        // Announce pending interest first, so that a request never overtakes the subscription to its reply subject.
         self.refresh(worker);
         if run
             .entries
@@ -308,6 +331,8 @@ impl LeafLink {
             self.write(worker, run, groups);
             return true;
         }
+        // Some messages exceed the remote side's limit. Such a message may still fit without the trace headers that the broker
+        // added.
         for (index, entry) in run.entries.iter().enumerate() {
             if entry.body.len() <= self.max_payload {
                 self.write(worker, &run.single(index), groups);

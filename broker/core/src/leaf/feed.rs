@@ -21,9 +21,9 @@ use crate::node::Node;
 use crate::subject;
 use crate::tap::TapInterest;
 
-/// The memory for one link's changed filters. Beyond it, the link compares all interest instead.
+/// The memory limit for one link's set of changed filters. Above the limit, the link compares all interest instead.
 const MAX_CHANGED_BYTES: usize = 256 << 10;
-/// The filters of taps that a link announces only for this [domain](Domain::announced).
+/// The JetStream tap filters that a link [narrows](Domain::announced) to this server's domain before announcing them.
 const NARROWED_FILTERS: [&[u8]; 3] = [b"$JS.ACK.>", b"$JS.FC.>", b"$JS.*.API.>"];
 
 /// The feeds of one account's links on this node.
@@ -42,7 +42,7 @@ impl Feeds {
         self.is_used.load(Ordering::SeqCst)
     }
 
-    /// Call it after the change is readable.
+    /// Notifies the account's links that the interest in `filter` has changed. The change must already be visible in the trie.
     #[inline]
     pub(crate) fn changed(&self, filter: &[u8]) {
         if self.is_used() {
@@ -60,12 +60,12 @@ impl Feeds {
         }
     }
 
-    /// Makes the links compare all interest.
+    /// Makes each link compare all of the account's interest with what it has announced.
     pub(crate) fn all_changed(&self) {
         self.list.read().iter().for_each(|feed| feed.mark_all());
     }
 
-    /// Makes the links check which of them are active.
+    /// Wakes the account's links, so that they advance their elections.
     pub(super) fn wake(&self) {
         self.list.read().iter().for_each(|feed| feed.wake());
     }
@@ -144,7 +144,7 @@ impl Feed {
         self.is_due.load(Ordering::Acquire)
     }
 
-    /// Call it before reading the interest: a later change then makes the feed due again.
+    /// Takes the pending changes. Must be called before reading the interest, so that a later change makes the feed due again.
     pub(super) fn take(&self) -> Changes {
         self.is_due.swap(false, Ordering::AcqRel);
         std::mem::take(&mut *self.changes.lock())
@@ -155,15 +155,22 @@ impl Feed {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Scope {
     Nothing,
-    /// Not what every node has alike: taps, mappings and imports.
+    /// The link announces only subscriptions. It omits taps, mappings and imports, which are the same on every node.
     Subscribers,
     Everything,
 }
 
-/// A filter's queue groups with their weights, and `None` with weight 1 for plain interest.
-pub(super) type Weights = Vec<(Option<Box<[u8]>>, u32)>;
+/// The interest of one queue group in a filter. Plain subscribers are an entry without a queue group, with weight 1.
+#[derive(PartialEq, Eq)]
+pub(super) struct QueueWeight {
+    pub(super) queue: Option<Box<[u8]>>,
+    pub(super) weight: u32,
+}
 
-/// The account's interest, as one link may show it.
+/// All interest in one filter.
+pub(super) type Weights = Vec<QueueWeight>;
+
+/// The part of an account's interest that one link may announce.
 pub(super) struct View<'a> {
     pub(super) account: &'a Account,
     pub(super) domain: &'a Domain,
@@ -181,25 +188,24 @@ impl View<'_> {
             return Weights::new();
         }
         let mut weights = Weights::new();
+        let tap_filters = &self.account.interest.feeds.destination.filters;
         let mut is_plain = self.scope == Scope::Everything
-            && (self.account.has_crossing_at(filter)
-                || self
-                    .account
-                    .interest
-                    .feeds
-                    .destination
-                    .filters
-                    .read()
-                    .contains_key(filter)
+            && (self.account.has_import_or_mapping_at(filter)
+                || tap_filters.read().contains_key(filter)
                 || self.is_narrowed_tap(filter));
         self.account.interest.with_filter(filter, |interest| {
             is_plain |= self.add_interest(filter, interest, &mut weights);
         });
-        weights.extend(is_plain.then_some((None, 1)));
+        if is_plain {
+            weights.push(QueueWeight {
+                queue: None,
+                weight: 1,
+            });
+        }
         weights
     }
 
-    /// Whether a tap on a wider filter is announced as this one.
+    /// Whether `filter` is the domain-specific form of one of the [`NARROWED_FILTERS`] that has a tap.
     fn is_narrowed_tap(&self, filter: &[u8]) -> bool {
         let is_tapped = |interest: &Interest| interest.taps.iter().any(|found| !found.tap.is_observer());
         filter.starts_with(b"$JS.")
@@ -217,12 +223,16 @@ impl View<'_> {
             }
             match weights
                 .iter_mut()
-                .find(|(known, _)| known.as_deref() == Some(name))
+                .find(|known| known.queue.as_deref() == Some(name))
             {
-                Some((_, sum)) => *sum = sum.saturating_add(weight).min(MAX_WEIGHT),
-                None => weights.push((Some(name.into()), weight.min(MAX_WEIGHT))),
+                Some(known) => known.weight = known.weight.saturating_add(weight).min(MAX_WEIGHT),
+                None => weights.push(QueueWeight {
+                    queue: Some(name.into()),
+                    weight: weight.min(MAX_WEIGHT),
+                }),
             }
         };
+        // Sum the members of each queue group over all workers and peers.
         for queue in &interest.queues {
             queue
                 .members
@@ -236,7 +246,8 @@ impl View<'_> {
                     && !NARROWED_FILTERS.contains(&filter))
         };
         let mut is_plain = interest.plain != 0 || interest.taps.iter().any(is_announced);
-        // As in nats-server, a leaf does not connect its hubs with each other.
+        // Add the interest of links to other clusters. As in nats-server, a leaf does not announce one hub's interest to
+        // another.
         let hides_hubs = self.key.is_spoke && !filter.starts_with(LOOP_PREFIX);
         for link in interest.links.iter() {
             if link.key.origin != self.key.origin && !(hides_hubs && link.key.is_spoke) {
@@ -253,12 +264,12 @@ impl View<'_> {
 /// The largest weight that nats-server parses.
 const MAX_WEIGHT: u32 = 999_999_999;
 
-/// Whether a frame can carry the name. Other protocols allow more than NATS.
+/// Whether a queue group's name is valid in the leaf protocol. Other protocols allow names that NATS does not.
 pub(super) fn is_valid_group(name: &[u8]) -> bool {
     !name.is_empty() && !name.iter().any(u8::is_ascii_whitespace)
 }
 
-/// What a link has announced.
+/// The interest that a link has announced to its remote side.
 #[derive(Default)]
 pub(super) struct Announced {
     filters: HashMap<Box<[u8]>, Weights, foldhash::fast::RandomState>,
@@ -271,14 +282,14 @@ impl Announced {
         self.filters.len()
     }
 
-    /// Announces the differences at the changed filters.
+    /// For each changed filter, writes the difference between the current and the announced interest.
     pub(super) fn update(&mut self, view: &View<'_>, changes: Changes, write: &mut Write<'_>) {
         let mut filters = changes.filters;
         if changes.is_everything {
             filters.extend(self.filters.keys().map(|filter| Arc::from(&**filter)));
             let mut add = |filter: &[u8]| _ = filters.insert(filter.into());
             view.account.interest.visit_all(&mut |filter, _| add(filter));
-            view.account.visit_crossing_filters(&mut add);
+            view.account.visit_table_filters(&mut add);
             let destination = &view.account.interest.feeds.destination;
             destination.filters.read().keys().for_each(|filter| add(filter));
         }
@@ -287,7 +298,8 @@ impl Announced {
                 filters.extend(view.domain.announced(wide).map(Arc::from));
             }
         }
-        // A subscriber that replaces one filter by another must not be left without both.
+        // Withdrawals are written last, so that a subscriber that replaces one filter with another misses no message in
+        // between.
         let mut withdrawn = Vec::new();
         for filter in &filters {
             self.compare(view, filter, &mut |filter, queue, weight| match weight {
@@ -303,11 +315,11 @@ impl Announced {
     fn compare(&mut self, view: &View<'_>, filter: &[u8], write: &mut Write<'_>) {
         let mut weights = view.weights(filter);
         let before = self.filters.remove(filter).unwrap_or_default();
-        for (queue, weight) in weights.iter().filter(|entry| !before.contains(entry)) {
+        for QueueWeight { queue, weight } in weights.iter().filter(|entry| !before.contains(entry)) {
             write(filter, queue.as_deref(), *weight);
         }
-        for (queue, _) in &before {
-            if !weights.iter().any(|(kept, _)| kept == queue) {
+        for QueueWeight { queue, .. } in &before {
+            if !weights.iter().any(|kept| kept.queue == *queue) {
                 write(filter, queue.as_deref(), 0);
             }
         }

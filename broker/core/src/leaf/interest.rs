@@ -6,10 +6,10 @@
 use std::sync::Arc;
 
 pub(super) const MARK: &[u8] = b"\xff ";
-/// The mark, the ID, the origin and the role.
+/// The length of an encoded [`LinkKey`]: the mark, the link's ID, its origin and its role.
 const KEY_BYTES: usize = MARK.len() + 8 + 8 + 1;
 
-/// Whether a queue group's name stands for links.
+/// Whether a queue group's name is an encoded link entry or link address, rather than a client's group.
 #[inline]
 pub(crate) fn is_for_links(name: &[u8]) -> bool {
     name.starts_with(MARK)
@@ -21,7 +21,7 @@ pub(super) struct LinkKey {
     /// A hash of the remote cluster's name.
     pub(super) origin: u64,
     pub(super) is_spoke: bool,
-    /// Random, except that the lowest byte is the link's worker.
+    /// The link's ID. The lowest byte is the index of its worker, and the rest is random.
     pub(super) id: u64,
 }
 
@@ -81,7 +81,7 @@ fn split_conditions(name: &[u8]) -> (&[u8], &[u8]) {
     name.split_at(at.map_or(name.len(), |at| KEY_BYTES + at))
 }
 
-/// All links' interest in one filter. It costs a filter without any one pointer.
+/// All links' interest in one filter. An empty list takes the space of one pointer.
 #[derive(Clone, Default)]
 pub(crate) struct LinkList(Option<Arc<Vec<LinkInterest>>>);
 

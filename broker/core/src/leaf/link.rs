@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use super::election::Claim;
+use super::election::{Claim, claim_filter};
 use super::feed::{Announced, Changes, Feed, Scope, View, is_valid_group};
 use super::interest::LinkKey;
 use super::remote::{Announcement, RemoteInterest};
@@ -12,13 +12,13 @@ use super::rules::{LOOP_PREFIX, Policy, crosses};
 use super::{InterestError, LinkOptions, LinkStats, Role, Rules, WriteInterest};
 use crate::account::Account;
 use crate::conn::Conn;
-use crate::crossing::{PeerInterestTap, seed_of};
+use crate::imports::{PeerInterestTap, seed_of};
 use crate::interest::InterestChange;
 use crate::interest::destinations::WORKER_MASK;
 use crate::subject;
 use crate::worker::Worker;
 
-/// Entries that are changed per acquisition of the trie's write locks, for which subscribers wait too.
+/// The maximum number of interest entries to change while holding the trie's write locks, which block new subscriptions.
 const CHANGES_PER_BATCH: usize = 512;
 
 /// A connection in the role of a leaf link. Its [`Encoder`](crate::Encoder) gets the names of the queue groups to serve, separated
@@ -28,7 +28,7 @@ pub struct LeafLink {
     pub(super) account: Arc<Account>,
     pub(super) key: LinkKey,
     pub(super) max_payload: usize,
-    /// The remote side is a hub that this server has dialed.
+    /// Whether the remote side is a hub that this server has dialed. Only such a hub may send `Nats-Request-Info`.
     pub(super) is_trusted: bool,
     write_interest: WriteInterest,
     pub(super) policy: RefCell<Policy>,
@@ -42,12 +42,12 @@ pub struct LeafLink {
 }
 
 impl LeafLink {
-    /// Makes a link of a connection that has its principal, and announces the account's interest.
+    /// Turns an authenticated connection into a leaf link, and announces the account's interest over it.
     pub fn open(worker: &Worker, conn: &Rc<Conn>, options: LinkOptions) -> Rc<Self> {
         let accounts = &worker.node.accounts;
         let account = accounts.get(conn.account()).unwrap_or_else(|| accounts.global());
         let id = (rand::random::<u64>() << 8) | worker.index as u64;
-        // The roles differ, so that two servers that dial each other detect the loop.
+        // The origin's hash includes the role, so that two servers that dial each other see two origins and detect the loop.
         let (origin, is_spoke) = match &options.role {
             Role::Hub { origin } if origin.is_empty() => (id, false),
             Role::Hub { origin } => (seed_of(format!("leaf {origin}").as_bytes()), false),
@@ -61,7 +61,7 @@ impl LeafLink {
             is_trusted: is_spoke && options.is_dialed,
             write_interest: options.write_interest,
             policy: RefCell::new(Policy::new(&worker.node, &options, conn.restricted_principal())),
-            claim: Cell::new(Claim::first(key, &worker.node)),
+            claim: Cell::new(worker.node.first_claim(key)),
             feed: Feed::new(Arc::downgrade(&worker.node), id),
             announced: RefCell::default(),
             remote: RefCell::default(),
@@ -70,11 +70,14 @@ impl LeafLink {
             refused: Cell::new(0),
             account,
         });
+        // The account's first link creates this node's loop detection filter. A link that announces the filter back closes a
+        // loop.
         let feeds = &link.account.interest.feeds;
         feeds.loop_filter.get_or_init(|| {
             let filter = [LOOP_PREFIX, format!("{:032x}", rand::random::<u128>()).as_bytes()].concat();
             link.account.add_tap(&filter, Arc::new(PeerInterestTap));
         });
+        // Register for changes before reading the interest, so that no change is missed.
         worker.links.add(&link);
         feeds.add(&link.feed);
         link.publish_claim(worker, link.claim.get().weight());
@@ -91,7 +94,7 @@ impl LeafLink {
         self.account.interest.feeds.remove(&self.feed);
         let was_active = self.is_active();
         self.claim.set(self.claim.get().withdrawn());
-        // First, so that another node's link takes over at once.
+        // Remove the claim before the interest, so that another node's link takes over at once.
         self.publish_claim(worker, 0);
         if was_active {
             self.install_all(worker);
@@ -136,19 +139,21 @@ impl LeafLink {
         if self.is_closed.get() || !(is_loop_filter || crosses(filter)) {
             return Ok(());
         }
-        let is_changed = self
-            .remote
-            .borrow_mut()
-            .set(&self.account, (filter, queue, weight))?;
+        let entry = Announcement {
+            filter,
+            queue,
+            weight,
+        };
+        let is_changed = self.remote.borrow_mut().set(&self.account, entry)?;
         if is_changed && self.is_active() && self.policy.borrow().sends_any(filter, queue) {
-            self.install(worker, &[(filter, queue, weight)]);
+            self.install(worker, &[entry]);
         }
         Ok(())
     }
 
     /// The remote side's filters, each followed by its queue group if it has one.
     pub fn remote_filters(&self) -> Vec<String> {
-        let text = |(filter, queue, _): Announcement<'_>| match queue {
+        let text = |Announcement { filter, queue, .. }: Announcement<'_>| match queue {
             Some(queue) => String::from_utf8_lossy(&[filter, queue].join(&b' ')).into_owned(),
             None => String::from_utf8_lossy(filter).into_owned(),
         };
@@ -175,7 +180,7 @@ impl LeafLink {
         self.scope() != Scope::Nothing
     }
 
-    /// Whether a loop filter is that of this node or a peer.
+    /// Whether a loop detection filter was created by this node or one of its peers.
     fn is_own_filter(&self, filter: &[u8]) -> bool {
         let interest = &self.account.interest;
         interest.with_filter(filter, |found| {
@@ -183,12 +188,12 @@ impl LeafLink {
         }) == Some(true)
     }
 
-    /// Acts on all changes to the account's interest.
+    /// Handles pending changes to the account's interest: advances the election, and announces the changes to the remote side.
     #[inline]
     pub(super) fn refresh(&self, worker: &Worker) {
         while self.feed.is_due() && !self.is_closed.get() {
             let changes = self.feed.take();
-            // A new scope makes the feed due, with all interest.
+            // If the election changes the link's scope, it marks all interest as changed, which the next iteration announces.
             if !(self.key.is_spoke && self.elect(worker)) {
                 return self.announce(worker, changes);
             }
@@ -211,15 +216,14 @@ impl LeafLink {
         });
     }
 
-    /// Returns whether the link's scope has changed.
+    /// Advances the link's claim in the election as far as possible. Returns whether the link's scope has changed.
     fn elect(&self, worker: &Worker) -> bool {
         let (before, was_active) = (self.scope(), self.is_active());
-        // Publishing a claim may bring it this node's vote.
+        // Repeat until the claim is stable, because publishing a claim may win this node's own vote.
         loop {
-            let claim = self
-                .claim
-                .get()
-                .next(self.key.origin, &self.account, &worker.node);
+            let claim = worker
+                .node
+                .next_claim(&self.account, self.key.origin, self.claim.get());
             if self.claim.replace(claim) == claim {
                 break;
             }
@@ -251,16 +255,27 @@ impl LeafLink {
 
     fn publish_claim(&self, worker: &Worker, weight: u32) {
         if self.key.is_spoke {
-            self.install(worker, &[(&Claim::filter(self.key.origin), None, weight)]);
+            let entry = Announcement {
+                filter: &claim_filter(self.key.origin),
+                queue: None,
+                weight,
+            };
+            self.install(worker, &[entry]);
             worker.node.vote(&self.account, self.key.origin);
         }
     }
 
-    /// Puts the permitted remote interest into effect if the link is active, and ends that of the rest.
+    /// Updates all of the remote side's interest in the trie. An entry is present only if the link is active and its rules
+    /// permit it.
     fn install_all(&self, worker: &Worker) {
         let (remote, policy) = (self.remote.borrow(), self.policy.borrow());
         let mut all: Vec<_> = remote.iter().collect();
-        for (filter, queue, weight) in &mut all {
+        for Announcement {
+            filter,
+            queue,
+            weight,
+        } in &mut all
+        {
             if !(self.is_active() && policy.sends_any(filter, *queue)) {
                 *weight = 0;
             }
@@ -271,25 +286,32 @@ impl LeafLink {
 
     /// Writes entries to the trie, and notifies the peers.
     fn install(&self, worker: &Worker, entries: &[Announcement<'_>]) {
-        let name_of = |&(filter, queue, weight): &Announcement<'_>| {
-            let mut name = self.key.name(queue);
-            if let Some(queue) = queue.filter(|_| weight > 0) {
-                self.policy.borrow().write_conditions(&mut name, filter, queue);
+        let mut names = Vec::with_capacity(entries.len());
+        for entry in entries {
+            let mut name = self.key.name(entry.queue);
+            if let Some(queue) = entry.queue
+                && entry.weight > 0
+            {
+                self.policy
+                    .borrow()
+                    .write_conditions(&mut name, entry.filter, queue);
             }
-            name
-        };
-        let names: Vec<_> = entries.iter().map(name_of).collect();
+            names.push(name);
+        }
         let changes: Vec<_> = (entries.iter().zip(&names))
-            .map(|(&(filter, _, count), name)| InterestChange {
-                filter,
+            .map(|(entry, name)| InterestChange {
+                filter: entry.filter,
                 queue: Some(name),
-                count,
+                count: entry.weight,
             })
             .collect();
         self.account.interest.set_peer(worker.index, &changes);
-        for ((filter, ..), name) in entries.iter().zip(&names) {
+        for (entry, name) in entries.iter().zip(&names) {
             let queue = Some((&name[..], &Arc::default()));
-            worker.node.peers.notify_interest(self.account.id, filter, queue);
+            worker
+                .node
+                .peers
+                .notify_interest(self.account.id, entry.filter, queue);
         }
     }
 }

@@ -19,7 +19,7 @@ mod rules;
 mod tests;
 
 pub(crate) use self::deliver::{Ingress, LocalLinks, Sender, split_delivery};
-pub(crate) use self::election::Standing;
+pub(crate) use self::election::ElectionState;
 pub(crate) use self::feed::Feeds;
 pub(crate) use self::interest::{LinkList, is_for_links};
 pub use self::link::LeafLink;
@@ -28,16 +28,17 @@ pub(crate) use self::route::{LinkRoute, workers_of};
 pub(crate) use self::rules::{RULE_TOKENS, crosses};
 use crate::config::SubjectPermission;
 
-/// This server's part in a link.
+/// This server's role in a leaf link.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// `origin` names the leaf's cluster. Nothing that arrives by one of its links leaves by another.
+    /// This server is the hub, and `origin` names the leaf's cluster. A message from that cluster is never sent back to it.
     Hub { origin: String },
-    /// `remote` names the hub's cluster and account. Of the account's links with the same name, on all nodes, one is active.
+    /// This server is the leaf, and `remote` names the hub's cluster and account. Among an account's links to the same
+    /// `remote`, on all nodes, one is active.
     Spoke { remote: String },
 }
 
-/// What may cross a link, besides the permissions of its connection.
+/// The subjects that a leaf link may carry in each direction. The permissions of its connection apply too.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rules {
     pub incoming: SubjectPermission,
@@ -51,11 +52,11 @@ pub struct LinkOptions {
     pub role: Role,
     pub rules: Rules,
     pub write_interest: WriteInterest,
-    /// This server has chosen the remote side. Otherwise the role is only what that side claims.
+    /// Whether this server opened the connection. Otherwise the link's role is only what the remote side claims.
     pub is_dialed: bool,
-    /// Only a link of the system account carries `$SYS` subjects.
+    /// Whether the link belongs to the system account. No other link carries `$SYS` subjects.
     pub is_system_account: bool,
-    /// The remote side's limit. Larger messages are dropped.
+    /// The largest message that the remote side accepts, in bytes. Larger messages are dropped.
     pub max_payload: usize,
 }
 
@@ -72,14 +73,14 @@ pub enum InterestError {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LinkStats {
-    /// False while the link stands by for another node's.
+    /// Whether the link carries traffic. It does not while it is the standby for another node's link.
     pub is_active: bool,
-    /// The filters and queue groups that the remote side has announced.
+    /// The number of filters and queue groups that the remote side has announced.
     pub remote_interest: usize,
-    /// The filters that were announced to it.
+    /// The number of filters that this server has announced to the remote side.
     pub announced: usize,
-    /// Outgoing messages that did not fit.
+    /// The number of outgoing messages that were dropped because they were too large or denied, or the link was full.
     pub dropped: u64,
-    /// Incoming messages that were not published.
+    /// The number of incoming messages that were refused instead of published.
     pub refused: u64,
 }

@@ -6,10 +6,15 @@ use std::hash::BuildHasher;
 const SLOTS: usize = 512;
 const MAX_SUBJECT_BYTES: usize = 55;
 
-/// A subject's length and bytes.
-type Slot = (u8, [u8; MAX_SUBJECT_BYTES]);
+/// One cached subject, stored inline.
+#[derive(Clone)]
+struct Slot {
+    len: u8,
+    bytes: [u8; MAX_SUBJECT_BYTES],
+}
 
-/// A table in which a subject replaces the one with the same hash. A quiet link does not allocate it.
+/// A direct-mapped cache of permitted subjects. It is allocated only after [`SLOTS`] checks, so a quiet link uses no memory for
+/// it.
 #[derive(Default)]
 pub(super) struct Permitted(RefCell<Table>);
 
@@ -21,20 +26,24 @@ struct Table {
 }
 
 impl Permitted {
-    /// Returns `is_permitted()`, which must depend only on the subject.
+    /// Returns true for a cached subject, and otherwise calls `is_permitted`, whose result must depend only on the subject.
     pub(super) fn check(&self, subject: &[u8], is_permitted: impl FnOnce() -> bool) -> bool {
         let table = &mut *self.0.borrow_mut();
         if table.slots.is_empty() {
             table.checks += 1;
             if table.checks == SLOTS {
-                table.slots = vec![(0, [0; MAX_SUBJECT_BYTES]); SLOTS];
+                let empty = Slot {
+                    len: 0,
+                    bytes: [0; MAX_SUBJECT_BYTES],
+                };
+                table.slots = vec![empty; SLOTS];
             }
             return is_permitted();
         }
         if subject.is_empty() || subject.len() > MAX_SUBJECT_BYTES {
             return is_permitted();
         }
-        let (len, bytes) = &mut table.slots[table.hasher.hash_one(subject) as usize % SLOTS];
+        let Slot { len, bytes } = &mut table.slots[table.hasher.hash_one(subject) as usize % SLOTS];
         if bytes[..usize::from(*len)] == *subject {
             return true;
         }

@@ -1,4 +1,4 @@
-//! Publishes what arrives by a link.
+//! Publishes the messages that arrive over a leaf link.
 
 use std::time::Instant;
 
@@ -8,14 +8,15 @@ use super::LeafLink;
 use super::deliver::split_delivery;
 use super::feed::Scope;
 use crate::conn::{MAX_STALL, Stall};
-use crate::crossing::{DropReason, without_request_info};
 use crate::deliver::Publisher;
+use crate::imports::{DropReason, without_request_info};
 use crate::inject::Injection;
 use crate::subject;
 use crate::telemetry::{self, TraceContext};
 use crate::worker::Worker;
 
-/// A hub with gateways puts `_GR_.CLUSTER.SERVER.` before a reply subject. Clients may not publish to that.
+/// The start of `_GR_.CLUSTER.SERVER.`, which a hub with gateways puts before reply subjects. Clients may not publish to such
+/// subjects, so the prefix is removed.
 const GATEWAY_PREFIX: &[u8] = b"_GR_.";
 const GATEWAY_PREFIX_BYTES: usize = 19;
 
@@ -25,13 +26,14 @@ pub struct LinkPublisher<'a> {
     link: &'a LeafLink,
     scope: Scope,
     publisher: Publisher<'a>,
-    /// The subject and queue groups of the current run, and the reason why it is dropped.
+    /// The subject of the current run, as the remote side sent it.
     subject: &'a [u8],
     groups: &'a [u8],
+    /// The reason why the current run is dropped, if it is.
     refusal: Option<DropReason>,
-    /// The subject under which it is published.
+    /// The subject under which the current run is published, after resolving its JetStream domain.
     resolved: &'a [u8],
-    /// The current run, if it consists of what the remote side's consumers have sent.
+    /// The deliveries and statuses from the remote side's consumers that have not been sent on yet.
     deliveries: Option<Injection>,
 }
 
@@ -39,8 +41,12 @@ impl<'a> LinkPublisher<'a> {
     /// All messages must be slices of `buffer`. `shared` is the same buffer, if it is reference-counted.
     pub fn new(worker: &'a Worker, link: &'a LeafLink, buffer: &'a [u8], shared: Option<&'a Bytes>) -> Self {
         link.refresh(worker);
-        let is_in_doubt = link.key.is_spoke && worker.node.peers.standing.is_in_doubt();
-        let scope = if is_in_doubt { Scope::Nothing } else { link.scope() };
+        let may_be_stale = link.key.is_spoke && worker.node.peers.election.may_be_stale();
+        let scope = if may_be_stale {
+            Scope::Nothing
+        } else {
+            link.scope()
+        };
         Self {
             worker,
             link,
@@ -65,7 +71,8 @@ impl<'a> LinkPublisher<'a> {
         header_len: usize,
         body: &[u8],
     ) {
-        // Comparing two empty slices is slow.
+        // A new subject or list of groups starts a new run. Lengths are checked first, because comparing two empty slices is
+        // slow.
         if subject != self.subject
             || groups.len() != self.groups.len()
             || (!groups.is_empty() && groups != self.groups)
@@ -111,8 +118,10 @@ impl<'a> LinkPublisher<'a> {
         (self.subject, self.groups) = (subject, groups);
         self.refusal = if self.scope == Scope::Nothing {
             Some(DropReason::LeafStandby)
+        } else if self.link.policy.borrow().accepts(subject) {
+            None
         } else {
-            (!self.link.policy.borrow().accepts(subject)).then_some(DropReason::LeafDenied)
+            Some(DropReason::LeafDenied)
         };
         let domain = &self.worker.node.domain;
         let is_api = subject.first() == Some(&b'$');
@@ -137,21 +146,27 @@ impl<'a> LinkPublisher<'a> {
             reply = reply.get(GATEWAY_PREFIX_BYTES..).unwrap_or_default();
         }
         let (headers, payload) = body.split_at(header_len);
-        let is_status = payload.is_empty() && is_status(headers);
-        if let Some((reply, stored)) = split_delivery(reply).or(is_status.then_some((reply, self.subject))) {
+        if let Some((reply, stored)) = split_delivery(reply) {
             return self.add_delivery(stored, reply, headers, payload);
         }
+        if payload.is_empty() && is_status(headers) {
+            return self.add_delivery(self.subject, reply, headers, payload);
+        }
         self.send_deliveries();
+        // `Publisher` authorizes only the resolved subject, so a request that names a domain is also checked as it was sent.
         let guards = &self.worker.node.guards;
         if self.resolved.len() != self.subject.len()
             && !self.link.conn.may_request(guards, self.subject, reply, payload)
         {
             return self.refuse(DropReason::LeafDenied);
         }
-        // A hub trusts no leaf to name a requester. A leaf's own exports are protected as they are from clients.
-        let cleaned = (!self.link.is_trusted)
-            .then(|| without_request_info(headers))
-            .flatten();
+        // Only a hub that this server has dialed may name a requester. Even then, `Publisher` removes the header from messages
+        // to this account's exported services.
+        let cleaned = if self.link.is_trusted {
+            None
+        } else {
+            without_request_info(headers)
+        };
         let result = match cleaned {
             None => self.publisher.publish(self.resolved, reply, header_len, body),
             Some(headers) => {
@@ -173,6 +188,7 @@ impl<'a> LinkPublisher<'a> {
     fn add_delivery(&mut self, stored: &[u8], reply: &[u8], headers: &[u8], payload: &[u8]) {
         let LeafLink { account, conn, .. } = self.link;
         conn.count_in(1, (headers.len() + payload.len()) as u64);
+        // Deliveries bypass `Publisher`, so their subjects and headers are authorized here.
         let is_valid = subject::is_insertable(self.subject)
             && !stored.is_empty()
             && (stored == self.subject || self.link.policy.borrow().accepts_stored(self.subject, stored))
@@ -189,7 +205,11 @@ impl<'a> LinkPublisher<'a> {
             telemetry::stored::note_relayed(&context, reply);
         }
         let is_exported = account.exports_service(self.subject);
-        let cleaned = is_exported.then(|| without_request_info(headers)).flatten();
+        let cleaned = if is_exported {
+            without_request_info(headers)
+        } else {
+            None
+        };
         let deliveries = self.deliveries.get_or_insert_with(|| {
             self.publisher.end_run();
             Injection::new(account).arrived_by(self.worker.links.ingress.borrow().clone())

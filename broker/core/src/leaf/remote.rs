@@ -1,18 +1,18 @@
-//! What a link's remote side has announced, whether or not it is in effect.
+//! The interest that a link's remote side has announced. It is kept even while it is denied or the link is on standby.
 
 use std::collections::HashMap;
 
 use super::InterestError;
-use super::feed::Weights;
+use super::feed::{QueueWeight, Weights};
 use crate::account::Account;
 use crate::limits::Limit;
 use crate::subject;
 use crate::worker::MAX_QUEUE_GROUPS;
 
-/// The memory for one link's remote interest.
+/// The memory limit for the interest that one link's remote side announces.
 const MAX_BYTES: usize = 128 << 20;
 
-/// The approximate size of an entry here, in the trie with its node per token, and in what other links announce.
+/// Estimates the total memory for one entry of remote interest: in this table, in the trie, and in other links' announcements.
 fn entry_bytes(filter: &[u8], queue: Option<&[u8]>) -> usize {
     64 * (1 + subject::tokens(filter).count()) + 4 * (filter.len() + queue.map_or(0, <[u8]>::len))
 }
@@ -24,8 +24,13 @@ pub(super) struct RemoteInterest {
     bytes: usize,
 }
 
-/// A filter, a queue group and its weight.
-pub(super) type Announcement<'a> = (&'a [u8], Option<&'a [u8]>, u32);
+/// The interest of plain subscribers or of one queue group in a filter. A weight of 0 withdraws the interest.
+#[derive(Clone, Copy)]
+pub(super) struct Announcement<'a> {
+    pub(super) filter: &'a [u8],
+    pub(super) queue: Option<&'a [u8]>,
+    pub(super) weight: u32,
+}
 
 impl RemoteInterest {
     pub(super) fn len(&self) -> usize {
@@ -34,25 +39,32 @@ impl RemoteInterest {
 
     pub(super) fn iter(&self) -> impl Iterator<Item = Announcement<'_>> {
         self.filters.iter().flat_map(|(filter, weights)| {
-            weights
-                .iter()
-                .map(move |(queue, weight)| (&**filter, queue.as_deref(), *weight))
+            weights.iter().map(move |entry| Announcement {
+                filter,
+                queue: entry.queue.as_deref(),
+                weight: entry.weight,
+            })
         })
     }
 
-    /// Returns whether anything changed. Each entry counts as a subscription of the account.
+    /// Adds, updates or removes an entry, and returns whether anything changed. Each entry counts as a subscription of the
+    /// account.
     pub(super) fn set(
         &mut self,
         account: &Account,
-        (filter, queue, weight): Announcement<'_>,
+        Announcement {
+            filter,
+            queue,
+            weight,
+        }: Announcement<'_>,
     ) -> Result<bool, InterestError> {
         let bytes = entry_bytes(filter, queue);
         let mut groups = 0;
         if let Some(weights) = self.filters.get_mut(filter) {
             groups = weights.len();
-            if let Some(at) = weights.iter().position(|(known, _)| known.as_deref() == queue) {
+            if let Some(at) = weights.iter().position(|known| known.queue.as_deref() == queue) {
                 if weight > 0 {
-                    return Ok(std::mem::replace(&mut weights[at].1, weight) != weight);
+                    return Ok(std::mem::replace(&mut weights[at].weight, weight) != weight);
                 }
                 weights.swap_remove(at);
                 if weights.is_empty() {
@@ -67,6 +79,7 @@ impl RemoteInterest {
         if weight == 0 {
             return Ok(false);
         }
+        // The entry is new, so the limits of the link and of the account apply.
         if groups > MAX_QUEUE_GROUPS || self.bytes + bytes > MAX_BYTES {
             Limit::LeafInterest.report_in(&account.name, "refused a subscription of a leaf link");
             return Err(InterestError::Limit);
@@ -78,7 +91,10 @@ impl RemoteInterest {
             .filters
             .entry(filter.into())
             .or_insert_with(|| Vec::with_capacity(1));
-        weights.push((queue.map(Box::from), weight));
+        weights.push(QueueWeight {
+            queue: queue.map(Box::from),
+            weight,
+        });
         self.count += 1;
         self.bytes += bytes;
         Ok(true)

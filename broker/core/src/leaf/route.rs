@@ -22,27 +22,43 @@ struct Target {
 /// A queue group, and the weight of its members behind each link.
 struct Group {
     name: Box<[u8]>,
-    members: Vec<(Target, u32)>,
+    members: Vec<Member>,
 }
 
-type Addresses = [(usize, Box<[u8]>)];
+/// A link with members of a queue group behind it. The weight is their number.
+struct Member {
+    target: Target,
+    weight: u32,
+}
+
+/// The encoded list of the links that get a message on one worker or peer.
+pub(super) struct Address {
+    pub(super) destination: usize,
+    pub(super) bytes: Box<[u8]>,
+}
+
+/// A link that was chosen for a message.
+struct Pick {
+    target: Target,
+    /// The index of the queue group that the link serves, or `None` for plain subscribers.
+    group: Option<usize>,
+}
 
 /// The links whose remote sides are interested in a subject.
 #[derive(Default)]
 pub(crate) struct LinkRoute {
     plain: Vec<Target>,
     groups: Vec<Group>,
-    /// The destinations and addresses of `plain`.
-    addresses: Box<Addresses>,
-    /// The route depends on the whole subject, because of a link's permissions.
+    /// The precomputed addresses of the links with plain subscribers.
+    addresses: Box<[Address]>,
+    /// Whether a link's permissions make the route depend on the whole subject.
     pub(crate) is_checked: bool,
 }
 
 /// Buffers for [`LinkRoute::select`].
 #[derive(Default)]
 pub(super) struct Selection {
-    /// Links, each with the index of a queue group or for plain subscribers.
-    picks: Vec<(Target, Option<usize>)>,
+    picks: Vec<Pick>,
     address: Vec<u8>,
 }
 
@@ -69,20 +85,24 @@ impl LinkRoute {
             if !meets_conditions(link.conditions(), subject) {
                 continue;
             }
+            let member = Member {
+                target,
+                weight: link.weight,
+            };
             match self.groups.iter_mut().find(|group| *group.name == *name) {
-                Some(group) => group.members.push((target, link.weight)),
+                Some(group) => group.members.push(member),
                 None => self.groups.push(Group {
                     name: name.into(),
-                    members: vec![(target, link.weight)],
+                    members: vec![member],
                 }),
             }
         }
     }
 
-    /// Completes the route of `subject`, unless that never crosses.
+    /// Completes the route after all matching filters were added. Returns `None` if no link may carry `subject`.
     pub(crate) fn finish(mut self: Box<Self>, subject: &[u8]) -> Option<Box<Self>> {
         self.plain.sort_unstable();
-        // Two links to one hub are both active while one takes over from the other.
+        // Keep one link per hub, since two links can have interest while one takes over from the other.
         self.plain.dedup_by(|one, other| {
             one == other || (one.key.is_spoke && other.key.is_spoke && one.key.origin == other.key.origin)
         });
@@ -92,28 +112,36 @@ impl LinkRoute {
             |_| false,
             &mut Selection::default(),
             |destination, address, _| {
-                addresses.push((destination, address.into()));
+                addresses.push(Address {
+                    destination,
+                    bytes: address.into(),
+                });
             },
         );
         self.addresses = addresses.into();
         crosses(subject).then_some(self)
     }
 
-    /// The result of [`select`](Self::select) if that is the same for all messages, and whether it has only one link.
+    /// Returns the precomputed addresses, unless a queue group or a link back to `origin` makes [`select`](Self::select)
+    /// necessary.
     #[inline]
-    pub(super) fn fixed(&self, origin: Option<u64>) -> Option<(&Addresses, bool)> {
+    pub(super) fn fixed(&self, origin: Option<u64>) -> Option<&[Address]> {
         let is_open = |origin| self.plain.iter().all(|target| target.key.origin != origin);
-        (self.groups.is_empty() && origin.is_none_or(is_open))
-            .then_some((&self.addresses, self.plain.len() == 1))
+        (self.groups.is_empty() && origin.is_none_or(is_open)).then_some(&*self.addresses)
+    }
+
+    #[inline]
+    pub(super) fn has_one_plain_link(&self) -> bool {
+        self.plain.len() == 1
     }
 
     pub(super) fn has_group(&self, is_wanted: impl Fn(&[u8]) -> bool) -> bool {
         self.groups.iter().any(|group| is_wanted(&group.name))
     }
 
-    /// Chooses the links with plain subscribers, and one for each queue group that `is_wanted` accepts, but none of the cluster
-    /// `origin`. Passes each destination and its address to `send`, with whether that is the only link. Returns whether there was
-    /// any.
+    /// Chooses all links with plain subscribers, and one link for each queue group that `is_wanted` accepts. Links to the
+    /// cluster `origin` are excluded. Calls `send` with each worker or peer, its address, and whether only one link was chosen
+    /// in total. Returns whether any link was chosen.
     pub(super) fn select(
         &self,
         origin: Option<u64>,
@@ -128,29 +156,37 @@ impl LinkRoute {
                 .iter()
                 .copied()
                 .filter(is_open)
-                .map(|target| (target, None)),
+                .map(|target| Pick { target, group: None }),
         );
         for (index, group) in self.groups.iter().enumerate() {
-            if is_wanted(&group.name) {
-                picks.extend(group.pick(is_open).map(|target| (target, Some(index))));
+            if is_wanted(&group.name)
+                && let Some(target) = group.pick(is_open)
+            {
+                picks.push(Pick {
+                    target,
+                    group: Some(index),
+                });
             }
         }
-        picks.sort_unstable_by_key(|(target, _)| (target.destination, target.key.id));
-        let is_only = picks.first().map(|pick| pick.0) == picks.last().map(|pick| pick.0);
-        for links in picks.chunk_by(|one, other| one.0.destination == other.0.destination) {
+        // Group the picks by worker or peer and then by link, so that each link gets one frame that names all of its queue
+        // groups.
+        picks.sort_unstable_by_key(|pick| (pick.target.destination, pick.target.key.id));
+        let is_only = picks.first().map(|pick| pick.target) == picks.last().map(|pick| pick.target);
+        for links in picks.chunk_by(|one, other| one.target.destination == other.target.destination) {
             MARK.clone_into(address);
-            for link in links.chunk_by(|one, other| one.0 == other.0) {
+            for link in links.chunk_by(|one, other| one.target == other.target) {
                 let names = link
                     .iter()
-                    .filter_map(|(_, group)| Some(&*self.groups[(*group)?].name));
-                write_link(address, link[0].0.key.id, names);
+                    .filter_map(|pick| Some(&*self.groups[pick.group?].name));
+                write_link(address, link[0].target.key.id, names);
             }
-            send(links[0].0.destination, address, is_only);
+            send(links[0].target.destination, address, is_only);
         }
         !picks.is_empty()
     }
 
-    /// Appends runs that send the injected run at index `at` to links. This side serves `queues`. Returns their destinations.
+    /// Appends runs that send the injected run at index `at` to links, and returns their destinations. The groups in `queues`
+    /// have members in this cluster, so no link serves them.
     pub(crate) fn add_runs(
         &self,
         batch: &mut Batch,
@@ -165,9 +201,9 @@ impl LinkRoute {
         let origin = ingress.map(|ingress| ingress.origin);
         let entries = batch.runs[at].entries.clone();
         let mut destinations = 0;
-        if let Some((addresses, _)) = self.fixed(origin) {
-            for (destination, address) in addresses {
-                batch.add_queue_run(at, entries.clone(), address, *destination);
+        if let Some(addresses) = self.fixed(origin) {
+            for Address { destination, bytes } in addresses {
+                batch.add_queue_run(at, entries.clone(), bytes, *destination);
                 destinations |= 1 << destination;
             }
             return destinations;
@@ -179,6 +215,7 @@ impl LinkRoute {
                 destinations |= 1 << destination;
             });
         };
+        // Queue groups are balanced per message, so each message needs its own selection.
         if self.has_group(is_wanted) {
             entries.for_each(|entry| add(entry..entry + 1));
         } else {
@@ -191,9 +228,9 @@ impl LinkRoute {
 impl Group {
     /// Picks a link by weight.
     fn pick(&self, is_open: impl Fn(&Target) -> bool) -> Option<Target> {
-        let members = || self.members.iter().filter(|(target, _)| is_open(target));
-        let mut at = random().checked_rem(members().map(|(_, weight)| u64::from(*weight)).sum())?;
-        for (target, weight) in members() {
+        let members = || self.members.iter().filter(|member| is_open(&member.target));
+        let mut at = random().checked_rem(members().map(|member| u64::from(member.weight)).sum())?;
+        for Member { target, weight } in members() {
             match at.checked_sub(u64::from(*weight)) {
                 Some(rest) => at = rest,
                 None => return Some(*target),

@@ -1,4 +1,5 @@
-//! What may cross a link. The same rules apply to interest and to each message, by the subject that routes it.
+//! Decides which subjects a leaf link may carry. The same rules apply to announced interest and to each message's routing
+//! subject.
 
 use std::sync::Arc;
 
@@ -6,22 +7,24 @@ use super::permitted::Permitted;
 use super::{LinkOptions, Rules};
 use crate::auth::Principal;
 use crate::config;
-use crate::crossing::REPLY_PREFIX;
 use crate::domain;
+use crate::imports::REPLY_PREFIX;
 use crate::node::Node;
 use crate::permissions::Permissions;
 use crate::subject;
 
-/// Starts the filters by which servers detect loops. They cross regardless of permissions, and carry no messages.
+/// The prefix of the filters by which servers detect loops. They are announced regardless of permissions, and carry no
+/// messages.
 pub(super) const LOOP_PREFIX: &[u8] = b"$LDS.";
 
-/// Starts the requests about a server's own clients.
+/// The prefix of the system requests about a server's own clients.
 const USER_PREFIX: &[u8] = b"$SYS.REQ.USER.";
 
-/// Start the inboxes of mirrors and sources.
+/// The prefixes of the inboxes of mirrors and sources.
 const COPY_PREFIXES: [&[u8]; 2] = [b"$JS.M.", b"$JS.S."];
 
-/// Longer conditions of a queue group are not shared, and apply only once its link is chosen.
+/// The size limit for the permissions that are shared with a queue group's interest. Larger permissions are checked only after
+/// the link has been chosen for a message.
 const MAX_CONDITION_BYTES: usize = 2048;
 
 /// The number of leading tokens that [`crosses`] depends on.
@@ -38,7 +41,8 @@ pub(crate) fn crosses(subject: &[u8]) -> bool {
             || subject.starts_with(LOOP_PREFIX))
 }
 
-/// Responses to imported services need no entry in an allow list: nobody can guess their subjects.
+/// Whether the subject is the reply subject of an imported request. It cannot be guessed, so it needs no entry in an allow
+/// list.
 fn is_response(subject: &[u8]) -> bool {
     subject.starts_with(REPLY_PREFIX.as_bytes())
 }
@@ -46,10 +50,10 @@ fn is_response(subject: &[u8]) -> bool {
 /// The rules of one link.
 pub(super) struct Policy {
     user: Option<Principal>,
-    /// Incoming messages count as publishes, and outgoing ones as deliveries.
+    /// The link's own allow and deny lists. Incoming messages are checked as publishes, and outgoing messages as deliveries.
     lists: Option<Permissions>,
     node: Arc<Node>,
-    /// `$SYS.`, or in the system account the subjects of nats-server's JetStream clustering.
+    /// The prefix of the subjects that this link never carries: `$SYS.`, or in the system account nats-server's `$JSC.`.
     local_prefix: &'static [u8],
     accepted: Permitted,
     sent: Permitted,
@@ -107,7 +111,7 @@ impl Policy {
         self.user.is_none() && self.lists.is_none() && !matches!(subject.first(), Some(b'$' | b'_'))
     }
 
-    /// Whether a message may arrive.
+    /// Whether the link accepts an incoming message on `subject`.
     #[inline]
     pub(super) fn accepts(&self, subject: &[u8]) -> bool {
         self.is_free(subject) || self.accepted.check(subject, || self.check_arrival(subject))
@@ -140,7 +144,7 @@ impl Policy {
                 .is_some_and(|rules| rules.responses().is_some())
     }
 
-    /// Whether a message on any subject of the filter may arrive.
+    /// Whether the link accepts incoming messages on at least one subject of `filter`.
     pub(super) fn accepts_any(&self, filter: &[u8]) -> bool {
         if self.accepts_responses(filter) {
             return true;
@@ -152,7 +156,7 @@ impl Policy {
         self.is_shared(filter) && self.all_permissions().all(permits)
     }
 
-    /// Whether a message may leave for plain subscribers.
+    /// Whether the link may send a message on `subject` to the remote side's plain subscribers.
     #[inline]
     pub(super) fn sends_plain(&self, subject: &[u8]) -> bool {
         self.is_free(subject) || self.sent.check(subject, || self.sends(subject, None))
@@ -172,13 +176,14 @@ impl Policy {
         }
     }
 
-    /// Whether a message may leave, for plain subscribers or a queue group.
+    /// Whether the link may send a message on `subject` to a remote queue group or, without `queue`, to plain subscribers.
     pub(super) fn sends(&self, subject: &[u8], queue: Option<&[u8]>) -> bool {
         let is_listed = |lists: &Permissions| {
             lists.may_subscribe(subject, queue)
                 || (is_response(subject) && !lists.denies_delivery(subject, queue))
         };
-        // A user who could subscribe to any response would see those of others.
+        // Responses are exempt from the link's allow list but not from the user's, or the user could read other users'
+        // responses.
         self.may_leave(subject)
             && self
                 .user_permissions()
@@ -186,7 +191,7 @@ impl Policy {
             && self.lists.as_ref().is_none_or(is_listed)
     }
 
-    /// Whether a message on any subject of the filter may leave.
+    /// Whether the link may send messages on at least one subject of `filter`.
     pub(super) fn sends_any(&self, filter: &[u8], queue: Option<&[u8]>) -> bool {
         if subject::is_literal(filter) {
             return filter.starts_with(LOOP_PREFIX) || self.sends(filter, queue);

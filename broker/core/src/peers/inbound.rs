@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::link::Peer;
 use super::message::{PeerInterest, PeerMessage, PeerOrigin, PeerRun};
 use crate::account::Account;
-use crate::crossing::Departures;
+use crate::imports::Departures;
 use crate::inject::pick_worker;
 use crate::interest::destinations::{Destinations, WORKER_MASK};
 use crate::interest::{Interest, InterestChange, QueueInterest};
@@ -141,10 +141,10 @@ impl<'p> InboundBatch<'p> {
         self.count_in(run);
         let origin = message.origin.map(|origin| self.origin(origin));
         let route = message.route.unwrap_or(run.subject);
-        if account.crossings.is_used() && message.queue.is_none() && account.is_own_reply(route) {
+        if account.imports.is_used() && message.queue.is_none() && account.is_own_reply(route) {
             self.apply_interest();
             let responses = self.responses.get_or_insert_default();
-            responses.add_responses(&self.peer.node, &account, (route, run), origin.is_none());
+            responses.add_responses(&self.peer.node, &account, route, run, origin.is_none());
         }
         let address = message.queue.filter(|name| leaf::is_for_links(name));
         let recipients = match address {
@@ -160,7 +160,7 @@ impl<'p> InboundBatch<'p> {
             // Apply pending interest first, because a tap may respond at once.
             self.apply_interest();
             let source = self.source(&account, message.origin);
-            tap::deliver(&recipients.taps, source, run);
+            tap::deliver(&recipients.taps, source, None, run);
         }
         let sole = message.sole && !tapped;
         if destinations == 0 {

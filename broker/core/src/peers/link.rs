@@ -110,7 +110,7 @@ impl Peer {
 
     /// Call it every second while the link is open. A gap shows that the process was suspended.
     pub fn tick(&self) {
-        self.node.peers.standing.tick();
+        self.node.peers.election.tick();
     }
 
     /// Removes the peer's interest, except the entries that `keep` accepts. The `count` field of the entries passed to `keep` is

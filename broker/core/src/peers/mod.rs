@@ -24,7 +24,7 @@ use self::slot::{InterestNotice, PeerItem, PeerSlot};
 use crate::account::AccountId;
 use crate::interest::destinations::{self, Destinations};
 use crate::interest::{MAX_PEERS, MAX_WORKERS, Members};
-use crate::leaf::Standing;
+use crate::leaf::ElectionState;
 use crate::message::{Batch, Origin, Run, RunAddress};
 use crate::node::Node;
 use crate::tap::Source;
@@ -36,7 +36,7 @@ pub(crate) struct Peers {
     /// Bit set of the peers whose link is open.
     up: AtomicU64,
     links_opened: AtomicU64,
-    pub(crate) standing: Standing,
+    pub(crate) election: ElectionState,
     queue_bytes: usize,
     /// The slot at which the next search starts, so that a freed slot is not reused at once.
     next: Mutex<usize>,

@@ -23,7 +23,7 @@ const LOG_INTERVAL_NS: u64 = 60 * NS_PER_SECOND;
 /// Unused meters are removed once there are this many, and then whenever their number has doubled.
 const MIN_PRUNE_AT: usize = 1_024;
 
-/// Monotonic time. It starts after a full burst, so that 0 means "never charged".
+/// Monotonic time in nanoseconds. It starts at [`BURST_NS`], so that a new bucket, whose time is 0, allows a full burst.
 fn now_ns() -> u64 {
     static START: LazyLock<Instant> = LazyLock::new(Instant::now);
     BURST_NS + START.elapsed().as_nanos() as u64
@@ -35,18 +35,20 @@ fn cost(amount: u64, rate: u64) -> u64 {
     u64::try_from(cost).unwrap_or(u64::MAX)
 }
 
-/// One rate, as the time at which everything charged so far is paid.
+/// A token bucket for one rate. Its state is the time at which the rate will have paid for everything charged so far.
 #[derive(Default)]
-struct Bucket(AtomicU64);
+struct Bucket {
+    paid_at_ns: AtomicU64,
+}
 
 impl Bucket {
-    /// Charging nothing returns the current debt.
+    /// Charges `amount` at `rate` per second, and returns the bucket's debt. Without a rate, there is no debt.
     fn charge(&self, now: u64, amount: u64, rate: Option<u64>) -> Debt {
         let Some(rate) = rate else { return Debt::default() };
         let cost = cost(amount, rate);
         let paid_at = |before: u64| before.max(now.saturating_sub(BURST_NS)).saturating_add(cost);
         let (Ok(before) | Err(before)) = self
-            .0
+            .paid_at_ns
             .fetch_update(Relaxed, Relaxed, |before| Some(paid_at(before)));
         Debt {
             before: before.saturating_sub(now),
@@ -57,18 +59,18 @@ impl Bucket {
     fn refund(&self, amount: u64, rate: Option<u64>) {
         let cost = rate.map_or(0, |rate| cost(amount, rate));
         let refund = |paid_at: u64| (cost > 0).then(|| paid_at.saturating_sub(cost));
-        let _ = self.0.fetch_update(Relaxed, Relaxed, refund);
+        let _ = self.paid_at_ns.fetch_update(Relaxed, Relaxed, refund);
     }
 }
 
-/// The nanoseconds until everything is paid, without and with a charge.
+/// A bucket's debt before and after a charge, as the nanoseconds that it takes to pay off.
 #[derive(Default)]
 struct Debt {
     before: u64,
     after: u64,
 }
 
-/// The use of one user's or account's quota.
+/// Tracks the usage of one user's or account's quota.
 pub(crate) struct Meter {
     key: MeterKey,
     quota: Quota,
@@ -82,16 +84,28 @@ pub(crate) struct Meter {
     next_log: AtomicU64,
 }
 
-/// The account, and the user unless the quota is the account's.
-type MeterKey = (String, Option<String>);
+/// The owner of a quota: a user of an account or, without `user`, the account itself.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct MeterKey {
+    account: String,
+    user: Option<String>,
+}
 
 impl Meter {
-    /// A rate that is charged nothing adds no debt, so that a ping does not wait for the messages of other connections.
+    /// Charges messages and bytes, and returns the larger debt. A bucket that is charged nothing is ignored, so that a ping
+    /// does not wait for the messages of other connections.
     fn charge(&self, now: u64, messages: u64, bytes: u64) -> Debt {
-        let message_rate = self.quota.messages_per_second.filter(|_| messages > 0);
-        let byte_rate = self.quota.bytes_per_second.filter(|_| bytes > 0);
-        let messages = self.messages.charge(now, messages, message_rate);
-        let bytes = self.bytes.charge(now, bytes, byte_rate);
+        let messages = if messages > 0 {
+            self.messages
+                .charge(now, messages, self.quota.messages_per_second)
+        } else {
+            Debt::default()
+        };
+        let bytes = if bytes > 0 {
+            self.bytes.charge(now, bytes, self.quota.bytes_per_second)
+        } else {
+            Debt::default()
+        };
         Debt {
             before: messages.before.max(bytes.before),
             after: self.record(now, messages.after.max(bytes.after)),
@@ -108,7 +122,8 @@ impl Meter {
         self.bytes.refund(bytes, self.quota.bytes_per_second);
     }
 
-    /// Counts a pause, without the part that an earlier one covers.
+    /// Adds a pause of `delay` nanoseconds to the throttling metrics, except where it overlaps an earlier pause. Returns
+    /// `delay`.
     fn record(&self, now: u64, delay: u64) -> u64 {
         if delay == 0 {
             return 0;
@@ -119,11 +134,12 @@ impl Meter {
         self.account_throttled_ns.fetch_add(added, Relaxed);
         let is_due = |next| (next <= now).then_some(now + LOG_INTERVAL_NS);
         if self.next_log.fetch_update(Relaxed, Relaxed, is_due).is_ok() {
-            match &self.key {
-                (account, Some(user)) => {
+            let MeterKey { account, user } = &self.key;
+            match user {
+                Some(user) => {
                     tracing::info!("user {user:?} of account {account:?} is throttled by its quota")
                 }
-                (account, None) => tracing::info!("account {account:?} is throttled by its quota"),
+                None => tracing::info!("account {account:?} is throttled by its quota"),
             }
         }
         delay
@@ -134,18 +150,21 @@ impl Meter {
         self.throttled_until.load(Relaxed).saturating_sub(now)
     }
 
-    /// Whether a new meter would behave the same.
-    fn is_rested(&self, now: u64) -> bool {
+    /// Whether all of the meter's buckets have refilled, so that removing it forgives no debt.
+    fn is_idle(&self, now: u64) -> bool {
         let buckets = [&self.messages, &self.bytes, &self.fetched];
         buckets
             .iter()
-            .all(|bucket| bucket.0.load(Relaxed) <= now - BURST_NS)
+            .all(|bucket| bucket.paid_at_ns.load(Relaxed) <= now - BURST_NS)
     }
 }
 
 /// The quotas that apply to a principal: its user's and its account's.
 #[derive(Clone, Default)]
-pub struct Throttle([Option<Arc<Meter>>; 2]);
+pub struct Throttle {
+    user: Option<Arc<Meter>>,
+    account: Option<Arc<Meter>>,
+}
 
 impl PartialEq for Throttle {
     fn eq(&self, other: &Self) -> bool {
@@ -155,7 +174,7 @@ impl PartialEq for Throttle {
 
 impl Throttle {
     pub(crate) fn new(user: Option<Arc<Meter>>, account: Option<Arc<Meter>>) -> Self {
-        Self([user, account])
+        Self { user, account }
     }
 
     #[inline]
@@ -190,9 +209,9 @@ impl Throttle {
         self.longest(|meter, now| {
             meter
                 .messages
-                .0
+                .paid_at_ns
                 .load(Relaxed)
-                .max(meter.bytes.0.load(Relaxed))
+                .max(meter.bytes.paid_at_ns.load(Relaxed))
                 .saturating_sub(now)
         })
     }
@@ -203,7 +222,7 @@ impl Throttle {
     }
 
     fn meters(&self) -> impl Iterator<Item = &Arc<Meter>> {
-        self.0.iter().flatten()
+        self.user.iter().chain(&self.account)
     }
 
     fn longest(&self, delay_ns: impl Fn(&Meter, u64) -> u64) -> Duration {
@@ -219,7 +238,7 @@ pub struct QuotaUsage {
     /// `None` for the account's own quota.
     pub user: Option<String>,
     pub quota: Quota,
-    /// A client was paused within the last second.
+    /// Whether the quota has paused a client within the last second.
     pub is_throttled: bool,
     /// The total time for which clients were paused, since the quota was set.
     pub throttled: Duration,
@@ -237,18 +256,23 @@ struct MeterTable {
 }
 
 impl Meters {
-    /// A changed quota gets a new meter, without the old debt.
+    /// Returns the meter of a user or account, and creates it if needed. A changed quota gets a new meter, without the old
+    /// debt.
     pub(crate) fn get(&self, account: &str, user: Option<&str>, quota: Quota) -> Arc<Meter> {
-        let key = (account.to_owned(), user.map(str::to_owned));
+        let key = MeterKey {
+            account: account.to_owned(),
+            user: user.map(str::to_owned),
+        };
         let mut table = self.0.lock();
         if let Some(meter) = table.meters.get(&key).filter(|meter| meter.quota == quota) {
             return Arc::clone(meter);
         }
+        // Bound the table by removing the idle meters that no connection uses.
         if table.meters.len() >= table.prune_at.max(MIN_PRUNE_AT) {
             let now = now_ns();
             table
                 .meters
-                .retain(|_, meter| Arc::strong_count(meter) > 1 || !meter.is_rested(now));
+                .retain(|_, meter| Arc::strong_count(meter) > 1 || !meter.is_idle(now));
             table.prune_at = 2 * table.meters.len();
         }
         let meter = Arc::new(Meter {
@@ -259,9 +283,10 @@ impl Meters {
             fetched: Bucket::default(),
             throttled_until: AtomicU64::new(0),
             throttled_ns: AtomicU64::new(0),
-            account_throttled_ns: Arc::clone(table.throttled_ns.entry(key.0.clone()).or_default()),
+            account_throttled_ns: Arc::clone(table.throttled_ns.entry(key.account.clone()).or_default()),
             next_log: AtomicU64::new(0),
         });
+        // The rest of a replaced meter's pause is cancelled, so it must not count as throttled time.
         if let Some(replaced) = table.meters.insert(key, Arc::clone(&meter)) {
             replaced
                 .account_throttled_ns
@@ -273,8 +298,8 @@ impl Meters {
     pub(crate) fn usage(&self) -> Vec<QuotaUsage> {
         let now = now_ns();
         let usage = |meter: &Arc<Meter>| QuotaUsage {
-            account: meter.key.0.clone(),
-            user: meter.key.1.clone(),
+            account: meter.key.account.clone(),
+            user: meter.key.user.clone(),
             quota: meter.quota,
             is_throttled: meter.throttled_until.load(Relaxed) > now - NS_PER_SECOND,
             throttled: Duration::from_nanos(
@@ -293,7 +318,7 @@ impl Meters {
         let totals = table.throttled_ns.iter();
         let mut totals: HashMap<_, _> = totals.map(|(account, ns)| (account, ns.load(Relaxed))).collect();
         for meter in table.meters.values() {
-            if let Some(total) = totals.get_mut(&meter.key.0) {
+            if let Some(total) = totals.get_mut(&meter.key.account) {
                 *total = total.saturating_sub(meter.pause_ahead(now));
             }
         }

@@ -4,14 +4,15 @@ use std::time::{Duration, Instant};
 
 use super::Throttle;
 
-/// One charge covers at most this fraction of a second's quota, unless a single message is larger. It keeps pauses short.
+/// Limits one advance charge to a second's quota divided by this number, which keeps pauses short. A single message may exceed
+/// it.
 const CHARGES_PER_SECOND: u64 = 20;
 
 /// Messages or bytes that are charged but not used yet.
 #[derive(Default)]
 struct Credit {
     left: u64,
-    /// Used since the connection last had no input waiting.
+    /// The amount that the connection has used since it last had no input waiting.
     burst: u64,
 }
 
@@ -34,15 +35,21 @@ impl Credit {
     }
 }
 
+#[derive(Clone, Copy, Default)]
+struct Charge {
+    messages: u64,
+    bytes: u64,
+}
+
 /// A connection's state under its quotas.
 pub struct Pacer {
     throttle: Throttle,
     messages: Credit,
     bytes: Credit,
-    /// The messages and bytes of the credit that the account is charged when the user's turn has come. Until then they must
-    /// not delay the account's other users.
-    deferred: (u64, u64),
-    /// A message is reserved, but not admitted yet.
+    /// The charge to the account's quota that is deferred until the user's own quota admits it. Until then, it must not delay
+    /// the account's other users.
+    deferred: Charge,
+    /// Whether a message has been reserved, but not admitted yet.
     is_reserved: bool,
     /// Bytes of admitted messages that [`charge_input`](Self::charge_input) has not seen yet.
     admitted_bytes: u64,
@@ -57,7 +64,7 @@ impl Pacer {
             throttle,
             messages: Credit::default(),
             bytes: Credit::default(),
-            deferred: (0, 0),
+            deferred: Charge::default(),
             is_reserved: false,
             admitted_bytes: 0,
             paused_until: None,
@@ -77,14 +84,19 @@ impl Pacer {
     /// The end of the current pause. The frontend must not read or handle input before this returns `None`.
     pub fn current_pause(&mut self) -> Option<Instant> {
         self.may_be_paused = self.may_be_paused && self.paused_until > Some(Instant::now());
+        // Once the wait for the user's quota is over, charge the account's quota, which may start a second pause.
         if !self.may_be_paused
-            && let (messages, bytes) = std::mem::take(&mut self.deferred)
+            && let Charge { messages, bytes } = std::mem::take(&mut self.deferred)
             && (messages > 0 || bytes > 0)
-            && let [_, Some(account)] = &self.throttle.0
+            && let Some(account) = &self.throttle.account
         {
             self.pause(account.take_turn(messages, bytes));
         }
-        self.paused_until.filter(|_| self.may_be_paused)
+        if self.may_be_paused {
+            self.paused_until
+        } else {
+            None
+        }
     }
 
     /// Whether the connection has been paused, and has begun a message that is not handled yet.
@@ -106,8 +118,9 @@ impl Pacer {
         let messages = self.messages.top_up(1, message_rate);
         let bytes = self.bytes.top_up(bytes, byte_rate);
         if messages > 0 || bytes > 0 {
-            self.deferred = (self.deferred.0 + messages, self.deferred.1 + bytes);
-            if let [Some(user), _] = &self.throttle.0 {
+            self.deferred.messages += messages;
+            self.deferred.bytes += bytes;
+            if let Some(user) = &self.throttle.user {
                 self.pause(user.take_turn(messages, bytes));
             }
         }
@@ -144,24 +157,25 @@ impl Pacer {
     }
 }
 
-/// Refunds what was charged but never arrived.
+/// Refunds the messages and bytes that were charged in advance but never arrived.
 impl Drop for Pacer {
     fn drop(&mut self) {
         let messages = self.messages.left;
         let bytes = self.bytes.left + self.admitted_bytes;
-        let [user, account] = &self.throttle.0;
+        let Throttle { user, account } = &self.throttle;
         if let Some(user) = user {
             user.refund(messages, bytes);
         }
         if let Some(account) = account {
-            let (owed_messages, owed_bytes) = self.deferred;
+            // The account has not been charged the deferred amount yet, so only the difference is charged or refunded.
+            let owed = self.deferred;
             account.take_turn(
-                owed_messages.saturating_sub(messages),
-                owed_bytes.saturating_sub(bytes),
+                owed.messages.saturating_sub(messages),
+                owed.bytes.saturating_sub(bytes),
             );
             account.refund(
-                messages.saturating_sub(owed_messages),
-                bytes.saturating_sub(owed_bytes),
+                messages.saturating_sub(owed.messages),
+                bytes.saturating_sub(owed.bytes),
             );
         }
     }

@@ -32,7 +32,7 @@ pub fn without_added(block: &[u8]) -> Option<Vec<u8>> {
     Some(if is_empty { Vec::new() } else { kept.concat() })
 }
 
-/// Whether the block is empty, or well-formed and without a status.
+/// Whether trace headers can be added to a header block: it must be empty, or well-formed and without a status.
 pub(super) fn is_extensible(block: &[u8]) -> bool {
     block.is_empty() || (block.starts_with(FIRST_LINE) && block.ends_with(b"\r\n\r\n"))
 }

@@ -14,12 +14,12 @@ use super::context::derive;
 use super::drops::{self, DropReason, LogPace, NS_PER_SECOND};
 use super::{SETTINGS, TraceId};
 
-/// By account name. Like the node's list of accounts, it only grows.
+/// Each account's span rate limiter, by account name. Like the node's list of accounts, the map only grows.
 static BUCKETS: LazyLock<ArcSwap<HashMap<Box<str>, Arc<Bucket>>>> = LazyLock::new(ArcSwap::default);
 
 #[derive(Default)]
 struct Bucket {
-    /// The time at which all admitted spans are paid.
+    /// The monotonic time, in nanoseconds, at which the account's rate will have covered all admitted spans.
     paid_at: AtomicU64,
     log: LogPace,
 }

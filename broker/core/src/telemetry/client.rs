@@ -5,26 +5,26 @@ use std::net::IpAddr;
 use super::{Number, SpanBuilder, Text, TraceContext};
 use crate::conn::Conn;
 
-/// A longer `tracestate` is left out. W3C Trace Context asks to propagate at least this much.
+/// The size limit above which a `tracestate` is omitted. W3C Trace Context asks to propagate at least this many bytes.
 const MAX_STATE_BYTES: usize = 512;
 
 /// What a frontend knows about a connection's client.
 #[derive(Clone, Debug, Default)]
 pub struct Client {
-    /// As [`Text::Protocol`].
+    /// The client's protocol, as a value of [`Text::Protocol`].
     pub protocol: &'static str,
     /// The name that the client gave itself, or empty.
     pub id: String,
-    /// `None` for a client inside the broker.
+    /// The client's IP address, or `None` for a client inside the broker.
     pub address: Option<IpAddr>,
 }
 
 /// The trace headers of an HTTP request that publishes a message.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HttpContext {
-    /// `None` unless the request has exactly one `traceparent`, and that is valid.
+    /// The request's trace context, if it has exactly one `traceparent` header and that is valid.
     pub context: Option<TraceContext>,
-    /// Printable ASCII. Empty without a `context`.
+    /// The request's `tracestate`, in printable ASCII. It is empty if the request has no trace context.
     pub state: String,
 }
 

@@ -79,7 +79,10 @@ impl TraceContext {
     #[inline]
     pub fn parse_sampled(value: &[u8]) -> Option<Self> {
         let flags = DIGITS[usize::from(*value.trim_ascii().get(TEXT_BYTES - 1)?)];
-        (flags & SAMPLED != 0).then(|| Self::parse(value))?
+        if flags & SAMPLED == 0 {
+            return None;
+        }
+        Self::parse(value)
     }
 
     pub fn is_sampled(&self) -> bool {
@@ -156,7 +159,7 @@ static DIGITS: [u8; 256] = {
     digits
 };
 
-/// Reads up to 32 lowercase digits.
+/// Parses up to 32 lowercase hexadecimal digits.
 fn hexadecimal(digits: &[u8]) -> Option<u128> {
     digits.iter().try_fold(0, |number: u128, digit| {
         let digit = DIGITS[usize::from(*digit)];

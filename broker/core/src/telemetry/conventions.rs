@@ -81,9 +81,9 @@ keys! {
     /// The attributes whose values are text.
     Text {
         Account = "mainstem.account",
-        /// In lowercase: `nats`, `mqtt`, `amqp`, `stomp`, `kafka`, `http` or `leafnode`.
+        /// The client's protocol: `nats`, `mqtt`, `amqp`, `stomp`, `kafka`, `http` or `leafnode`.
         Protocol = "network.protocol.name",
-        /// A subject, stream, queue, exchange or topic.
+        /// The subject, stream, queue, exchange or topic that the message goes to.
         Destination = "messaging.destination.name",
         Partition = "messaging.destination.partition.id",
         /// A durable consumer or subscription.
@@ -111,7 +111,7 @@ keys! {
         KafkaOffset = "messaging.kafka.offset",
         Connection = "mainstem.connection.id",
         Sequence = "mainstem.sequence",
-        /// 1 for the first delivery.
+        /// The number of times that the message has been delivered, starting at 1.
         DeliveryCount = "mainstem.delivery.count",
         /// The time from the commit to a delivery.
         WaitMicros = "mainstem.delivery.wait_us",

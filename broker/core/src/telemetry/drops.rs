@@ -30,7 +30,7 @@ impl DropReason {
         Self::Rejected,
     ];
 
-    /// A metric label, so it must not change.
+    /// The reason's metric label, which must not change.
     pub fn name(self) -> &'static str {
         match self {
             Self::RateCap => "rate_cap",

@@ -41,7 +41,7 @@ pub fn is_enabled() -> bool {
     IS_ENABLED.load(Relaxed)
 }
 
-/// The current settings, also while no spans are exported.
+/// The current trace settings. They are available even while the export of spans is disabled.
 pub fn settings() -> Arc<TraceSettings> {
     SETTINGS.load_full()
 }
@@ -51,7 +51,7 @@ pub fn peek_settings() -> arc_swap::Guard<Arc<TraceSettings>> {
     SETTINGS.load()
 }
 
-/// Replaces the settings. If `is_enabled`, the caller must empty the [`queue`].
+/// Replaces the trace settings. If `is_enabled`, the caller must run an exporter that drains the [`queue`].
 pub fn configure(settings: TraceSettings, is_enabled: bool) {
     SETTINGS.store(Arc::new(settings));
     IS_ENABLED.store(is_enabled, Relaxed);

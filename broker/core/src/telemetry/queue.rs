@@ -8,9 +8,9 @@ use tokio::sync::Notify;
 use super::{DropReason, SETTINGS, SpanRecord};
 
 static SPANS: SegQueue<Box<SpanRecord>> = SegQueue::new();
-/// Includes spans that are about to be added.
+/// The length of the queue, including the spans that have reserved a place but are not added yet.
 static LENGTH: AtomicUsize = AtomicUsize::new(0);
-/// Notified of the first span, and of the one that fills a batch.
+/// Wakes the exporter when the queue gets its first span, and when it holds a full batch.
 static GROWN: Notify = Notify::const_new();
 
 pub(super) fn push(span: Box<SpanRecord>) {

@@ -7,20 +7,21 @@ use super::{
 use crate::conn::Conn;
 use crate::worker::Worker;
 
-/// Larger headers get no context. With one, they still fit in AMQP's smallest frame.
+/// The largest headers to which the broker adds a trace context. The result still fits in AMQP's smallest frame.
 const MAX_HEADER_BYTES: usize = 3 << 10;
 
 /// A message as its publisher sent it.
 #[derive(Clone, Copy)]
 pub struct Arrival<'a> {
-    /// The value of its `traceparent`, valid or not.
+    /// The value of the message's `traceparent` header, valid or not.
     pub(crate) traceparent: Option<&'a [u8]>,
+    /// Whether a trace context can be added to the message's headers.
     pub(crate) has_room: bool,
     payload: &'a [u8],
 }
 
 impl<'a> Arrival<'a> {
-    /// For a message with a header block.
+    /// Describes a message whose headers are a NATS header block, which may be empty.
     #[inline]
     pub fn new(block: &'a [u8], payload: &'a [u8]) -> Self {
         Self {
@@ -34,7 +35,7 @@ impl<'a> Arrival<'a> {
         }
     }
 
-    /// For a message whose headers are still in its protocol's form, which takes `header_bytes`.
+    /// Describes a message whose headers are still name-value pairs of its own protocol, with a total size of `header_bytes`.
     pub fn of_fields(
         mut fields: impl Iterator<Item = (&'a [u8], &'a [u8])>,
         header_bytes: usize,
@@ -53,20 +54,25 @@ impl<'a> Arrival<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReceiveError {
     PermissionDenied,
-    /// Any other reason.
+    /// The message was refused for a reason other than permissions.
     Refused,
 }
 
-/// The handling of one message. It is empty for most. Its span ends when it is dropped, with an error unless it was
-/// [accepted](Self::accept).
+/// A guard for one message's `receive` span, which is empty if the message is not traced. Dropping the guard ends the span,
+/// with an error unless the message was [accepted](Self::accept).
 #[derive(Default)]
 pub struct Receive(Option<Box<Traced>>);
 
 struct Traced {
     span: Option<SpanBuilder>,
-    /// The context and state to add to the message.
-    added: Option<(TraceContext, String)>,
+    added: Option<AddedContext>,
     outcome: Result<(), ReceiveError>,
+}
+
+/// The `traceparent` and `tracestate` that the broker adds to a message.
+struct AddedContext {
+    context: TraceContext,
+    state: String,
 }
 
 impl Receive {
@@ -81,22 +87,30 @@ impl Receive {
             return Self::default();
         };
         let account = &local.account.name;
+        // A message's own `traceparent` is never replaced, even if it is invalid or not sampled.
         if let Some(value) = message.traceparent {
-            return match TraceContext::parse_sampled(value).filter(|_| is_enabled()) {
-                Some(context) => Self::within(context, account, conn, &subject(), message),
-                None => Self::default(),
+            return match TraceContext::parse_sampled(value) {
+                Some(context) if is_enabled() => Self::within(context, account, conn, &subject(), message),
+                _ => Self::default(),
             };
         }
         if !message.has_room {
             return Self::default();
         }
+        // A message that is published over HTTP inherits the request's trace context, even while no spans are exported.
         let http = conn.io().http_context();
         let is_http = http.is_some();
-        if let Some((context, state)) = http.and_then(|http| Some((http.context?, http.state))) {
+        if let Some(http) = http
+            && let Some(context) = http.context
+        {
             let mut receive = Self::within(context, account, conn, &subject(), message);
-            receive.0.get_or_insert_with(|| Traced::new(None)).added = Some((context, state));
+            receive.0.get_or_insert_with(|| Traced::new(None)).added = Some(AddedContext {
+                context,
+                state: http.state,
+            });
             return receive;
         }
+        // Otherwise the sampling rules decide whether to start a trace. If no rule matches, only HTTP messages start one.
         let settings = peek_settings();
         if !is_enabled() || !(is_http || settings.highest_ratio(account) > 0.0) {
             return Self::default();
@@ -131,20 +145,23 @@ impl Receive {
         Self(
             SpanBuilder::start_root(Operation::Receive, account, context).map(|span| {
                 let mut traced = Traced::new(Some(describe(span, conn, subject, message)));
-                traced.added = Some((context, String::new()));
+                traced.added = Some(AddedContext {
+                    context,
+                    state: String::new(),
+                });
                 traced
             }),
         )
     }
 
-    /// Returns the message's header block with the context that it gets, if it gets one.
+    /// Returns the message's header block with a trace context added, or `None` if the broker adds none.
     #[inline]
     pub fn extended(&self, block: &[u8]) -> Option<Vec<u8>> {
-        let (context, state) = self.0.as_ref()?.added.as_ref()?;
+        let AddedContext { context, state } = self.0.as_ref()?.added.as_ref()?;
         Some(added::with_context(block, *context, state))
     }
 
-    /// As [`extended`](Self::extended), or else `block` itself.
+    /// Adds the broker's trace context, if there is one, to the message's header block.
     #[inline]
     pub fn extend(&self, block: Vec<u8>) -> Vec<u8> {
         self.extended(&block).unwrap_or(block)

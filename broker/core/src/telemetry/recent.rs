@@ -1,4 +1,4 @@
-//! Bounded memories of recent spans, for the spans that follow them on this node. Only sampled messages use them.
+//! Bounded caches of recent spans, in which later spans on this node find their parents. Only sampled messages use them.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -10,18 +10,24 @@ use super::context::derive;
 use super::{SpanId, TraceContext};
 
 const SLOTS: usize = 4096;
-/// The bytes of a payload, at each end, that tell apart the messages that share a context.
+/// The number of bytes at each end of a payload that are hashed, to distinguish messages with the same trace context.
 const PAYLOAD_SAMPLE_BYTES: usize = 32;
-/// The entries of one generation of [`Unsettled`].
+/// The maximum number of entries in one generation of [`Unsettled`].
 const GENERATION: usize = 8192;
 
-type Slot = Mutex<Option<(SpanId, SpanId)>>;
+#[derive(Clone, Copy)]
+struct Received {
+    message_hash: u64,
+    span: SpanId,
+}
 
-/// A hash of a message, and its receive span. A later message takes the slot.
+type Slot = Mutex<Option<Received>>;
+
+/// The `receive` spans of recent messages, indexed by message hash. On a collision, the later message replaces the earlier one.
 static RECEIVES: [Slot; SLOTS] = [const { Mutex::new(None) }; SLOTS];
 static DERIVED_IDS: [AtomicU64; SLOTS] = [const { AtomicU64::new(0) }; SLOTS];
 
-fn slot_of(context: &TraceContext, payload: &[u8]) -> (SpanId, &'static Slot) {
+fn hash_message(context: &TraceContext, payload: &[u8]) -> u64 {
     let sample = payload.len().min(PAYLOAD_SAMPLE_BYTES);
     let hash = derive(&[
         &context.trace.0.to_be_bytes(),
@@ -30,20 +36,23 @@ fn slot_of(context: &TraceContext, payload: &[u8]) -> (SpanId, &'static Slot) {
         &payload[..sample],
         &payload[payload.len() - sample..],
     ]);
-    (hash, &RECEIVES[hash.0 as usize % SLOTS])
+    hash.0
 }
 
 /// Records the span in which a message entered this node, so that its commits and live deliveries can be its children.
 pub fn remember_receive(context: &TraceContext, payload: &[u8], receive: SpanId) {
-    let (hash, slot) = slot_of(context, payload);
-    *slot.lock() = Some((hash, receive));
+    let message_hash = hash_message(context, payload);
+    *RECEIVES[message_hash as usize % SLOTS].lock() = Some(Received {
+        message_hash,
+        span: receive,
+    });
 }
 
 /// Returns the span that was [remembered](remember_receive) for a message, unless a later one has displaced it.
 pub fn find_receive(context: &TraceContext, payload: &[u8]) -> Option<SpanId> {
-    let (hash, slot) = slot_of(context, payload);
-    let (known, receive) = (*slot.lock())?;
-    (known == hash).then_some(receive)
+    let message_hash = hash_message(context, payload);
+    let known = (*RECEIVES[message_hash as usize % SLOTS].lock())?;
+    (known.message_hash == message_hash).then_some(known.span)
 }
 
 /// Returns `derived`, or a random ID if a recent span has it, as when a push consumer has two subscribers.
@@ -57,7 +66,7 @@ pub(super) fn unused_id(derived: SpanId) -> SpanId {
 
 /// Deliveries that await an acknowledgement which may never come. The oldest are forgotten.
 pub struct Unsettled<K, V> {
-    /// The newer generation is last.
+    /// The older and the newer generation of entries. When the newer one is full, it replaces the older one.
     generations: [BTreeMap<K, V>; 2],
 }
 

@@ -11,7 +11,7 @@ impl SamplingRule {
         self.account.as_ref().is_none_or(|only| only == account)
     }
 
-    /// As for subscriptions, a leading wildcard does not match a `$` subject.
+    /// Whether the rule's filter matches `subject`. As in subscriptions, a leading wildcard does not match a `$` subject.
     fn matches(&self, subject: &[u8]) -> bool {
         subject.starts_with(b"$") == self.subject.starts_with('$')
             && subject::matches(subject, self.subject.as_bytes())
@@ -42,15 +42,21 @@ impl TraceSettings {
     }
 }
 
-/// Applies an account's rules to a sequence of messages, most of which only count down. It picks candidates with the highest ratio
-/// of any rule, and keeps as many of them as their own rule asks for.
+/// Applies an account's sampling rules without matching every message against them. It picks candidate messages at the highest
+/// ratio of any rule, and then keeps each candidate with the probability that yields its own rule's ratio.
 #[derive(Clone, Copy)]
 pub(crate) struct Sampler<'a> {
     highest_ratio: f64,
-    /// The messages before the next candidate.
+    /// The number of messages to skip before the next sampling candidate.
     gap: u32,
-    /// The last candidate's subject and ratio.
-    last: Option<(&'a [u8], f64)>,
+    /// The previous candidate, which saves looking up the rule again for the same subject.
+    last: Option<Candidate<'a>>,
+}
+
+#[derive(Clone, Copy)]
+struct Candidate<'a> {
+    subject: &'a [u8],
+    ratio: f64,
 }
 
 impl<'a> Sampler<'a> {
@@ -64,10 +70,14 @@ impl<'a> Sampler<'a> {
         })
     }
 
-    /// Passes over a message, unless it is a candidate.
+    /// Counts a message as skipped and returns true, unless the message is the next sampling candidate.
     #[inline]
     pub(crate) fn skips(&mut self) -> bool {
-        self.gap.checked_sub(1).inspect(|gap| self.gap = *gap).is_some()
+        if self.gap == 0 {
+            return false;
+        }
+        self.gap -= 1;
+        true
     }
 
     /// Whether a message starts a trace. `ratio` looks up the rule for its subject.
@@ -76,14 +86,16 @@ impl<'a> Sampler<'a> {
             return false;
         }
         self.gap = draw_gap(self.highest_ratio);
-        let known = self.last.filter(|(last, _)| *last == subject);
-        let ratio = known.map_or_else(|| ratio().fraction(), |(_, ratio)| ratio);
-        self.last = Some((subject, ratio));
+        let ratio = match self.last {
+            Some(last) if last.subject == subject => last.ratio,
+            _ => ratio().fraction(),
+        };
+        self.last = Some(Candidate { subject, ratio });
         ratio > 0.0 && rand::random::<f64>() * self.highest_ratio < ratio
     }
 }
 
-/// Draws the number of failures before a success of this probability.
+/// Draws the number of messages to skip, from the geometric distribution with success probability `ratio`.
 fn draw_gap(ratio: f64) -> u32 {
     if ratio >= 1.0 {
         return 0;

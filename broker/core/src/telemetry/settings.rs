@@ -8,15 +8,15 @@ pub const TRACE_ID_PLACEHOLDER: &str = "{trace_id}";
 /// The settings of tracing that do not concern the collector.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TraceSettings {
-    /// The cap of each account on this node. At least 1.
+    /// The span rate limit of each account on this node. At least 1.
     pub max_spans_per_second: u32,
-    /// Finished spans that may wait for the exporter. At least 1.
+    /// The maximum number of finished spans that wait for the exporter. At least 1.
     pub queue_size: usize,
-    /// Spans per request to the collector. At least 1.
+    /// The maximum number of spans in one request to the collector. At least 1.
     pub batch_size: usize,
-    /// The first rule that matches a message without a context decides whether it gets one.
+    /// The sampling rules. For a message without a trace context, the first matching rule decides whether to start a trace.
     pub rules: Vec<SamplingRule>,
-    /// An `http` or `https` URL that contains [`TRACE_ID_PLACEHOLDER`].
+    /// The address of a trace in the user's trace viewer: an `http` or `https` URL that contains [`TRACE_ID_PLACEHOLDER`].
     pub viewer_url: Option<String>,
 }
 
@@ -43,9 +43,9 @@ impl TraceSettings {
 /// Starts traces for a share of the messages that have no context.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SamplingRule {
-    /// `None` for every account.
+    /// The account that the rule applies to, or `None` for every account.
     pub account: Option<String>,
-    /// A valid subject filter.
+    /// The subjects that the rule applies to, as a valid filter.
     pub subject: String,
     pub ratio: Ratio,
 }

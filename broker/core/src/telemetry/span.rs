@@ -4,7 +4,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::{Number, Operation, SpanId, Text, TraceContext, TraceId, cap, queue};
 
-/// Longer attribute values are cut.
+/// The length at which the text of an attribute is truncated.
 const MAX_TEXT_BYTES: usize = 256;
 
 /// The clock of spans: nanoseconds since the Unix epoch.
@@ -36,9 +36,9 @@ pub struct SpanRecord {
 impl SpanRecord {
     pub fn name(&self) -> String {
         let operation = self.operation.name();
-        match self.text(Text::Destination).filter(|_| self.names_destination) {
-            Some(destination) => format!("{operation} {destination}"),
-            None => operation.to_owned(),
+        match self.text(Text::Destination) {
+            Some(destination) if self.names_destination => format!("{operation} {destination}"),
+            _ => operation.to_owned(),
         }
     }
 
@@ -85,13 +85,13 @@ impl SpanBuilder {
         Self::start(operation, account, context).map(Self::into_root)
     }
 
-    /// Takes the place of the parent, which a generated context names.
+    /// Makes this span the root of its trace. It takes its parent's ID, which must come from a generated context.
     pub fn into_root(mut self) -> Self {
         self.record.id = self.record.parent.take().unwrap_or(self.record.id);
         self
     }
 
-    /// The parent of this span's children.
+    /// The trace context with which to start this span's children.
     pub fn context(&self) -> TraceContext {
         TraceContext {
             trace: self.record.trace,
@@ -100,7 +100,7 @@ impl SpanBuilder {
         }
     }
 
-    /// Replaces the random ID with a derived one.
+    /// Replaces the span's random ID with one that other nodes can derive.
     pub fn id(mut self, id: SpanId) -> Self {
         self.record.id = id;
         self
@@ -112,7 +112,7 @@ impl SpanBuilder {
         self
     }
 
-    /// Replaces the start with an earlier reading of [`now`].
+    /// Sets the span's start time to an earlier reading of [`now`].
     pub fn since(mut self, start: u64) -> Self {
         self.record.start = start;
         self

@@ -32,7 +32,7 @@ struct Delivery<'a> {
 
 impl<'a> Delivery<'a> {
     fn parse(reply: &'a [u8]) -> Option<Self> {
-        // From the end, because a domain and an account may precede the stream.
+        // Parse the subject from its end, because a domain and an account may precede the stream.
         let mut tokens = str::from_utf8(reply).ok()?.strip_prefix("$JS.ACK.")?.rsplit('.');
         Some(Self {
             stored_ns: tokens.nth(1)?.parse().ok()?,
@@ -44,7 +44,8 @@ impl<'a> Delivery<'a> {
     }
 }
 
-/// Notes a consumer's delivery that has arrived over a leaf link. It has its span on the other side, and is live here.
+/// Records that a consumer's delivery has arrived over a leaf link. The remote cluster has made its delivery span, so this
+/// cluster traces it as a live message.
 pub(crate) fn note_relayed(context: &TraceContext, reply: &[u8]) {
     remember_receive(context, reply, context.span);
 }
@@ -57,9 +58,13 @@ pub fn deliver_acked(
     reply: &[u8],
     recipient: &Conn,
 ) -> bool {
-    let Some(delivery) = Delivery::parse(reply).filter(|_| find_receive(context, reply).is_none()) else {
+    let Some(delivery) = Delivery::parse(reply) else {
         return false;
     };
+    // A delivery that arrived over a leaf link has its span in the other cluster.
+    if find_receive(context, reply).is_some() {
+        return false;
+    }
     // The stream is in the account that its acknowledgements go to.
     let exporter = account.service_exporter(reply);
     let owner = exporter.as_deref().unwrap_or(account);

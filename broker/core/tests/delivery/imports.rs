@@ -7,9 +7,9 @@ use std::time::Duration;
 use mainstem_core::account::Account;
 use mainstem_core::auth::{Guard, Principal};
 use mainstem_core::config::{AccountConfig, ExportConfig, ImportConfig, ResponseType, ShareKind};
-use mainstem_core::crossing::{DropReason, acting, requester};
+use mainstem_core::imports::DropReason;
 use mainstem_core::limits::Limit;
-use mainstem_core::{Injection, Run, Source, Tap};
+use mainstem_core::{ImportContext, Injection, Run, Source, Tap};
 use parking_lot::Mutex;
 
 use crate::common::cluster::{Client, TestCluster, format_run};
@@ -85,12 +85,15 @@ struct Recorder {
 }
 
 impl Tap for Recorder {
-    fn take(&self, _: Source, run: &Run<'_>) {
+    fn take(&self, _: Source, import: Option<&ImportContext<'_>>, run: &Run<'_>) {
         self.runs.lock().push(format_run(run));
-        self.has_requester.store(requester().is_some(), Ordering::Relaxed);
+        self.has_requester.store(
+            import.is_some_and(|import| import.requester.is_some()),
+            Ordering::Relaxed,
+        );
         self.principals
             .lock()
-            .push(acting().map(|principal| principal.name().to_owned()));
+            .push(import.map(|import| import.principal.name().to_owned()));
     }
 
     fn stores(&self) -> bool {

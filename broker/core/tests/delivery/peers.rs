@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use mainstem_core::config::CoreLimits;
-use mainstem_core::{ForwardError, ForwardReceiver, Injection, PeerError, Run, Source, Tap};
+use mainstem_core::{ForwardError, ForwardReceiver, ImportContext, Injection, PeerError, Run, Source, Tap};
 use parking_lot::Mutex;
 
 use crate::common::cluster::{TestCluster, format_run};
@@ -304,7 +304,7 @@ impl RunRecorder {
 }
 
 impl Tap for RunRecorder {
-    fn take(&self, source: Source, run: &Run<'_>) {
+    fn take(&self, source: Source, _: Option<&ImportContext<'_>>, run: &Run<'_>) {
         self.record(source, format_run(run));
     }
 

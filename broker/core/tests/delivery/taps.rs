@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use mainstem_core::config::CoreLimits;
 use mainstem_core::{
-    BackpressureGate, BufferPool, Collector, Conn, ConnIo, DisconnectReason, Injection, Node, Outbound,
-    Publisher, Run, Source, Tap, Worker,
+    BackpressureGate, BufferPool, Collector, Conn, ConnIo, DisconnectReason, ImportContext, Injection, Node,
+    Outbound, Publisher, Run, Source, Tap, Worker,
 };
 use parking_lot::Mutex;
 
@@ -23,7 +23,7 @@ struct RecordingTap {
 }
 
 impl Tap for RecordingTap {
-    fn take(&self, source: Source, run: &Run<'_>) {
+    fn take(&self, source: Source, _: Option<&ImportContext<'_>>, run: &Run<'_>) {
         let mut taken = self.taken.lock();
         for entry in run.entries {
             let text = [run.subject, run.reply(entry), run.body(entry)].map(String::from_utf8_lossy);
@@ -166,7 +166,7 @@ type Log = Arc<Mutex<Vec<String>>>;
 struct LoggingCollector(Log);
 
 impl Tap for CollectingTap {
-    fn take(&self, _source: Source, run: &Run<'_>) {
+    fn take(&self, _source: Source, _: Option<&ImportContext<'_>>, run: &Run<'_>) {
         self.1.lock().push(String::from_utf8_lossy(run.subject).into());
     }
 

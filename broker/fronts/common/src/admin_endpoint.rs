@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use mainstem_core::account::{Account, AccountId};
 use mainstem_core::auth::{Guard, Principal};
-use mainstem_core::{Injection, Node, Run, Source, Tap};
+use mainstem_core::{ImportContext, Injection, Node, Run, Source, Tap};
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::Value;
@@ -102,7 +102,7 @@ struct AdminTap<C> {
 }
 
 impl<C: AdminHandler> Tap for AdminTap<C> {
-    fn take(&self, source: Source, run: &Run<'_>) {
+    fn take(&self, source: Source, _: Option<&ImportContext<'_>>, run: &Run<'_>) {
         let subject = run.subject.get(C::PREFIX.len()..).unwrap_or_default();
         let Some(verb) = C::VERBS.iter().find(|verb| verb.as_bytes() == subject) else {
             return;

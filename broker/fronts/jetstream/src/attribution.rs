@@ -7,8 +7,7 @@ use std::sync::Arc;
 
 use mainstem_core::account::Account;
 use mainstem_core::auth::{Reader, WildcardScope, owner_name};
-use mainstem_core::crossing::acting;
-use mainstem_core::{Entry, Run, Source, Span, address, subject};
+use mainstem_core::{Entry, ImportContext, Run, Source, Span, address, subject};
 use mainstem_streams::config::ConsumerConfig;
 use mainstem_streams::{ConsumerRef, Target, timed};
 
@@ -24,9 +23,9 @@ const RESTRICTED_USER_HEADER: &str = "Mainstem-Puller";
 const USER_HEADER: &str = timed::USER_HEADER;
 
 /// The grant of the user who sent a request, or empty if unknown. Must be called on the publisher's worker.
-pub(super) fn requesting_user(source: Source, block: &[u8]) -> Box<str> {
-    if let Some(principal) = acting() {
-        return principal.owner().unwrap_or_default().into();
+pub(super) fn requesting_user(source: Source, import: Option<&ImportContext<'_>>, block: &[u8]) -> Box<str> {
+    if let Some(import) = import {
+        return import.principal.owner().unwrap_or_default().into();
     }
     if source.node == 0
         && let Some(conn) = front_common::local_conn(source.conn)
@@ -45,10 +44,11 @@ pub(super) fn read_permissions(
     jetstream: &JetStream,
     account: &Arc<Account>,
     source: Source,
+    import: Option<&ImportContext<'_>>,
     block: &[u8],
 ) -> Reader {
-    if let Some(principal) = acting() {
-        return Reader::new(&principal);
+    if let Some(import) = import {
+        return Reader::new(import.principal);
     }
     if source.node == 0 && source.conn != 0 {
         let Some(conn) = front_common::local_conn(source.conn) else {
@@ -109,7 +109,7 @@ pub(super) struct AttributedRun<'a> {
 impl<'a> AttributedRun<'a> {
     /// Returns `None` unless a local user pulls, schedules, configures a consumer or stream, or reads under deny rules. Must be
     /// called on the publisher's worker.
-    pub(super) fn new(source: Source, run: &Run<'a>) -> Option<Self> {
+    pub(super) fn new(source: Source, import: Option<&ImportContext<'_>>, run: &Run<'a>) -> Option<Self> {
         let parts = |entry: &Entry| run.body(entry).split_at(entry.header_len as usize);
         let is_pull = |entry| guard::pull_target(run.subject, parts(entry).1).is_some();
         let is_schedule = |entry: &Entry| headers::value(parts(entry).0, timed::SCHEDULE_HEADER).is_some();
@@ -122,7 +122,7 @@ impl<'a> AttributedRun<'a> {
             }
         };
         let is_read = is_request && guard::parse_op(run.subject).is_some_and(guard::needs_reader);
-        let importer = acting();
+        let importer = import.map(|import| import.principal);
         let is_listing = || {
             matches!(
                 guard::parse_op(run.subject),

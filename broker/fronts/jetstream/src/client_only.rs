@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 
 use mainstem_core::account::Account;
-use mainstem_core::{Node, Run, Source, Tap, TapId, domain};
+use mainstem_core::{ImportContext, Node, Run, Source, Tap, TapId, domain};
 use mainstem_streams::command::StreamId;
 use mainstem_streams::{CapturedSubjects, ClientOnlyNode};
 use parking_lot::Mutex;
@@ -144,11 +144,11 @@ impl Tap for ForwardingTap {
         true
     }
 
-    fn take(&self, source: Source, run: &Run<'_>) {
+    fn take(&self, source: Source, import: Option<&ImportContext<'_>>, run: &Run<'_>) {
         if !self.responds(run) {
             return;
         }
-        let attributed = AttributedRun::new(source, run);
+        let attributed = AttributedRun::new(source, import, run);
         let run = &attributed.as_ref().map_or(*run, AttributedRun::run);
         let host = self.client_only.host();
         let is_forwarded =

@@ -86,9 +86,11 @@ impl StreamEvents for JetStream {
 
     fn has_exact_interest(&self, account: &str, subject: &[u8]) -> bool {
         let account = self.account(account);
-        let is_imported =
-            |(importer, subject): &(Arc<Account>, Vec<u8>)| importer.has_exact_interest(subject);
-        account.has_exact_interest(subject) || account.stream_hops(subject).iter().any(is_imported)
+        account.has_exact_interest(subject)
+            || account
+                .stream_hops(subject)
+                .iter()
+                .any(|hop| hop.account.has_exact_interest(&hop.subject))
     }
 
     fn may_fire_schedule(&self, account: &str, owner: &str, headers: &[u8]) -> bool {

@@ -47,6 +47,6 @@ pub(super) fn may_deliver_to(principal: &Principal, subject: &[u8]) -> bool {
     principal.may_reply_to(subject)
         && principal.importing_account().is_none_or(|name| {
             let hops = principal.account().stream_hops(subject);
-            hops.iter().any(|(importer, _)| importer.name == name)
+            hops.iter().any(|hop| hop.account.name == name)
         })
 }

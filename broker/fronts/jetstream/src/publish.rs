@@ -49,7 +49,7 @@ impl Admission for JetStream {
     }
 
     fn user(&self, source: Source) -> Box<str> {
-        super::attribution::requesting_user(source, b"")
+        super::attribution::requesting_user(source, None, b"")
     }
 
     fn take_batched(&self, to: &Ingest, message: &Message<'_>, reply: &[u8]) -> bool {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use mainstem_core::account::Account;
 use mainstem_core::auth::Reader;
 use mainstem_core::subject::is_subset;
-use mainstem_core::{ForwardReceiver, Run, Source, Tap, TapId};
+use mainstem_core::{ForwardReceiver, ImportContext, Run, Source, Tap, TapId};
 use mainstem_streams::{Ack, LeaderLocation, PullRequest, Streams};
 
 use super::ack::{self, AckSubject};
@@ -95,7 +95,7 @@ impl ForwardReceiver for ForwardedPublishes {
             }
             _ => {
                 if let Some(tap) = jetstream.tap_for_forwarded(source, run.subject) {
-                    tap.take(source, run);
+                    tap.take(source, None, run);
                 }
             }
         }
@@ -155,7 +155,7 @@ impl Tap for ApiTap {
         !self.is_served_elsewhere(run.subject) && !self.is_imported(run.subject)
     }
 
-    fn take(&self, source: Source, run: &Run<'_>) {
+    fn take(&self, source: Source, import: Option<&ImportContext<'_>>, run: &Run<'_>) {
         if self.is_imported(run.subject) {
             return;
         }
@@ -182,7 +182,7 @@ impl Tap for ApiTap {
         };
         let attributed = location
             .filter(|location| *location != LeaderLocation::Local)
-            .and_then(|_| AttributedRun::new(source, run));
+            .and_then(|_| AttributedRun::new(source, import, run));
         let run = &attributed.as_ref().map_or(*run, AttributedRun::run);
         if forward_to_leader(&self.jetstream, source, location, run) {
             return;
@@ -208,7 +208,7 @@ impl Tap for ApiTap {
                 | Op::StreamNames
                 | Op::StreamList
                 | Op::StreamCreate { .. }
-                | Op::StreamUpdate { .. } => attribution::requesting_user(source, block),
+                | Op::StreamUpdate { .. } => attribution::requesting_user(source, import, block),
                 _ => Box::default(),
             };
             let incoming = IncomingRequest {
@@ -217,6 +217,7 @@ impl Tap for ApiTap {
                     subject: run.subject,
                     user: &user,
                 },
+                import,
                 reply: run.reply(entry),
                 requires_newer_api: requires_newer_api_level(block),
                 is_redirected: redirected.is_some(),
@@ -226,7 +227,8 @@ impl Tap for ApiTap {
                 _ if lacks_leader => self.send_no_responders(&incoming),
                 Op::Next { stream, consumer } => self.pull(stream, consumer, &incoming),
                 op if guard::needs_reader(op) => {
-                    let reader = attribution::read_permissions(&self.jetstream, &self.account, source, block);
+                    let reader =
+                        attribution::read_permissions(&self.jetstream, &self.account, source, import, block);
                     self.queue(subject, &op, &incoming, reader);
                 }
                 op => self.queue(subject, &op, &incoming, Reader::default()),
@@ -242,6 +244,7 @@ impl Tap for ApiTap {
 /// An API request borrowed from the publisher's buffer.
 struct IncomingRequest<'a> {
     requester: Requester<'a>,
+    import: Option<&'a ImportContext<'a>>,
     reply: &'a [u8],
     /// Whether it requires a newer API level than this server supports.
     requires_newer_api: bool,
@@ -360,7 +363,7 @@ impl ApiTap {
             source: incoming.requester.source,
             user: direct
                 .is_none()
-                .then(|| attribution::requesting_user(incoming.requester.source, b""))
+                .then(|| attribution::requesting_user(incoming.requester.source, incoming.import, b""))
                 .filter(|user| !user.is_empty()),
             owner: Some(incoming.requester.user)
                 .filter(|user| !user.is_empty())
@@ -436,7 +439,7 @@ impl Tap for AckTap {
             .is_foreign(&self.account, run.subject)
     }
 
-    fn take(&self, source: Source, run: &Run<'_>) {
+    fn take(&self, source: Source, import: Option<&ImportContext<'_>>, run: &Run<'_>) {
         let Some(streams) = self.jetstream.streams().filter(|_| self.responds(run)) else {
             return;
         };
@@ -446,7 +449,7 @@ impl Tap for AckTap {
         let location = streams.leader_location_by_name(&self.account.name, stream);
         let attributed = location
             .filter(|location| *location != LeaderLocation::Local)
-            .and_then(|_| AttributedRun::new(source, run));
+            .and_then(|_| AttributedRun::new(source, import, run));
         let run = &attributed.as_ref().map_or(*run, AttributedRun::run);
         if forward_to_leader(&self.jetstream, source, location, run) {
             return;
@@ -467,7 +470,7 @@ impl Tap for AckTap {
             let (block, payload) = run.bytes(entry.body).split_at(entry.header_len as usize);
             let reply = run.reply(entry);
             let user = if payload.starts_with(b"+NXT") {
-                attribution::requesting_user(source, block)
+                attribution::requesting_user(source, import, block)
             } else {
                 Box::default()
             };

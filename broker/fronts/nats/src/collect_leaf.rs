@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
 
-use mainstem_core::crossing::DropReason;
+use mainstem_core::imports::DropReason;
 
 use crate::collect::convert_traffic;
 use crate::front::Front;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mainstem_core::account::Account;
-use mainstem_core::{Injection, Node, Run, Source, Tap};
+use mainstem_core::{ImportContext, Injection, Node, Run, Source, Tap};
 use mainstem_record::{Reader, Writer};
 use mainstem_streams::error::Error;
 use tokio::time::Instant;
@@ -28,7 +28,7 @@ pub(crate) struct TakeoverTap {
 }
 
 impl Tap for TakeoverTap {
-    fn take(&self, _source: Source, run: &Run<'_>) {
+    fn take(&self, _source: Source, _: Option<&ImportContext<'_>>, run: &Run<'_>) {
         for entry in run.entries {
             let mut reader = Reader::new(run.body(entry));
             let (Ok(process_id), Ok(conn)) = (reader.u64(), reader.u64()) else {

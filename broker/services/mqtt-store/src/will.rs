@@ -5,7 +5,7 @@ use std::sync::Arc;
 use mainstem_core::account::Account;
 use mainstem_core::address;
 use mainstem_core::auth::{Access, Principal};
-use mainstem_core::crossing::{Mapped, seed_of};
+use mainstem_core::imports::{Mapped, seed_of};
 use mainstem_core::{Forbidden, Node};
 use mainstem_message::mqtt::{self, Envelope};
 use mainstem_record::{Origin, Reader, Truncated, Writer};

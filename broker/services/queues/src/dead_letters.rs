@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use mainstem_core::auth::Principal;
-use mainstem_core::crossing::Mapped;
+use mainstem_core::imports::Mapped;
 use mainstem_core::telemetry::Text;
 use mainstem_exchanges::Refusal;
 use mainstem_message::amqp::DecodedMessage;

@@ -2,7 +2,7 @@
 
 use mainstem_core::account::Account;
 use mainstem_core::address;
-use mainstem_core::crossing::{Mapped, seed_of};
+use mainstem_core::imports::{Mapped, seed_of};
 use mainstem_record::Origin;
 use mainstem_routing::Message;
 

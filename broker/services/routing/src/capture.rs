@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use mainstem_core::crossing::{acting, without_request_info};
-use mainstem_core::{Collector, Entry, Run, Source, Tap};
+use mainstem_core::imports::without_request_info;
+use mainstem_core::{Collector, Entry, ImportContext, Run, Source, Tap};
 use mainstem_record::headers::without_status;
 use mainstem_record::{Native, Record};
 use mainstem_streams::command::{Conditions, Publish, Rollup};
@@ -67,11 +67,6 @@ pub(crate) fn publish_command<'a>(
         conditions,
         record: Record::Native(native),
     }
-}
-
-#[inline]
-fn is_from_other_account(source: Source) -> bool {
-    source.conn == 0 && acting().is_some()
 }
 
 /// The headers that a capturing stream stores, if they differ. As in nats-server, its readers do not learn about a requester in
@@ -145,6 +140,7 @@ impl Ingest {
         reply: &[u8],
         path: AckPath,
         source: Source,
+        import: Option<&ImportContext<'_>>,
     ) -> Result<(), Error> {
         let Some(conditions) = self
             .routes
@@ -162,7 +158,7 @@ impl Ingest {
         let publishing = publishing.as_mut().map_err(|error| error.clone())?;
         let prepared = self.prepare(message)?;
         let publish = publish_command(message, conditions, prepared.as_ref());
-        if reply.is_empty() && is_from_other_account(source) {
+        if reply.is_empty() && import.is_some() {
             // This ticket only has a refusal counted and logged.
             publishing.push(&publish, &self.routes.shared.ticket(Waiter::None, 1, None));
             return Ok(());
@@ -173,7 +169,12 @@ impl Ingest {
         }
         let staged = Staged {
             reply: reply.to_vec(),
-            ..self.stage_message(message, &conditions, path, LocalClient::from_source(source))?
+            ..self.stage_message(
+                message,
+                &conditions,
+                path,
+                LocalClient::from_source(source, import),
+            )?
         };
         publishing.push(&publish, &self.routes.shared.stage(staged));
         Ok(())
@@ -201,7 +202,7 @@ impl Ingest {
         })
     }
 
-    fn append(&self, source: Source, run: &Run<'_>, path: AckPath) {
+    fn append(&self, source: Source, import: Option<&ImportContext<'_>>, run: &Run<'_>, path: AckPath) {
         let count = run.entries.len();
         with_batch(|batch| {
             let mut publishing = batch.to(
@@ -217,14 +218,14 @@ impl Ingest {
                     headers: stripped.as_deref().unwrap_or(message.headers),
                     ..message
                 };
-                let pushed = self.push(&mut publishing, &message, reply, path, source);
+                let pushed = self.push(&mut publishing, &message, reply, path, source, import);
                 match pushed
                     .inspect_err(|error| self.stream.trace_refusal(message.headers, message.payload, error))
                 {
                     Err(error) if !reply.is_empty() && !self.stream.is_no_ack() => {
                         self.routes.fail_copy(reply, self.stream.name(), error);
                     }
-                    Err(error) if is_from_other_account(source) => {
+                    Err(error) if import.is_some() => {
                         let failures = &self.routes.shared.failures;
                         failures.record(self.stream.account(), Some(&**self.stream.name()), &error);
                     }
@@ -240,13 +241,16 @@ impl Tap for StreamTap {
         true
     }
 
-    fn take(&self, source: Source, run: &Run<'_>) {
+    fn take(&self, source: Source, import: Option<&ImportContext<'_>>, run: &Run<'_>) {
         let allows_batches = self.ingest.stream.allows_atomic() || self.ingest.stream.allows_batched();
         let is_timed = self.ingest.stream.is_timed()
             && (allows_batches || run.entries.iter().any(|entry| entry.header_len > 0));
-        let needs_user = is_timed && (source.conn != 0 || is_from_other_account(source));
+        let needs_user = is_timed && (source.conn != 0 || import.is_some());
         let attributed = needs_user.then(|| Ingest {
-            user: Some(self.ingest.routes.shared.admission.user(source)),
+            user: Some(match import {
+                Some(import) => import.principal.owner().unwrap_or_default().into(),
+                None => self.ingest.routes.shared.admission.user(source),
+            }),
             ..self.ingest.clone()
         });
         let ingest = attributed.as_ref().unwrap_or(&self.ingest);
@@ -261,7 +265,7 @@ impl Tap for StreamTap {
             self.is_staging.store(is_staging, Ordering::Relaxed);
         }
         if !allows_batches {
-            return ingest.append(source, run, path);
+            return ingest.append(source, import, run, path);
         }
         for entry in run.entries {
             let message = message_of_entry(run, entry);
@@ -278,6 +282,7 @@ impl Tap for StreamTap {
             {
                 ingest.append(
                     source,
+                    import,
                     &Run {
                         entries: std::slice::from_ref(entry),
                         ..*run
@@ -310,7 +315,7 @@ impl Tap for StreamTap {
 pub(crate) struct RouteTap(pub(crate) Arc<Routes>);
 
 impl Tap for RouteTap {
-    fn take(&self, source: Source, run: &Run<'_>) {
+    fn take(&self, source: Source, import: Option<&ImportContext<'_>>, run: &Run<'_>) {
         let is_captured = has_replies(run) && self.0.is_captured(run.subject);
         for entry in run.entries {
             let message = message_of_entry(run, entry);
@@ -324,10 +329,11 @@ impl Tap for RouteTap {
             self.0.submit(
                 &Message {
                     headers: &headers,
+                    skips_full_streams: import.is_some_and(|import| import.requester.is_none()),
                     ..message
                 },
                 Waiter::None,
-                LocalClient::from_source(source),
+                LocalClient::from_source(source, import),
             );
         }
     }

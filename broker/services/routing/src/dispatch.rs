@@ -5,7 +5,7 @@ use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use mainstem_core::Collector;
-use mainstem_core::crossing::{DropReason, acting};
+use mainstem_core::imports::DropReason;
 use mainstem_core::telemetry::{Operation, SpanBuilder, Text};
 use mainstem_record::{Native, Origin, Record};
 use mainstem_streams::command::{Conditions, Publish};
@@ -83,7 +83,7 @@ impl Routes {
             targets.retain(|target| chains.admit(message, &target.stream));
         }
         // Another account's publisher that cannot be paused must leave room for the publishers that can.
-        if client.is_none() && !waiter.is_some() && acting().is_some() {
+        if message.skips_full_streams {
             for _ in targets.extract_if(.., |target| target.stream.is_full()) {
                 self.account
                     .report_drop(DropReason::ImporterFull, message.subject, 1);

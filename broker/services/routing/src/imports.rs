@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use mainstem_core::account::Account;
-use mainstem_core::crossing::{Passage, Requester, ServiceHop, without_request_info};
+use mainstem_core::imports::{Passage, Requester, ServiceHop, without_request_info};
 use mainstem_core::{Forbidden, Injection, Node};
 use mainstem_message::{crossing, reply, with_reply};
 use mainstem_streams::Stored;
@@ -14,7 +14,7 @@ use crate::pressure::LocalClient;
 use crate::publish::LiveCopy;
 use crate::{Message, Routes};
 
-/// The core's [`HeaderRewriter`](mainstem_core::crossing::HeaderRewriter).
+/// The core's [`HeaderRewriter`](mainstem_core::imports::HeaderRewriter).
 pub fn rewrite_headers(block: &[u8], passage: Passage<'_>) -> Option<Vec<u8>> {
     match passage {
         Passage::Stream => crossing::for_stream(block),
@@ -164,9 +164,12 @@ impl Routes {
             hop.account.has_receivers(&hop.subject)
                 || table.is_some_and(|table| table.sessions_may_match(&hop.subject))
         };
-        let has_importer = |(importer, subject): (Arc<Account>, Vec<u8>)| importer.has_receivers(&subject);
         let services = self.account.probe_services(subject, message.seed());
         services.into_iter().any(has_service)
-            || self.account.stream_hops(subject).into_iter().any(has_importer)
+            || self
+                .account
+                .stream_hops(subject)
+                .iter()
+                .any(|hop| hop.account.has_receivers(&hop.subject))
     }
 }

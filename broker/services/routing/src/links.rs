@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Weak};
 
-use mainstem_core::{Collector, Run, Source, Tap};
+use mainstem_core::{Collector, ImportContext, Run, Source, Tap};
 
 use crate::capture::message_of_entry;
 use crate::dispatch::collector;
@@ -13,7 +13,7 @@ use crate::{Message, Routes};
 pub(crate) struct SessionTap(pub(crate) Weak<Routes>);
 
 impl Tap for SessionTap {
-    fn take(&self, source: Source, run: &Run<'_>) {
+    fn take(&self, source: Source, _: Option<&ImportContext<'_>>, run: &Run<'_>) {
         let Some(routes) = self.0.upgrade() else { return };
         for entry in run.entries {
             let message = message_of_entry(run, entry);
@@ -26,7 +26,7 @@ impl Tap for SessionTap {
                     is_for_sessions_only: true,
                     ..message
                 };
-                routes.submit(&message, Waiter::None, LocalClient::from_source(source));
+                routes.submit(&message, Waiter::None, LocalClient::from_source(source, None));
             }
         }
     }

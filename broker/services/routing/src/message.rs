@@ -1,6 +1,6 @@
 //! The message type that routing operates on, in borrowed and owned forms.
 
-use mainstem_core::crossing::seed_of;
+use mainstem_core::imports::seed_of;
 use mainstem_record::Origin;
 use mainstem_streams::Pipeline;
 use mainstem_streams::command::{SourceSeq, StreamId};
@@ -20,6 +20,9 @@ pub struct Message<'a> {
     pub seed: Option<u64>,
     /// A request from another account. Its origin does not imply that this account has MQTT's streams.
     pub is_imported: bool,
+    /// The publisher is in another account and cannot be paused, so destinations that are full lose the message. This does not
+    /// apply once the message has been buffered.
+    pub skips_full_streams: bool,
     /// Published with QoS 1 or an equivalent, so MQTT sessions store it.
     pub at_least_once: bool,
     /// The other destinations get the message through their taps.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use mainstem_core::{Node, Run, Source, Tap, crossing};
+use mainstem_core::{ImportContext, Node, Run, Source, Tap};
 use mainstem_streams::StreamRef;
 
 /// A connection of this node.
@@ -13,12 +13,15 @@ pub(crate) struct LocalClient {
 }
 
 impl LocalClient {
-    pub(crate) fn from_source(source: Source) -> Option<Self> {
-        let (worker, conn) = match source.conn {
-            0 => crossing::requester()?,
-            conn => (source.node == 0).then_some((source.worker, conn))?,
+    /// The connection that published a tap's run, in this account or through a service import, if it is on this node.
+    pub(crate) fn from_source(source: Source, import: Option<&ImportContext<'_>>) -> Option<Self> {
+        let Source {
+            node, worker, conn, ..
+        } = match import {
+            Some(import) => import.requester?,
+            None => source,
         };
-        Some(Self { worker, conn })
+        (node == 0 && conn != 0).then_some(Self { worker, conn })
     }
 
     pub(crate) fn pause_while_full(self, node: &Node, stream: StreamRef) {
@@ -34,7 +37,7 @@ impl LocalClient {
 pub(crate) struct NodeBackpressure(pub(crate) Arc<Node>);
 
 impl Tap for NodeBackpressure {
-    fn take(&self, _: Source, _: &Run<'_>) {}
+    fn take(&self, _: Source, _: Option<&ImportContext<'_>>, _: &Run<'_>) {}
 
     fn is_full(&self) -> bool {
         self.0.is_full()
@@ -44,7 +47,7 @@ impl Tap for NodeBackpressure {
 struct BackpressureTap(StreamRef);
 
 impl Tap for BackpressureTap {
-    fn take(&self, _: Source, _: &Run<'_>) {}
+    fn take(&self, _: Source, _: Option<&ImportContext<'_>>, _: &Run<'_>) {}
 
     fn is_full(&self) -> bool {
         self.0.is_full()

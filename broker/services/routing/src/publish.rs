@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mainstem_core::account::Account;
-use mainstem_core::crossing::Requester;
+use mainstem_core::imports::Requester;
 use mainstem_core::{Conn, Forbidden, Injection, Node, Publisher, Worker};
 use mainstem_streams::{Error, FrontId};
 use tokio::sync::oneshot;

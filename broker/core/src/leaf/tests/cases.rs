@@ -1,8 +1,9 @@
 //! One behavior each.
 
 use super::*;
-use crate::crossing::DropReason;
+use crate::imports::DropReason;
 use crate::leaf::deliver::split_delivery;
+use crate::leaf::remote::Announcement;
 
 #[test]
 fn a_request_follows_the_interest_in_its_reply() {
@@ -258,6 +259,14 @@ fn the_limit_of_remote_interest_counts_tokens() {
     let account = Cluster::new(1).account(0);
     let mut remote = crate::leaf::remote::RemoteInterest::default();
     let tail = ".a".repeat(2000);
-    let mut add = |number| remote.set(&account, (format!("{number}{tail}").as_bytes(), None, 1));
+    let mut add = |number| {
+        let filter = format!("{number}{tail}");
+        let entry = Announcement {
+            filter: filter.as_bytes(),
+            queue: None,
+            weight: 1,
+        };
+        remote.set(&account, entry)
+    };
     assert!((0..1000).any(|number| add(number) == Err(InterestError::Limit)));
 }

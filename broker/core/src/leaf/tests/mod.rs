@@ -14,8 +14,8 @@ use super::*;
 use crate::account::Account;
 use crate::config::CoreLimits;
 use crate::{
-    BufferPool, Conn, ConnIo, DisconnectReason, Encoder, Entry, Node, Outbound, Peer, Publisher, Run, Source,
-    Tap, Worker,
+    BufferPool, Conn, ConnIo, DisconnectReason, Encoder, Entry, ImportContext, Node, Outbound, Peer,
+    Publisher, Run, Source, Tap, Worker,
 };
 
 const WORKERS: usize = 2;
@@ -71,7 +71,7 @@ impl ConnIo for Blocked {
 struct Store(AtomicUsize);
 
 impl Tap for Store {
-    fn take(&self, _: Source, run: &Run<'_>) {
+    fn take(&self, _: Source, _: Option<&ImportContext<'_>>, run: &Run<'_>) {
         self.0.fetch_add(run.entries.len(), Ordering::Relaxed);
     }
 

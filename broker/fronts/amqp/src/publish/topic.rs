@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use mainstem_core::Conn;
-use mainstem_core::crossing::Mapped;
+use mainstem_core::imports::Mapped;
 use mainstem_queues::topics;
 use mainstem_routing::{Ack, Message, Routes, Sender};
 use mainstem_streams::{FrontId, StreamRef};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use mainstem_core::crossing::{Mapped, seed_of, seed_of_message};
+use mainstem_core::imports::{Mapped, seed_of, seed_of_message};
 use mainstem_core::limits::Limit;
 use mainstem_core::telemetry::{Arrival, HttpContext, Receive};
 use mainstem_core::{Publisher, subject};

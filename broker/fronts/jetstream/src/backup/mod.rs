@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mainstem_core::account::{Account, AccountId};
-use mainstem_core::{Injection, Run, Source, Tap, TapId};
+use mainstem_core::{ImportContext, Injection, Run, Source, Tap, TapId};
 use mainstem_streams::backup::BackupError;
 use mainstem_streams::{Error, Streams};
 use parking_lot::Mutex;
@@ -198,7 +198,7 @@ enum TransferTap {
 }
 
 impl Tap for TransferTap {
-    fn take(&self, source: Source, run: &Run<'_>) {
+    fn take(&self, source: Source, _: Option<&ImportContext<'_>>, run: &Run<'_>) {
         for entry in run.entries {
             // Only a client that ignores flow control fills a channel. A dropped chunk fails the checksum.
             match self {

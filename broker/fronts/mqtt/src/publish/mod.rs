@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use front_common::address;
 use mainstem_core::auth::Principal;
-use mainstem_core::crossing::{Mapped, seed_of};
+use mainstem_core::imports::{Mapped, seed_of};
 use mainstem_core::limits::Limit;
 use mainstem_core::{Conn, Publisher, subject};
 use mainstem_message::mqtt::{self, Envelope};

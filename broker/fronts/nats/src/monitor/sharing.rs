@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use mainstem_core::config::{AccountConfig, ExportConfig, MappingConfig, ResponseType, ShareKind};
-use mainstem_core::crossing::ImportStatus;
+use mainstem_core::imports::ImportStatus;
 use serde::Serialize;
 
 use super::format::is_default;

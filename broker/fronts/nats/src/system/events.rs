@@ -232,14 +232,14 @@ fn client_event(front: &Front, account: &str, at: SystemTime, client: &ClientDet
 #[cfg(test)]
 mod tests {
     use mainstem_core::account::Accounts;
-    use mainstem_core::{Run, Source, Tap};
+    use mainstem_core::{ImportContext, Run, Source, Tap};
 
     use super::*;
 
     struct Listener;
 
     impl Tap for Listener {
-        fn take(&self, _source: Source, _run: &Run<'_>) {}
+        fn take(&self, _source: Source, _: Option<&ImportContext<'_>>, _run: &Run<'_>) {}
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mainstem_core::account::Account;
-use mainstem_core::{Injection, Run, Source, Tap};
+use mainstem_core::{ImportContext, Injection, Run, Source, Tap};
 
 use super::Context;
 use super::queues::RequestQueues;
@@ -53,7 +53,7 @@ pub(super) fn send(context: &Context, server_id: Option<&str>, request: &Request
 struct RelayTap(Arc<RequestQueues>);
 
 impl Tap for RelayTap {
-    fn take(&self, source: Source, run: &Run<'_>) {
+    fn take(&self, source: Source, _: Option<&ImportContext<'_>>, run: &Run<'_>) {
         for entry in run.entries.iter().filter(|_| source.node != 0) {
             let mut parts = run.body(entry).splitn(2, |byte| *byte == b'\n');
             match serde_json::from_slice(parts.next().unwrap_or_default()) {

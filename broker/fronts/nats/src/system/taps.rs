@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use mainstem_core::account::Account;
 use mainstem_core::auth::owner_name;
-use mainstem_core::{Run, Source, Tap};
+use mainstem_core::{ImportContext, Run, Source, Tap};
 
 use super::queues::RequestQueues;
 use super::request::{
@@ -101,7 +101,7 @@ impl RequestTap {
 }
 
 impl Tap for RequestTap {
-    fn take(&self, source: Source, run: &Run<'_>) {
+    fn take(&self, source: Source, _: Option<&ImportContext<'_>>, run: &Run<'_>) {
         let (Some(account), Ok(subject)) = (self.account.upgrade(), str::from_utf8(run.subject)) else {
             return;
         };

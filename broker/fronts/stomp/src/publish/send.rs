@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use front_common::address;
 use mainstem_core::Conn;
-use mainstem_core::crossing::Mapped;
+use mainstem_core::imports::Mapped;
 use mainstem_core::limits::Limit;
 use mainstem_message::reply::{self, CorrelatedReply};
 use mainstem_message::{stomp, with_route};

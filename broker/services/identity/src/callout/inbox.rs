@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use mainstem_core::account::Account;
-use mainstem_core::{Run, Source, Tap};
+use mainstem_core::{ImportContext, Run, Source, Tap};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
@@ -75,7 +75,7 @@ impl Drop for Reply {
 }
 
 impl Tap for Inbox {
-    fn take(&self, _source: Source, run: &Run<'_>) {
+    fn take(&self, _source: Source, _: Option<&ImportContext<'_>>, run: &Run<'_>) {
         let login = self.waiting.lock().get(run.subject).cloned();
         for entry in run.entries {
             let payload = &run.body(entry)[entry.header_len as usize..];

@@ -19,7 +19,7 @@ use mainstem_core::account::Account;
 use mainstem_core::auth::Access;
 use mainstem_core::config::ResolverConfig;
 use mainstem_core::limits::Limit;
-use mainstem_core::{Injection, Node, Run, Source, Tap};
+use mainstem_core::{ImportContext, Injection, Node, Run, Source, Tap};
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
@@ -177,7 +177,7 @@ impl Resolver {
 }
 
 impl Tap for Resolver {
-    fn take(&self, source: Source, run: &Run<'_>) {
+    fn take(&self, source: Source, _: Option<&ImportContext<'_>>, run: &Run<'_>) {
         let subject = String::from_utf8_lossy(run.subject);
         let is_local = source.node == 0;
         if (subject == requests::PACK && !is_local) || (subject.starts_with(sync::PREFIX) && is_local) {

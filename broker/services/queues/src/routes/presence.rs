@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use mainstem_core::account::Account;
 use mainstem_core::interest::Value;
-use mainstem_core::{Run, Source, Tap, TapId};
+use mainstem_core::{ImportContext, Run, Source, Tap, TapId};
 use mainstem_streams::StreamRef;
 
 use crate::queues::Queues;
@@ -19,7 +19,7 @@ pub struct Presence {
 struct NoopTap;
 
 impl Tap for NoopTap {
-    fn take(&self, _: Source, _: &Run<'_>) {}
+    fn take(&self, _: Source, _: Option<&ImportContext<'_>>, _: &Run<'_>) {}
 
     fn is_shared(&self) -> bool {
         true

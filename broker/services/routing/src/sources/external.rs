@@ -75,7 +75,7 @@ pub(super) fn origin_account(
         None => format!("{prefix}.S.JS_SRC"),
     };
     let hops = exporter.stream_hops(subject.as_bytes());
-    if hops.iter().all(|(importer, _)| importer.id != account.id) {
+    if hops.iter().all(|hop| hop.account.id != account.id) {
         return refuse(format!(
             "no stream import from the origin's account covers {subject:?}"
         ));

@@ -18,7 +18,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use foldhash::{HashMap, HashSet};
 use mainstem_core::Node;
 use mainstem_core::auth::{Access, Principal};
-use mainstem_core::crossing::{Mapped, seed_of};
+use mainstem_core::imports::{Mapped, seed_of};
 use mainstem_routing::Router;
 use mainstem_rpc::http::Identity;
 use mainstem_schema_registry::Registry;

@@ -2,7 +2,7 @@
 
 use mainstem_core::auth::{Actor, Role};
 use mainstem_core::config::{ExportConfig, MappingConfig, MappingDestination, ShareKind};
-use mainstem_core::crossing::{ImportStatus, Mapped};
+use mainstem_core::imports::{ImportStatus, Mapped, MappedShare};
 use mainstem_core::subject;
 
 use super::graph::{Graph, Link};
@@ -60,10 +60,10 @@ pub(super) fn add_mapping(
         return Vec::new();
     };
     let mut results = Vec::new();
-    for (percent, outcome) in outcomes {
+    for MappedShare { percent, mapped } in outcomes {
         let share = format!("{percent}%");
         let link = Link::new(&id, (percent < 100).then_some(share.as_str()));
-        match outcome {
+        match mapped {
             Mapped::Same => results.push((link, subject.clone())),
             Mapped::To(mapped) => results.push((link, mapped)),
             Mapped::Dropped => graph.warn(format!(

@@ -12,7 +12,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use front_http_common::Api;
 use mainstem_core::account::Account;
 use mainstem_core::auth::{Actor, Denied, Principal};
-use mainstem_core::{Run, Source, Tap, TapId};
+use mainstem_core::{ImportContext, Run, Source, Tap, TapId};
 use mainstem_streams::trusted_time;
 use parking_lot::Mutex;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -126,7 +126,7 @@ impl Buffer {
 }
 
 impl Tap for Buffer {
-    fn take(&self, source: Source, run: &Run<'_>) {
+    fn take(&self, source: Source, _: Option<&ImportContext<'_>>, run: &Run<'_>) {
         // Another node's message was captured there.
         if source.node != 0 || !self.selection.shows(&self.principal.load(), run.subject) {
             return;

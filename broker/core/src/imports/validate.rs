@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 
 use super::ImportError;
 use super::import::{Directory, kind_name, resolve};
-use super::mapping::Mapping;
+use super::mapping::{Mapping, MappingError};
 use super::service::MAX_CHAIN;
 use crate::config::{AccountConfig, ExportConfig, GLOBAL_ACCOUNT, ImportConfig, ShareKind};
 use crate::subject::{collide, is_valid_filter};
@@ -26,10 +26,11 @@ pub enum ConfigItem {
     Import(usize),
 }
 
-/// Checks the accounts, which must include all that exist. The global account always does.
+/// Validates the mappings, exports and imports of all accounts. `accounts` must list every account, but may omit the global
+/// one.
 ///
 /// # Errors
-/// The first invalid entry.
+/// Returns the first invalid entry.
 pub fn validate(accounts: &[AccountConfig]) -> Result<(), ConfigError> {
     let directory: Directory<'_> = accounts.iter().map(|account| (&*account.name, account)).collect();
     let error = |account: &AccountConfig, item, message| ConfigError {
@@ -39,12 +40,13 @@ pub fn validate(accounts: &[AccountConfig]) -> Result<(), ConfigError> {
     };
     let mut search = CycleSearch::default();
     let mut edges = Vec::new();
+    // Check each entry by itself, and collect the imports that could be part of a cycle.
     for account in accounts {
         let mut sources = HashSet::new();
         for (index, mapping) in account.mappings.iter().enumerate() {
             let source = &mapping.source;
             let is_duplicate = !sources.insert(source);
-            let duplicate = is_duplicate.then(|| format!("duplicate entry for {source:?}"));
+            let duplicate = is_duplicate.then(|| MappingError::Duplicate(source.clone()));
             if let Some(reason) = Mapping::compile(mapping, "").err().or(duplicate) {
                 let to = match &mapping.destinations[..] {
                     [only] if only.weight == 100 => format!(" to {:?}", only.subject),
@@ -56,7 +58,7 @@ pub fn validate(accounts: &[AccountConfig]) -> Result<(), ConfigError> {
         }
         for (index, export) in account.exports.iter().enumerate() {
             check_export(export, &directory)
-                .map_err(|text| error(account, ConfigItem::Export(index), text))?;
+                .map_err(|reason| error(account, ConfigItem::Export(index), reason.to_string()))?;
         }
         for (index, (import, terms)) in account
             .imports
@@ -78,8 +80,14 @@ pub fn validate(accounts: &[AccountConfig]) -> Result<(), ConfigError> {
             }
         }
     }
+    // Search for cycles once the imports of all accounts are known.
     for (account, index, import) in edges {
-        if search.finds_cycle((&import.account, import.kind, import.subject.clone())) {
+        let start = Position {
+            account: &import.account,
+            kind: import.kind,
+            filter: import.subject.clone(),
+        };
+        if search.finds_cycle(start) {
             let message = import_message(import, "import forms a cycle");
             return Err(error(account, ConfigItem::Import(index), message));
         }
@@ -92,12 +100,24 @@ fn import_message(import: &ImportConfig, reason: &str) -> String {
     format!("Error adding {kind} import {:?}: {reason}", import.subject)
 }
 
-fn check_export(export: &ExportConfig, accounts: &Directory<'_>) -> Result<(), String> {
+/// The reason why an export is invalid, worded as in nats-server.
+#[derive(Debug, thiserror::Error)]
+enum ExportError {
+    #[error("{name:?} account not defined for {kind} export")]
+    UnknownAccount { kind: &'static str, name: String },
+    #[error("Error adding {kind} export {subject:?}: invalid subject")]
+    InvalidSubject { kind: &'static str, subject: String },
+}
+
+fn check_export(export: &ExportConfig, accounts: &Directory<'_>) -> Result<(), ExportError> {
     let kind = kind_name(export.kind);
     let subject = &export.subject;
     let mut names = export.accounts.iter().flatten();
     if let Some(name) = names.find(|name| *name != GLOBAL_ACCOUNT && !accounts.contains_key(name.as_str())) {
-        return Err(format!("{name:?} account not defined for {kind} export"));
+        return Err(ExportError::UnknownAccount {
+            kind,
+            name: name.clone(),
+        });
     }
     let index = export
         .account_token_position
@@ -106,12 +126,20 @@ fn check_export(export: &ExportConfig, accounts: &Directory<'_>) -> Result<(), S
     if has_token && is_valid_filter(subject.as_bytes()) {
         Ok(())
     } else {
-        Err(format!("Error adding {kind} export {subject:?}: invalid subject"))
+        Err(ExportError::InvalidSubject {
+            kind,
+            subject: subject.clone(),
+        })
     }
 }
 
-/// An account, and the subjects that have been followed to it.
-type Position<'a> = (&'a str, ShareKind, String);
+/// A step of the cycle search: an account, and the subjects that imports have led to it.
+#[derive(PartialEq, Eq, Hash)]
+struct Position<'a> {
+    account: &'a str,
+    kind: ShareKind,
+    filter: String,
+}
 
 /// A depth-first search along the imports that keep their subjects.
 #[derive(Default)]
@@ -126,14 +154,22 @@ impl<'a> CycleSearch<'a> {
         if self.path.contains(&position) {
             return true;
         }
-        // No message travels further.
+        // Stop at a depth that no message reaches, and at positions that have been searched before.
         if self.path.len() > 2 * MAX_CHAIN || self.finished.contains(&position) {
             return false;
         }
-        let (account, kind, filter) = &position;
+        let Position {
+            account,
+            kind,
+            filter,
+        } = &position;
         let next: Vec<Position<'a>> = (self.imports.get(account).into_iter().flatten().copied())
             .filter(|import| import.kind == *kind && collide(import.subject.as_bytes(), filter.as_bytes()))
-            .map(|import| (&*import.account, *kind, intersection(filter, &import.subject)))
+            .map(|import| Position {
+                account: &import.account,
+                kind: *kind,
+                filter: intersection(filter, &import.subject),
+            })
             .collect();
         self.path.push(position);
         let is_found = next.into_iter().any(|position| self.finds_cycle(position));

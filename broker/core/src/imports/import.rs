@@ -9,7 +9,7 @@ use super::{DropReason, may_handle};
 use crate::account::Account;
 use crate::config::{AccountConfig, ExportConfig, GLOBAL_ACCOUNT, ImportConfig, ResponseType, ShareKind};
 use crate::subject::{is_literal, is_subset, is_valid_filter};
-use crate::transform::SubjectTransform;
+use crate::transform::{InvalidTransform, SubjectTransform};
 
 const DEFAULT_RESPONSE_THRESHOLD: Duration = Duration::from_secs(120);
 
@@ -22,8 +22,36 @@ pub enum ImportError {
     NoExport(ShareKind),
     #[error("{} import not authorized: the export is not granted to the importer", kind_name(*.0))]
     NotAuthorized(ShareKind),
-    #[error("{0}")]
-    Invalid(String),
+    #[error("stream import already exists")]
+    DuplicateStream,
+    #[error(
+        "duplicate service import subject {subject:?}, previously used in import for account {account:?}"
+    )]
+    DuplicateService { subject: String, account: String },
+    #[error("stream import prefix can not contain wildcard tokens")]
+    WildcardPrefix,
+    #[error("invalid subject")]
+    InvalidSubject,
+    #[error("failed to create mapping transform for {} import subject from {remote:?} to {local:?}: {reason}", kind_name(*.kind))]
+    Rename {
+        kind: ShareKind,
+        remote: String,
+        local: String,
+        reason: InvalidRename,
+    },
+}
+
+/// The reason why an import's subject in the exporter cannot be converted to its subject in the importer.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidRename {
+    #[error(
+        "invalid mapping destination: the only mapping function allowed for import transforms is {{{{Wildcard()}}}}"
+    )]
+    Function,
+    #[error("invalid mapping destination: not using all of the token wildcard(s)")]
+    UnusedWildcard,
+    #[error(transparent)]
+    Transform(InvalidTransform),
 }
 
 pub(super) fn kind_name(kind: ShareKind) -> &'static str {
@@ -40,12 +68,12 @@ pub(super) struct Responses {
     pub(super) threshold: Duration,
 }
 
-/// A granted import, compiled.
+/// The compiled settings of an import that an export grants.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Terms {
-    /// The import's subjects in the importer.
+    /// The filter of the imported subjects, as the importing account names them.
     pub(super) local_filter: String,
-    /// The subject of the export that grants it.
+    /// The filter of the export that grants the import.
     export_filter: String,
     rename: Rename,
     pub(super) responses: Responses,
@@ -71,22 +99,25 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    /// The filters that limit what the import takes, and what it produces.
-    fn filters(&self) -> (&str, &str) {
-        let Terms {
-            local_filter,
-            export_filter,
-            ..
-        } = &self.terms;
+    /// The import's filter in the account that messages leave.
+    fn source_filter(&self) -> &str {
         match self.config.kind {
-            ShareKind::Stream => (export_filter, local_filter),
-            ShareKind::Service => (local_filter, export_filter),
+            ShareKind::Stream => &self.terms.export_filter,
+            ShareKind::Service => &self.terms.local_filter,
+        }
+    }
+
+    /// The import's filter in the account that messages enter.
+    fn destination_filter(&self) -> &str {
+        match self.config.kind {
+            ShareKind::Stream => &self.terms.local_filter,
+            ShareKind::Service => &self.terms.export_filter,
         }
     }
 
     /// Whether a matching subject may leave its account.
     pub(super) fn takes(&self, subject: &[u8]) -> bool {
-        may_handle(subject, self.filters().0)
+        may_handle(subject, self.source_filter())
     }
 
     /// Returns the subject in the receiving account, or `None` if it is invalid or may not enter.
@@ -99,7 +130,7 @@ impl Link {
                 buffer
             }
         };
-        may_handle(renamed, self.filters().1).then_some(renamed)
+        may_handle(renamed, self.destination_filter()).then_some(renamed)
     }
 
     pub(super) fn count(&self, messages: usize, bytes: u64) {
@@ -129,13 +160,13 @@ pub(super) fn resolve(importer: &AccountConfig, accounts: &Directory<'_>) -> Vec
         if seen.insert((import.kind, import.account.clone(), key.clone())) {
             return Ok(terms);
         }
-        Err(ImportError::Invalid(match import.kind {
-            ShareKind::Stream => "stream import already exists".into(),
-            ShareKind::Service => format!(
-                "duplicate service import subject {key:?}, previously used in import for account {:?}",
-                import.account
-            ),
-        }))
+        Err(match import.kind {
+            ShareKind::Stream => ImportError::DuplicateStream,
+            ShareKind::Service => ImportError::DuplicateService {
+                subject: key.clone(),
+                account: import.account.clone(),
+            },
+        })
     };
     importer.imports.iter().map(resolve).collect()
 }
@@ -146,7 +177,7 @@ fn compile(importer: &str, import: &ImportConfig, accounts: &Directory<'_>) -> R
         None if import.account == GLOBAL_ACCOUNT => &[],
         None => return Err(ImportError::UnknownAccount(import.account.clone(), import.kind)),
     };
-    let (local_filter, rename) = compile_rename(import).map_err(ImportError::Invalid)?;
+    let (local_filter, rename) = compile_rename(import)?;
     let export = find_export(importer, import, exports)?;
     Ok(Terms {
         local_filter,
@@ -162,7 +193,7 @@ fn compile(importer: &str, import: &ImportConfig, accounts: &Directory<'_>) -> R
     })
 }
 
-/// An export of exactly the imported subject overrides wider ones.
+/// Finds the export that grants an import. An export of exactly the imported subject overrides wider exports.
 fn find_export<'a>(
     importer: &str,
     import: &ImportConfig,
@@ -199,39 +230,48 @@ pub(super) fn local_subject(import: &ImportConfig) -> String {
 }
 
 /// Returns the import's filter in the importer, and its renaming.
-fn compile_rename(import: &ImportConfig) -> Result<(String, Rename), String> {
+fn compile_rename(import: &ImportConfig) -> Result<(String, Rename), ImportError> {
     if !import.prefix.iter().all(|prefix| is_literal(prefix.as_bytes())) {
-        return Err("stream import prefix can not contain wildcard tokens".into());
+        return Err(ImportError::WildcardPrefix);
     }
     let remote = &import.subject;
     let local = local_subject(import);
-    // The number of the remote wildcard that each local one stands for.
+    // Derive a filter and a transform template from the local subject. For each local wildcard, `numbers` has the number of the
+    // remote wildcard that it refers to.
     let mut numbers = Vec::new();
     let mut stars = 0;
     let mut filter = Vec::new();
     let mut template = Vec::new();
     for token in local.split('.') {
-        stars += usize::from(token == "*");
-        let number = (token == "*").then_some(stars).or_else(|| wildcard_number(token));
-        numbers.extend(number);
-        filter.push(number.map_or(token, |_| "*"));
-        template.push(number.map_or_else(|| token.to_owned(), |number| format!("${number}")));
+        let number = if token == "*" {
+            stars += 1;
+            Some(stars)
+        } else {
+            wildcard_number(token)
+        };
+        if let Some(number) = number {
+            numbers.push(number);
+            filter.push("*");
+            template.push(format!("${number}"));
+        } else {
+            filter.push(token);
+            template.push(token.to_owned());
+        }
     }
     let filter = filter.join(".");
-    let invalid = |reason: &str| {
-        format!(
-            "failed to create mapping transform for {} import subject from {remote:?} to {local:?}: {reason}",
-            kind_name(import.kind)
-        )
+    let invalid = |reason| ImportError::Rename {
+        kind: import.kind,
+        remote: remote.clone(),
+        local: local.clone(),
+        reason,
     };
     if filter.contains("{{") {
-        return Err(invalid(
-            "invalid mapping destination: the only mapping function allowed for import transforms is {{Wildcard()}}",
-        ));
+        return Err(invalid(InvalidRename::Function));
     }
     if !is_valid_filter(remote.as_bytes()) || !is_valid_filter(filter.as_bytes()) {
-        return Err("invalid subject".into());
+        return Err(ImportError::InvalidSubject);
     }
+    // No transform is needed if both accounts use the same subject, or if all requests go to one literal subject.
     let wildcards = remote.split('.').filter(|token| *token == "*").count();
     if filter == *remote && numbers.iter().copied().eq(1..=wildcards) {
         return Ok((filter, Rename::Same));
@@ -239,14 +279,16 @@ fn compile_rename(import: &ImportConfig) -> Result<(String, Rename), String> {
     if import.kind == ShareKind::Service && is_literal(remote.as_bytes()) {
         return Ok((filter, Rename::Fixed(remote.clone())));
     }
+    // The transform must use every remote wildcard, so that it can be inverted. Stream messages flow from the remote subject to
+    // the local one, and requests the other way.
     let inward = SubjectTransform::new(&**remote, template.join("."));
     if let Some(error) = inward.error() {
-        return Err(invalid(&error.to_string()));
+        return Err(invalid(InvalidRename::Transform(error.clone())));
     }
     let positions = (1..=wildcards).map(|number| numbers.iter().position(|used| *used == number));
     let positions: Vec<usize> = positions
         .collect::<Option<_>>()
-        .ok_or_else(|| invalid("invalid mapping destination: not using all of the token wildcard(s)"))?;
+        .ok_or_else(|| invalid(InvalidRename::UnusedWildcard))?;
     let transform = match import.kind {
         ShareKind::Stream => inward,
         ShareKind::Service => SubjectTransform::new(&*filter, fill_wildcards(remote, &positions)),
@@ -257,11 +299,17 @@ fn compile_rename(import: &ImportConfig) -> Result<(String, Rename), String> {
 /// Replaces each `*` with a reference to the wildcard with the next of these indexes.
 fn fill_wildcards(filter: &str, indexes: &[usize]) -> String {
     let mut indexes = indexes.iter();
-    let fill = |token: &str| match (token == "*").then(|| indexes.next()).flatten() {
-        Some(index) => format!("${}", index + 1),
-        None => token.to_owned(),
-    };
-    filter.split('.').map(fill).collect::<Vec<_>>().join(".")
+    let mut tokens = Vec::new();
+    for token in filter.split('.') {
+        if token == "*"
+            && let Some(index) = indexes.next()
+        {
+            tokens.push(format!("${}", index + 1));
+        } else {
+            tokens.push(token.to_owned());
+        }
+    }
+    tokens.join(".")
 }
 
 /// Parses `$1` and `{{wildcard(1)}}`.

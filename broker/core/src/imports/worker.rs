@@ -7,22 +7,23 @@ use super::import::Link;
 use super::mapping::Seed;
 use super::one_way::{Arrival, Departure, RunBuffer, is_command, reaches};
 use super::service::{Requester, Search, ServiceHop};
-use super::{Acting, DropReason, Exits, REQUESTER, seed_of_message};
+use super::{DropReason, Exits, seed_of_message};
 use crate::account::Account;
 use crate::auth::Principal;
 use crate::conn::{Conn, Stall};
 use crate::deliver::Onward;
 use crate::message::{Entry, Run};
 use crate::route::Route;
-use crate::tap::{Source, Tap};
+use crate::tap::{ImportContext, Source, Tap};
 use crate::worker::{LocalAccount, Worker};
 
 impl Worker {
-    /// Delivers a run whose route has exits, in other accounts and in its own.
+    /// Delivers a run that matches imports: first to the other accounts, and then within the publisher's own.
     #[inline(never)]
     pub(crate) fn send_across(
         &self,
-        (route, exits): (&Route, &Exits),
+        route: &Route,
+        exits: &Exits,
         publisher: &Rc<Conn>,
         local: &LocalAccount,
         run: &Run<'_>,
@@ -32,6 +33,7 @@ impl Worker {
         let Some(reached) = self.cross_services(exits, publisher, run, may_be_sole) else {
             return self.send_within(route, publisher, local, run, is_received);
         };
+        // A request that reached a service must not get "no responders", so the run is split where that outcome changes.
         let mut rest = *run;
         for alike in reached.chunk_by(|one, other| one == other) {
             self.send_within(
@@ -45,7 +47,7 @@ impl Worker {
         }
     }
 
-    /// Delivers a run to stream imports, or as responses. Returns whether it had a recipient.
+    /// Delivers a run to the accounts that import it as a stream or await it as a response. Returns whether it had a recipient.
     pub(crate) fn cross_one_way(
         &self,
         exits: &Exits,
@@ -65,9 +67,9 @@ impl Worker {
         let is_received = if exits.is_response {
             departure.respond(deliver)
         } else {
-            let mut scratch = self.crossing_scratch.take();
+            let mut scratch = self.import_scratch.take();
             let is_received = departure.export(&exits.streams, &mut scratch, deliver);
-            self.crossing_scratch.set(scratch);
+            self.import_scratch.set(scratch);
             is_received
         };
         self.slow_recipient.replace(slow_recipient);
@@ -96,7 +98,7 @@ impl Worker {
         true
     }
 
-    /// Passes a stream import's run or a response to taps. One that is full loses it.
+    /// Passes a stream import's run or a response to the receiving account's taps. A tap that is full loses the run.
     pub(super) fn feed_foreign_taps<'a>(
         &self,
         taps: impl Iterator<Item = &'a Arc<dyn Tap>>,
@@ -109,8 +111,8 @@ impl Worker {
             return;
         }
         let new_outsider = || Arc::new(Principal::unauthenticated(Arc::clone(account)));
-        let outsider = account.crossings.outsider.get_or_init(new_outsider);
-        let _acting = Acting::new(outsider);
+        let outsider = account.imports.outsider.get_or_init(new_outsider);
+        // Headers can name further subjects, so drop the messages whose headers the guards refuse.
         let is_permitted = |entry: &&Entry| {
             entry.header_len == 0 || self.node.guards.permit_headers(outsider, run.parts(entry).0)
         };
@@ -125,17 +127,24 @@ impl Worker {
             );
             run.entries = &permitted;
         }
-        for tap in taps.filter(|_| !run.entries.is_empty()) {
+        if run.entries.is_empty() {
+            return;
+        }
+        let import = ImportContext {
+            principal: outsider,
+            requester: None,
+        };
+        for tap in taps {
             if tap.is_full() {
                 link.report_drop(DropReason::ImporterFull, run.subject, run.entries.len());
             } else {
-                self.feed_tap(&**tap, Source::broker(account.id), &run);
+                self.feed_tap(&**tap, Source::broker(account.id), Some(&import), &run);
             }
         }
     }
 
-    /// Sends a run to imported services. Returns whether each message had a recipient, or `None` if it is not for any.
-    /// `may_be_sole` means that it has no other recipient.
+    /// Sends a run to imported services. Returns whether each message had a recipient, or `None` if no service import applies.
+    /// `may_be_sole` means that the run has no recipient apart from those services.
     pub(crate) fn cross_services(
         &self,
         exits: &Exits,
@@ -153,6 +162,7 @@ impl Worker {
             let find_seed = || seed_of_message(run.reply(first), run.parts(first).0);
             let seed = Seed::new(&find_seed);
             let search = Search::run(&exits.services, run.subject, &seed);
+            // A weighted or random mapping routes each message separately. Otherwise the rest of the run takes the same hops.
             let count = if seed.is_used() {
                 1
             } else {
@@ -170,7 +180,7 @@ impl Worker {
         Some(reached)
     }
 
-    /// Sets `reached` for each message that has a recipient in the exporter.
+    /// Delivers a run as requests in one exporting account. Sets `reached` for each message that has a recipient there.
     fn send_requests(
         &self,
         hop: &ServiceHop,
@@ -189,12 +199,13 @@ impl Worker {
         let requester = Requester::Conn(publisher);
         let info = hop.request_info(requester);
         let mut requests = RunBuffer::default();
-        // For each request, its message's index in `run`, until it turns out to have no recipient.
+        // Authorize and rewrite each message. `indexes` maps each request to its message in `run`; an entry is cleared below if
+        // the request has no recipient.
         let mut indexes = Vec::with_capacity(run.entries.len());
         for (index, entry) in run.entries.iter().enumerate() {
             let (headers, payload) = run.parts(entry);
             if let Ok(request) =
-                hop.open_with(&self.node, (requester, &info), run.reply(entry), headers, payload)
+                hop.open_with(&self.node, requester, &info, run.reply(entry), headers, payload)
             {
                 requests.push(&request.reply, &request.headers, payload);
                 indexes.push(Some(index));
@@ -203,15 +214,23 @@ impl Worker {
         if indexes.is_empty() {
             return;
         }
+        // Deliver to this worker's subscribers and to the taps, and then to queue groups, other workers and peers.
         let run = &requests.run(&hop.subject);
         let mut delivered = self.deliver_plain(&route.plain, run, Some(publisher));
-        REQUESTER.set(Some((self.index, publisher.id())));
+        let import = ImportContext {
+            principal: hop.principal(),
+            requester: Some(Source {
+                account: publisher.account(),
+                node: 0,
+                worker: self.index,
+                conn: publisher.id(),
+            }),
+        };
         for tap in &route.taps {
-            let _acting = Acting::new(hop.principal());
             if tap.responds(run) {
                 delivered = run.entries.len();
             }
-            self.feed_tap(&**tap, Source::broker(hop.account.id), run);
+            self.feed_tap(&**tap, Source::broker(hop.account.id), Some(&import), run);
             if tap.is_full() {
                 *publisher.stall.borrow_mut() = Some(Stall::Tap(Arc::clone(tap)));
             }
@@ -219,7 +238,6 @@ impl Worker {
         if self.links.is_publishing(publisher) {
             self.feed_link_tap(publisher, &hop.account, run);
         }
-        REQUESTER.set(None);
         let onward = Onward {
             delivered,
             may_be_sole,
@@ -227,7 +245,7 @@ impl Worker {
         };
         self.send_onward(&route, publisher, &local, run, onward, |undelivered| {
             indexes[undelivered.clone()].fill(None);
-            // A stored request can be answered later.
+            // Forget the pending replies, unless a tap has stored the requests, which can then be answered later.
             if !route.taps.iter().any(|tap| tap.stores()) {
                 for entry in &run.entries[undelivered] {
                     self.node.accounts.abandon_request(run.reply(entry));

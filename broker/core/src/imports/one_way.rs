@@ -1,4 +1,5 @@
-//! Stream imports and responses. Their messages have no rights in the account that they enter, and never wait for it.
+//! Delivers stream imports and service responses. Such messages have no rights in the account that they enter, and their
+//! publisher never waits for that account.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -6,7 +7,7 @@ use std::time::Instant;
 use super::headers::Passage;
 use super::import::Link;
 use super::replies::Pending;
-use super::{DropReason, NodeCrossings};
+use super::{DropReason, NodeImports};
 use crate::account::Account;
 use crate::deliver::protected_subject;
 use crate::message::{Entry, Run, Span};
@@ -18,11 +19,12 @@ const ACK_PREFIX: &[u8] = b"$JS.ACK.";
 /// A run on its way into another account.
 pub(super) struct Arrival<'a> {
     pub(super) account: &'a Arc<Account>,
-    /// The subject used for matching.
+    /// The subject that is matched against filters. For a consumer's delivery, this is the inbox rather than the stored
+    /// subject.
     pub(super) route: &'a [u8],
     pub(super) run: &'a Run<'a>,
     pub(super) link: &'a Arc<Link>,
-    /// A consumer's delivery or status, which is only for subscribers.
+    /// Whether the run is a consumer's delivery or status, which only subscribers may get.
     pub(super) skips_taps: bool,
 }
 
@@ -77,18 +79,19 @@ pub(crate) struct Scratch {
 /// A run that may leave its account.
 pub(super) struct Departure<'a> {
     pub(super) account: &'a Account,
-    /// The subject used for matching.
+    /// The subject that is matched against filters. For a consumer's delivery, this is the inbox rather than the stored
+    /// subject.
     pub(super) route: &'a [u8],
     pub(super) run: &'a Run<'a>,
     pub(super) is_from_broker: bool,
 }
 
 impl Departure<'_> {
-    fn node(&self) -> &NodeCrossings {
-        &self.account.crossings.node
+    fn node(&self) -> &NodeImports {
+        &self.account.imports.node
     }
 
-    /// A consumer's deliveries keep their stored subject and headers.
+    /// Whether the run is a consumer's delivery, which keeps its stored subject and headers in the other account.
     fn is_delivery(&self) -> bool {
         let has_ack = |entry: &Entry| self.run.reply(entry).starts_with(ACK_PREFIX);
         self.is_from_broker
@@ -100,7 +103,8 @@ impl Departure<'_> {
         self.is_from_broker && self.run.entries.first().is_some_and(is_status)
     }
 
-    /// A consumer's reply subjects cross as they are, since the other account imports them as services.
+    /// Whether a reply subject enters the other account unchanged. A consumer's acknowledgement and flow control subjects do,
+    /// since the other account imports them as services.
     fn keeps_reply(&self, reply: &[u8]) -> bool {
         self.is_from_broker && (reply.starts_with(ACK_PREFIX) || reply.starts_with(b"$JS.FC."))
     }
@@ -110,7 +114,7 @@ impl Departure<'_> {
         self.is_delivery() && subject::is_internal(protected_subject(self.run))
     }
 
-    /// Passes the run to stream imports. `deliver` returns whether it had a recipient, and so does this.
+    /// Calls `deliver` for each stream import that takes the run. Returns whether any call reported a recipient.
     pub(super) fn export(
         &self,
         links: &[Arc<Link>],
@@ -121,7 +125,12 @@ impl Departure<'_> {
             return false;
         }
         let is_delivery = self.is_delivery();
-        let rewritten = (!is_delivery).then(|| self.with_rewritten_headers()).flatten();
+        // Prepare the run once for all importers: remove the headers and reply subjects that are valid only in this account.
+        let rewritten = if is_delivery {
+            None
+        } else {
+            self.with_rewritten_headers()
+        };
         let run = rewritten
             .as_ref()
             .map_or(*self.run, |copy| copy.run(self.run.subject));
@@ -141,6 +150,7 @@ impl Departure<'_> {
             run.entries
         };
         let mut is_received = false;
+        // Each importer gets the run under its own subject.
         for link in links.iter().filter(|link| link.takes(self.route)) {
             let Some(route) = link.rename(self.route, &mut scratch.subject) else {
                 link.report_drop(DropReason::InvalidSubject, self.route, entries.len());
@@ -166,7 +176,7 @@ impl Departure<'_> {
         is_received
     }
 
-    /// Returns a copy of the run, unless all of its headers cross unchanged.
+    /// Returns a copy of the run with its headers rewritten for another account, or `None` if no header changes.
     fn with_rewritten_headers(&self) -> Option<RunBuffer> {
         let run = self.run;
         let rewrite = |entry: &Entry| self.node().rewrite(run.parts(entry).0, Passage::Stream);
@@ -183,8 +193,7 @@ impl Departure<'_> {
         Some(copy)
     }
 
-    /// Passes each message to the requester that awaits it. `deliver` returns whether it had a recipient, and this whether any
-    /// had.
+    /// Calls `deliver` for each message that responds to a pending request. Returns whether any call reported a recipient.
     pub(super) fn respond(&self, mut deliver: impl FnMut(&Arrival<'_>) -> bool) -> bool {
         if self.is_internal_delivery() {
             self.account.report_drop(
@@ -197,15 +206,19 @@ impl Departure<'_> {
         let is_delivery = self.is_delivery();
         let mut is_received = false;
         for (index, entry) in self.run.entries.iter().enumerate() {
+            // An empty message ends a series of responses.
             let is_last = entry.body.is_empty() && !is_delivery;
             let Some((requester, pending)) = self.account.accept_response(self.route, is_last) else {
                 continue;
             };
             let (headers, payload) = self.run.parts(entry);
-            let rewritten = (!is_delivery)
-                .then(|| self.node().rewrite(headers, Passage::Stream))
-                .flatten();
+            let rewritten = if is_delivery {
+                None
+            } else {
+                self.node().rewrite(headers, Passage::Stream)
+            };
             let reply = self.run.reply(entry);
+            // A response with a reply subject is itself a request, in the opposite direction.
             let new_reply = (!reply.is_empty() && !self.keeps_reply(reply)).then(|| {
                 self.account.await_reply(Pending {
                     responder: requester.id,
@@ -221,6 +234,7 @@ impl Departure<'_> {
                 &pending.inbox
             };
             let mut copy = RunBuffer::default();
+            // Copy the message only if its headers or reply subject have changed.
             let run = if rewritten.is_some() || new_reply.is_some() {
                 let headers = rewritten.as_deref().unwrap_or(headers);
                 copy.push(new_reply.as_deref().unwrap_or(reply), headers, payload);

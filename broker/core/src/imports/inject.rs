@@ -8,13 +8,13 @@ use super::one_way::{Arrival, Departure, Scratch, reaches};
 use super::{DropReason, REPLY_PREFIX};
 use crate::account::{Account, AccountId};
 use crate::config::ShareKind;
-use crate::inject::{BackpressureGate, Injection, InjectionResult};
+use crate::inject::{BackpressureGate, Injection};
 use crate::message::{Batch, Run, RunAddress};
 use crate::node::{Node, WorkerMessage};
 use crate::tap::{self, Tap};
 use crate::worker::Worker;
 
-/// Collects what leaves an account, as one injection for each account that it enters.
+/// Collects the messages that leave an account, as one injection for each account that they enter.
 #[derive(Default)]
 pub(crate) struct Departures {
     injections: HashMap<AccountId, Injection, foldhash::fast::RandomState>,
@@ -27,7 +27,8 @@ impl Departures {
         &mut self,
         node: &Node,
         account: &Account,
-        (route, run): (&[u8], &Run<'_>),
+        route: &[u8],
+        run: &Run<'_>,
         gate: Option<&Arc<BackpressureGate>>,
     ) -> bool {
         let departure = Departure {
@@ -41,7 +42,7 @@ impl Departures {
             return account.is_own_reply(route) && departure.respond(deliver);
         }
         let links = account
-            .crossings
+            .imports
             .with_table(|table| table.links(ShareKind::Stream, route));
         departure.export(&links.unwrap_or_default(), &mut self.scratch, deliver)
     }
@@ -51,7 +52,8 @@ impl Departures {
         &mut self,
         node: &Node,
         account: &Account,
-        (route, run): (&[u8], &Run<'_>),
+        route: &[u8],
+        run: &Run<'_>,
         is_from_broker: bool,
     ) {
         let departure = Departure {
@@ -65,17 +67,16 @@ impl Departures {
 
     /// Sends the injections, each with a clone of `receipt`. Returns whether a queue is over its limit.
     pub(crate) fn send(self, node: &Node, receipt: Option<impl Clone + Send + Sync + 'static>) -> bool {
-        let send = |mut injection: Injection| {
+        let mut is_full = false;
+        for mut injection in self.injections.into_values() {
             injection.batch.receipt = receipt.clone().map(|receipt| Box::new(receipt) as _);
-            node.inject(injection)
-        };
-        let results = self.injections.into_values().map(send);
-        results.fold(false, |is_full, result: InjectionResult| {
-            is_full | result.is_queue_full
-        })
+            is_full |= node.inject(injection).is_queue_full;
+        }
+        is_full
     }
 }
 
+/// Queues a run for the subscribers and taps of the account that it enters. Returns whether it has a recipient there.
 fn push(
     injections: &mut HashMap<AccountId, Injection, foldhash::fast::RandomState>,
     node: &Node,
@@ -91,7 +92,7 @@ fn push(
         has_subscribers |= interest.has_subscribers(route);
         tap::add_once(&mut taps, &interest.taps);
     });
-    // An injection reaches observers by itself.
+    // Observer taps get the run from the injection. Only the other taps need to be fed separately.
     let is_injected = has_subscribers || taps.iter().any(|tap| tap.is_observer());
     taps.retain(|tap| !arrival.skips_taps && !tap.is_observer() && reaches(&**tap, route));
     let is_tapped = !taps.is_empty();
@@ -117,8 +118,8 @@ fn push(
     is_injected || is_tapped
 }
 
-/// Feeds taps on a worker, because the caller may itself be a tap, or hold a stream's locks. One worker per account keeps the
-/// order.
+/// Feeds taps on a worker, because the caller may itself be a tap, or hold a stream's locks. An account always uses the same
+/// worker, which keeps its messages in order.
 fn feed_on_worker(node: &Node, arrival: &Arrival<'_>, taps: Vec<Arc<dyn Tap>>) {
     let Arrival {
         account, run, link, ..

@@ -9,7 +9,7 @@ use crate::account::Account;
 use crate::config::MappingConfig;
 use crate::inject::mix;
 use crate::subject::is_valid_filter;
-use crate::transform::SubjectTransform;
+use crate::transform::{InvalidTransform, SubjectTransform};
 
 const TOTAL_WEIGHT: u64 = 100;
 
@@ -18,10 +18,16 @@ const TOTAL_WEIGHT: u64 = 100;
 pub enum Mapped {
     Same,
     To(Vec<u8>),
-    /// The weights leave no destination for it. To its publisher, it looks published.
+    /// The mapping's weights total less than 100%, and the message fell into the remainder. Its publisher sees no error.
     Dropped,
     /// The new subject would be invalid or reserved.
     Refused,
+}
+
+/// One possible result of a weighted mapping, and the percentage of messages that get it.
+pub struct MappedShare {
+    pub percent: u64,
+    pub mapped: Mapped,
 }
 
 /// Like [`Mapped`], with the new subject in the caller's buffer.
@@ -32,14 +38,14 @@ pub(crate) enum Outcome {
     Dropped(DropReason),
 }
 
-/// Decides a message's weighted and random choices. It is looked for only if there is such a choice.
+/// The seed of one message's weighted and random mapping choices. It is computed lazily, since most mappings make no choice.
 pub(crate) struct Seed<'a> {
     find: &'a dyn Fn() -> Option<u64>,
     value: Cell<Option<u64>>,
 }
 
 impl<'a> Seed<'a> {
-    /// Without a seed from `find`, the choices are random.
+    /// Creates a seed that calls `find` on first use. If `find` returns `None`, the seed is random.
     pub(crate) fn new(find: &'a dyn Fn() -> Option<u64>) -> Self {
         Self {
             find,
@@ -52,7 +58,7 @@ impl<'a> Seed<'a> {
         self.value.get().is_some()
     }
 
-    /// The salt makes the choices of successive accounts independent.
+    /// Returns the seed mixed with `salt`, which makes the choices of successive accounts in a chain independent.
     fn get(&self, salt: u64) -> u64 {
         let value = self.value.get().or_else(self.find).unwrap_or_else(rand::random);
         self.value.set(Some(value));
@@ -60,19 +66,42 @@ impl<'a> Seed<'a> {
     }
 }
 
+/// The reason why a mapping is invalid, worded as in nats-server.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum MappingError {
+    #[error("invalid subject")]
+    InvalidSource,
+    #[error("duplicate entry for {0:?}")]
+    Duplicate(String),
+    #[error("individual weights need to be <= 100")]
+    Weight,
+    #[error("total weight needs to be <= 100")]
+    TotalWeight,
+    #[error(transparent)]
+    Transform(InvalidTransform),
+}
+
+/// A compiled subject mapping. If its destinations' weights total less than 100, the remaining share of messages is dropped.
 pub(super) struct Mapping {
     source: String,
-    /// Each destination with its weight. `None` keeps the subject. Below the total weight, the rest is dropped.
-    destinations: Vec<(u64, Option<SubjectTransform>)>,
+    destinations: Vec<Destination>,
+}
+
+struct Destination {
+    /// The percentage of messages that go to this destination.
+    weight: u64,
+    /// Produces the new subject. Without a transform, the subject is unchanged.
+    transform: Option<SubjectTransform>,
 }
 
 impl Mapping {
-    /// Compiles the destinations for `cluster`, or if it has none those for any cluster. Errors are worded as in nats-server.
-    pub(super) fn compile(config: &MappingConfig, cluster: &str) -> Result<Self, String> {
+    /// Compiles a mapping with the destinations that name `cluster` or, if there are none, with those that name no cluster.
+    pub(super) fn compile(config: &MappingConfig, cluster: &str) -> Result<Self, MappingError> {
         let source = &config.source;
         if !is_valid_filter(source.as_bytes()) {
-            return Err("invalid subject".into());
+            return Err(MappingError::InvalidSource);
         }
+        // Validate the destinations of all clusters. Weights are totalled per cluster.
         let mut by_cluster = HashMap::<&str, Vec<_>>::new();
         for (index, destination) in config.destinations.iter().enumerate() {
             let subject = &destination.subject;
@@ -80,30 +109,35 @@ impl Mapping {
                 .iter()
                 .any(|other| other.subject == *subject)
             {
-                return Err(format!("duplicate entry for {subject:?}"));
+                return Err(MappingError::Duplicate(subject.clone()));
             }
             let weight = u64::from(destination.weight);
             if weight > TOTAL_WEIGHT {
-                return Err("individual weights need to be <= 100".into());
+                return Err(MappingError::Weight);
             }
             let transform = (subject != source).then(|| SubjectTransform::new(&**source, &**subject));
             if let Some(error) = transform.as_ref().and_then(SubjectTransform::error) {
-                return Err(error.to_string());
+                return Err(MappingError::Transform(error.clone()));
             }
             let group = by_cluster
                 .entry(destination.cluster.as_deref().unwrap_or_default())
                 .or_default();
-            group.push((weight, transform));
+            group.push(Destination { weight, transform });
             if total_weight(group) > TOTAL_WEIGHT {
-                return Err("total weight needs to be <= 100".into());
+                return Err(MappingError::TotalWeight);
             }
         }
         let own = by_cluster.remove(cluster);
         let mut destinations = own.or_else(|| by_cluster.remove("")).unwrap_or_default();
+        // The remaining share of messages keeps its subject. If the source is listed as a destination, that share is dropped
+        // instead.
         if !config.destinations.iter().any(|listed| listed.subject == *source) {
-            destinations.push((TOTAL_WEIGHT - total_weight(&destinations), None));
+            destinations.push(Destination {
+                weight: TOTAL_WEIGHT - total_weight(&destinations),
+                transform: None,
+            });
         }
-        destinations.retain(|(weight, _)| *weight > 0);
+        destinations.retain(|destination| destination.weight > 0);
         Ok(Self {
             source: source.clone(),
             destinations,
@@ -116,32 +150,41 @@ impl Mapping {
 
     pub(super) fn apply(&self, subject: &[u8], seed: &Seed<'_>, salt: u64, out: &mut Vec<u8>) -> Outcome {
         let mut draw = match self.destinations[..] {
-            [(TOTAL_WEIGHT, _)] => 0,
+            [
+                Destination {
+                    weight: TOTAL_WEIGHT, ..
+                },
+            ] => 0,
             _ => seed.get(salt) % TOTAL_WEIGHT,
         };
-        let chosen = self.destinations.iter().find(|(weight, _)| {
-            let is_chosen = draw < *weight;
-            draw = draw.saturating_sub(*weight);
-            is_chosen
-        });
-        match chosen {
-            None => Outcome::Dropped(DropReason::MappingLoss),
-            Some((_, transform)) => rename(transform.as_ref(), subject, || mix(seed.get(salt)), out),
+        for Destination { weight, transform } in &self.destinations {
+            if draw < *weight {
+                return rename(transform.as_ref(), subject, || mix(seed.get(salt)), out);
+            }
+            draw -= weight;
         }
+        Outcome::Dropped(DropReason::MappingLoss)
     }
 
     /// Each result that [`apply`](Self::apply) can have, with its percentage.
-    fn outcomes(&self, subject: &[u8]) -> Vec<(u64, Mapped)> {
-        let outcome = |(weight, transform): &(u64, Option<SubjectTransform>)| {
+    fn outcomes(&self, subject: &[u8]) -> Vec<MappedShare> {
+        let mut outcomes = Vec::new();
+        for Destination { weight, transform } in &self.destinations {
             let mut out = Vec::new();
-            (
-                *weight,
-                rename(transform.as_ref(), subject, || 0, &mut out).with_subject(out),
-            )
-        };
-        let lost = TOTAL_WEIGHT - total_weight(&self.destinations);
-        let loss = (lost > 0).then_some((lost, Mapped::Dropped));
-        self.destinations.iter().map(outcome).chain(loss).collect()
+            let mapped = rename(transform.as_ref(), subject, || 0, &mut out).with_subject(out);
+            outcomes.push(MappedShare {
+                percent: *weight,
+                mapped,
+            });
+        }
+        let percent = TOTAL_WEIGHT - total_weight(&self.destinations);
+        if percent > 0 {
+            outcomes.push(MappedShare {
+                percent,
+                mapped: Mapped::Dropped,
+            });
+        }
+        outcomes
     }
 }
 
@@ -154,7 +197,7 @@ fn rename(
     let Some(transform) = transform else {
         return Outcome::Same;
     };
-    // A JetStream API subject may end in a filter.
+    // The result may contain wildcards, because a JetStream API subject can end in a filter.
     if transform.write(subject, seed, out).is_some()
         && is_valid_filter(out)
         && may_handle(out, transform.dest())
@@ -176,8 +219,8 @@ impl Outcome {
     }
 }
 
-fn total_weight(destinations: &[(u64, Option<SubjectTransform>)]) -> u64 {
-    destinations.iter().map(|(weight, _)| weight).sum()
+fn total_weight(destinations: &[Destination]) -> u64 {
+    destinations.iter().map(|destination| destination.weight).sum()
 }
 
 impl Account {
@@ -186,13 +229,13 @@ impl Account {
     pub fn map(&self, subject: &[u8], seed: Option<u64>) -> Mapped {
         let mut out = Vec::new();
         let map = |table: &Table| self.map_with(table, subject, &Seed::new(&|| seed), &mut out);
-        let outcome = self.crossings.with_table(map);
+        let outcome = self.imports.with_table(map);
         outcome.map_or(Mapped::Same, |outcome| outcome.with_subject(out))
     }
 
-    /// The source of the mapping that applies to a subject, and each possible result with its percentage. It has no effect.
-    pub fn mapping_outcomes(&self, subject: &[u8]) -> Option<(String, Vec<(u64, Mapped)>)> {
-        self.crossings.with_table(|table| {
+    /// Returns the source filter of the mapping that applies to a subject, and each possible result. No drop is counted.
+    pub fn mapping_outcomes(&self, subject: &[u8]) -> Option<(String, Vec<MappedShare>)> {
+        self.imports.with_table(|table| {
             let mapping = table.mapping_for(subject)?;
             Some((mapping.source.clone(), mapping.outcomes(subject)))
         })?

@@ -11,28 +11,28 @@ use std::time::{Duration, Instant};
 
 use super::headers::fast_batch_tail;
 use super::import::{Link, Responses};
-use super::{DropReason, NodeCrossings};
+use super::{DropReason, NodeImports};
 use crate::account::{Account, AccountId, Accounts};
 use crate::limits::Limit;
 use crate::message::Run;
 use crate::subject;
-use crate::tap::{Source, Tap};
+use crate::tap::{ImportContext, Source, Tap};
 
 pub(crate) const REPLY_PREFIX: &str = "_R_.";
-/// The memory for one account's pending replies. At the limit, those that have waited longest are forgotten.
+/// The memory limit for one account's pending replies. At the limit, the oldest are evicted.
 const MAX_BYTES: usize = 16 << 20;
-/// The size from which expired entries are looked for.
+/// Expired pending replies are swept only once an account's entries take this many bytes.
 const MIN_SWEEP_BYTES: usize = 64 << 10;
 
 /// A request that may still get a response.
 #[derive(Clone)]
-pub(super) struct Pending {
+pub(crate) struct Pending {
     pub(super) link: Arc<Link>,
     /// The only account that may respond.
     pub(super) responder: AccountId,
     /// The request's subject and reply subject in the requester's account.
-    pub(super) subject: Arc<[u8]>,
-    pub(super) inbox: Arc<[u8]>,
+    pub(crate) subject: Arc<[u8]>,
+    pub(crate) inbox: Arc<[u8]>,
     pub(super) responses: Responses,
     /// The time of the request, or of its last response.
     pub(super) since: Instant,
@@ -56,12 +56,13 @@ impl Pending {
 pub(super) struct PendingReplies {
     entries: HashMap<u64, Pending, foldhash::fast::RandomState>,
     bytes: usize,
-    /// Twice the size after the last sweep, which spreads a sweep's cost over as many requests as it visits.
+    /// The size that triggers the next sweep of expired entries. It is twice the size after the last sweep, which amortizes the
+    /// cost.
     sweep_at_bytes: usize,
 }
 
 impl PendingReplies {
-    /// Returns the number of entries that were evicted before they expired.
+    /// Adds a pending reply. Returns the number of unexpired entries that were evicted to make room.
     fn insert(&mut self, key: u64, pending: Pending) -> usize {
         let mut evicted = 0;
         if self.bytes >= self.sweep_at_bytes.clamp(MIN_SWEEP_BYTES, MAX_BYTES) {
@@ -107,7 +108,7 @@ impl PendingReplies {
     }
 }
 
-impl NodeCrossings {
+impl NodeImports {
     /// Returns the requester and the key of one of this process's reply subjects.
     fn parse_reply(&self, reply: &[u8]) -> Option<(Arc<Account>, u64)> {
         let mut numbers = subject::tokens(reply.strip_prefix(self.reply_prefix.as_bytes())?)
@@ -118,11 +119,11 @@ impl NodeCrossings {
     }
 }
 
-/// Makes a filter known to peers and leaf links, and takes nothing. Routes and peers pass responses on, not the tap.
+/// A tap that discards its messages. It exists only so that its filter is announced to peers and leaf links.
 pub(crate) struct PeerInterestTap;
 
 impl Tap for PeerInterestTap {
-    fn take(&self, _: Source, _: &Run<'_>) {}
+    fn take(&self, _: Source, _: Option<&ImportContext<'_>>, _: &Run<'_>) {}
 
     fn is_shared(&self) -> bool {
         true
@@ -139,30 +140,26 @@ impl Tap for PeerInterestTap {
 
 impl Account {
     pub(super) fn take_responses(&self) {
-        if !self.crossings.takes_responses.swap(true, Ordering::Relaxed) {
-            let filter = format!("{}>", self.crossings.node.reply_prefix);
+        if !self.imports.takes_responses.swap(true, Ordering::Relaxed) {
+            let filter = format!("{}>", self.imports.node.reply_prefix);
             self.add_tap(filter.as_bytes(), Arc::new(PeerInterestTap));
         }
     }
 
     /// Whether the subject is the reply subject of a request from this node.
     pub(crate) fn is_own_reply(&self, subject: &[u8]) -> bool {
-        subject.starts_with(self.crossings.node.reply_prefix.as_bytes())
+        subject.starts_with(self.imports.node.reply_prefix.as_bytes())
     }
 
-    /// Registers a request of this account. Returns its reply subject in the responder's.
+    /// Registers a request that this account has sent. Returns the reply subject to use in the responding account.
     pub(super) fn await_reply(&self, pending: Pending) -> Vec<u8> {
-        // Random, so that a user who may respond to one request cannot guess the others.
+        // The key is random, so that a user who may respond to one request cannot guess the reply subjects of others.
         let key: u64 = rand::random();
         let mut reply = Vec::with_capacity(48);
         // Writing to a vector cannot fail.
-        let _ = write!(
-            reply,
-            "{}{:x}.{key:x}",
-            self.crossings.node.reply_prefix, self.id.0
-        );
+        let _ = write!(reply, "{}{:x}.{key:x}", self.imports.node.reply_prefix, self.id.0);
         reply.extend_from_slice(fast_batch_tail(&pending.inbox).unwrap_or_default());
-        let evicted = self.crossings.replies.lock().insert(key, pending);
+        let evicted = self.imports.replies.lock().insert(key, pending);
         if evicted > 0 {
             Limit::PendingReplies.report_in(
                 &self.name,
@@ -174,36 +171,38 @@ impl Account {
 
     /// Returns the requester and the request that a message in this account responds to.
     pub(super) fn accept_response(&self, reply: &[u8], is_last: bool) -> Option<(Arc<Account>, Pending)> {
-        let accept = || {
-            let (requester, key) = self.crossings.node.parse_reply(reply)?;
-            let now = Instant::now();
-            let mut replies = requester.crossings.replies.lock();
-            let pending = replies.find(key, self.id, now)?;
-            // Further responses could keep flowing forever through an import that has been removed.
-            if !pending.responses.is_singleton && !pending.link.is_active() {
-                return None;
-            }
-            pending.since = now;
-            let pending = if is_last || pending.responses.is_singleton {
-                replies.remove(key)?
-            } else {
-                pending.clone()
-            };
-            drop(replies);
-            Some((requester, pending))
-        };
-        accept().or_else(|| {
+        let accepted = self.match_response(reply, is_last);
+        if accepted.is_none() {
             self.report_drop(DropReason::NoRequest, reply, 1);
-            None
-        })
+        }
+        accepted
+    }
+
+    fn match_response(&self, reply: &[u8], is_last: bool) -> Option<(Arc<Account>, Pending)> {
+        let (requester, key) = self.imports.node.parse_reply(reply)?;
+        let now = Instant::now();
+        let mut replies = requester.imports.replies.lock();
+        let pending = replies.find(key, self.id, now)?;
+        // Further responses could keep flowing forever through an import that has been removed.
+        if !pending.responses.is_singleton && !pending.link.is_active() {
+            return None;
+        }
+        pending.since = now;
+        let pending = if is_last || pending.responses.is_singleton {
+            replies.remove(key)?
+        } else {
+            pending.clone()
+        };
+        drop(replies);
+        Some((requester, pending))
     }
 
     /// Returns the account and the subject that a message on `reply` would reach as a response.
     pub(super) fn awaited_reply(&self, reply: &[u8]) -> Option<(Arc<Account>, Arc<[u8]>)> {
-        let (requester, key) = self.crossings.node.parse_reply(reply)?;
+        let (requester, key) = self.imports.node.parse_reply(reply)?;
         let inbox = Arc::clone(
             &requester
-                .crossings
+                .imports
                 .replies
                 .lock()
                 .find(key, self.id, Instant::now())?
@@ -214,17 +213,16 @@ impl Account {
 
     /// The number of this account's requests to imported services that await a response on this node.
     pub fn pending_replies(&self) -> usize {
-        let mut replies = self.crossings.replies.lock();
+        let mut replies = self.imports.replies.lock();
         replies.remove_expired(Instant::now());
         replies.entries.len()
     }
 }
 
 impl Accounts {
-    /// Forgets a request that reached nobody. Returns its subject and reply subject in the requester's account.
-    pub(crate) fn abandon_request(&self, reply: &[u8]) -> Option<[Arc<[u8]>; 2]> {
-        let (requester, key) = self.crossings.parse_reply(reply)?;
-        let pending = requester.crossings.replies.lock().remove(key)?;
-        Some([pending.subject, pending.inbox])
+    /// Removes and returns the pending reply of a request that reached no recipient.
+    pub(crate) fn abandon_request(&self, reply: &[u8]) -> Option<Pending> {
+        let (requester, key) = self.imports.parse_reply(reply)?;
+        requester.imports.replies.lock().remove(key)
     }
 }

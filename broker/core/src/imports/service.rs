@@ -4,11 +4,11 @@ use std::io::Write;
 use std::sync::Arc;
 use std::time::Instant;
 
+use super::DropReason;
 use super::headers::{Passage, with_request_info, write_json_field};
 use super::import::{Link, Responses};
 use super::mapping::{Outcome, Seed};
 use super::replies::Pending;
-use super::{Acting, DropReason};
 use crate::account::Account;
 use crate::auth::{API_PREFIX, Principal};
 use crate::config::ShareKind;
@@ -17,25 +17,27 @@ use crate::deliver::Forbidden;
 use crate::node::Node;
 use crate::subject;
 
-/// The most imports that a request passes one after another.
+/// The maximum length of a chain of service imports.
 pub(super) const MAX_CHAIN: usize = 32;
-/// The most imports that a request passes beyond those of its own account, since chains can branch.
+/// The maximum number of chained imports that one request follows in total. Chains can branch, so their length is not enough of
+/// a bound.
 const MAX_CHAINED_HOPS: usize = 256;
 
 /// An account that a request reaches through service imports.
 #[derive(Clone)]
 pub struct ServiceHop {
-    /// The exporter.
+    /// The exporting account.
     pub account: Arc<Account>,
-    /// The request's subject there, after the exporter's mappings.
+    /// The request's subject in the exporting account, after that account's mappings.
     pub subject: Vec<u8>,
-    /// The requester's own import, and the one that leads to the exporter.
+    /// The first import of the chain, which belongs to the requester's account.
     first: Arc<Link>,
+    /// The last import of the chain, which leads to the exporting account.
     last: Arc<Link>,
     /// The subject in the requester's account.
     original: Arc<[u8]>,
     principal: Arc<Principal>,
-    /// The strictest terms along the chain.
+    /// The strictest limits on responses among the imports of the chain.
     responses: Responses,
 }
 
@@ -79,7 +81,7 @@ impl Requester<'_> {
 /// A request as the exporter sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
-    /// Empty if the request has none.
+    /// The reply subject in the exporting account, or empty if the request expects no response.
     pub reply: Vec<u8>,
     pub headers: Vec<u8>,
 }
@@ -95,10 +97,10 @@ impl ServiceHop {
         &self.last.importer.name
     }
 
-    /// Authorizes a request in the exporter, and awaits its response.
+    /// Authorizes a request in the exporting account, and registers its pending reply.
     ///
     /// # Errors
-    /// A guard refuses it. That has been reported.
+    /// A guard refuses the request. The refusal has already been counted and logged.
     pub fn open(
         &self,
         node: &Node,
@@ -109,7 +111,8 @@ impl ServiceHop {
     ) -> Result<Request, Forbidden> {
         self.open_with(
             node,
-            (requester, &self.request_info(requester)),
+            requester,
+            &self.request_info(requester),
             reply,
             headers,
             payload,
@@ -119,7 +122,8 @@ impl ServiceHop {
     pub(super) fn open_with(
         &self,
         node: &Node,
-        (requester, info): (Requester<'_>, &[u8]),
+        requester: Requester<'_>,
+        info: &[u8],
         reply: &[u8],
         headers: &[u8],
         payload: &[u8],
@@ -142,7 +146,7 @@ impl ServiceHop {
             })
         };
         let passage = Passage::Request { reply: &reply };
-        let rewritten = self.account.crossings.node.rewrite(headers, passage);
+        let rewritten = self.account.imports.node.rewrite(headers, passage);
         let headers = with_request_info(rewritten.as_deref().unwrap_or(headers), info);
         Ok(Request { reply, headers })
     }
@@ -152,7 +156,6 @@ impl ServiceHop {
         if headers.is_empty() && !is_api {
             return true;
         }
-        let _acting = Acting::new(&self.principal);
         (headers.is_empty() || node.guards.permit_headers(&self.principal, headers))
             && (!is_api || node.guards.permit(&self.principal, &self.subject, b"", payload))
     }
@@ -182,11 +185,17 @@ pub(super) struct Search<'a> {
     path: Vec<Arc<Link>>,
     chained_hops: usize,
     hops: Vec<ServiceHop>,
-    drops: Vec<(Arc<Link>, DropReason)>,
+    drops: Vec<DroppedHop>,
+}
+
+/// An import that did not pass a request on.
+struct DroppedHop {
+    link: Arc<Link>,
+    reason: DropReason,
 }
 
 impl<'a> Search<'a> {
-    /// `links` are the imports of the requester's account that match `subject`.
+    /// Finds all accounts that a request reaches. `links` are the imports of the requester's account that match `subject`.
     pub(super) fn run(links: &[Arc<Link>], subject: &[u8], seed: &'a Seed<'a>) -> Self {
         let mut search = Self {
             original: subject.into(),
@@ -202,14 +211,12 @@ impl<'a> Search<'a> {
 
     /// Whether a mapping has dropped the request on purpose, so that its sender should notice nothing.
     pub(super) fn is_lost(&self) -> bool {
-        self.drops
-            .iter()
-            .any(|(_, reason)| *reason == DropReason::MappingLoss)
+        self.drops.iter().any(|hop| hop.reason == DropReason::MappingLoss)
     }
 
-    /// Reports the drops for this many messages, and returns the hops.
+    /// Reports each dropped hop as the loss of `messages` messages, and returns the successful hops.
     pub(super) fn finish(self, messages: usize) -> Vec<ServiceHop> {
-        for (link, reason) in &self.drops {
+        for DroppedHop { link, reason } in &self.drops {
             link.report_drop(*reason, &self.original, messages);
         }
         self.hops
@@ -218,7 +225,10 @@ impl<'a> Search<'a> {
     fn follow_all(&mut self, links: &[Arc<Link>], subject: &[u8]) {
         for link in links.iter().filter(|link| link.takes(subject)) {
             if let Err(reason) = self.follow(link, subject) {
-                self.drops.push((Arc::clone(link), reason));
+                self.drops.push(DroppedHop {
+                    link: Arc::clone(link),
+                    reason,
+                });
             }
         }
     }
@@ -231,12 +241,13 @@ impl<'a> Search<'a> {
         {
             return Err(DropReason::Cycle);
         }
-        // These are missing only while the two accounts' tables are being replaced.
-        let table = link.exporter.crossings.table().ok_or(DropReason::Denied)?;
+        // The exporter's table and the importer's principal are missing only while the two accounts' tables are being replaced.
+        let table = link.exporter.imports.table().ok_or(DropReason::Denied)?;
         let principal = table
             .principals
             .get(&link.importer.id)
             .ok_or(DropReason::Denied)?;
+        // Convert the subject to the exporter's name for it, and apply the exporter's mappings.
         let mut buffer = Vec::new();
         let renamed = link
             .rename(subject, &mut buffer)
@@ -247,12 +258,14 @@ impl<'a> Search<'a> {
             Outcome::Written => {}
             Outcome::Dropped(reason) => return Err(reason),
         }
+        // The exporter may itself import the resulting subject from a further account.
         let next = table.links(ShareKind::Service, &mapped);
         if !next.is_empty() {
             self.path.push(Arc::clone(link));
             self.follow_all(&next, &mapped);
             self.path.pop();
         }
+        // The exporter gets the request in either case, under the strictest response limits of the chain.
         let responses = self
             .path
             .iter()
@@ -289,7 +302,7 @@ impl Account {
 
     fn search_services<'a>(&self, subject: &[u8], seed: &'a Seed<'a>) -> Option<Search<'a>> {
         let links = self
-            .crossings
+            .imports
             .with_table(|table| table.links(ShareKind::Service, subject))?;
         (!links.is_empty()).then(|| Search::run(&links, subject, seed))
     }

@@ -34,7 +34,7 @@ impl DropReason {
         Self::LeafStandby,
     ];
 
-    /// A metric label, which must not change.
+    /// The reason's metric label, which must not change.
     pub fn name(self) -> &'static str {
         match self {
             Self::MappingLoss => "mapping_loss",
@@ -77,7 +77,7 @@ impl Account {
     #[cold]
     pub fn report_drop(&self, reason: DropReason, subject: &[u8], messages: usize) {
         let total = {
-            let mut drops = self.crossings.drops.lock();
+            let mut drops = self.imports.drops.lock();
             let (total, logged) = &mut drops.0[reason as usize];
             *total += messages as u64;
             if logged.is_some_and(|logged| logged.elapsed() < LOG_INTERVAL) {
@@ -88,8 +88,8 @@ impl Account {
         };
         let subject = String::from_utf8_lossy(&subject[..subject.len().min(crate::LONG_SUBJECT_BYTES)]);
         let text = format!("dropped a message on {subject:?}: {}", reason.explanation());
-        // These happen in a healthy system: a loss is configured, a request may have several responders, and a wildcard attracts
-        // subjects that do not cross links.
+        // Some drops are normal and need no warning: a mapping's loss is configured, a request may have several responders, and
+        // a wildcard matches subjects that leaf links do not carry.
         if matches!(
             reason,
             DropReason::MappingLoss | DropReason::NoRequest | DropReason::LeafDenied
@@ -102,7 +102,7 @@ impl Account {
 
     /// The number of messages that this account's mappings, imports and leaf links have dropped on this node, for each reason that occurred.
     pub fn drops(&self) -> Vec<(DropReason, u64)> {
-        let drops = self.crossings.drops.lock();
+        let drops = self.imports.drops.lock();
         let totals = DropReason::ALL.map(|reason| (reason, drops.0[reason as usize].0));
         totals.into_iter().filter(|(_, total)| *total > 0).collect()
     }

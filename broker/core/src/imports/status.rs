@@ -1,4 +1,4 @@
-//! Questions about an account's imports and exports. None of them has an effect.
+//! Read-only queries about an account's imports and exports.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,14 +14,22 @@ use crate::config::{ImportConfig, ShareKind};
 pub struct ImportStatus {
     pub importer: String,
     pub config: ImportConfig,
-    /// The import's subjects in the importer.
+    /// The filter of the imported subjects, as the importing account names them.
     pub local_subject: String,
     /// The reason why the import is inactive.
     pub error: Option<ImportError>,
-    /// The stream's messages that had a recipient, or the service's requests.
+    /// The number of imported messages that had a recipient or, for a service import, the number of requests.
     pub messages: u64,
     pub bytes: u64,
     pub dropped: u64,
+}
+
+/// An account that a message reaches through a stream import.
+pub struct StreamHop {
+    /// The importing account.
+    pub account: Arc<Account>,
+    /// The message's subject in the importing account.
+    pub subject: Vec<u8>,
 }
 
 impl Link {
@@ -62,18 +70,18 @@ impl Account {
                 .map(status)
                 .collect()
         };
-        self.crossings.with_table(list).unwrap_or_default()
+        self.imports.with_table(list).unwrap_or_default()
     }
 
     /// The active imports of the account's exports.
     pub fn importers(&self) -> Vec<ImportStatus> {
         let list = |table: &Table| table.importers.iter().map(|link| link.status()).collect();
-        self.crossings.with_table(list).unwrap_or_default()
+        self.imports.with_table(list).unwrap_or_default()
     }
 
     /// The principal as which an account's requests act in this one, if it imports any service from it.
     pub fn importer_principal(&self, importer: &str) -> Option<Arc<Principal>> {
-        self.crossings.with_table(|table| {
+        self.imports.with_table(|table| {
             let link = table
                 .importers
                 .iter()
@@ -82,16 +90,16 @@ impl Account {
         })?
     }
 
-    /// False if the account has no mappings, exports or imports.
+    /// Whether the account has, or has ever had, mappings, exports or imports.
     #[inline]
     pub fn has_table(&self) -> bool {
-        self.crossings.is_used()
+        self.imports.is_used()
     }
 
     /// Whether a message on this subject is a request to an imported service.
     pub fn imports_service(&self, subject: &[u8]) -> bool {
         let mut is_found = false;
-        self.crossings.with_table(|table| {
+        self.imports.with_table(|table| {
             table.visit(ShareKind::Service, subject, |link| {
                 is_found |= link.takes(subject)
             })
@@ -101,21 +109,24 @@ impl Account {
 
     /// Whether the subject belongs to an exported service, which trusts `Nats-Request-Info`.
     pub fn exports_service(&self, subject: &[u8]) -> bool {
-        self.crossings.with_table(|table| table.exports_service(subject)) == Some(true)
+        self.imports.with_table(|table| table.exports_service(subject)) == Some(true)
     }
 
     /// The accounts that import a subject as a stream, and its name in each.
-    pub fn stream_hops(&self, subject: &[u8]) -> Vec<(Arc<Account>, Vec<u8>)> {
+    pub fn stream_hops(&self, subject: &[u8]) -> Vec<StreamHop> {
         let mut hops = Vec::new();
         self.visit_stream_hops(subject, |importer, subject| {
-            hops.push((Arc::clone(importer), subject.to_vec()))
+            hops.push(StreamHop {
+                account: Arc::clone(importer),
+                subject: subject.to_vec(),
+            })
         });
         hops
     }
 
     fn visit_stream_hops(&self, subject: &[u8], mut visit: impl FnMut(&Arc<Account>, &[u8])) {
         let mut buffer = Vec::new();
-        self.crossings.with_table(|table| {
+        self.imports.with_table(|table| {
             table.visit(ShareKind::Stream, subject, |link| {
                 if link.takes(subject)
                     && let Some(renamed) = link.rename(subject, &mut buffer)
@@ -127,8 +138,8 @@ impl Account {
     }
 
     /// Whether `test` holds for an account and subject that a message reaches through a stream import, or as a response.
-    pub(crate) fn holds_beyond(&self, subject: &[u8], test: impl Fn(&Account, &[u8]) -> bool) -> bool {
-        if !self.crossings.is_used() {
+    pub(crate) fn any_importer(&self, subject: &[u8], test: impl Fn(&Account, &[u8]) -> bool) -> bool {
+        if !self.imports.is_used() {
             return false;
         }
         let awaited = self.awaited_reply(subject);

@@ -2,10 +2,10 @@
 
 use std::io::Write;
 
-use super::NodeCrossings;
+use super::NodeImports;
 use crate::account::Accounts;
 
-/// Tells a service which account a request came from. Only the broker may set it.
+/// The header that tells a service which account a request came from. Only the broker may set it.
 const REQUEST_INFO: &[u8] = b"Nats-Request-Info";
 const FIRST_LINE: &[u8] = b"NATS/1.0\r\n";
 const LINE_END: &[u8] = b"\r\n";
@@ -13,9 +13,9 @@ const LINE_END: &[u8] = b"\r\n";
 /// How a message enters another account.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Passage<'a> {
-    /// Through a stream import, or as a response.
+    /// The message enters through a stream import, or as a response.
     Stream,
-    /// Through a service import. `reply` is the reply subject in the exporter, or empty.
+    /// The message enters through a service import. `reply` is its reply subject in the exporter, or empty.
     Request { reply: &'a [u8] },
 }
 
@@ -24,14 +24,14 @@ pub enum Passage<'a> {
 pub type HeaderRewriter = fn(block: &[u8], passage: Passage<'_>) -> Option<Vec<u8>>;
 
 impl Accounts {
-    /// Call it once, before any client connects.
+    /// Sets the function that rewrites the headers of imported messages. Must be called once, before any client connects.
     pub fn set_header_rewriter(&self, rewriter: HeaderRewriter) {
-        self.crossings.rewriter.get_or_init(|| rewriter);
+        self.imports.rewriter.get_or_init(|| rewriter);
     }
 }
 
-impl NodeCrossings {
-    /// Returns `None` if the block crosses unchanged.
+impl NodeImports {
+    /// Rewrites a header block for another account, and removes `Nats-Request-Info`. Returns `None` if the block is unchanged.
     pub(super) fn rewrite(&self, block: &[u8], passage: Passage<'_>) -> Option<Vec<u8>> {
         if block.is_empty() {
             return None;
@@ -53,7 +53,8 @@ fn split_line(line: &[u8]) -> Option<(&[u8], &[u8])> {
     Some((&line[..colon], &line[colon + 1..]))
 }
 
-/// Clients differ in how they treat case, padding, and a carriage return or line feed on its own, so every reading counts.
+/// Whether any client could read the line as a `Nats-Request-Info` header. Clients differ in how they treat case, padding, and
+/// a bare carriage return or line feed.
 fn is_request_info(line: &[u8]) -> bool {
     line.split(|byte| LINE_END.contains(byte))
         .filter_map(split_line)
@@ -122,7 +123,8 @@ pub fn seed_of(id: &[u8]) -> u64 {
     })
 }
 
-/// Returns the seed of a NATS message's batch, which must not be split, or else of its ID.
+/// Returns the mapping seed of a NATS message. It is derived from the batch ID, so that a weighted mapping keeps a batch
+/// together, or else from the message ID.
 pub fn seed_of_message(reply: &[u8], headers: &[u8]) -> Option<u64> {
     let value = |wanted: &[u8]| {
         let (_, value) = lines(headers)

@@ -79,7 +79,7 @@ fn service_hops(account: &Account, subject: &str) -> Vec<String> {
 fn stream_hops(account: &Account, subject: &str) -> Vec<String> {
     let hops = account.stream_hops(subject.as_bytes());
     hops.iter()
-        .map(|(account, subject)| describe(account, subject))
+        .map(|hop| describe(&hop.account, &hop.subject))
         .collect()
 }
 
@@ -204,13 +204,13 @@ fn an_import_waits_for_its_export_and_keeps_its_link_while_unchanged() {
     let a = accounts.get_or_create("A");
     assert_eq!((error(), stream_hops(&a, "x")), (None, vec!["B x".to_owned()]));
 
-    let table = a.crossings.table().unwrap();
+    let table = a.imports.table().unwrap();
     let changes = accounts.table_changes();
     accounts.configure(&configs);
     assert!(!changes.has_changed().unwrap());
     configs.push(account("C", &[export(Stream, "y")], &[]));
     accounts.configure(&configs);
-    assert!(changes.has_changed().unwrap() && Arc::ptr_eq(&table, &a.crossings.table().unwrap()));
+    assert!(changes.has_changed().unwrap() && Arc::ptr_eq(&table, &a.imports.table().unwrap()));
 
     accounts.configure(&configs[1..]);
     assert!(stream_hops(&a, "x").is_empty() && b.imports().is_empty());
@@ -400,7 +400,7 @@ proptest! {
         let imports = [Stream, Service].map(|kind| import(kind, "A", "x.*.*.*.>", &to));
         let exports = [Stream, Service].map(|kind| export(kind, "x.>"));
         let (_accounts, exporter) = configured(&[account("A", &exports, &[]), account("B", &[], &imports)]);
-        let (importer, local) = exporter.stream_hops(subject.as_bytes()).remove(0);
+        let StreamHop { account: importer, subject: local } = exporter.stream_hops(subject.as_bytes()).remove(0);
         prop_assert_eq!(&importer.service_hops(&local, None)[0].subject, subject.as_bytes());
     }
 

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::watch;
 
-use super::import::{self, Directory, ImportError, Link, Terms};
+use super::import::{self, Directory, ImportError, Link};
 use super::mapping::{Mapping, Outcome, Seed};
 use super::may_handle;
 use crate::account::{Account, AccountId, Accounts};
@@ -15,14 +15,14 @@ use crate::config::{AccountConfig, ImportConfig, ShareKind};
 use crate::interest::{Trie, Value};
 use crate::subject;
 
-/// One of an account's own imports.
+/// One of an account's configured imports: either active, or inactive for the given reason.
 pub(super) type Import = Result<Arc<Link>, ImportError>;
 
-/// Never changed: a new configuration replaces it.
+/// An account's compiled mappings, imports and exports. A table is immutable; a configuration change replaces it.
 pub(crate) struct Table {
     pub(super) config: Arc<AccountConfig>,
     mappings: Vec<Mapping>,
-    /// In the order of the configuration.
+    /// The account's own imports, in the order of its configuration.
     pub(super) imports: Vec<Import>,
     /// The active imports of the account's exports.
     pub(super) importers: Vec<Arc<Link>>,
@@ -52,7 +52,7 @@ pub(crate) struct Exits {
     pub(super) streams: Vec<Arc<Link>>,
     /// The account's own service imports.
     pub(super) services: Vec<Arc<Link>>,
-    /// The subject is a reply subject of this node.
+    /// Whether the subject is the reply subject of a request that this node sent to an imported service.
     pub(super) is_response: bool,
 }
 
@@ -63,6 +63,7 @@ impl Table {
         imports: Vec<Import>,
         importers: Vec<Arc<Link>>,
     ) -> Self {
+        // One trie indexes mappings, service exports and imports by their filter in this account.
         let mut filters = Trie::<Entries>::default();
         let mut mappings = Vec::new();
         for mapping in &config.mappings {
@@ -88,6 +89,7 @@ impl Table {
                 has_service_exports = true;
             }
         }
+        // Messages leave the account through its own service imports, and through other accounts' stream imports.
         let mut add = |filter: &str, link: &Arc<Link>| {
             filters.update(filter.as_bytes(), |entries| entries.links.push(Arc::clone(link)));
         };
@@ -106,6 +108,7 @@ impl Table {
                 }
             }
         }
+        // Each importer of services gets a principal that may publish only to the subjects that it imports.
         let principals = services.into_iter().map(|(id, (link, subjects))| {
             let principal = Principal::importer(&link.exporter, &link.importer.name, subjects);
             (id, Arc::new(principal))
@@ -122,7 +125,7 @@ impl Table {
         }
     }
 
-    /// Whether each publish must be looked at before it joins a run.
+    /// Whether each published message must be inspected, to map it or to remove a forged `Nats-Request-Info` header.
     pub(crate) fn inspects_publishes(&self) -> bool {
         !self.mappings.is_empty() || self.has_service_exports
     }
@@ -155,7 +158,8 @@ impl Table {
         is_found
     }
 
-    /// Visits the imports of one kind whose filter matches a subject of this account. Returns the number of significant tokens.
+    /// Visits the imports of one kind whose filter matches a subject of this account. Returns the number of the subject's
+    /// leading tokens that the result depends on.
     pub(super) fn visit(&self, kind: ShareKind, subject: &[u8], mut visit: impl FnMut(&Arc<Link>)) -> usize {
         self.filters.visit(subject, &mut |entries| {
             let links = entries.links.iter().filter(|link| link.config.kind == kind);
@@ -189,7 +193,7 @@ impl Account {
     /// The account from which this one imports the service on `subject`, if any.
     pub(crate) fn service_exporter(&self, subject: &[u8]) -> Option<Arc<Self>> {
         let links = self
-            .crossings
+            .imports
             .with_table(|table| table.links(ShareKind::Service, subject))?;
         links.first().map(|link| Arc::clone(&link.exporter))
     }
@@ -204,14 +208,15 @@ impl Link {
                 link.exporter.id == self.exporter.id && link.config.subject == self.config.subject
             })
         };
-        self.importer.crossings.with_table(is_granted) == Some(true)
+        self.importer.imports.with_table(is_granted) == Some(true)
     }
 }
 
 impl Account {
-    /// Returns a subject's exits, if it has any, and the number of leading tokens that they depend on.
+    /// Returns the imports by which messages on `subject` leave the account, if any, and the number of the subject's leading
+    /// tokens that the result depends on.
     pub(crate) fn exits(&self, subject: &[u8]) -> (Option<Box<Exits>>, usize) {
-        if !self.crossings.is_used() {
+        if !self.imports.is_used() {
             return (None, 0);
         }
         let mut exits = Exits {
@@ -219,7 +224,7 @@ impl Account {
             services: Vec::new(),
             is_response: self.is_own_reply(subject),
         };
-        let tokens = self.crossings.with_table(|table| {
+        let tokens = self.imports.with_table(|table| {
             exits.streams = table.links(ShareKind::Stream, subject);
             table.visit(ShareKind::Service, subject, |link| {
                 exits.services.push(Arc::clone(link))
@@ -230,16 +235,16 @@ impl Account {
     }
 
     /// Whether a mapping, a service import or another account's stream import has exactly this filter.
-    pub(crate) fn has_crossing_at(&self, filter: &[u8]) -> bool {
+    pub(crate) fn has_import_or_mapping_at(&self, filter: &[u8]) -> bool {
         let is_taken = |entries: &Entries| entries.mapping.is_some() || !entries.links.is_empty();
-        self.crossings
+        self.imports
             .with_table(|table| table.filters.get(filter).is_some_and(is_taken))
             == Some(true)
     }
 
     /// Visits the filters of the account's table.
-    pub(crate) fn visit_crossing_filters(&self, visit: &mut dyn FnMut(&[u8])) {
-        self.crossings
+    pub(crate) fn visit_table_filters(&self, visit: &mut dyn FnMut(&[u8])) {
+        self.imports
             .with_table(|table| table.filters.for_each(&mut |filter, _| visit(filter)));
     }
 
@@ -247,7 +252,7 @@ impl Account {
         let config = self.config();
         let is_current =
             |table: &Table| Arc::ptr_eq(&table.config, &config) || is_same_sharing(&table.config, &config);
-        self.crossings
+        self.imports
             .with_table(is_current)
             .unwrap_or_else(|| !has_entries(&config))
     }
@@ -260,30 +265,32 @@ impl Account {
         if links.any(|link| link.config.kind == ShareKind::Service) {
             self.take_responses();
         }
-        self.crossings.table.store(table.map(Arc::new));
-        self.crossings.is_used.store(true, Ordering::Release);
+        self.imports.table.store(table.map(Arc::new));
+        self.imports.is_used.store(true, Ordering::Release);
         self.interest.invalidate_routes();
     }
 }
 
 impl Accounts {
-    /// Selects the destinations of mappings that are limited to a cluster. Call it before [`configure`](Self::configure).
+    /// Sets the cluster's name, which selects the cluster-specific destinations of mappings. Must be called before
+    /// [`configure`](Self::configure).
     pub fn set_cluster_name(&self, name: &str) {
-        name.clone_into(&mut self.crossings.cluster_name.lock());
+        name.clone_into(&mut self.imports.cluster_name.lock());
     }
 
     /// Signals each change to the mappings, exports or imports.
     pub fn table_changes(&self) -> watch::Receiver<()> {
-        self.crossings.changes.subscribe()
+        self.imports.changes.subscribe()
     }
 
     /// Derives all tables anew from the accounts' configurations, and installs those that differ.
     pub(crate) fn compile_tables(&self, configs: &[AccountConfig]) {
-        let cluster = self.crossings.cluster_name.lock();
+        let cluster = self.imports.cluster_name.lock();
         let accounts = self.all();
         if accounts.iter().all(|account| account.is_table_current()) {
             return;
         }
+        // Resolve all imports first, because an exporter's table lists its importers.
         let directory: Directory<'_> = configs.iter().map(|config| (&*config.name, config)).collect();
         let imports: Vec<_> = accounts
             .iter()
@@ -296,12 +303,13 @@ impl Accounts {
                 .or_default()
                 .push(Arc::clone(link));
         }
+        // Installing a table invalidates the account's cached routes, so unchanged tables are kept.
         for (account, imports) in accounts.iter().zip(imports) {
             let config = account.config();
             let importers = importers.remove(&account.id).unwrap_or_default();
             let is_same = |table: &Table| table.is_compiled_from(&config, &imports, &importers);
             if !account
-                .crossings
+                .imports
                 .with_table(is_same)
                 .unwrap_or_else(|| !has_entries(&config))
             {
@@ -309,48 +317,43 @@ impl Accounts {
                     .install(has_entries(&config).then(|| Table::new(config, &cluster, imports, importers)));
             }
         }
-        self.crossings.changes.send_replace(());
+        self.imports.changes.send_replace(());
     }
 
     /// Compiles an account's imports. Those that are unchanged keep their link, and with it their counters.
     fn link(&self, account: &Arc<Account>, directory: &Directory<'_>) -> Vec<Import> {
         let config = account.config();
-        let table = account.crossings.table();
+        let table = account.imports.table();
         let before = table
             .iter()
             .flat_map(|table| table.config.imports.iter().zip(&table.imports));
         let before: HashMap<&ImportConfig, &Import> = before.rev().collect();
-        let link = |(import, terms): (&ImportConfig, Result<Terms, ImportError>)| match (
-            terms,
-            before.get(import),
-        ) {
-            (Ok(terms), Some(Ok(link))) if link.terms == terms => Ok(Arc::clone(link)),
-            (Ok(terms), _) => Ok(Arc::new(Link {
-                importer: Arc::clone(account),
-                exporter: self.get_or_create(&import.account),
-                config: import.clone(),
-                terms,
-                messages: AtomicU64::new(0),
-                bytes: AtomicU64::new(0),
-                dropped: AtomicU64::new(0),
-            })),
-            (Err(error), before) => {
-                if before.is_none_or(|before| before.is_ok()) {
-                    tracing::warn!(
-                        account = account.name,
-                        "the import of {:?} from {:?} is inactive: {error}",
-                        import.subject,
-                        import.account
-                    );
+        let mut imports = Vec::with_capacity(config.imports.len());
+        for (import, terms) in config.imports.iter().zip(import::resolve(&config, directory)) {
+            imports.push(match (terms, before.get(import)) {
+                (Ok(terms), Some(Ok(link))) if link.terms == terms => Ok(Arc::clone(link)),
+                (Ok(terms), _) => Ok(Arc::new(Link {
+                    importer: Arc::clone(account),
+                    exporter: self.get_or_create(&import.account),
+                    config: import.clone(),
+                    terms,
+                    messages: AtomicU64::new(0),
+                    bytes: AtomicU64::new(0),
+                    dropped: AtomicU64::new(0),
+                })),
+                (Err(error), before) => {
+                    if before.is_none_or(|before| before.is_ok()) {
+                        tracing::warn!(
+                            account = account.name,
+                            "the import of {:?} from {:?} is inactive: {error}",
+                            import.subject,
+                            import.account
+                        );
+                    }
+                    Err(error)
                 }
-                Err(error)
-            }
-        };
-        config
-            .imports
-            .iter()
-            .zip(import::resolve(&config, directory))
-            .map(link)
-            .collect()
+            });
+        }
+        imports
     }
 }

@@ -19,7 +19,6 @@ mod tests;
 mod validate;
 mod worker;
 
-use std::cell::{Cell, RefCell};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -30,33 +29,33 @@ use tokio::sync::watch;
 pub use self::drops::DropReason;
 use self::drops::Drops;
 pub use self::headers::{HeaderRewriter, Passage, seed_of, seed_of_message, without_request_info};
-pub use self::import::ImportError;
+pub use self::import::{ImportError, InvalidRename};
 pub(crate) use self::inject::Departures;
-pub use self::mapping::Mapped;
+pub use self::mapping::{Mapped, MappedShare};
 pub(crate) use self::mapping::{Outcome, Seed};
 pub(crate) use self::one_way::Scratch;
 use self::replies::PendingReplies;
 pub(crate) use self::replies::{PeerInterestTap, REPLY_PREFIX};
 pub use self::service::{Request, Requester, ServiceHop};
-pub use self::status::ImportStatus;
+pub use self::status::{ImportStatus, StreamHop};
 pub(crate) use self::table::{Exits, Table};
 pub use self::validate::{ConfigError, ConfigItem, validate};
 use crate::account::Account;
 use crate::auth::Principal;
 use crate::subject;
 
-/// What the accounts of a node share.
-pub(crate) struct NodeCrossings {
+/// The import state that all accounts of a node share.
+pub(crate) struct NodeImports {
     accounts: Weak<ArcSwap<Vec<Arc<Account>>>>,
-    /// Starts the reply subjects of this process, and ends with a separator.
+    /// The prefix of the reply subjects that this process gives to imported requests, including the final dot.
     reply_prefix: Box<str>,
     rewriter: OnceLock<HeaderRewriter>,
-    /// Locked while tables are compiled.
+    /// The cluster's name, which selects the destinations of mappings. Its lock also serializes the compilation of tables.
     cluster_name: Mutex<String>,
     changes: watch::Sender<()>,
 }
 
-impl NodeCrossings {
+impl NodeImports {
     pub(crate) fn new(accounts: &Arc<ArcSwap<Vec<Arc<Account>>>>) -> Arc<Self> {
         Arc::new(Self {
             accounts: Arc::downgrade(accounts),
@@ -68,23 +67,24 @@ impl NodeCrossings {
     }
 }
 
-/// One account's table, and the state that outlives it.
-pub(crate) struct Crossings {
-    node: Arc<NodeCrossings>,
+/// An account's compiled mappings, imports and exports, and the related state that survives a configuration change.
+pub(crate) struct AccountImports {
+    node: Arc<NodeImports>,
     table: ArcSwapOption<Table>,
-    /// The account has had a table. It stays set, since responses may still be due.
+    /// Whether the account has ever had a table. The flag is never cleared, since responses may arrive after an import is
+    /// removed.
     is_used: AtomicBool,
-    /// Peers have been asked for the responses that are published in this account.
+    /// Whether peers have been asked to forward the responses to this node's requests that are published in this account.
     takes_responses: AtomicBool,
     /// The replies that this account awaits.
     replies: Mutex<PendingReplies>,
     drops: Mutex<Drops>,
-    /// Stands for the foreign publisher of a stream import's message or a response.
+    /// The unauthenticated principal as which responses and the messages of stream imports act in this account.
     outsider: OnceLock<Arc<Principal>>,
 }
 
-impl Crossings {
-    pub(crate) fn new(node: &Arc<NodeCrossings>) -> Self {
+impl AccountImports {
+    pub(crate) fn new(node: &Arc<NodeImports>) -> Self {
         Self {
             node: Arc::clone(node),
             table: ArcSwapOption::empty(),
@@ -103,45 +103,20 @@ impl Crossings {
 
     #[inline]
     pub(crate) fn table(&self) -> Option<Arc<Table>> {
-        self.is_used().then(|| self.table.load_full())?
+        if self.is_used() {
+            self.table.load_full()
+        } else {
+            None
+        }
     }
 
-    /// Like [`table`](Self::table), without touching its reference count.
+    /// Reads the account's table, if it has one, without changing the table's reference count.
     #[inline]
     fn with_table<T>(&self, read: impl FnOnce(&Table) -> T) -> Option<T> {
-        self.is_used().then(|| self.table.load().as_deref().map(read))?
-    }
-}
-
-thread_local! {
-    static ACTING: RefCell<Option<Arc<Principal>>> = const { RefCell::new(None) };
-    static REQUESTER: Cell<Option<(usize, u64)>> = const { Cell::new(None) };
-}
-
-/// The worker and connection of the request from another account that taps are handling on this thread. It serves only to pause
-/// that connection, which has no rights here.
-pub fn requester() -> Option<(usize, u64)> {
-    REQUESTER.get()
-}
-
-/// The principal of the message that guards or taps are handling on this thread, if it came from another account. Its headers
-/// are then a foreign client's.
-pub fn acting() -> Option<Arc<Principal>> {
-    ACTING.with_borrow(Clone::clone)
-}
-
-/// Sets [`acting`] until it is dropped.
-pub(crate) struct Acting(Option<Arc<Principal>>);
-
-impl Acting {
-    pub(crate) fn new(principal: &Arc<Principal>) -> Self {
-        Self(ACTING.replace(Some(Arc::clone(principal))))
-    }
-}
-
-impl Drop for Acting {
-    fn drop(&mut self) {
-        ACTING.set(self.0.take());
+        if !self.is_used() {
+            return None;
+        }
+        self.table.load().as_deref().map(read)
     }
 }
 
