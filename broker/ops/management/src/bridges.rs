@@ -19,6 +19,7 @@ impl Service {
             account.as_ref().is_none_or(|account| *account == bridge.account)
                 && (matcher.matches(&bridge.name) || matcher.matches(&bridge.address))
         });
+        // Every node reports every bridge. Keep the report of the node that runs the bridge.
         bridges.sort_by_key(|bridge| (bridge.name.clone(), bridge.node.is_none()));
         bridges.dedup_by(|later, first| later.name == first.name);
         if by_waiting {

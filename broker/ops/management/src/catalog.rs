@@ -94,7 +94,7 @@ impl CatalogEntry {
 #[derive(Default)]
 pub(crate) struct Catalog {
     version: u64,
-    /// Sorted by name.
+    /// The catalog's entries, sorted by name.
     pub(crate) entries: Vec<CatalogEntry>,
 }
 

@@ -266,7 +266,8 @@ pub(crate) struct DescribeConnections {
     account: Option<String>,
     ids: Vec<ClusterConnectionId>,
     subscriptions: bool,
-    /// The caller removes the topics and groups that its user may not see. Older releases do not, and so get none.
+    /// Whether the calling node hides the Kafka topics and groups that its user may not see. Older releases do not, so they get
+    /// no Kafka subscriptions.
     #[serde(default)]
     filters_kafka_subscriptions: bool,
 }

@@ -30,7 +30,7 @@ pub enum Kind {
     /// A quota is exhausted, or a destination is full.
     Limit,
     Unavailable,
-    /// The outcome is unknown.
+    /// The request timed out, so its outcome is unknown.
     Timeout,
 }
 

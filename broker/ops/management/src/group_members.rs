@@ -58,7 +58,7 @@ impl Service {
         let mut sources = self.connection_sources.iter();
         if let Some((_, source)) = sources.find(|(protocol, _)| *protocol == Protocol::Kafka) {
             let mut found = source.collect(&self.node, None, membership).await;
-            // The newest connection of a member wins.
+            // If a group member has several connections, link it to the newest.
             found.sort_unstable_by_key(|(_, number)| *number);
             let numbers: HashMap<_, _> = found.into_iter().collect();
             for member in &mut group.member_list {
@@ -114,7 +114,8 @@ pub(crate) fn may_see(scope: &Scope<'_>, topic: &str) -> bool {
     scope.topic(topic).is_some_and(|topic| scope.may_see(&topic))
 }
 
-/// Adds the group to each fetched topic, if exactly one member fits, and expands each membership to its assigned topics.
+/// Lists a Kafka connection's subscriptions. A fetched topic gets a group if exactly one member matches the connection, and
+/// each group membership expands to its assigned topics.
 fn subscriptions(connection: &Connection, members: &[(String, GroupMember)]) -> Vec<ClientSubscription> {
     let address = connection.address.parse::<SocketAddr>();
     let host = address
@@ -151,7 +152,8 @@ fn subscriptions(connection: &Connection, members: &[(String, GroupMember)]) -> 
         }
         list.push(item);
     }
-    // A client that both fetches and sends heartbeats on this connection has a topic twice, its assignment first.
+    // A topic is listed twice if the client both fetches and sends heartbeats on this connection. Keep the first entry, which
+    // is its assignment.
     list.sort_by(|one, other| (&one.target, &one.group).cmp(&(&other.target, &other.group)));
     list.dedup_by(|one, other| (&one.target, &one.group) == (&other.target, &other.group));
     list

@@ -20,7 +20,7 @@ const MAX_LISTED_STREAMS: usize = 100;
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(50);
 
 impl Service {
-    /// Reports on every node. With `stream`, only the unreadable messages of streams with that name are listed.
+    /// Reports every node's scrub status. With `stream`, only the unreadable messages of streams with that name are listed.
     pub async fn scrub_status(&self, actor: &Actor, stream: Option<String>) -> Result<ScrubReport> {
         self.require_system_request(actor, "reading the scrub status", "$JS.API.ADMIN.SCRUB.INFO")?;
         self.scrub_report(Scrub { start: false, stream }).await
@@ -82,7 +82,7 @@ impl Service {
         let mut unsupported = Vec::new();
         for node in std::mem::take(&mut cluster.nodes) {
             match node.state {
-                // A node that is not a member stores nothing.
+                // Skip nodes that are not members of the stream cluster, because they store nothing.
                 None => {}
                 Some(_) if !node.is_connected => cluster.missing.push(node.name),
                 Some(_) if streams.format_version_of(node.id) < MIN_FORMAT_VERSION => {

@@ -128,12 +128,13 @@ async fn run_detached<T: Send + 'static>(
         })
 }
 
-/// Describes an invalid policy on one line, with its keys as they were written: the queue arguments' names have `x-` added.
+/// Describes a policy error on one line. Removes the `x-` prefix from queue argument names, so that they match the policy's
+/// keys.
 fn explain(error: &PolicyError) -> String {
     let text = error.to_string();
     match error {
         PolicyError::Pattern(pattern, cause) => {
-            // The lines before the last point at the position.
+            // Keep only the last line of a regex error: the earlier lines show the error's position.
             let cause = cause.to_string();
             let reason = cause
                 .lines()

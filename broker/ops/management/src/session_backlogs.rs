@@ -1,5 +1,5 @@
-//! The backlogs of all MQTT sessions, for sorting. Counting very many outlasts a call between nodes, so a request starts a count
-//! that continues without it, and later requests use the result.
+//! Counts the backlogs of all MQTT sessions, for sorting. A large count can exceed the timeout of calls between nodes, so it
+//! runs in the background, and later requests use its result.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ const MAX_WAIT: Duration = Duration::from_secs(1);
 /// A count that takes longer than this is reused for `REUSE_FACTOR` times its duration, which bounds its share of a core.
 const SLOW_COUNT: Duration = Duration::from_millis(100);
 const REUSE_FACTOR: u32 = 10;
-/// After that, its result still serves for this long, while the next count runs.
+/// How long a backlog count is kept after its reuse period, to answer requests while the next count runs.
 const STALE_LIFETIME: Duration = Duration::from_secs(60);
 
 type Counted = Result<Arc<Backlogs>>;
@@ -69,6 +69,7 @@ impl BacklogCounts {
             self.0.lock().remove(&account.name);
         }
         sender.send_replace(Some(counted.map(Arc::new).map_err(Into::into)));
+        // Reuse a slow count for a while, then mark it stale, and finally drop it unless a newer count has replaced it.
         if is_reused {
             sleep(took * REUSE_FACTOR).await;
             if let Some(count) = self.0.lock().get_mut(&account.name) {

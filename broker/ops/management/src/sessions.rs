@@ -196,7 +196,7 @@ impl Service {
                 }));
             }
         }
-        // Reversed, so that the descending order has equal backlogs by name.
+        // Reverse the names first, so that a descending sort lists sessions with equal backlogs in name order.
         let mut names: Vec<_> = directory.names.iter().rev().cloned().collect();
         names.sort_by_cached_key(|(name, _)| backlogs.get(name).copied());
         let sorted = SessionDirectory {

@@ -12,7 +12,7 @@ use mainstem_core::auth::{AccountAccess, Pattern, PatternRule, Side, WildcardSco
 use mainstem_core::{address, subject};
 use serde::{Deserialize, Serialize};
 
-/// As a literal name, it matches all resources of a type.
+/// The literal resource name that matches all resources of a type.
 pub const WILDCARD: &str = "*";
 const CLUSTER_NAME: &str = "kafka-cluster";
 
@@ -79,7 +79,8 @@ impl Operation {
 enum Permission {
     Subjects(Side),
     Names(Side),
-    /// The start of the subjects that `Scope::may_administer` in the topic service checks. The resource's name ends them.
+    /// Permission to alter or delete a resource. Holds the subject prefix that the topic service's `Scope::may_administer`
+    /// checks, followed by the resource's name.
     Administration(&'static str),
 }
 
@@ -93,11 +94,11 @@ const DELETE_GROUP: Permission = Permission::Administration("$JS.API.STREAM.PURG
 const USE_TRANSACTIONAL_ID: Permission = Permission::Names(Side::TransactionalId);
 
 impl Acl {
-    /// Checks that a new ACL has its effect among the user's `acls`. Most operations need Read or Write on their resource.
-    /// This is not a rule for stored ACLs, because removing one must always be possible.
+    /// Checks that a new ACL takes effect alongside the user's other `acls`: most operations also need Read or Write on the
+    /// resource. Stored ACLs are not rechecked, so that any ACL can be removed.
     ///
     /// # Errors
-    /// The reason why it cannot be enforced.
+    /// The ACL cannot be enforced, or has no effect without another ACL.
     pub fn check_among(&self, acls: &BTreeSet<Self>) -> Result<(), String> {
         use Operation::{All, Create, Read, Write};
         self.permissions()?;
@@ -120,7 +121,7 @@ impl Acl {
         Err(format!("cannot {self} alone: also allow {names} on it"))
     }
 
-    /// Whether the ACL applies to the resource of its type that has this name.
+    /// Whether the ACL's name or prefix matches a resource name.
     pub fn applies_to(&self, name: &str) -> bool {
         self.names().covers(name.as_bytes())
     }
@@ -133,7 +134,8 @@ impl Acl {
         }
     }
 
-    /// Empty for an operation that comes with another one, or that every user has.
+    /// The permissions that this ACL allows or denies. Empty if its operation is implied by Read or Write, or open to all
+    /// users.
     fn permissions(&self) -> Result<&'static [Permission], String> {
         use Operation::{
             All, Alter, AlterConfigs, Create, Delete, Describe, DescribeConfigs, IdempotentWrite, Read, Write,
@@ -201,7 +203,7 @@ impl fmt::Display for Acl {
 /// Adds what `acls` allow and deny to `access`.
 ///
 /// # Errors
-/// The reason why one of them cannot be enforced.
+/// An ACL cannot be enforced.
 pub(crate) fn translate(acls: &[Acl], access: &mut AccountAccess) -> Result<(), String> {
     for acl in acls {
         for permission in acl.permissions()? {
@@ -247,18 +249,18 @@ impl Pattern for Names {
     }
 }
 
-/// Whether ACLs reach subjects that start like this. They never reach the APIs, queues, or other clients' replies.
+/// Whether subjects with this prefix can belong to topics. ACLs never apply to API, queue or reply subjects.
 fn is_topic_subject(start: &[u8]) -> bool {
     let reserved: [&[u8]; 4] = [b"$", b"_R_.", b"_GR_.", subject::CORRELATED_PREFIX];
     !subject::is_inbox(start) && !reserved.iter().any(|prefix| start.starts_with(prefix))
 }
 
-/// The subjects of the topics with these names.
+/// A pattern that matches the subjects of the topics that an ACL names.
 #[derive(Debug)]
 struct TopicSubjects(Names);
 
 impl TopicSubjects {
-    /// The start that all topic names in `filter` share, and whether it is a whole name. `None` if the filter has no topic.
+    /// The common prefix of all topic names that `filter` matches, or `None` if it matches no topic.
     fn start_of(filter: &[u8]) -> Option<(Cow<'_, [u8]>, bool)> {
         let literal = subject::tokens(filter).take_while(|token| !matches!(*token, b"*" | b">"));
         let length: usize = literal.map(|token| token.len() + 1).sum();
@@ -298,7 +300,7 @@ impl Pattern for TopicSubjects {
     }
 }
 
-/// The subjects that consist of `start` and one of the names, as a single token.
+/// A pattern that matches administration subjects: the prefix `start`, then a resource name encoded as one token.
 #[derive(Debug)]
 struct Administration {
     start: &'static str,
@@ -313,7 +315,7 @@ impl Pattern for Administration {
         })
     }
 
-    /// Nothing is published to these subjects, so denying them need not restrict any filter.
+    /// Nothing is published to administration subjects, so denying them need not restrict any filter.
     fn overlaps(&self, filter: &[u8], _: WildcardScope) -> bool {
         self.covers(filter)
     }
@@ -327,7 +329,7 @@ mod tests {
     use super::Resource::*;
     use super::*;
 
-    /// A trailing `+` makes the name a prefix, and a leading `!` the ACL a denial.
+    /// Builds an ACL. A trailing `+` in `name` makes it a prefix ACL, and a leading `!` a deny ACL.
     fn acl(resource: Resource, operation: Operation, name: &str) -> Acl {
         Acl {
             resource,

@@ -20,25 +20,25 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct User {
-    /// The account that its connections use, unless they select a virtual host.
+    /// The account that the user's connections use, unless they select a virtual host.
     pub account: String,
     /// Password hashes. A password is checked against the first one, and a SCRAM proof against that of its mechanism.
     pub hashes: Vec<String>,
     #[serde(skip_serializing_if = "is_default")]
     pub admin_role: Option<AdminRole>,
-    /// `None` allows all.
+    /// The connection types that the user may log in with. `None` allows all types.
     #[serde(skip_serializing_if = "is_default")]
     pub allowed_connection_types: Option<Vec<String>>,
-    /// RabbitMQ's tags, kept to be read back. Only `admin_role` has an effect.
+    /// The user's RabbitMQ tags. They are stored only for RabbitMQ's API to return: `admin_role` decides access.
     #[serde(skip_serializing_if = "is_default")]
     pub tags: Vec<String>,
-    /// By account.
+    /// The user's roles and permissions, by account name.
     #[serde(skip_serializing_if = "is_default")]
     pub access: BTreeMap<String, Access>,
 }
 
 impl User {
-    /// Its own account, and those that it has access to. One may appear twice.
+    /// The user's default account, followed by the accounts that it has access to. The default account may appear twice.
     pub fn accounts(&self) -> impl Iterator<Item = &str> {
         std::iter::once(&self.account)
             .chain(self.access.keys())
@@ -46,7 +46,7 @@ impl User {
     }
 }
 
-/// What a user may do in one account: the union of these and its ACLs, in which any deny rule wins.
+/// What a user may do in one account: the union of these grants and its Kafka ACLs, in which any deny rule wins.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Access {
@@ -54,7 +54,7 @@ pub struct Access {
     pub roles: Vec<String>,
     #[serde(skip_serializing_if = "is_default")]
     pub full_access: bool,
-    /// Boxed, because each user's map has room for eleven entries.
+    /// Permissions set directly on the user. Boxed to save memory: a `BTreeMap` node allocates eleven `Access` values.
     #[serde(skip_serializing_if = "is_default")]
     pub permissions: Option<Box<Permissions>>,
     #[serde(skip_serializing_if = "is_default")]
@@ -67,11 +67,11 @@ pub struct Access {
 pub struct Role {
     #[serde(skip_serializing_if = "is_default")]
     pub admin_role: Option<AdminRole>,
-    /// Allows everything, and excludes `permissions`.
+    /// Whether the role allows everything. Cannot be combined with `permissions`.
     #[serde(skip_serializing_if = "is_default")]
     pub full_access: bool,
     pub permissions: Permissions,
-    /// Applies to each user of the role separately.
+    /// The rate limits that apply to each user of the role separately.
     #[serde(skip_serializing_if = "is_default")]
     pub quota: Quota,
 }
@@ -81,7 +81,7 @@ pub struct Role {
 #[serde(default, deny_unknown_fields)]
 pub struct Account {
     pub description: String,
-    /// RabbitMQ's tags of a virtual host, kept to be read back.
+    /// The virtual host's RabbitMQ tags. They are stored only for RabbitMQ's API to return.
     pub tags: Vec<String>,
     pub max_connections: Option<u32>,
     pub max_subscriptions: Option<u32>,
@@ -97,7 +97,8 @@ pub enum AdminRole {
     Administrator,
 }
 
-/// Unlike in the configuration, `publish` and `subscribe` allow nothing without an allow list.
+/// The permissions of a managed user or role. Unlike in the configuration, `publish` and `subscribe` allow nothing without an
+/// allow list.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Permissions {
@@ -111,7 +112,7 @@ pub struct Permissions {
     /// Restricts Kafka consumer groups, to names or prefixes that end in `*`.
     #[serde(skip_serializing_if = "is_default")]
     pub groups: Rules,
-    /// Restricts Kafka transactional IDs in the same way.
+    /// Restricts Kafka transactional IDs, to names or prefixes that end in `*`.
     #[serde(skip_serializing_if = "is_default")]
     pub transactional_ids: Rules,
     /// Allows one response to each received request, within two minutes.
@@ -134,10 +135,10 @@ pub struct Rules {
 pub struct Quota {
     #[serde(skip_serializing_if = "is_default")]
     pub messages_per_second: Option<u64>,
-    /// Bytes that clients send.
+    /// Maximum bytes per second that clients may send.
     #[serde(skip_serializing_if = "is_default")]
     pub bytes_per_second: Option<u64>,
-    /// Bytes that Kafka clients fetch.
+    /// Maximum bytes per second that Kafka clients may fetch.
     #[serde(skip_serializing_if = "is_default")]
     pub fetch_bytes_per_second: Option<u64>,
 }

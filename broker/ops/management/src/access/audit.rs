@@ -23,19 +23,19 @@ const FILE_NAMES: [&str; 2] = ["audit", "clients"];
 
 #[derive(Deserialize, Serialize, ToSchema)]
 pub(crate) struct AuditRecord {
-    /// Nanoseconds since 1970, unique on its node.
+    /// The entry's time in nanoseconds since 1970, which is unique on its node.
     id: U64,
     time: String,
     node: String,
     user: String,
     /// The client's IP address, or its proxy's. Empty for operator subjects.
     address: String,
-    /// `console`, `management` or `nats`.
+    /// The API that received the request: `console`, `management` or `nats`.
     via: String,
     account: String,
     action: String,
     target: String,
-    /// `ok`, `refused`, `failed` or `unknown`.
+    /// The request's outcome: `ok`, `refused`, `failed` or `unknown`.
     outcome: String,
     error: Option<String>,
 }
@@ -46,9 +46,9 @@ pub(crate) struct AuditRecord {
 pub(crate) struct AuditQuery {
     /// Only entries whose user, action, target or outcome contains this text, in any case.
     q: String,
-    /// `next` of the previous page.
+    /// The paging cursor: `next` of the previous page.
     before: String,
-    /// 100 by default, and at most 1,000.
+    /// Maximum entries to return: 100 by default, and at most 1,000.
     limit: Option<usize>,
 }
 
@@ -62,7 +62,7 @@ pub(crate) struct AuditPage {
 
 #[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct AuditSearch {
-    /// `None` matches all accounts.
+    /// The account whose entries are searched, or `None` for all accounts.
     account: Option<String>,
     text: String,
     before: u64,

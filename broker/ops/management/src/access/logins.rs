@@ -33,7 +33,7 @@ pub(crate) struct Session {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     grant: Option<String>,
     fingerprint: String,
-    /// 0 if an older release opened the session.
+    /// When the session was opened, in Unix milliseconds; 0 if an older release opened the session.
     #[serde(default)]
     opened_ms: i64,
     expires_ms: i64,

@@ -79,7 +79,7 @@ impl Service {
 
 #[derive(Deserialize, ToSchema)]
 struct Login {
-    /// Empty if the password is `auth.token` or an OIDC token.
+    /// The user's name. Empty if the password is `auth.token` or an OIDC token.
     #[serde(default)]
     user: String,
     password: String,
@@ -88,7 +88,7 @@ struct Login {
 #[derive(Serialize, ToSchema)]
 struct CurrentUser {
     user: Option<String>,
-    /// `viewer`, `operator` or `administrator`.
+    /// The caller's admin role: `viewer`, `operator` or `administrator`.
     role: String,
     account: String,
     accounts: Vec<String>,
@@ -98,7 +98,7 @@ struct CurrentUser {
     can_log_in: bool,
     /// The issuer of the caller's OIDC token.
     issuer: Option<String>,
-    /// The time until that token, or the session that it opened, expires.
+    /// The time until the caller's OIDC token, or the session that it opened, expires.
     expires_in_ms: Option<u64>,
 }
 

@@ -1,6 +1,7 @@
 //! Single sign-on: the browser's side of the authorization code flow.
 //!
-//! No node remembers an attempt. It is a cookie, from which any node derives the state, the nonce and the PKCE verifier.
+//! Nodes keep no state for a sign-on attempt. It is stored in a cookie, from which any node derives the state, the nonce and
+//! the PKCE verifier.
 
 use axum::Extension;
 use axum::extract::Query;
@@ -24,11 +25,11 @@ use crate::{Error, Kind, Result, Service};
 const CALLBACK_PATH: &str = "/api/v1/sso/callback";
 /// The console's page, relative to the callback. The browser is never sent anywhere else.
 const PAGE: &str = "../../../";
-/// Followed by the state, so that several tabs can sign on at once.
+/// The prefix of the sign-on cookie's name. The OAuth state follows it, so that several tabs can sign on at once.
 const COOKIE_PREFIX: &str = "mainstem_sso_";
 /// The time that a user has to log in at the provider.
 const ATTEMPT_SECONDS: u64 = 600;
-/// The URI is part of the cookie, which browsers limit to 4 KiB.
+/// Maximum length of the redirect URI. The URI is stored in a cookie, which browsers limit to 4 KiB.
 const MAX_REDIRECT_URI_BYTES: usize = 1024;
 
 pub(super) fn routes() -> Routes {
@@ -46,7 +47,8 @@ struct SignOnIssuers {
 #[derive(Deserialize, Serialize, ToSchema)]
 struct SignOn {
     issuer: String,
-    /// The callback's URL as the browser sees it, which only the browser knows behind a proxy. The provider checks it.
+    /// The callback's public URL. The browser supplies it because a proxy may hide it from the broker. The provider validates
+    /// it.
     redirect_uri: String,
 }
 
@@ -74,11 +76,12 @@ struct Attempt {
     state: String,
     nonce: String,
     code_verifier: String,
-    /// The API's directory as the browser sees it, and `Secure` for HTTPS.
+    /// The cookie's attributes: `Path` is the API's public path, and `Secure` is set for HTTPS.
     cookie_scope: String,
 }
 
-/// A failed sign-on. The page gets only `code`, and has its own text for it, so that a link cannot put words on it.
+/// A failed sign-on. The console receives only `code` and maps it to a fixed message, so that a crafted link cannot inject
+/// text.
 struct Refusal {
     code: &'static str,
     reason: String,
@@ -128,7 +131,7 @@ impl Attempt {
         }
     }
 
-    /// `Lax`, because the way back from the provider is a cross-site navigation.
+    /// Formats the attempt's cookie. It is `SameSite=Lax`, because the redirect from the provider is a cross-site navigation.
     fn cookie(&self, value: &str, seconds: u64) -> String {
         let Self {
             state, cookie_scope, ..
@@ -137,7 +140,7 @@ impl Attempt {
     }
 }
 
-/// The cookie attributes for a callback's URL, or `None` if it is not one.
+/// The `Path` and `Secure` cookie attributes for `redirect_uri`, or `None` if it is not a valid callback URL.
 fn cookie_scope(redirect_uri: &str) -> Option<String> {
     let is_plain = redirect_uri
         .bytes()

@@ -1,4 +1,4 @@
-//! Reads one node's history. Slots in replies count from the first one of the caller's window.
+//! Node calls that read one node's history. Slot numbers in replies are relative to the start of the caller's window.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -16,18 +16,19 @@ use crate::calls::{NodeCall, READ_TIMEOUT};
 use crate::model::{GapReason, Protocol};
 use crate::{Result, Service, Store};
 
-/// About the most changes that a node returns for one series of all requested streams. It merges neighbors to stay below.
+/// The approximate maximum of changes that a node returns per series, over all requested streams. Adjacent changes are merged
+/// to stay below it.
 const MAX_CHANGES: i64 = 20_000;
 
 #[derive(Clone, Copy, Deserialize, Serialize)]
 pub(super) struct Window {
-    /// The caller's time, which relates its slots to those of the called node.
+    /// The caller's current time, with which the called node converts the caller's slot numbers to its own.
     pub(super) now_ms: i64,
     pub(super) first: i64,
 }
 
 impl Window {
-    /// The first slot in this node's numbering.
+    /// The window's first slot in this node's numbering.
     fn local_first(self, now: Now) -> i64 {
         self.first + nearest_slots(now.ms - self.now_ms)
     }
@@ -47,14 +48,14 @@ fn gap<T: Sample>(recorder: &Recorder, ring: &Ring<T>, first: i64) -> Gap {
 #[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct ReadTrafficHistory {
     pub(super) window: Window,
-    /// `None` for all accounts.
+    /// The account whose traffic is read, or `None` for all accounts.
     pub(super) account: Option<String>,
 }
 
 #[derive(Deserialize, Serialize)]
 pub(crate) struct TrafficHistory {
     pub(super) gap: Gap,
-    /// The amounts are messages in and out, then bytes in and out.
+    /// Traffic by slot range and protocol. The four amounts are messages in, messages out, bytes in and bytes out.
     pub(super) samples: Vec<(Range<i64>, Protocol, [u64; 4])>,
 }
 
@@ -103,13 +104,14 @@ pub(crate) struct ReadResourceHistory {
 pub(super) struct GroupOffsets {
     pub(super) account: String,
     pub(super) name: String,
-    /// What it has committed by now in each of the call's streams.
+    /// The group's current committed offset in each requested stream.
     pub(super) offsets: Vec<Option<u64>>,
 }
 
 pub(super) type Changes = Vec<(Range<i64>, Change)>;
 
-/// The current leader or coordinator adds a change that spans no slot, to say that nothing has happened since the last one.
+/// One node's recorded changes to the requested streams. The current leader or coordinator appends a change with an empty slot
+/// range, which means that nothing has happened since its last sample.
 #[derive(Default, Deserialize, Serialize)]
 pub(crate) struct ResourceHistory {
     pub(super) gap: Gap,
@@ -126,7 +128,7 @@ impl NodeCall for ReadResourceHistory {
         let Ok(store) = service.store() else {
             return Ok(ResourceHistory::default());
         };
-        // Taken before waiting for the lock, because it is compared with the caller's time.
+        // Read the clock before waiting for the lock, because this time is compared with the caller's.
         let now = service.history.clock.now();
         service
             .history
@@ -160,7 +162,8 @@ impl ReadResourceHistory {
             streams: read(STATE),
             ..ResourceHistory::default()
         };
-        // A group whose state is locked delays each of its streams. Those that are not reached in time stay unknown.
+        // Reading a stream's current level waits for its stream group's lock. Stop at half the call's timeout, and leave the
+        // remaining levels unknown.
         let began = Instant::now();
         let in_time = self
             .streams
@@ -175,6 +178,7 @@ impl ReadResourceHistory {
             return reply;
         };
         reply.commits = read(recorder.series_of(&group.name));
+        // The group's coordinator adds the current offsets, including commits that have not been sampled yet.
         if let Ok(offsets) = store.streams.find(&group.account, reserved::KAFKA_OFFSETS)
             && let Some((since, _)) = store.streams.metered_level(offsets.id())
         {
@@ -209,6 +213,7 @@ fn read_changes(ring: &Ring<ResourceSample>, series: u64, streams: &[u64], first
                     since: sample.change.since.max(ring.evicted_until) - first,
                     ..sample.change
                 };
+                // Merge consecutive changes of a stream that fall in the same interval of `step` slots.
                 match changes.last_mut() {
                     Some((so_far, earlier))
                         if (earlier.stream, earlier.after) == (stream, change.before)

@@ -1,4 +1,5 @@
-//! Time in slots of five seconds. Slots begin together on all nodes, but their numbers do not follow a step of the clock.
+//! The history's clock, which divides time into five-second slots. Slots begin together on all nodes, and a wall clock step
+//! does not renumber them.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +16,7 @@ pub(super) struct Clock {
 
 #[derive(Clone, Copy)]
 pub(super) struct Now {
-    /// Within half a slot of the monotonic clock.
+    /// The wall time in milliseconds, shifted by whole slots to stay within half a slot of the monotonic clock.
     pub(super) ms: i64,
     /// The wall time minus `ms`, which is a whole number of slots.
     pub(super) wall_offset_ms: i64,

@@ -1,8 +1,8 @@
 //! The last hour of traffic, and of each resource's rates and backlog.
 //!
-//! Each node records what changed on it: its clients' traffic, the streams that it leads and the groups that it coordinates.
-//! A request joins those records with the current state, so what is idle needs none. A group's lag is derived from the history
-//! of its partitions and of its commits, so it also grows for a group that does nothing.
+//! Each node records what changed on it: its clients' traffic, the streams that it leads and the groups that it coordinates. A
+//! request joins those records with the current state, so an idle resource needs no records. A group's lag is derived from the
+//! history of its partitions and of its commits, so it also grows for a group that does nothing.
 
 mod calls;
 mod clock;
@@ -35,7 +35,8 @@ const SAMPLING_MS: i64 = 1_000;
 const COUNTERS: [&str; 4] = ["messages_in", "messages_out", "bytes_in", "bytes_out"];
 
 impl Service {
-    /// Needs the same permissions as reading the overview or the resource.
+    /// Returns the recent history of client traffic or of one resource. Needs the same permissions as reading the overview or
+    /// the resource.
     pub async fn history(&self, actor: &Actor, query: &HistoryQuery) -> Result<History> {
         let ms = query
             .seconds
@@ -70,6 +71,7 @@ impl Service {
             account: self.client_scope(actor),
         };
         let replies = cluster.call_all(&call).await;
+        // Sum all nodes' samples into one series for each protocol and counter.
         let mut sums = BTreeMap::new();
         for (protocol, _) in &self.connection_sources {
             sums.insert(*protocol, COUNTERS.map(|_| vec![0.0; len]));
@@ -85,6 +87,7 @@ impl Service {
                 COUNTERS.map(|counter| format!("{}.{counter}", protocol.as_str().unwrap_or_default()));
             series.amounts.extend(names.into_iter().zip(sums));
         }
+        // Traffic is unknown before the earliest slot that any node has history for.
         let gaps = Vec::from_iter(replies.iter().map(|reply| reply.gap));
         let starts = gaps.iter().map(|gap| gap.map_or(0, |(until, _)| until));
         series.forget_before(starts.min().unwrap_or(i64::MAX));
@@ -139,6 +142,7 @@ impl Service {
         let replies = cluster.call_all(&call).await;
         let mut changes = by_stream(&replies, |reply| &reply.streams);
         let mut commits = by_stream(&replies, |reply| &reply.commits);
+        // Derive each partition's lag from the timelines of its log and of the group's commits.
         let mut first_commits = Vec::new();
         for (stream, partition) in call.streams.iter().zip(&partitions) {
             consume_budget().await;
@@ -150,13 +154,14 @@ impl Service {
             series.add(&log.added, &group.taken, lags);
             first_commits.extend(partition.committed.then_some(group.began.unwrap_or(0)));
         }
+        // A group's history starts at its first commit.
         series.forget_before(first_commits.into_iter().min().unwrap_or(0));
         Ok(series.finish(cluster, replies.iter().map(|reply| reply.gap).collect()))
     }
 }
 
-/// A group's lag when its partition and its offset were at these levels. It is exact if neither has changed since; otherwise it
-/// also counts transaction markers and the gaps that compaction leaves.
+/// A group's lag at a past time, from the partition's level (`log`) and the committed offset (`group`) at that time. It is
+/// exact if neither has changed since; otherwise it also counts transaction markers and compaction gaps.
 fn lag(now: &GroupPartition, latest: Option<Level>, log: Level, group: Level) -> u64 {
     let offset = group.position.saturating_sub(1);
     let is_unchanged =
@@ -175,7 +180,7 @@ fn by_stream(replies: &[ResourceHistory], part: fn(&ResourceHistory) -> &Changes
     all
 }
 
-/// A response in the making, with one value for each slot.
+/// Accumulates a history response, with one value for each time slot.
 struct Series {
     now: Now,
     first: i64,
@@ -204,7 +209,8 @@ impl Series {
         }
     }
 
-    /// Adds a stream or partition. A sum is unknown wherever one of its parts is.
+    /// Adds one stream's or partition's values to the totals. A slot's total is unknown if any stream's backlog is unknown in
+    /// it.
     fn add(&mut self, added: &[f64], taken: &[f64], backlog: impl Iterator<Item = Option<u64>>) {
         let len = self.is_known.len();
         for (name, amounts) in [("in", added), ("out", taken)] {
@@ -226,7 +232,8 @@ impl Series {
         earlier.for_each(|is_known| *is_known = false);
     }
 
-    /// Divides the slots from the first known one into intervals, whose bounds stay the same from one request to the next.
+    /// Groups the slots, from the first known one, into the response's intervals. Their bounds are aligned, so they stay the
+    /// same from one request to the next.
     fn intervals(&self) -> Vec<Range<usize>> {
         let len = self.is_known.len();
         let known = self.is_known.iter().position(|is_known| *is_known);
@@ -241,7 +248,7 @@ impl Series {
         intervals
     }
 
-    /// `gaps` are those of the nodes that answered, in their order.
+    /// Builds the response by averaging each interval. `gaps` has one entry for each node of `cluster`, in the same order.
     fn finish(self, cluster: ClusterQuery<'_>, gaps: Vec<Gap>) -> History {
         let intervals = self.intervals();
         let known = |slots: &Range<usize>| slots.clone().filter(|slot| self.is_known[*slot]);

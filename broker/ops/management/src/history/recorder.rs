@@ -22,14 +22,16 @@ use crate::{Kind, Result, Service, Store};
 const MAX_TRAFFIC_BYTES: usize = 4 << 20;
 const MAX_RESOURCE_BYTES: usize = 32 << 20;
 
-/// The series of a stream's own state, and that of fetches from it. Any other is a group's.
+/// The series IDs for a stream's own state (`STATE`) and for fetches from it (`READS`). All other IDs belong to consumer
+/// groups.
 pub(super) const STATE: u64 = 0;
 pub(super) const READS: u64 = 1;
 
 pub(crate) struct Recorder {
     pub(super) clock: Clock,
     pub(super) traffic: Mutex<Ring<TrafficSample>>,
-    /// Locked from taking changes until they are stored, so that a reader finds each in one of the two places.
+    /// The samples of streams and groups. The sampler holds this lock from taking changes until it has stored them, so that
+    /// readers miss none.
     resources: Arc<Mutex<Ring<ResourceSample>>>,
     hasher: RandomState,
 }
@@ -46,7 +48,8 @@ impl Default for Recorder {
 }
 
 impl Recorder {
-    /// Runs `work` on a blocking thread: it waits for the locks of stream groups, and clients share the service's threads.
+    /// Runs `work` with the resource samples on a blocking thread. It may wait for stream groups' locks, which must not stall
+    /// the threads that serve clients.
     #[expect(clippy::disallowed_methods, reason = "the lock admits one job at a time")]
     pub(super) async fn with_resources<T: Send + 'static>(
         self: &Arc<Self>,
@@ -59,7 +62,8 @@ impl Recorder {
             .map_err(|error| Kind::Unavailable.with(error))
     }
 
-    /// Stands for a group's name, which can be long. The hasher's key is random, so clients cannot provoke a collision.
+    /// The series ID of a consumer group, which is a hash of its name. The hasher's key is random, so clients cannot provoke a
+    /// collision.
     pub(super) fn series_of(&self, group: &str) -> u64 {
         self.hasher.hash_one(group).max(READS + 1)
     }
@@ -112,7 +116,7 @@ impl From<machine::Level> for Level {
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Change {
     pub(super) stream: u64,
-    /// The slot since which the node has seen all changes, as the leader.
+    /// The slot since which this node has led the stream, and so has seen all of its changes.
     pub(super) since: i64,
     pub(super) added: u64,
     /// Messages that were delivered, fetched or committed.
@@ -146,7 +150,7 @@ impl Sample for ResourceSample {
     }
 }
 
-/// Runs for as long as the service exists. It holds no strong reference while it waits.
+/// Samples history until the service is dropped. Holds no strong reference to the service while it waits.
 pub(crate) async fn record(weak: Weak<Service>) -> Option<()> {
     let mut produced = HashMap::new();
     let mut end = 0;
@@ -158,6 +162,7 @@ pub(crate) async fn record(weak: Weak<Service>) -> Option<()> {
             .map(|store| Arc::clone(store.streams.turnover_began()))
             .unwrap_or_default();
         drop(service);
+        // Sleep until there is activity to record, and then until the end of that slot.
         tokio::select! {
             () = traffic.notified() => {}
             () = turnover.notified() => {}
@@ -226,7 +231,8 @@ fn sample_resources(recorder: &Recorder, ring: &mut Ring<ResourceSample>, store:
     ring.push(slots, samples);
 }
 
-/// Takes the traffic since the last call, counted as in the overview. `produced` has each account's Kafka records at that time.
+/// Takes the traffic since the last call, counted as in the overview. `produced` keeps each account's total of produced Kafka
+/// records between calls.
 async fn take_traffic(service: &Service, produced: &mut HashMap<AccountId, u64>) -> Vec<TrafficSample> {
     let by_worker = service
         .node
@@ -242,6 +248,7 @@ async fn take_traffic(service: &Service, produced: &mut HashMap<AccountId, u64>)
             });
         }
     };
+    // Add the traffic of the connections that run on workers.
     for ((account, frontend), metered) in by_worker.into_iter().flatten() {
         let protocol = protocol_of(service, frontend);
         let traffic = match protocol {
@@ -253,6 +260,7 @@ async fn take_traffic(service: &Service, produced: &mut HashMap<AccountId, u64>)
         };
         add(account, protocol, traffic);
     }
+    // Add the traffic of the connections that run as tasks.
     for (protocol, source) in &service.connection_sources {
         let ConnectionSource::Tasks(registry) = source else {
             continue;
@@ -264,6 +272,7 @@ async fn take_traffic(service: &Service, produced: &mut HashMap<AccountId, u64>)
             add(account, *protocol, traffic);
         }
     }
+    // Kafka's incoming messages are counted as produced records, per account instead of per connection.
     for account in service.node.accounts.all().iter() {
         let records = account.topics.total();
         let total = records.produced - records.routed;
@@ -276,7 +285,7 @@ async fn take_traffic(service: &Service, produced: &mut HashMap<AccountId, u64>)
     samples
 }
 
-/// In-process clients, which belong to no frontend, are NATS clients.
+/// The protocol of a frontend. In-process clients belong to no frontend, and count as NATS clients.
 fn protocol_of(service: &Service, wanted: Option<TypeId>) -> Protocol {
     let found = service.connection_sources.iter().find(
         |(_, source)| matches!(source, ConnectionSource::Workers { frontend, .. } if Some(*frontend) == wanted),

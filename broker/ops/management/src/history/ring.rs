@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use super::clock::{HOUR, SLOT_MS};
 
-/// The slots of a minute, which are merged into one frame before anything is evicted.
+/// The number of slots in a minute. At the memory limit, frames of the same minute are merged before any frame is evicted.
 const COARSE_SLOTS: i64 = 60_000 / SLOT_MS;
 
 pub(super) trait Sample {
@@ -16,10 +16,10 @@ pub(super) trait Sample {
     fn absorb(&mut self, later: &Self);
 }
 
-/// What changed during some slots. Slots without changes have no frame.
+/// The samples of a range of time slots. Slots without changes have no frame.
 pub(super) struct Frame<T> {
     pub(super) slots: Range<i64>,
-    /// Sorted by key.
+    /// The frame's samples, sorted by key.
     pub(super) samples: Box<[T]>,
 }
 

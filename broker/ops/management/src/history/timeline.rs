@@ -5,9 +5,9 @@ use std::ops::Range;
 use super::calls::Changes;
 use super::recorder::Level;
 
-/// One stream, or one group's offset in it, for each slot of a window.
+/// The history of one stream, or of one group's offset in it, with a value for each time slot of a window.
 pub(super) struct Timeline {
-    /// At the end of the slot; `None` if it is not known.
+    /// The position and message count at the end of each slot, or `None` where they are unknown.
     pub(super) levels: Vec<Option<Level>>,
     pub(super) added: Vec<f64>,
     pub(super) taken: Vec<f64>,
@@ -18,7 +18,7 @@ pub(super) struct Timeline {
 impl Timeline {
     pub(super) fn new(len: usize, mut changes: Changes) -> Self {
         changes.sort_by_key(|(slots, change)| (slots.end, slots.start, change.since));
-        // Anything before a fresh start belongs to a deleted group of the same name.
+        // Skip everything before the last change that starts at position 0: it belongs to a deleted group of the same name.
         let fresh = changes
             .iter()
             .rposition(|(_, change)| change.before.position == 0);
@@ -30,7 +30,8 @@ impl Timeline {
         };
         let mut previous: Option<(i64, Level)> = None;
         for (slots, change) in &changes[fresh.unwrap_or(0)..] {
-            // If the levels match, nothing happened under the leaders in between.
+            // Fill the idle slots before this change. If it starts at the level where the previous change ended, the whole gap
+            // was idle, even if other nodes led the stream meanwhile.
             let quiet_from = match previous {
                 Some((end, level)) if level == change.before => end,
                 Some((end, _)) => end.max(change.since),
@@ -40,6 +41,7 @@ impl Timeline {
             for slot in clip(quiet_from..slots.start, len) {
                 timeline.levels[slot] = Some(change.before);
             }
+            // Interpolate the level linearly over the slots that the change spans.
             for slot in clip(slots.clone(), len) {
                 let between = |from: u64, to: u64| {
                     let done = i128::from(slot as i64 + 1 - slots.start);
@@ -117,7 +119,7 @@ mod tests {
         let (positions, added) = joined(vec![grew(0..1, -9, 5, 10), grew(6..6, 4, 900, 900)]);
         assert_eq!(positions, [10, -1, -1, -1, 900, 900]);
         assert_eq!(added, [5.0, 0.0, 0.0, 0.0, 0.0, 0.0]);
-        // An idle stream needs no record from that leader.
+        // If the stream was idle, the lost leader's records are not needed.
         assert_eq!(
             joined(vec![grew(0..1, -9, 5, 10), grew(6..6, 4, 10, 10)]).0,
             [10; 6]

@@ -1,6 +1,6 @@
 //! Users, roles, accounts, quotas, revocations and the access check.
 //!
-//! Their names are in the path, because the directory refuses those that a path cannot carry.
+//! Resource names are path segments here, because the directory refuses names that a URL path cannot carry.
 
 use std::collections::HashMap;
 use std::sync::Arc;

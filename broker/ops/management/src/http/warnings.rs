@@ -13,7 +13,7 @@ use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
 
 const HEADER: &str = "mainstem-warning";
-/// These limits keep the header within the buffers of proxies.
+/// Limits on the parameter names in a warning, which keep its header within the buffers of proxies.
 const MAX_NAMES: usize = 8;
 const MAX_NAME_CHARS: usize = 32;
 

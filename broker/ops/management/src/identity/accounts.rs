@@ -21,7 +21,7 @@ impl Service {
         let visibility = self.visibility(actor)?;
         let configured = self.access.users();
         self.directory.read(|rows| {
-            // The node still has the accounts that were removed since it started.
+            // Skip deleted accounts, which the node keeps in memory until it restarts.
             let names = visibility.accounts.iter().map(String::as_str);
             let names =
                 names.filter(|name| rows.accounts.contains_key(*name) || is_configured(&configured, name));
@@ -34,7 +34,7 @@ impl Service {
         })
     }
 
-    /// False for an account that was removed, which the node keeps until it restarts.
+    /// Whether an account exists. False for a deleted account, although the node keeps it in memory until it restarts.
     pub(crate) fn has_account(&self, name: &str) -> bool {
         let configured = self.access.users();
         !configured.has_users()
@@ -60,7 +60,8 @@ impl Service {
     ) -> Result<Applied> {
         let plan = |rows: &Rows| {
             let before = rows.accounts.get(name);
-            // Any other actor is refused, and must not learn whether the account exists.
+            // Report a conflict only to system account users. Other actors are refused later, and must not learn whether the
+            // account exists.
             mode.check(before.is_some() && actor.sees_all_accounts(), "account", name)?;
             let account = Account {
                 description: settings.description.clone(),
@@ -84,7 +85,7 @@ impl Service {
             let store = self.store()?;
             let streams = || store.streams.stream_names(name, None, 0, usize::MAX).items;
             let clear = |rows: &Rows| {
-                // A change without effect, which only those who may remove the account are allowed.
+                // Rewrite the account's row unchanged, so that the directory checks that the actor may manage the account.
                 let mut changes = vec![Change::Account(name.to_owned(), rows.accounts.get(name).cloned())];
                 if actor.sees_all_accounts() {
                     self.check_removal(rows, name, (!force).then(streams))?;
@@ -92,9 +93,10 @@ impl Service {
                 }
                 Ok(changes)
             };
-            // Its clients are disconnected first, so that they create no more streams.
+            // Remove the account's users first, which disconnects them, so that they create no more streams.
             self.directory.commit(actor, &clear).await?;
             store.streams.refresh().await?;
+            // Delete the account's streams. Without `force`, delete only its exchanges stream.
             let doomed = streams()
                 .into_iter()
                 .filter(|stream| force || **stream == *reserved::EXCHANGES);
@@ -110,7 +112,8 @@ impl Service {
                 .try_collect::<()>()
                 .await?;
             let remove = |rows: &Rows| {
-                // A later account of this name must not inherit what was created meanwhile.
+                // Check again that the account is empty: a later account of this name must not inherit users or streams created
+                // meanwhile.
                 self.check_removal(rows, name, Some(streams()))?;
                 Ok(vec![Change::Account(name.to_owned(), None)])
             };
@@ -121,7 +124,8 @@ impl Service {
             .await
     }
 
-    /// `streams` are those of the account, if it must be unused.
+    /// Checks that an account is managed and can be removed. If its `streams` are given, it must also have no users and no
+    /// streams.
     fn check_removal(
         &self,
         rows: &Rows,
@@ -138,7 +142,8 @@ impl Service {
             return Err(not_managed("account", name, is_configured));
         }
         let Some(streams) = streams else { return Ok(()) };
-        // Any node that has loaded an account's exchanges keeps their stream in existence, even if it is empty.
+        // Do not count the exchanges stream: any node that has loaded the account's exchanges keeps it in existence, even if it
+        // is empty.
         let streams = streams
             .iter()
             .filter(|stream| ***stream != *reserved::EXCHANGES)
@@ -156,7 +161,7 @@ impl Service {
     }
 }
 
-/// Deletes a stream on its leader, whatever it backs.
+/// Node call that deletes a stream on its leader, including a stream that backs a queue or topic.
 #[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct DeleteStream {
     account: String,
@@ -170,7 +175,7 @@ impl DeleteStream {
             let stream = store.streams.find(&self.account, &self.stream)?;
             match store.streams.await_leader_location(&stream).await {
                 LeaderLocation::Remote(node) => service.call_node(node, &self).await,
-                // Without a leader, the metadata group's quorum is enough.
+                // A stream without a leader is deleted from this node, which needs only the metadata group's quorum.
                 LeaderLocation::Local | LeaderLocation::Unknown => self.clone().run(service).await,
             }
         };
@@ -204,7 +209,7 @@ pub(super) fn quota_key(account: &str) -> QuotaKey {
     }
 }
 
-/// An account that an issuer names exists without being listed.
+/// Whether the configuration defines an account, either directly or by naming it in an issuer.
 fn is_configured(configured: &Authenticator, name: &str) -> bool {
     let mut of_issuers = configured
         .issuers()

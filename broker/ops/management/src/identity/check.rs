@@ -17,7 +17,7 @@ use crate::{Kind, Result, Service};
 
 const MAX_NAME_BYTES: usize = 4_096;
 
-/// A decision, and the permissions that it rests on: each a side, and a subject filter or a Kafka name.
+/// The result of an access check, and the permissions that the action needs.
 struct Decision {
     is_allowed: bool,
     needs: Vec<(Side, String)>,
@@ -31,7 +31,8 @@ impl Decision {
         }
     }
 
-    /// Declaring also needs one of the permissions to publish and to subscribe.
+    /// The decision on declaring a queue or exchange, which needs permission to configure, and either to publish or to
+    /// subscribe.
     fn to_declare(is_allowed: bool, subject: &str) -> Self {
         let sides = [Side::Configure, Side::Publish, Side::Subscribe];
         Self {
@@ -42,7 +43,7 @@ impl Decision {
 }
 
 impl Service {
-    /// Checks a user of the actor's account.
+    /// Reports whether a user of the actor's account may perform an action, and why.
     pub fn check_access(&self, actor: &Actor, question: &AccessQuestion) -> Result<AccessAnswer> {
         actor.require(Role::Administrator)?;
         let configured = self.access.users();
@@ -115,7 +116,8 @@ impl Service {
         }
     }
 
-    /// A topic that does not exist is checked as it would be created. To configure it is then to create it.
+    /// Decides an action on a Kafka topic. A topic that does not exist is checked by its default subject, and `configure` then
+    /// means creating it.
     fn on_topic(&self, principal: &Principal, action: Action, name: &str) -> Result<Decision> {
         if !mainstem_topics::is_valid_name(name) {
             return Err(Kind::Invalid.with(format!("{name:?} is not a valid topic name")));
@@ -187,7 +189,7 @@ fn on_queue(principal: &Principal, action: Action, name: &str) -> Decision {
     }
 }
 
-/// To subscribe to an exchange is to bind something to it.
+/// Decides an action on an exchange. `subscribe` means creating a binding from the exchange.
 fn on_exchange(principal: &Principal, action: Action, name: &str, key: Option<&str>) -> Result<Decision> {
     let subject = mainstem_queues::subject_of_exchange(name);
     let is_topics = name == topics::EXCHANGE;
@@ -215,7 +217,7 @@ fn on_exchange(principal: &Principal, action: Action, name: &str, key: Option<&s
             let key = key.unwrap_or("#").as_bytes();
             let link = Link {
                 source: name,
-                // This destination needs no permission.
+                // The default exchange needs no permission as a destination, so only the binding's source is checked.
                 destination: Destination::Exchange(""),
                 key: Some(key),
             };
@@ -270,11 +272,11 @@ fn holds(principal: &Principal, side: Side, target: &str) -> bool {
     }
 }
 
-/// One of the things that give a user its permissions.
+/// One source of a user's permissions: a role, or the user's own settings.
 struct Grant {
-    /// Names it in an explanation.
+    /// The grant's name in an explanation, such as `role "reader"`.
     label: String,
-    /// `None` allows everything.
+    /// The granted permissions, or `None` for full access.
     permissions: Option<Permissions>,
 }
 
@@ -325,6 +327,7 @@ fn grants_of(
 }
 
 fn explain(principal: &Principal, decision: &Decision, grants: &[Grant]) -> String {
+    // Find the needed permission that decided the outcome.
     let is_decisive =
         |(side, target): &&(Side, String)| holds(principal, *side, target) == decision.is_allowed;
     // A binding or a topic is also refused if a deny rule matches only some of its subjects.
@@ -353,6 +356,7 @@ fn explain(principal: &Principal, decision: &Decision, grants: &[Grant]) -> Stri
             subject::collide(target.as_bytes(), rule.as_bytes())
         }
     };
+    // Look for a rule of the user or its roles that allows or denies the target.
     let by_grant = |grant: &Grant| {
         let label = &grant.label;
         match (grant.permissions.as_ref().map(rules_of), decision.is_allowed) {
@@ -380,6 +384,7 @@ fn explain(principal: &Principal, decision: &Decision, grants: &[Grant]) -> Stri
             _ => None,
         }
     };
+    // Prepare the explanations that do not come from a listed rule.
     let is_reserved = match side {
         Side::Publish => subject::is_reserved(target.as_bytes()),
         _ => !is_name && subject::is_internal(target.as_bytes()),

@@ -1,7 +1,7 @@
 //! Users, roles, accounts, quotas and revocations: the configured and the managed ones in one view.
 //!
-//! Changes are only translated here. `Directory::change` authorizes, validates and audits them, so a check that can fail belongs
-//! in its plan, where the failure is audited too.
+//! This module only translates requests into directory changes. `Directory::change` authorizes, validates and audits them. Put
+//! any check that can fail in the `plan` closure, so that its failure is audited too.
 
 mod accounts;
 mod check;
@@ -20,7 +20,7 @@ pub(crate) use self::quotas::GetThrottling;
 use crate::model::{ListQuery, Page};
 use crate::{Result, Service};
 
-/// Whether a request may replace what exists.
+/// Whether a request may replace an existing resource of the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteMode {
     Create,
@@ -94,7 +94,7 @@ fn not_found(noun: &str, name: &str) -> DirectoryError {
     DirectoryError::NotFound(format!("{noun} {name:?} not found"))
 }
 
-/// The error for removing something that has no row.
+/// The error for deleting a resource that the directory does not hold: a conflict if it is configured, and otherwise not found.
 fn not_managed(noun: &str, name: &str, is_configured: bool) -> DirectoryError {
     if is_configured {
         DirectoryError::Conflict(format!(

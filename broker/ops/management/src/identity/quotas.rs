@@ -94,6 +94,7 @@ impl Service {
     ) -> Result<(Vec<QuotaInfo>, Vec<String>)> {
         let mut cluster = self.cluster_query()?;
         let replies = cluster.call_all(&GetThrottling { account }).await;
+        // List the managed quotas, and then the configured ones, which take precedence.
         let mut all: BTreeMap<QuotaKey, QuotaInfo> = self.directory.read(|rows| {
             let managed = rows.quotas.iter().filter(|(key, _)| is_wanted(key));
             managed
@@ -104,13 +105,15 @@ impl Service {
             let info = describe(&key, quota, Some(IdentitySource::File));
             all.insert(key, info);
         }
+        // Add each node's throttling to the quota that caused it.
         for (node, meters) in cluster.nodes.iter().zip(replies) {
             for meter in meters {
                 let key = match &meter.user {
                     Some(user) => users::quota_key(&meter.account, user),
                     None => accounts::quota_key(&meter.account),
                 };
-                // A meter outlives its quota. One that has no quota of its own is shown only while that is in force.
+                // A meter remains after its quota is removed. Show a meter without a listed quota only while it is throttling a
+                // client.
                 if !is_wanted(&key) || (!meter.is_throttled && !all.contains_key(&key)) {
                     continue;
                 }
@@ -133,7 +136,7 @@ impl Service {
 /// Node call that returns the quotas that have throttled a client.
 #[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct GetThrottling {
-    /// `None` matches all accounts.
+    /// The account to report on, or `None` for all accounts.
     account: Option<String>,
 }
 

@@ -1,4 +1,4 @@
-//! Revocations of the users of tokens.
+//! Revokes the tokens of OIDC users, and lists and removes those revocations.
 
 use mainstem_core::auth::Actor;
 use mainstem_core::config::IssuerConfig;

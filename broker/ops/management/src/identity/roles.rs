@@ -80,7 +80,7 @@ fn configured_role<'a>(configured: &'a Authenticator, name: &str) -> Option<&'a 
     configured.configured_roles().find(|role| role.name == name)
 }
 
-/// The role that this name means in the account.
+/// Describes a role of an account. A configured role takes precedence over a managed role of the same name.
 pub(super) fn describe(
     configured: &Authenticator,
     rows: &Rows,

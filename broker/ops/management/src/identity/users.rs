@@ -12,10 +12,10 @@ use super::{Visibility, WriteMode, invalid, not_found, not_managed, page};
 use crate::model::{IdentitySource, ListQuery, Page, UserAccess, UserInfo, UserSettings};
 use crate::{Result, Service};
 
-/// Logins share the hash threads, and each password takes them some milliseconds.
+/// Maximum plaintext passwords in one request. Each takes milliseconds to hash, on threads that logins also need.
 const MAX_PASSWORDS_PER_REQUEST: usize = 1_000;
 
-/// A user's settings, with the hashes that replace its present ones.
+/// A user's requested settings, with its new password hashes if the request sets a password.
 struct Prepared<'a> {
     name: &'a str,
     settings: &'a UserSettings,
@@ -65,7 +65,7 @@ impl Service {
             .await
     }
 
-    /// As [`put_user`](Self::put_user), for all of the users or none.
+    /// Creates or replaces several users atomically, each as [`put_user`](Self::put_user) does.
     pub async fn put_users(&self, actor: &Actor, users: &[UserSettings], mode: WriteMode) -> Result<Applied> {
         let named: Vec<_> = users.iter().map(|user| (user.name.as_deref(), user)).collect();
         let names: Vec<_> = named.iter().filter_map(|(name, _)| *name).take(10).collect();
@@ -176,7 +176,8 @@ impl Service {
                     )));
                 }
                 (Some(password), None) => {
-                    // The time that a comparison takes must not reveal the password of another account's user.
+                    // Compare with the current hashes only if the actor can enter the user's account. Otherwise the timing
+                    // could reveal that user's password.
                     let current = self.directory.read(|rows| rows.users.get(name).cloned());
                     let current = current.filter(|user| self.can_enter(actor, &user.account));
                     let current = current.map(|user| user.hashes).unwrap_or_default();
@@ -241,7 +242,7 @@ pub(super) fn grants(user: &UserConfig) -> impl Iterator<Item = (&str, Option<&c
     all.map(|(account, permissions)| (account.as_str(), permissions.as_deref()))
 }
 
-/// `None` if there is no such user in a visible account.
+/// Describes a configured or managed user. Returns `None` if no visible account has a user of this name.
 fn describe(
     configured: &Authenticator,
     rows: &Rows,
@@ -305,6 +306,7 @@ fn describe(
                 .map(|account| managed_access(user, account)),
         ),
     });
+    // Hide the accounts that the caller cannot see. A visible configured user takes precedence over a managed one.
     of_configuration
         .into_iter()
         .chain(of_directory)

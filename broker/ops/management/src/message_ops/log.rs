@@ -30,7 +30,7 @@ pub(super) struct Log<'a> {
     pub(super) name: String,
     pub(super) filters: Vec<String>,
     pub(super) stream: StreamRef,
-    /// Present for a topic.
+    /// The partition's number, if the log belongs to a topic.
     pub(super) partition: Option<i32>,
 }
 

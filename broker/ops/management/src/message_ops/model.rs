@@ -23,10 +23,10 @@ pub enum SourceKind {
 pub struct MessageQuery {
     #[param(inline)]
     pub kind: SourceKind,
-    /// Not needed for retained messages.
+    /// The name of the stream, topic, queue or bucket to read. Not needed for retained messages.
     #[serde(default)]
     pub name: String,
-    /// By default, a topic's partitions are merged by time.
+    /// The partition to read. By default, a topic's partitions are merged by time.
     pub partition: Option<u16>,
     /// A subject filter for a stream, a key filter for a bucket, or a topic filter for retained messages.
     pub filter: Option<String>,
@@ -46,11 +46,11 @@ pub struct MessageQuery {
     pub position: Option<u64>,
     /// Start at this RFC 3339 time.
     pub time: Option<String>,
-    /// A page's `next`.
+    /// Continue with newer messages, from a page's `next` cursor.
     pub after: Option<String>,
-    /// A page's `previous`.
+    /// Continue with older messages, from a page's `previous` cursor.
     pub before: Option<String>,
-    /// For a page, 50 by default and at most 1,000.
+    /// Maximum messages to return. For a page, 50 by default and at most 1,000.
     pub limit: Option<usize>,
     /// A page truncates longer keys and values: 16 KiB by default, and at most 16 MiB.
     pub max_bytes: Option<usize>,
@@ -58,23 +58,23 @@ pub struct MessageQuery {
     pub decode: Option<bool>,
     /// Show Avro's logical types as such, and fields in the schema's order. By default, true for a page and false for an export.
     pub readable: Option<bool>,
-    /// How long to wait for a first message, up to 5,000.
+    /// How many milliseconds to wait for a first message, up to 5,000.
     #[serde(default)]
     pub wait_ms: u64,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
 pub struct MessagePage {
-    /// Oldest first.
+    /// The page's messages, oldest first.
     pub items: Vec<Message>,
     pub next: String,
     /// There may already be messages at `next`.
     pub more: bool,
-    /// Null if there is nothing older.
+    /// The cursor for older messages. Null if there is nothing older.
     pub previous: Option<String>,
     /// The user's permissions may hide some messages.
     pub restricted: bool,
-    /// Present for a search.
+    /// The search's progress, if the query has search conditions.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scan: Option<ScanProgress>,
 }
@@ -86,16 +86,17 @@ pub struct ScanProgress {
     pub counts: ScanCounts,
     /// The sequences or offsets that the cursor has advanced by.
     pub positions: U64,
-    /// Those that are left in the direction of the search. Unless it is 0, there can be further matches.
+    /// The number of sequences or offsets that are left in the direction of the search. Unless it is 0, there can be further
+    /// matches.
     pub remaining: U64,
 }
 
-/// Messages that the user may not read are not counted.
+/// The amount of data that a search has examined. Messages that the user may not read are not counted.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize, ToSchema)]
 pub struct ScanCounts {
     /// Messages that were examined.
     pub messages: u64,
-    /// The size of their keys, values and headers.
+    /// The size of the examined messages' keys, values and headers.
     pub bytes: u64,
     /// Messages that could not be decoded with their schema, and were compared as stored; and unreadable records.
     pub undecoded: u64,
@@ -118,7 +119,7 @@ pub struct Message {
     /// The subject, topic, bucket key or routing key.
     pub address: String,
     pub key: Option<Data>,
-    /// Null for a tombstone.
+    /// The message's value. Null for a tombstone.
     pub value: Option<Data>,
     pub headers: Vec<Header>,
     /// The protocol's own fields.
@@ -145,7 +146,7 @@ pub struct Header {
 /// The OpenTelemetry trace that a message belongs to.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct MessageTrace {
-    /// 32 hexadecimal digits.
+    /// The trace ID, as 32 hexadecimal digits.
     pub id: String,
     pub sampled: bool,
     /// The trace's page, if `telemetry.traces.viewer_url` is set.
@@ -154,7 +155,7 @@ pub struct MessageTrace {
 
 #[derive(Debug, Serialize, ToSchema)]
 pub struct DeadLetter {
-    /// Where it came from.
+    /// The queue from which the message was dead-lettered.
     pub queue: String,
     pub reason: String,
     pub count: u64,
@@ -162,10 +163,10 @@ pub struct DeadLetter {
 
 #[derive(Debug, Default, Serialize, ToSchema)]
 pub struct Data {
-    /// As stored, in bytes.
+    /// The stored size of the data, in bytes.
     pub size: usize,
     pub format: DataFormat,
-    /// Null for binary data. JSON is passed as text, so that no parser rounds its numbers.
+    /// The data as text. Null for binary data. JSON is passed as text, so that no parser rounds its numbers.
     pub text: Option<String>,
     /// The stored bytes, whenever they differ from `text`.
     pub base64: Option<String>,
@@ -210,7 +211,7 @@ pub enum Encoding {
 pub struct NewMessage {
     pub kind: AddressKind,
     pub name: String,
-    /// Null is a tombstone in a Kafka topic, and otherwise empty.
+    /// The message's payload. Null is a tombstone in a Kafka topic, and otherwise empty.
     #[serde(deserialize_with = "Option::deserialize")]
     #[schema(required)]
     pub payload: Option<String>,
@@ -225,15 +226,15 @@ pub struct NewMessage {
     pub reply_to: Option<String>,
     /// A Kafka topic's record key, or an exchange's routing key.
     pub key: Option<String>,
-    /// Kafka only.
+    /// The partition to produce to. Kafka only.
     pub partition: Option<u16>,
-    /// MQTT only; 1 by default.
+    /// The quality of service. MQTT only; 1 by default.
     pub qos: Option<u8>,
-    /// MQTT only.
+    /// Whether the message is retained. MQTT only.
     pub retain: Option<bool>,
-    /// For MQTT, exchanges and queues.
+    /// The message's time to live, in milliseconds. For MQTT, exchanges and queues.
     pub expiry_ms: Option<u32>,
-    /// For exchanges and queues.
+    /// The message's priority. For exchanges and queues.
     pub priority: Option<u8>,
 }
 
@@ -256,7 +257,7 @@ pub struct Published {
 pub struct ImportQuery {
     #[param(inline)]
     pub kind: SourceKind,
-    /// Not needed for retained messages.
+    /// The name of the stream, topic, queue or bucket to import into. Not needed for retained messages.
     #[serde(default)]
     pub name: String,
 }
@@ -264,7 +265,7 @@ pub struct ImportQuery {
 /// The fields of an exported message that an import reads.
 #[derive(Debug, Deserialize, ToSchema)]
 pub struct ExportedMessage {
-    /// Kept if the topic has this partition.
+    /// The message's original partition, which is kept if the destination topic has it.
     pub partition: Option<i32>,
     #[serde(default)]
     pub address: String,
@@ -276,9 +277,9 @@ pub struct ExportedMessage {
     pub headers: Vec<ExportedHeader>,
     #[serde(default)]
     pub properties: BTreeMap<String, String>,
-    /// Takes precedence over `headers` and `properties`.
+    /// The encoded AMQP properties, as base64. Takes precedence over `headers` and `properties`.
     pub amqp_properties: Option<String>,
-    /// Takes precedence over `key` and `headers`.
+    /// The stored headers, as base64. Takes precedence over `key` and `headers`.
     pub header_block: Option<String>,
 }
 
@@ -291,7 +292,7 @@ pub struct ExportedHeader {
 #[derive(Debug, Deserialize, ToSchema)]
 pub struct ExportedData {
     pub text: Option<String>,
-    /// Takes precedence over `text`.
+    /// The data's bytes, as base64. Takes precedence over `text`.
     pub base64: Option<String>,
     #[serde(default)]
     pub truncated: bool,
@@ -301,7 +302,8 @@ pub struct ExportedData {
 pub struct Imported {
     /// The stream already had a message with this `Nats-Msg-Id`, and stored nothing.
     pub duplicate: bool,
-    /// What the user may not set: `user_id`, or `route` for the exchange and the routing key.
+    /// The fields that were dropped because the user may not set them: `user_id`, or `route` for the exchange and the routing
+    /// key.
     pub omitted: Vec<String>,
 }
 
@@ -310,20 +312,20 @@ pub struct Imported {
 pub struct Replay {
     /// The queue that holds the dead letters.
     pub queue: String,
-    /// Only this message.
+    /// Replay only the message at this position.
     pub position: Option<U64>,
-    /// From the previous response.
+    /// The `cursor` of the previous response, to continue a replay.
     pub cursor: Option<String>,
 }
 
 #[derive(Debug, Default, Serialize, ToSchema)]
 pub struct Replayed {
     pub replayed: u64,
-    /// Messages that stay where they are.
+    /// The number of messages that were not replayed, and stay in the queue.
     pub skipped: u64,
-    /// Why; the first 10 distinct reasons.
+    /// Why messages were skipped: the first 10 distinct reasons.
     pub reasons: Vec<String>,
-    /// Unless it is null, repeat the request with it.
+    /// The cursor with which to repeat the request, or null if the replay is complete.
     pub cursor: Option<String>,
 }
 
@@ -336,19 +338,20 @@ pub enum ResetTo {
     Time,
 }
 
-/// Names either `group` and `topic`, or `stream` and `consumer`.
+/// A request to move a Kafka group's offsets or a JetStream consumer's position. Names either `group` and `topic`, or `stream`
+/// and `consumer`.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Reset {
     pub group: Option<String>,
     pub topic: Option<String>,
-    /// By default all.
+    /// The partition to reset. By default, all partitions are reset.
     pub partition: Option<u16>,
     pub stream: Option<String>,
     pub consumer: Option<String>,
     pub to: ResetTo,
     pub position: Option<U64>,
-    /// RFC 3339.
+    /// The time to reset to, in RFC 3339.
     pub time: Option<String>,
     #[serde(default)]
     pub dry_run: bool,
@@ -359,7 +362,7 @@ pub struct OffsetChanges {
     pub items: Vec<OffsetChange>,
 }
 
-/// Positions are those of the next message to deliver.
+/// The effect of a reset on one partition or consumer. Positions are those of the next message to deliver.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct OffsetChange {
     pub partition: Option<i32>,
@@ -370,11 +373,11 @@ pub struct OffsetChange {
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct RetainedQuery {
-    /// An item's `topic`. Omit it for the first level.
+    /// The MQTT topic whose child levels are listed. Omit it for the first level.
     pub parent: Option<String>,
-    /// A page's `next`.
+    /// The paging cursor: `next` of the previous page.
     pub after: Option<String>,
-    /// 200 by default, and at most 1,000.
+    /// Maximum topic levels to return: 200 by default, and at most 1,000.
     pub limit: Option<usize>,
 }
 
@@ -390,9 +393,9 @@ pub struct RetainedPage {
 pub struct RetainedLevel {
     pub level: String,
     pub topic: String,
-    /// Retained values below it.
+    /// The number of retained messages below this topic level.
     pub descendants: u64,
-    /// A preview of its own value.
+    /// A preview of the message that is retained on this exact topic.
     pub message: Option<Message>,
 }
 
@@ -400,21 +403,21 @@ pub struct RetainedLevel {
 #[into_params(parameter_in = Query)]
 pub struct SchemaQuery {
     pub subject: String,
-    /// By default the latest.
+    /// The schema's version; by default the latest.
     pub version: Option<u32>,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
 pub struct SchemaSubject {
     pub subject: String,
-    /// `AVRO`, `JSON` or `PROTOBUF`.
+    /// The schema's format: `AVRO`, `JSON` or `PROTOBUF`.
     pub format: String,
     pub version: u32,
     pub id: u32,
     pub versions: Vec<u32>,
     #[schema(value_type = String)]
     pub compatibility: mainstem_schema_registry::Compatibility,
-    /// The subject has no level of its own, and follows that of its context or the registry.
+    /// The subject has no compatibility level of its own, and follows that of its context or the registry.
     pub inherits_compatibility: bool,
 }
 
@@ -423,7 +426,7 @@ pub struct SchemaVersion {
     #[serde(flatten)]
     pub subject: SchemaSubject,
     pub schema: String,
-    /// Each has a `name`, a `subject` and a `version`.
+    /// The schemas that this one refers to. Each has a `name`, a `subject` and a `version`.
     #[schema(value_type = Vec<Object>)]
     pub references: Vec<mainstem_schema_registry::Reference>,
 }
@@ -432,12 +435,12 @@ pub struct SchemaVersion {
 #[serde(deny_unknown_fields)]
 pub struct NewSchema {
     pub subject: String,
-    /// `AVRO` (the default), `JSON` or `PROTOBUF`.
+    /// The schema's format: `AVRO` (the default), `JSON` or `PROTOBUF`.
     #[serde(default)]
     #[schema(value_type = String)]
     pub format: mainstem_schema_registry::Format,
     pub schema: String,
-    /// Each has a `name`, a `subject` and a `version`, which is -1 for the latest.
+    /// The schemas that this one refers to. Each has a `name`, a `subject` and a `version`, which is -1 for the latest.
     #[serde(default)]
     #[schema(value_type = Vec<Object>)]
     pub references: Vec<mainstem_schema_registry::Reference>,
@@ -453,7 +456,7 @@ pub struct RegisteredSchema {
 #[derive(Debug, Deserialize, Serialize, ToSchema)]
 pub struct SchemaCheck {
     pub compatible: bool,
-    /// The level that was checked.
+    /// The compatibility level that was checked.
     #[schema(value_type = String)]
     pub compatibility: mainstem_schema_registry::Compatibility,
     /// Why the schema is not compatible.
@@ -465,7 +468,7 @@ pub struct SchemaCheck {
 #[derive(Debug, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SchemaCompatibility {
-    /// Empty for the registry's default.
+    /// The subject whose compatibility level is set. Empty for the registry's default.
     pub subject: String,
     /// `NONE`; or `BACKWARD`, `FORWARD` or `FULL`, each also with `_TRANSITIVE`. Null to inherit the level.
     #[schema(value_type = Option<String>)]
@@ -482,11 +485,11 @@ pub struct DeletedSchemas {
 pub struct FlowQuery {
     #[param(inline)]
     pub kind: AddressKind,
-    /// Without wildcards.
+    /// The name of the address that the traced message is published to, without wildcards.
     pub name: String,
     /// A Kafka topic's record key, or an exchange's routing key.
     pub key: Option<String>,
-    /// A JSON object, for headers exchanges.
+    /// The message's headers as a JSON object, for headers exchanges.
     pub headers: Option<String>,
 }
 
@@ -494,29 +497,29 @@ pub struct FlowQuery {
 pub struct Flow {
     /// When the counters were read, since the Unix epoch.
     pub time_ms: u64,
-    /// The first is the entry point.
+    /// The nodes of the flow graph. The first is the message's entry point.
     pub nodes: Vec<FlowNode>,
     pub edges: Vec<FlowEdge>,
-    /// What is suspended, hidden or missing.
+    /// Warnings about parts of the flow that are suspended, hidden or missing.
     pub warnings: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 pub struct FlowNode {
-    /// The same in every response.
+    /// The flow node's ID, which is the same in every response.
     pub id: String,
-    /// Its distance from the entry point.
+    /// The flow node's distance from the entry point.
     pub depth: usize,
     pub kind: FlowKind,
     pub name: String,
     pub protocol: Option<Protocol>,
-    /// The broker node that leads or serves it.
+    /// The broker node that leads or serves this destination.
     pub node: Option<String>,
     pub detail: Option<String>,
-    /// Messages that it has received, of any subject. Two readings give a rate.
+    /// Messages that this destination has received, of any subject. Two readings give a rate.
     pub total: Option<U64>,
     pub stored: Option<U64>,
-    /// Messages that it has not received or not acknowledged.
+    /// Messages that this destination has not received or not acknowledged.
     pub lag: Option<U64>,
     /// Why an import carries no messages.
     pub inactive: Option<String>,
@@ -543,7 +546,7 @@ pub enum FlowKind {
     ServiceExport,
     StreamImport,
     ServiceImport,
-    /// An importer.
+    /// An account that imports the subject.
     Account,
 }
 
@@ -551,7 +554,7 @@ pub enum FlowKind {
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Sharing {
     pub items: Vec<SharingEntry>,
-    /// Entries beyond the first 2,000.
+    /// The number of entries that were left out, beyond the first 2,000.
     pub omitted: usize,
 }
 

@@ -22,7 +22,7 @@ pub(super) struct PageLimits {
 
 /// The entries read from one end of a log's range of positions, and the part of the range that is still unread.
 pub(super) struct Window {
-    /// In reading order.
+    /// The window's entries, in reading order.
     pub(super) entries: VecDeque<Entry>,
     pub(super) unread: Range<u64>,
     /// A page ends with the last entry, because an unread one could be next in time.
@@ -93,7 +93,7 @@ impl Window {
 /// An entry that does not fit is dropped immediately, because further windows can only displace more.
 pub(super) struct Page {
     limits: PageLimits,
-    /// In reading order, each with the index of its window.
+    /// The page's entries in reading order, each with the index of its window.
     entries: VecDeque<(usize, Entry)>,
     /// Whether an entry that was not read could follow the last one.
     has_unread: bool,

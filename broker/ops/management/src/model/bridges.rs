@@ -9,22 +9,23 @@ pub struct Bridge {
     /// The peer's host and port.
     pub address: String,
     pub account: String,
-    /// Its client ID at the peer.
+    /// The client ID with which the bridge connects to its peer.
     pub client_id: String,
-    /// `connecting`, `connected`, `waiting` (to retry), `given_up`, or `elsewhere` if no node that answered runs it.
+    /// The bridge's state: `connecting`, `connected`, `waiting` (to retry), `given_up`, or `elsewhere` if no node that answered
+    /// runs it.
     pub state: String,
-    /// The node that runs it.
+    /// The node that runs the bridge.
     pub node: Option<String>,
-    /// When it entered its state, in milliseconds since the Unix epoch.
+    /// When the bridge entered its state, in milliseconds since the Unix epoch.
     pub since_ms: u64,
-    /// Why it is not connected.
+    /// Why the bridge is not connected.
     pub error: Option<String>,
     /// QoS 1 and 2 messages that the peer has not acknowledged; null if they cannot be counted now.
     pub waiting: Option<u64>,
-    /// From the peer.
+    /// Counts of the messages received from the peer.
     #[serde(rename = "in")]
     pub inward: BridgeCounts,
-    /// To the peer.
+    /// Counts of the messages sent to the peer.
     #[serde(rename = "out")]
     pub outward: BridgeCounts,
     pub connections: u64,
@@ -32,13 +33,13 @@ pub struct Bridge {
     pub refused_filters: Vec<RefusedFilter>,
 }
 
-/// The messages of one direction, since the node started.
+/// A bridge's message counts in one direction, since the node started.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 pub struct BridgeCounts {
     pub messages: u64,
-    /// Too large for the receiver, expired, or QoS 0 while its send buffer was full.
+    /// Messages dropped because they were too large for the receiver, had expired, or had QoS 0 while the send buffer was full.
     pub dropped: u64,
-    /// Rejected by the receiver.
+    /// Messages that the receiver rejected.
     pub refused: u64,
     pub undeliverable: u64,
     /// The receiver is full, and messages wait at their sender.
@@ -48,7 +49,7 @@ pub struct BridgeCounts {
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 pub struct RefusedFilter {
     pub filter: String,
-    /// The broker that refuses it.
+    /// The broker that refuses the filter.
     pub by: String,
     pub reason: String,
 }

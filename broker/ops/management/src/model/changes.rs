@@ -8,14 +8,14 @@ use utoipa::ToSchema;
 
 use super::U64;
 
-/// An omitted field stays as it is. Null removes a limit.
+/// A change to a stream's settings. An omitted field stays as it is. Null removes a limit.
 #[derive(Clone, Debug, Default, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct StreamChange {
     pub description: Option<String>,
-    /// Replaces all subjects.
+    /// The stream's new subjects, which replace all current ones.
     pub subjects: Option<Vec<String>>,
-    /// `limits` or `interest`. A work queue cannot change it.
+    /// The retention policy: `limits` or `interest`. A work queue's policy cannot be changed.
     pub retention: Option<String>,
     /// At a limit, `old` removes the oldest messages, and `new` refuses further ones.
     pub discard: Option<String>,
@@ -38,7 +38,7 @@ pub struct StreamChange {
     #[serde(deserialize_with = "nullable")]
     #[schema(value_type = Option<f64>)]
     pub max_age_seconds: Option<Option<f64>>,
-    /// At most the maximum age. Null restores the default.
+    /// The window for detecting duplicates, which cannot exceed the maximum age. Null restores the default.
     #[serde(deserialize_with = "nullable")]
     #[schema(value_type = Option<f64>)]
     pub duplicate_window_seconds: Option<Option<f64>>,
@@ -52,18 +52,19 @@ fn nullable<'de, T: Deserialize<'de>, D: Deserializer<'de>>(field: D) -> Result<
 #[derive(Clone, Debug, Default, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct TopicChange {
-    /// The new total, which must be higher.
+    /// The new number of partitions, which must be higher than the current one.
     pub partitions: Option<i32>,
-    /// Null restores a setting's default. Omitted settings stay as they are.
+    /// The topic settings to change. Null restores a setting's default. Omitted settings stay as they are.
     pub settings: BTreeMap<String, Option<String>>,
 }
 
 #[derive(Clone, Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PolicySettings {
-    /// A regular expression that selects by name.
+    /// A regular expression that selects queues and exchanges by name.
     pub pattern: String,
-    /// `all` (the default), `queues`, `classic_queues`, `quorum_queues`, `streams` or `exchanges`.
+    /// The resources that the policy applies to: `all` (the default), `queues`, `classic_queues`, `quorum_queues`, `streams` or
+    /// `exchanges`.
     #[serde(default = "all")]
     pub apply_to: String,
     /// Of the matching policies, only the one with the highest priority applies.
@@ -84,6 +85,6 @@ pub struct QueuePolicy {
     pub apply_to: String,
     pub priority: i64,
     pub definition: BTreeMap<String, Value>,
-    /// The number of queues that it applies to.
+    /// The number of queues that the policy applies to.
     pub queues: usize,
 }

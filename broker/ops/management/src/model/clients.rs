@@ -20,19 +20,19 @@ pub enum Protocol {
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 pub struct Connection {
-    /// Unique in the cluster, also across restarts.
+    /// The connection's ID, which is unique in the cluster, also across restarts.
     pub id: String,
     pub protocol: Protocol,
     pub node: String,
     pub account: String,
     pub user: Option<String>,
-    /// Where its user is defined.
+    /// Where the connection's user is defined.
     #[serde(default)]
     pub user_source: Option<IdentitySource>,
-    /// When its token expires.
+    /// When the connection's token expires.
     #[serde(default)]
     pub expires: Option<String>,
-    /// Its user or account has exceeded a quota on this node, so what it sends is delayed.
+    /// The connection's user or account has exceeded a quota on this node, so what it sends is delayed.
     #[serde(default)]
     pub throttled: bool,
     /// The client ID or connection name; may be empty.
@@ -48,17 +48,17 @@ pub struct Connection {
     pub subscriptions: usize,
     pub channels: usize,
     pub unacknowledged: usize,
-    /// Bytes that wait for its socket.
+    /// Bytes waiting to be written to the connection's socket.
     pub pending_bytes: usize,
     pub messages_in: u64,
     pub messages_out: u64,
     pub bytes_in: u64,
     pub bytes_out: u64,
-    /// The first 1,000, if they were asked for.
+    /// The connection's first 1,000 subscriptions, if the request asked for them.
     pub subscription_list: Vec<ClientSubscription>,
-    /// The numbers of its AMQP channels, if subscriptions were asked for.
+    /// The numbers of the connection's AMQP channels, if subscriptions were asked for.
     pub channel_list: Vec<u16>,
-    /// The state of those channels. Nodes of earlier releases report none.
+    /// The state of the connection's AMQP channels. Nodes of earlier releases report none.
     #[serde(default)]
     pub channel_states: Vec<ChannelState>,
 }
@@ -69,7 +69,7 @@ pub struct ChannelState {
     /// Publisher confirms are on.
     pub confirms: bool,
     pub transactional: bool,
-    /// For new consumers; 0 for no limit.
+    /// The channel's prefetch limit for new consumers; 0 for no limit.
     pub prefetch: u32,
     pub unacknowledged: usize,
     pub unconfirmed: usize,
@@ -102,7 +102,7 @@ pub struct ClientSubscription {
 #[into_params(parameter_in = Query)]
 pub struct ConnectionFilter {
     pub protocol: Option<Protocol>,
-    /// A node's name.
+    /// Only the connections on the node with this name.
     pub node: Option<String>,
     /// Only the consumers of this queue.
     pub queue: Option<String>,
@@ -116,21 +116,21 @@ pub struct MqttSession {
     pub name: String,
     pub connected: bool,
     pub node: Option<String>,
-    /// The ID of its connection.
+    /// The ID of the session's connection.
     pub connection: Option<String>,
     pub user: Option<String>,
     pub address: Option<String>,
     pub version: Option<String>,
-    /// When it connected or disconnected.
+    /// When the session's client connected or disconnected.
     pub since: String,
-    /// 4294967295: never.
+    /// The session expiry interval. 4294967295 means that the session never expires.
     pub expiry_seconds: u32,
     pub will_topic: Option<String>,
     pub subscriptions: usize,
     pub inflight: usize,
-    /// Messages that it has not been sent; null if they could not be counted in time.
+    /// Messages that have not been sent to the session's client; null if they could not be counted in time.
     pub backlog: Option<u64>,
-    /// Empty in lists.
+    /// The session's subscriptions. Empty in lists.
     pub subscription_list: Vec<MqttSubscription>,
 }
 
@@ -150,14 +150,14 @@ pub struct Consumer {
     /// A client is pulling or subscribed.
     pub active: bool,
     pub paused: bool,
-    /// When the pause ends. That of an indefinite one is in the year 2262.
+    /// When the consumer's pause ends. An indefinite pause ends in the year 2262.
     pub paused_until: Option<String>,
     pub filters: Vec<String>,
     /// Messages that were not delivered yet.
     pub lag: u64,
     pub unacknowledged: u64,
     pub redelivered: u64,
-    /// Deliveries since it was created.
+    /// Deliveries since the consumer was created.
     pub delivered: u64,
     /// The stream sequence of the last delivery.
     pub delivered_sequence: U64,
@@ -169,21 +169,21 @@ pub struct Consumer {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 pub struct Group {
     pub name: String,
-    /// `classic` or `consumer`.
+    /// The group's rebalance protocol: `classic` or `consumer`.
     pub protocol: String,
     pub state: String,
     pub members: usize,
     pub topics: Vec<String>,
-    /// Null unless the leaders of all its partitions answer.
+    /// The group's total lag. Null unless the leaders of all its partitions answer.
     pub lag: Option<u64>,
-    /// The sum of its committed offsets.
+    /// The sum of the group's committed offsets.
     pub consumed: U64,
-    /// Empty in lists.
+    /// The group's offset and lag in each partition. Empty in lists.
     pub partitions: Vec<GroupPartition>,
-    /// Empty in lists, and while a node of an earlier release coordinates the group.
+    /// The group's members. Empty in lists, and while a node of an earlier release coordinates the group.
     #[serde(default)]
     pub member_list: Vec<GroupMember>,
-    /// What the answer lacks. Absent in lists, and if it is complete.
+    /// Warnings about data that is missing from the response. Absent in lists, and if nothing is missing.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
@@ -207,7 +207,8 @@ pub struct GroupMember {
     pub instance_id: Option<String>,
     pub client_id: String,
     pub host: String,
-    /// The ID of the connection that sends its heartbeats; null if that has closed, or for a consumer of the REST proxy.
+    /// The ID of the connection that sends the member's heartbeats; null if that has closed, or for a consumer of the REST
+    /// proxy.
     pub connection: Option<String>,
     pub assignments: Vec<GroupAssignment>,
 }
@@ -227,7 +228,7 @@ fn is_committed_by_default() -> bool {
 pub struct GroupPartition {
     pub topic: String,
     pub partition: i32,
-    /// 0 before the first commit.
+    /// The group's committed offset; 0 before the first commit.
     pub offset: U64,
     /// False for a partition that is assigned to a member, but has no committed offset yet.
     #[serde(default = "is_committed_by_default")]
@@ -235,7 +236,7 @@ pub struct GroupPartition {
     pub end_offset: Option<U64>,
     /// The stored records from the offset on: not deleted, compacted or aborted ones, nor transaction markers.
     pub lag: Option<u64>,
-    /// The `id` of the member that holds it.
+    /// The `id` of the member that the partition is assigned to.
     #[serde(default)]
     pub owner: Option<String>,
 }

@@ -9,7 +9,7 @@ use super::{Integrity, Protocol, U64};
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 pub struct Overview {
-    /// Empty on a standalone node.
+    /// The cluster's name. Empty on a standalone node.
     pub cluster: String,
     /// The node that answered.
     pub node: String,
@@ -20,13 +20,13 @@ pub struct Overview {
     pub totals: Totals,
     pub nodes: Vec<Node>,
     pub replication: Replication,
-    /// The most severe first.
+    /// The current alarms, most severe first.
     pub alarms: Vec<Alarm>,
     /// Nodes that did not answer.
     pub missing: Vec<String>,
 }
 
-/// What the account has. Stored messages are counted once, without replicas or the broker's own state.
+/// The account's resource and message totals. Stored messages are counted once, without replicas or the broker's own state.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 pub struct Totals {
     pub connections: u64,
@@ -44,23 +44,23 @@ pub struct Totals {
 pub struct Node {
     pub id: U64,
     pub name: String,
-    /// Where other nodes reach it.
+    /// The address at which other nodes reach this node.
     pub address: String,
     pub zone: Option<String>,
-    /// `active`, `maintenance`, `draining`, `leaving`, or `no-streams`.
+    /// The node's state: `active`, `maintenance`, `draining`, `leaving`, or `no-streams`.
     pub state: String,
     pub online: bool,
     pub metadata_leader: bool,
-    /// Null if it did not answer.
+    /// The node's statistics; null if it did not answer.
     pub stats: Option<NodeStats>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 pub struct NodeStats {
     pub version: String,
-    /// Counters start from zero at this time.
+    /// When the node started. Its counters count from this time.
     pub started: String,
-    /// The node's clock when it read its counters. Divide their differences by the difference of this.
+    /// The node's clock when it read its counters, for computing rates from two readings.
     pub time_ms: u64,
     pub protocols: BTreeMap<Protocol, Traffic>,
     pub cpu_seconds: f64,
@@ -71,14 +71,14 @@ pub struct NodeStats {
     pub open_files: u64,
     pub max_open_files: Option<u64>,
     pub disk_free_bytes: u64,
-    /// Raft groups with a replica here, and those that it leads.
+    /// The number of Raft groups that have a replica on this node.
     pub groups: usize,
     pub groups_led: usize,
-    /// Null if the node has no streams, or runs an earlier release.
+    /// The node's scrub and damage status. Null if the node has no streams, or runs an earlier release.
     pub integrity: Option<Integrity>,
 }
 
-/// `in` is what clients sent.
+/// Client traffic counters. `in` is what clients sent.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 pub struct Traffic {
     pub connections: u64,
@@ -92,11 +92,11 @@ pub struct Traffic {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 pub struct Replication {
     pub groups: usize,
-    /// With a leader and all replicas online.
+    /// Raft groups with a leader and all replicas online.
     pub healthy: usize,
-    /// Working, with a replica offline.
+    /// Raft groups that work, but have a replica offline.
     pub degraded: usize,
-    /// Without a leader, or unable to commit.
+    /// Raft groups that have no leader, or cannot commit.
     pub unavailable: usize,
     /// The lag of the slowest online replica, in log entries.
     pub max_lag: u64,

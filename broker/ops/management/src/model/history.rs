@@ -23,13 +23,14 @@ pub enum HistoryKind {
 pub struct HistoryQuery {
     #[param(inline)]
     pub kind: HistoryKind,
-    /// Required, except for `traffic`.
+    /// The name of the queue, topic, stream or group. Required unless `kind` is `traffic`.
     pub name: String,
-    /// How far to look back: from 5 to 3,600, which is the default.
+    /// How many seconds to look back: from 5 to 3,600, which is the default.
     pub seconds: Option<u32>,
 }
 
-/// All series have one value for each of `times_ms`. A value is null if no node that answered knows it.
+/// Rates and backlog over time. All series have one value for each of `times_ms`. A value is null if no node that answered
+/// knows it.
 #[derive(Clone, Debug, Default, Serialize, ToSchema)]
 pub struct History {
     /// The end of each interval, oldest first. There are at most 181.
@@ -55,8 +56,8 @@ pub struct HistoryGap {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum GapReason {
-    /// The node started then.
+    /// The node was not running before the end of the gap.
     Started,
-    /// It has dropped older history to stay within its memory limit.
+    /// The node has dropped older history to stay within its memory limit.
     Evicted,
 }

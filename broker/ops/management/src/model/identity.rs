@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
 
-/// Where something is defined: in the configuration (`file`), through an API (`managed`), by a token's issuer (`oidc`), in a NATS
-/// JWT (`jwt`), or by an auth callout (`callout`).
+/// Where a user, role, account or quota is defined: in the configuration (`file`), through an API (`managed`), by a token's
+/// issuer (`oidc`), in a NATS JWT (`jwt`), or by an auth callout (`callout`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum IdentitySource {
@@ -48,18 +48,18 @@ impl From<Applied> for Confirmation {
 pub struct UserInfo {
     pub name: String,
     pub source: IdentitySource,
-    /// Only the configuration can change it.
+    /// Whether the user can be changed only in the configuration.
     pub read_only: bool,
     /// A managed user of this name exists, but cannot log in, because the configuration has one too.
     pub shadowed: bool,
-    /// The account that its connections use by default; null if the caller cannot enter it.
+    /// The user's default account; null if the caller has no access to that account.
     pub account: Option<String>,
     pub has_password: bool,
-    /// Its own. A role in its default account can give it a higher one.
+    /// The admin role set directly on this user. Roles in its default account can grant a higher one.
     pub admin_role: Option<AdminRole>,
-    /// Null allows all.
+    /// The connection types that the user may log in with. Null allows all types.
     pub allowed_connection_types: Option<Vec<String>>,
-    /// One entry for each of its accounts that the caller can enter.
+    /// The user's grants in each of its accounts that the caller has access to.
     pub access: Vec<UserAccess>,
 }
 
@@ -67,11 +67,11 @@ pub struct UserInfo {
 #[derive(Clone, Debug, Default, Serialize, ToSchema)]
 pub struct UserAccess {
     pub account: String,
-    /// Empty for a configured user, whose role is shown as its permissions.
+    /// The user's roles in the account. Empty for a configured user, whose role is shown as its permissions.
     pub roles: Vec<String>,
     pub full_access: bool,
     pub permissions: Option<Permissions>,
-    /// Its own quota, without those of its roles and the account's default.
+    /// The quota set directly on this user, excluding its roles' quotas and the account's default.
     pub quota: Quota,
     /// The permissions that were set through RabbitMQ's API, if any.
     #[schema(value_type = Option<Object>)]
@@ -85,13 +85,13 @@ pub struct UserAccess {
 #[derive(Clone, Default, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct UserSettings {
-    /// Required in a bulk request; otherwise it must equal the name in the path.
+    /// The user's name. Required in a bulk request; otherwise it must equal the name in the path.
     pub name: Option<String>,
     pub password: Option<String>,
     /// Instead of `password`: a bcrypt, SCRAM, mosquitto or RabbitMQ hash.
     pub password_hash: Option<String>,
     pub admin_role: Option<AdminRole>,
-    /// Null allows all.
+    /// The connection types that the user may log in with. Null allows all types.
     pub allowed_connection_types: Option<Vec<String>>,
     pub roles: Vec<String>,
     pub full_access: bool,
@@ -110,11 +110,11 @@ pub struct RoleInfo {
     pub name: String,
     pub source: IdentitySource,
     pub read_only: bool,
-    /// Null for a configured role, which exists in every account.
+    /// The account that the role belongs to. Null for a configured role, which exists in every account.
     pub account: Option<String>,
     pub admin_role: Option<AdminRole>,
     pub full_access: bool,
-    /// Null with `full_access`.
+    /// The role's permissions. Null if the role has `full_access`.
     pub permissions: Option<Permissions>,
     pub quota: Quota,
 }
@@ -123,10 +123,10 @@ pub struct RoleInfo {
 #[serde(default, deny_unknown_fields)]
 pub struct RoleSettings {
     pub admin_role: Option<AdminRole>,
-    /// Allows everything, and excludes `permissions`.
+    /// Whether the role allows everything. Cannot be combined with `permissions`.
     pub full_access: bool,
     pub permissions: Option<Permissions>,
-    /// Applies to each user of the role separately.
+    /// The rate limits that apply to each user of the role separately.
     pub quota: Option<Quota>,
 }
 
@@ -149,9 +149,9 @@ pub struct AccountSettings {
     pub description: String,
     pub max_connections: Option<u32>,
     pub max_subscriptions: Option<u32>,
-    /// In bytes.
+    /// The maximum size of a message's payload, in bytes.
     pub max_payload: Option<u32>,
-    /// Shared by all users of the account.
+    /// The rate limits that all users of the account share.
     pub quota: Option<Quota>,
 }
 
@@ -169,13 +169,13 @@ pub struct QuotaInfo {
     pub account: String,
     pub scope: QuotaScope,
     pub user: Option<String>,
-    /// Null for a user that is being throttled by the quota of a role, or by the account's default.
+    /// Where the quota is defined. Null for a user that is being throttled by the quota of a role, or by the account's default.
     pub source: Option<IdentitySource>,
     pub read_only: bool,
     pub quota: Quota,
-    /// A client was paused within the last second.
+    /// Whether the quota paused a client within the last second.
     pub throttled: bool,
-    /// The nodes on which that happened.
+    /// The nodes on which the quota paused a client within the last second.
     pub throttled_nodes: Vec<String>,
     /// The time for which clients were paused since the quota was set, summed over the nodes.
     pub throttled_seconds: f64,
@@ -184,9 +184,9 @@ pub struct QuotaInfo {
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct Revocation {
     pub account: String,
-    /// `ISSUER:NAME`.
+    /// The user whose tokens are revoked, as `ISSUER:NAME`.
     pub user: String,
-    /// Its tokens that were issued until this time are refused.
+    /// The user's tokens that were issued up to this time are refused.
     pub issued_until: String,
 }
 
@@ -198,7 +198,7 @@ pub struct AccessQuestion {
     /// Only for a token's user: the values of its roles claim.
     #[serde(default)]
     pub roles: Vec<String>,
-    /// Groups and transactional IDs need none, because one permission covers all their uses.
+    /// The action to check. Groups and transactional IDs need none, because one permission covers all their uses.
     pub action: Option<AccessAction>,
     #[serde(default)]
     #[schema(default = "subject")]
@@ -218,7 +218,7 @@ pub enum AccessAction {
     Configure,
 }
 
-/// `topic`, `group` and `transactional_id` are Kafka's.
+/// The type of resource in an access check. `topic`, `group` and `transactional_id` are Kafka resources.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum AccessResource {

@@ -7,7 +7,7 @@ use super::U64;
 
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct ScrubReport {
-    /// The nodes that answered, by name.
+    /// The scrub status of each node that answered, sorted by node name.
     pub nodes: Vec<NodeScrub>,
     /// Nodes that did not answer.
     pub missing: Vec<String>,
@@ -22,7 +22,7 @@ pub struct NodeScrub {
     /// The store rejects writes, for a reason that is in the node's log.
     pub read_only: bool,
     pub integrity: Integrity,
-    /// At most 100 streams.
+    /// The streams that have unreadable messages on this node. At most 100 are listed.
     pub unreadable: Vec<UnreadableStream>,
 }
 
@@ -35,7 +35,7 @@ pub struct Integrity {
     pub total_bytes: u64,
     /// When the last complete scrub ended.
     pub scrub_completed: Option<String>,
-    /// When the next or current scrub is or was due.
+    /// When the next scrub is due, or when the running scrub was due.
     pub scrub_due: Option<String>,
     /// Damaged log ranges since the node started.
     pub damage_found: u64,
@@ -48,13 +48,13 @@ pub struct Integrity {
 pub struct UnreadableStream {
     pub account: String,
     pub stream: String,
-    /// At most 1,024 ranges.
+    /// The sequences of the unreadable messages. At most 1,024 ranges are listed.
     pub sequences: Vec<SequenceRange>,
-    /// Every other replica has answered, and none has a good copy.
+    /// Whether the messages are lost: every other replica has answered, and none has a good copy.
     pub lost: bool,
 }
 
-/// Both ends are included.
+/// An inclusive range of stream sequences.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize, ToSchema)]
 pub struct SequenceRange {
     pub first: U64,

@@ -9,13 +9,13 @@ pub struct LeafLink {
     /// The other side's server name, or the name of a remote without a link.
     pub name: String,
     pub node: String,
-    /// The connection's ID on that node.
+    /// The link's connection ID on `node`.
     pub id: Option<u64>,
     /// The local account.
     pub account: String,
     /// The other side's role, `hub` or `leaf`; null without a link.
     pub role: Option<String>,
-    /// The name of the remote, if this side connects.
+    /// The name of the configured remote, if this node initiates the link.
     pub remote: Option<String>,
     /// The user that the other side logged in as.
     pub user: Option<String>,
@@ -23,11 +23,11 @@ pub struct LeafLink {
     pub domain: Option<String>,
     /// The other side's address, or the URL of the latest attempt.
     pub address: String,
-    /// `connected`, `connecting` or `disabled`.
+    /// The link's state: `connected`, `connecting` or `disabled`.
     pub state: String,
-    /// When it entered its state, in RFC 3339.
+    /// When the link entered its state, in RFC 3339.
     pub since: String,
-    /// Why it is not connected.
+    /// Why the remote is not connected.
     pub error: Option<String>,
     pub tls: bool,
     /// The round-trip time, once it is measured.

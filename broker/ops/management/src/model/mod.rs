@@ -55,7 +55,7 @@ pub struct ListQuery {
     /// The sort key, with a leading `-` for descending order.
     pub sort: String,
     pub offset: usize,
-    /// 100 by default, and at most 1,000.
+    /// Maximum items to return: 100 by default, and at most 1,000.
     pub limit: Option<usize>,
 }
 

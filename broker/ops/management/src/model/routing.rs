@@ -35,7 +35,7 @@ pub enum DestinationType {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Binding {
-    /// Assigned by the broker.
+    /// The binding's ID, which the broker assigns.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub id: String,
     pub source: String,

@@ -14,7 +14,7 @@ pub struct Stats {
     pub messages: u64,
     pub bytes: u64,
     pub first_sequence: U64,
-    /// Grows by one for each stored message.
+    /// The stream's last sequence, which grows by one for each stored message.
     pub last_sequence: U64,
     pub last_time: Option<String>,
     pub subjects: u64,
@@ -27,7 +27,7 @@ pub struct Stats {
 pub struct Follower {
     pub node: String,
     pub online: bool,
-    /// Committed log entries that it lacks.
+    /// Committed log entries that the replica lacks.
     pub lag: u64,
 }
 
@@ -35,14 +35,14 @@ pub struct Follower {
 pub struct Stream {
     pub name: String,
     pub description: String,
-    /// The broker keeps its own state in it.
+    /// Whether the stream holds the broker's own state.
     pub internal: bool,
     pub subjects: Vec<String>,
-    /// The streams that it mirrors or sources.
+    /// The streams that this stream mirrors or sources.
     pub sources: Vec<String>,
-    /// `file` or `memory`.
+    /// The storage type: `file` or `memory`.
     pub storage: String,
-    /// `limits`, `interest` or `workqueue`.
+    /// The retention policy: `limits`, `interest` or `workqueue`.
     pub retention: String,
     pub replicas: i32,
     pub max_messages: Option<U64>,
@@ -52,7 +52,7 @@ pub struct Stream {
     pub max_message_bytes: Option<U64>,
     pub max_consumers: Option<U64>,
     pub duplicate_window_seconds: Option<f64>,
-    /// `old` or `new`: the messages that give way at a limit.
+    /// The discard policy. At a limit, `old` removes the oldest messages, and `new` refuses further ones.
     pub discard: String,
     pub created: String,
     pub stats: Option<Stats>,
@@ -67,7 +67,7 @@ pub struct NewStream {
     pub description: Option<String>,
     pub storage: Option<String>,
     pub retention: Option<String>,
-    /// By default 3 in a cluster.
+    /// The number of replicas. By default 3 in a cluster.
     pub replicas: Option<i32>,
     pub max_messages: Option<U64>,
     pub max_bytes: Option<U64>,
@@ -86,7 +86,7 @@ pub enum BucketKind {
 pub struct Bucket {
     pub name: String,
     pub kind: BucketKind,
-    /// The stream that holds it.
+    /// The stream that holds the bucket.
     pub stream: String,
     /// Values kept per key.
     pub history: Option<u64>,
@@ -110,7 +110,7 @@ pub struct NewBucket {
     pub max_bytes: Option<U64>,
 }
 
-/// The sums are null unless the leaders of all partitions answer.
+/// A Kafka topic. Its totals are null unless the leaders of all partitions answer.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 pub struct Topic {
     pub name: String,
@@ -124,10 +124,10 @@ pub struct Topic {
     pub bytes: Option<u64>,
     /// The sum of the end offsets.
     pub produced: Option<U64>,
-    /// Settings that do not do what they say.
+    /// Warnings about topic settings that do not have their usual effect.
     #[serde(default)]
     pub warnings: Vec<String>,
-    /// Empty in lists.
+    /// The topic's partitions. Empty in lists.
     pub partition_list: Vec<Partition>,
 }
 
@@ -152,7 +152,7 @@ pub struct NewTopic {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 pub struct Queue {
     pub name: String,
-    /// `classic`, `quorum` or `stream`.
+    /// The queue's type: `classic`, `quorum` or `stream`.
     #[serde(rename = "type")]
     pub kind: String,
     pub durable: bool,
@@ -172,7 +172,7 @@ pub struct QueueCounts {
     pub consumers: u64,
     /// Messages stored since the queue was created.
     pub published: u64,
-    /// Deliveries since then, including repeated ones.
+    /// Deliveries since the queue was created, including repeated ones.
     pub delivered: u64,
     /// Messages that were acknowledged, or removed otherwise.
     pub settled: u64,

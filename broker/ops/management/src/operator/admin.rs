@@ -40,7 +40,7 @@ struct Request {
     params: Value,
 }
 
-/// The parameters that routes take besides those of a list.
+/// The request parameters that select a resource, as opposed to those for paging and sorting.
 #[derive(Deserialize)]
 struct Selection {
     #[serde(default, alias = "id", alias = "subject")]
@@ -84,7 +84,7 @@ impl admin_endpoint::AdminHandler for AdminApiHandler {
     const IS_BROADCAST: bool = false;
     const TIMEOUT: Duration = Duration::from_secs(60);
 
-    /// Always allowed here, because [`Service`] checks each operation.
+    /// Permits every request, because [`Service`] authorizes each operation itself.
     fn permits(_: &Principal, _verb: &str, _body: &[u8]) -> bool {
         true
     }
@@ -190,7 +190,8 @@ fn data(result: Result<impl Serialize>) -> Result<Value> {
 }
 
 impl Requester {
-    /// Fails for other protocols and for clients inside the broker, whose address or identity is not the sender's.
+    /// Finds the NATS connection that sent a request. Fails for other protocols and for clients inside the broker, whose
+    /// address or identity is not the sender's.
     async fn find(service: &Service, message: &AdminRequest) -> Result<Self> {
         let describe = |client: &Client<'_>| {
             (client.peer.port() != 0).then(|| Self {
@@ -210,7 +211,7 @@ impl Requester {
         Ok(found.ok_or_else(|| Denied("this request needs a NATS connection".to_owned()))?)
     }
 
-    /// Admits the requester if the console's port would.
+    /// Authorizes the requester by the same rules as the console's HTTP port.
     fn admit(&self, service: &Service) -> Result<Actor, Denied> {
         let users = service.access.users();
         let address = self.peer.ip().to_canonical();

@@ -162,7 +162,7 @@ impl admin_endpoint::AdminHandler for AmqpHandler {
         "VHOST.ADD",
     ];
     const IS_BROADCAST: bool = false;
-    /// Long, because an unreachable node delays changes to exchanges.
+    /// The request timeout is long, because an unreachable node delays changes to exchanges.
     const TIMEOUT: Duration = Duration::from_secs(30);
 
     /// Lists need no permission because they show no messages, and a broker with users ignores `VHOST.ADD`. A malformed request

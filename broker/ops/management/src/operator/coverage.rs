@@ -6,7 +6,8 @@ use serde::Serialize;
 
 use crate::Service;
 
-/// One node's view. Only a stream's leader reports its contents, so the nodes' `led` must add up to `streams`.
+/// One node's count of the streams that a request covers. Only a stream's leader reports its contents, so the answers are
+/// complete if the nodes' `led` add up to `streams`.
 #[derive(Default, Serialize)]
 pub(super) struct Coverage {
     streams: usize,

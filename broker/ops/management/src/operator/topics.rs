@@ -58,7 +58,7 @@ impl admin_endpoint::AdminHandler for TopicsHandler {
     const IS_BROADCAST: bool = false;
     const TIMEOUT: Duration = Duration::from_secs(60);
 
-    /// Always allowed here, because [`Scope`] checks each operation.
+    /// Permits every request, because [`Scope`] authorizes each operation itself.
     fn permits(_: &Principal, _verb: &str, _body: &[u8]) -> bool {
         true
     }

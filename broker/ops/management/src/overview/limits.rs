@@ -17,7 +17,8 @@ pub(super) fn recent_refusals() -> Vec<(Limit, Option<String>)> {
     Limit::ALL.iter().flat_map(accounts).collect()
 }
 
-/// Returns an alarm for each limit that refuses or nearly does. `viewer` restricts them to the node's and one account's.
+/// Returns an alarm for each limit that was reached or is nearly reached. With `viewer`, only node limits and that account's
+/// limits are included.
 pub(super) fn alarms(
     node: &str,
     viewer: Option<&str>,
@@ -39,7 +40,7 @@ pub(super) fn alarms(
             .iter()
             .position(|usage| usage.limit == *limit && usage.account == *account);
         let is_full = at.map(|at| near.remove(at)).is_some();
-        // A node with room left has refused only something unusually large.
+        // A refusal is critical only if the node is nearly full. Otherwise the refused request was just unusually large.
         let stops_publishers = is_full && matches!(limit, Limit::Store | Limit::Memory);
         let severity = if stops_publishers { Critical } else { Warning };
         let limit = describe(*limit, account.as_deref());

@@ -18,11 +18,11 @@ use crate::{Error, Kind, Result};
 
 /// Kinds of definitions, in import order.
 const DEFINITION_KINDS: [&str; 5] = ["vhosts", "policies", "exchanges", "queues", "bindings"];
-/// Of these, Mainstem has only the limits of virtual hosts.
+/// The key of runtime parameters in a definitions file. Mainstem supports only those that limit virtual hosts.
 const PARAMETERS: &str = "parameters";
 /// An import ends after this many items have failed.
 const MAX_FAILURES: usize = 100;
-/// Further warnings of an import are only counted.
+/// Maximum warnings that an import lists. Further ones are only counted.
 const MAX_WARNINGS: usize = 100;
 
 /// What an import tells its client besides failures.
@@ -66,7 +66,8 @@ impl Report {
     }
 }
 
-/// An import stops at such an error, because each further item would wait for its own timeout.
+/// Whether an error means that the broker is unavailable. An import then stops, because each further item would wait for its
+/// own timeout.
 pub(super) fn is_outage(error: &Error) -> bool {
     matches!(error.kind, Kind::Unavailable | Kind::Timeout)
 }

@@ -32,7 +32,7 @@ fn describe(rules: &SubjectPermission) -> String {
     }
 }
 
-/// `None` allows everything.
+/// Formats subject permissions as a RabbitMQ permission. `None` means full access.
 fn describe_all(rules: Option<&Permissions>) -> Permission {
     let unrestricted = Permissions::default();
     let rules = rules.unwrap_or(&unrestricted);
@@ -43,7 +43,7 @@ fn describe_all(rules: Option<&Permissions>) -> Permission {
     }
 }
 
-/// Describes what the admin API has granted.
+/// Formats the roles and permissions that were granted through the admin API as a RabbitMQ permission.
 fn describe_other_grants(access: &Access) -> Option<Permission> {
     if access.full_access {
         return Some(describe_all(None));
@@ -153,7 +153,7 @@ pub(super) fn parse(fields: &Fields) -> Result<Permission> {
     })
 }
 
-/// Returns the exchange and its permission.
+/// Parses a topic permission, and returns it with the name of its exchange.
 pub(super) fn parse_topic(fields: &Fields) -> Result<(String, TopicPermission)> {
     let permission = TopicPermission {
         write: fields.required("write")?.to_owned(),
@@ -162,7 +162,7 @@ pub(super) fn parse_topic(fields: &Fields) -> Result<(String, TopicPermission)> 
     Ok((fields.required("exchange")?.to_owned(), permission))
 }
 
-/// The grants to add to. They would have no effect beside full access.
+/// Returns a user's RabbitMQ grants for editing. Fails if the user has full access, because the grants would have no effect.
 pub(super) fn effective_grants(access: &mut Access) -> identity::Result<&mut Grants> {
     if access.full_access {
         return Err(identity::Error::Conflict(
@@ -172,7 +172,7 @@ pub(super) fn effective_grants(access: &mut Access) -> identity::Result<&mut Gra
     Ok(&mut access.rabbitmq)
 }
 
-/// Edits the access of the path's user to its virtual host. `edit` returns whether it has created something.
+/// Edits a user's access to a virtual host, both named in the request's path. `edit` returns whether it created a permission.
 async fn change(
     request: &Request,
     action: &str,

@@ -1,4 +1,4 @@
-//! The users, permissions and topic permissions in definitions.
+//! Exports and imports the users, permissions and topic permissions of RabbitMQ definitions files.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use super::users::{Known, Update, audit_target};
 use crate::{Error, Kind, Result};
 
 pub(super) const KINDS: [&str; 3] = ["users", "permissions", "topic_permissions"];
-/// Users per change of the directory.
+/// Maximum users that one directory change imports.
 const BATCH_SIZE: usize = 500;
 
 /// Returns a list for each of [`KINDS`]. Configured users and subject rules cannot be imported, so they are left out.
@@ -38,12 +38,12 @@ pub(super) fn export(request: &Request, vhosts: &[Vhost]) -> Result<[Vec<Value>;
     })
 }
 
-/// All that a file says about one user. It is imported whole or not at all, because a permission without its topic permissions
-/// would allow more than it did.
+/// One user's entries in a definitions file. They are imported atomically, because a permission without its topic permissions
+/// would allow too much.
 struct Import {
     name: String,
     update: Option<Update>,
-    /// By account.
+    /// The user's RabbitMQ permissions, by account name.
     grants: BTreeMap<String, Grants>,
 }
 
@@ -102,6 +102,7 @@ impl Import {
 /// # Errors
 /// An item names no user, or the broker is unavailable.
 pub(super) async fn import(request: &Request, lists: [Vec<Fields>; 3], report: &mut Report) -> Result<()> {
+    // Group the file's entries by user.
     let mut by_user = BTreeMap::<String, [Vec<Fields>; 3]>::new();
     for (kind, items) in lists.into_iter().enumerate() {
         for item in items {
@@ -109,6 +110,7 @@ pub(super) async fn import(request: &Request, lists: [Vec<Fields>; 3], report: &
             by_user.entry(name.to_owned()).or_default()[kind].push(item);
         }
     }
+    // Parse each user's entries, and report the users that are invalid.
     let mut imports = Vec::new();
     for (name, items) in &by_user {
         match Import::parse(request, name, items).await {
@@ -122,6 +124,7 @@ pub(super) async fn import(request: &Request, lists: [Vec<Fields>; 3], report: &
             report.warn(format!("not imported: the limits of user {name:?}"));
         }
     }
+    // Write the users to the directory in batches.
     let directory = &request.service.directory;
     let mut batches: Vec<&[Import]> = imports.chunks(BATCH_SIZE).rev().collect();
     while let Some(batch) = batches.pop() {

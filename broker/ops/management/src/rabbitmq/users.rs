@@ -154,7 +154,7 @@ pub(super) async fn without_permissions(request: Request) -> Reply {
 /// The fields of a user in a PUT or in definitions.
 pub(super) struct Update {
     tags: Vec<String>,
-    /// `None` keeps the password.
+    /// The user's new password hashes, or `None` to keep its password.
     hashes: Option<Vec<String>>,
 }
 
@@ -180,7 +180,7 @@ impl Update {
         Ok(Self { tags, hashes })
     }
 
-    /// A new user's own account is that of the virtual host `/`.
+    /// Applies the update to an existing or new user. A new user's own account is that of the virtual host `/`.
     pub(super) fn apply(&self, request: &Request, before: Option<&User>) -> User {
         let mut user = before.cloned().unwrap_or_else(|| User {
             account: request.default_account().to_owned(),
@@ -195,7 +195,7 @@ impl Update {
     }
 }
 
-/// The directory checks the hash itself.
+/// Converts a RabbitMQ password hash to its stored form. The directory validates the result.
 fn stored_hash(hash: &str, algorithm: Option<&str>) -> Result<String> {
     let scheme = match algorithm.map(|name| name.trim_start_matches("rabbit_password_hashing_")) {
         None | Some("sha256") => "SHA-256",

@@ -40,7 +40,7 @@ fn render_limits(request: &Request, vhost: &Vhost) -> Option<Value> {
     Some(json!({ "vhost": vhost.name, "value": { MAX_CONNECTIONS: limit } }))
 }
 
-/// In definitions, the limits are a parameter.
+/// Renders a virtual host's limits as the `vhost-limits` parameter of a definitions file.
 pub(super) fn limits_parameter(request: &Request, vhost: &Vhost) -> Option<Value> {
     Some(merged(
         render_limits(request, vhost)?,
@@ -205,7 +205,7 @@ pub(super) async fn delete(request: Request) -> Reply {
     Ok(changed_response(false, &applied.missing))
 }
 
-/// A negative value means no limit.
+/// Converts the value of a RabbitMQ limit. A negative value means no limit.
 fn limit_of(value: i64) -> Option<u32> {
     (value >= 0).then(|| value.try_into().unwrap_or(u32::MAX))
 }

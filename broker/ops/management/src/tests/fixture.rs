@@ -61,7 +61,7 @@ pub(super) struct Fixture {
 pub(super) struct Response {
     pub(super) status: u16,
     pub(super) head: String,
-    /// Null if there is none.
+    /// The response's JSON body, or null if it has none.
     pub(super) body: Value,
 }
 

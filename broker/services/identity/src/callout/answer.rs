@@ -23,11 +23,11 @@ impl Body for Response {
 pub(super) enum Answer {
     Admit(Box<Claims<User>>),
     Refuse(String),
-    /// The message is not the service's answer to this request, which may still come.
+    /// The message is not an authentic answer to this request, so the login keeps waiting.
     Ignore(String),
 }
 
-/// What the answer to one request must match.
+/// The keys and IDs against which the answer to one callout request is verified.
 pub(super) struct Expected<'a> {
     pub(super) delegation: &'a Delegation,
     pub(super) server_id: &'a str,
@@ -61,7 +61,7 @@ impl Expected<'_> {
             Delegation::Configured { config, .. } => claims.issuer == config.issuer,
             Delegation::Account { account, .. } => account.is_signer(&claims.issuer),
         };
-        // Only the service can seal a box that opens.
+        // Only the service can encrypt an answer that decrypts, so an encrypted answer needs no trusted signer.
         if !is_by_service && opened.is_none() {
             return Err(format!("it is signed by the unknown key {}", claims.issuer));
         }

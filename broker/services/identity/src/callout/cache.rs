@@ -9,12 +9,12 @@ use mainstem_core::auth::{AuthError, Principal};
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
-/// How long an admission is reused.
+/// How long a successful login stays cached.
 const LIFETIME: Duration = Duration::from_secs(30);
-/// Beyond this, the oldest entry is dropped.
+/// Capacity of the cache. When it is full, the oldest entry is evicted.
 const MAX_ENTRIES: usize = 4_096;
 
-/// Concurrent requests share one call to the service.
+/// The result of one callout, which concurrent requests with the same credentials share.
 pub(super) type Outcome = Arc<OnceCell<Result<Principal, AuthError>>>;
 
 #[derive(Default)]
@@ -22,7 +22,8 @@ pub(super) struct Cache(Mutex<HashMap<Vec<u8>, Entry>>);
 
 struct Entry {
     asked: Instant,
-    /// The [generation](mainstem_core::auth::Access::generation) of the users.
+    /// The [generation](mainstem_core::auth::Access::generation) of the users when the entry was created. Any change to the
+    /// users invalidates the entry.
     generation: u64,
     outcome: Outcome,
 }
@@ -37,7 +38,7 @@ impl Entry {
 }
 
 impl Cache {
-    /// Returns the outcome for this description of a client, which is empty if the service has yet to decide.
+    /// Returns the cached outcome for a client's credentials. The cell is empty until the callout service has answered.
     pub(super) fn outcome(&self, client: &str, generation: u64, now: Instant) -> Outcome {
         let key = digest(&SHA256, client.as_bytes()).as_ref().to_vec();
         let mut entries = self.0.lock();

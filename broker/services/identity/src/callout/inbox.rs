@@ -11,11 +11,11 @@ use tokio::sync::mpsc;
 
 use super::CalloutCounts;
 
-/// Logins that may wait for one account's service. Further ones are refused.
+/// Maximum logins that wait for one account's callout service. Further logins are refused.
 const MAX_PENDING_LOGINS: usize = 4_096;
-/// Unread answers to one request. Further ones are ignored.
+/// Maximum unread answers to one callout request. Further answers are ignored.
 const MAX_QUEUED_ANSWERS: usize = 8;
-/// Larger answers are ignored.
+/// Maximum size of a callout answer. Larger answers are ignored.
 const MAX_ANSWER_BYTES: usize = 128 << 10;
 
 pub(super) struct Inbox {
@@ -47,7 +47,7 @@ impl Inbox {
         inbox
     }
 
-    /// Returns `None` if too many logins are waiting.
+    /// Registers a reply subject for one login. Returns `None` if too many logins are waiting.
     pub(super) fn new_reply(self: &Arc<Self>) -> Option<Reply> {
         let mut waiting = self.waiting.lock();
         if waiting.len() >= MAX_PENDING_LOGINS {

@@ -30,19 +30,19 @@ use self::inbox::{Inbox, Reply};
 use self::request::{Request, without_empty};
 
 const REQUEST_AUDIENCE: &str = "nats-authorization-request";
-/// How often a waiting login looks for a service that is not subscribed, as after a restart.
+/// How often a waiting login checks whether the callout service has subscribed, for example after a restart.
 const SERVICE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum characters of an unauthenticated user name in the log.
 const MAX_LOGGED_NAME_CHARS: usize = 256;
 
-/// This node, as requests describe it.
+/// The details of this node that callout requests include.
 pub struct CalloutServer {
     pub name: String,
     pub host: String,
     pub version: String,
     pub cluster: String,
     pub tags: Vec<String>,
-    /// The time limit for the services of account JWTs.
+    /// The timeout for callout services that an account JWT configures.
     pub auth_timeout: Duration,
 }
 
@@ -61,17 +61,17 @@ pub struct CalloutCounts {
 pub struct Callout {
     node: Arc<Node>,
     access: Arc<Access>,
-    /// The key behind the server ID.
+    /// The key pair that signs callout requests. Its public key is the server ID.
     key: Arc<KeyPair>,
     curve_key: XKey,
     server: Box<dyn Fn() -> CalloutServer + Send + Sync>,
-    /// By account name.
+    /// The reply inbox of each callout account, by account name.
     inboxes: Mutex<HashMap<String, Arc<Inbox>>>,
     cache: Cache,
     pub counts: Arc<CalloutCounts>,
 }
 
-/// One login.
+/// A login that a callout service must decide.
 struct Call {
     label: String,
     delegation: Delegation,
@@ -173,6 +173,7 @@ impl Callout {
         let service_key = service_key.map_err(|_| Failure::Refused("invalid xkey".to_owned()))?;
         let deadline = tokio::time::Instant::now() + timeout;
         let expires = unix_now().saturating_add(timeout.as_secs_f64().ceil() as i64);
+        // Wait for the callout service to subscribe, because a request sent earlier would be lost.
         let subscribed = async {
             while !reply.inbox.account.has_interest(AUTH_CALLOUT.as_bytes()) {
                 sleep(SERVICE_POLL_INTERVAL).await;
@@ -183,6 +184,7 @@ impl Callout {
                 "no service subscribes to {AUTH_CALLOUT}"
             )));
         }
+        // Send the request with a one-time user key, which ties the answer to this login.
         let server_id = self.key.public_key();
         let user_nkey = KeyPair::new_user().public_key();
         request.user_nkey.clone_from(&user_nkey);
@@ -202,6 +204,7 @@ impl Callout {
         };
         self.send(claims, service_key.as_ref(), &reply)
             .map_err(|error| Failure::Refused(format!("cannot encode the request: {error}")))?;
+        // Wait for the first authentic answer. Other messages on the reply subject are counted and ignored.
         let expected = Expected {
             delegation,
             server_id: &server_id,
@@ -216,7 +219,7 @@ impl Callout {
                 Answer::Ignore(reason) => ignored = format!("; ignored an answer: {reason}"),
             }
             self.counts.ignored_answers.fetch_add(1, Ordering::Relaxed);
-            // A timeout does not fire while answers keep coming.
+            // `timeout_at` does not fire while answers keep arriving, so check the deadline here too.
             if tokio::time::Instant::now() >= deadline {
                 break;
             }

@@ -13,7 +13,7 @@ const PEM_LINE_CHARS: usize = 64;
 #[derive(Default, Deserialize, Serialize)]
 pub(super) struct Request {
     pub(super) server_id: Value,
-    /// A fresh key that the answer must name, so that no other login's answer fits.
+    /// A one-time key that the answer must repeat, which prevents replaying another login's answer.
     pub(super) user_nkey: String,
     client_info: Value,
     connect_opts: Value,
@@ -27,7 +27,7 @@ impl Body for Request {
 }
 
 impl Request {
-    /// The parts that describe the client.
+    /// Builds the client's part of a callout request. The caller adds `server_id` and `user_nkey`.
     pub(super) fn describe(delegation: &Delegation, presented: &Credentials<'_>) -> Self {
         let client = &presented.client;
         let token = match presented.token {
@@ -48,6 +48,7 @@ impl Request {
             }
             Delegation::Account { user, jwt, .. } => (presented.user, jwt.as_str(), Some(user)),
         };
+        // The first non-empty name becomes `client_info.user`. A token is never shown there.
         let names = [
             presented.nkey,
             user,
@@ -88,18 +89,18 @@ impl Request {
         }
     }
 
-    /// The name of the user if the answer gives none. A client that sends both a key and a user name has none, because the
-    /// service may have verified only one of them.
+    /// The user name that the client presented, used if the service's answer names no user. Empty if the client sent both an
+    /// NKey and a user name, because the service may have verified only one of them.
     pub(super) fn presented_name(&self, delegation: &Delegation) -> &str {
         let [nkey, user] = ["nkey", "user"].map(|field| self.connect_opts[field].as_str());
-        // Some clients send the key of their JWT, which all users of a sentinel share.
+        // Some clients send the key of the sentinel JWT. All callout users share that key, so it identifies nobody.
         let is_sentinel =
             |key: &str| matches!(delegation, Delegation::Account { user, .. } if user.subject == key);
         let name = nkey.filter(|key| !is_sentinel(key)).xor(user);
         name.filter(|name| !is_jwt(name)).unwrap_or_default()
     }
 
-    /// Everything that the service is told about the client.
+    /// Serializes everything that the request says about the client, for use as a cache key.
     pub(super) fn client_text(&self) -> String {
         json!([self.client_info, self.connect_opts, self.client_tls]).to_string()
     }

@@ -12,7 +12,7 @@ use crate::model::{Permissions, Quota, User};
 use crate::{Error, Result, acl};
 
 const MAX_NAME_BYTES: usize = 255;
-/// Accounts keep their memory until a restart, also after they are deleted.
+/// Maximum number of accounts. Deleted accounts count until a restart, because they stay in memory.
 const MAX_ACCOUNTS: usize = 4_096;
 const MAX_HASHES: usize = 3;
 
@@ -26,27 +26,30 @@ impl Checker<'_> {
     /// Returns the changes that have an effect, if all are allowed and valid. `rows` end up unchanged.
     pub(super) fn check(&self, rows: &mut Rows, changes: Vec<Change>) -> Result<Vec<Change>> {
         let changes: Vec<_> = changes.into_iter().map(Change::normalized).collect();
-        // Authorizing the old state too keeps an actor from taking over a user that has more than it does.
+        // Authorize against the old rows first, so that an actor cannot take over a user with more permissions than its own.
         changes
             .iter()
             .try_for_each(|change| self.authorize(rows, change))?;
+        // Apply all changes tentatively, and drop those that leave their row as it was.
         let undo: Vec<_> = changes.iter().map(|change| rows.apply(change.clone())).collect();
         let effective = changes
             .into_iter()
             .zip(&undo)
             .filter(|(change, undo)| change != *undo);
         let effective: Vec<_> = effective.map(|(change, _)| change).collect();
+        // Authorize and validate the new rows together, because one change can depend on another.
         let outcome = effective.iter().try_for_each(|change| {
             self.authorize(rows, change)
                 .and_then(|()| self.validate(rows, change))
         });
+        // Roll the changes back. They take effect only when they are committed and loaded.
         for change in undo.into_iter().rev() {
             rows.apply(change);
         }
         outcome.map(|()| effective)
     }
 
-    /// Checks the actor against the row that `change` names, as it is in `rows`.
+    /// Checks that the actor may manage the row that `change` targets, using that row's value in `rows`.
     fn authorize(&self, rows: &Rows, change: &Change) -> Result<()> {
         match change {
             Change::User(name, _) => rows
@@ -61,7 +64,7 @@ impl Checker<'_> {
             Change::Account(..) | Change::Quota(QuotaKey::Account { .. }, _) => Err(denied(
                 "accounts and their quotas are managed from the system account",
             )),
-            // Removing a user removes these rows too, whether or not they exist.
+            // Deleting a user always deletes its ACL and quota rows. If they do not exist, access to the account is enough.
             Change::Acls(key, None) if !rows.acls.contains_key(key) => self.enter(&key.0).map(drop),
             Change::Quota(key, None) if !rows.quotas.contains_key(key) => self.enter(key.account()).map(drop),
             Change::Role((account, _), _)
@@ -78,7 +81,7 @@ impl Checker<'_> {
                     "user {name:?} would have or has access to an account that you have not"
                 ))
             })?;
-            // An invalid grant is reported by the validation.
+            // An invalid grant is ignored here, because `validate_user` reports it.
             let access = rows.account_access(name, user, account).unwrap_or_default();
             if !self.configured.is_within(name, &access, granter.principal()) {
                 return Err(denied(format!(
@@ -89,7 +92,7 @@ impl Checker<'_> {
         Ok(())
     }
 
-    /// The actor in another account. A system account user also enters one that this change creates.
+    /// Switches the actor to `account`. A system account user may also enter an account that does not exist yet.
     fn enter(&self, account: &str) -> Result<Actor> {
         match self.actor.in_account(self.accounts, account) {
             Err(_) if self.actor.sees_all_accounts() => Ok(self.actor.clone()),
@@ -97,7 +100,8 @@ impl Checker<'_> {
         }
     }
 
-    /// Roles, ACLs, quotas and revocations affect users whose other permissions the actor does not choose.
+    /// Refuses an actor with restricted permissions. Changes to roles, ACLs, quotas and revocations can affect users who have
+    /// more permissions than that actor.
     fn require_unrestricted(&self, actor: &Actor) -> Result<()> {
         if actor.principal().is_restricted() {
             return Err(denied(
@@ -107,7 +111,7 @@ impl Checker<'_> {
         Ok(())
     }
 
-    /// Checks a change that `rows` already include.
+    /// Validates a change that has already been applied to `rows`.
     fn validate(&self, rows: &Rows, change: &Change) -> Result<()> {
         match change {
             Change::User(_, Some(_)) | Change::Account(_, Some(_)) if self.configured.is_operator_mode() => {
@@ -308,6 +312,7 @@ fn check_name(noun: &str, name: &str) -> Result<()> {
 }
 
 fn check_permissions(permissions: &Permissions) -> Result<()> {
+    // Check the subject rules. A subscribe rule may have a second word, its queue group.
     let sides = [
         ("publish", &permissions.publish, 1),
         ("subscribe", &permissions.subscribe, 2),
@@ -323,7 +328,7 @@ fn check_permissions(permissions: &Permissions) -> Result<()> {
             if !is_valid {
                 return Err(invalid(format!("{side}: {rule:?} is not a subject filter")));
             }
-            // As a deny rule, an MQTT filter would protect nothing.
+            // Reject MQTT wildcards: they are literal characters in a subject, so a deny rule with them would protect nothing.
             if words[0]
                 .split(['.', '/'])
                 .any(|token| ["+", "#"].contains(&token))
@@ -339,6 +344,7 @@ fn check_permissions(permissions: &Permissions) -> Result<()> {
             )));
         }
     }
+    // Check the rules for Kafka's names.
     for (side, rules) in [
         ("groups", &permissions.groups),
         ("transactional_ids", &permissions.transactional_ids),

@@ -14,7 +14,7 @@ impl Rows {
     /// Everything that the user is granted in one of its accounts.
     ///
     /// # Errors
-    /// The reason why a RabbitMQ permission or an ACL cannot be enforced.
+    /// A RabbitMQ permission or an ACL cannot be enforced.
     pub(super) fn account_access(
         &self,
         name: &str,
@@ -41,7 +41,7 @@ impl Rows {
         Ok(compiled)
     }
 
-    /// Brings the core's copy of the row that `change` names up to date.
+    /// Copies the row that `change` targets into `managed`, from which the core evaluates logins.
     pub(super) fn update(&self, managed: &mut Managed, change: &Change) {
         match change {
             Change::User(name, _) | Change::Acls((_, name), _) => match self.users.get(name) {

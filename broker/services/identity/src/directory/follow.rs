@@ -12,12 +12,12 @@ use super::{Change, Directory, Rows};
 
 /// How often a node without streams asks for changes that it was not told about, as after a partition.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Applies instead until the first response.
+/// The initial polling interval of a node without streams, until a peer first responds.
 const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const PERSIST_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Directory {
-    /// Loads the local replica's rows, and follows them on the current runtime.
+    /// Loads the directory from the local replica, and spawns a task that loads each later change.
     pub async fn attach(self: &Arc<Self>, streams: &Arc<Streams>) {
         *self.streams.lock() = Arc::downgrade(streams);
         streams.serve_call(self, Self::serve_confirm);
@@ -41,13 +41,13 @@ impl Directory {
         }));
     }
 
-    /// Stops following. The users that are loaded stay in force.
+    /// Stops loading directory changes. Users that are already loaded can still log in.
     pub fn detach(&self) {
         *self.streams.lock() = Weak::new();
         self.follower.lock().take().inspect(|task| task.abort());
     }
 
-    /// Follows a peer's rows on the current runtime.
+    /// On a node without streams, spawns a task that polls a peer for directory changes.
     pub fn attach_client_only(self: &Arc<Self>, node: &Arc<ClientOnlyNode>) {
         node.serve_call(self, Self::serve_confirm);
         let directory = Arc::clone(self);
@@ -102,7 +102,8 @@ impl Directory {
 
     async fn serve_read(self: Arc<Self>, request: ReadRequest) -> Option<Page> {
         let streams = self.streams.lock().upgrade()?;
-        // A reader learns of a change before this replica may have it. Without a quorum it can still catch up, but never go back.
+        // The caller may know of a change that this replica has not applied, so catch up first. Without a quorum, answer only
+        // if this replica is at least as new as the caller's copy.
         let is_current = matches!(timeout(POLL_INTERVAL, streams.refresh()).await, Ok(Ok(())));
         let page = streams.read_directory(&request);
         (is_current || page.revision >= request.revision).then_some(page)
@@ -140,6 +141,7 @@ impl Directory {
 
     fn load(&self, page: Page) {
         let mut changes: Vec<_> = page.rows.iter().filter_map(decode).collect();
+        // A full listing has no deletions, so derive the changes by comparing it with the loaded rows.
         if page.is_listing {
             let mut listed = Rows::default();
             for change in changes {
@@ -148,7 +150,7 @@ impl Directory {
             changes = self.rows.read().changes_to(&listed);
         }
         let mut rows = self.rows.write();
-        // Only the keys of the undoing changes are used.
+        // `apply` returns each change's inverse, which is used here only to identify the changed row.
         let changed: Vec<_> = changes.into_iter().map(|change| rows.apply(change)).collect();
         self.access.update_managed(&self.node.accounts, |managed| {
             changed.iter().for_each(|change| rows.update(managed, change));

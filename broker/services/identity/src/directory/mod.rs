@@ -28,13 +28,13 @@ pub use self::rows::{Change, Rows};
 use crate::{Error, Result};
 
 const MAX_ROW_BYTES: usize = 256 << 10;
-/// One change is one log entry.
+/// Maximum size of one directory change, which is written as a single log entry.
 const MAX_CHANGE_BYTES: usize = 8 << 20;
-/// Every node holds the directory in memory, at several times this size.
+/// Maximum encoded size of the directory. Every node holds it in memory, at several times this size.
 const MAX_DIRECTORY_BYTES: usize = 256 << 20;
 /// Time limit for waiting behind other changes, and for planning again after conflicts.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A node that takes longer to enforce a change is reported as missing.
+/// How long a node has to confirm that it enforces a change, before it is reported as missing.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The outcome of a committed change.
@@ -55,15 +55,15 @@ struct Progress {
 pub struct Directory {
     access: Arc<Access>,
     node: Arc<Node>,
-    /// `progress.loaded` changes only under the write lock.
+    /// This node's copy of the directory. `progress.loaded` changes only while this lock is held for writing.
     rows: RwLock<Rows>,
     progress: watch::Sender<Progress>,
     streams: Mutex<Weak<Streams>>,
-    /// The task that follows the rows.
+    /// The task that loads directory changes into `rows`.
     follower: Mutex<Option<AbortHandle>>,
-    /// Wakes the follower of a node without streams.
+    /// On a node without streams, makes the follower task poll for changes immediately.
     is_behind: Notify,
-    /// Lets this node's changes take turns, instead of conflicting.
+    /// Serializes this node's directory changes, so that they do not conflict with each other.
     changing: tokio::sync::Mutex<()>,
 }
 
@@ -81,8 +81,8 @@ impl Directory {
         })
     }
 
-    /// Runs `query` on this node's copy, which has every change that this node confirmed. It holds password hashes and all
-    /// accounts' rows, so the caller must show only what its actor may see.
+    /// Runs `query` on this node's copy of the directory, which has every change that this node confirmed. It holds password
+    /// hashes and all accounts' rows, so the caller must show only what its actor may see.
     pub fn read<R>(&self, query: impl FnOnce(&Rows) -> R) -> R {
         query(&self.rows.read())
     }
@@ -91,7 +91,8 @@ impl Directory {
     /// connections. `plan` sees the latest rows, and may run more than once. `action` and `target` go to the audit log.
     ///
     /// # Errors
-    /// The actor is no administrator or would grant more than it has, the result is invalid, or there is no quorum.
+    /// The actor is not an administrator or would grant permissions that it lacks, the result is invalid, or there is no
+    /// quorum.
     pub async fn change(
         &self,
         actor: &Actor,
@@ -134,6 +135,7 @@ impl Directory {
         let turn = timeout(CHANGE_TIMEOUT, self.changing.lock())
             .await
             .map_err(|_| busy())?;
+        // Catch up, plan against the loaded revision, and write only if that revision is still the latest.
         let revision = loop {
             streams.refresh().await?;
             let latest = streams.directory_revision();
@@ -148,6 +150,7 @@ impl Directory {
             check_size(&rows, streams.directory_bytes())?;
             match streams.change_directory(revision, rows).await {
                 Ok(()) => break revision + 1,
+                // Another node committed a change first, so plan again.
                 Err(mainstem_streams::Error::WrongLastSequence { .. }) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -159,7 +162,7 @@ impl Directory {
     /// Returns the rows to write, and the revision that they are valid for.
     fn plan(&self, actor: &Actor, plan: &dyn Fn(&Rows) -> Result<Vec<Change>>) -> Result<(u64, Vec<Row>)> {
         let mut rows = self.rows.write();
-        // An earlier change may have taken the actor's own rights.
+        // Reload the actor, because an earlier change may have revoked its permissions.
         let actor = actor.renew()?;
         actor.require(Role::Administrator)?;
         let checker = Checker {
@@ -195,7 +198,7 @@ impl Directory {
         }
     }
 
-    /// Whether the condition becomes true within [`CONFIRM_TIMEOUT`].
+    /// Waits up to [`CONFIRM_TIMEOUT`] for this node's progress to satisfy `condition`, and returns whether it did.
     async fn reaches(&self, condition: impl Fn(&Progress) -> bool) -> bool {
         let mut progress = self.progress.subscribe();
         matches!(
@@ -205,7 +208,8 @@ impl Directory {
     }
 }
 
-/// Changes that only remove rows are always allowed, so that a full directory can be emptied.
+/// Checks the size limits of a row, a change and the directory. Changes that only remove rows are always allowed, so that a
+/// full directory can be emptied.
 fn check_size(rows: &[Row], stored_bytes: usize) -> Result<()> {
     let value_bytes = |row: &Row| row.value.as_ref().map_or(0, bytes::Bytes::len);
     let written: usize = rows.iter().map(value_bytes).sum();

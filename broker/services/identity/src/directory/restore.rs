@@ -8,7 +8,7 @@ use mainstem_streams::backup::{self, BackupError, DirectoryOwner, row_bytes};
 use super::{Applied, Change, Directory, MAX_CHANGE_BYTES, MAX_DIRECTORY_BYTES, check_size, unavailable};
 use crate::{Error, Result};
 
-// The keys of the last change can take the directory beyond its limit.
+// A backup must hold a full directory, which the keys of its last change can take beyond `MAX_DIRECTORY_BYTES`.
 const _: () = assert!(MAX_DIRECTORY_BYTES + MAX_CHANGE_BYTES <= backup::MAX_DIRECTORY_BYTES);
 
 impl DirectoryOwner for Directory {
@@ -45,8 +45,8 @@ impl DirectoryOwner for Directory {
 }
 
 impl Directory {
-    /// A large directory takes several changes. Users come last in the order of keys, so none exists without the ACLs, quotas and
-    /// roles that restrict it.
+    /// Writes the backup's rows that the directory lacks, in batches. User keys sort last, so no user is restored before the
+    /// ACLs, quotas and roles that restrict it.
     async fn write_missing(&self, rows: &[Row]) -> Result<Applied> {
         let streams = self.streams.lock().upgrade();
         let streams = streams.ok_or_else(|| unavailable("this node is stopping"))?;

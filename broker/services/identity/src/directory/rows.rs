@@ -13,20 +13,21 @@ use serde::de::DeserializeOwned;
 use crate::acl::Acl;
 use crate::model::{Account, Quota, Role, User};
 
-/// An account's name, and a name within it.
+/// The key of a per-account row: the account's name, then the role's or user's name.
 type Scoped = (String, String);
 
 /// All managed state, as of one revision.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Rows {
     pub users: BTreeMap<String, User>,
-    /// By account and name.
+    /// Managed roles, by account and role name.
     pub roles: BTreeMap<Scoped, Role>,
     pub accounts: BTreeMap<String, Account>,
-    /// By account and user. ACLs can precede their user, and apply once it has access to the account.
+    /// Kafka ACLs, by account and user. ACLs can be created before their user, and apply once the user has access to the
+    /// account.
     pub acls: BTreeMap<Scoped, BTreeSet<Acl>>,
     pub quotas: BTreeMap<QuotaKey, Quota>,
-    /// By account and token user: its tokens that were issued until this Unix time, in seconds, are revoked.
+    /// Revocation times in Unix seconds, by account and token user. The user's tokens issued up to that time are refused.
     pub revocations: BTreeMap<Scoped, u64>,
 }
 
@@ -146,7 +147,7 @@ impl Rows {
 }
 
 impl Change {
-    /// An empty list of ACLs and an unlimited quota are not stored.
+    /// Turns an empty ACL list or an unlimited quota into a deletion, because neither is stored.
     pub(super) fn normalized(self) -> Self {
         match self {
             Self::Acls(key, acls) => Self::Acls(key, acls.filter(|acls| !acls.is_empty())),
@@ -178,7 +179,7 @@ impl Change {
         }
     }
 
-    /// `None` if the row is malformed.
+    /// Decodes a stored row. Returns `None` if it is malformed.
     pub(super) fn decode(row: &Row) -> Option<Self> {
         fn value<T: DeserializeOwned>(row: &Row) -> Option<Option<T>> {
             row.value.as_deref().map(serde_json::from_slice).transpose().ok()

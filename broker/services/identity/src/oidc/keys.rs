@@ -7,7 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::Deserialize;
 
-/// A token without a key ID is checked against every key.
+/// Maximum keys per issuer. It bounds the work for a token without a key ID, which is checked against every key.
 const MAX_KEYS: usize = 64;
 
 /// The signing keys of one issuer.
@@ -23,7 +23,7 @@ struct Key {
 
 enum Material {
     Rsa(RsaPublicKeyComponents<Vec<u8>>),
-    /// A curve fixes the algorithm, which has one of these names.
+    /// An elliptic curve key, with the accepted names of the one algorithm that its curve allows.
     Curve(&'static [&'static str], UnparsedPublicKey<Vec<u8>>),
 }
 
@@ -51,7 +51,7 @@ pub(super) enum Mismatch {
 }
 
 impl KeySet {
-    /// Skips keys that are not for signatures, or of an unsupported type.
+    /// Parses a JSON Web Key Set. Skips keys that are not for signatures, or of an unsupported type.
     ///
     /// # Errors
     /// The document is malformed, or has no usable key.
@@ -134,7 +134,7 @@ impl Key {
         })
     }
 
-    /// `None` if the key is not for this algorithm.
+    /// Whether the signature is valid, or `None` if this key cannot be used with `algorithm`.
     fn verify(&self, algorithm: &str, message: &[u8], signature: &[u8]) -> Option<bool> {
         if self.algorithm.as_deref().is_some_and(|own| own != algorithm) {
             return None;

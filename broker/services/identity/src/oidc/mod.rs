@@ -26,9 +26,9 @@ use self::provider::Provider;
 pub use self::sign_on::AuthorizationRequest;
 use self::token::{Token, quoted};
 
-/// Tokens that wait for keys. Each holds about twice its size.
+/// Maximum tokens that wait for a key refresh. Each one uses about twice its size in memory.
 const MAX_WAITING_TOKENS: usize = 4_096;
-/// Requests to token endpoints, which anyone can cause.
+/// Maximum concurrent requests to token endpoints. Unauthenticated clients can trigger these requests.
 const MAX_CONCURRENT_SIGN_ONS: usize = 16;
 
 #[derive(SendSync)]
@@ -47,7 +47,7 @@ pub struct PreparedIssuers(Vec<Provider>);
 /// The state of one issuer's keys on this node.
 pub struct IssuerStatus {
     pub name: String,
-    /// The last refresh succeeded, or the first one has not finished.
+    /// False if the latest key refresh failed.
     pub is_up: bool,
     pub failed_refreshes: u64,
 }
@@ -64,7 +64,8 @@ impl PreparedIssuers {
 }
 
 impl Oidc {
-    /// Has no issuers until it is [configured](Self::configure). Its requests run on the current runtime.
+    /// Creates a token verifier that has no issuers until it is [configured](Self::configure). Its HTTP requests run on the
+    /// current runtime.
     pub fn new() -> Arc<Self> {
         Arc::new(Self {
             providers: ArcSwap::default(),
@@ -144,19 +145,20 @@ impl TokenVerifier for Oidc {
 }
 
 impl Provider {
-    /// Whether the token claims to be of this issuer, and for the broker.
+    /// Whether the token's `iss` is this issuer, and its `aud` includes a configured audience.
     fn is_addressee(&self, token: &Token) -> Result<bool, String> {
         Ok(token.text("iss")? == self.config.url && token.has_audience(&self.config.audiences)?)
     }
 
-    /// Verifies the signature with the present keys. If newer ones might help, returns the refresh to wait for.
+    /// Verifies the token's signature with the current keys. If newer keys might verify it, requests a refresh and returns that
+    /// refresh's number.
     fn check_or_demand(&self, token: &Token) -> Result<Option<u64>, String> {
         let Err(mismatch) = token.verify_signature(&self.keys.load()) else {
             return Ok(None);
         };
         match token.may_need_new_keys(&mismatch).then(|| self.demand_refresh()) {
             Some(Some(number)) => Ok(Some(number)),
-            // A refresh may have finished just now.
+            // No key refresh is pending, but one may have just finished, so verify again.
             Some(None) => self.check(token).map(|()| None),
             None => Err(token.describe(&mismatch)),
         }

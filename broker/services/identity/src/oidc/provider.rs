@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout};
 use super::http::HttpClient;
 use super::keys::KeySet;
 
-/// A key that the provider has withdrawn is accepted for this long.
+/// How often an issuer's keys are refreshed. A withdrawn key is accepted for up to this long.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 /// After a failure, the delay starts at this and doubles.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -59,7 +59,7 @@ pub(super) struct Provider {
     keys_client: Option<HttpClient>,
     endpoints: ArcSwapOption<Endpoints>,
     pub(super) refreshes: watch::Sender<Refreshes>,
-    /// When a token last demanded a refresh, and that refresh's number.
+    /// The latest key refresh that was requested on demand.
     demand: Mutex<Option<(Instant, u64)>>,
     is_demanded: Notify,
 }
@@ -84,7 +84,7 @@ impl Provider {
         })
     }
 
-    /// Starts with the keys of the provider that this one replaces, or with those on disk.
+    /// Initializes the keys from the provider that a reload replaces, or else from the cache file.
     pub(super) fn inherit_keys(&self, before: Option<&Self>, cache: Option<&Path>) {
         if self.config.jwks_file.is_some() {
             return;
@@ -156,7 +156,8 @@ impl Provider {
         (refreshes.finished < number).then_some(number)
     }
 
-    /// The endpoints of the last discovery, which a refresh repeats.
+    /// Returns the provider's endpoints from the latest discovery. If none has succeeded yet, requests a refresh and waits for
+    /// it.
     pub(super) async fn endpoints(&self) -> Result<Arc<Endpoints>, String> {
         if self.endpoints.load().is_none()
             && let Some(number) = self.demand_refresh()
@@ -168,7 +169,8 @@ impl Provider {
             .ok_or_else(|| "the provider is unreachable".to_owned())
     }
 
-    /// Also returns after a while if a reload has replaced this provider.
+    /// Waits until key refresh `number` has finished. The wait has a timeout, because a reload may stop this provider's refresh
+    /// task.
     pub(super) async fn wait_for_refresh(&self, number: u64) {
         let mut refreshes = self.refreshes.subscribe();
         let _ = timeout(
@@ -203,6 +205,7 @@ impl Provider {
                 );
             }
         }
+        // Single sign-on needs the discovered endpoints even if the keys come from elsewhere.
         if config.client_id.is_some() && (config.jwks_file.is_some() || config.jwks_url.is_some()) {
             self.discover().await?;
         }
@@ -228,7 +231,7 @@ impl Provider {
         Ok(endpoints)
     }
 
-    /// A torn file is ignored at startup, so it is not synced.
+    /// Writes the keys to the cache file. The file is not synced, because a torn file is ignored at startup.
     fn save(&self, path: &Path, jwks: &[u8]) -> io::Result<()> {
         let bytes = serde_json::to_vec(&CachedKeys {
             issuer: self.config.url.clone(),

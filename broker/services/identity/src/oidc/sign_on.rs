@@ -19,7 +19,7 @@ pub struct AuthorizationRequest<'a> {
     pub redirect_uri: &'a str,
     pub state: &'a str,
     pub nonce: &'a str,
-    /// 43 to 128 URL-safe characters.
+    /// The PKCE code verifier: 43 to 128 URL-safe characters.
     pub code_verifier: &'a str,
 }
 
@@ -32,7 +32,7 @@ struct TokenResponse {
 }
 
 impl Oidc {
-    /// The URL to send the browser to.
+    /// Builds the URL of the provider's login page, to which the browser is sent.
     ///
     /// # Errors
     /// The issuer has no single sign-on, or is unreachable.
@@ -59,11 +59,12 @@ impl Oidc {
         ))
     }
 
-    /// Exchanges the code that the browser brought back. Returns the claims of the access token if the broker accepts it and it is
-    /// the same user's, because some providers put roles only there. Otherwise returns those of the ID token.
+    /// Exchanges an authorization code for the user's claims. Prefers the access token's claims, if that token is valid for the
+    /// broker and the same user, because some providers put roles only there. Otherwise returns the ID token's claims.
     ///
     /// # Errors
-    /// The reason for the log. It contains no token.
+    /// The provider is unreachable or refuses the code, or the ID token is invalid. The error contains no token, so it can be
+    /// logged.
     pub async fn redeem_code(
         &self,
         request: &AuthorizationRequest<'_>,
@@ -78,6 +79,7 @@ impl Oidc {
         if tokens.id_token.len().max(tokens.access_token.len()) > MAX_TOKEN_BYTES {
             return Err(format!("larger than {MAX_TOKEN_BYTES} bytes"));
         }
+        // Verify that the provider issued the ID token for this client and this sign-on attempt.
         let id = Token::parse(&tokens.id_token)?;
         provider.verify_signature(&id).await?;
         let is_for_others = id.text("azp").is_ok_and(|party| party != client_id);
@@ -87,6 +89,7 @@ impl Oidc {
         if id.text("nonce")? != request.nonce {
             return Err("the ID token has the wrong nonce".to_owned());
         }
+        // Prefer the access token if it is valid for the broker and names the same user.
         if let Ok(access) = Token::parse(&tokens.access_token)
             && provider.is_addressee(&access) == Ok(true)
             && access.text("sub") == Ok(id.text("sub")?)

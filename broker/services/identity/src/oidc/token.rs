@@ -13,7 +13,7 @@ use super::keys::{KeySet, Mismatch};
 const MAX_USER_BYTES: usize = 255;
 /// Text from an unverified token is cut to this length in the log.
 const MAX_QUOTED_CHARS: usize = 100;
-/// A later expiry is treated as this one, which the monotonic clock can represent.
+/// Cap on a token's lifetime, so that its expiry fits in an `Instant`.
 const MAX_LIFETIME: Duration = Duration::from_secs(10 * 365 * 86_400);
 
 type Object = Map<String, Value>;
@@ -28,7 +28,8 @@ pub(super) struct Token {
 }
 
 impl Token {
-    /// Of the header, only `alg` and `kid` are used: keys and their URLs are never taken from a token.
+    /// Parses a JWT without verifying it. Only `alg` and `kid` are read from the header: keys and key URLs in a token are never
+    /// trusted.
     pub(super) fn parse(token: &str) -> Result<Self, String> {
         let malformed = || "it is not a well-formed JWT".to_owned();
         let decode = |part: &str| URL_SAFE_NO_PAD.decode(part).map_err(|_| malformed());
@@ -104,7 +105,7 @@ impl Token {
             ));
         }
         let issued_at = self.time("iat")?;
-        // A token from the future would also outlive a revocation.
+        // Refuse a future `iat` as well as a future `nbf`, because such a token would escape a revocation made now.
         if self.time("nbf")?.max(issued_at) > Some(now.saturating_add(issuer.clock_skew)) {
             return Err("it is not valid yet".to_owned());
         }

@@ -7,9 +7,9 @@ use parking_lot::Mutex;
 use regex::bytes::{Regex, RegexBuilder};
 
 const MAX_TEXT_BYTES: usize = 4_096;
-/// Applies to each compiled expression, and again to the states that a thread caches for it.
+/// Memory limit for each compiled regular expression, and separately for each thread's DFA cache of it.
 const MAX_COMPILED_BYTES: usize = 128 << 10;
-/// An expression with look-ahead is compiled in parts: its alternatives, and their assertions.
+/// Maximum parts of an expression with look-ahead, whose alternatives and assertions are each compiled separately.
 const MAX_PARTS: usize = 8;
 
 #[derive(Debug)]
@@ -17,19 +17,19 @@ pub(super) struct Expression(Vec<Alternative>);
 
 #[derive(Debug)]
 enum Alternative {
-    /// Most expressions list names and prefixes, which need no compilation.
+    /// Plain text with optional anchors. Most permissions list only names and prefixes, which need no compiled regex.
     Literal {
         text: Box<str>,
         is_at_start: bool,
         is_at_end: bool,
     },
-    /// Each expression, and whether it must match.
+    /// Compiled regular expressions, each of which a name must match or must not match.
     Compiled(Vec<(Arc<Regex>, bool)>),
 }
 
 impl Expression {
     /// # Errors
-    /// The reason why the text is invalid, unsupported or too large.
+    /// The expression is invalid, unsupported or too large.
     pub(super) fn new(text: &str) -> Result<Self, String> {
         if text.len() > MAX_TEXT_BYTES {
             return Err(format!("it has more than {MAX_TEXT_BYTES} bytes"));
@@ -58,7 +58,7 @@ impl Expression {
         compiled.collect::<Result<_, _>>().map(Self)
     }
 
-    /// Whether it matches every name. False if unsure.
+    /// Whether the expression is known to match every name. Always false for a compiled expression.
     pub(super) fn matches_all(&self) -> bool {
         self.0.iter().any(|alternative| match alternative {
             Alternative::Literal {
@@ -70,7 +70,8 @@ impl Expression {
         })
     }
 
-    /// A name with a line feed needs an expression that matches all, because `.` and `$` treat it specially.
+    /// Whether the expression matches `name`. A name with a line feed matches only a match-all expression, because `.` and `$`
+    /// treat line feeds specially.
     pub(super) fn matches(&self, name: &str) -> bool {
         if name.contains('\n') {
             return self.matches_all();
@@ -93,7 +94,8 @@ impl Expression {
     }
 }
 
-/// Parses forms such as `^a$|b` and `^(a|b\..*)$`. Returns `None` for any other.
+/// Parses an expression that has only literal alternatives, such as `^a$|b` or `^(a|b\..*)$`. Returns `None` for any other
+/// expression.
 fn literals(text: &str) -> Option<Vec<Alternative>> {
     let mut all = Vec::new();
     for outer in alternatives(text) {
@@ -167,7 +169,7 @@ fn alternatives(text: &str) -> Vec<&str> {
 /// Splits `^(?!a)(?=b)c` into expressions without look-ahead, each with whether it must match. Look-ahead elsewhere stays, and
 /// fails to compile.
 fn split_look_ahead(text: &str) -> Vec<(String, bool)> {
-    // The usual idiom for "does not contain".
+    // `^((?!x).)*$` is the usual idiom for "does not contain x".
     let absent = text
         .strip_prefix("^((?!")
         .and_then(|rest| rest.strip_suffix(").)*$"));
@@ -189,7 +191,7 @@ fn split_look_ahead(text: &str) -> Vec<(String, bool)> {
     parts
 }
 
-/// Users with the same expression share its compiled form.
+/// Compiles a regular expression. Users with the same expression share its compiled form.
 fn compile(text: String) -> Result<Arc<Regex>, String> {
     static SHARED: LazyLock<Mutex<HashMap<String, Weak<Regex>>>> = LazyLock::new(Mutex::default);
     let mut shared = SHARED.lock();
@@ -202,7 +204,7 @@ fn compile(text: String) -> Result<Arc<Regex>, String> {
         .size_limit(MAX_COMPILED_BYTES)
         .dfa_size_limit(MAX_COMPILED_BYTES);
     let regex = Arc::new(builder.build().map_err(|error| {
-        // A syntax error repeats the expression on its first lines.
+        // Keep only the last line of a syntax error: the earlier lines repeat the expression.
         let message = error.to_string();
         message
             .lines()
@@ -211,6 +213,7 @@ fn compile(text: String) -> Result<Arc<Regex>, String> {
             .trim_start_matches("error: ")
             .to_owned()
     })?);
+    // Drop unused expressions before the map grows. Reserving room afterwards keeps these passes rare.
     if shared.len() == shared.capacity() {
         shared.retain(|_, regex| regex.strong_count() > 0);
         let live = shared.len();

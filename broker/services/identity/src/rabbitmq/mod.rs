@@ -30,7 +30,7 @@ const ROLES: [(&str, AdminRole); 4] = [
 #[serde(default, deny_unknown_fields)]
 pub struct Grants {
     pub permission: Option<Permission>,
-    /// By exchange.
+    /// Topic permissions, by exchange name.
     pub topics: BTreeMap<String, TopicPermission>,
 }
 
@@ -57,7 +57,7 @@ pub fn role_of(tags: &[String]) -> Option<AdminRole> {
     found.map(|(_, role)| *role)
 }
 
-/// The tags of a user with this role: those that were written, unless another API has changed the role since.
+/// The RabbitMQ tags to report for a user: its stored tags, or the tag for `role` if another API has changed the role since.
 pub fn tags_of(role: Option<AdminRole>, written: &[String]) -> Vec<&str> {
     if role_of(written) == role {
         return written.iter().map(String::as_str).collect();
@@ -69,13 +69,14 @@ pub fn tags_of(role: Option<AdminRole>, written: &[String]) -> Vec<&str> {
 /// Adds what `grants` allow the user to `access`.
 ///
 /// # Errors
-/// The reason why they cannot be enforced.
+/// A regular expression or a topic permission is invalid or unsupported.
 pub(crate) fn translate(
     name: &str,
     user: &User,
     grants: &Grants,
     access: &mut AccountAccess,
 ) -> Result<(), String> {
+    // Parse the expressions first, so that invalid ones are refused even for a user with full access.
     let keys = topic_keys(name, &access.account, grants)?;
     let Some(permission) = &grants.permission else {
         return Ok(());

@@ -11,10 +11,11 @@ use mainstem_text::url::percent_decode_stored;
 use super::expression::Expression;
 
 const DEFAULT_EXCHANGE: &str = "amq.default";
-/// RabbitMQ sends direct replies through the default exchange. Here only deny rules restrict them.
+/// The subject prefix of AMQP direct replies. RabbitMQ requires write access to the default exchange for them; Mainstem allows
+/// them unless a deny rule matches.
 const DIRECT_REPLY_PREFIX: &[u8] = b"_INBOX.amqp.";
 
-/// The `write` or `read` permission.
+/// A user's RabbitMQ `write` or `read` permission, with the corresponding topic permission.
 #[derive(Debug)]
 pub(super) struct Right {
     names: Expression,
@@ -32,7 +33,7 @@ impl Right {
         self.names.matches_all() && self.keys.as_ref().is_some_and(Expression::matches_all)
     }
 
-    /// `matches` decides unless all keys are allowed.
+    /// Whether this permission covers `filter` as a key of `amq.topic`. Unless all keys are allowed, `matches` tests the key.
     fn covers_topic(&self, filter: &[u8], matches: impl FnOnce(&Expression, &str) -> bool) -> bool {
         let keys = self.keys.as_ref().filter(|_| !topics::is_reserved(filter));
         keys.is_some_and(|keys| keys.matches_all() || key_of(filter).is_some_and(|key| matches(keys, &key)))
@@ -49,9 +50,9 @@ pub(super) struct Rights {
     denies_direct_replies: bool,
 }
 
-/// What a subject or filter stands for. A name is a subject token, which may be a wildcard.
+/// The AMQP resource that a subject or filter refers to. Its name is a subject token, which may be a wildcard.
 enum Resource<'a> {
-    /// With the tokens that follow the name.
+    /// A queue's name, and any subject tokens that follow it.
     Queue(&'a [u8], Option<&'a [u8]>),
     Exchange(&'a [u8]),
     /// The right to configure a queue or exchange without access to its messages.
@@ -94,7 +95,8 @@ fn key_of(filter: &[u8]) -> Option<String> {
 }
 
 impl Rights {
-    /// `is_only_grant` is false if the user has other permissions, which allow direct replies by themselves.
+    /// Combines a user's three RabbitMQ permissions. `is_only_grant` is false if the user has other permissions, which allow
+    /// direct replies by themselves.
     pub(super) fn new(configure: Expression, write: Right, read: Right, is_only_grant: bool) -> Self {
         let writes_to_queues = write.names.matches(DEFAULT_EXCHANGE);
         Self {
@@ -154,7 +156,8 @@ impl Rights {
         }
     }
 
-    /// As in RabbitMQ, a topic permission is matched against the text of a binding key. `a.#` also receives `a`.
+    /// Whether the user may subscribe to `filter`. As in RabbitMQ, a topic permission is matched against the text of a binding
+    /// key. `a.#` also receives `a`.
     fn may_subscribe(&self, filter: &[u8]) -> bool {
         match Resource::of(filter) {
             Resource::Queue(name, _) | Resource::Exchange(name) => covers_name(&self.read.names, name),
@@ -165,7 +168,8 @@ impl Rights {
         }
     }
 
-    /// Publishing to a queue would otherwise include binding it.
+    /// Denies what the publish rules would otherwise imply: binding a queue without write permission on it, and direct replies
+    /// without write permission on the default exchange.
     fn denies_publish(&self, subject: &[u8]) -> bool {
         match Resource::of(subject) {
             Resource::Queue(name, Some(b"bind")) => {
@@ -175,7 +179,8 @@ impl Rights {
         }
     }
 
-    /// In NATS, a leading wildcard also matches queues and the broker's APIs, which are no topics.
+    /// Denies delivery from queue and API subjects that the user may not read, which a leading NATS wildcard would otherwise
+    /// match.
     fn denies_delivery(&self, subject: &[u8]) -> bool {
         subject.starts_with(b"$") && !subject::is_internal(subject) && !self.may_subscribe(subject)
     }
@@ -194,7 +199,8 @@ impl Pattern for Rule {
         (self.covers)(&self.rights, filter)
     }
 
-    /// Only a leading wildcard reaches beyond what the allow rules have covered.
+    /// Whether `filter` can match a denied subject. Only a filter with a leading wildcard can: the allow rules fully check all
+    /// others.
     fn overlaps(&self, filter: &[u8], scope: WildcardScope) -> bool {
         scope == WildcardScope::All && matches!(subject::tokens(filter).next(), Some(b"*" | b">"))
     }

@@ -17,7 +17,7 @@ const TOMBSTONE: &str = "jwt.tombstone";
 const DELETED: &str = "jwt.deleted";
 const TEMPORARY: &str = "tmp";
 
-/// A file's path and its account's key and record, or the reason why it is unusable.
+/// The result of reading one file of the resolver's directory.
 pub(super) type Loaded = (PathBuf, Result<(String, Record), String>);
 
 /// Reads and verifies all records. A missing directory is empty.
@@ -82,12 +82,12 @@ pub(super) fn save(dir: &Path, key: &str, record: &Record) -> io::Result<()> {
     let written = write(&path(TEMPORARY), &text, record.received_ms)
         .and_then(|()| fs::rename(path(TEMPORARY), path(extension)));
     if written.is_err() {
-        // Frees its space. If that fails too, the next write replaces it.
+        // Remove the temporary file to free its space. If that fails too, the next write replaces the file.
         let _ = fs::remove_file(path(TEMPORARY));
         return written;
     }
     sync_names(dir)?;
-    // The replaced file usually does not exist. If it remains, it loses against the new one when they are loaded.
+    // Clean up the superseded JWT or tombstone, if any. A failure is harmless, because the newer record wins at load time.
     let _ = match record.jwt {
         Some(_) => fs::remove_file(path(TOMBSTONE)),
         None => fs::rename(path(JWT), path(DELETED)),
@@ -115,11 +115,11 @@ fn create(dir: &Path) -> io::Result<()> {
     let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
     parent.map_or(Ok(()), create)?;
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-    // A directory that stayed would pass for durable at the next attempt.
+    // Remove the new directory if the sync fails. Otherwise the next attempt would find it and assume that it is durable.
     sync_names(parent.unwrap_or(Path::new("."))).inspect_err(|_| drop(fs::remove_dir(dir)))
 }
 
-/// Makes the names in a directory durable.
+/// Syncs a directory, which makes file creations and renames in it durable.
 pub(super) fn sync_names(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }

@@ -31,7 +31,7 @@ use self::sync::Sync as PeerSync;
 /// Capacity of the queue of requests and peers' messages. Further ones are dropped.
 const MAX_QUEUED_MESSAGES: usize = 4_096;
 const MAX_QUEUED_BYTES: usize = 64 << 20;
-/// Messages whose changes are applied to the accounts together.
+/// Maximum messages that the resolver handles before it applies their changes to the accounts.
 const MAX_BATCH: usize = 64;
 /// Delay before another attempt to save records that are in effect.
 const SAVE_RETRY: Duration = Duration::from_secs(10);
@@ -47,7 +47,7 @@ pub struct ResolverCounts {
     pub refused: AtomicU64,
     /// Files that could not be used or written.
     pub file_errors: AtomicU64,
-    /// Times that the node gave up on agreeing with its peers.
+    /// How often this node gave up synchronizing account JWTs with its peers.
     pub sync_failures: AtomicU64,
 }
 
@@ -56,7 +56,7 @@ pub struct LoadedResolver(Store);
 
 /// The handle of a running resolver.
 pub struct Resolver {
-    /// `None` only wakes the thread.
+    /// Messages for the resolver thread. `None` only wakes the thread.
     queue: SyncSender<Option<Message>>,
     queued_bytes: Arc<Semaphore>,
     /// The preloaded JWTs of a reload that the thread has yet to apply.
@@ -91,7 +91,7 @@ impl LoadedResolver {
         Ok(Self(store))
     }
 
-    /// Starts serving. `server` returns the `server` object of a response.
+    /// Starts the resolver thread. `server` supplies the `server` field of each JSON response.
     ///
     /// # Errors
     /// The thread cannot be started.
@@ -157,7 +157,7 @@ impl Resolver {
     }
 
     fn wake(&self) {
-        // With a full queue, the thread is awake.
+        // A full queue can be ignored, because the resolver thread is then already awake.
         let _ = self.queue.try_send(None);
     }
 
@@ -214,6 +214,7 @@ impl ResolverThread {
         let mut links_opened = 0;
         let mut next_save = Some(Instant::now());
         loop {
+            // Sleep until a message arrives, or until a save or a digest offer is due.
             let first = match [next_save, self.sync.due].into_iter().flatten().min() {
                 Some(due) => messages.recv_timeout(due.saturating_duration_since(Instant::now())),
                 None => messages.recv().map_err(RecvTimeoutError::from),
@@ -222,6 +223,7 @@ impl ResolverThread {
                 return;
             }
             self.reload();
+            // Handle a batch of messages, and respond only once their changes are in effect.
             let batch = first.into_iter().chain(messages.try_iter()).take(MAX_BATCH);
             let responses: Vec<_> = batch.flatten().map(|message| self.handle(&message)).collect();
             let has_changed = self.store.apply();
@@ -231,6 +233,7 @@ impl ResolverThread {
             if has_changed || next_save.is_some_and(|due| due <= Instant::now()) {
                 next_save = (!self.store.save_adopted()).then(|| Instant::now() + SAVE_RETRY);
             }
+            // Synchronize with the peers again if the records have changed or a link has opened.
             let links = self.store.node.links_opened();
             if std::mem::replace(&mut links_opened, links) != links || has_changed {
                 self.sync.restart();
@@ -256,7 +259,7 @@ impl ResolverThread {
         }
     }
 
-    /// Returns the responses, which must wait until the changes are in effect.
+    /// Handles a request or a peer's message. Returns the responses, which the caller sends after applying the changes.
     fn handle(&mut self, message: &Message) -> Injection {
         let Message {
             subject, reply, body, ..

@@ -9,15 +9,15 @@ use mainstem_core::auth::AccountJwt;
 pub(super) struct Record {
     /// The `iat` of the JWT or of the deletion request.
     pub(super) issued_at: i64,
-    /// When a node received it, in Unix milliseconds. It orders records of one second.
+    /// When a node received the record, in Unix milliseconds. Breaks ties between records with the same `issued_at`.
     pub(super) received_ms: u64,
     pub(super) jwt: Option<AccountJwt>,
 }
 
-/// A total order, so that all nodes keep the same record.
+/// The sort key of an account's records. The order is total, so all nodes pick the same record as the newest.
 pub(super) type Rank<'a> = (i64, u64, bool, &'a str);
 
-/// `jwt` is empty for a tombstone, which wins a tie.
+/// Builds a record's sort key. `jwt` is empty for a tombstone, which wins over a JWT with the same times.
 pub(super) fn rank(issued_at: i64, received_ms: u64, jwt: &str) -> Rank<'_> {
     (issued_at, received_ms, jwt.is_empty(), jwt)
 }
@@ -31,7 +31,7 @@ impl Record {
         }
     }
 
-    /// Empty for a tombstone.
+    /// The encoded JWT, or an empty string for a tombstone.
     pub(super) fn text(&self) -> &str {
         self.jwt.as_ref().map_or("", AccountJwt::text)
     }

@@ -19,14 +19,14 @@ pub(super) const FILTERS: [&str; 7] = [
     "$SYS.REQ.ACCOUNT.*.CLAIMS.LOOKUP",
     "$SYS.ACCOUNT.*.CLAIMS.UPDATE",
 ];
-/// Only the requester's node answers it, because the response is a series of messages.
+/// The subject that requests all JWTs. Only the requester's node answers, because the response is a series of messages.
 pub(super) const PACK: &str = "$SYS.REQ.CLAIMS.PACK";
 
 /// How far an `iat` may be ahead of this node's clock. Nothing can replace a record until that time.
 const MAX_FUTURE_S: i64 = 24 * 3_600;
 
 pub(super) enum Response {
-    /// An object that still lacks its `server`.
+    /// A JSON response, to which the resolver thread adds the `server` field.
     Json(Value),
     Raw(String),
 }
@@ -127,7 +127,8 @@ impl Store {
         Err(problem.to_owned())
     }
 
-    /// Lists all JWTs unless the requester has them, which it shows by the XOR of their hashes. An empty message ends the list.
+    /// Responds with all JWTs, unless `their_hash` (the XOR of the requester's JWT hashes) shows that it has them. An empty
+    /// message ends the list.
     fn pack(&self, their_hash: &[u8]) -> Vec<Response> {
         let mut hash = [0; 32];
         for (_, jwt) in self.jwts() {

@@ -14,7 +14,8 @@ use mainstem_core::limits::Limit;
 use super::record::{Record, unix_ms};
 use super::{ResolverCounts, files};
 
-/// After so many failures, the cause is probably the disk, so the other records wait for the next attempt.
+/// Maximum failed writes in one attempt to save records. The disk is then probably failing, so the remaining records wait for
+/// the next attempt.
 const MAX_SAVE_FAILURES: usize = 8;
 
 pub(super) struct Store {
@@ -22,7 +23,7 @@ pub(super) struct Store {
     pub(super) access: Arc<Access>,
     pub(super) config: ResolverConfig,
     pub(super) counts: Arc<ResolverCounts>,
-    /// By account key.
+    /// The newest record of each account, by the account's public key.
     pub(super) records: BTreeMap<String, Record>,
     /// The preloaded JWTs of the last configuration; `None` before the first.
     preload: Option<Vec<String>>,
@@ -49,6 +50,7 @@ impl Store {
     /// Merges the directory and the preloaded JWTs into the records, without writing anything.
     pub(super) fn load(&mut self, preload: Vec<String>) -> io::Result<()> {
         let users = self.access.users();
+        // Forget the JWTs whose signer is no longer a trusted operator key.
         self.records.retain(|_, record| {
             record
                 .jwt
@@ -69,7 +71,7 @@ impl Store {
             }
         }
         for text in &preload {
-            // A JWT that a reload adds is the latest of its second. Otherwise it is the earliest, and only fills a gap.
+            // Among records with the same `iat`, a preloaded JWT wins if this reload added it, and loses otherwise.
             let is_added = self.preload.as_ref().is_some_and(|before| !before.contains(text));
             let received_ms = if is_added { unix_ms(SystemTime::now()) } else { 0 };
             if let Ok(jwt) = users.verify_account(text) {
@@ -77,6 +79,7 @@ impl Store {
             }
         }
         self.preload = Some(preload);
+        // Mark all records to be applied, and to be saved unless their file is already current.
         self.unapplied = self.records.keys().cloned().collect();
         self.unsaved = self.unapplied.clone();
         for (key, record) in saved {
@@ -87,8 +90,8 @@ impl Store {
         Ok(())
     }
 
-    /// Takes a record from a file, the configuration or a peer, if it wins. It takes effect even if it cannot be saved, because
-    /// it may revoke users.
+    /// Accepts a record from a file, the configuration or a peer, if it is newer than the stored record. It takes effect even
+    /// if it cannot be saved, because it may revoke users.
     pub(super) fn adopt(&mut self, key: &str, record: Record) {
         let is_beaten = |own: &Record| own.rank() >= record.rank() || own.is_same(&record);
         let deletes_system = record.jwt.is_none() && key == self.access.users().system_account();
@@ -99,7 +102,8 @@ impl Store {
         }
     }
 
-    /// Stores a pushed JWT or a deletion, which follows all earlier ones of its second. After an error, nothing has changed.
+    /// Stores a pushed JWT or a deletion, which also replaces a record with the same `iat`. After an error, nothing has
+    /// changed.
     pub(super) fn push(&mut self, key: &str, mut record: Record) -> Result<(), String> {
         let own = self.records.get(key);
         if let Some(own) = own {
@@ -162,7 +166,7 @@ impl Store {
         true
     }
 
-    /// Saves the adopted records. Returns false if some remain.
+    /// Writes all unsaved records to disk. Returns false if some could not be written.
     pub(super) fn save_adopted(&mut self) -> bool {
         for key in std::mem::take(&mut self.unsaved) {
             let is_saved = self.unsaved.len() < MAX_SAVE_FAILURES

@@ -15,21 +15,21 @@ use super::record::{Record, rank};
 use super::store::Store;
 
 pub(super) const PREFIX: &str = "$MAINSTEM.RESOLVER.";
-/// The subject of offers. Answers and records go to `PREFIX`, a node's random token, and one of the following.
+/// The subject on which nodes offer their digests. Replies go to the sender's address plus `ANSWER` or `RECORDS`.
 pub(super) const OFFER: &str = "$MAINSTEM.RESOLVER.OFFER";
 const ANSWER: &str = ".ANSWER";
 const RECORDS: &str = ".RECORDS";
 
 const BUCKETS: usize = 256;
 const DIGEST_BYTES: usize = 16;
-/// A message of records ends once it has this size.
+/// The size at which a message of records is complete, and the next message starts.
 const RECORDS_BYTES: usize = 256 << 10;
-/// The delay before the first offer, which doubles for each further one. Peers usually get a push themselves within it.
+/// The delay before the first offer, which doubles for each further one. Peers usually get a push themselves within this delay.
 const FIRST_DELAY: Duration = Duration::from_millis(50);
-/// Offers after which a node stops, about 100 seconds after the first.
+/// Maximum digest offers before a node gives up synchronizing, about 100 seconds after the first.
 const MAX_OFFERS: u32 = 11;
 
-/// A subject and a payload.
+/// A synchronization message to send to peers.
 pub(super) type Outgoing = (String, Vec<u8>);
 
 pub(super) struct Sync {
@@ -38,7 +38,7 @@ pub(super) struct Sync {
     /// The time of the next offer, or `None` if all peers agree.
     pub(super) due: Option<Instant>,
     offers: u32,
-    /// The addresses of the peers that have had the same records since the last restart.
+    /// The addresses of the peers whose digests have matched this node's since the last [`restart`](Self::restart).
     agreeing: HashSet<String>,
 }
 
@@ -52,7 +52,7 @@ impl Sync {
         }
     }
 
-    /// Starts offering anew, because the records or the peers have changed.
+    /// Starts a new round of digest offers, because the records or the peers have changed.
     pub(super) fn restart(&mut self) {
         self.due = Some(Instant::now() + FIRST_DELAY);
         self.offers = 0;
@@ -83,7 +83,7 @@ impl Sync {
         Some((OFFER.to_owned(), digests(store)))
     }
 
-    /// Handles a message from the peer with this address, and returns the messages for it.
+    /// Handles a synchronization message from the address `peer`, and returns the replies.
     pub(super) fn receive(
         &mut self,
         store: &mut Store,
@@ -130,7 +130,7 @@ fn bucket(key: &str) -> std::ops::Range<usize> {
 pub(super) fn digests(store: &Store) -> Vec<u8> {
     let mut digests = vec![0; BUCKETS * DIGEST_BYTES];
     for (key, record) in &store.records {
-        // A JWT's signature stands for all of it.
+        // The signature identifies a JWT, so the rest need not be hashed.
         let signature = record.text().rsplit('.').next().unwrap_or_default();
         let own = digest(
             &SHA256,
@@ -174,7 +174,7 @@ fn adopt_line(store: &mut Store, line: &str) -> Result<(), String> {
     let (Ok(issued_at), Ok(received_ms)) = (issued_at.parse(), received_ms.parse()) else {
         return Err("malformed".to_owned());
     };
-    // Most records of a bucket are known, and verifying them is slow.
+    // Skip known and older records before the slow signature check. Most records of a bucket are known.
     let is_beaten = |own: &Record| {
         own.rank() >= rank(issued_at, received_ms, text) || (!text.is_empty() && own.text() == text)
     };

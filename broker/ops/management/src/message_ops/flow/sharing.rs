@@ -99,7 +99,7 @@ pub(super) fn add_crossings(graph: &mut Graph, actor: &Actor, parent: &str, subj
     }
     let importers = account.importers();
     for export in account.config().exports.iter().filter(|one| covers(&one.subject)) {
-        // One node per subject, because each may have other importers.
+        // Give the export a separate graph node for each subject, because each subject may have different importers.
         let key = format!("{parent} {}", export.subject);
         let is_stream = export.kind == ShareKind::Stream;
         let node = FlowNode {

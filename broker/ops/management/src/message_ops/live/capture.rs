@@ -1,6 +1,7 @@
-//! One node's part of the live views: a tap for each, which copies what is published here into a bounded buffer.
+//! Captures messages for live views. Each view has a tap on every node, which copies the messages published there into a
+//! bounded buffer.
 //!
-//! A tap is no subscriber. It does not count as a recipient, keeps no consumer active, and sends nothing to other nodes.
+//! A tap is not a subscriber. It does not count as a recipient, keeps no consumer active, and sends nothing to other nodes.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -24,10 +25,10 @@ use crate::{Kind, Result, Service};
 
 const MAX_VIEWS: usize = 32;
 const MAX_VIEWS_PER_ACCOUNT: usize = 8;
-/// What a buffer holds between two collections. Further messages are counted as skipped.
+/// Capacity of a live view's buffer between two collections. Further messages are counted as skipped.
 const MAX_BUFFERED_MESSAGES: usize = 200;
 const MAX_BUFFERED_BYTES: usize = 1 << 20;
-/// A longer payload is cut, and longer headers are left out.
+/// Maximum captured size of a payload or a header block. A longer payload is truncated, and longer headers are omitted.
 pub(super) const MAX_PART_BYTES: usize = 64 << 10;
 /// A capture ends if it is not collected for this long, as when its viewer's node has stopped.
 const LEASE: Duration = Duration::from_secs(10);
@@ -52,9 +53,9 @@ impl Drop for Capture {
 struct Buffer {
     selection: Selection,
     principal: ArcSwap<Principal>,
-    /// The messages and their size.
+    /// The messages captured since the last collection.
     messages: Mutex<(Vec<Captured>, usize)>,
-    /// Lets publishers skip the lock.
+    /// Set while the buffer is full, so that publishers need not take its lock.
     is_full: AtomicBool,
     skipped: AtomicU64,
 }
@@ -64,7 +65,7 @@ pub(crate) struct Captured {
     pub(super) time_ns: u64,
     pub(super) subject: Binary,
     pub(super) reply: Binary,
-    /// `None` if they are too long.
+    /// The message's headers, or `None` if they exceed [`MAX_PART_BYTES`].
     pub(super) headers: Option<Binary>,
     pub(super) payload: Binary,
     /// The payload's size before it was cut.
@@ -88,7 +89,7 @@ impl<'de> Deserialize<'de> for Binary {
 }
 
 impl Buffer {
-    /// Copies the leading messages that fit, and returns their number.
+    /// Copies messages from `run` until the buffer is full, and returns how many were copied.
     fn copy(&self, run: &Run<'_>) -> usize {
         let (messages, bytes) = &mut *self.messages.lock();
         let time_ns = trusted_time::now_ns();
@@ -127,7 +128,7 @@ impl Buffer {
 
 impl Tap for Buffer {
     fn take(&self, source: Source, _: Option<&ImportContext<'_>>, run: &Run<'_>) {
-        // Another node's message was captured there.
+        // Skip messages from other nodes, because each node captures its own.
         if source.node != 0 || !self.selection.shows(&self.principal.load(), run.subject) {
             return;
         }
@@ -155,7 +156,8 @@ pub(crate) struct CollectLive {
     pub(super) view: u64,
     pub(super) account: String,
     pub(super) selection: Selection,
-    /// The grant and the own account of a viewer with permissions. What it may not see takes no room and is not counted.
+    /// The viewer's grant and login account, if its permissions are restricted. Messages that it may not see are neither
+    /// buffered nor counted.
     pub(super) restricted: Option<(String, String)>,
 }
 
@@ -163,7 +165,7 @@ pub(crate) struct CollectLive {
 pub(crate) struct Collected {
     pub(super) messages: Vec<Captured>,
     pub(super) skipped: u64,
-    /// The capture has only now begun.
+    /// Whether this call started the capture, so that earlier messages were not captured.
     pub(super) is_new: bool,
 }
 
@@ -191,11 +193,13 @@ impl NodeCall for CollectLive {
         let principal = Arc::new(self.principal(service, &account)?);
         let expires = Instant::now() + LEASE;
         let mut captures = service.captures.0.lock();
+        // If the view already has a capture, renew its lease and return its messages.
         if let Some(capture) = captures.get_mut(&self.view) {
             capture.expires = expires;
             capture.buffer.principal.store(principal);
             return Ok(capture.buffer.drain(false));
         }
+        // Start a new capture, within the limits on open views.
         let in_account = captures
             .values()
             .filter(|capture| capture.account.id == account.id);

@@ -37,7 +37,7 @@ enum LiveKind {
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct LiveQuery {
-    /// `subject` by default.
+    /// The syntax of `filter`: `subject` (the default) or `mqtt`.
     #[serde(default)]
     #[param(inline, required = false)]
     kind: LiveKind,
@@ -47,7 +47,7 @@ struct LiveQuery {
 
 #[derive(Serialize, ToSchema)]
 struct LiveBatch {
-    /// Oldest first. `position` numbers the messages of this view.
+    /// The captured messages, oldest first. `position` numbers the messages of this view.
     items: Vec<Message>,
     /// Messages since the last batch that did not fit in the buffers.
     skipped: u64,
@@ -87,7 +87,7 @@ impl Selection {
         })
     }
 
-    /// Whether a subscriber would get a message on a subject that the filters match.
+    /// Whether the live view shows `principal` a message on `subject`, which already matches the view's filters.
     fn shows(&self, principal: &Principal, subject: &[u8]) -> bool {
         // In MQTT, a leading wildcard does not match a topic that starts with `$`.
         let is_hidden = self.kind == LiveKind::Mqtt
@@ -97,8 +97,8 @@ impl Selection {
     }
 }
 
-/// Whether the subject, or all that the filter matches, is only for users who may read everything. Replies and requests to the
-/// broker's APIs carry the messages of other subjects.
+/// Whether a subject or filter is hidden from `principal`. Replies and API requests can contain messages of other subjects, so
+/// only users who may read everything can watch them.
 fn is_withheld(principal: &Principal, subject: &[u8]) -> bool {
     let carries_others = !is_republish_target(subject)
         || subject::is_inbox(subject)
@@ -118,7 +118,7 @@ struct LiveView {
 }
 
 impl LiveView {
-    /// `login` is the actor's principal in its own account.
+    /// Opens a live view, and starts its capture on this node. `login` is the actor's principal in its own account.
     async fn open(service: &Arc<Service>, actor: Actor, login: &Principal, query: LiveQuery) -> Result<Self> {
         let mut view = Self {
             service: Arc::clone(service),
@@ -134,7 +134,7 @@ impl LiveView {
             last_position: 0,
         };
         view.authorize(login)?;
-        // Start here first, so that the limit on views refuses the request.
+        // Start the local capture now, so that the request itself fails if too many views are open.
         let started = view.call.clone().run(service).await;
         started.inspect_err(|error| {
             tracing::warn!(account = view.call.account, "refused a live view: {error}")
@@ -160,7 +160,7 @@ impl LiveView {
         Ok(())
     }
 
-    /// Returns what was published since the last call. After the first, all nodes that are not `missing` capture.
+    /// Returns the messages published since the last call. The first call starts the capture on all other reachable nodes.
     async fn collect(&mut self, login: &Principal) -> Result<LiveBatch> {
         let service = Arc::clone(&self.service);
         let mut cluster = service.cluster_query()?;
@@ -198,7 +198,7 @@ impl LiveView {
         let selection = &self.call.selection;
         let has_headers = captured.headers.is_some();
         let mut payload = captured.payload.0;
-        // Text that was cut within a character is still text.
+        // If truncation split a UTF-8 character, drop the partial character so that the payload still displays as text.
         if captured.size > payload.len()
             && let Err(error) = str::from_utf8(&payload)
             && error.error_len().is_none()

@@ -4,25 +4,28 @@ use std::collections::BTreeMap;
 
 use serde_json::value::RawValue;
 
-/// Limits the recursion, and the number of times that nested text is parsed.
+/// Maximum JSON nesting that is searched. It bounds the recursion, and how often nested text is parsed.
 const MAX_DEPTH: usize = 64;
 
 /// A condition on a JSON document.
 #[derive(Clone, Copy)]
 pub(super) struct Field<'a> {
-    /// Without it, the field only has to exist.
+    /// The value that the field must have. With `None`, the field only has to exist.
     pub(super) expected: Option<&'a str>,
-    /// Avro wraps a union's value in an object with one member, which a path may leave out.
+    /// Whether the JSON was decoded from Avro. Avro wraps a union's value in an object with one member, which a path may leave
+    /// out.
     pub(super) has_unions: bool,
 }
 
 impl Field<'_> {
-    /// `path` has names and array indexes, separated by dots. Without an index, any item of an array can match.
+    /// Whether `json` has a matching field at `path`. `path` has names and array indexes, separated by dots. Without an index,
+    /// any item of an array can match.
     pub(super) fn is_in(self, json: &str, path: &str) -> bool {
         self.is_at(json.trim(), &[Some(path)], 0)
     }
 
-    /// `paths` are the possible remainders of the path, with `None` for its end. Trying them in turn would take exponential time.
+    /// Whether `json` has a matching field at any of `paths`, the possible remainders of the search path (`None` is its end).
+    /// They are followed together, because backtracking would take exponential time.
     fn is_at(self, json: &str, paths: &[Option<&str>], depth: usize) -> bool {
         if paths.contains(&None) && self.expected.is_none_or(|expected| has_value(json, expected)) {
             return true;
@@ -41,7 +44,7 @@ impl Field<'_> {
             if is_name_optional {
                 rests.extend_from_slice(paths);
             }
-            // All are suffixes of one path, so their lengths identify them.
+            // Remove duplicate remainders. All are suffixes of one path, so comparing their lengths is enough.
             rests.sort_unstable_by_key(|rest| rest.map(str::len));
             rests.dedup_by_key(|rest| rest.map(str::len));
             !rests.is_empty() && self.is_at(child.get(), &rests, depth + 1)

@@ -1,7 +1,8 @@
 //! Makes searches give way to clients. A low thread priority is not enough, because reading takes the streams' locks and the
 //! shared threads.
 //!
-//! All scans of the node rest together. The CPU time that the process uses meanwhile tells whether it has other work.
+//! All scans on a node pause at the same time. The CPU time that the process uses during a pause shows whether it is busy with
+//! other work.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -33,7 +34,7 @@ impl Cycle {
 static CYCLE: Mutex<Option<Cycle>> = Mutex::const_new(None);
 static SEARCH_CPU_NS: AtomicU64 = AtomicU64::new(0);
 
-/// Called before each read. Waits while the scans rest.
+/// Pauses the calling scan if the current work period has ended. Scans call this before each read.
 pub(super) async fn give_way(cores: usize) {
     let mut cycle = CYCLE.lock().await;
     let Cycle { began, work, rest } = cycle.get_or_insert_with(|| Cycle::new(false));
@@ -49,12 +50,13 @@ pub(super) async fn give_way(cores: usize) {
     *cycle = Some(Cycle::new(is_busy(used_cores, cores)));
 }
 
-/// The lower bound allows for the chunks that are still read when a rest begins.
+/// Whether other work uses more than a quarter of the cores. The threshold is at least half a core, because a scan's last reads
+/// can continue into a pause.
 fn is_busy(used_cores: f64, cores: usize) -> bool {
     used_cores > (cores as f64 / 4.0).max(0.5)
 }
 
-/// Runs a job whose CPU time is not other work, even if it continues into a rest.
+/// Runs a job and counts its CPU time as search time, so that it does not make the node look busy during a pause.
 pub(super) fn as_search<T>(job: impl FnOnce() -> T) -> T {
     let before = cpu_time(ClockId::ThreadCPUTime);
     let result = job();

@@ -1,6 +1,7 @@
 //! A search's conditions, and whether a message meets them.
 //!
-//! This crate is barely optimized, so every pass over a payload is left to `regex`. JSON is parsed only if it contains the value.
+//! This crate is compiled with little optimization, so `regex` does every pass over a payload. JSON is parsed only if it can
+//! contain the wanted value.
 
 use std::ops::Range;
 
@@ -15,7 +16,8 @@ use crate::{Kind, Result};
 
 const MAX_CONDITION_BYTES: usize = 1024;
 
-/// What a message must have. A node that ignored a new field would return wrong matches, so adding one needs a new call name.
+/// The conditions of a message search. A node that ignored a new field would return wrong matches, so adding one needs a new
+/// call name.
 #[derive(Clone, Deserialize, Serialize)]
 pub(in crate::message_ops) struct Conditions {
     text: Option<String>,
@@ -27,7 +29,7 @@ pub(in crate::message_ops) struct Conditions {
     pub(super) decoding: Decoding,
 }
 
-/// `NAME` or `NAME=VALUE`.
+/// A condition on a header or a JSON field, written as `NAME` or `NAME=VALUE`.
 #[derive(Clone, Deserialize, Serialize)]
 struct Named {
     name: String,
@@ -35,7 +37,7 @@ struct Named {
 }
 
 impl Conditions {
-    /// Returns `None` if the query has no condition.
+    /// Parses a query's search conditions. Returns `None` if the query has no condition.
     pub(in crate::message_ops) fn from_query(query: &MessageQuery) -> Result<Option<Self>> {
         let given = [
             &query.search,
@@ -92,14 +94,14 @@ impl Named {
     }
 }
 
-/// A message as the browser shows it, before decoding.
+/// A message to test against the search conditions, before schema decoding.
 pub(super) struct Candidate<'a> {
     pub(super) time_ns: i128,
-    /// Absent for a topic's record.
+    /// The message's address, such as its subject. `None` for a Kafka record.
     pub(super) address: Option<&'a [u8]>,
     pub(super) key: Option<&'a [u8]>,
     pub(super) value: Option<&'a [u8]>,
-    /// Headers and properties.
+    /// The names and values of the message's headers and properties.
     pub(super) headers: &'a [(&'a [u8], &'a [u8])],
 }
 
@@ -107,7 +109,7 @@ pub(super) struct Matcher {
     conditions: Conditions,
     period: Range<i128>,
     text: Option<Regex>,
-    /// Matches all JSON that can have the field's value: it either contains the value, or has an escape.
+    /// A prefilter for the field condition: JSON is parsed only if it contains the wanted value or an escape sequence.
     field_hint: Option<Regex>,
     renderer: Renderer,
     topic: Option<String>,
@@ -178,6 +180,7 @@ impl Matcher {
             *is_undecoded |= decoded.is_err();
             decoded.ok()?
         };
+        // Test the key, then the text, then the JSON field. The value is decoded only if the key matches.
         let decoded_key = decode(KEY, message.key, key.is_some() || self.text.is_some());
         if let Some(key) = key
             && ![message.key, message.address].contains(&Some(key.as_bytes()))

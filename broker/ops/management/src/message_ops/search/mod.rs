@@ -28,11 +28,11 @@ use crate::{Kind, Result};
 pub(super) const SLICE: Duration = Duration::from_secs(1);
 /// Partitions that one request scans at once.
 const PARALLEL_LOGS: usize = 4;
-/// The matches that one log returns at once.
+/// Maximum total size of the matches that one scan of a log returns.
 pub(super) const MAX_MATCH_BYTES: usize = 4 << 20;
 
 impl Conditions {
-    /// Scans a range of each log for its share of a slice, and yields the results in the logs' order.
+    /// Scans a range of each log, dividing the time budget [`SLICE`] among them. Yields the results in the logs' order.
     pub(super) fn scan_all<'a>(
         &'a self,
         logs: &'a [Log<'_>],
@@ -48,7 +48,7 @@ impl Conditions {
         stream::iter(scans).buffered(PARALLEL_LOGS)
     }
 
-    /// Scans a range of one log for a whole slice.
+    /// Scans a range of one log, with the whole time budget [`SLICE`].
     pub(super) async fn scan(&self, log: &Log<'_>, range: Range<u64>, limits: PageLimits) -> Result<Window> {
         Ok(log.scan(self, range, limits, SLICE).await?.0)
     }
@@ -56,7 +56,7 @@ impl Conditions {
     /// The positions of a log that can have messages of the time range.
     pub(super) async fn bounds(&self, log: &Log<'_>) -> Result<Range<u64>> {
         let Range { start, end } = log.bounds(self.since_ns).await?;
-        // Producers choose the times of a topic's records, so an old one can be anywhere.
+        // `until_ns` cannot narrow a topic's range: producers choose the timestamps, so an old record can be at any offset.
         match self.until_ns.filter(|_| log.partition.is_none()) {
             None => Ok(start..end),
             until_ns => Ok(start..log.bounds(until_ns).await?.start.clamp(start, end)),

@@ -1,7 +1,7 @@
-//! One slice of a search, on a node that has the log.
+//! Scans part of a log for one search request, on a node that stores the log.
 //!
-//! A task reads one chunk ahead of a search thread, which compares. Those threads have a low priority, so on a busy node the
-//! whole scan waits for them. They take none of the streams' locks, for which publishers would then wait too.
+//! An async task reads the next chunk while a search thread matches the current one. Search threads have a low priority, so
+//! scans slow down on a busy node. They take no stream locks, because that would make publishers wait for them too.
 
 use std::io;
 use std::num::NonZero;
@@ -47,14 +47,14 @@ static CORES: LazyLock<usize> =
 
 static SCANS: Semaphore = Semaphore::const_new(MAX_SCANS);
 
-/// Only its blocking pool is used, whose threads end when they are idle.
+/// The runtime whose blocking pool provides the search threads. Idle threads exit.
 static THREADS: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
     Builder::new_current_thread()
         .max_blocking_threads(CORES.div_ceil(4))
         .thread_name("search")
         .thread_stack_size(mainstem_schema::STACK_SIZE)
         .on_thread_start(|| {
-            // On Linux, this applies to the calling thread only.
+            // On Linux, `nice` applies to the calling thread only.
             if cfg!(target_os = "linux")
                 && let Err(error) = rustix::process::nice(NICENESS)
             {
@@ -84,7 +84,7 @@ pub(crate) struct ScanMessages {
     pub(super) name: String,
     pub(super) partition: Option<i32>,
     pub(super) filters: Vec<String>,
-    /// The grant of the user whose permissions apply. Without one, none do.
+    /// The grant of the user whose permissions limit the scan. With `None`, the scan is unrestricted.
     pub(super) owner: Option<String>,
     pub(super) conditions: Conditions,
     pub(super) range: Range<u64>,
@@ -94,7 +94,7 @@ pub(crate) struct ScanMessages {
 
 #[derive(Deserialize, Serialize)]
 pub(crate) struct Slice {
-    /// In the order of the search.
+    /// The matching messages: oldest first in a forward search, and newest first in a backward search.
     pub(super) matches: Vec<Match>,
     pub(super) unread: Range<u64>,
     pub(super) counts: ScanCounts,
@@ -160,7 +160,8 @@ struct Scan<'a> {
     call: &'a ScanMessages,
     service: &'a Service,
     principal: &'a Principal,
-    /// A job keeps the permit, because it still runs after its request was dropped.
+    /// The state shared with jobs on the search threads. It includes the scan's permit, because a job keeps running after its
+    /// request is dropped.
     shared: Arc<(Mutex<Examiner>, SemaphorePermit<'static>)>,
     deadline: Instant,
 }
@@ -182,6 +183,7 @@ impl Scan<'_> {
         let mut unread = self.call.range.clone();
         let mut counts = ScanCounts::default();
         let mut span = FIRST_SPAN;
+        // Logs can only be read forward, so sweep one span at a time, starting with the newest.
         while !unread.is_empty() && limits.entries > 0 && limits.bytes > 0 {
             let has_advanced = unread != self.call.range;
             if has_advanced && Instant::now() >= self.deadline {
@@ -193,10 +195,11 @@ impl Scan<'_> {
                 .sweep(from..unread.end, limits, MAX_READS_PER_SPAN, has_advanced)
                 .await?;
             if sweep.next < unread.end {
-                // The span's newest messages are missing, so its matches are of no use.
+                // The sweep stopped before the span's newest messages. Discard its matches, and retry with a shorter span.
                 span = (sweep.next - from) / (MAX_READS_PER_SPAN / READS_PER_SPAN);
                 continue;
             }
+            // Size the next span to take about `READS_PER_SPAN` reads.
             span = span.saturating_mul(READS_PER_SPAN) / sweep.reads;
             let oldest_kept = sweep.matches.front().filter(|_| sweep.is_full());
             unread.end = oldest_kept.map_or(from, Match::position);
@@ -212,7 +215,7 @@ impl Scan<'_> {
         })
     }
 
-    /// Examines `range` from its start, with at least one read.
+    /// Scans `range` forward for matches. Reads at least one chunk, even after the deadline.
     async fn sweep(
         &self,
         range: Range<u64>,
@@ -238,6 +241,7 @@ impl Scan<'_> {
             if is_last {
                 return examining.await.map_err(failure);
             }
+            // Read the next chunk while the search thread matches the current one.
             read = self.read(next..end).await;
             sweep = examining.await.map_err(failure)?;
             if sweep.is_cut || (sweep.is_full() && !limits.is_backward) {
@@ -271,7 +275,7 @@ impl Scan<'_> {
     }
 
     async fn read_batches(&self, partition: i32, from: u64) -> Result<(Chunk, u64)> {
-        // The topic is read by name, so check that it was not created again.
+        // The topic is read by name, so check that it was not deleted and recreated.
         stream_by_id(self.service, self.call.stream)?;
         let store = self.service.store()?;
         let scope = store.topics.scope(self.principal);

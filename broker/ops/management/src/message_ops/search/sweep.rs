@@ -20,12 +20,12 @@ use crate::message_ops::model::{ScanCounts, SourceKind};
 use crate::message_ops::stream_calls::WireMessage;
 use crate::message_ops::window::PageLimits;
 
-/// A small chunk can expand to gigabytes through compression or a schema, so its rest is left after this time.
+/// Time limit for matching one chunk, because compression or a schema can expand a small chunk to gigabytes.
 const MAX_CHUNK_TIME: Duration = Duration::from_millis(500);
-/// The clock is read once for this many messages.
+/// The number of messages between two checks of [`MAX_CHUNK_TIME`].
 const CLOCK_INTERVAL: u64 = 16;
 
-/// The result of one read.
+/// The stream messages or Kafka batches that one read of a log returns.
 pub(super) enum Chunk {
     Messages(Vec<WireMessage>),
     Batches(Batches),
@@ -64,13 +64,14 @@ fn decode_record<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Record, D
     Record::decode(Bytes::from(bytes.map_err(D::Error::custom)?)).map_err(D::Error::custom)
 }
 
-/// One pass in the log's order. For a forward search it stops at the limits; for a backward one it keeps the last matches.
+/// One oldest-first pass over part of a log. A forward search stops at the page limits; a backward search continues, and keeps
+/// the newest matches.
 pub(super) struct Sweep {
     limits: PageLimits,
     end: u64,
-    /// The position at which to continue.
+    /// The log position at which the scan continues.
     pub(super) next: u64,
-    /// It stopped at `next` because a chunk took too long.
+    /// Whether the sweep stopped at `next` because a chunk took too long.
     pub(super) is_cut: bool,
     visited: u64,
     pub(super) reads: u64,
