@@ -286,7 +286,7 @@ fn find_binding(topology: &Topology, id: &str) -> Option<(RowRef, topology::Bind
 }
 
 fn encode_arguments(arguments: &BTreeMap<String, Value>) -> Result<Vec<u8>> {
-    let raw = table::write(arguments).map_err(|error| Kind::Invalid.with(error))?;
+    let raw = table::write(arguments)?;
     Ok(parse_table(&raw)?.as_bytes().to_vec())
 }
 

@@ -54,9 +54,10 @@ impl Service {
             let principal = actor.principal().clone();
             let owned = require_name(name)?.to_owned();
             let existed = run_detached(async move { queues.remove_policy(&principal, &owned).await }).await?;
-            existed
-                .then_some(())
-                .ok_or_else(|| Error::not_found("policy", name))
+            if !existed {
+                return Err(Error::not_found("policy", name));
+            }
+            Ok(())
         };
         actor
             .change(Role::Administrator, "policy.delete", name, work)

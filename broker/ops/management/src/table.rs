@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 use wire_amqp::{Array, Table, Value as Field};
 
+use crate::{Kind, Result};
+
 /// Converts a table to JSON, mapping each AMQP type to the closest JSON type.
 pub(super) fn read(table: &Table<'_>) -> BTreeMap<String, Value> {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -33,27 +35,31 @@ fn value(field: &Field<'_>) -> Value {
 ///
 /// # Errors
 /// A name is too long, or a value is an array or a table.
-pub(super) fn write(arguments: &BTreeMap<String, Value>) -> Result<Vec<u8>, String> {
-    let fields = arguments.iter().map(|(name, value)| {
-        if name.len() > usize::from(u8::MAX) { return Err("an argument name exceeds the limit of 255 bytes".to_owned()); }
-let field = match value {
+pub(super) fn write(arguments: &BTreeMap<String, Value>) -> Result<Vec<u8>> {
+    let mut fields = Vec::new();
+    for (name, value) in arguments {
+        if name.len() > usize::from(u8::MAX) {
+            return Err(Kind::Invalid.with("an argument name exceeds the limit of 255 bytes"));
+        }
+        let field = match value {
             Value::Null => Field::Void,
             Value::Bool(value) => Field::Bool(*value),
             Value::String(text) => Field::Text(text.as_bytes()),
             Value::Number(number) => match (number.as_i64(), number.as_f64()) {
                 (Some(integer), _) => Field::I64(integer),
                 (None, Some(number)) => Field::F64(number),
-                (None, None) => return Err(format!("argument {name:?}: {number} is too large")),
+                (None, None) => {
+                    return Err(Kind::Invalid.with(format!("argument {name:?}: {number} is too large")));
+                }
             },
             Value::Array(_) | Value::Object(_) => {
-                return Err(format!(
+                return Err(Kind::Invalid.with(format!(
                     "argument {name:?}: arrays and tables are not supported; allowed: a string, a number, true, false"
-                ));
+                )));
             }
         };
-        Ok((&**name, field))
-    });
-    let fields = fields.collect::<Result<Vec<_>, _>>()?;
+        fields.push((&**name, field));
+    }
     let mut raw = Vec::new();
     Table::build(&mut raw, fields);
     Ok(raw)
@@ -71,6 +77,6 @@ mod tests {
         let raw = write(&arguments).unwrap();
         assert_eq!(read(&Table::new(&raw).unwrap()), arguments);
         let nested = BTreeMap::from([("list".to_owned(), json!([1]))]);
-        assert!(write(&nested).unwrap_err().contains("\"list\""));
+        assert!(write(&nested).unwrap_err().message.contains("\"list\""));
     }
 }

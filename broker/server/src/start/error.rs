@@ -32,7 +32,7 @@ pub enum StartError {
     #[error("{0}")]
     Fixtures(String),
     #[error("{0}")]
-    Issuer(String),
+    Issuer(mainstem_identity::IssuerError),
     #[error(transparent)]
     Telemetry(#[from] mainstem_otlp::BadSetting),
     /// A cluster node has lost part of its data, and must not participate with the remainder.

@@ -48,7 +48,7 @@ impl Broker {
             .prepare_reload(&new)
             .map_err(|error| error.to_string())?;
         let leaf = PreparedLeafConfig::load(&new.leaf).map_err(|error| error.to_string())?;
-        let issuers = PreparedIssuers::load(&new.auth.issuers)?;
+        let issuers = PreparedIssuers::load(&new.auth.issuers).map_err(|error| error.to_string())?;
         let telemetry = Plan::load(&new.telemetry).map_err(|error| error.to_string())?;
         let front = &self.serving.front;
         let was_open = front.access.users().admits_anonymous();

@@ -74,6 +74,15 @@ impl Operation {
     ];
 }
 
+/// Why an ACL cannot be enforced.
+#[derive(Debug, thiserror::Error)]
+pub enum AclError {
+    #[error("cannot {acl}: {reason}")]
+    Unsupported { acl: Acl, reason: &'static str },
+    #[error("cannot {acl} alone: also allow {needed} on it")]
+    Incomplete { acl: Acl, needed: &'static str },
+}
+
 /// One permission that an ACL allows or denies.
 #[derive(Clone, Copy)]
 enum Permission {
@@ -99,7 +108,7 @@ impl Acl {
     ///
     /// # Errors
     /// The ACL cannot be enforced, or has no effect without another ACL.
-    pub fn check_among(&self, acls: &BTreeSet<Self>) -> Result<(), String> {
+    pub fn check_among(&self, acls: &BTreeSet<Self>) -> Result<(), AclError> {
         use Operation::{All, Create, Read, Write};
         self.permissions()?;
         let (needed, names): (&[Operation], _) = match (self.resource, self.operation) {
@@ -118,7 +127,10 @@ impl Acl {
         if acls.iter().any(provides) {
             return Ok(());
         }
-        Err(format!("cannot {self} alone: also allow {names} on it"))
+        Err(AclError::Incomplete {
+            acl: self.clone(),
+            needed: names,
+        })
     }
 
     /// Whether the ACL's name or prefix matches a resource name.
@@ -136,11 +148,16 @@ impl Acl {
 
     /// The permissions that this ACL allows or denies. Empty if its operation is implied by Read or Write, or open to all
     /// users.
-    fn permissions(&self) -> Result<&'static [Permission], String> {
+    fn permissions(&self) -> Result<&'static [Permission], AclError> {
         use Operation::{
             All, Alter, AlterConfigs, Create, Delete, Describe, DescribeConfigs, IdempotentWrite, Read, Write,
         };
-        let refuse = |reason: &str| Err(format!("cannot {self}: {reason}"));
+        let refuse = |reason| {
+            Err(AclError::Unsupported {
+                acl: self.clone(),
+                reason,
+            })
+        };
         if let Some(reason) = self.name_problem() {
             return refuse(reason);
         }
@@ -204,7 +221,7 @@ impl fmt::Display for Acl {
 ///
 /// # Errors
 /// An ACL cannot be enforced.
-pub(crate) fn translate(acls: &[Acl], access: &mut AccountAccess) -> Result<(), String> {
+pub(crate) fn translate(acls: &[Acl], access: &mut AccountAccess) -> Result<(), AclError> {
     for acl in acls {
         for permission in acl.permissions()? {
             let names = acl.names();
@@ -259,9 +276,16 @@ fn is_topic_subject(start: &[u8]) -> bool {
 #[derive(Debug)]
 struct TopicSubjects(Names);
 
+/// The common prefix of the topic names that a subject filter matches.
+struct TopicPrefix<'a> {
+    start: Cow<'a, [u8]>,
+    /// Whether the filter has no wildcard, so that `start` is a complete topic name.
+    is_whole: bool,
+}
+
 impl TopicSubjects {
     /// The common prefix of all topic names that `filter` matches, or `None` if it matches no topic.
-    fn start_of(filter: &[u8]) -> Option<(Cow<'_, [u8]>, bool)> {
+    fn start_of(filter: &[u8]) -> Option<TopicPrefix<'_>> {
         let literal = subject::tokens(filter).take_while(|token| !matches!(*token, b"*" | b">"));
         let length: usize = literal.map(|token| token.len() + 1).sum();
         let is_whole = length > filter.len();
@@ -270,25 +294,31 @@ impl TopicSubjects {
             return None;
         }
         if !start.contains(&b'%') {
-            return Some((start.into(), is_whole));
+            return Some(TopicPrefix {
+                start: start.into(),
+                is_whole,
+            });
         }
         // A subject that is not UTF-8 is still matched by its start.
         let mut name = Vec::new();
         address::subject_to_dotted(start, &mut name);
-        Some((name.into(), is_whole))
+        Some(TopicPrefix {
+            start: name.into(),
+            is_whole,
+        })
     }
 }
 
 impl Pattern for TopicSubjects {
     fn covers(&self, filter: &[u8]) -> bool {
-        Self::start_of(filter).is_some_and(|(start, is_whole)| {
+        Self::start_of(filter).is_some_and(|TopicPrefix { start, is_whole }| {
             // A leading wildcard also matches subjects that are not topics.
             (is_whole || (!start.is_empty() && matches!(self.0, Names::Prefix(_)))) && self.0.covers(&start)
         })
     }
 
     fn overlaps(&self, filter: &[u8], _: WildcardScope) -> bool {
-        Self::start_of(filter).is_some_and(|(start, is_whole)| match &self.0 {
+        Self::start_of(filter).is_some_and(|TopicPrefix { start, is_whole }| match &self.0 {
             names if is_whole => names.covers(&start),
             Names::Prefix(prefix) => start.starts_with(prefix) || prefix.starts_with(&start),
             Names::Literal(name) => {

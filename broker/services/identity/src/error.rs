@@ -2,6 +2,9 @@
 
 use mainstem_core::auth::{ChangeError, Denied, Outcome};
 
+use crate::acl::AclError;
+use crate::rabbitmq::PermissionError;
+
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -42,5 +45,17 @@ impl From<mainstem_streams::Error> for Error {
             }
             error => Self::Unavailable(error.to_string()),
         }
+    }
+}
+
+impl From<AclError> for Error {
+    fn from(error: AclError) -> Self {
+        Self::Invalid(error.to_string())
+    }
+}
+
+impl From<PermissionError> for Error {
+    fn from(error: PermissionError) -> Self {
+        Self::Invalid(error.to_string())
     }
 }

@@ -16,5 +16,7 @@ mod resolver;
 pub use callout::{Callout, CalloutCounts, CalloutServer};
 pub use directory::{Applied, Change, Directory, Rows};
 pub use error::{Error, Result};
-pub use oidc::{AuthorizationRequest, IssuerStatus, Oidc, PreparedIssuers};
+pub use oidc::{
+    AuthorizationRequest, IssuerError, IssuerStatus, Oidc, PreparedIssuers, SignOnError, TokenError,
+};
 pub use resolver::{LoadedResolver, Resolver, ResolverCounts};

@@ -162,7 +162,7 @@ impl Context<'_> {
             let mut acls = rows.acls.get(&key).cloned().unwrap_or_default();
             acls.extend(added.iter().cloned());
             for acl in &added {
-                acl.check_among(&acls)?;
+                acl.check_among(&acls).map_err(|error| error.to_string())?;
                 let topics = topics
                     .as_ref()
                     .filter(|_| acl.resource == Resource::Topic && !acl.is_prefix);

@@ -110,9 +110,8 @@ impl Service {
     /// Creates a session and returns its token. Returns `None` if the principal has neither a password nor a grant.
     pub(super) async fn open_login(&self, principal: &Principal, lifetime_ms: u64) -> Option<String> {
         let [id, secret] = rand::random::<[u128; 2]>().map(|bits| format!("{bits:032x}"));
-        let grant = principal
-            .owner()
-            .filter(|_| principal.source().is_some_and(UserSource::needs_grant));
+        let needs_grant = principal.source().is_some_and(UserSource::needs_grant);
+        let grant = if needs_grant { principal.owner() } else { None };
         let session = Session {
             user: principal.user().map(str::to_owned),
             grant: grant.map(str::to_owned),

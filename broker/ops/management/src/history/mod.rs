@@ -152,7 +152,9 @@ impl Service {
             let levels = log.levels.iter().zip(&group.levels);
             let lags = levels.map(|(log, group)| Some(lag(partition, latest, (*log)?, (*group)?)));
             series.add(&log.added, &group.taken, lags);
-            first_commits.extend(partition.committed.then_some(group.began.unwrap_or(0)));
+            if partition.committed {
+                first_commits.push(group.began.unwrap_or(0));
+            }
         }
         // A group's history starts at its first commit.
         series.forget_before(first_commits.into_iter().min().unwrap_or(0));
@@ -166,8 +168,10 @@ fn lag(now: &GroupPartition, latest: Option<Level>, log: Level, group: Level) ->
     let offset = group.position.saturating_sub(1);
     let is_unchanged =
         (Some(log), Some(U64(log.position)), U64(offset)) == (latest, now.end_offset, now.offset);
-    let estimate = log.position.saturating_sub(offset).min(log.messages);
-    now.lag.filter(|_| is_unchanged).unwrap_or(estimate)
+    if is_unchanged && let Some(exact) = now.lag {
+        return exact;
+    }
+    log.position.saturating_sub(offset).min(log.messages)
 }
 
 fn by_stream(replies: &[ResourceHistory], part: fn(&ResourceHistory) -> &Changes) -> HashMap<u64, Changes> {
@@ -235,9 +239,12 @@ impl Series {
     /// Groups the slots, from the first known one, into the response's intervals. Their bounds are aligned, so they stay the
     /// same from one request to the next.
     fn intervals(&self) -> Vec<Range<usize>> {
+        if self.amounts.is_empty() {
+            return Vec::new();
+        }
         let len = self.is_known.len();
         let known = self.is_known.iter().position(|is_known| *is_known);
-        let mut start = known.filter(|_| !self.amounts.is_empty()).unwrap_or(len);
+        let mut start = known.unwrap_or(len);
         let step = (len - start).div_ceil(MAX_POINTS);
         let mut intervals = Vec::new();
         while start < len {

@@ -47,8 +47,10 @@ impl Service {
         let found = self
             .directory
             .read(|rows| describe(&self.access.users(), rows, name));
-        let found = found.filter(|_| self.can_enter(actor, name));
-        Ok(found.ok_or_else(|| not_found("account", name))?)
+        match found {
+            Some(account) if self.can_enter(actor, name) => Ok(account),
+            _ => Err(not_found("account", name).into()),
+        }
     }
 
     pub async fn put_account(
@@ -220,10 +222,8 @@ fn is_configured(configured: &Authenticator, name: &str) -> bool {
 
 fn describe(configured: &Authenticator, rows: &Rows, name: &str) -> Option<AccountInfo> {
     let managed_quota = rows.quotas.get(&quota_key(name)).copied().unwrap_or_default();
-    if let Some(account) = rows
-        .accounts
-        .get(name)
-        .filter(|_| !configured.is_configured_account(name))
+    if let Some(account) = rows.accounts.get(name)
+        && !configured.is_configured_account(name)
     {
         return Some(AccountInfo {
             name: name.to_owned(),

@@ -20,14 +20,33 @@ const MAX_NAME_BYTES: usize = 4_096;
 /// The result of an access check, and the permissions that the action needs.
 struct Decision {
     is_allowed: bool,
-    needs: Vec<(Side, String)>,
+    needs: Vec<Requirement>,
+}
+
+/// One permission that an action needs.
+struct Requirement {
+    side: Side,
+    /// The subject filter, or the name of the Kafka group or transactional ID, that the permission must cover.
+    target: String,
+}
+
+impl Requirement {
+    fn new(side: Side, target: impl AsRef<[u8]>) -> Self {
+        let target = String::from_utf8_lossy(target.as_ref()).into_owned();
+        Self { side, target }
+    }
+
+    /// Whether this is a subscription, and a deny rule matches at least one of its subjects.
+    fn overlaps_denial(&self, principal: &Principal) -> bool {
+        self.side == Side::Subscribe && principal.denies_any(self.target.as_bytes(), WildcardScope::All)
+    }
 }
 
 impl Decision {
     fn new(is_allowed: bool, side: Side, target: impl AsRef<[u8]>) -> Self {
         Self {
             is_allowed,
-            needs: vec![(side, String::from_utf8_lossy(target.as_ref()).into_owned())],
+            needs: vec![Requirement::new(side, target)],
         }
     }
 
@@ -37,7 +56,7 @@ impl Decision {
         let sides = [Side::Configure, Side::Publish, Side::Subscribe];
         Self {
             is_allowed,
-            needs: sides.map(|side| (side, subject.to_owned())).into(),
+            needs: sides.map(|side| Requirement::new(side, subject)).into(),
         }
     }
 }
@@ -138,9 +157,10 @@ impl Service {
             (Some(topic), Action::Subscribe) => {
                 let mut decision = Decision::new(topic.may_read(principal), Side::Subscribe, own);
                 let captured = topic.config.subjects.iter();
-                decision
-                    .needs
-                    .splice(..0, captured.map(|filter| (Side::Subscribe, filter.to_string())));
+                decision.needs.splice(
+                    ..0,
+                    captured.map(|filter| Requirement::new(Side::Subscribe, filter.as_bytes())),
+                );
                 decision
             }
             (Some(topic), Action::Configure) => {
@@ -231,7 +251,7 @@ fn on_exchange(principal: &Principal, action: Action, name: &str, key: Option<&s
                 needs: Vec::from_iter(
                     filters
                         .iter()
-                        .map(|filter| (Side::Subscribe, String::from_utf8_lossy(filter).into_owned())),
+                        .map(|filter| Requirement::new(Side::Subscribe, filter)),
                 ),
             })
         }
@@ -304,14 +324,15 @@ fn grants_of(
             .collect();
     }
     if let Some(issuer) = configured.issuer_of(&question.user) {
+        if issuer.role_mappings.is_empty() {
+            return question.roles.iter().filter_map(of_role).collect();
+        }
         let mappings = issuer
             .role_mappings
             .iter()
             .filter(|mapping| question.roles.contains(&mapping.value));
-        let unmapped = question.roles.iter().filter(|_| issuer.role_mappings.is_empty());
         return mappings
             .map(|mapping| &mapping.role)
-            .chain(unmapped)
             .filter_map(of_role)
             .collect();
     }
@@ -328,14 +349,12 @@ fn grants_of(
 
 fn explain(principal: &Principal, decision: &Decision, grants: &[Grant]) -> String {
     // Find the needed permission that decided the outcome.
-    let is_decisive =
-        |(side, target): &&(Side, String)| holds(principal, *side, target) == decision.is_allowed;
+    let needs = &decision.needs;
+    let decisive = needs
+        .iter()
+        .find(|need| holds(principal, need.side, &need.target) == decision.is_allowed);
     // A binding or a topic is also refused if a deny rule matches only some of its subjects.
-    let overlaps_denial = |(side, target): &&(Side, String)| {
-        *side == Side::Subscribe && principal.denies_any(target.as_bytes(), WildcardScope::All)
-    };
-    let decisive = decision.needs.iter().find(is_decisive);
-    let Some((side, target)) = decisive.or_else(|| decision.needs.iter().find(overlaps_denial)) else {
+    let Some(need) = decisive.or_else(|| needs.iter().find(|need| need.overlaps_denial(principal))) else {
         let reason = if decision.is_allowed {
             "a Kafka ACL or a RabbitMQ permission allows it"
         } else {
@@ -343,6 +362,7 @@ fn explain(principal: &Principal, decision: &Decision, grants: &[Grant]) -> Stri
         };
         return reason.to_owned();
     };
+    let Requirement { side, target } = need;
     let (what, rules_of) = describe_side(*side);
     let is_name = matches!(side, Side::Group | Side::TransactionalId);
     let matches = |rule: &&String| {
@@ -391,7 +411,7 @@ fn explain(principal: &Principal, decision: &Decision, grants: &[Grant]) -> Stri
     };
     let is_denied = match side {
         Side::Publish => principal.denies_publish(target.as_bytes()),
-        _ => overlaps_denial(&&(*side, target.clone())),
+        _ => need.overlaps_denial(principal),
     };
     match grants.iter().find_map(by_grant) {
         _ if is_reserved && !decision.is_allowed => format!("{target:?} is reserved for the broker"),

@@ -14,6 +14,12 @@ use crate::calls::NodeCall;
 use crate::model::{IdentitySource, ListQuery, Page, QuotaInfo, QuotaScope};
 use crate::{Result, Service};
 
+struct QuotaReport {
+    items: Vec<QuotaInfo>,
+    /// The nodes that did not report their throttling.
+    missing: Vec<String>,
+}
+
 impl Service {
     /// Lists the quotas of the actor's account; in the system account, those of all accounts.
     pub async fn quotas(&self, actor: &Actor, query: &ListQuery) -> Result<Page<QuotaInfo>> {
@@ -23,7 +29,8 @@ impl Service {
         let is_wanted = |key: &QuotaKey| {
             visibility.lists(key.account()) && matcher.matches(user_of(key).unwrap_or(key.account()))
         };
-        let (mut items, missing) = self.collect_quotas(visibility.listed.clone(), is_wanted).await?;
+        let QuotaReport { mut items, missing } =
+            self.collect_quotas(visibility.listed.clone(), is_wanted).await?;
         let total = items.len();
         if by_throttling {
             items.sort_by(|one, other| {
@@ -45,7 +52,7 @@ impl Service {
     pub async fn quota(&self, actor: &Actor, scope: QuotaScope, user: Option<&str>) -> Result<QuotaInfo> {
         actor.require(Role::Administrator)?;
         let wanted = key_of(actor, scope, user)?;
-        let (mut items, _) = self
+        let QuotaReport { mut items, .. } = self
             .collect_quotas(Some(wanted.account().to_owned()), |key| *key == wanted)
             .await?;
         let found = items.pop().filter(|quota| quota.source.is_some());
@@ -68,8 +75,9 @@ impl Service {
                 let is_configured = configured_quotas(&configured).any(|(other, _)| other == key);
                 return Err(not_managed("quota", &target, is_configured));
             }
-            if let Some(user) =
-                user.filter(|user| quota.is_some() && !has_user(&configured, rows, key.account(), user))
+            if let Some(user) = user
+                && quota.is_some()
+                && !has_user(&configured, rows, key.account(), user)
             {
                 return Err(DirectoryError::NotFound(format!(
                     "account {:?} has no user {user:?}",
@@ -91,7 +99,7 @@ impl Service {
         &self,
         account: Option<String>,
         is_wanted: impl Fn(&QuotaKey) -> bool,
-    ) -> Result<(Vec<QuotaInfo>, Vec<String>)> {
+    ) -> Result<QuotaReport> {
         let mut cluster = self.cluster_query()?;
         let replies = cluster.call_all(&GetThrottling { account }).await;
         // List the managed quotas, and then the configured ones, which take precedence.
@@ -121,15 +129,19 @@ impl Service {
                     .entry(key)
                     .or_insert_with_key(|key| describe(key, meter.quota, None));
                 if info.quota == meter.quota {
-                    info.throttled |= meter.is_throttled;
-                    info.throttled_nodes
-                        .extend(meter.is_throttled.then(|| node.name.clone()));
-                    info.throttled_nodes.sort();
+                    if meter.is_throttled {
+                        info.throttled = true;
+                        info.throttled_nodes.push(node.name.clone());
+                        info.throttled_nodes.sort();
+                    }
                     info.throttled_seconds += meter.seconds;
                 }
             }
         }
-        Ok((all.into_values().collect(), cluster.missing))
+        Ok(QuotaReport {
+            items: all.into_values().collect(),
+            missing: cluster.missing,
+        })
     }
 }
 

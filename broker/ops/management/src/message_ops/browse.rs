@@ -37,6 +37,14 @@ enum ReadStart {
     Before(Vec<u64>),
 }
 
+/// The position ranges of a query, with one entry for each log.
+struct LogRanges {
+    /// Each log's full range, limited to a search's time range.
+    bounds: Vec<Range<u64>>,
+    /// The range to read from each log.
+    selected: Vec<Range<u64>>,
+}
+
 impl ReadStart {
     fn from_query(query: &MessageQuery, logs: &[Log<'_>]) -> Result<Self> {
         Ok(match (query.position, &query.time, &query.after, &query.before) {
@@ -72,17 +80,14 @@ impl ReadStart {
         Ok((start..end, selected))
     }
 
-    async fn select_all(
-        &self,
-        logs: &[Log<'_>],
-        search: Option<&Conditions>,
-    ) -> Result<(Vec<Range<u64>>, Vec<Range<u64>>)> {
+    async fn select_all(&self, logs: &[Log<'_>], search: Option<&Conditions>) -> Result<LogRanges> {
         let selections: Vec<_> = logs
             .iter()
             .enumerate()
             .map(|(index, log)| self.select(index, log, search))
             .collect();
-        Ok(try_join_all(selections).await?.into_iter().unzip())
+        let (bounds, selected) = try_join_all(selections).await?.into_iter().unzip();
+        Ok(LogRanges { bounds, selected })
     }
 }
 
@@ -120,12 +125,13 @@ impl Service {
         )?;
         let start = ReadStart::from_query(query, logs)?;
         let search = Conditions::from_query(query)?;
-        let (bounds, selected) = start.select_all(logs, search.as_ref()).await?;
+        let LogRanges { bounds, selected } = start.select_all(logs, search.as_ref()).await?;
         let extent = PageLimits {
             is_backward: matches!(start, ReadStart::Default | ReadStart::Before(_)),
             entries,
             bytes: MAX_PAGE_BYTES,
         };
+        // Read or search each log within its share of the page's limits, and merge the results by time.
         let count = logs.len().max(1);
         let share = PageLimits {
             entries: entries.min(16 * MAX_READ_ENTRIES / count),
@@ -157,6 +163,7 @@ impl Service {
                 charge.set(page.bytes);
             }
         }
+        // The range that the page covers in each log gives the cursors of the previous and the next page.
         let (lows, highs): (Vec<_>, Vec<_>) = page
             .edges
             .iter()
@@ -194,7 +201,7 @@ impl Service {
     pub async fn export_messages(self: &Arc<Self>, actor: &Actor, query: MessageQuery) -> Result<Export> {
         let logs = self.open_logs(actor.principal(), &query).await?;
         let search = Conditions::from_query(&query)?;
-        let (_, selected) = ReadStart::from_query(&query, &logs)?
+        let LogRanges { selected, .. } = ReadStart::from_query(&query, &logs)?
             .select_all(&logs, search.as_ref())
             .await?;
         let parts = logs.iter().zip(selected).map(|(log, unread)| ExportRange {

@@ -19,9 +19,20 @@ use crate::{Result, Service};
 const MAX_DECODED_BYTES: usize = 64 << 20;
 const MAX_SCHEMAS: usize = 128;
 
-/// The roles of a [`RecordField`], each with the header that can carry its schema ID.
-pub(super) const KEY: (&str, &str) = ("key", "__key_schema_id");
-pub(super) const VALUE: (&str, &str) = ("value", "__value_schema_id");
+/// Whether a [`RecordField`] is a key or a value, and the header that can carry its schema ID.
+pub(super) struct FieldKind {
+    pub(super) role: &'static str,
+    pub(super) header: &'static str,
+}
+
+pub(super) const KEY: FieldKind = FieldKind {
+    role: "key",
+    header: "__key_schema_id",
+};
+pub(super) const VALUE: FieldKind = FieldKind {
+    role: "value",
+    header: "__value_schema_id",
+};
 
 /// What to do with data that names a schema.
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
@@ -84,7 +95,7 @@ pub(super) struct RecordField<'a> {
 }
 
 fn key_and_value(entry: &Entry) -> [Option<RecordField<'_>>; 2] {
-    [(KEY, &entry.key), (VALUE, &entry.value)].map(|((role, header), bytes)| {
+    [(KEY, &entry.key), (VALUE, &entry.value)].map(|(FieldKind { role, header }, bytes)| {
         Some(RecordField {
             role,
             prefix: entry.header(header),

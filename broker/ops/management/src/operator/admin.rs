@@ -140,10 +140,10 @@ async fn respond(service: &Service, message: &AdminRequest, request: Result<Requ
 async fn run(service: &Service, actor: &Actor, verb: &str, params: &Value) -> Result<Value> {
     let list = || {
         let query: ListQuery = parse(params)?;
-        let is_bounded = query.limit <= Some(MAX_LIMIT);
-        is_bounded
-            .then_some(query)
-            .ok_or_else(|| invalid(format!("limit must be at most {MAX_LIMIT}")))
+        if query.limit > Some(MAX_LIMIT) {
+            return Err(invalid(format!("limit must be at most {MAX_LIMIT}")));
+        }
+        Ok(query)
     };
     let Selection {
         name,

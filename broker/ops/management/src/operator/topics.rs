@@ -77,11 +77,10 @@ impl admin_endpoint::AdminHandler for TopicsHandler {
 }
 
 async fn respond(service: &Service, admin_request: &AdminRequest) -> Result<Value> {
-    let store = service
-        .store()
-        .ok()
-        .filter(|_| admin_request.is_from_client)
-        .ok_or_else(|| invalid("connect directly to a node that has streams"))?;
+    let store = match service.store() {
+        Ok(store) if admin_request.is_from_client => store,
+        _ => return Err(invalid("connect directly to a node that has streams")),
+    };
     let actor = actor(service, admin_request, own_account(service, admin_request)?)?;
     let request: Request = parse_body(&admin_request.body)?;
     let scope = store.topics.scope(actor.principal());

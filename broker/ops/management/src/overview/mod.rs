@@ -30,7 +30,7 @@ impl Service {
         let store = self.store()?;
         let account = &actor.account().name;
         let mut cluster = self.cluster_query()?;
-        let roster = cluster.nodes.clone();
+        let all_nodes = cluster.nodes.clone();
         let replies = cluster
             .call_all(&GetNodeReport {
                 account: account.clone(),
@@ -55,7 +55,7 @@ impl Service {
         let mut replies: HashMap<_, _> = cluster.nodes.iter().map(|node| node.id).zip(replies).collect();
         let mut nodes = Vec::new();
         let leader = store.streams.metadata_group_info().leader;
-        for node in roster {
+        for node in all_nodes {
             let (name, stats) = match replies.remove(&node.id) {
                 Some(reply) => {
                     alarms.extend(reply.alarms);

@@ -34,7 +34,9 @@ fn describe(node: &str, messages: &UnreadableMessages) -> String {
             format!("{}-{}", range.start(), range.end())
         }
     }));
-    ranges.extend((messages.sequences.len() > MAX_RANGES).then(|| "and more".to_owned()));
+    if messages.sequences.len() > MAX_RANGES {
+        ranges.push("and more".to_owned());
+    }
     let outlook = if messages.is_lost {
         "No replica has a good copy: consumers wait until you run mainstem cluster accept-loss"
     } else {

@@ -17,10 +17,23 @@ const MAX_COLUMNS: usize = 128;
 
 pub(super) struct Listing<'a> {
     request: &'a Request,
-    /// Page number, starting at 1, and page size.
-    page: Option<(usize, usize)>,
+    page: Option<PageRequest>,
     text: String,
     pattern: Option<Pattern>,
+}
+
+/// The `page` and `page_size` parameters of a list request. Pages are numbered from 1.
+#[derive(Clone, Copy)]
+pub(super) struct PageRequest {
+    number: usize,
+    pub(super) size: usize,
+}
+
+impl PageRequest {
+    /// The number of items on earlier pages.
+    pub(super) fn offset(self) -> usize {
+        (self.number - 1).saturating_mul(self.size)
+    }
 }
 
 #[derive(Serialize)]
@@ -54,7 +67,7 @@ impl Request {
                 "page must be at least 1, and page_size from 1 to {MAX_PAGE_SIZE}"
             )));
         };
-        listing.page = Some((page, size));
+        listing.page = Some(PageRequest { number: page, size });
         match self.query("name").unwrap_or_default() {
             name if self.flag("use_regex") => {
                 // Patterns with look-around do not accept flags, so fall back to a case-sensitive match.
@@ -118,10 +131,9 @@ impl Listing<'_> {
         }
     }
 
-    /// The offset and size of the page.
-    pub(super) fn window(&self) -> Option<(usize, usize)> {
+    /// The requested page, or `None` if the request is for the whole list.
+    pub(super) fn window(&self) -> Option<PageRequest> {
         self.page
-            .map(|(page, size)| ((page - 1).saturating_mul(size), size))
     }
 
     /// Filters, sorts and pages all items. Each is encoded immediately, because a `Value` takes many times the memory of its
@@ -151,7 +163,8 @@ impl Listing<'_> {
                 rows.reverse();
             }
             let filtered = rows.len();
-            let (offset, size) = self.window().unwrap_or((0, usize::MAX));
+            let offset = self.page.map_or(0, PageRequest::offset);
+            let size = self.page.map_or(usize::MAX, |page| page.size);
             self.page(
                 rows.into_iter()
                     .skip(offset)
@@ -175,11 +188,13 @@ impl Listing<'_> {
         filtered_count: usize,
         total_count: usize,
     ) -> Result<Response> {
-        let Some((page, page_size)) = self.page else {
+        let Some(requested) = self.page else {
             return Ok(Json(items).into_response());
         };
+        let page = requested.number;
+        let page_size = requested.size;
         let page_count = filtered_count.div_ceil(page_size);
-        if self.window().is_some_and(|(offset, _)| offset > filtered_count) {
+        if requested.offset() > filtered_count {
             return Err(Kind::Invalid.with(format!("page {page} is out of range: there are {page_count}")));
         }
         Ok(Json(Page {

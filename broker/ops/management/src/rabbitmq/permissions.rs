@@ -79,8 +79,12 @@ fn permission_in(user: Known<'_>, vhost: &Vhost) -> Option<Permission> {
         }
         Known::Managed(_, user) => {
             let access = user.access.get(vhost.account())?;
-            let written = access.rabbitmq.permission.clone().filter(|_| !access.full_access);
-            written.or_else(|| describe_other_grants(access))
+            if !access.full_access
+                && let Some(written) = &access.rabbitmq.permission
+            {
+                return Some(written.clone());
+            }
+            describe_other_grants(access)
         }
     }
 }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::activity::Activity;
-use super::list::Listing;
+use super::list::{Listing, PageRequest};
 use super::rates::{MIN_SAMPLE_SPAN, add_counter};
 use super::request::{Fields, Request, Vhost};
 use super::{Reply, merged, no_content, put_response};
@@ -70,11 +70,16 @@ pub(super) async fn list(request: Request) -> Reply {
         && request
             .query("sort")
             .is_none_or(|key| key == "name" && vhosts.len() == 1);
-    let window = listing.window().filter(|_| is_in_order);
-    let (mut rows, mut filtered, mut total) = read_rows(&request, &vhosts, &listing, window).await?;
-    if await_rates(&request, &rows).await {
-        (rows, filtered, total) = read_rows(&request, &vhosts, &listing, window).await?;
+    let window = if is_in_order { listing.window() } else { None };
+    let mut found = read_rows(&request, &vhosts, &listing, window).await?;
+    if await_rates(&request, &found.rows).await {
+        found = read_rows(&request, &vhosts, &listing, window).await?;
     }
+    let QueueRows {
+        rows,
+        filtered,
+        total,
+    } = found;
     if request.query("name").is_some() && window.is_some() {
         rows.iter().try_for_each(require_counts)?;
     }
@@ -86,13 +91,21 @@ pub(super) async fn list(request: Request) -> Reply {
     })
 }
 
+struct QueueRows<'a> {
+    rows: Vec<Row<'a>>,
+    /// The number of queues that match the name filter, on all pages.
+    filtered: usize,
+    /// The number of queues before filtering. Counted only for a paged read.
+    total: usize,
+}
+
 /// Returns the rows in `window`, or all rows, with the counts of matching queues and of all queues.
 async fn read_rows<'a>(
     request: &Request,
     vhosts: &'a [Vhost],
     listing: &Listing<'_>,
-    window: Option<(usize, usize)>,
-) -> Result<(Vec<Row<'a>>, usize, usize)> {
+    window: Option<PageRequest>,
+) -> Result<QueueRows<'a>> {
     let mut rows = Vec::new();
     let mut filtered = 0;
     let mut total = 0;
@@ -103,13 +116,13 @@ async fn read_rows<'a>(
             ..ListQuery::default()
         };
         let page = match window {
-            Some((offset, size)) => {
+            Some(window) => {
                 total += request.service.queues(&vhost.actor, &slice(0, 1)).await?.total;
                 request
                     .service
                     .queues_where(
                         &vhost.actor,
-                        &slice(offset.saturating_sub(filtered), size),
+                        &slice(window.offset().saturating_sub(filtered), window.size),
                         &|name| listing.matches(name),
                     )
                     .await?
@@ -117,7 +130,7 @@ async fn read_rows<'a>(
             None => request.service.queues(&vhost.actor, &ListQuery::all()).await?,
         };
         filtered += page.total;
-        let remaining = window.map_or(usize::MAX, |(_, size)| size - rows.len());
+        let remaining = window.map_or(usize::MAX, |window| window.size - rows.len());
         rows.extend(
             page.items
                 .into_iter()
@@ -125,7 +138,11 @@ async fn read_rows<'a>(
                 .map(|queue| Row::new(request, vhost, queue)),
         );
     }
-    Ok((rows, filtered, total))
+    Ok(QueueRows {
+        rows,
+        filtered,
+        total,
+    })
 }
 
 /// Fails if a queue has no counts. Autoscalers, which query queues by name or pattern, would treat missing counts as an empty

@@ -73,7 +73,9 @@ pub(super) async fn list(request: Request) -> Reply {
 fn unsupported_settings(fields: &Fields) -> Result<Vec<String>> {
     let mut names = Vec::new();
     for flag in ["tracing", "protected_from_deletion"] {
-        names.extend(fields.flag(flag)?.then(|| flag.to_owned()));
+        if fields.flag(flag)? {
+            names.push(flag.to_owned());
+        }
     }
     let queue_type = fields
         .text("default_queue_type")?

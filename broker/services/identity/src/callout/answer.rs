@@ -22,9 +22,36 @@ impl Body for Response {
 
 pub(super) enum Answer {
     Admit(Box<Claims<User>>),
-    Refuse(String),
+    Refuse(AnswerError),
     /// The message is not an authentic answer to this request, so the login keeps waiting.
-    Ignore(String),
+    Ignore(AnswerError),
+}
+
+/// Why a callout service's answer does not admit the client.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum AnswerError {
+    #[error("the service gave no reason")]
+    Empty,
+    #[error("it cannot be decrypted")]
+    Undecryptable,
+    #[error(transparent)]
+    InvalidJwt(nats_jwt::Error),
+    #[error("it is signed by the unknown key {0}")]
+    UnknownSigner(String),
+    #[error("it is for another login or server")]
+    WrongRequest,
+    #[error("the service returned an error: {0}")]
+    Service(String),
+    #[error("invalid user JWT in the answer: {0}")]
+    InvalidUserJwt(nats_jwt::Error),
+    #[error("the answer's user JWT is for another login")]
+    WrongUser,
+    #[error("issuer_account is allowed only in operator mode")]
+    UnexpectedIssuerAccount,
+    #[error("the user JWT is signed by the unknown key {0}")]
+    UnknownUserSigner(String),
+    #[error("account {0} is not in allowed_accounts")]
+    AccountNotAllowed(String),
 }
 
 /// The keys and IDs against which the answer to one callout request is verified.
@@ -32,15 +59,16 @@ pub(super) struct Expected<'a> {
     pub(super) delegation: &'a Delegation,
     pub(super) server_id: &'a str,
     pub(super) user_nkey: &'a str,
-    /// This node's curve key and the service's, if the request was encrypted.
-    pub(super) curve_keys: Option<(&'a XKey, &'a XKey)>,
+    pub(super) own_curve_key: &'a XKey,
+    /// The callout service's curve key, if the request was encrypted.
+    pub(super) service_curve_key: Option<&'a XKey>,
 }
 
 impl Expected<'_> {
     pub(super) fn read(&self, payload: &[u8]) -> Answer {
         // Services refuse with an empty message, as nats-server allows.
         if payload.is_empty() {
-            return Answer::Refuse("the service gave no reason".to_owned());
+            return Answer::Refuse(AnswerError::Empty);
         }
         match self.authenticate(payload) {
             Ok(response) => self.user(&response).map_or_else(Answer::Refuse, Answer::Admit),
@@ -48,48 +76,47 @@ impl Expected<'_> {
         }
     }
 
-    fn authenticate(&self, payload: &[u8]) -> Result<Response, String> {
-        let opened = match self.curve_keys {
-            Some((own, service)) if !payload.starts_with(b"eyJ") => {
-                Some(own.open(payload, service).map_err(|_| "it cannot be decrypted")?)
+    fn authenticate(&self, payload: &[u8]) -> Result<Response, AnswerError> {
+        let opened = match self.service_curve_key {
+            Some(service) if !payload.starts_with(b"eyJ") => {
+                let opened = self.own_curve_key.open(payload, service);
+                Some(opened.map_err(|_| AnswerError::Undecryptable)?)
             }
             _ => None,
         };
         let text = String::from_utf8_lossy(opened.as_deref().unwrap_or(payload));
-        let claims = nats_jwt::decode::<Response>(&text).map_err(|error| error.to_string())?;
+        let claims = nats_jwt::decode::<Response>(&text).map_err(AnswerError::InvalidJwt)?;
         let is_by_service = match self.delegation {
             Delegation::Configured { config, .. } => claims.issuer == config.issuer,
             Delegation::Account { account, .. } => account.is_signer(&claims.issuer),
         };
         // Only the service can encrypt an answer that decrypts, so an encrypted answer needs no trusted signer.
         if !is_by_service && opened.is_none() {
-            return Err(format!("it is signed by the unknown key {}", claims.issuer));
+            return Err(AnswerError::UnknownSigner(claims.issuer));
         }
         if claims.subject != self.user_nkey || claims.audience != self.server_id {
-            return Err("it is for another login or server".to_owned());
+            return Err(AnswerError::WrongRequest);
         }
-        claims.check_time(unix_now()).map_err(|error| error.to_string())?;
+        claims.check_time(unix_now()).map_err(AnswerError::InvalidJwt)?;
         Ok(claims.nats)
     }
 
-    fn user(&self, response: &Response) -> Result<Box<Claims<User>>, String> {
+    fn user(&self, response: &Response) -> Result<Box<Claims<User>>, AnswerError> {
         if !response.error.is_empty() {
             let error: String = response.error.chars().take(MAX_LOGGED_ERROR_CHARS).collect();
-            return Err(format!("the service returned an error: {error}"));
+            return Err(AnswerError::Service(error));
         }
-        let user = nats_jwt::decode::<User>(&response.jwt)
-            .map_err(|error| format!("invalid user JWT in the answer: {error}"))?;
+        let user = nats_jwt::decode::<User>(&response.jwt).map_err(AnswerError::InvalidUserJwt)?;
         if user.subject != self.user_nkey {
-            return Err("the answer's user JWT is for another login".to_owned());
+            return Err(AnswerError::WrongUser);
         }
         match self.delegation {
             Delegation::Configured { .. } if !user.nats.issuer_account.is_empty() => {
-                Err("issuer_account is allowed only in operator mode".to_owned())
+                Err(AnswerError::UnexpectedIssuerAccount)
             }
-            Delegation::Configured { config, .. } if user.issuer != config.issuer => Err(format!(
-                "the user JWT is signed by the unknown key {}",
-                user.issuer
-            )),
+            Delegation::Configured { config, .. } if user.issuer != config.issuer => {
+                Err(AnswerError::UnknownUserSigner(user.issuer))
+            }
             Delegation::Configured { .. } => Ok(Box::new(user)),
             Delegation::Account { account, .. } => {
                 let target = user.account();
@@ -97,7 +124,7 @@ impl Expected<'_> {
                 if target == account.subject || allowed.any(|key| key == "*" || key == target) {
                     Ok(Box::new(user))
                 } else {
-                    Err(format!("account {target} is not in allowed_accounts"))
+                    Err(AnswerError::AccountNotAllowed(target.to_owned()))
                 }
             }
         }

@@ -79,13 +79,14 @@ impl Tap for Inbox {
         let login = self.waiting.lock().get(run.subject).cloned();
         for entry in run.entries {
             let payload = &run.body(entry)[entry.header_len as usize..];
-            let login = login.as_ref().filter(|_| payload.len() <= MAX_ANSWER_BYTES);
-            match login.and_then(|login| login.try_reserve().ok()) {
-                Some(slot) => slot.send(payload.to_vec()),
-                None => {
-                    self.counts.ignored_answers.fetch_add(1, Ordering::Relaxed);
-                    tracing::debug!("auth callout: ignored a late, surplus or oversized answer");
-                }
+            if let Some(login) = &login
+                && payload.len() <= MAX_ANSWER_BYTES
+                && let Ok(slot) = login.try_reserve()
+            {
+                slot.send(payload.to_vec());
+            } else {
+                self.counts.ignored_answers.fetch_add(1, Ordering::Relaxed);
+                tracing::debug!("auth callout: ignored a late, surplus or oversized answer");
             }
         }
     }

@@ -86,6 +86,15 @@ enum Failure {
     TimedOut(String),
 }
 
+/// Why a callout request cannot be signed or encrypted.
+#[derive(Debug, thiserror::Error)]
+enum EncodeError {
+    #[error(transparent)]
+    Sign(#[from] nats_jwt::Error),
+    #[error(transparent)]
+    Encrypt(#[from] nkeys::error::Error),
+}
+
 impl Callout {
     pub fn new(
         node: &Arc<Node>,
@@ -209,13 +218,14 @@ impl Callout {
             delegation,
             server_id: &server_id,
             user_nkey: &user_nkey,
-            curve_keys: service_key.as_ref().map(|service| (&self.curve_key, service)),
+            own_curve_key: &self.curve_key,
+            service_curve_key: service_key.as_ref(),
         };
         let mut ignored = String::new();
         while let Ok(Some(payload)) = timeout_at(deadline, reply.answers.recv()).await {
             match expected.read(&payload) {
                 Answer::Admit(user) => return Ok(user),
-                Answer::Refuse(reason) => return Err(Failure::Refused(reason)),
+                Answer::Refuse(reason) => return Err(Failure::Refused(reason.to_string())),
                 Answer::Ignore(reason) => ignored = format!("; ignored an answer: {reason}"),
             }
             self.counts.ignored_answers.fetch_add(1, Ordering::Relaxed);
@@ -229,15 +239,20 @@ impl Callout {
         )))
     }
 
-    fn send(&self, claims: Claims<Request>, service_key: Option<&XKey>, reply: &Reply) -> Result<(), String> {
-        let jwt = claims.encode(&self.key).map_err(|error| error.to_string())?;
+    fn send(
+        &self,
+        claims: Claims<Request>,
+        service_key: Option<&XKey>,
+        reply: &Reply,
+    ) -> Result<(), EncodeError> {
+        let jwt = claims.encode(&self.key)?;
         let (headers, payload) = match service_key {
             Some(service) => (
                 format!(
                     "NATS/1.0\r\nNats-Server-Xkey: {}\r\n\r\n",
                     self.curve_key.public_key()
                 ),
-                (self.curve_key.seal(jwt.as_bytes(), service)).map_err(|error| error.to_string())?,
+                self.curve_key.seal(jwt.as_bytes(), service)?,
             ),
             None => (String::new(), jwt.into_bytes()),
         };

@@ -67,7 +67,7 @@ impl Request {
             "kind": if is_leaf { "Leafnode" } else { "Client" },
             "type": (!is_leaf).then(|| client_type(presented.connection_type)),
             "mqtt_id": client.mqtt_id,
-            "nonce": nonce.filter(|_| !client.signature.is_empty()),
+            "nonce": if client.signature.is_empty() { None } else { nonce },
         }));
         let connect_opts = without_empty(json!({
             "jwt": jwt,

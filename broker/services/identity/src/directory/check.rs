@@ -27,9 +27,9 @@ impl Checker<'_> {
     pub(super) fn check(&self, rows: &mut Rows, changes: Vec<Change>) -> Result<Vec<Change>> {
         let changes: Vec<_> = changes.into_iter().map(Change::normalized).collect();
         // Authorize against the old rows first, so that an actor cannot take over a user with more permissions than its own.
-        changes
-            .iter()
-            .try_for_each(|change| self.authorize(rows, change))?;
+        for change in &changes {
+            self.authorize(rows, change)?;
+        }
         // Apply all changes tentatively, and drop those that leave their row as it was.
         let undo: Vec<_> = changes.iter().map(|change| rows.apply(change.clone())).collect();
         let effective = changes
@@ -174,7 +174,7 @@ impl Checker<'_> {
                     )));
                 }
                 let acls: Vec<_> = acls.iter().cloned().collect();
-                acl::translate(&acls, &mut AccountAccess::default()).map_err(Error::Invalid)
+                acl::translate(&acls, &mut AccountAccess::default()).map_err(Error::from)
             }
             Change::Quota(key, Some(quota)) => {
                 self.validate_quota(rows, key).and_then(|()| check_quota(quota))
@@ -226,7 +226,7 @@ impl Checker<'_> {
                 }
             }
             access.permissions.as_deref().map_or(Ok(()), check_permissions)?;
-            rows.account_access(name, user, account).map_err(Error::Invalid)?;
+            rows.account_access(name, user, account)?;
         }
         Ok(())
     }
@@ -282,9 +282,10 @@ impl Checker<'_> {
             || issuers.any(|issuer| {
                 issuer.account == name || issuer.accounts.iter().any(|account| account == name)
             });
-        exists
-            .then_some(())
-            .ok_or_else(|| Error::NotFound(format!("account {name:?} not found")))
+        if !exists {
+            return Err(Error::NotFound(format!("account {name:?} not found")));
+        }
+        Ok(())
     }
 }
 
@@ -303,12 +304,13 @@ fn check_name(noun: &str, name: &str) -> Result<()> {
         && !["*", ".", "..", "/"].contains(&name)
         && !name.contains(char::is_control)
         && name.trim() == name;
-    is_valid.then_some(()).ok_or_else(|| {
-        invalid(format!(
+    if !is_valid {
+        return Err(invalid(format!(
             "invalid {noun} name: expected 1 to {MAX_NAME_BYTES} bytes without control characters, surrounding spaces or a \
              leading $, and not *, ., .. or /"
-        ))
-    })
+        )));
+    }
+    Ok(())
 }
 
 fn check_permissions(permissions: &Permissions) -> Result<()> {

@@ -8,28 +8,23 @@ use mainstem_core::config::{self, AccountConfig, RoleConfig};
 
 use super::{Change, Rows};
 use crate::model::User;
-use crate::{acl, rabbitmq};
+use crate::{Result, acl, rabbitmq};
 
 impl Rows {
     /// Everything that the user is granted in one of its accounts.
     ///
     /// # Errors
     /// A RabbitMQ permission or an ACL cannot be enforced.
-    pub(super) fn account_access(
-        &self,
-        name: &str,
-        user: &User,
-        account: &str,
-    ) -> Result<AccountAccess, String> {
+    pub(super) fn account_access(&self, name: &str, user: &User, account: &str) -> Result<AccountAccess> {
         let mut compiled = AccountAccess {
             account: account.to_owned(),
             ..AccountAccess::default()
         };
         if let Some(access) = user.access.get(account) {
             compiled.roles.clone_from(&access.roles);
-            compiled
-                .permissions
-                .extend(access.full_access.then(config::Permissions::default));
+            if access.full_access {
+                compiled.permissions.push(config::Permissions::default());
+            }
             compiled
                 .permissions
                 .extend(access.permissions.as_deref().map(Into::into));

@@ -51,6 +51,12 @@ struct Progress {
     enforced: u64,
 }
 
+/// The rows that a change writes, and the directory revision that it was planned against.
+struct PlannedChange {
+    revision: u64,
+    rows: Vec<Row>,
+}
+
 #[derive(SendSync)]
 pub struct Directory {
     access: Arc<Access>,
@@ -143,7 +149,7 @@ impl Directory {
             if !is_loaded || Instant::now() > deadline {
                 return Err(busy());
             }
-            let (revision, rows) = self.plan(actor, plan)?;
+            let PlannedChange { revision, rows } = self.plan(actor, plan)?;
             if rows.is_empty() {
                 break revision;
             }
@@ -159,8 +165,8 @@ impl Directory {
         Ok(self.confirm(&streams, revision).await)
     }
 
-    /// Returns the rows to write, and the revision that they are valid for.
-    fn plan(&self, actor: &Actor, plan: &dyn Fn(&Rows) -> Result<Vec<Change>>) -> Result<(u64, Vec<Row>)> {
+    /// Runs `plan` on the loaded rows, and authorizes, validates and encodes its changes.
+    fn plan(&self, actor: &Actor, plan: &dyn Fn(&Rows) -> Result<Vec<Change>>) -> Result<PlannedChange> {
         let mut rows = self.rows.write();
         // Reload the actor, because an earlier change may have revoked its permissions.
         let actor = actor.renew()?;
@@ -174,7 +180,10 @@ impl Directory {
         let changes = checker.check(&mut rows, changes)?;
         let encoded: serde_json::Result<_> = changes.iter().map(Change::encode).collect();
         let encoded = encoded.map_err(|error| Error::Invalid(error.to_string()))?;
-        Ok((self.progress.borrow().loaded, encoded))
+        Ok(PlannedChange {
+            revision: self.progress.borrow().loaded,
+            rows: encoded,
+        })
     }
 
     /// Waits until every node that can be reached enforces `revision`.

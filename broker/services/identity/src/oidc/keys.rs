@@ -7,8 +7,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::Deserialize;
 
+use super::error::KeySetError;
+
 /// Maximum keys per issuer. It bounds the work for a token without a key ID, which is checked against every key.
-const MAX_KEYS: usize = 64;
+pub(super) const MAX_KEYS: usize = 64;
 
 /// The signing keys of one issuer.
 #[derive(Default)]
@@ -55,22 +57,21 @@ impl KeySet {
     ///
     /// # Errors
     /// The document is malformed, or has no usable key.
-    pub(super) fn parse(json: &[u8]) -> Result<Self, String> {
+    pub(super) fn parse(json: &[u8]) -> Result<Self, KeySetError> {
         #[derive(Deserialize)]
         struct Document {
             keys: Vec<serde_json::Value>,
         }
-        let document: Document = mainstem_text::json::from_slice(json)
-            .map_err(|error| format!("not a JSON Web Key Set: {error}"))?;
+        let document: Document = mainstem_text::json::from_slice(json).map_err(KeySetError::Malformed)?;
         let keys = document
             .keys
             .into_iter()
             .filter_map(|key| Key::new(serde_json::from_value(key).ok()?));
         let keys: Vec<_> = keys.collect();
         match keys.len() {
-            0 => Err("the key set has no RSA, ECDSA or Ed25519 key for signatures".to_owned()),
+            0 => Err(KeySetError::NoKeys),
             1..=MAX_KEYS => Ok(Self(keys)),
-            _ => Err(format!("the key set has more than {MAX_KEYS} keys")),
+            _ => Err(KeySetError::TooManyKeys),
         }
     }
 

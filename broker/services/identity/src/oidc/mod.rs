@@ -2,6 +2,7 @@
 //!
 //! A token with a known key is verified on the caller's thread. Only an unknown key waits, for a refresh that all such tokens share.
 
+mod error;
 mod http;
 mod keys;
 mod provider;
@@ -22,9 +23,10 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
+pub use self::error::{IssuerError, SignOnError, TokenError};
 use self::provider::Provider;
 pub use self::sign_on::AuthorizationRequest;
-use self::token::{Token, quoted};
+use self::token::Token;
 
 /// Maximum tokens that wait for a key refresh. Each one uses about twice its size in memory.
 const MAX_WAITING_TOKENS: usize = 4_096;
@@ -55,9 +57,12 @@ pub struct IssuerStatus {
 impl PreparedIssuers {
     /// # Errors
     /// A key or CA file is unusable.
-    pub fn load(issuers: &[IssuerConfig]) -> Result<Self, String> {
+    pub fn load(issuers: &[IssuerConfig]) -> Result<Self, IssuerError> {
         let load = |config: &IssuerConfig| {
-            Provider::new(config).map_err(|error| format!("issuer {}: {error}", config.name))
+            Provider::new(config).map_err(|error| IssuerError {
+                name: config.name.clone(),
+                error,
+            })
         };
         issuers.iter().map(load).collect::<Result<_, _>>().map(Self)
     }
@@ -105,7 +110,7 @@ impl Oidc {
     }
 
     /// The first issuer with the token's `iss` and one of its audiences.
-    fn provider_of(&self, token: &Token) -> Result<Arc<Provider>, String> {
+    fn provider_of(&self, token: &Token) -> Result<Arc<Provider>, TokenError> {
         let providers = self.providers.load();
         for provider in providers.iter() {
             if provider.is_addressee(token)? {
@@ -115,24 +120,25 @@ impl Oidc {
         let issuer = token.text("iss")?;
         Err(
             match providers.iter().find(|provider| provider.config.url == issuer) {
-                Some(provider) => format!("wrong audience: expected one of {:?}", provider.config.audiences),
-                None => format!("unknown issuer {}", quoted(issuer)),
+                Some(provider) => TokenError::WrongAudience(provider.config.audiences.clone()),
+                None => TokenError::UnknownIssuer(issuer.to_owned()),
             },
         )
     }
 
-    fn try_verify(&self, token: &str) -> Result<Verification, String> {
+    fn try_verify(&self, token: &str) -> Result<Verification, TokenError> {
         let token = Token::parse(token)?;
         let provider = self.provider_of(&token)?;
         let Some(refresh) = provider.check_or_demand(&token)? else {
-            return Ok(Verification::Done(token.claims(&provider.config, now())));
+            return Ok(Verification::Done(Ok(token.claims(&provider.config, now())?)));
         };
         let permit = Arc::clone(&self.waiting).try_acquire_owned();
-        let permit = permit.map_err(|_| "too many tokens wait for their keys")?;
+        let permit = permit.map_err(|_| TokenError::Busy)?;
         Ok(Verification::Pending(Box::pin(async move {
             let _permit = permit;
-            provider.check_after(refresh, &token).await?;
-            token.claims(&provider.config, now())
+            let verified = provider.check_after(refresh, &token).await;
+            let claims = verified.and_then(|()| token.claims(&provider.config, now()));
+            claims.map_err(|error| error.to_string())
         })))
     }
 }
@@ -140,49 +146,49 @@ impl Oidc {
 impl TokenVerifier for Oidc {
     fn verify(&self, token: &str) -> Verification {
         self.try_verify(token)
-            .unwrap_or_else(|reason| Verification::Done(Err(reason)))
+            .unwrap_or_else(|error| Verification::Done(Err(error.to_string())))
     }
 }
 
 impl Provider {
     /// Whether the token's `iss` is this issuer, and its `aud` includes a configured audience.
-    fn is_addressee(&self, token: &Token) -> Result<bool, String> {
+    fn is_addressee(&self, token: &Token) -> Result<bool, TokenError> {
         Ok(token.text("iss")? == self.config.url && token.has_audience(&self.config.audiences)?)
     }
 
     /// Verifies the token's signature with the current keys. If newer keys might verify it, requests a refresh and returns that
     /// refresh's number.
-    fn check_or_demand(&self, token: &Token) -> Result<Option<u64>, String> {
+    fn check_or_demand(&self, token: &Token) -> Result<Option<u64>, TokenError> {
         let Err(mismatch) = token.verify_signature(&self.keys.load()) else {
             return Ok(None);
         };
-        match token.may_need_new_keys(&mismatch).then(|| self.demand_refresh()) {
-            Some(Some(number)) => Ok(Some(number)),
-            // No key refresh is pending, but one may have just finished, so verify again.
-            Some(None) => self.check(token).map(|()| None),
-            None => Err(token.describe(&mismatch)),
+        if !token.may_need_new_keys(&mismatch) {
+            return Err(token.signature_error(&mismatch));
         }
+        if let Some(number) = self.demand_refresh() {
+            return Ok(Some(number));
+        }
+        // No key refresh is pending, but one may have just finished, so verify again.
+        self.check(token)?;
+        Ok(None)
     }
 
-    fn check(&self, token: &Token) -> Result<(), String> {
+    fn check(&self, token: &Token) -> Result<(), TokenError> {
         let keys = self.keys.load();
         if keys.is_empty() {
-            return Err(format!(
-                "the keys of issuer {} are not available",
-                self.config.name
-            ));
+            return Err(TokenError::KeysUnavailable(self.config.name.clone()));
         }
         token
             .verify_signature(&keys)
-            .map_err(|mismatch| token.describe(&mismatch))
+            .map_err(|mismatch| token.signature_error(&mismatch))
     }
 
-    async fn check_after(&self, refresh: u64, token: &Token) -> Result<(), String> {
+    async fn check_after(&self, refresh: u64, token: &Token) -> Result<(), TokenError> {
         self.wait_for_refresh(refresh).await;
         self.check(token)
     }
 
-    async fn verify_signature(&self, token: &Token) -> Result<(), String> {
+    async fn verify_signature(&self, token: &Token) -> Result<(), TokenError> {
         match self.check_or_demand(token)? {
             Some(number) => self.check_after(number, token).await,
             None => Ok(()),

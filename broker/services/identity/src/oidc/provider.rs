@@ -14,6 +14,7 @@ use serde_json::value::RawValue;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
+use super::error::{KeySetError, ProviderError};
 use super::http::HttpClient;
 use super::keys::KeySet;
 
@@ -50,6 +51,12 @@ pub(super) struct Refreshes {
     pub(super) has_last_failed: bool,
 }
 
+#[derive(Clone, Copy)]
+struct DemandedRefresh {
+    at: Instant,
+    number: u64,
+}
+
 pub(super) struct Provider {
     pub(super) config: IssuerConfig,
     pub(super) keys: ArcSwap<KeySet>,
@@ -60,14 +67,14 @@ pub(super) struct Provider {
     endpoints: ArcSwapOption<Endpoints>,
     pub(super) refreshes: watch::Sender<Refreshes>,
     /// The latest key refresh that was requested on demand.
-    demand: Mutex<Option<(Instant, u64)>>,
+    demand: Mutex<Option<DemandedRefresh>>,
     is_demanded: Notify,
 }
 
 impl Provider {
     /// # Errors
     /// The key file or the CA file is unusable.
-    pub(super) fn new(config: &IssuerConfig) -> Result<Self, String> {
+    pub(super) fn new(config: &IssuerConfig) -> Result<Self, ProviderError> {
         let client = |url: &str| HttpClient::new(url, config.ca_file.as_deref());
         let needs_discovery =
             config.client_id.is_some() || (config.jwks_file.is_none() && config.jwks_url.is_none());
@@ -146,9 +153,12 @@ impl Provider {
         let mut demand = self.demand.lock();
         let number = match *demand {
             _ if refreshes.finished == 0 => 1,
-            Some((at, number)) if at.elapsed() < MIN_DEMAND_INTERVAL => number,
+            Some(DemandedRefresh { at, number }) if at.elapsed() < MIN_DEMAND_INTERVAL => number,
             _ => {
-                *demand = Some((Instant::now(), refreshes.started + 1));
+                *demand = Some(DemandedRefresh {
+                    at: Instant::now(),
+                    number: refreshes.started + 1,
+                });
                 self.is_demanded.notify_one();
                 refreshes.started + 1
             }
@@ -158,15 +168,13 @@ impl Provider {
 
     /// Returns the provider's endpoints from the latest discovery. If none has succeeded yet, requests a refresh and waits for
     /// it.
-    pub(super) async fn endpoints(&self) -> Result<Arc<Endpoints>, String> {
+    pub(super) async fn endpoints(&self) -> Option<Arc<Endpoints>> {
         if self.endpoints.load().is_none()
             && let Some(number) = self.demand_refresh()
         {
             self.wait_for_refresh(number).await;
         }
-        self.endpoints
-            .load_full()
-            .ok_or_else(|| "the provider is unreachable".to_owned())
+        self.endpoints.load_full()
     }
 
     /// Waits until key refresh `number` has finished. The wait has a timeout, because a reload may stop this provider's refresh
@@ -180,7 +188,7 @@ impl Provider {
         .await;
     }
 
-    async fn refresh(&self, cache: Option<&Path>) -> Result<(), String> {
+    async fn refresh(&self, cache: Option<&Path>) -> Result<(), ProviderError> {
         let config = &self.config;
         let jwks = match (
             &config.jwks_file,
@@ -191,7 +199,10 @@ impl Provider {
                 None
             }
             (None, Some((client, url))) => Some(client.get(url).await?),
-            (None, None) => Some(self.client.get(&self.discover().await?.jwks_uri).await?),
+            (None, None) => {
+                let endpoints = self.discover().await?;
+                Some(self.client.get(&endpoints.jwks_uri).await?)
+            }
         };
         if let Some(jwks) = jwks {
             self.keys.store(Arc::new(KeySet::parse(&jwks)?));
@@ -212,19 +223,22 @@ impl Provider {
         Ok(())
     }
 
-    async fn discover(&self) -> Result<Arc<Endpoints>, String> {
+    async fn discover(&self) -> Result<Arc<Endpoints>, ProviderError> {
         let url = format!(
             "{}/.well-known/openid-configuration",
             self.config.url.trim_end_matches('/')
         );
         let document = self.client.get(&url).await?;
         let endpoints: Endpoints =
-            serde_json::from_slice(&document).map_err(|error| format!("{url:?}: {error}"))?;
+            serde_json::from_slice(&document).map_err(|error| ProviderError::MalformedDiscovery {
+                url: url.clone(),
+                error,
+            })?;
         if endpoints.issuer != self.config.url {
-            return Err(format!(
-                "{url:?} names the issuer {:?}, which differs from the configured one",
-                endpoints.issuer
-            ));
+            return Err(ProviderError::WrongIssuer {
+                url,
+                issuer: endpoints.issuer,
+            });
         }
         let endpoints = Arc::new(endpoints);
         self.endpoints.store(Some(Arc::clone(&endpoints)));
@@ -248,9 +262,12 @@ impl Provider {
     }
 }
 
-fn read_key_file(path: &Path) -> Result<KeySet, String> {
+fn read_key_file(path: &Path) -> Result<KeySet, ProviderError> {
     let keys = fs::read(path)
-        .map_err(|error| error.to_string())
+        .map_err(KeySetError::Unreadable)
         .and_then(|bytes| KeySet::parse(&bytes));
-    keys.map_err(|error| format!("{}: {error}", path.display()))
+    keys.map_err(|error| ProviderError::KeyFile {
+        path: path.to_owned(),
+        error,
+    })
 }

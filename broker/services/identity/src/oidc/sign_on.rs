@@ -9,8 +9,8 @@ use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
 use mainstem_core::auth::{MAX_TOKEN_BYTES, TokenClaims};
 use serde::Deserialize;
 
-use super::token::{Token, quoted};
-use super::{Oidc, Provider, now};
+use super::token::Token;
+use super::{Oidc, Provider, SignOnError, now};
 
 /// One attempt to sign on. The caller generates the random values, and keeps them until the browser returns.
 pub struct AuthorizationRequest<'a> {
@@ -36,12 +36,12 @@ impl Oidc {
     ///
     /// # Errors
     /// The issuer has no single sign-on, or is unreachable.
-    pub async fn authorization_url(&self, request: &AuthorizationRequest<'_>) -> Result<String, String> {
+    pub async fn authorization_url(&self, request: &AuthorizationRequest<'_>) -> Result<String, SignOnError> {
         let (provider, client_id) = self.sign_on_provider(request.issuer)?;
-        let endpoints = provider.endpoints().await?;
+        let endpoints = provider.endpoints().await.ok_or(SignOnError::Unreachable)?;
         let endpoint = endpoints.authorization_endpoint.as_deref();
         let endpoint = endpoint.filter(|url| url.starts_with("https://") || url.starts_with("http://"));
-        let endpoint = endpoint.ok_or("the provider has no authorization endpoint")?;
+        let endpoint = endpoint.ok_or(SignOnError::NoAuthorizationEndpoint)?;
         let challenge = URL_SAFE_NO_PAD.encode(digest(&SHA256, request.code_verifier.as_bytes()));
         let query = encode(&[
             ("response_type", "code"),
@@ -69,25 +69,22 @@ impl Oidc {
         &self,
         request: &AuthorizationRequest<'_>,
         code: &str,
-    ) -> Result<TokenClaims, String> {
+    ) -> Result<TokenClaims, SignOnError> {
         let (provider, client_id) = self.sign_on_provider(request.issuer)?;
-        let _permit = self
-            .sign_ons
-            .try_acquire()
-            .map_err(|_| "too many concurrent sign-ons")?;
+        let _permit = self.sign_ons.try_acquire().map_err(|_| SignOnError::Busy)?;
         let tokens = request_tokens(&provider, &client_id, request, code).await?;
         if tokens.id_token.len().max(tokens.access_token.len()) > MAX_TOKEN_BYTES {
-            return Err(format!("larger than {MAX_TOKEN_BYTES} bytes"));
+            return Err(SignOnError::TokenTooLarge);
         }
         // Verify that the provider issued the ID token for this client and this sign-on attempt.
         let id = Token::parse(&tokens.id_token)?;
         provider.verify_signature(&id).await?;
         let is_for_others = id.text("azp").is_ok_and(|party| party != client_id);
         if id.text("iss")? != provider.config.url || !id.has_audience(&[client_id])? || is_for_others {
-            return Err("the ID token is of another issuer or for another client".to_owned());
+            return Err(SignOnError::WrongIssuerOrClient);
         }
         if id.text("nonce")? != request.nonce {
-            return Err("the ID token has the wrong nonce".to_owned());
+            return Err(SignOnError::WrongNonce);
         }
         // Prefer the access token if it is valid for the broker and names the same user.
         if let Ok(access) = Token::parse(&tokens.access_token)
@@ -98,15 +95,15 @@ impl Oidc {
         {
             return Ok(claims);
         }
-        id.claims(&provider.config, now())
+        Ok(id.claims(&provider.config, now())?)
     }
 
-    fn sign_on_provider(&self, name: &str) -> Result<(std::sync::Arc<Provider>, String), String> {
+    fn sign_on_provider(&self, name: &str) -> Result<(std::sync::Arc<Provider>, String), SignOnError> {
         let providers = self.providers.load();
         let provider = providers.iter().find(|provider| provider.config.name == name);
         provider
             .and_then(|provider| Some((provider.clone(), provider.config.client_id.clone()?)))
-            .ok_or_else(|| format!("issuer {} has no single sign-on", quoted(name)))
+            .ok_or_else(|| SignOnError::NotConfigured(name.to_owned()))
     }
 }
 
@@ -115,12 +112,12 @@ async fn request_tokens(
     client_id: &str,
     request: &AuthorizationRequest<'_>,
     code: &str,
-) -> Result<TokenResponse, String> {
-    let endpoints = provider.endpoints().await?;
+) -> Result<TokenResponse, SignOnError> {
+    let endpoints = provider.endpoints().await.ok_or(SignOnError::Unreachable)?;
     let endpoint = endpoints
         .token_endpoint
         .as_deref()
-        .ok_or("the provider has no token endpoint")?;
+        .ok_or(SignOnError::NoTokenEndpoint)?;
     let mut post = Request::post(endpoint).header(CONTENT_TYPE, "application/x-www-form-urlencoded");
     if let Some(secret) = &provider.config.client_secret {
         let parts = [client_id, secret].map(|part| byte_serialize(part.as_bytes()).collect::<String>());
@@ -139,10 +136,10 @@ async fn request_tokens(
     let (status, body) = provider.client.send(post, form.into()).await?;
     let response: TokenResponse = serde_json::from_slice(&body).unwrap_or_default();
     if !status.is_success() {
-        return Err(format!(
-            "the provider refused the code: status {status}, error {}",
-            quoted(&response.error)
-        ));
+        return Err(SignOnError::CodeRefused {
+            status,
+            error: response.error,
+        });
     }
     Ok(response)
 }

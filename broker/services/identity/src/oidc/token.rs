@@ -8,11 +8,10 @@ use mainstem_core::auth::TokenClaims;
 use mainstem_core::config::IssuerConfig;
 use serde_json::{Map, Value};
 
+use super::error::TokenError;
 use super::keys::{KeySet, Mismatch};
 
-const MAX_USER_BYTES: usize = 255;
-/// Text from an unverified token is cut to this length in the log.
-const MAX_QUOTED_CHARS: usize = 100;
+pub(super) const MAX_USER_BYTES: usize = 255;
 /// Cap on a token's lifetime, so that its expiry fits in an `Instant`.
 const MAX_LIFETIME: Duration = Duration::from_secs(10 * 365 * 86_400);
 
@@ -30,18 +29,17 @@ pub(super) struct Token {
 impl Token {
     /// Parses a JWT without verifying it. Only `alg` and `kid` are read from the header: keys and key URLs in a token are never
     /// trusted.
-    pub(super) fn parse(token: &str) -> Result<Self, String> {
-        let malformed = || "it is not a well-formed JWT".to_owned();
-        let decode = |part: &str| URL_SAFE_NO_PAD.decode(part).map_err(|_| malformed());
+    pub(super) fn parse(token: &str) -> Result<Self, TokenError> {
+        let decode = |part: &str| URL_SAFE_NO_PAD.decode(part).map_err(|_| TokenError::Malformed);
         let object = |part| {
             let json = decode(part)?;
-            mainstem_text::json::from_slice::<Object>(&json).map_err(|_| malformed())
+            mainstem_text::json::from_slice::<Object>(&json).map_err(|_| TokenError::Malformed)
         };
-        let (signed, signature) = token.rsplit_once('.').ok_or_else(malformed)?;
-        let (header, claims) = signed.split_once('.').ok_or_else(malformed)?;
+        let (signed, signature) = token.rsplit_once('.').ok_or(TokenError::Malformed)?;
+        let (header, claims) = signed.split_once('.').ok_or(TokenError::Malformed)?;
         let header = object(header)?;
         if header.contains_key("crit") {
-            return Err("it has critical header parameters".to_owned());
+            return Err(TokenError::CriticalHeader);
         }
         Ok(Self {
             algorithm: required_text(&header, "alg")?.to_owned(),
@@ -52,11 +50,11 @@ impl Token {
         })
     }
 
-    pub(super) fn text(&self, claim: &str) -> Result<&str, String> {
+    pub(super) fn text(&self, claim: &str) -> Result<&str, TokenError> {
         required_text(&self.claims, claim)
     }
 
-    pub(super) fn has_audience(&self, audiences: &[String]) -> Result<bool, String> {
+    pub(super) fn has_audience(&self, audiences: &[String]) -> Result<bool, TokenError> {
         let own = match self.claims.get("aud") {
             Some(Value::String(audience)) => vec![audience.as_str()],
             Some(Value::Array(all)) => texts(all, "aud")?,
@@ -80,41 +78,33 @@ impl Token {
         *mismatch == Mismatch::UnknownKey || self.key_id.is_none()
     }
 
-    pub(super) fn describe(&self, mismatch: &Mismatch) -> String {
+    pub(super) fn signature_error(&self, mismatch: &Mismatch) -> TokenError {
         match mismatch {
-            Mismatch::UnknownKey => format!(
-                "unknown key ID {}",
-                quoted(self.key_id.as_deref().unwrap_or_default())
-            ),
-            Mismatch::Algorithm => format!(
-                "algorithm {} does not fit the issuer's key",
-                quoted(&self.algorithm)
-            ),
-            Mismatch::Signature => "wrong signature".to_owned(),
+            Mismatch::UnknownKey => TokenError::UnknownKey(self.key_id.clone().unwrap_or_default()),
+            Mismatch::Algorithm => TokenError::WrongAlgorithm(self.algorithm.clone()),
+            Mismatch::Signature => TokenError::WrongSignature,
         }
     }
 
     /// Checks the validity period against the Unix time `now`, and extracts the configured claims.
-    pub(super) fn claims(&self, issuer: &IssuerConfig, now: Duration) -> Result<TokenClaims, String> {
+    pub(super) fn claims(&self, issuer: &IssuerConfig, now: Duration) -> Result<TokenClaims, TokenError> {
         let expires = self.time("exp")?.ok_or_else(|| missing("exp"))?;
         let lifetime = expires.saturating_add(issuer.clock_skew).saturating_sub(now);
         if lifetime.is_zero() {
-            return Err(format!(
-                "it expired {} s ago",
-                now.saturating_sub(expires).as_secs()
-            ));
+            return Err(TokenError::Expired {
+                seconds_ago: now.saturating_sub(expires).as_secs(),
+            });
         }
         let issued_at = self.time("iat")?;
         // Refuse a future `iat` as well as a future `nbf`, because such a token would escape a revocation made now.
         if self.time("nbf")?.max(issued_at) > Some(now.saturating_add(issuer.clock_skew)) {
-            return Err("it is not valid yet".to_owned());
+            return Err(TokenError::NotYetValid);
         }
         let user = self.text(&issuer.user_claim)?;
         if !(1..=MAX_USER_BYTES).contains(&user.len()) || user.contains(char::is_control) {
-            return Err(format!(
-                "claim {:?} must have 1 to {MAX_USER_BYTES} bytes, without control characters",
-                issuer.user_claim
-            ));
+            return Err(TokenError::InvalidUser {
+                claim: issuer.user_claim.clone(),
+            });
         }
         let roles = match find(&self.claims, &issuer.roles_claim) {
             Some(Value::String(roles)) => roles.split_ascii_whitespace().collect(),
@@ -136,7 +126,7 @@ impl Token {
         })
     }
 
-    fn time(&self, claim: &str) -> Result<Option<Duration>, String> {
+    fn time(&self, claim: &str) -> Result<Option<Duration>, TokenError> {
         let parse = |value: &Value| {
             value
                 .as_f64()
@@ -160,31 +150,30 @@ fn find<'a>(claims: &'a Object, path: &str) -> Option<&'a Value> {
     })
 }
 
-fn text<'a>(object: &'a Object, name: &str) -> Result<Option<&'a str>, String> {
+fn text<'a>(object: &'a Object, name: &str) -> Result<Option<&'a str>, TokenError> {
     find(object, name)
         .map(|value| value.as_str().ok_or_else(|| wrong_type(name, "a string")))
         .transpose()
 }
 
-fn required_text<'a>(object: &'a Object, name: &str) -> Result<&'a str, String> {
+fn required_text<'a>(object: &'a Object, name: &str) -> Result<&'a str, TokenError> {
     text(object, name)?.ok_or_else(|| missing(name))
 }
 
-fn texts<'a>(values: &'a [Value], name: &str) -> Result<Vec<&'a str>, String> {
+fn texts<'a>(values: &'a [Value], name: &str) -> Result<Vec<&'a str>, TokenError> {
     let texts: Option<_> = values.iter().map(Value::as_str).collect();
     texts.ok_or_else(|| wrong_type(name, "a string or an array of strings"))
 }
 
-fn missing(name: &str) -> String {
-    format!("claim {name:?} is missing")
+fn missing(name: &str) -> TokenError {
+    TokenError::MissingClaim(name.to_owned())
 }
 
-fn wrong_type(name: &str, expected: &str) -> String {
-    format!("claim {name:?} is not {expected}")
-}
-
-pub(super) fn quoted(text: &str) -> String {
-    format!("{:?}", text.chars().take(MAX_QUOTED_CHARS).collect::<String>())
+fn wrong_type(name: &str, expected: &'static str) -> TokenError {
+    TokenError::WrongClaimType {
+        claim: name.to_owned(),
+        expected,
+    }
 }
 
 #[cfg(test)]
@@ -201,7 +190,7 @@ mod tests {
         Ed25519KeyPair::from_seed_unchecked(&[seed; 32]).unwrap()
     }
 
-    fn token(header: &Value, claims: &Value, seed: u8) -> Result<Token, String> {
+    fn token(header: &Value, claims: &Value, seed: u8) -> Result<Token, TokenError> {
         let signed = [header, claims]
             .map(|part| URL_SAFE_NO_PAD.encode(part.to_string()))
             .join(".");
@@ -211,7 +200,7 @@ mod tests {
         ))
     }
 
-    fn claims_with(name: &str, value: Value) -> Result<TokenClaims, String> {
+    fn claims_with(name: &str, value: Value) -> Result<TokenClaims, TokenError> {
         let mut claims = json!({"sub": "ann", "exp": 1_000_060, "a.b": {"roles": ["r"]}});
         claims[name] = value;
         let issuer = IssuerConfig {
@@ -269,7 +258,7 @@ mod tests {
             ("a.b", json!({"roles": [1]}), "array of strings"),
             ("a.b", json!({}), "is missing"),
         ] {
-            let refusal = claims_with(name, value).unwrap_err();
+            let refusal = claims_with(name, value).unwrap_err().to_string();
             assert!(refusal.contains(reason), "{name}: {refusal}");
         }
     }

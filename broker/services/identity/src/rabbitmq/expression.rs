@@ -24,15 +24,34 @@ enum Alternative {
         is_at_end: bool,
     },
     /// Compiled regular expressions, each of which a name must match or must not match.
-    Compiled(Vec<(Arc<Regex>, bool)>),
+    Compiled(Vec<Part<Arc<Regex>>>),
+}
+
+/// A regular expression without look-ahead, as text or compiled.
+#[derive(Debug)]
+struct Part<P> {
+    pattern: P,
+    /// False if the part comes from a negative look-ahead, so that a name must not match it.
+    must_match: bool,
+}
+
+/// Why a permission's regular expression is refused.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ExpressionError {
+    #[error("it has more than {MAX_TEXT_BYTES} bytes")]
+    TooLong,
+    #[error("it has more than {MAX_PARTS} look-aheads and alternatives beside them")]
+    TooManyParts,
+    #[error("{0}")]
+    Regex(String),
 }
 
 impl Expression {
     /// # Errors
     /// The expression is invalid, unsupported or too large.
-    pub(super) fn new(text: &str) -> Result<Self, String> {
+    pub(super) fn new(text: &str) -> Result<Self, ExpressionError> {
         if text.len() > MAX_TEXT_BYTES {
-            return Err(format!("it has more than {MAX_TEXT_BYTES} bytes"));
+            return Err(ExpressionError::TooLong);
         }
         if let Some(literals) = literals(if text.is_empty() { "^$" } else { text }) {
             return Ok(Self(literals));
@@ -42,20 +61,24 @@ impl Expression {
         let parts: Vec<_> = if is_split {
             alternatives(text).into_iter().map(split_look_ahead).collect()
         } else {
-            vec![vec![(text.to_owned(), true)]]
+            vec![vec![Part {
+                pattern: text.to_owned(),
+                must_match: true,
+            }]]
         };
         if parts.iter().flatten().count() > MAX_PARTS {
-            return Err(format!(
-                "it has more than {MAX_PARTS} look-aheads and alternatives beside them"
-            ));
+            return Err(ExpressionError::TooManyParts);
         }
-        let compiled = parts.into_iter().map(|parts| {
-            let parts = parts
-                .into_iter()
-                .map(|(text, must_match)| Ok((compile(text)?, must_match)));
-            parts.collect::<Result<_, String>>().map(Alternative::Compiled)
-        });
-        compiled.collect::<Result<_, _>>().map(Self)
+        let mut compiled = Vec::new();
+        for alternative in parts {
+            let mut regexes = Vec::new();
+            for Part { pattern, must_match } in alternative {
+                let pattern = compile(pattern)?;
+                regexes.push(Part { pattern, must_match });
+            }
+            compiled.push(Alternative::Compiled(regexes));
+        }
+        Ok(Self(compiled))
     }
 
     /// Whether the expression is known to match every name. Always false for a compiled expression.
@@ -89,7 +112,7 @@ impl Expression {
             },
             Alternative::Compiled(parts) => parts
                 .iter()
-                .all(|(regex, must_match)| regex.is_match(name.as_bytes()) == *must_match),
+                .all(|part| part.pattern.is_match(name.as_bytes()) == part.must_match),
         })
     }
 }
@@ -168,31 +191,43 @@ fn alternatives(text: &str) -> Vec<&str> {
 
 /// Splits `^(?!a)(?=b)c` into expressions without look-ahead, each with whether it must match. Look-ahead elsewhere stays, and
 /// fails to compile.
-fn split_look_ahead(text: &str) -> Vec<(String, bool)> {
+fn split_look_ahead(text: &str) -> Vec<Part<String>> {
     // `^((?!x).)*$` is the usual idiom for "does not contain x".
     let absent = text
         .strip_prefix("^((?!")
         .and_then(|rest| rest.strip_suffix(").)*$"));
     if let Some(absent) = absent {
-        return vec![(absent.to_owned(), false)];
+        return vec![Part {
+            pattern: absent.to_owned(),
+            must_match: false,
+        }];
     }
     let Some(mut rest) = text.strip_prefix('^') else {
-        return vec![(text.to_owned(), true)];
+        return vec![Part {
+            pattern: text.to_owned(),
+            must_match: true,
+        }];
     };
     let mut parts = Vec::new();
     while (rest.starts_with("(?!") || rest.starts_with("(?="))
         && let Some(end) = outermost(rest, b')').next()
     {
-        parts.push((format!("^(?:{})", &rest[3..end]), rest.starts_with("(?=")));
+        parts.push(Part {
+            pattern: format!("^(?:{})", &rest[3..end]),
+            must_match: rest.starts_with("(?="),
+        });
         rest = &rest[end + 1..];
     }
     // Without a group of its own, a leading quantifier would apply to the anchor.
-    parts.push((format!("^(?:{rest})"), true));
+    parts.push(Part {
+        pattern: format!("^(?:{rest})"),
+        must_match: true,
+    });
     parts
 }
 
 /// Compiles a regular expression. Users with the same expression share its compiled form.
-fn compile(text: String) -> Result<Arc<Regex>, String> {
+fn compile(text: String) -> Result<Arc<Regex>, ExpressionError> {
     static SHARED: LazyLock<Mutex<HashMap<String, Weak<Regex>>>> = LazyLock::new(Mutex::default);
     let mut shared = SHARED.lock();
     if let Some(regex) = shared.get(&text).and_then(Weak::upgrade) {
@@ -206,12 +241,8 @@ fn compile(text: String) -> Result<Arc<Regex>, String> {
     let regex = Arc::new(builder.build().map_err(|error| {
         // Keep only the last line of a syntax error: the earlier lines repeat the expression.
         let message = error.to_string();
-        message
-            .lines()
-            .last()
-            .unwrap_or_default()
-            .trim_start_matches("error: ")
-            .to_owned()
+        let reason = message.lines().last().unwrap_or_default();
+        ExpressionError::Regex(reason.trim_start_matches("error: ").to_owned())
     })?);
     // Drop unused expressions before the map grows. Reserving room afterwards keeps these passes rare.
     if shared.len() == shared.capacity() {
@@ -274,7 +305,7 @@ mod tests {
             (&*"a".repeat(MAX_TEXT_BYTES + 1), "4096 bytes"),
             (&*format!("^{}", "(?!a)".repeat(MAX_PARTS)), "look-aheads"),
         ] {
-            let error = Expression::new(text).unwrap_err();
+            let error = Expression::new(text).unwrap_err().to_string();
             assert!(error.contains(reason), "{text}: {error}");
         }
     }

@@ -12,7 +12,7 @@ use mainstem_core::config::{self, GLOBAL_ACCOUNT, SubjectPermission};
 use mainstem_queues::topics;
 use serde::{Deserialize, Serialize};
 
-use self::expression::Expression;
+use self::expression::{Expression, ExpressionError};
 use self::rules::{Right, Rights};
 use crate::model::{AdminRole, User};
 
@@ -51,6 +51,26 @@ pub struct TopicPermission {
     pub read: String,
 }
 
+/// The parsed expressions of a [`TopicPermission`].
+struct TopicKeys {
+    write: Expression,
+    read: Expression,
+}
+
+/// Why a user's RabbitMQ permissions cannot be enforced.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PermissionError {
+    #[error("the regular expression for {right} is invalid or unsupported: {error}")]
+    Expression {
+        right: &'static str,
+        error: ExpressionError,
+    },
+    #[error("{{client_id}} is not supported in topic permissions: use %c in the subject rules of a role")]
+    ClientIdVariable,
+    #[error("topic permissions can restrict only amq.topic, not exchange {0:?}")]
+    UnsupportedExchange(String),
+}
+
 /// The role that a user's tags give it.
 pub fn role_of(tags: &[String]) -> Option<AdminRole> {
     let found = ROLES.iter().find(|(name, _)| tags.iter().any(|tag| tag == name));
@@ -75,18 +95,25 @@ pub(crate) fn translate(
     user: &User,
     grants: &Grants,
     access: &mut AccountAccess,
-) -> Result<(), String> {
+) -> Result<(), PermissionError> {
     // Parse the expressions first, so that invalid ones are refused even for a user with full access.
     let keys = topic_keys(name, &access.account, grants)?;
     let Some(permission) = &grants.permission else {
         return Ok(());
     };
-    let [write_keys, read_keys] = keys.map_or_else(|| parse_pair("", [".*"; 2]), Ok)?;
-    let [write, read] = parse_pair("", [&permission.write, &permission.read])?;
+    let keys = match keys {
+        Some(keys) => keys,
+        None => TopicKeys {
+            write: parse("topic write", ".*")?,
+            read: parse("topic read", ".*")?,
+        },
+    };
+    let write = parse("write", &permission.write)?;
+    let read = parse("read", &permission.read)?;
     let rights = Rights::new(
         parse("configure", &permission.configure)?,
-        Right::new(write, write_keys),
-        Right::new(read, read_keys),
+        Right::new(write, keys.write),
+        Right::new(read, keys.read),
         access.roles.is_empty() && access.permissions.is_empty(),
     );
     let everything = config::Permissions::default();
@@ -115,40 +142,30 @@ pub(crate) fn translate(
 }
 
 /// The expressions for writing and reading the keys of `amq.topic`, if it has a topic permission.
-fn topic_keys(user: &str, account: &str, grants: &Grants) -> Result<Option<[Expression; 2]>, String> {
+fn topic_keys(user: &str, account: &str, grants: &Grants) -> Result<Option<TopicKeys>, PermissionError> {
     let vhost = if account == GLOBAL_ACCOUNT { "/" } else { account };
     let mut found = None;
     for (exchange, TopicPermission { write, read }) in &grants.topics {
         if write.contains("{client_id}") || read.contains("{client_id}") {
-            return Err(
-                "{client_id} is not supported in topic permissions: use %c in the subject rules of a role"
-                    .to_owned(),
-            );
+            return Err(PermissionError::ClientIdVariable);
         }
         let expand = |text: &str| {
             text.replace("{username}", &regex::escape(user))
                 .replace("{vhost}", &regex::escape(vhost))
         };
-        let keys = parse_pair("topic ", [&expand(write), &expand(read)])?;
+        let keys = TopicKeys {
+            write: parse("topic write", &expand(write))?,
+            read: parse("topic read", &expand(read))?,
+        };
         if exchange == topics::EXCHANGE {
             found = Some(keys);
-        } else if !keys.iter().all(Expression::matches_all) {
-            return Err(format!(
-                "topic permissions can restrict only amq.topic, not exchange {exchange:?}"
-            ));
+        } else if !keys.write.matches_all() || !keys.read.matches_all() {
+            return Err(PermissionError::UnsupportedExchange(exchange.clone()));
         }
     }
     Ok(found)
 }
 
-fn parse_pair(kind: &str, [write, read]: [&str; 2]) -> Result<[Expression; 2], String> {
-    Ok([
-        parse(&format!("{kind}write"), write)?,
-        parse(&format!("{kind}read"), read)?,
-    ])
-}
-
-fn parse(right: &str, text: &str) -> Result<Expression, String> {
-    Expression::new(text)
-        .map_err(|reason| format!("the regular expression for {right} is invalid or unsupported: {reason}"))
+fn parse(right: &'static str, text: &str) -> Result<Expression, PermissionError> {
+    Expression::new(text).map_err(|error| PermissionError::Expression { right, error })
 }

@@ -35,8 +35,13 @@ impl Right {
 
     /// Whether this permission covers `filter` as a key of `amq.topic`. Unless all keys are allowed, `matches` tests the key.
     fn covers_topic(&self, filter: &[u8], matches: impl FnOnce(&Expression, &str) -> bool) -> bool {
-        let keys = self.keys.as_ref().filter(|_| !topics::is_reserved(filter));
-        keys.is_some_and(|keys| keys.matches_all() || key_of(filter).is_some_and(|key| matches(keys, &key)))
+        let Some(keys) = &self.keys else {
+            return false;
+        };
+        if topics::is_reserved(filter) {
+            return false;
+        }
+        keys.matches_all() || key_of(filter).is_some_and(|key| matches(keys, &key))
     }
 }
 
@@ -87,7 +92,9 @@ fn covers_name(names: &Expression, token: &[u8]) -> bool {
 /// The routing or binding key for a subject or filter.
 fn key_of(filter: &[u8]) -> Option<String> {
     let mut key = Vec::with_capacity(filter.len());
-    address::subject_to_dotted(filter, &mut key).then_some(())?;
+    if !address::subject_to_dotted(filter, &mut key) {
+        return None;
+    }
     if subject::tokens(filter).last() == Some(b">") {
         *key.last_mut()? = b'#';
     }

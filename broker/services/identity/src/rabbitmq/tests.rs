@@ -33,7 +33,11 @@ fn grants([configure, write, read]: [&str; 3], topics: &[(&str, &str)]) -> Grant
     }
 }
 
-fn principal_with(tag: &str, grants: &Grants, own: Option<config::Permissions>) -> Result<Principal, String> {
+fn principal_with(
+    tag: &str,
+    grants: &Grants,
+    own: Option<config::Permissions>,
+) -> Result<Principal, PermissionError> {
     let tags = vec![tag.to_owned()];
     let user = User {
         admin_role: role_of(&tags),
@@ -164,7 +168,7 @@ fn what_cannot_be_enforced_is_refused() {
         let error = principal_with("", &grants(expressions, topics), None)
             .err()
             .unwrap();
-        assert!(error.contains(reason), "{error}");
+        assert!(error.to_string().contains(reason), "{error}");
     }
 }
 

@@ -10,6 +10,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use mainstem_core::auth::Authenticator;
 use nats_jwt::{KeyKind, MAX_JWT_BYTES};
 
+use super::error::FileError;
 use super::record::{Record, unix_ms};
 
 const JWT: &str = "jwt";
@@ -18,7 +19,11 @@ const DELETED: &str = "jwt.deleted";
 const TEMPORARY: &str = "tmp";
 
 /// The result of reading one file of the resolver's directory.
-pub(super) type Loaded = (PathBuf, Result<(String, Record), String>);
+pub(super) struct Loaded {
+    pub(super) path: PathBuf,
+    pub(super) key: String,
+    pub(super) record: Result<Record, FileError>,
+}
 
 /// Reads and verifies all records. A missing directory is empty.
 pub(super) fn load(dir: &Path, users: &Authenticator) -> io::Result<Vec<Loaded>> {
@@ -32,43 +37,42 @@ pub(super) fn load(dir: &Path, users: &Authenticator) -> io::Result<Vec<Loaded>>
         let name = entry.file_name();
         if let Some((key, extension @ (JWT | TOMBSTONE))) = name.to_string_lossy().split_once('.') {
             let path = entry.path();
-            let record = read(&path, key, extension, users).map(|record| (key.to_owned(), record));
-            loaded.push((path, record));
+            let record = read(&path, key, extension, users);
+            loaded.push(Loaded {
+                path,
+                key: key.to_owned(),
+                record,
+            });
         }
     }
     Ok(loaded)
 }
 
-fn read(path: &Path, key: &str, extension: &str, users: &Authenticator) -> Result<Record, String> {
+fn read(path: &Path, key: &str, extension: &str, users: &Authenticator) -> Result<Record, FileError> {
     if !KeyKind::Account.matches(key) {
-        return Err("its name is not an account's public key".to_owned());
+        return Err(FileError::InvalidName);
     }
-    let (text, received_ms) = read_text(path).map_err(|error| error.to_string())?;
-    if extension == TOMBSTONE {
-        return Ok(Record {
-            issued_at: text.trim().parse().map_err(|_| "it does not hold a time")?,
-            received_ms,
-            jwt: None,
-        });
-    }
-    let jwt = users.verify_account(nats_jwt::undecorate(&text));
-    let jwt = jwt.map_err(|error| error.to_string())?;
-    if jwt.subject != key {
-        return Err(format!("it holds the JWT of account {}", jwt.subject));
-    }
-    Ok(Record::of(jwt, received_ms))
-}
-
-fn read_text(path: &Path) -> io::Result<(String, u64)> {
     let metadata = fs::metadata(path)?;
     if !metadata.is_file() {
-        return Err(io::Error::other("it is not a regular file"));
+        return Err(FileError::NotAFile);
     }
     let mut text = String::new();
     File::open(path)?
         .take(2 * MAX_JWT_BYTES as u64)
         .read_to_string(&mut text)?;
-    Ok((text, unix_ms(metadata.modified()?)))
+    let received_ms = unix_ms(metadata.modified()?);
+    if extension == TOMBSTONE {
+        return Ok(Record {
+            issued_at: text.trim().parse().map_err(|_| FileError::InvalidTombstone)?,
+            received_ms,
+            jwt: None,
+        });
+    }
+    let jwt = users.verify_account(nats_jwt::undecorate(&text))?;
+    if jwt.subject != key {
+        return Err(FileError::WrongAccount(jwt.subject.clone()));
+    }
+    Ok(Record::of(jwt, received_ms))
 }
 
 /// Replaces an account's record atomically and durably.

@@ -1,6 +1,7 @@
 //! The full resolver: stores the account JWTs that `nsc push` sends, and exchanges them with the other nodes. It needs neither
 //! streams nor a quorum. One thread does all of its work, including the disk writes.
 
+mod error;
 mod files;
 mod record;
 mod requests;
@@ -270,7 +271,10 @@ impl ResolverThread {
         }
         let responses = self.store.respond(subject, body, message.received_ms);
         let mut injection = Injection::new(&self.account);
-        for response in responses.into_iter().filter(|_| !reply.is_empty()) {
+        if reply.is_empty() {
+            return injection;
+        }
+        for response in responses {
             let payload = match response {
                 Response::Raw(text) => text,
                 Response::Json(mut object) => {
@@ -285,7 +289,7 @@ impl ResolverThread {
 
     fn to_peers(&self, outgoing: impl IntoIterator<Item = sync::Outgoing>) -> Injection {
         let mut injection = Injection::new(&self.account).deliver_to_taps();
-        for (subject, payload) in outgoing {
+        for sync::Outgoing { subject, payload } in outgoing {
             let subject = subject.as_bytes();
             injection.push(subject, subject, self.sync.address.as_bytes(), b"", &payload);
         }

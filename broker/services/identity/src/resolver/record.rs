@@ -15,11 +15,23 @@ pub(super) struct Record {
 }
 
 /// The sort key of an account's records. The order is total, so all nodes pick the same record as the newest.
-pub(super) type Rank<'a> = (i64, u64, bool, &'a str);
+/// Fields are compared in the order of their declaration.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Rank<'a> {
+    issued_at: i64,
+    received_ms: u64,
+    is_tombstone: bool,
+    jwt: &'a str,
+}
 
 /// Builds a record's sort key. `jwt` is empty for a tombstone, which wins over a JWT with the same times.
 pub(super) fn rank(issued_at: i64, received_ms: u64, jwt: &str) -> Rank<'_> {
-    (issued_at, received_ms, jwt.is_empty(), jwt)
+    Rank {
+        issued_at,
+        received_ms,
+        is_tombstone: jwt.is_empty(),
+        jwt,
+    }
 }
 
 impl Record {

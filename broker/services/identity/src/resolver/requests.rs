@@ -7,6 +7,7 @@ use mainstem_core::auth::unix_now;
 use nats_jwt::{Generic, KeyKind};
 use serde_json::{Value, json};
 
+use super::error::RequestError;
 use super::record::Record;
 use super::store::Store;
 
@@ -64,24 +65,24 @@ impl Store {
         };
         let key = jwt.subject.clone();
         let outcome = if expected.is_some_and(|expected| expected != key) {
-            Err("subject does not match jwt content".to_owned())
+            Err(RequestError::WrongSubject)
         } else {
             check_issue_time(jwt.issued_at).and_then(|()| self.push(&key, Record::of(jwt, received_ms)))
         };
         match outcome {
             Ok(()) => success(Some(&key), "jwt updated"),
-            Err(error) => self.failure(Some(expected.unwrap_or(&key)), FAILED, &error),
+            Err(error) => self.failure(Some(expected.unwrap_or(&key)), FAILED, &error.to_string()),
         }
     }
 
     fn delete(&mut self, text: &str, received_ms: u64) -> Response {
-        let claims = nats_jwt::decode::<Generic>(text).map_err(|error| error.to_string());
+        let claims = nats_jwt::decode::<Generic>(text).map_err(RequestError::Jwt);
         let signer = claims.as_ref().map_or("", |claims| &claims.subject);
         let failed = format!("delete accounts request by {signer} failed");
         let checked = claims.and_then(|claims| Ok((self.keys_to_delete(&claims)?, claims.issued_at)));
         let (keys, issued_at) = match checked {
             Ok(checked) => checked,
-            Err(error) => return self.failure(None, &failed, &error),
+            Err(error) => return self.failure(None, &failed, &error.to_string()),
         };
         let tombstone = Record {
             issued_at,
@@ -90,6 +91,7 @@ impl Store {
         };
         let errors: Vec<_> = (keys.iter())
             .filter_map(|key| self.push(key, tombstone.clone()).err())
+            .map(|error| error.to_string())
             .collect();
         let deleted = format!("deleted {} accounts", keys.len() - errors.len());
         if errors.is_empty() {
@@ -102,8 +104,17 @@ impl Store {
         )
     }
 
-    fn keys_to_delete(&self, claims: &nats_jwt::Claims<Generic>) -> Result<Vec<String>, String> {
+    fn keys_to_delete(&self, claims: &nats_jwt::Claims<Generic>) -> Result<Vec<String>, RequestError> {
         let users = self.access.users();
+        if !self.config.allow_delete {
+            return Err(RequestError::DeletionDisabled);
+        }
+        if claims.subject != claims.issuer {
+            return Err(RequestError::NotSelfSigned);
+        }
+        if !users.is_operator_key(&claims.issuer) {
+            return Err(RequestError::Untrusted);
+        }
         let account = |key: &Value| {
             key.as_str()
                 .filter(|key| KeyKind::Account.matches(key))
@@ -111,20 +122,13 @@ impl Store {
         };
         let listed = claims.nats.0.get("accounts").and_then(Value::as_array);
         let keys: Option<Vec<_>> = listed.and_then(|keys| keys.iter().map(account).collect());
-        let problem = match keys {
-            _ if !self.config.allow_delete => "delete must be enabled in server config",
-            _ if claims.subject != claims.issuer => "not self signed",
-            _ if !users.is_operator_key(&claims.issuer) => "not trusted",
-            None => "malformed request",
-            Some(keys) if keys.iter().any(|key| key == users.system_account()) => {
-                "not allowed to delete system account"
-            }
-            Some(keys) => {
-                claims.check_time(unix_now()).map_err(|error| error.to_string())?;
-                return check_issue_time(claims.issued_at).map(|()| keys);
-            }
-        };
-        Err(problem.to_owned())
+        let keys = keys.ok_or(RequestError::Malformed)?;
+        if keys.iter().any(|key| key == users.system_account()) {
+            return Err(RequestError::SystemAccount);
+        }
+        claims.check_time(unix_now())?;
+        check_issue_time(claims.issued_at)?;
+        Ok(keys)
     }
 
     /// Responds with all JWTs, unless `their_hash` (the XOR of the requester's JWT hashes) shows that it has them. An empty
@@ -137,8 +141,10 @@ impl Store {
                 .zip(own.as_ref())
                 .for_each(|(all, own)| *all ^= own);
         }
-        let jwts = self.jwts().filter(|_| hash != their_hash);
-        let lines = jwts.map(|(key, jwt)| format!("{key}|{jwt}"));
+        if hash == their_hash {
+            return vec![Response::Raw(String::new())];
+        }
+        let lines = self.jwts().map(|(key, jwt)| format!("{key}|{jwt}"));
         lines.chain([String::new()]).map(Response::Raw).collect()
     }
 
@@ -150,9 +156,9 @@ impl Store {
     }
 }
 
-fn check_issue_time(issued_at: i64) -> Result<(), String> {
+fn check_issue_time(issued_at: i64) -> Result<(), RequestError> {
     if issued_at > unix_now() + MAX_FUTURE_S {
-        return Err("it is issued in the future: check the clocks".to_owned());
+        return Err(RequestError::IssuedInFuture);
     }
     Ok(())
 }

@@ -11,6 +11,7 @@ use mainstem_core::auth::Access;
 use mainstem_core::config::ResolverConfig;
 use mainstem_core::limits::Limit;
 
+use super::error::RequestError;
 use super::record::{Record, unix_ms};
 use super::{ResolverCounts, files};
 
@@ -58,13 +59,14 @@ impl Store {
                 .is_none_or(|jwt| users.is_operator_key(&jwt.issuer))
         });
         let mut saved = Vec::new();
-        for (path, loaded) in files::load(&self.config.dir, &users)? {
-            match loaded {
-                Ok((key, record)) => {
+        for files::Loaded { path, key, record } in files::load(&self.config.dir, &users)? {
+            match record {
+                Ok(record) => {
                     self.adopt(&key, record.clone());
                     saved.push((key, record));
                 }
-                Err(reason) => {
+                Err(error) => {
+                    let reason = error.to_string();
                     self.counts.file_errors.fetch_add(1, Ordering::Relaxed);
                     tracing::error!("account resolver: ignored {path:?}: {}", reason.escape_debug());
                 }
@@ -104,13 +106,13 @@ impl Store {
 
     /// Stores a pushed JWT or a deletion, which also replaces a record with the same `iat`. After an error, nothing has
     /// changed.
-    pub(super) fn push(&mut self, key: &str, mut record: Record) -> Result<(), String> {
+    pub(super) fn push(&mut self, key: &str, mut record: Record) -> Result<(), RequestError> {
         let own = self.records.get(key);
         if let Some(own) = own {
             if own.issued_at > record.issued_at {
                 return Err(match own.jwt {
-                    Some(_) => format!("the stored JWT of {key} is newer"),
-                    None => format!("{key} was deleted later: edit the account to issue a new JWT"),
+                    Some(_) => RequestError::Outdated(key.to_owned()),
+                    None => RequestError::DeletedLater(key.to_owned()),
                 });
             }
             if own.is_same(&record) && !self.unsaved.contains(key) {
@@ -127,7 +129,7 @@ impl Store {
                 .is_some_and(|limit| self.jwts().count() >= limit as usize)
         {
             Limit::ResolverAccounts.report(format_args!("refused account {key}"));
-            return Err("jwt store is full".to_owned());
+            return Err(RequestError::StoreFull);
         }
         self.save(key, &record)?;
         self.unsaved.remove(key);
@@ -181,14 +183,17 @@ impl Store {
         self.unsaved.is_empty()
     }
 
-    fn save(&self, key: &str, record: &Record) -> Result<(), String> {
+    fn save(&self, key: &str, record: &Record) -> Result<(), RequestError> {
         files::save(&self.config.dir, key, record).map_err(|error| {
             self.counts.file_errors.fetch_add(1, Ordering::Relaxed);
             tracing::error!(
                 "account resolver: cannot save {key} in {:?}: {error}",
                 self.config.dir
             );
-            format!("cannot save {key}: {error}")
+            RequestError::Save {
+                key: key.to_owned(),
+                error,
+            }
         })
     }
 }

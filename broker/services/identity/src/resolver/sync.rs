@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use aws_lc_rs::digest::{SHA256, digest};
 use nats_jwt::KeyKind;
 
+use super::error::PeerRecordError;
 use super::record::{Record, rank};
 use super::store::Store;
 
@@ -30,7 +31,10 @@ const FIRST_DELAY: Duration = Duration::from_millis(50);
 const MAX_OFFERS: u32 = 11;
 
 /// A synchronization message to send to peers.
-pub(super) type Outgoing = (String, Vec<u8>);
+pub(super) struct Outgoing {
+    pub(super) subject: String,
+    pub(super) payload: Vec<u8>,
+}
 
 pub(super) struct Sync {
     /// The prefix of this node's subjects.
@@ -80,7 +84,10 @@ impl Sync {
         }
         self.offers += 1;
         self.due = Some(Instant::now() + FIRST_DELAY * 2u32.pow(self.offers - 1));
-        Some((OFFER.to_owned(), digests(store)))
+        Some(Outgoing {
+            subject: OFFER.to_owned(),
+            payload: digests(store),
+        })
     }
 
     /// Handles a synchronization message from the address `peer`, and returns the replies.
@@ -97,7 +104,7 @@ impl Sync {
                     store.counts.refused.fetch_add(1, Ordering::Relaxed);
                     tracing::debug!(
                         "account resolver: ignored a peer's record: {}",
-                        reason.escape_debug()
+                        reason.to_string().escape_debug()
                     );
                 }
             }
@@ -109,10 +116,16 @@ impl Sync {
         }
         let mut outgoing: Vec<_> = differing_records(store, &own, body)
             .into_iter()
-            .map(|lines| (format!("{peer}{RECORDS}"), lines.into_bytes()))
+            .map(|lines| Outgoing {
+                subject: format!("{peer}{RECORDS}"),
+                payload: lines.into_bytes(),
+            })
             .collect();
         if subject == OFFER {
-            outgoing.push((format!("{peer}{ANSWER}"), own));
+            outgoing.push(Outgoing {
+                subject: format!("{peer}{ANSWER}"),
+                payload: own,
+            });
         }
         outgoing
     }
@@ -166,13 +179,13 @@ fn differing_records(store: &Store, own: &[u8], theirs: &[u8]) -> Vec<String> {
     messages
 }
 
-fn adopt_line(store: &mut Store, line: &str) -> Result<(), String> {
+fn adopt_line(store: &mut Store, line: &str) -> Result<(), PeerRecordError> {
     let fields: Vec<_> = line.split(' ').collect();
     let [key, issued_at, received_ms, text] = fields[..] else {
-        return Err("malformed".to_owned());
+        return Err(PeerRecordError::Malformed);
     };
     let (Ok(issued_at), Ok(received_ms)) = (issued_at.parse(), received_ms.parse()) else {
-        return Err("malformed".to_owned());
+        return Err(PeerRecordError::Malformed);
     };
     // Skip known and older records before the slow signature check. Most records of a bucket are known.
     let is_beaten = |own: &Record| {
@@ -182,10 +195,13 @@ fn adopt_line(store: &mut Store, line: &str) -> Result<(), String> {
         return Ok(());
     }
     let jwt = (!text.is_empty()).then(|| store.access.users().verify_account(text));
-    let jwt = jwt.transpose().map_err(|error| format!("{key}: {error}"))?;
+    let jwt = jwt.transpose().map_err(|error| PeerRecordError::Jwt {
+        key: key.to_owned(),
+        error,
+    })?;
     let is_consistent = (jwt.as_ref()).is_none_or(|jwt| jwt.subject == key && jwt.issued_at == issued_at);
     if !is_consistent || !KeyKind::Account.matches(key) {
-        return Err("malformed".to_owned());
+        return Err(PeerRecordError::Malformed);
     }
     let record = Record {
         issued_at,

@@ -54,13 +54,16 @@ impl Fixture {
 /// Runs the exchange that follows an offer of `from`.
 fn exchange(from: &mut Store, to: &mut Store) {
     let mut ends = [(PeerSync::new(), from), (PeerSync::new(), to)];
-    let mut messages = vec![(sync::OFFER.to_owned(), sync::digests(ends[0].1))];
+    let mut messages = vec![sync::Outgoing {
+        subject: sync::OFFER.to_owned(),
+        payload: sync::digests(ends[0].1),
+    }];
     while !messages.is_empty() {
         ends.reverse();
         let (sync, store) = &mut ends[0];
         let answers = messages
             .iter()
-            .flat_map(|(subject, body)| sync.receive(store, subject, "peer", body));
+            .flat_map(|message| sync.receive(store, &message.subject, "peer", &message.payload));
         messages = answers.collect();
     }
 }
@@ -85,7 +88,9 @@ fn nodes_that_missed_any_pushes_agree_on_the_latest_after_restarts() {
             let key = keys.choose(&mut rng).unwrap();
             let mut record = fixture.record(&complete, key, rng.random_range(1..3), &step.to_string());
             record.received_ms = step * 1_000;
-            record.jwt = record.jwt.filter(|_| rng.random_bool(0.7));
+            if !rng.random_bool(0.7) {
+                record.jwt = None;
+            }
             for store in [&mut stores[rng.random_range(0..3)], &mut complete] {
                 let _refused_if_older = store.push(key, record.clone());
             }
@@ -136,7 +141,9 @@ fn the_limit_refuses_new_accounts_but_no_update_or_deletion() {
         (&one, 4, false, false),
     ] {
         let mut record = fixture.record(&store, key, issued_at, "");
-        record.jwt = record.jwt.filter(|_| !is_deletion);
+        if is_deletion {
+            record.jwt = None;
+        }
         assert_eq!(store.push(key, record).is_ok(), is_stored, "{issued_at}");
     }
 }

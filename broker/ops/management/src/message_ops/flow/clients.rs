@@ -64,14 +64,13 @@ pub(super) async fn observe(service: &Service, account: &Arc<Account>, request: 
 }
 
 fn add_bridges(service: &Service, account: &Account, subject: &str, found: &mut Observation) {
-    let mut topic = Vec::new();
-    let Some(bridges) = service
-        .bridges
-        .get()
-        .filter(|_| address::to_topic(subject.as_bytes(), &mut topic))
-    else {
+    let Some(bridges) = service.bridges.get() else {
         return;
     };
+    let mut topic = Vec::new();
+    if !address::to_topic(subject.as_bytes(), &mut topic) {
+        return;
+    }
     for bridge in bridges.outbound(&account.name, &lossy_text(&topic)) {
         let node = FlowNode {
             kind: FlowKind::Bridge,

@@ -144,7 +144,7 @@ fn add_observations(
                 .map(|(_, offset)| *offset)
                 .reduce(u64::saturating_add)
                 .map(U64),
-            lag: lag.filter(|_| !offsets.is_empty()).map(U64),
+            lag: if offsets.is_empty() { None } else { lag.map(U64) },
             ..FlowNode::new(FlowKind::Group, &format!("{parent}/{group}"), &group)
         };
         graph.add(Link::new(&parent, None), node);

@@ -46,9 +46,11 @@ pub(super) fn add_mapping(
     link: Link,
     subject: Vec<u8>,
 ) -> Vec<(Link, Vec<u8>)> {
-    let mapping = actor.account().mapping_outcomes(&subject);
     // The trace ends at a subject that the actor may not read, without naming it.
-    let Some((source, outcomes)) = mapping.filter(|_| actor.principal().may_receive(&subject)) else {
+    if !actor.principal().may_receive(&subject) {
+        return vec![(link, subject)];
+    }
+    let Some((source, outcomes)) = actor.account().mapping_outcomes(&subject) else {
         return vec![(link, subject)];
     };
     let name = lossy_text(&subject);

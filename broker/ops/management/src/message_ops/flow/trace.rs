@@ -257,7 +257,7 @@ impl<'a> Trace<'a> {
                 }
             },
         )?;
-        if let Some(subject) = topics::routed_subject(key.as_bytes()).filter(|_| reaches_topic) {
+        if reaches_topic && let Some(subject) = topics::routed_subject(key.as_bytes()) {
             self.map(Step {
                 link,
                 subject,

@@ -50,11 +50,17 @@ impl Drop for Capture {
     }
 }
 
+#[derive(Default)]
+struct BufferedMessages {
+    messages: Vec<Captured>,
+    bytes: usize,
+}
+
 struct Buffer {
     selection: Selection,
     principal: ArcSwap<Principal>,
     /// The messages captured since the last collection.
-    messages: Mutex<(Vec<Captured>, usize)>,
+    messages: Mutex<BufferedMessages>,
     /// Set while the buffer is full, so that publishers need not take its lock.
     is_full: AtomicBool,
     skipped: AtomicU64,
@@ -91,7 +97,7 @@ impl<'de> Deserialize<'de> for Binary {
 impl Buffer {
     /// Copies messages from `run` until the buffer is full, and returns how many were copied.
     fn copy(&self, run: &Run<'_>) -> usize {
-        let (messages, bytes) = &mut *self.messages.lock();
+        let BufferedMessages { messages, bytes } = &mut *self.messages.lock();
         let time_ns = trusted_time::now_ns();
         for (index, entry) in run.entries.iter().enumerate() {
             if messages.len() >= MAX_BUFFERED_MESSAGES || *bytes >= MAX_BUFFERED_BYTES {
@@ -119,7 +125,7 @@ impl Buffer {
         let mut messages = self.messages.lock();
         self.is_full.store(false, Relaxed);
         Collected {
-            messages: std::mem::take(&mut *messages).0,
+            messages: std::mem::take(&mut *messages).messages,
             skipped: self.skipped.swap(0, Relaxed),
             is_new,
         }

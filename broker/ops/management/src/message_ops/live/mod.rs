@@ -146,8 +146,13 @@ impl LiveView {
     fn authorize(&mut self, login: &Principal) -> Result<()> {
         self.actor = self.actor.renew()?;
         let principal = self.actor.principal();
-        let owner = login.owner().filter(|_| principal.is_restricted());
-        self.call.restricted = owner.map(|owner| (owner.to_owned(), login.account().name.clone()));
+        self.call.restricted = if principal.is_restricted()
+            && let Some(owner) = login.owner()
+        {
+            Some((owner.to_owned(), login.account().name.clone()))
+        } else {
+            None
+        };
         let first = self.call.selection.filters.first();
         let is_allowed = first.is_some_and(|filter| principal.may_subscribe(filter.as_bytes(), None));
         authorize(is_allowed, "subscribe to", &self.filter)?;
@@ -179,7 +184,9 @@ impl LiveView {
             .render(&self.actor, entries, MAX_PART_BYTES, Decoding::Readable)
             .await?;
         for (message, size) in items.iter_mut().zip(sizes) {
-            if let Some(value) = message.value.as_mut().filter(|_| size > MAX_PART_BYTES) {
+            if let Some(value) = &mut message.value
+                && size > MAX_PART_BYTES
+            {
                 (value.size, value.truncated) = (size, true);
             }
         }
@@ -216,8 +223,10 @@ impl LiveView {
             last_seq: 0,
             pending: 0,
         };
-        let mut entry = Entry::from_stream(&message, principal)
-            .filter(|_| selection.shows(principal, &message.subject))?;
+        let mut entry = Entry::from_stream(&message, principal)?;
+        if !selection.shows(principal, &message.subject) {
+            return None;
+        }
         let mut topic = Vec::new();
         if selection.kind == LiveKind::Mqtt && address::to_topic(&message.subject, &mut topic) {
             entry.address = lossy_text(&topic);

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::field::{Field, has_value};
 use crate::message_ops::model::{DataFormat, MessageQuery, ScanCounts};
-use crate::message_ops::payload::{Decoding, KEY, RecordField, Renderer, VALUE};
+use crate::message_ops::payload::{Decoding, FieldKind, KEY, RecordField, Renderer, VALUE};
 use crate::message_ops::{parse_time, require};
 use crate::{Kind, Result};
 
@@ -165,7 +165,10 @@ impl Matcher {
 
     fn has_data(&mut self, message: &Candidate<'_>, is_undecoded: &mut bool) -> bool {
         let Conditions { key, field, .. } = &self.conditions;
-        let mut decode = |(role, header): (&'static str, &str), bytes: Option<&[u8]>, is_needed: bool| {
+        let mut decode = |FieldKind { role, header }, bytes: Option<&[u8]>, is_needed: bool| {
+            if !is_needed {
+                return None;
+            }
             let prefix = message
                 .headers
                 .iter()
@@ -173,7 +176,7 @@ impl Matcher {
             let part = RecordField {
                 role,
                 prefix: prefix.map(|(_, value)| *value),
-                bytes: bytes.filter(|_| is_needed)?,
+                bytes: bytes?,
             };
             part.schema_id()?;
             let decoded = self.renderer.decoded_text(&part, self.topic.as_deref());

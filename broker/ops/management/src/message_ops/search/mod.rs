@@ -57,10 +57,10 @@ impl Conditions {
     pub(super) async fn bounds(&self, log: &Log<'_>) -> Result<Range<u64>> {
         let Range { start, end } = log.bounds(self.since_ns).await?;
         // `until_ns` cannot narrow a topic's range: producers choose the timestamps, so an old record can be at any offset.
-        match self.until_ns.filter(|_| log.partition.is_none()) {
-            None => Ok(start..end),
-            until_ns => Ok(start..log.bounds(until_ns).await?.start.clamp(start, end)),
+        if self.until_ns.is_none() || log.partition.is_some() {
+            return Ok(start..end);
         }
+        Ok(start..log.bounds(self.until_ns).await?.start.clamp(start, end))
     }
 }
 

@@ -145,7 +145,10 @@ impl ScanMessages {
             call: self,
             service,
             principal,
-            shared: Arc::new((Mutex::new(examiner), permit)),
+            shared: Arc::new(SharedState {
+                examiner: Mutex::new(examiner),
+                _permit: permit,
+            }),
             deadline: Instant::now() + self.duration,
         };
         if self.limits.is_backward {
@@ -162,8 +165,19 @@ struct Scan<'a> {
     principal: &'a Principal,
     /// The state shared with jobs on the search threads. It includes the scan's permit, because a job keeps running after its
     /// request is dropped.
-    shared: Arc<(Mutex<Examiner>, SemaphorePermit<'static>)>,
+    shared: Arc<SharedState>,
     deadline: Instant,
+}
+
+struct SharedState {
+    examiner: Mutex<Examiner>,
+    _permit: SemaphorePermit<'static>,
+}
+
+struct ChunkRead {
+    chunk: Chunk,
+    /// The log position at which the next read starts.
+    next: u64,
 }
 
 impl Scan<'_> {
@@ -201,8 +215,11 @@ impl Scan<'_> {
             }
             // Size the next span to take about `READS_PER_SPAN` reads.
             span = span.saturating_mul(READS_PER_SPAN) / sweep.reads;
-            let oldest_kept = sweep.matches.front().filter(|_| sweep.is_full());
-            unread.end = oldest_kept.map_or(from, Match::position);
+            // A full sweep may have dropped older matches, so everything before its oldest match stays unread.
+            unread.end = match sweep.matches.front() {
+                Some(oldest) if sweep.is_full() => oldest.position(),
+                _ => from,
+            };
             limits.entries -= sweep.matches.len();
             limits.bytes = limits.bytes.saturating_sub(sweep.bytes);
             counts += sweep.counts;
@@ -227,7 +244,7 @@ impl Scan<'_> {
         let mut sweep = Sweep::new(end, limits);
         let mut read = self.read(range).await;
         loop {
-            let (chunk, next) = read?;
+            let ChunkRead { chunk, next } = read?;
             sweep.next = next.min(end);
             sweep.reads += 1;
             let is_last = next >= end
@@ -235,7 +252,7 @@ impl Scan<'_> {
                 || (obeys_deadline && Instant::now() >= self.deadline);
             let shared = Arc::clone(&self.shared);
             let examining = start(move || {
-                shared.0.lock().examine(&chunk, &mut sweep);
+                shared.examiner.lock().examine(&chunk, &mut sweep);
                 sweep
             })?;
             if is_last {
@@ -251,11 +268,11 @@ impl Scan<'_> {
     }
 
     /// Reads a chunk from the start of `range`, and returns it with the position at which to continue.
-    async fn read(&self, range: Range<u64>) -> Result<(Chunk, u64)> {
+    async fn read(&self, range: Range<u64>) -> Result<ChunkRead> {
         // Reads from memory never wait, so a scan would otherwise hold up other connections.
         tokio::task::yield_now().await;
         governor::give_way(*CORES).await;
-        let (chunk, next) = match self.call.partition {
+        let ChunkRead { chunk, next } = match self.call.partition {
             Some(partition) => self.read_batches(partition, range.start).await?,
             None => {
                 let read = ReadMessages {
@@ -265,16 +282,19 @@ impl Scan<'_> {
                     limit: (range.end - range.start).min(MAX_READ_ENTRIES as u64) as usize,
                 };
                 let (messages, next) = read.run(self.service).await?;
-                (Chunk::Messages(messages), next)
+                ChunkRead {
+                    chunk: Chunk::Messages(messages),
+                    next,
+                }
             }
         };
         if next <= range.start {
             return Err(Kind::Unavailable.with("the replica is behind"));
         }
-        Ok((chunk, next))
+        Ok(ChunkRead { chunk, next })
     }
 
-    async fn read_batches(&self, partition: i32, from: u64) -> Result<(Chunk, u64)> {
+    async fn read_batches(&self, partition: i32, from: u64) -> Result<ChunkRead> {
         // The topic is read by name, so check that it was not deleted and recreated.
         stream_by_id(self.service, self.call.stream)?;
         let store = self.service.store()?;
@@ -286,12 +306,18 @@ impl Scan<'_> {
         {
             Ok(batches) => {
                 let next = batches.next_offset() as u64;
-                Ok((Chunk::Batches(batches), next))
+                Ok(ChunkRead {
+                    chunk: Chunk::Batches(batches),
+                    next,
+                })
             }
             // Retention deleted the records at this offset, so continue at the new start.
             Err(ErrorCode::OFFSET_OUT_OF_RANGE) => {
                 let first = scope.offset(topic, partition, BEGINNING).await?;
-                Ok((Chunk::Messages(Vec::new()), first as u64))
+                Ok(ChunkRead {
+                    chunk: Chunk::Messages(Vec::new()),
+                    next: first as u64,
+                })
             }
             Err(error) => Err(error.into()),
         }
