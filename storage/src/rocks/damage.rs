@@ -57,8 +57,10 @@ impl DamageList {
 
     /// Records that an entry could not be read, unless its damage is known.
     pub fn report(&self, group: &Group, index: u64) {
-        let run = group.lock().runs.find(index);
-        let Some(run) = run.filter(|_| self.covering(group.id, index).is_none()) else {
+        if self.covering(group.id, index).is_some() {
+            return;
+        }
+        let Some(run) = group.lock().runs.find(index) else {
             return;
         };
         let suspect = Suspect {

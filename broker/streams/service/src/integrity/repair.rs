@@ -202,7 +202,9 @@ impl Repair<'_> {
                     .collect();
                 // Dead entries among lost ones are dropped together with them.
                 if !entries.is_empty() || page.wanted.is_empty() {
-                    if let Some(group) = group.filter(|_| start < page.first) {
+                    if let Some(group) = group
+                        && start < page.first
+                    {
                         // A restart must not return to a state that needs more than these entries hold.
                         timeout(GROUP_TIMEOUT, group.persist_committed())
                             .await

@@ -43,7 +43,9 @@ pub async fn check_rebuild(transport: &Transport, node: Option<NodeId>) -> Resul
     let mut healthy = BTreeSet::new();
     let mut groups = Vec::new();
     for (peer, response) in peers.into_iter().zip(responses) {
-        if let Some(response) = response.filter(|_| Some(peer) != node) {
+        if let Some(response) = response
+            && Some(peer) != node
+        {
             healthy.insert(peer);
             groups.extend(response.groups);
         }

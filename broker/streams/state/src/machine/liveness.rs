@@ -112,10 +112,10 @@ impl View {
         messages: u32,
     ) -> Result<Vec<u64>, StorageError> {
         let has_txn_state = self.stream(id).is_some_and(|stream| stream.txn_state.is_some());
-        let Some(first) = self
-            .seq_at(id, index, ordinal)?
-            .filter(|_| has_txn_state || self.cx.erasure_count > 0)
-        else {
+        if !has_txn_state && self.cx.erasure_count == 0 {
+            return Ok(Vec::new());
+        }
+        let Some(first) = self.seq_at(id, index, ordinal)? else {
             return Ok(Vec::new());
         };
         let deleted = self.missing_seqs(id, first..first + u64::from(messages))?;
