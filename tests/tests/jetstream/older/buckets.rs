@@ -24,11 +24,12 @@ fn objects() -> [(&'static str, String); 3] {
     [("short", lines(1)), ("long", lines(30_000)), ("empty", lines(0))]
 }
 
-pub async fn write_first_half(server: &Server) -> Result<()> {
+pub async fn write_first_half(server: &Server, replicas: usize) -> Result<()> {
     let context = context(server).await?;
     let config = kv::Config {
         bucket: KV_BUCKET.to_owned(),
         history: HISTORY_DEPTH as i64,
+        num_replicas: replicas,
         ..kv::Config::default()
     };
     let bucket = context.create_key_value(config).await?;
@@ -37,6 +38,7 @@ pub async fn write_first_half(server: &Server) -> Result<()> {
     }
     let config = object_store::Config {
         bucket: OBJECT_BUCKET.to_owned(),
+        num_replicas: replicas,
         ..object_store::Config::default()
     };
     let files = context.create_object_store(config).await?;

@@ -28,9 +28,9 @@ const ACK_FLOOR: u64 = 3;
 const PUSH_CONSUMER: &str = "pushed";
 const DELIVER_SUBJECT: &str = "push.to";
 
-pub async fn write(api: &mut Api) -> Result<()> {
+pub async fn write(api: &mut Api, replicas: usize) -> Result<()> {
     for (retention, stream) in STREAMS {
-        let config = json!({"retention": retention, "allow_direct": true});
+        let config = json!({"retention": retention, "allow_direct": true, "num_replicas": replicas});
         api.stream(stream, config).await?;
         let config = json!({"durable_name": CONSUMER, "ack_policy": "explicit", "ack_wait": SECOND_NS});
         api.consumer(stream, CONSUMER, config).await?;
@@ -58,7 +58,7 @@ pub async fn write(api: &mut Api) -> Result<()> {
     Ok(())
 }
 
-pub async fn check(api: &mut Api) -> Result<()> {
+pub async fn check(api: &mut Api, replicas: usize) -> Result<()> {
     for (retention, stream) in STREAMS {
         let info = api.consumer_info(stream, CONSUMER).await?;
         let state_matches = info["delivered"]["stream_seq"] == DELIVERED
@@ -82,7 +82,11 @@ pub async fn check(api: &mut Api) -> Result<()> {
             deliveries.insert(message.ack_subject_field(3)?, message.delivery_count()?);
             acknowledge(api, &message).await?;
         }
-        ensure!(deliveries == expected, "{stream}: {deliveries:?}");
+        // Nodes that stop together may not release their delivery reservations, and reserved messages count as delivered.
+        let was_reserved = replicas > 1
+            && deliveries.keys().eq(expected.keys())
+            && deliveries.values().all(|count| *count == 2);
+        ensure!(deliveries == expected || was_reserved, "{stream}: {deliveries:?}");
         let kept = if retention == "limits" { MESSAGES } else { 0 };
         api.until_state(stream, |state| state["messages"] == kept).await?;
     }

@@ -1,91 +1,163 @@
-//! Checks that stores written by older brokers (`tests/stores/`) open with every message, message ID, consumer, key and object
-//! intact.
+//! Checks that stores written by older releases (`tests/stores/`) open with all their data, accept new writes and move to the
+//! newest format.
 //!
-//! Each archive is named after the commit that wrote it. To write one, set `MAINSTEM_PREVIOUS` to that commit's binary, and use
-//! a neutral host name, because RocksDB records it in its files:
-//! `unshare --uts sh -c 'hostname broker && cargo test --release -p mainstem-tests --test black_box -- --ignored
-//! store_is_written'`.
+//! Each archive is named after the commit that wrote it. Half of its data is applied, and half is only in the log's tail.
 
+mod archive;
 mod buckets;
 mod consumers;
+mod read_only;
 mod streams;
+mod write;
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
-
-use anyhow::{Result, ensure};
-use mainstem_tests::binaries;
+use anyhow::{Context as _, Result, ensure};
+use mainstem_tests::clients::Client;
+use mainstem_tests::cluster::free_ports;
 use mainstem_tests::jetstream::Api;
-use mainstem_tests::process::Timed as _;
-use mainstem_tests::server::{Launch, Signal};
+use mainstem_tests::protocols::retry;
+use mainstem_tests::server::{Server, WAIT_TIMEOUT};
+use mainstem_tests::{binaries, kafka, watch};
+use serde_json::{Value, json};
 
-/// Files excluded from the archive: RocksDB's info logs and option dumps, which contain local paths, and the broker's reserved
-/// disk space.
-const EXCLUDED_FILES: [&str; 3] = ["LOG*", "OPTIONS*", "ballast"];
+use self::archive::OPENED_AT_S;
 
-fn stores_dir() -> PathBuf {
-    mainstem_tests::package_dir().join("stores")
+const NEWEST_FORMAT: u8 = 7;
+/// The format that an older cluster commits without waiting for all its nodes.
+const MIN_CLUSTER_FORMAT: u8 = 6;
+
+struct Release {
+    commit: &'static str,
+    format: u8,
 }
 
-fn tar(arguments: impl FnOnce(&mut Command) -> &mut Command) -> Result<()> {
-    let status = arguments(&mut Command::new("tar")).timed_status()?;
-    ensure!(status.success(), "tar ended with {status}");
+/// The releases with an archive of a standalone broker.
+const RELEASES: [Release; 4] = [
+    Release {
+        commit: "301b644",
+        format: 1,
+    },
+    CLUSTER_RELEASE,
+    Release {
+        commit: "fc8c57df",
+        format: 5,
+    },
+    Release {
+        commit: "379b8e16",
+        format: 6,
+    },
+];
+
+/// The release that also has an archive of each node of a cluster.
+const CLUSTER_RELEASE: Release = Release {
+    commit: "4662c1f",
+    format: 2,
+};
+const CLUSTER_SIZE: usize = 3;
+
+fn logs(nodes: &[Server]) -> String {
+    nodes.iter().map(Server::log).collect::<Vec<_>>().join("---\n")
+}
+
+fn await_health(nodes: &[Server]) -> Result<()> {
+    // After a restart of the whole cluster, the group for memory streams has no leader until all its nodes are back.
+    let path = if nodes.len() == CLUSTER_SIZE - 1 {
+        "/healthz?js-meta-only=true"
+    } else {
+        "/healthz"
+    };
+    for node in nodes {
+        retry(WAIT_TIMEOUT, || watch::get_text(node, path))?;
+    }
     Ok(())
 }
 
-async fn check_archived_store(archive: &Path) -> Result<()> {
-    let launch = Launch::jetstream(&binaries::broker()?, "")?;
-    tar(|tar| tar.arg("-xzf").arg(archive).arg("-C").arg(launch.dir()))?;
-    let server = launch.start()?;
-    let mut api = Api::open(&server).await?;
-    streams::check(&mut api).await?;
-    consumers::check(&mut api).await?;
-    buckets::check(&server).await
+/// Waits until each replica with streams has a leader and has applied its log, because followers answer direct gets too.
+async fn await_replicas(nodes: &[Server]) -> Result<()> {
+    fn is_current(group: &Value) -> bool {
+        group["streams"] == 0 || (group["leader"].is_string() && group["applied"] == group["pindex"])
+    }
+    for node in nodes {
+        watch::until(node, "/raftz", |raftz| {
+            raftz["$SYS"]
+                .as_object()
+                .is_some_and(|groups| groups.values().all(is_current))
+        })
+        .await?;
+    }
+    Ok(())
+}
+
+/// Runs one part of `older_store.py`, which covers the features that came after format 1.
+fn run_other_protocols(nodes: &[Server], part: &str, format: u8) -> Result<()> {
+    if format == 1 {
+        return Ok(());
+    }
+    let mut command = Client::Python.program("older_store")?;
+    command.args([part, &format.to_string()]);
+    for node in nodes {
+        let mut ports = json!({});
+        for listener in ["nats", "mqtt", "amqp", "kafka", "registry", "console"] {
+            if let Ok(address) = node.address(listener) {
+                ports[listener] = address.port().into();
+            }
+        }
+        command.arg(ports.to_string());
+    }
+    kafka::run(&mut command, "").map(drop)
+}
+
+/// Checks the data that `release` wrote with `replicas` replicas, and that the nodes move to `format` and no further.
+async fn check(nodes: &[Server], release: &Release, replicas: usize, format: u8) -> Result<()> {
+    let is_logged = |format: u8| logs(nodes).contains(&format!("format version {format} is now in use"));
+    retry(WAIT_TIMEOUT, || {
+        ensure!(is_logged(format), "format {format} is not in use");
+        Ok(())
+    })?;
+    await_health(nodes)?;
+    if replicas > 1 {
+        await_replicas(nodes).await?;
+    }
+    let mut api = Api::open(&nodes[0]).await?;
+    streams::check(&mut api, replicas).await?;
+    consumers::check(&mut api, replicas).await?;
+    buckets::check(&nodes[0]).await?;
+    run_other_protocols(nodes, "new", release.format)?;
+    ensure!(!is_logged(format + 1), "a format after {format} is in use");
+    Ok(())
 }
 
 #[tokio::test]
 async fn stores_of_older_brokers_open_intact() -> Result<()> {
-    let mut count = 0;
-    for file in std::fs::read_dir(stores_dir())? {
-        let archive = file?.path();
-        check_archived_store(&archive)
-            .await
-            .map_err(|error| error.context(archive.display().to_string()))?;
-        count += 1;
+    let clock = archive::clock_at(OPENED_AT_S)?;
+    for release in RELEASES {
+        let launch = archive::standalone(&binaries::broker()?, &clock)?;
+        archive::unpack(release.commit, &launch)?;
+        let nodes = [launch.start().context(release.commit)?];
+        let checked = check(&nodes, &release, 1, NEWEST_FORMAT).await;
+        checked.with_context(|| format!("{}: {}", release.commit, logs(&nodes)))?;
     }
-    ensure!(count > 0, "there is no store");
     Ok(())
 }
 
-/// Writes half of the data before a clean stop and half before a crash, so that opening the store replays the log.
+async fn check_cluster(started_nodes: usize, format: u8) -> Result<()> {
+    let clock = archive::clock_at(OPENED_AT_S)?;
+    let ports = free_ports(CLUSTER_SIZE)?;
+    let mut nodes = Vec::new();
+    for number in 0..started_nodes {
+        let launch = archive::cluster_node(&binaries::broker()?, &clock, number, &ports)?;
+        archive::unpack(&format!("{}-n{number}", CLUSTER_RELEASE.commit), &launch)?;
+        nodes.push(launch.start()?);
+    }
+    let checked = check(&nodes, &CLUSTER_RELEASE, CLUSTER_SIZE, format).await;
+    checked.with_context(|| logs(&nodes))
+}
+
 #[tokio::test]
-#[ignore = "writes a file that is committed"]
-async fn a_store_is_written() -> Result<()> {
-    let mut server = Launch::jetstream(&binaries::previous()?, "")?.start()?;
-    let mut api = Api::open(&server).await?;
-    streams::write_first_half(&mut api).await?;
-    consumers::write(&mut api).await?;
-    buckets::write_first_half(&server).await?;
-    server.restart(Signal::TERM)?;
-    streams::write_second_half(&mut Api::open(&server).await?).await?;
-    buckets::write_second_half(&server).await?;
-    server.signal(Signal::KILL)?;
-    server.await_exit()?;
-    std::fs::create_dir_all(stores_dir())?;
-    let archive = stores_dir().join("new.tar.gz");
-    tar(|tar| {
-        tar.args(EXCLUDED_FILES.map(|name| format!("--exclude={name}")))
-            .args([
-                "--sort=name",
-                "--owner=0",
-                "--group=0",
-                "--numeric-owner",
-                "--mtime=@0",
-            ])
-            .arg("-C")
-            .arg(server.dir())
-            .arg("-czf")
-            .arg(archive)
-            .arg("store")
-    })
+async fn an_older_cluster_opens_with_all_nodes_upgraded_at_once() -> Result<()> {
+    check_cluster(CLUSTER_SIZE, NEWEST_FORMAT).await
+}
+
+#[tokio::test]
+async fn an_older_cluster_serves_with_two_of_three_nodes() -> Result<()> {
+    check_cluster(2, MIN_CLUSTER_FORMAT).await
 }

@@ -1,6 +1,7 @@
 //! Writes and checks streams with different storage modes and limits.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use anyhow::{Context as _, Result, ensure};
 use mainstem_tests::jetstream::Api;
@@ -12,6 +13,7 @@ const CENTURY_NS: u64 = 100 * 365 * 24 * 3600 * 1_000_000_000;
 
 const FILE: &str = "FILE";
 const MESSAGES: u64 = 300;
+pub const FIRST_HALF: RangeInclusive<u64> = 1..=MESSAGES / 2;
 const DELETED_SEQUENCES: [u64; 4] = [3, 4, 150, MESSAGES];
 
 fn subject(sequence: u64) -> String {
@@ -31,38 +33,45 @@ const MAX_MSGS_PER_SUBJECT: u64 = 2;
 /// Name of a stream that refuses publishes beyond `FULL_STREAM_MAX_MSGS`.
 const FULL_STREAM: &str = "FULL";
 const FULL_STREAM_MAX_MSGS: u64 = 10;
-/// Name of a stream that acknowledges messages before they are fsynced.
+/// Name of a stream that acknowledges messages before they are fsynced. Only standalone stores have it and `MEMORY_STREAM`.
 const ASYNC_STREAM: &str = "ASYNC";
 const MEMORY_STREAM: &str = "MEMORY";
 
-pub async fn write_first_half(api: &mut Api) -> Result<()> {
-    let config = json!({"allow_direct": true, "duplicate_window": CENTURY_NS});
+pub async fn write_first_half(api: &mut Api, replicas: usize) -> Result<()> {
+    let config = json!({"allow_direct": true, "duplicate_window": CENTURY_NS, "num_replicas": replicas});
     api.stream(FILE, config).await?;
-    publish(api, 1..=MESSAGES / 2).await?;
+    publish(api, FIRST_HALF).await?;
 
-    let config = json!({"allow_direct": true, "max_msgs_per_subject": MAX_MSGS_PER_SUBJECT});
+    let config =
+        json!({"allow_direct": true, "max_msgs_per_subject": MAX_MSGS_PER_SUBJECT, "num_replicas": replicas});
     api.stream(PER_SUBJECT_LIMIT_STREAM, config).await?;
     for number in 1..=100 {
         let subject = format!("{PER_SUBJECT_LIMIT_STREAM}.{}", number % SUBJECT_COUNT);
         api.publish_stored(&subject, number.to_string()).await?;
     }
-    let config = json!({"allow_direct": true, "max_msgs": FULL_STREAM_MAX_MSGS, "discard": "new"});
+    let config = json!({"allow_direct": true, "max_msgs": FULL_STREAM_MAX_MSGS, "discard": "new", "num_replicas": replicas});
     api.stream(FULL_STREAM, config).await?;
     api.fill(&format!("{FULL_STREAM}.a"), FULL_STREAM_MAX_MSGS as usize)
         .await?;
-    let config = json!({"allow_direct": true, "persist_mode": "async"});
-    api.stream(ASYNC_STREAM, config).await?;
-    api.fill(&format!("{ASYNC_STREAM}.a"), 50).await
+    if replicas == 1 {
+        let config = json!({"allow_direct": true, "persist_mode": "async"});
+        api.stream(ASYNC_STREAM, config).await?;
+        api.fill(&format!("{ASYNC_STREAM}.a"), 50).await?;
+    }
+    Ok(())
 }
 
-pub async fn write_second_half(api: &mut Api) -> Result<()> {
+pub async fn write_second_half(api: &mut Api, replicas: usize) -> Result<()> {
     publish(api, MESSAGES / 2 + 1..=MESSAGES).await?;
     for sequence in DELETED_SEQUENCES {
         let body = json!({"seq": sequence, "no_erase": sequence % 2 == 0});
         api.call_ok(&format!("STREAM.MSG.DELETE.{FILE}"), &body).await?;
     }
-    api.stream(MEMORY_STREAM, json!({"storage": "memory"})).await?;
-    api.fill(&format!("{MEMORY_STREAM}.a"), 10).await
+    if replicas == 1 {
+        api.stream(MEMORY_STREAM, json!({"storage": "memory"})).await?;
+        api.fill(&format!("{MEMORY_STREAM}.a"), 10).await?;
+    }
+    Ok(())
 }
 
 async fn publish(api: &mut Api, sequences: impl Iterator<Item = u64>) -> Result<()> {
@@ -75,20 +84,28 @@ async fn publish(api: &mut Api, sequences: impl Iterator<Item = u64>) -> Result<
     Ok(())
 }
 
-pub async fn check(api: &mut Api) -> Result<()> {
+/// Returns the sequences that the stream `FILE` has after both halves.
+pub fn final_sequences() -> Vec<u64> {
+    (1..=MESSAGES)
+        .filter(|sequence| !DELETED_SEQUENCES.contains(sequence))
+        .collect()
+}
+
+/// Checks that the stream `FILE` has exactly `sequences`, without writing to it.
+pub async fn check_messages(api: &mut Api, sequences: &[u64]) -> Result<()> {
     let messages = read_messages(api, FILE).await?;
-    let expected = (1..=MESSAGES).filter(|sequence| !DELETED_SEQUENCES.contains(sequence));
-    ensure!(
-        messages.keys().copied().eq(expected),
-        "{:?} are left",
-        messages.keys()
-    );
+    ensure!(messages.keys().eq(sequences), "{:?} are left", messages.keys());
     for (sequence, message) in messages {
         let is_intact = message.header("Nats-Subject") == Some(&subject(sequence))
             && message.header("Color") == Some("blue")
             && message.payload == payload(sequence).as_bytes();
         ensure!(is_intact, "{sequence} is {message:?}");
     }
+    Ok(())
+}
+
+pub async fn check(api: &mut Api, replicas: usize) -> Result<()> {
+    check_messages(api, &final_sequences()).await?;
     for sequence in 1..=MESSAGES {
         let id = sequence.to_string();
         let ack = api
@@ -103,9 +120,11 @@ pub async fn check(api: &mut Api) -> Result<()> {
     check_numbered_messages(api, FULL_STREAM, 1..=FULL_STREAM_MAX_MSGS).await?;
     let ack = api.put(&format!("{FULL_STREAM}.a"), &[], "one more").await?;
     ensure!(ack["error"]["err_code"] == 10077, "{ack}");
-    check_numbered_messages(api, ASYNC_STREAM, 1..=50).await?;
-    api.call_refused(10059, &format!("STREAM.INFO.{MEMORY_STREAM}"), &Value::Null)
-        .await?;
+    if replicas == 1 {
+        check_numbered_messages(api, ASYNC_STREAM, 1..=50).await?;
+        api.call_refused(10059, &format!("STREAM.INFO.{MEMORY_STREAM}"), &Value::Null)
+            .await?;
+    }
     Ok(())
 }
 
