@@ -185,7 +185,7 @@ async fn lasting_step_expires_only_what_was_stored_before_it() -> Result<()> {
 }
 
 #[tokio::test]
-async fn message_stored_in_doubt_is_corrected_after_a_restart() -> Result<()> {
+async fn message_stored_during_an_unconfirmed_step_is_corrected_after_a_restart() -> Result<()> {
     let clock = WallClock::new()?;
     let mut server = start(&clock)?;
     let mut api = Api::open(&server).await?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use mainstem_rpc::management::{Request, Response};
-use mainstem_streams::{LeaderLocation, RosterNode, StreamRef};
+use mainstem_streams::{KnownNode, LeaderLocation, StreamRef};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
@@ -142,7 +142,7 @@ impl Service {
     pub(crate) fn cluster_query(&self) -> Result<ClusterQuery<'_>> {
         let store = self.store()?;
         let own = store.streams.node_id();
-        let mut nodes = store.streams.roster();
+        let mut nodes = store.streams.known_nodes();
         if let Some(node) = nodes.iter_mut().find(|node| node.id == own) {
             node.name.clone_from(&self.node_name);
         }
@@ -160,7 +160,7 @@ pub(crate) struct ClusterQuery<'a> {
     service: &'a Service,
     own_node_id: u64,
     /// The nodes that have responded to every call, in the same order as the returned replies.
-    pub(crate) nodes: Vec<RosterNode>,
+    pub(crate) nodes: Vec<KnownNode>,
     /// Names of the nodes that failed to respond.
     pub(crate) missing: Vec<String>,
 }

@@ -41,7 +41,7 @@ impl Service {
             copy,
             store
                 .streams
-                .roster()
+                .known_nodes()
                 .into_iter()
                 .filter(|node| !node.is_connected)
                 .map(|node| node.name)

@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use front_common::connection_registry::{Client, truncate_name};
 use mainstem_core::auth::Actor;
 use mainstem_topics::Scope;
-use mainstem_topics::groups::roster;
+use mainstem_topics::groups::member_list;
 use serde::{Deserialize, Serialize};
 
 use crate::calls::{ClusterQuery, NodeCall};
@@ -17,8 +17,8 @@ use crate::connections::ClusterConnectionId;
 use crate::model::{ClientSubscription, Connection, Group, GroupAssignment, GroupMember, Protocol};
 use crate::{Result, Service};
 
-impl From<roster::Member> for GroupMember {
-    fn from(member: roster::Member) -> Self {
+impl From<member_list::Member> for GroupMember {
+    fn from(member: member_list::Member) -> Self {
         let assignments = member.assignments.into_iter().map(|item| GroupAssignment {
             topic: item.topic,
             partitions: item.partitions,
@@ -175,7 +175,7 @@ impl NodeCall for FindMembers {
             return Ok(Vec::new());
         };
         let is_wanted = |client_id: &str| self.client_ids.contains(truncate_name(client_id));
-        let found = roster::find_members(&store.topics, &self.account, &is_wanted).await;
+        let found = member_list::find_members(&store.topics, &self.account, &is_wanted).await;
         Ok(found
             .into_iter()
             .map(|(group, member)| (group, member.into()))

@@ -40,7 +40,7 @@ use mainstem_streams_state::{counter, from_storage, keys, meta};
 pub use api::frontend_writes::{Leadership, WriteChain};
 pub use api::import::StoreBatch;
 pub use api::outbox::OutboxMessage;
-pub use api::survey::{RosterNode, StreamDefinition};
+pub use api::survey::{KnownNode, StreamDefinition};
 pub use clock::{Clock, Sleep, SystemClock};
 pub use config::{CAPTURES_KEY, OWNED_KEY};
 pub use controller::Controller;

@@ -33,7 +33,10 @@ impl Coverage {
                 .iter()
                 .filter_map(|account| streams.leader_location_by_name(account, stream)),
         );
-        let unreachable = streams.roster().into_iter().filter(|node| !node.is_connected);
+        let unreachable = streams
+            .known_nodes()
+            .into_iter()
+            .filter(|node| !node.is_connected);
         Self {
             streams: leaders.len(),
             led: leaders

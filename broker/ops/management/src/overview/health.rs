@@ -1,6 +1,6 @@
 //! Replication health and alarms. These alarms never name a stream, because the users of all accounts see them.
 
-use mainstem_streams::{GroupInfo, RosterNode};
+use mainstem_streams::{GroupInfo, KnownNode};
 use serde::{Deserialize, Serialize};
 
 use super::Inventory;
@@ -115,9 +115,9 @@ pub(super) fn assess(inventory: &Inventory, replies: &[NodeReport]) -> (Replicat
 }
 
 pub(super) fn missing_node_alarm(
-    RosterNode {
+    KnownNode {
         name, is_connected, ..
-    }: &RosterNode,
+    }: &KnownNode,
 ) -> Alarm {
     if *is_connected {
         alarm(

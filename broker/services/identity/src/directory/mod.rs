@@ -189,7 +189,7 @@ impl Directory {
     /// Waits until every node that can be reached enforces `revision`.
     async fn confirm(&self, streams: &Streams, revision: u64) -> Applied {
         let nodes = streams
-            .roster()
+            .known_nodes()
             .into_iter()
             .filter(|node| node.state != Some(NodeState::Gone));
         let confirmations = nodes.map(|node| async move {

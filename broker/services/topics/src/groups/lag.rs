@@ -7,9 +7,9 @@ use mainstem_streams::Error;
 use mainstem_streams::command::StreamId;
 use serde::Serialize;
 
+use super::member_list::Member;
 use super::members::Members;
 use super::offsets;
-use super::roster::Member;
 use crate::records::backlog::{self, Position};
 use crate::service::Topics;
 use crate::topic::Topic;
@@ -101,10 +101,12 @@ pub async fn group_positions(
             let members = entry.members();
             let mut group = GroupLag::new(account, &entry.name, &members);
             let assignments = members.assignments();
-            let roster = only.map(|_| members.roster());
+            let member_list = only.map(|_| members.member_list());
             drop(members);
-            group.member_list = roster.map(|roster| {
-                let resolved = roster.into_iter().map(|member| member.resolve(store, &entry));
+            group.member_list = member_list.map(|member_list| {
+                let resolved = member_list
+                    .into_iter()
+                    .map(|member| member.resolve(store, &entry));
                 resolved.collect()
             });
             for (topic, partitions) in assignments.resolve(&store.streams, account) {

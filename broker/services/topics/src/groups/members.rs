@@ -10,7 +10,7 @@ use wire_kafka::{ErrorCode, Reader, Value as _};
 
 use super::assigned::AssignedGroup;
 use super::group::{Group, MemberRef};
-use super::roster::Unresolved;
+use super::member_list::Unresolved;
 use crate::topic::{self, Topic, TopicId};
 
 #[derive(Default)]
@@ -60,8 +60,11 @@ impl Members {
         }
     }
 
-    pub(super) fn roster(&self) -> Vec<Unresolved> {
-        self.classic.roster().chain(self.assigned.roster()).collect()
+    pub(super) fn member_list(&self) -> Vec<Unresolved> {
+        self.classic
+            .member_list()
+            .chain(self.assigned.member_list())
+            .collect()
     }
 
     pub(crate) fn len(&self) -> usize {

@@ -9,11 +9,11 @@ pub(crate) mod fetch;
 mod group;
 mod instances;
 pub mod lag;
+pub mod member_list;
 mod members;
 pub(crate) mod offsets;
 pub mod progress;
 mod requests;
-pub mod roster;
 mod stored;
 
 use std::sync::Arc;

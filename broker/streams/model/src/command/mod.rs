@@ -27,7 +27,7 @@ pub use moving::{MoveStep, MoveSummary, MovedMessage};
 pub use progress::{Pending, Progress, SeqPair};
 pub use publish::{Conditions, ForwardingLink, Publish, Rollup, SourceSeq};
 pub use share::Share;
-pub use time::{Doubt, TimeChange};
+pub use time::{TimeChange, UnconfirmedStep};
 pub use timed::{Timed, TimedAction};
 pub use write::{Marker, MarkerKind, ProducerSequence, Write, Writer};
 

@@ -12,21 +12,22 @@ pub enum TimeChange {
     /// Sets the time forward. Messages with timestamps in the half-open range `late_ns` were stamped by a clock that was behind,
     /// and count as stored now.
     Advance { to_ns: u64, late_ns: (u64, u64) },
-    /// Records the leader's doubt, so that any later leader can correct the timestamps. `None` withdraws it.
-    Doubt(Option<Doubt>),
+    /// Records an unconfirmed step of the leader's clock, so that any later leader can correct the timestamps. `None` withdraws it.
+    UnconfirmedStep(Option<UnconfirmedStep>),
 }
 
-/// The leader issues the timestamps in the half-open range `late_ns` while its system clock is `step_ns` ahead of them.
+/// A forward step of the leader's system clock that is not accepted yet. The leader issues the timestamps in the half-open range
+/// `late_ns` while its system clock is `step_ns` ahead of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Doubt {
+pub struct UnconfirmedStep {
     pub late_ns: (u64, u64),
     pub step_ns: u64,
 }
 
 const REWIND: u8 = 0;
 const ADVANCE: u8 = 1;
-const DOUBT: u8 = 2;
-const NO_DOUBT: u8 = 3;
+const UNCONFIRMED_STEP: u8 = 2;
+const NO_UNCONFIRMED_STEP: u8 = 3;
 
 impl TimeChange {
     pub(super) fn encode(self, out: &mut Vec<u8>) {
@@ -41,13 +42,13 @@ impl TimeChange {
                 out.put_varint(late_ns.0);
                 out.put_varint(late_ns.1);
             }
-            Self::Doubt(Some(doubt)) => {
-                out.put_u8(DOUBT);
-                out.put_varint(doubt.late_ns.0);
-                out.put_varint(doubt.late_ns.1);
-                out.put_varint(doubt.step_ns);
+            Self::UnconfirmedStep(Some(step)) => {
+                out.put_u8(UNCONFIRMED_STEP);
+                out.put_varint(step.late_ns.0);
+                out.put_varint(step.late_ns.1);
+                out.put_varint(step.step_ns);
             }
-            Self::Doubt(None) => out.put_u8(NO_DOUBT),
+            Self::UnconfirmedStep(None) => out.put_u8(NO_UNCONFIRMED_STEP),
         }
     }
 
@@ -60,11 +61,11 @@ impl TimeChange {
                 to_ns: reader.varint()?,
                 late_ns: (reader.varint()?, reader.varint()?),
             }),
-            DOUBT => Ok(Self::Doubt(Some(Doubt {
+            UNCONFIRMED_STEP => Ok(Self::UnconfirmedStep(Some(UnconfirmedStep {
                 late_ns: (reader.varint()?, reader.varint()?),
                 step_ns: reader.varint()?,
             }))),
-            NO_DOUBT => Ok(Self::Doubt(None)),
+            NO_UNCONFIRMED_STEP => Ok(Self::UnconfirmedStep(None)),
             _ => Err(InvalidCommand::Value),
         }
     }

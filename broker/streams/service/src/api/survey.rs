@@ -19,8 +19,9 @@ const SCAN_BATCH: usize = 2_048;
 /// Subjects with their first and last sequences, and the cursor of the next page.
 type SubjectPage = (Vec<(Box<[u8]>, RangeInclusive<u64>)>, Option<Vec<u8>>);
 
+/// A node that this node knows of: itself, a cluster member, or another connected node.
 #[derive(Clone, Debug, Default)]
-pub struct RosterNode {
+pub struct KnownNode {
     pub id: u64,
     /// For a node that is not a member, this is its address.
     pub name: String,
@@ -51,19 +52,19 @@ impl StreamDefinition {
 
 impl Streams {
     /// Lists this node, all members, and the other connected nodes.
-    pub fn roster(&self) -> Vec<RosterNode> {
-        let own = RosterNode {
+    pub fn known_nodes(&self) -> Vec<KnownNode> {
+        let own = KnownNode {
             id: self.node_id(),
             address: self.own_address.to_string(),
             state: Some(NodeState::Active),
             is_connected: true,
-            ..RosterNode::default()
+            ..KnownNode::default()
         };
         let Some(peers) = &self.peers else {
             return vec![own];
         };
         let mut nodes: Vec<_> = self.meta.with_members(|members| {
-            let nodes = members.nodes().map(|node| RosterNode {
+            let nodes = members.nodes().map(|node| KnownNode {
                 id: node.id,
                 name: node.name.to_string(),
                 address: node.address.to_string(),
@@ -78,12 +79,12 @@ impl Streams {
             .peers()
             .into_iter()
             .filter(|peer| peers.is_connected(peer.id));
-        let others = connected.map(|peer| RosterNode {
+        let others = connected.map(|peer| KnownNode {
             id: peer.id,
             name: peer.address.clone(),
             address: peer.address,
             is_connected: true,
-            ..RosterNode::default()
+            ..KnownNode::default()
         });
         for other in others.chain([own]) {
             if nodes.iter().all(|node| node.id != other.id) {

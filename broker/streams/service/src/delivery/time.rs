@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 
 use super::{ConsumerEngine, Timer};
 use crate::clock::Sleep;
-use crate::command::{Command, Doubt, TimeChange};
+use crate::command::{Command, TimeChange, UnconfirmedStep};
 use crate::error::Error;
 use crate::machine::MAX_LEAD_NS;
 use crate::timed::SECOND_NS;
@@ -52,10 +52,10 @@ enum State {
 #[derive(Clone, Copy, Default)]
 struct Reading {
     wall_ns: u64,
-    /// See [`trusted_time::doubted_step`].
-    is_in_doubt: bool,
+    /// See [`trusted_time::unconfirmed_step`].
+    is_unconfirmed: bool,
     group_ns: u64,
-    recorded: Option<Doubt>,
+    recorded: Option<UnconfirmedStep>,
     ends_rewind: bool,
     tick_ns: Option<u64>,
 }
@@ -66,11 +66,11 @@ pub(super) struct GroupTime {
     change_count: Option<u64>,
     /// The time since which the trusted time has run without a jump or a restart.
     continuous_since_ns: u64,
-    /// The correction of the timestamps that this node issued in doubt, until it has been applied.
+    /// The correction of the timestamps that this node issued during an unconfirmed step, until it has been applied.
     advance: Option<TimeChange>,
-    /// Whether this node has doubted a step since it became the leader.
-    has_doubted: bool,
-    has_logged_doubt: bool,
+    /// Whether this node has seen an unconfirmed step since it became the leader.
+    has_seen_step: bool,
+    has_logged_step: bool,
     /// Whether expiry waits for a correction.
     is_holding: bool,
     /// The wall time of the group's next tick, and the timer for it.
@@ -87,8 +87,8 @@ impl GroupTime {
             change_count: None,
             continuous_since_ns: 0,
             advance: None,
-            has_doubted: false,
-            has_logged_doubt: false,
+            has_seen_step: false,
+            has_logged_step: false,
             is_holding: false,
             tick: None,
             latest_ns: 0,
@@ -104,7 +104,7 @@ impl GroupTime {
     fn record_change(&mut self, count: u64, change: Change, group_ns: u64) -> bool {
         let is_running = self.change_count.replace(count).is_some();
         self.continuous_since_ns = change.to_ns;
-        // Without a recorded doubt, a new leader makes up for its predecessor only if the group's time is still in the range.
+        // Without a recorded step, a new leader makes up for its predecessor only if the group's time is still in the range.
         // Otherwise the correction has been applied, or another node's clock issued those timestamps and may have been right.
         self.advance = change
             .late_ns
@@ -122,8 +122,8 @@ impl GroupTime {
         // The step counts as accepted if this node jumped or started at a time that the stepped clock has shown.
         let accepted = reading
             .recorded
-            .filter(|doubt| doubt.late_ns.0.saturating_add(doubt.step_ns) <= since_ns + MAX_SKEW_NS)
-            .map(|Doubt { late_ns, step_ns }| TimeChange::Advance {
+            .filter(|step| step.late_ns.0.saturating_add(step.step_ns) <= since_ns + MAX_SKEW_NS)
+            .map(|UnconfirmedStep { late_ns, step_ns }| TimeChange::Advance {
                 to_ns: since_ns.min(late_ns.1.saturating_add(step_ns)),
                 late_ns: (late_ns.0, since_ns.min(late_ns.1)),
             });
@@ -148,9 +148,10 @@ impl GroupTime {
                 late_ns: NOTHING_LATE,
             });
         }
-        // The proposer records a doubt. A predecessor's stays for as long as the other nodes may accept its step.
-        let is_over = |doubt: Doubt| self.has_doubted || doubt.late_ns.1 <= to_ns;
-        (!reading.is_in_doubt && reading.recorded.is_some_and(is_over)).then_some(TimeChange::Doubt(None))
+        // The proposer records unconfirmed steps. A previous leader's step stays for as long as the other nodes may accept it.
+        let is_over = |step: UnconfirmedStep| self.has_seen_step || step.late_ns.1 <= to_ns;
+        (!reading.is_unconfirmed && reading.recorded.is_some_and(is_over))
+            .then_some(TimeChange::UnconfirmedStep(None))
     }
 }
 
@@ -203,21 +204,21 @@ impl ConsumerEngine {
     }
 
     fn read_time(&mut self) -> Reading {
-        // A jump is counted before it shows in the time or ends the doubt, so the count must be read after them.
+        // A jump is counted before it shows in the time or clears the unconfirmed step, so the count must be read after them.
         let wall_ns = self.parts.clock.wall_ns();
-        let is_in_doubt = trusted_time::doubted_step().is_some();
+        let is_unconfirmed = trusted_time::unconfirmed_step().is_some();
         let reading = self.parts.machine.with(|view| Reading {
             wall_ns,
-            is_in_doubt,
+            is_unconfirmed,
             group_ns: view.last_timestamp_ns(),
-            recorded: view.doubt(),
+            recorded: view.unconfirmed_step(),
             ends_rewind: view.ends_rewind(wall_ns),
             tick_ns: view.next_tick_ns(),
         });
-        self.time.has_doubted |= is_in_doubt;
-        if is_in_doubt
+        self.time.has_seen_step |= is_unconfirmed;
+        if is_unconfirmed
             && reading.recorded.is_some()
-            && !std::mem::replace(&mut self.time.has_logged_doubt, true)
+            && !std::mem::replace(&mut self.time.has_logged_step, true)
         {
             tracing::info!(
                 group = self.parts.group,
@@ -300,7 +301,7 @@ impl ConsumerEngine {
                 self.restart_timers();
             }
             TimeChange::Advance { .. } => self.time.advance = self.time.advance.filter(|own| *own != change),
-            TimeChange::Doubt(_) => {}
+            TimeChange::UnconfirmedStep(_) => {}
         }
     }
 
@@ -322,7 +323,7 @@ mod tests {
     use super::*;
     use crate::trusted_time::PERSIST_NS;
 
-    const DOUBT_REACH_NS: u64 = 2 * PERSIST_NS;
+    const STEP_REACH_NS: u64 = 2 * PERSIST_NS;
     const JUMP: Change = Change {
         to_ns: 1000,
         late_ns: Some((100, 130)),
@@ -333,7 +334,7 @@ mod tests {
     };
 
     #[test]
-    fn new_leader_corrects_a_group_whose_time_is_still_in_the_doubted_range() {
+    fn new_leader_corrects_a_group_whose_time_is_still_in_the_unconfirmed_range() {
         for (group_ns, expected) in [(99, None), (100, Some(ADVANCE)), (130, None), (1000, None)] {
             let mut time = GroupTime::new();
             assert!(!time.record_change(1, JUMP, group_ns));
@@ -343,12 +344,12 @@ mod tests {
 
     const NOW: u64 = 1_000_000 * SECOND_NS;
     const STEP: u64 = 3600 * SECOND_NS;
-    const DOUBT: Doubt = Doubt {
-        late_ns: (NOW, NOW + DOUBT_REACH_NS),
+    const UNCONFIRMED_STEP: UnconfirmedStep = UnconfirmedStep {
+        late_ns: (NOW, NOW + STEP_REACH_NS),
         step_ns: STEP,
     };
 
-    fn reading(wall_ns: u64, recorded: Option<Doubt>) -> Reading {
+    fn reading(wall_ns: u64, recorded: Option<UnconfirmedStep>) -> Reading {
         Reading {
             wall_ns,
             group_ns: wall_ns,
@@ -358,37 +359,40 @@ mod tests {
     }
 
     #[test]
-    fn any_leader_that_jumped_or_started_after_the_step_corrects_a_recorded_doubt() {
+    fn any_leader_that_jumped_or_started_after_the_step_corrects_a_recorded_step() {
         for (to_ns, expected_ns) in [
             (NOW - STEP, None),
             (NOW + 10 * SECOND_NS, None),
             (NOW + STEP + PERSIST_NS, Some(NOW + STEP + PERSIST_NS)),
-            (NOW + 9 * STEP, Some(NOW + STEP + DOUBT_REACH_NS)),
+            (NOW + 9 * STEP, Some(NOW + STEP + STEP_REACH_NS)),
         ] {
             let mut time = GroupTime::new();
-            let reading = reading(NOW + 9 * STEP, Some(DOUBT));
+            let reading = reading(NOW + 9 * STEP, Some(UNCONFIRMED_STEP));
             time.record_change(1, Change { to_ns, late_ns: None }, reading.group_ns);
             let expected = expected_ns.map(|to_ns| TimeChange::Advance {
                 to_ns,
-                late_ns: DOUBT.late_ns,
+                late_ns: UNCONFIRMED_STEP.late_ns,
             });
             assert_eq!(time.correction(&reading), expected, "{to_ns}");
         }
     }
 
     #[test]
-    fn own_doubt_is_withdrawn_at_once_and_that_of_a_predecessor_at_its_end() {
+    fn own_unconfirmed_step_is_withdrawn_at_once_and_that_of_a_predecessor_at_its_end() {
         let mut time = GroupTime::new();
-        let withdrawal = Some(TimeChange::Doubt(None));
-        assert_eq!(time.upkeep(&reading(NOW + 1, Some(DOUBT))), None);
-        assert_eq!(time.upkeep(&reading(DOUBT.late_ns.1, Some(DOUBT))), withdrawal);
-        time.has_doubted = true;
-        assert_eq!(time.upkeep(&reading(NOW + 1, Some(DOUBT))), withdrawal);
-        let in_doubt = Reading {
-            is_in_doubt: true,
-            ..reading(NOW + 1, Some(DOUBT))
+        let withdrawal = Some(TimeChange::UnconfirmedStep(None));
+        assert_eq!(time.upkeep(&reading(NOW + 1, Some(UNCONFIRMED_STEP))), None);
+        assert_eq!(
+            time.upkeep(&reading(UNCONFIRMED_STEP.late_ns.1, Some(UNCONFIRMED_STEP))),
+            withdrawal
+        );
+        time.has_seen_step = true;
+        assert_eq!(time.upkeep(&reading(NOW + 1, Some(UNCONFIRMED_STEP))), withdrawal);
+        let unconfirmed = Reading {
+            is_unconfirmed: true,
+            ..reading(NOW + 1, Some(UNCONFIRMED_STEP))
         };
-        assert_eq!(time.upkeep(&in_doubt), None);
+        assert_eq!(time.upkeep(&unconfirmed), None);
     }
 
     #[test]

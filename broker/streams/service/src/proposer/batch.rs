@@ -36,8 +36,15 @@ struct OpenChunk {
     commands: Vec<u8>,
     ends: Vec<u32>,
     tickets: Tickets,
-    /// If the last command's message can be shared: its sharing ID, and the ordinal of the command that contains it.
-    shared: Option<(u64, usize)>,
+    /// The last command's message, if the next command can share it.
+    shared: Option<SharedMessage>,
+}
+
+#[derive(Clone, Copy)]
+struct SharedMessage {
+    sharing_id: u64,
+    /// The ordinal of the command that contains the message.
+    ordinal: usize,
 }
 
 /// Identifies one message that is published to several streams.
@@ -89,19 +96,20 @@ impl PublishBatch {
     ) -> Result<StreamPublisher<'a>, Error> {
         match stream.limit_error(bytes) {
             Some(error) => Err(error),
-            None => Ok(self.begin((stream, false), pipeline, messages, bytes)),
+            None => Ok(self.begin(stream, false, pipeline, messages, bytes)),
         }
     }
 
     /// Like [`to`](Self::to), for a record that allows messages to be removed. It bypasses limits and the disk-full check, since
     /// space could otherwise never be freed.
     pub fn to_free_space<'a>(&'a mut self, stream: &'a StreamRef, bytes: usize) -> StreamPublisher<'a> {
-        self.begin((stream, true), None, 1, bytes)
+        self.begin(stream, true, None, 1, bytes)
     }
 
     fn begin<'a>(
         &'a mut self,
-        (stream, frees_space): (&'a StreamRef, bool),
+        stream: &'a StreamRef,
+        frees_space: bool,
         pipeline: Option<&Pipeline>,
         messages: usize,
         bytes: usize,
@@ -161,6 +169,7 @@ impl PublishBatch {
             if is_current {
                 open.proposals.admit(chunk)
             } else {
+                // A stream was redirected after the lookup, so the queues must be looked up again.
                 open.proposals.admit_by_stream(chunk)
             }
         }
@@ -184,24 +193,23 @@ impl StreamPublisher<'_> {
     /// Like [`push`](Self::push), but stores the message's content only once in the log entry for all calls with the same
     /// `sharing`. Their messages must be equal except for their subjects and conditions.
     pub fn push_shared(&mut self, sharing: Option<Sharing>, message: &Publish<'_>, ticket: &[u8]) {
-        let sharing = sharing.filter(|_| !self.stream.has_active_transform());
         let (Some(sharing), Record::Native(native)) = (sharing, &message.record) else {
             return self.push(message, ticket);
         };
-        if self.stream.is_too_large(native) {
-            // This copy may be stored with fewer headers than the others.
+        if self.stream.has_active_transform() || self.stream.is_too_large(native) {
+            // This copy may be transformed, or stored with fewer headers than the others.
             return self.push(message, ticket);
         }
         let ordinal = self.chunk.ends.len();
         match self.chunk.shared {
-            Some((last, first)) if last == sharing.id => {
+            Some(shared) if shared.sharing_id == sharing.id => {
                 let mut conditions = Vec::new();
                 if !message.conditions.is_none() {
                     message.conditions.encode(&mut conditions);
                 }
                 let share = Share {
                     conditions: &conditions,
-                    distance: ordinal - first,
+                    distance: ordinal - shared.ordinal,
                     subject: native.subject,
                 };
                 share.encode(self.stream.id(), &mut self.chunk.commands);
@@ -209,11 +217,15 @@ impl StreamPublisher<'_> {
             }
             _ => {
                 self.push(message, ticket);
-                self.chunk.shared = Some((sharing.id, ordinal));
+                self.chunk.shared = Some(SharedMessage {
+                    sharing_id: sharing.id,
+                    ordinal,
+                });
             }
         }
     }
 
+    /// Records the end offset and the ticket of the command that was just encoded.
     fn end(&mut self, ticket: &[u8]) {
         let stream = self.stream;
         let chunk = &mut *self.chunk;
@@ -224,6 +236,6 @@ impl StreamPublisher<'_> {
         }
         let is_silent = stream.is_no_ack() && !chunk.tickets.front().wants_all_outcomes();
         let ticket = if is_silent { b"" } else { ticket };
-        chunk.tickets.push((stream.id(), stream.name()), ticket);
+        chunk.tickets.push(stream.id(), stream.name(), ticket);
     }
 }

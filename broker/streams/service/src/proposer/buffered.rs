@@ -37,7 +37,7 @@ struct StreamBuffer {
     stream: StreamRef,
     /// Chunks that were proposed and refused without effect.
     refused: VecDeque<Chunk>,
-    /// Chunks that were submitted after them.
+    /// Chunks that were submitted after the refused ones.
     later: VecDeque<Chunk>,
     /// Number of proposals started before buffering began. They may contain publishes to the stream, so they must complete
     /// first.
@@ -55,11 +55,11 @@ struct Retry {
 
 /// The action to take for a stream's buffered publishes.
 pub(super) enum Release {
-    /// Submit them to the group that now holds the stream.
+    /// Submit the publishes to the group that now holds the stream.
     Redirect(StreamRef, VecDeque<Chunk>),
-    /// Propose them to this group again.
+    /// Propose the publishes to this group again.
     Retry(VecDeque<Chunk>),
-    /// Refuse them, after the timeout or at shutdown.
+    /// Refuse the publishes, after the timeout or at shutdown.
     Refuse(VecDeque<Chunk>),
 }
 
@@ -104,6 +104,10 @@ impl BufferedPublishes {
 
     /// Buffers a chunk behind the stream's already buffered ones.
     pub(super) fn push_later(&mut self, stream: StreamId, chunk: Chunk) {
+        debug_assert!(
+            self.contains(stream),
+            "the stream must have a buffer, or the chunk is lost"
+        );
         if let Some(buffer) = self.streams.get_mut(&stream) {
             buffer.later.push_back(chunk);
         }
@@ -141,22 +145,22 @@ impl BufferedPublishes {
             completed >= buffer.proposals_started && (may_release || is_closed)
         })?;
         let id = *id;
-        let is_elsewhere = buffer.stream.group() != group;
-        let is_expired = !is_elsewhere && (is_closed || buffer.since.elapsed() >= BUFFER_TIMEOUT);
-        if !is_expired && !is_elsewhere {
-            self.retried
-                .retain(|_, retried| retried.at.elapsed() < RETRY_WINDOW);
-            let since = buffer.since;
-            let at = Instant::now();
-            self.retried.insert(id, Retry { since, at });
-        }
+        let has_moved = buffer.stream.group() != group;
         let mut buffer = self.streams.remove(&id)?;
         buffer.refused.append(&mut buffer.later);
-        Some(match (is_expired, is_elsewhere) {
-            (true, _) => Release::Refuse(buffer.refused),
-            (false, true) => Release::Redirect(buffer.stream, buffer.refused),
-            (false, false) => Release::Retry(buffer.refused),
-        })
+        if has_moved {
+            return Some(Release::Redirect(buffer.stream, buffer.refused));
+        }
+        if is_closed || buffer.since.elapsed() >= BUFFER_TIMEOUT {
+            return Some(Release::Refuse(buffer.refused));
+        }
+        // Remember when buffering began, so that another refusal does not restart the timeout.
+        self.retried
+            .retain(|_, retried| retried.at.elapsed() < RETRY_WINDOW);
+        let since = buffer.since;
+        let at = Instant::now();
+        self.retried.insert(id, Retry { since, at });
+        Some(Release::Retry(buffer.refused))
     }
 
     /// The latest time at which to check again for buffered publishes to release. `None` if there are none.

@@ -34,6 +34,24 @@ pub(crate) struct Chunk {
     waiters: Waiters,
 }
 
+/// A chunk that is being packed into entries.
+pub(super) struct ChunkCursor {
+    pub(super) chunk: Chunk,
+    /// Index of the chunk's first command that is not yet in an entry.
+    pub(super) from: usize,
+}
+
+impl ChunkCursor {
+    pub(super) fn new(chunk: Chunk) -> Self {
+        Self { chunk, from: 0 }
+    }
+
+    /// Returns the commands that are not yet in an entry, as a chunk of their own.
+    pub(super) fn into_remainder(self) -> Chunk {
+        self.chunk.skip_commands(self.from)
+    }
+}
+
 /// Restricts the node and term in which a chunk may be proposed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ProposalScope {
@@ -89,7 +107,7 @@ impl Chunk {
 
     /// Publishes with one ticket each.
     pub(super) fn from_publishers(commands: Vec<u8>, ends: Vec<u32>, publishers: Publishers) -> Self {
-        debug_assert_eq!(ends.len(), publishers.len());
+        debug_assert_eq!(ends.len(), publishers.len(), "each publish must have one ticket");
         Self {
             commands: commands.into(),
             ends,
@@ -130,7 +148,7 @@ impl Chunk {
             return vec![(None, self)];
         };
         let mut first = 0;
-        let by_stream = publishers.split(|stream| Some(stream).filter(|stream| is_wanted(*stream)));
+        let by_stream = publishers.split(|stream| is_wanted(stream).then_some(stream));
         let parts = by_stream.into_iter().map(|(stream, publishers)| {
             let (commands, ends) = select(first..first + publishers.len(), |at| self.command(at));
             let chunk = Self {
@@ -144,7 +162,12 @@ impl Chunk {
     }
 
     /// Drops the first `count` commands, whose waiters were already taken.
-    pub(crate) fn skip_commands(self, count: usize) -> Self {
+    fn skip_commands(self, count: usize) -> Self {
+        debug_assert_eq!(
+            count + self.waiters.len(),
+            self.len(),
+            "the remaining waiters must match the remaining commands"
+        );
         if count == 0 {
             return self;
         }
@@ -166,6 +189,7 @@ impl Chunk {
     pub(crate) fn count_fitting(&self, from: usize, max_bytes: usize) -> usize {
         let start_offset = self.start_offset(from);
         let fitting = self.ends[from..].partition_point(|&end| end as usize - start_offset <= max_bytes);
+        // If the limit falls inside an atomic batch, include the rest of that batch.
         let group_end =
             |at: usize| Some(at + 1 + PublishGroup::from_command(self.command(from + at)?)?.1.count as usize);
         if from + fitting < self.len()
@@ -174,6 +198,7 @@ impl Chunk {
         {
             return end;
         }
+        // A `Share` command refers to an earlier message, so it must be in the same entry.
         let following = (from + fitting.max(1)..).map_while(|at| self.command(at));
         fitting.max(1) + following.take_while(|command| is_share(command)).count()
     }

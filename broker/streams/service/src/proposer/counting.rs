@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mainstem_record::{EntryBuilder, EntryReader};
+use tokio::sync::oneshot;
 
 use super::route::{LeaderRoute, LocalState, ProposalFailure, ProposalResult};
 use crate::command::share::unshared;
@@ -13,6 +14,43 @@ use crate::error::Error;
 
 /// Number of retries without progress after which one stream's increments stay refused, so that the other streams can continue.
 const MAX_STALLS: usize = 3;
+
+/// Makes a proposal with counter increments run alone, because its totals are computed from the applied state.
+#[derive(Default)]
+pub(super) struct CounterGate {
+    /// The number of the last proposal with increments. Proposals are numbered from 1.
+    proposal: u64,
+    /// The sender that is dropped to let that proposal start.
+    start: Option<oneshot::Sender<()>>,
+}
+
+impl CounterGate {
+    /// Registers a proposal with increments. The returned receiver resolves once no earlier proposal is in flight.
+    pub(super) fn enter(&mut self, proposal: u64, has_in_flight: bool) -> oneshot::Receiver<()> {
+        debug_assert!(
+            self.start.is_none(),
+            "only one counter proposal may wait to start"
+        );
+        let (start, may_start) = oneshot::channel();
+        self.proposal = proposal;
+        if has_in_flight {
+            self.start = Some(start);
+        }
+        may_start
+    }
+
+    /// Whether a proposal with increments is still in flight, so that no other proposal may start.
+    pub(super) fn is_blocking(&self, completed_count: u64) -> bool {
+        completed_count < self.proposal
+    }
+
+    /// Starts the waiting proposal if it is the only one left in flight.
+    pub(super) fn on_completed(&mut self, in_flight: usize) {
+        if in_flight == 1 {
+            self.start = None;
+        }
+    }
+}
 
 impl LocalState {
     /// Proposes the entry, and then retries the increments that were refused because they were computed from an outdated total.
@@ -26,11 +64,13 @@ impl LocalState {
         let mut outcomes = self.propose_once(&route, term, data.clone()).await?;
         let streams = counter::counter_streams_in(&self.machine, &data);
         let stream_at = |ordinal: usize| entry.command(ordinal).and_then(publish_target);
+        // `open` holds the ordinals of the commands that may need a retry: at first, all publishes to counter streams.
         let mut open: Vec<usize> = (0..outcomes.len())
             .filter(|ordinal| stream_at(*ordinal).is_some_and(|stream| streams.contains(&stream)))
             .collect();
         let mut stalls = 0;
         for round in 1..timestamps_to_reserve(&data) {
+            // Keep only the commands that were refused because of an outdated total.
             let before = open.len();
             let mut is_any_stale = false;
             open.retain(|ordinal| match &outcomes[*ordinal] {
@@ -42,14 +82,18 @@ impl LocalState {
                     is_stale
                 }
             });
+            // After too many rounds without progress, give up on the stream of the first remaining command.
             stalls = if open.len() < before { 0 } else { stalls + 1 };
-            if let (MAX_STALLS.., Some(&first)) = (stalls, open.first()) {
+            if stalls >= MAX_STALLS
+                && let Some(&first) = open.first()
+            {
                 open.retain(|ordinal| stream_at(*ordinal) != stream_at(first));
                 stalls = 0;
             }
             if open.is_empty() {
                 break;
             }
+            // Propose the remaining commands with the next reserved timestamp, and replace their outcomes.
             let (retry, ordinals) = build_retry_entry(&entry, &open, entry.timestamp_ns() + round);
             let retried = match self.propose_once(&route, term, retry).await {
                 // The rest of an atomic batch cannot follow its stream to another data group, so it stays refused.
@@ -75,6 +119,7 @@ impl LocalState {
         Ok(outcomes)
     }
 
+    /// Computes the totals of the entry's increments, proposes the result, and adds the totals to the outcomes.
     async fn propose_once(&self, route: &LeaderRoute, term: u64, data: Bytes) -> ProposalResult {
         let machine = Arc::clone(&self.machine);
         let resolved = self.readers.run(move || counter::resolve(&machine, &data)).await;
@@ -84,7 +129,7 @@ impl LocalState {
         if route.has_peers() && route.term() != term {
             return Err(ProposalFailure::NotLeader);
         }
-        let mut outcomes = route.propose(resolved.entry).0.await?;
+        let mut outcomes = route.propose(resolved.entry).future.await?;
         for (ordinal, total) in resolved.totals {
             if let Some(&Outcome::Stored { seq }) = outcomes.get(ordinal) {
                 outcomes[ordinal] = Outcome::Counted { seq, total };
@@ -94,7 +139,7 @@ impl LocalState {
     }
 }
 
-/// Number of timestamps to reserve for an entry and its retries, because no two entries may have the same.
+/// Number of timestamps to reserve for an entry and its retries, because no two entries may share a timestamp.
 pub(super) fn timestamps_to_reserve(entry: &[u8]) -> u64 {
     EntryReader::new(entry).map_or(0, |entry| (entry.count() * (MAX_STALLS + 1)) as u64)
 }

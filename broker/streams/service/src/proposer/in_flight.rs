@@ -9,8 +9,8 @@ const MAX_IN_FLIGHT: usize = 2;
 /// entries already in the log. With a lower limit, two or three of a client's five concurrent requests would miss it.
 const MAX_IN_FLIGHT_STANDALONE: usize = 4;
 
-/// Maximum log entries in flight while a full entry's worth of commands is queued. About half of them share an fsync, which must be
-/// enough for a blob to pay.
+/// Maximum log entries in flight while a full entry's worth of commands is queued. About half of them share an fsync, and must
+/// hold enough data to make a blob file worthwhile.
 const MAX_IN_FLIGHT_FULL: usize = 16;
 
 /// The commands available for the next entry.
@@ -24,13 +24,12 @@ pub(super) struct NextEntry {
 impl NextEntry {
     /// Whether to propose now, behind `in_flight` other entries, rather than collect more commands.
     pub(super) fn may_propose(&self, in_flight: usize, has_peers: bool) -> bool {
-        if in_flight
-            < if has_peers {
-                MAX_IN_FLIGHT
-            } else {
-                MAX_IN_FLIGHT_STANDALONE
-            }
-        {
+        let limit = if has_peers {
+            MAX_IN_FLIGHT
+        } else {
+            MAX_IN_FLIGHT_STANDALONE
+        };
+        if in_flight < limit {
             self.waiting_bytes >= MIN_PIPELINED_BYTES || self.has_dequeued
         } else {
             in_flight < MAX_IN_FLIGHT_FULL && self.waiting_bytes >= ENTRY_BYTES

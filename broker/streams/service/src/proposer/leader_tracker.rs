@@ -7,7 +7,11 @@
 use super::route::Leader;
 
 /// A leader and its term, as known to this node.
-type LeaderTerm = (Leader, u64);
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct LeaderTerm {
+    pub(super) leader: Leader,
+    pub(super) term: u64,
+}
 
 #[derive(Default)]
 pub(super) struct LeaderTracker {
@@ -39,7 +43,8 @@ mod tests {
     #[test]
     fn entries_are_pipelined_only_after_the_leader_accepts_one() {
         let mut tracker = LeaderTracker::default();
-        for leader in [(Leader::Local, 1), (Leader::Remote(2), 2), (Leader::Remote(2), 4)] {
+        for (leader, term) in [(Leader::Local, 1), (Leader::Remote(2), 2), (Leader::Remote(2), 4)] {
+            let leader = LeaderTerm { leader, term };
             assert!(!tracker.may_send_to(leader, true));
             assert!(tracker.may_send_to(leader, false));
             assert!(!tracker.may_send_to(leader, true));

@@ -9,8 +9,8 @@
 mod batch;
 mod buffered;
 mod chunk;
+mod clock_step;
 mod counting;
-mod doubt;
 mod in_flight;
 mod leader_tracker;
 mod linger;

@@ -192,7 +192,8 @@ impl ProposalQueue {
     }
 
     pub(crate) fn resume(&self) {
-        self.pauses.fetch_sub(1, Ordering::SeqCst);
+        let pauses = self.pauses.fetch_sub(1, Ordering::SeqCst);
+        debug_assert!(pauses > 0, "each resume must follow a pause");
         self.wake();
     }
 

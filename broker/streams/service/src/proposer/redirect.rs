@@ -6,7 +6,7 @@ use std::future::Future;
 use std::task::Context;
 
 use super::buffered::Release;
-use super::chunk::{Chunk, Waiters};
+use super::chunk::{Chunk, ChunkCursor, Waiters};
 use super::responses::Responses;
 use super::route::SentCommands;
 use super::run::Proposer;
@@ -20,8 +20,9 @@ impl Proposer {
     /// Starts buffering publishes for streams that have moved away, until they can be passed on in order.
     fn buffer_moved_streams(&mut self) {
         while let Some(stream) = self.proposals.pop_moved() {
-            let stream = self.proposals.stream(stream);
-            if let Some(stream) = stream.filter(|stream| stream.group() != self.route.group_number()) {
+            if let Some(stream) = self.proposals.stream(stream)
+                && stream.group() != self.route.group_number()
+            {
                 self.buffered.start_buffering(&stream, self.started_count);
             }
         }
@@ -44,12 +45,12 @@ impl Proposer {
         self.buffer_moved_streams();
         let mut progressed = false;
         let is_closed = self.queue.is_closed();
-        while let Some(turn) =
+        while let Some(release) =
             self.buffered
                 .pop_releasable(self.route.group_number(), self.completed_count, is_closed)
         {
             progressed = true;
-            match turn {
+            match release {
                 Release::Retry(chunks) => self.propose_first(chunks),
                 Release::Redirect(stream, chunks) => self.redirect_stream(&stream, chunks),
                 Release::Refuse(chunks) => {
@@ -60,6 +61,7 @@ impl Proposer {
             }
         }
         self.report_buffered_bytes();
+        // Poll the new timer once to register the waker. No timer runs while nothing is buffered.
         self.buffer_timer = self
             .buffered
             .next_check()
@@ -75,7 +77,7 @@ impl Proposer {
     /// Puts `chunks` ahead of all other commands, including the partly proposed chunk and earlier retries, which may be for the
     /// same stream.
     fn propose_first(&mut self, mut chunks: VecDeque<Chunk>) {
-        chunks.extend(self.current.take().map(|(chunk, from)| chunk.skip_commands(from)));
+        chunks.extend(self.current.take().map(ChunkCursor::into_remainder));
         self.put_first(chunks);
     }
 
@@ -98,7 +100,7 @@ impl Proposer {
     fn redirect_stream(&mut self, stream: &StreamRef, chunks: VecDeque<Chunk>) {
         stream.redirect_publishes(|proposals| {
             chunks.into_iter().for_each(|chunk| proposals.push(chunk));
-            let partial = self.current.take().map(|(chunk, from)| chunk.skip_commands(from));
+            let partial = self.current.take().map(ChunkCursor::into_remainder);
             let ready = std::mem::take(&mut self.ready);
             // Drain first: the destination is this same queue if the stream has moved back.
             let waiting: Vec<_> = std::iter::from_fn(|| self.queue.pop()).collect();
@@ -131,7 +133,7 @@ impl Proposer {
             let count = waiters.len();
             match waiters {
                 Waiters::Publishers(publishers) if may_wait => {
-                    self.buffer_refused(replies, &publishers, (sent, first));
+                    self.buffer_refused(replies, &publishers, sent, first);
                 }
                 waiters => replies.refuse(waiters, &Error::NotAvailable),
             }
@@ -157,19 +159,23 @@ impl Proposer {
         }
     }
 
-    /// Reports the outcomes, except for publishes refused because their stream is moving, which are buffered.
+    /// Reports the outcomes, except for publishes refused because their stream is moving, which are buffered. The waiters'
+    /// commands are in `sent`, starting at index `first`.
     pub(super) fn on_moving(
         &mut self,
         replies: &mut Responses<'_>,
         waiters: Waiters,
         outcomes: Vec<Outcome>,
-        (sent, mut first): (&SentCommands, usize),
+        sent: &SentCommands,
+        mut first: usize,
     ) {
         let mut publishers = match waiters {
             Waiters::Publishers(publishers) => publishers,
+            // A barrier fails, because earlier publishes may now be buffered.
             Waiters::Caller { count: 0, .. } => return replies.refuse(waiters, &Error::NotAvailable),
             waiters => return replies.complete(waiters, outcomes.into_iter()),
         };
+        // Split the publishes into runs that the move either refused or did not affect, and handle the runs in order.
         let mut outcomes = outcomes.into_iter().peekable();
         while let Some(outcome) = outcomes.next() {
             let is_refused = is_moving(&outcome);
@@ -180,7 +186,7 @@ impl Proposer {
             let count = run.len();
             let subset = publishers.take(run.len());
             if is_refused {
-                self.buffer_refused(replies, &subset, (sent, first));
+                self.buffer_refused(replies, &subset, sent, first);
             } else {
                 let waiters = Waiters::Publishers(subset);
                 self.on_possibly_applied(replies, &waiters);
@@ -197,7 +203,8 @@ impl Proposer {
         &mut self,
         replies: &mut Responses<'_>,
         publishers: &Publishers,
-        (sent, mut first): (&SentCommands, usize),
+        sent: &SentCommands,
+        mut first: usize,
     ) {
         for (stream, publishers) in publishers.split(|stream| stream) {
             let indices = first..first + publishers.len();

@@ -12,8 +12,13 @@ use crate::events::{FrontId, Published, Stored, StreamEvents};
 /// Batches the outcomes for publishers while they belong to the same frontend and account.
 pub(super) struct Responses<'a> {
     events: &'a dyn StreamEvents,
-    recipient: Option<(FrontId, Arc<str>)>,
+    recipient: Option<Recipient>,
     batch: Vec<PublishOutcomes>,
+}
+
+struct Recipient {
+    front: FrontId,
+    account: Arc<str>,
 }
 
 /// A set of publishers with their outcomes.
@@ -58,12 +63,16 @@ impl<'a> Responses<'a> {
                 }
                 let front = publishers.front();
                 let account = publishers.account();
-                let is_same = |(last_front, last_account): &(FrontId, Arc<str>)| {
-                    *last_front == front && last_account == account
-                };
-                if !self.recipient.as_ref().is_some_and(is_same) {
+                if self
+                    .recipient
+                    .as_ref()
+                    .is_none_or(|last| last.front != front || last.account != *account)
+                {
                     self.send();
-                    self.recipient = Some((front, Arc::clone(account)));
+                    self.recipient = Some(Recipient {
+                        front,
+                        account: Arc::clone(account),
+                    });
                 }
                 self.batch.push(PublishOutcomes { publishers, outcomes });
             }
@@ -72,7 +81,9 @@ impl<'a> Responses<'a> {
 
     pub(super) fn send(&mut self) {
         let batch = std::mem::take(&mut self.batch);
-        if let (Some((front, account)), false) = (&self.recipient, batch.is_empty()) {
+        if let Some(Recipient { front, account }) = &self.recipient
+            && !batch.is_empty()
+        {
             let mut published = batch.iter().flat_map(PublishOutcomes::published);
             self.events.on_published(*front, account, &mut published);
         }

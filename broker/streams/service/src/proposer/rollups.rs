@@ -34,7 +34,8 @@ impl Proposer {
         }
     }
 
-    /// `seqs` has an item per publish, which is `None` unless it waits.
+    /// Spawns a task that acknowledges rollups once the stream's jobs finish. `seqs` has one item per publish: the sequence of
+    /// an unfinished rollup, or `None` for any other publish.
     fn acknowledge_after_jobs(&self, stream: StreamId, publishers: Publishers, seqs: Vec<Option<u64>>) {
         let stream = self.proposals.stream(stream);
         let events = Arc::clone(&self.proposals.events);

@@ -45,12 +45,25 @@ pub(super) enum SentCommands {
     Nothing,
 }
 
+/// Commands that were proposed locally or forwarded to the leader.
+pub(super) struct Proposal {
+    pub(super) future: ProposalFuture,
+    pub(super) sent: SentCommands,
+}
+
+impl Proposal {
+    /// Creates a proposal that sends nothing and completes with `result`.
+    fn ready(result: ProposalResult) -> Self {
+        Self {
+            future: Box::pin(std::future::ready(result)),
+            sent: SentCommands::Nothing,
+        }
+    }
+}
+
 /// An empty proposal, used as a barrier. It is ready at once, and the proposer completes proposals in order.
-pub(super) fn empty_proposal() -> (ProposalFuture, SentCommands) {
-    (
-        Box::pin(std::future::ready(Ok(Vec::new()))),
-        SentCommands::Nothing,
-    )
+pub(super) fn empty_proposal() -> Proposal {
+    Proposal::ready(Ok(Vec::new()))
 }
 
 impl SentCommands {
@@ -98,9 +111,9 @@ pub(crate) struct LeaderRoute {
     group_number: u32,
     /// This node's replica. It can be added or removed while commands are queued.
     replica: ArcSwapOption<Group>,
-    /// Set together with the replica.
+    /// The state of this node's replica. It is set together with `replica`.
     pub(crate) state: ArcSwapOption<LocalState>,
-    /// `None` on a standalone node.
+    /// The connections to the other nodes, or `None` on a standalone node.
     peers: Option<Arc<Peers>>,
 }
 
@@ -233,7 +246,7 @@ impl LeaderRoute {
                         () = tokio::time::sleep(LEADER_POLL_INTERVAL) => {}
                     }
                 }
-                // Bounded, because this node may gain a replica or learn of a leader meanwhile.
+                // The search has a timeout, because this node may gain a replica or learn of a leader meanwhile.
                 (None, Some(peers)) => {
                     let found = peers.find_leader(self.group_number);
                     let _ = tokio::time::timeout(LEADER_SEARCH_TIMEOUT, found).await;
@@ -249,10 +262,9 @@ impl LeaderRoute {
     }
 
     /// Proposes an entry to the local replica, which must be the leader.
-    pub(super) fn propose(&self, entry: Bytes) -> (ProposalFuture, SentCommands) {
+    pub(super) fn propose(&self, entry: Bytes) -> Proposal {
         let Some(replica) = self.replica() else {
-            let refused = Err(ProposalFailure::Refused(Error::NotAvailable));
-            return (Box::pin(std::future::ready(refused)), SentCommands::Nothing);
+            return Proposal::ready(Err(ProposalFailure::Refused(Error::NotAvailable)));
         };
         // A standalone node never retries an entry.
         let (proposal, sent) = if self.has_peers() {
@@ -274,17 +286,11 @@ impl LeaderRoute {
                 )),
             }
         });
-        (future, sent)
+        Proposal { future, sent }
     }
 
     /// Forwards commands for the leader to propose.
-    pub(super) fn forward(
-        &self,
-        to: u64,
-        published: bool,
-        commands: Vec<u8>,
-        ends: Vec<u32>,
-    ) -> (ProposalFuture, SentCommands) {
+    pub(super) fn forward(&self, to: u64, published: bool, commands: Vec<u8>, ends: Vec<u32>) -> Proposal {
         let request = PeerRequest::Propose {
             group: self.group_number,
             term: self.term(),
@@ -297,7 +303,7 @@ impl LeaderRoute {
             PeerRequest::Propose { commands, ends, .. } => SentCommands::Commands { commands, ends },
             _ => SentCommands::Nothing,
         };
-        (future, sent)
+        Proposal { future, sent }
     }
 
     fn send_request(&self, to: u64, request: &PeerRequest) -> ProposalFuture {

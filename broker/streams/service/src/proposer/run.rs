@@ -10,19 +10,19 @@ use bytes::Bytes;
 use futures_util::stream::{FuturesOrdered, Stream};
 use mainstem_core::limits::Limit;
 use mainstem_record::EntryBuilder;
-use tokio::sync::oneshot;
 
 use super::ENTRY_BYTES;
 use super::buffered::BufferedPublishes;
-use super::chunk::{Chunk, Waiters};
-use super::doubt;
+use super::chunk::{Chunk, ChunkCursor, Waiters};
+use super::clock_step;
+use super::counting::CounterGate;
 use super::in_flight::NextEntry;
-use super::leader_tracker::LeaderTracker;
+use super::leader_tracker::{LeaderTerm, LeaderTracker};
 use super::linger::Linger;
 use super::proposal_queue::ProposalQueue;
 use super::redirect::is_moving;
 use super::responses::Responses;
-use super::route::{self, Leader, LeaderRoute, ProposalFailure, ProposalResult, SentCommands};
+use super::route::{self, Leader, LeaderRoute, Proposal, ProposalFailure, ProposalResult, SentCommands};
 use super::searches::Searches;
 use super::undecided::WaitingPublishes;
 use crate::clock::Clock;
@@ -65,17 +65,17 @@ pub(crate) struct Proposer {
     pub(super) route: Arc<LeaderRoute>,
     events: Arc<dyn StreamEvents>,
     clock: Arc<dyn Clock>,
-    /// The group stores publishes on disk, so they are refused while it is full.
+    /// Whether the group stores messages on disk, so that a full disk refuses its publishes.
     on_disk: bool,
-    /// The chunk being packed, and the index of its first command that is not yet in an entry.
-    pub(super) current: Option<(Chunk, usize)>,
+    /// The chunk being packed. Its commands precede those in `ready`.
+    pub(super) current: Option<ChunkCursor>,
     /// Dequeued chunks, which are proposed before any that are still queued.
     pub(super) ready: VecDeque<Chunk>,
     /// Buffered publishes that wait for a stream move or a new leader.
     pub(super) buffered: BufferedPublishes,
     /// Total bytes in `ready` and `buffered`.
     pub(super) buffered_bytes: usize,
-    /// Fires when the buffered publishes must be checked again.
+    /// The timer for the next check of the buffered publishes.
     pub(super) buffer_timer: Option<Pin<Box<tokio::time::Sleep>>>,
     in_flight: FuturesOrdered<PendingProposal>,
     leader_tracker: LeaderTracker,
@@ -83,13 +83,10 @@ pub(crate) struct Proposer {
     /// Running totals of the proposals started and completed.
     pub(super) started_count: u64,
     pub(super) completed_count: u64,
-    /// Completes when the group has a leader, or after [`LEADER_WAIT_NS`].
+    /// The wait for a leader, which ends when the group has one, or after [`LEADER_WAIT_NS`].
     leader_wait: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
     last_timestamp_ns: u64,
-    /// The value of `started_count` for the last proposal with counter increments. Nothing else is proposed until it completes.
-    counter_proposal: u64,
-    /// Dropped to let the proposal with counter increments start, once all earlier ones have completed.
-    counter_gate: Option<oneshot::Sender<()>>,
+    counter_gate: CounterGate,
     pub(super) searches: Searches,
     pub(super) undecided: WaitingPublishes,
 }
@@ -120,8 +117,7 @@ impl Proposer {
             completed_count: 0,
             leader_wait: None,
             last_timestamp_ns: 0,
-            counter_proposal: 0,
-            counter_gate: None,
+            counter_gate: CounterGate::default(),
             searches: Searches::default(),
             undecided: WaitingPublishes::default(),
         }
@@ -133,22 +129,26 @@ impl Proposer {
         self.proposals.on_proposer_exit();
     }
 
+    /// Completes and starts proposals until neither is possible. Returns `Ready` once the closed queue is fully drained.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let mut completed = 0;
         loop {
             let mut progressed = false;
+            // Report finished proposals, in the order in which they started. This also polls new ones for the first time.
             while let Poll::Ready(Some(pending)) = Pin::new(&mut self.in_flight).poll_next(cx) {
                 self.complete(pending);
                 progressed = true;
                 completed += 1;
             }
+            // Release buffered publishes before taking new chunks, which must not overtake them.
             progressed |= self.poll_buffered(cx);
-            let mut empty = false;
+            // Start proposals while the in-flight limit allows, a chunk is available, and the leader is resolved.
+            let mut is_drained = false;
             while self.may_start(cx) {
                 match self.poll_chunk(cx) {
                     Poll::Ready(true) => {}
                     Poll::Ready(false) => {
-                        empty = true;
+                        is_drained = true;
                         break;
                     }
                     Poll::Pending => break,
@@ -159,9 +159,15 @@ impl Proposer {
                 self.start(leader);
                 progressed = true;
             }
-            if empty && self.in_flight.is_empty() && self.buffered.is_empty() {
+            // Exit when the queue is closed and empty, and no command can come back for a retry.
+            if is_drained && self.in_flight.is_empty() && self.buffered.is_empty() {
+                debug_assert!(
+                    self.current.is_none() && self.ready.is_empty(),
+                    "the proposer must not exit with dequeued chunks"
+                );
                 return Poll::Ready(());
             }
+            // With nothing left to do, sleep until the queue, a proposal or a timer wakes the task.
             if !progressed {
                 self.queue.register(cx);
                 // Check again: a chunk enqueued before the waker was registered caused no wake-up.
@@ -173,6 +179,7 @@ impl Proposer {
                     Poll::Pending => return Poll::Pending,
                 }
             }
+            // Yield, so that a busy group does not starve the other tasks on this thread.
             if completed >= MAX_COMPLETIONS_PER_POLL {
                 cx.waker().wake_by_ref();
                 return Poll::Pending;
@@ -180,6 +187,7 @@ impl Proposer {
         }
     }
 
+    /// Whether another proposal may start now. A backup, a linger, counter increments or the in-flight limit can delay it.
     fn may_start(&mut self, cx: &mut Context<'_>) -> bool {
         if self.proposals.is_paused() {
             return false;
@@ -187,7 +195,7 @@ impl Proposer {
         if self.in_flight.is_empty() {
             return self.linger.poll(cx, &self.queue).is_ready();
         }
-        if self.completed_count < self.counter_proposal {
+        if self.counter_gate.is_blocking(self.completed_count) {
             return false;
         }
         let next = NextEntry {
@@ -200,13 +208,13 @@ impl Proposer {
     /// Ensures that there is a current chunk. Returns false if the queue is closed and empty.
     fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
         if self.current.is_none() {
-            self.current = self.ready.pop_front().map(|chunk| (chunk, 0));
+            self.current = self.ready.pop_front().map(ChunkCursor::new);
         }
         if self.current.is_some() {
             return Poll::Ready(true);
         }
         self.queue.poll_pop(cx).map(|chunk| {
-            self.current = chunk.map(|chunk| (chunk, 0));
+            self.current = chunk.map(ChunkCursor::new);
             self.current.is_some()
         })
     }
@@ -217,7 +225,7 @@ impl Proposer {
         let may_wait = self
             .current
             .as_ref()
-            .is_none_or(|(chunk, _)| chunk.may_be_forwarded());
+            .is_none_or(|cursor| cursor.chunk.may_be_forwarded());
         if leader != Leader::Unknown || self.queue.is_closed() || !may_wait {
             self.leader_wait = None;
             return self.poll_may_send(leader);
@@ -241,9 +249,13 @@ impl Proposer {
     fn poll_may_send(&mut self, leader: Leader) -> Poll<Leader> {
         let has_in_flight = !self.in_flight.is_empty();
         if leader == Leader::Unknown
-            || self
-                .leader_tracker
-                .may_send_to((leader, self.route.term()), has_in_flight)
+            || self.leader_tracker.may_send_to(
+                LeaderTerm {
+                    leader,
+                    term: self.route.term(),
+                },
+                has_in_flight,
+            )
         {
             Poll::Ready(leader)
         } else {
@@ -253,13 +265,20 @@ impl Proposer {
 
     /// Proposes or forwards the queued commands, or refuses them if there is no leader.
     fn start(&mut self, leader: Leader) {
+        debug_assert!(self.current.is_some(), "a proposal must start with a chunk");
+        debug_assert!(
+            !self.counter_gate.is_blocking(self.completed_count),
+            "no proposal may start while counter increments are in flight"
+        );
         match leader {
             Leader::Local => self.propose(),
             Leader::Remote(node) => self.forward(node),
             Leader::Unknown => match self.current.take() {
                 // A chunk that only this node may propose is refused at once. Holding it could reorder it behind later commands
                 // sent to the new leader.
-                Some((chunk, _)) if !chunk.may_be_forwarded() => self.refuse(chunk, &Error::NotAvailable),
+                Some(ChunkCursor { chunk, .. }) if !chunk.may_be_forwarded() => {
+                    self.refuse(chunk, &Error::NotAvailable)
+                }
                 current => {
                     self.current = current;
                     self.refuse_all();
@@ -268,25 +287,33 @@ impl Proposer {
         }
     }
 
-    /// Packs queued commands into one entry and proposes it.
-    fn propose(&mut self) {
-        // Timestamps must be unique: they determine which messages predate a consumer.
-        let (wall_ns, doubted_step) = doubt::read_clock(&*self.clock);
-        // After a step back, the group's time is rewound too.
+    /// Sets `last_timestamp_ns` to the timestamp of the next entry.
+    fn advance_timestamp(&mut self, wall_ns: u64) {
+        // Follow a large backward step of the clock, because the group's time is rewound too.
         if self.last_timestamp_ns.saturating_sub(wall_ns) > crate::machine::MAX_LEAD_NS {
             self.last_timestamp_ns = 0;
         }
+        // Timestamps must be unique: they determine which messages predate a consumer.
         self.last_timestamp_ns = wall_ns.max(self.last_timestamp_ns + 1);
-        let full = self.route.disk_full_error().filter(|_| self.on_disk);
+    }
+
+    /// Packs queued commands into one entry and proposes it.
+    fn propose(&mut self) {
+        let reading = clock_step::read_clock(&*self.clock);
+        self.advance_timestamp(reading.wall_ns);
+        let disk_full = self.route.disk_full_error();
         let term = self.route.term();
         let mut contents = EntryContents::default();
-        while let Some((chunk, from)) = self.next_chunk() {
+        while let Some(ChunkCursor { chunk, from }) = self.next_chunk() {
             if !chunk.may_be_proposed_in(term) {
                 self.refuse(chunk, &Error::NotAvailable);
                 continue;
             }
-            // Only publishes are refused. Other commands may remove messages and free space.
-            if let Some(reason) = full.as_ref().filter(|_| chunk.is_published()) {
+            // A full disk refuses only publishes. Other commands may remove messages and free space.
+            if let Some(reason) = &disk_full
+                && self.on_disk
+                && chunk.is_published()
+            {
                 if matches!(reason, mainstem_storage::StorageError::Full { .. }) {
                     Limit::FreeDisk
                         .report("refused publishes, because a replica that they need has no disk space");
@@ -299,46 +326,51 @@ impl Proposer {
             }
         }
         if !contents.waiters.is_empty() {
-            let (pending, sent) = match contents.bytes {
+            let proposal = match contents.bytes {
+                // Barriers have waiters but no commands, so they need no log entry.
                 0 => route::empty_proposal(),
                 _ => {
                     let mut entry =
                         EntryBuilder::from_pieces(self.last_timestamp_ns, &contents.pieces, &contents.ends);
-                    if let Some(step) = doubted_step {
-                        doubt::record(&self.route, &mut entry, step, self.last_timestamp_ns);
+                    if let Some(step) = reading.unconfirmed_step {
+                        clock_step::record(&self.route, &mut entry, step, self.last_timestamp_ns);
                     }
                     self.propose_entry(entry.stepped(true).finish(), term)
                 }
             };
-            self.track(contents, pending, sent);
+            self.track(contents, proposal);
         }
     }
 
-    fn propose_entry(&mut self, entry: Bytes, term: u64) -> (route::ProposalFuture, SentCommands) {
+    /// Adds wildcard hints to an entry and proposes it. An entry with counter increments first waits for those in flight.
+    fn propose_entry(&mut self, entry: Bytes, term: u64) -> Proposal {
         let entry = self.searches.add_hints(&self.route, entry);
-        let state = self.route.state.load_full();
-        let Some(state) =
-            state.filter(|state| !crate::counter::counter_streams_in(&state.machine, &entry).is_empty())
-        else {
+        let Some(state) = self.route.state.load_full() else {
             return self.route.propose(entry);
         };
-        let (gate, opened) = oneshot::channel();
-        self.counter_gate = (!self.in_flight.is_empty()).then_some(gate);
-        self.counter_proposal = self.started_count + 1;
+        if crate::counter::counter_streams_in(&state.machine, &entry).is_empty() {
+            return self.route.propose(entry);
+        }
+        let may_start = self
+            .counter_gate
+            .enter(self.started_count + 1, !self.in_flight.is_empty());
         self.last_timestamp_ns += super::counting::timestamps_to_reserve(&entry);
         let proposal = state.propose_increments(Arc::clone(&self.route), term, entry.clone());
         let pending = async move {
-            let _ = opened.await;
+            let _ = may_start.await;
             proposal.await
         };
-        (Box::pin(pending), SentCommands::Entry(entry))
+        Proposal {
+            future: Box::pin(pending),
+            sent: SentCommands::Entry(entry),
+        }
     }
 
     /// Forwards queued commands to the leader. One request never mixes client publishes with other commands.
     fn forward(&mut self, node: u64) {
         let mut contents = EntryContents::default();
         let mut published = false;
-        while let Some((chunk, from)) = self.next_chunk() {
+        while let Some(ChunkCursor { chunk, from }) = self.next_chunk() {
             if !chunk.may_be_forwarded() {
                 self.refuse(chunk, &Error::NotAvailable);
                 continue;
@@ -346,7 +378,7 @@ impl Proposer {
             if contents.waiters.is_empty() {
                 published = chunk.is_published();
             } else if published != chunk.is_published() {
-                self.current = Some((chunk, from));
+                self.current = Some(ChunkCursor { chunk, from });
                 break;
             }
             if self.gather(&mut contents, chunk, from) {
@@ -354,7 +386,7 @@ impl Proposer {
             }
         }
         if !contents.waiters.is_empty() {
-            let (pending, sent) = match contents.bytes {
+            let proposal = match contents.bytes {
                 0 => route::empty_proposal(),
                 _ => self.route.forward(
                     node,
@@ -363,12 +395,12 @@ impl Proposer {
                     std::mem::take(&mut contents.ends),
                 ),
             };
-            self.track(contents, pending, sent);
+            self.track(contents, proposal);
         }
     }
 
     fn refuse_all(&mut self) {
-        while let Some((chunk, _)) = self.next_chunk() {
+        while let Some(ChunkCursor { chunk, .. }) = self.next_chunk() {
             self.refuse(chunk, &Error::NotAvailable);
         }
     }
@@ -381,25 +413,26 @@ impl Proposer {
 
     /// Returns the next chunk and the index of its first unproposed command. Publishes to streams with buffered publishes are
     /// buffered too.
-    fn next_chunk(&mut self) -> Option<(Chunk, usize)> {
+    fn next_chunk(&mut self) -> Option<ChunkCursor> {
         loop {
-            let (chunk, from) = self.current.take().or_else(|| {
-                let chunk = self.ready.pop_front().or_else(|| self.queue.pop())?;
-                Some((chunk, 0))
-            })?;
-            if chunk.has_broken_pipeline() {
-                self.refuse(chunk, &Error::NotAvailable);
+            let cursor = match self.current.take() {
+                Some(cursor) => cursor,
+                None => ChunkCursor::new(self.ready.pop_front().or_else(|| self.queue.pop())?),
+            };
+            if cursor.chunk.has_broken_pipeline() {
+                self.refuse(cursor.chunk, &Error::NotAvailable);
                 continue;
             }
-            if self.buffered.is_empty() || !chunk.has_any(|stream| self.buffered.contains(stream)) {
-                return Some((chunk, from));
+            if self.buffered.is_empty() || !cursor.chunk.has_any(|stream| self.buffered.contains(stream)) {
+                return Some(cursor);
             }
-            self.buffer_moving(chunk.skip_commands(from));
+            self.buffer_moving(cursor.into_remainder());
         }
     }
 
     /// Adds as much of a chunk as fits, and returns whether the entry is full.
     fn gather(&mut self, contents: &mut EntryContents, mut chunk: Chunk, from: usize) -> bool {
+        debug_assert!(self.current.is_none(), "only one chunk may be packed at a time");
         let capacity = ENTRY_BYTES.saturating_sub(contents.bytes);
         let rest = chunk.len() - from;
         let count = if chunk.may_be_split() {
@@ -412,14 +445,21 @@ impl Proposer {
         contents.ends.extend(ends.map(|end| start + end));
         contents.bytes += commands.len();
         contents.pieces.push(commands);
-        contents.waiters.push(chunk.take_waiters(count));
+        let waiters = chunk.take_waiters(count);
+        debug_assert_eq!(waiters.len(), count, "each packed command must have a waiter");
+        contents.waiters.push(waiters);
         if count < rest {
-            self.current = Some((chunk, from + count));
+            self.current = Some(ChunkCursor {
+                chunk,
+                from: from + count,
+            });
         }
         contents.bytes >= ENTRY_BYTES || self.current.is_some()
     }
 
-    fn track(&mut self, contents: EntryContents, pending: super::route::ProposalFuture, sent: SentCommands) {
+    /// Adds a proposal to those in flight, together with the waiters for its outcomes.
+    fn track(&mut self, contents: EntryContents, proposal: Proposal) {
+        let Proposal { future, sent } = proposal;
         self.started_count += 1;
         let started_ns = self.clock.steady_ns();
         self.in_flight.push_back(Box::pin(async move {
@@ -427,29 +467,45 @@ impl Proposer {
                 started_ns,
                 waiters: contents.waiters,
                 sent,
-                outcome: pending.await,
+                outcome: future.await,
             }
         }));
     }
 
+    /// Handles the result of the oldest proposal, which has just been removed from `in_flight`.
     fn complete(&mut self, completed: CompletedProposal) {
         self.completed_count += 1;
-        if self.in_flight.len() == 1 {
-            self.counter_gate = None;
-        }
+        debug_assert_eq!(
+            self.completed_count + self.in_flight.len() as u64,
+            self.started_count,
+            "each started proposal must be in flight or completed"
+        );
+        self.counter_gate.on_completed(self.in_flight.len());
+        // Take the measurements for the linger first, because the responses make publishers send more.
         let took_ns = self.clock.steady_ns().saturating_sub(completed.started_ns);
         let is_barrier = completed.waiters.iter().all(|waiters| waiters.len() == 0);
         let chunks = completed.waiters.len();
         let waiting = self.queue.len();
-        let events = Arc::clone(&self.events);
-        let mut published = Responses::new(&*events);
+        // A barrier never reaches the leader, so it does not show whether the leader accepts entries.
         if !is_barrier {
             self.leader_tracker.on_completed(completed.outcome.is_ok());
         }
+        // Unfinished rollups and undecided publishes get their responses from separate tasks.
         if let Ok(outcomes) = &completed.outcome {
             self.acknowledge_rollups_later(&completed.waiters, outcomes);
             self.retry_undecided(&completed.waiters, outcomes, &completed.sent);
         }
+        self.respond(completed);
+        // If the proposer is idle now, wait briefly for the publishers that just got their responses.
+        if self.in_flight.is_empty() && self.current.is_none() && self.ready.is_empty() && !is_barrier {
+            self.linger.on_committed(chunks, took_ns, waiting, &self.queue);
+        }
+    }
+
+    /// Reports a proposal's outcomes to its waiters. Publishes that a stream move or a non-leader refused are buffered instead.
+    fn respond(&mut self, completed: CompletedProposal) {
+        let events = Arc::clone(&self.events);
+        let mut replies = Responses::new(&*events);
         match completed.outcome {
             Ok(outcomes) if outcomes.iter().any(is_moving) => {
                 let mut outcomes = outcomes.into_iter();
@@ -457,7 +513,7 @@ impl Proposer {
                 for waiters in completed.waiters {
                     let count = waiters.len();
                     let own_outcomes = outcomes.by_ref().take(count).collect();
-                    self.on_moving(&mut published, waiters, own_outcomes, (&completed.sent, first));
+                    self.on_moving(&mut replies, waiters, own_outcomes, &completed.sent, first);
                     first += count;
                 }
             }
@@ -467,31 +523,28 @@ impl Proposer {
                     let count = waiters.len();
                     if count == 0 && !self.buffered.is_empty() {
                         // A barrier cannot succeed while earlier publishes are still buffered.
-                        published.refuse(waiters, &Error::NotAvailable);
+                        replies.refuse(waiters, &Error::NotAvailable);
                         continue;
                     }
-                    self.on_possibly_applied(&mut published, &waiters);
-                    published.complete(waiters, outcomes.by_ref().take(count));
+                    self.on_possibly_applied(&mut replies, &waiters);
+                    replies.complete(waiters, outcomes.by_ref().take(count));
                 }
             }
             Err(ProposalFailure::Unknown) => {
                 for waiters in completed.waiters {
-                    self.on_possibly_applied(&mut published, &waiters);
-                    published.abandon(waiters);
+                    self.on_possibly_applied(&mut replies, &waiters);
+                    replies.abandon(waiters);
                 }
             }
             Err(ProposalFailure::NotLeader) => {
-                self.on_not_leader(&mut published, completed.waiters, &completed.sent)
+                self.on_not_leader(&mut replies, completed.waiters, &completed.sent)
             }
             Err(ProposalFailure::Refused(error)) => {
                 for waiters in completed.waiters {
-                    published.refuse(waiters, &error);
+                    replies.refuse(waiters, &error);
                 }
             }
         }
-        published.send();
-        if self.in_flight.is_empty() && self.current.is_none() && self.ready.is_empty() && !is_barrier {
-            self.linger.on_committed(chunks, took_ns, waiting, &self.queue);
-        }
+        replies.send();
     }
 }

@@ -25,12 +25,13 @@ struct Search {
 }
 
 impl Searches {
-    /// Searches for the wildcards of an entry's undecided publishes. A stream has one task at a time; what it leaves out is
-    /// undecided again.
+    /// Searches for the wildcards of an entry's undecided publishes. A stream runs one search task at a time. Publishes that
+    /// the running task does not cover stay undecided, and start a search when they are retried.
     pub(super) fn start(&mut self, route: &LeaderRoute, entry: &EntryReader<'_>, outcomes: &[Outcome]) {
         let Some(replica) = route.state.load_full() else {
             return;
         };
+        // Collect the wildcard filters by stream.
         let mut wanted: HashMap<StreamId, Vec<Box<[u8]>>> = HashMap::new();
         for ordinal in (0..outcomes.len()).filter(|ordinal| is_undecided(&outcomes[*ordinal])) {
             if let Some(stream) = entry.command(ordinal).and_then(publish_target)
@@ -39,6 +40,7 @@ impl Searches {
                 wanted.entry(stream).or_default().push(filter.into());
             }
         }
+        // Start a task for each stream that has none running.
         let now = Instant::now();
         for (stream, mut filters) in wanted {
             if let Some(search) = self.0.get_mut(&stream)
@@ -80,6 +82,7 @@ impl Searches {
         self.with_hints(route, &data).unwrap_or(data)
     }
 
+    /// Returns a copy of the entry with hints appended, or `None` if no hint applies.
     fn with_hints(&mut self, route: &LeaderRoute, data: &[u8]) -> Option<Bytes> {
         let entry = EntryReader::new(data).ok()?;
         let wanted: BTreeSet<(StreamId, &[u8])> = (0..entry.count())

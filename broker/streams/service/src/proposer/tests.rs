@@ -73,7 +73,7 @@ impl StreamEvents for EventRecorder {
 fn publishers(front: FrontId, account: &Arc<str>, all: &[&str]) -> Publishers {
     let mut tickets = Tickets::new(front, Arc::clone(account));
     for ticket in all {
-        tickets.push((StreamId(1), "S"), ticket.as_bytes());
+        tickets.push(StreamId(1), "S", ticket.as_bytes());
     }
     Publishers::new(tickets)
 }

@@ -53,7 +53,7 @@ impl Tickets {
     }
 
     /// Adds a message's ticket. An empty ticket requests no reply.
-    pub(super) fn push(&mut self, (stream, name): (StreamId, &str), ticket: &[u8]) {
+    pub(super) fn push(&mut self, stream: StreamId, name: &str, ticket: &[u8]) {
         if self.spans.last().is_none_or(|part| part.stream != stream) {
             let start = self.buffer.len();
             self.buffer.extend_from_slice(name.as_bytes());
@@ -160,6 +160,7 @@ impl Publishers {
         })
     }
 
+    /// Iterates over the stream spans that overlap this range, each with the indices of its messages in the range.
     fn parts(&self) -> impl Iterator<Item = (&StreamSpan, Range<usize>)> {
         let parts = &self.all.spans;
         let started = parts.partition_point(|part| part.first <= self.indices.start);
@@ -199,7 +200,7 @@ mod tests {
         ) {
             let mut tickets = Tickets::new(FrontId::NATS, "account".into());
             for (stream, ticket) in &messages {
-                tickets.push((StreamId(*stream), &format!("S{stream}")), ticket.as_bytes());
+                tickets.push(StreamId(*stream), &format!("S{stream}"), ticket.as_bytes());
             }
             let expected: Vec<_> = messages
                 .iter()

@@ -1,7 +1,7 @@
 //! Proposes [undecided](Error::UNDECIDED) publishes again, until the leader has a [hint](super::searches) for them.
 //!
 //! They wait on the publisher's node and outside the proposal queue, so that they delay no other publish and survive a change of
-//! leader. Those of a stream take turns, which keeps their order and limits the attempts.
+//! leader. A stream's publishes are retried one at a time, which keeps their order and limits the attempts.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -30,13 +30,13 @@ use crate::handle::StreamRef;
 /// Time after which a publish that is still undecided is refused.
 pub(super) const DECISION_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The delay between two attempts doubles from the first of these to the second.
+/// Delay before the first retry of an undecided publish. It doubles with each attempt, up to [`MAX_RETRY_DELAY`].
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(5);
 const MAX_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Maximum size of a stream's waiting publishes, unless one atomic batch is larger.
 const MAX_WAITING_BYTES: usize = 8 << 20;
-/// Memory charged for a waiting publish or group, besides its commands.
+/// Memory charged for a waiting publish or atomic batch, besides its commands.
 const OVERHEAD_BYTES: usize = 1 << 10;
 
 pub(super) fn is_undecided(outcome: &Outcome) -> bool {
@@ -45,15 +45,16 @@ pub(super) fn is_undecided(outcome: &Outcome) -> bool {
 
 /// The undecided publishes, by stream.
 #[derive(Default)]
-pub(super) struct WaitingPublishes(HashMap<StreamId, Line>);
+pub(super) struct WaitingPublishes(HashMap<StreamId, RetryQueue>);
 
-struct Line {
+/// The undecided publishes of one stream.
+struct RetryQueue {
     /// The task of the newest publish. Each task waits for its predecessor.
     last: Option<JoinHandle<()>>,
     free_bytes: Arc<Semaphore>,
 }
 
-/// An undecided publish, with the rest of its group.
+/// An undecided publish, with the rest of its atomic batch.
 struct Undecided {
     group: Option<PublishGroup>,
     commands: Vec<Vec<u8>>,
@@ -74,13 +75,15 @@ impl Proposer {
         if let Some(entry) = &entry {
             self.searches.start(&self.route, entry, outcomes);
         }
+        // Forget the streams whose retries have all finished.
         self.undecided
             .0
-            .retain(|_, line| line.last.as_ref().is_some_and(|last| !last.is_finished()));
+            .retain(|_, queue| queue.last.as_ref().is_some_and(|last| !last.is_finished()));
         let command = |at: usize| match &entry {
             Some(entry) => entry.command(at),
             None => sent.command(at),
         };
+        // Walk through the commands and their waiters together. `at` is the ordinal of the next command.
         let mut at = 0;
         for waiters in waiters {
             let Waiters::Publishers(publishers) = waiters else {
@@ -88,7 +91,7 @@ impl Proposer {
                 continue;
             };
             let mut rest = publishers.clone();
-            // The last group, and the ordinal after its members.
+            // The header of the last atomic batch, and the ordinal after its members.
             let mut last_group = None;
             while rest.len() > 0 {
                 if let Some((_, group)) = command(at).and_then(PublishGroup::from_command) {
@@ -99,6 +102,7 @@ impl Proposer {
                     at += 1;
                     continue;
                 }
+                // An undecided publish is retried together with the rest of its atomic batch.
                 let group = last_group.filter(|(_, end)| at < *end);
                 let publishers = rest.take(group.map_or(1, |(_, end)| end - at));
                 let ordinals = at..at + publishers.len();
@@ -116,26 +120,29 @@ impl Proposer {
         }
     }
 
+    /// Spawns a task that retries the publish after the stream's earlier ones. Refuses the publish if too many bytes are waiting.
     fn enqueue_undecided(&mut self, mut publish: Undecided) {
+        if publish.commands.is_empty() {
+            return publish.refuse(&Error::NotAvailable);
+        }
         let id = publish.publishers.streams().next();
-        let stream = id.and_then(|id| self.proposals.stream(id));
-        let Some(stream) = stream.filter(|_| !publish.commands.is_empty()) else {
+        let Some(stream) = id.and_then(|id| self.proposals.stream(id)) else {
             return publish.refuse(&Error::NotAvailable);
         };
-        let line = self.undecided.0.entry(stream.id()).or_insert_with(|| Line {
+        let queue = self.undecided.0.entry(stream.id()).or_insert_with(|| RetryQueue {
             last: None,
             free_bytes: Arc::new(Semaphore::new(MAX_WAITING_BYTES)),
         });
         let bytes = OVERHEAD_BYTES + publish.commands.iter().map(Vec::len).sum::<usize>();
         let bytes = bytes.min(MAX_WAITING_BYTES) as u32;
-        let Ok(permit) = Arc::clone(&line.free_bytes).try_acquire_many_owned(bytes) else {
+        let Ok(permit) = Arc::clone(&queue.free_bytes).try_acquire_many_owned(bytes) else {
             Limit::PendingWrites
                 .report("refused publishes, because too many wait for the last match of a wildcard");
             return publish.refuse(&Error::TooManyRequests);
         };
         let deadline = Instant::now() + DECISION_TIMEOUT;
-        let previous = line.last.take();
-        line.last = Some(tokio::spawn(async move {
+        let previous = queue.last.take();
+        queue.last = Some(tokio::spawn(async move {
             let _permit = permit;
             if let Some(previous) = previous {
                 let _ = previous.await;
@@ -148,7 +155,7 @@ impl Proposer {
 }
 
 impl Undecided {
-    /// Proposes the commands until all are decided, and responds to those that are. An error is for the rest.
+    /// Proposes the commands until all are decided, and responds to each. An error applies to the commands without a response.
     async fn decide(&mut self, stream: &StreamRef, deadline: Instant) -> Result<(), Error> {
         let mut delay = FIRST_RETRY_DELAY;
         while Instant::now() < deadline {
@@ -162,6 +169,7 @@ impl Undecided {
                 Err(Error::NotAvailable) if !is_closed => Vec::new(),
                 outcomes => outcomes?,
             };
+            // Skip the outcome of the batch header, and respond up to the first publish that needs another attempt.
             let mut decided: Vec<Outcome> = outcomes
                 .into_iter()
                 .skip(usize::from(self.group.is_some()))
@@ -186,7 +194,7 @@ impl Undecided {
         Err(Error::NotAvailable)
     }
 
-    /// The remaining commands, behind their group's header, and their end offsets.
+    /// Encodes the remaining commands, after their batch header if any. Returns the bytes and each command's end offset.
     fn encode(&self, stream: StreamId) -> (Vec<u8>, Vec<u32>) {
         let mut bytes = Vec::new();
         let mut ends = Vec::new();
@@ -202,7 +210,7 @@ impl Undecided {
         (bytes, ends)
     }
 
-    /// Responds to the first publishes.
+    /// Responds to the first `outcomes.len()` publishes, and removes their commands.
     fn complete(&mut self, outcomes: Vec<Outcome>) {
         if outcomes.is_empty() {
             return;

@@ -1,10 +1,10 @@
 //! The wall time that this process trusts. Every timestamp and deadline that decides a duration comes from [`now_ns`].
 //!
 //! It is the system clock for as long as that keeps pace with the monotonic clock. After a step it continues on the monotonic
-//! clock, until `judge` accepts another time. Like the system clock, it belongs to the process. Without a running `watch` it is
+//! clock, until `selector` accepts another time. Like the system clock, it belongs to the process. Without a running `watch` it is
 //! the system clock.
 
-mod judge;
+mod selector;
 mod watch;
 
 use std::sync::LazyLock;
@@ -14,10 +14,10 @@ use std::time::{Instant, UNIX_EPOCH};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use self::judge::STEP_NS;
-pub(crate) use self::judge::{MAX_SKEW_NS, PERSIST_NS};
+use self::selector::STEP_NS;
+pub(crate) use self::selector::{MAX_SKEW_NS, PERSIST_NS};
 
-/// A node that starts this long after its store's last entry doubts its clock.
+/// A node that starts this long after its store's last entry treats its clock as unconfirmed.
 const SUSPECT_GAP_NS: u64 = 24 * 3600 * 1_000_000_000;
 
 static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
@@ -25,8 +25,8 @@ static IS_WATCHED: AtomicBool = AtomicBool::new(false);
 /// The trusted time minus the monotonic time.
 static OFFSET_NS: AtomicI64 = AtomicI64::new(0);
 /// The trusted time at which the system clock was first seen to differ from it; 0 while they agree.
-static DOUBTED_NS: AtomicU64 = AtomicU64::new(0);
-static DOUBT: Notify = Notify::const_new();
+static STEP_DETECTED_NS: AtomicU64 = AtomicU64::new(0);
+static STEP_DETECTED: Notify = Notify::const_new();
 /// The time at which the node started; 0 once its clock is confirmed.
 static STARTED_NS: AtomicU64 = AtomicU64::new(0);
 /// The time of the store's last entry from before the start; 0 if none is known.
@@ -40,12 +40,21 @@ static CORRECTIONS: AtomicU64 = AtomicU64::new(0);
 static STEPS: AtomicU64 = AtomicU64::new(0);
 static PEER_SKEW_NS: AtomicI64 = AtomicI64::new(0);
 
-/// The start of the node, a jump of the trusted time, or the end of the doubt after a start.
+/// The start of the node, a jump of the trusted time, or the confirmation of the clock after a start.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Change {
     pub(crate) to_ns: u64,
-    /// After a jump forward, the half-open range of the timestamps that were issued while the new time was in doubt.
+    /// After a jump forward, the half-open range of the timestamps that were issued while the new time was unconfirmed.
     pub(crate) late_ns: Option<(u64, u64)>,
+}
+
+/// A forward step of the system clock that the trusted time has not followed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ForwardStep {
+    /// The trusted time at which the step was detected.
+    pub(crate) since_ns: u64,
+    /// The system clock minus the trusted time.
+    pub(crate) step_ns: u64,
 }
 
 /// The state of this node's clock, for monitoring.
@@ -77,9 +86,9 @@ pub fn now_ns() -> u64 {
         return system_ns;
     }
     // Readers notice a step, so that an idle node needs no timer.
-    if DOUBTED_NS.load(Ordering::Relaxed) == 0 {
-        DOUBTED_NS.store(trusted_ns, Ordering::Relaxed);
-        DOUBT.notify_one();
+    if STEP_DETECTED_NS.load(Ordering::Relaxed) == 0 {
+        STEP_DETECTED_NS.store(trusted_ns, Ordering::Relaxed);
+        STEP_DETECTED.notify_one();
     }
     trusted_ns
 }
@@ -124,11 +133,11 @@ pub fn status() -> Status {
     }
 }
 
-/// While a step forward is in doubt, the trusted time at which the doubt began, and the lead of the system clock.
-pub(crate) fn doubted_step() -> Option<(u64, u64)> {
-    let since_ns = Some(DOUBTED_NS.load(Ordering::Relaxed)).filter(|ns| *ns > 0)?;
+/// Returns the forward step of the system clock that awaits confirmation, if there is one.
+pub(crate) fn unconfirmed_step() -> Option<ForwardStep> {
+    let since_ns = Some(STEP_DETECTED_NS.load(Ordering::Relaxed)).filter(|ns| *ns > 0)?;
     let step_ns = system_ns().saturating_sub(now_ns());
-    (step_ns > crate::machine::MAX_LEAD_NS).then_some((since_ns, step_ns))
+    (step_ns > crate::machine::MAX_LEAD_NS).then_some(ForwardStep { since_ns, step_ns })
 }
 
 pub(crate) fn change_count() -> u64 {
@@ -150,7 +159,7 @@ pub(crate) fn record_stored(last_ns: u64) {
     }
 }
 
-/// The time from the store's last entry to the start, if that is long enough to doubt the clock; otherwise 0.
+/// The time from the store's last entry to the start, if that is long enough to make the clock suspect; otherwise 0.
 fn suspect_gap_ns(started_ns: u64) -> u64 {
     let stored_ns = STORED_NS.load(Ordering::Relaxed);
     let gap_ns = started_ns.saturating_sub(stored_ns);

@@ -1,4 +1,4 @@
-//! The task that reads this node's clocks and its peers', and publishes the judge's decisions.
+//! The task that reads this node's clocks and its peers', and publishes the selector's decisions.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,16 +9,16 @@ use mainstem_rpc::clock::{Request, Response};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::judge::{Judge, MAX_SKEW_NS, PERSIST_NS, STEP_NS, Vote};
+use super::selector::{ClockSelector, MAX_SKEW_NS, PERSIST_NS, STEP_NS, Vote};
 use super::{
-    CHANGES, Change, DOUBT, DOUBTED_NS, IS_WATCHED, LAST_CHANGE, OFFSET_NS, PEER_SKEW_NS, STARTED_NS, STEPS,
-    STORED_NS, now_ns, status, steady_ns, suspect_gap_ns, system_ns,
+    CHANGES, Change, IS_WATCHED, LAST_CHANGE, OFFSET_NS, PEER_SKEW_NS, STARTED_NS, STEP_DETECTED,
+    STEP_DETECTED_NS, STEPS, STORED_NS, now_ns, status, steady_ns, suspect_gap_ns, system_ns,
 };
 use crate::Streams;
 use crate::machine::MAX_LEAD_NS;
 
-/// Interval between rounds while a clock is in doubt.
-const DOUBT_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval between rounds while a clock is unconfirmed.
+const UNCONFIRMED_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between rounds while a peer is silent, disagrees, or has not settled on a time.
 const PEER_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval between rounds while all nodes agree, since clocks also drift apart without a step.
@@ -27,7 +27,7 @@ const AGREED_INTERVAL: Duration = Duration::from_secs(60);
 const PEER_TIMEOUT: Duration = Duration::from_millis(500);
 
 struct Watch {
-    judge: Mutex<Judge>,
+    selector: Mutex<ClockSelector>,
     /// Notified by each call from a peer that has not settled on a time.
     unsettled_peer: Notify,
 }
@@ -59,7 +59,7 @@ impl Streams {
         CHANGES.fetch_add(1, Ordering::Release);
         IS_WATCHED.store(true, Ordering::Release);
         let watch = Arc::new(Watch {
-            judge: Mutex::new(Judge::new(steady_ns, offset_ns)),
+            selector: Mutex::new(ClockSelector::new(steady_ns, offset_ns)),
             unsettled_peer: Notify::new(),
         });
         self.serve_call(&watch, |watch, request: Request| {
@@ -74,7 +74,7 @@ impl Streams {
         tokio::spawn(async move {
             loop {
                 tokio::select! {
-                    () = DOUBT.notified() => {}
+                    () = STEP_DETECTED.notified() => {}
                     () = watch.unsettled_peer.notified(), if pause == Some(AGREED_INTERVAL) => {
                         pause = Some(PEER_INTERVAL);
                         continue;
@@ -93,7 +93,7 @@ impl Streams {
 
 impl Watch {
     fn respond(&self) -> Response {
-        let own = self.judge.lock().own;
+        let own = self.selector.lock().own;
         Response {
             settled_ns: steady_ns().saturating_add_signed(own.offset_ns),
             trusted_ns: now_ns(),
@@ -107,25 +107,25 @@ impl Watch {
         let votes: Vec<Vote> = peers.iter().map(|(vote, _)| *vote).collect();
         let (steady_ns, system_ns) = read_system_clock();
         let gap_ns = suspect_gap_ns(STARTED_NS.load(Ordering::Relaxed));
-        let mut judge = self.judge.lock();
-        let before_ns = judge.trusted_ns;
-        let step_ns = judge.observe(steady_ns, system_ns, gap_ns > 0);
-        judge.decide(&votes, members);
-        let trusted_ns = judge.trusted_ns;
-        let is_starting = judge.own.is_starting;
-        drop(judge);
+        let mut selector = self.selector.lock();
+        let before_ns = selector.trusted_ns;
+        let step_ns = selector.observe(steady_ns, system_ns, gap_ns > 0);
+        selector.decide(&votes, members);
+        let trusted_ns = selector.trusted_ns;
+        let is_starting = selector.own.is_starting;
+        drop(selector);
 
         let skew_ns = system_ns.saturating_sub(trusted_ns);
-        let is_doubted = skew_ns.unsigned_abs() > STEP_NS;
+        let is_unconfirmed = skew_ns.unsigned_abs() > STEP_NS;
         if let Some(step_ns) = step_ns {
             STEPS.fetch_add(1, Ordering::Relaxed);
             log_step(step_ns, skew_ns);
         }
         let jump_ns = trusted_ns.saturating_sub(before_ns);
         let has_jumped = jump_ns.unsigned_abs() > STEP_NS;
-        let ends_doubt = !is_starting && gap_ns > 0;
+        let confirms_start = !is_starting && gap_ns > 0;
         let [from_ns, to_ns] = [before_ns, trusted_ns].map(|ns| steady_ns.saturating_add_signed(ns));
-        if has_jumped || ends_doubt {
+        if has_jumped || confirms_start {
             // Leaders must learn of the change before they can read the new time.
             *LAST_CHANGE.lock() = Change {
                 to_ns,
@@ -139,19 +139,19 @@ impl Watch {
             STARTED_NS.store(to_ns, Ordering::Relaxed);
         }
         OFFSET_NS.store(trusted_ns, Ordering::Release);
-        if has_jumped || !is_doubted {
-            DOUBTED_NS.store(if is_doubted { to_ns } else { 0 }, Ordering::Relaxed);
+        if has_jumped || !is_unconfirmed {
+            STEP_DETECTED_NS.store(if is_unconfirmed { to_ns } else { 0 }, Ordering::Relaxed);
         }
         if has_jumped {
             log_jump(jump_ns, skew_ns);
-        } else if ends_doubt {
+        } else if confirms_start {
             tracing::info!(
                 gap_s = gap_ns / 1_000_000_000,
                 "accepting the clock, which is far ahead of the store's last entry: what expired in between is removed now"
             );
         }
-        // Leaders also record a doubt in their groups, and withdraw it.
-        if has_jumped || ends_doubt || is_doubted || step_ns.is_some() {
+        // Leaders also record an unconfirmed step in their groups, and withdraw it.
+        if has_jumped || confirms_start || is_unconfirmed || step_ns.is_some() {
             for replica in streams.replicas.all() {
                 replica.inbox.wake();
             }
@@ -162,11 +162,11 @@ impl Watch {
                 .map(|(_, peer_ns)| peer_ns.saturating_sub(trusted_ns)),
         );
 
-        if is_doubted || (is_starting && streams.peers.is_some()) {
-            Some(DOUBT_INTERVAL)
+        if is_unconfirmed || (is_starting && streams.peers.is_some()) {
+            Some(UNCONFIRMED_INTERVAL)
         } else if is_starting {
             Some(Duration::from_nanos(
-                self.judge.lock().start_remaining_ns(steady_ns),
+                self.selector.lock().start_remaining_ns(steady_ns),
             ))
         } else {
             let interval = peer_interval(members - 1 - peers.len(), PEER_SKEW_NS.load(Ordering::Relaxed));
@@ -175,7 +175,7 @@ impl Watch {
     }
 }
 
-/// The pause of a cluster node that has no doubt about its own clock.
+/// The pause of a cluster node whose own clock is confirmed.
 fn peer_interval(silent_peers: usize, peer_skew_ns: i64) -> Duration {
     if silent_peers == 0 && peer_skew_ns.unsigned_abs() <= MAX_SKEW_NS {
         AGREED_INTERVAL
@@ -184,12 +184,12 @@ fn peer_interval(silent_peers: usize, peer_skew_ns: i64) -> Duration {
     }
 }
 
-/// The timestamps that were issued while a jump forward was in doubt, such as after the machine was suspended. Their messages
+/// The timestamps that were issued while a jump forward was unconfirmed, such as after the machine was suspended. Their messages
 /// would otherwise age by the whole jump.
 fn late_range(from_ns: u64, to_ns: u64) -> Option<(u64, u64)> {
-    let doubted_ns = DOUBTED_NS.load(Ordering::Relaxed);
-    let first_ns = doubted_ns.max(from_ns.saturating_sub(2 * PERSIST_NS));
-    (doubted_ns > 0 && to_ns > from_ns.saturating_add(MAX_LEAD_NS))
+    let detected_ns = STEP_DETECTED_NS.load(Ordering::Relaxed);
+    let first_ns = detected_ns.max(from_ns.saturating_sub(2 * PERSIST_NS));
+    (detected_ns > 0 && to_ns > from_ns.saturating_add(MAX_LEAD_NS))
         .then_some((first_ns, from_ns + MAX_SKEW_NS))
 }
 

@@ -24,7 +24,7 @@ impl View {
         let group_id = cx.rows.group();
         let read_time =
             |value: &[u8]| group::decode(value).map_err(|error| cx.rows.damaged("last timestamp", error));
-        let (last_ns, rewinds, doubt) = cx
+        let (last_ns, rewinds, unconfirmed_step) = cx
             .rows
             .get(&group::key(group_id))?
             .map_or(Ok((0, Vec::new(), None)), |value| read_time(&value))?;
@@ -52,7 +52,7 @@ impl View {
             cx,
             last_ns,
             rewinds,
-            doubt,
+            unconfirmed_step,
             broken: None,
             paused: None,
             matcher: Matcher::default(),
@@ -82,7 +82,7 @@ impl View {
         }
         batch.put(
             group::key(group),
-            group::encode(self.last_ns, &self.rewinds, self.doubt),
+            group::encode(self.last_ns, &self.rewinds, self.unconfirmed_step),
         );
         Ok(())
     }

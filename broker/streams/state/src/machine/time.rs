@@ -14,7 +14,7 @@ use super::context::Context;
 use super::rows::Rows;
 use super::stream::StreamState;
 use super::view::View;
-use crate::command::{Doubt, StreamId, TimeChange};
+use crate::command::{StreamId, TimeChange, UnconfirmedStep};
 use crate::keys::group::Rewind;
 use crate::keys::stream::Correction;
 
@@ -68,10 +68,10 @@ impl View {
         ticks.min()
     }
 
-    /// The doubt that a leader has recorded, until it is withdrawn or its timestamps are corrected.
+    /// The unconfirmed clock step that a leader has recorded, until it is withdrawn or its timestamps are corrected.
     #[inline]
-    pub fn doubt(&self) -> Option<Doubt> {
-        self.doubt
+    pub fn unconfirmed_step(&self) -> Option<UnconfirmedStep> {
+        self.unconfirmed_step
     }
 
     /// The log index of the latest correction of the stream's timestamps; 0 if its messages have none.
@@ -110,13 +110,13 @@ impl View {
     pub(super) fn set_time(&mut self, index: u64, change: TimeChange) -> Result<(), StorageError> {
         match change {
             TimeChange::Rewind { to_ns } => self.rewind(index, to_ns),
-            TimeChange::Doubt(doubt) => {
-                self.doubt = doubt;
+            TimeChange::UnconfirmedStep(step) => {
+                self.unconfirmed_step = step;
                 Ok(())
             }
             TimeChange::Advance { to_ns, late_ns } => {
                 self.pass_time(index, to_ns)?;
-                self.doubt.take_if(|doubt| late_ns.0 <= doubt.late_ns.0);
+                self.unconfirmed_step.take_if(|step| late_ns.0 <= step.late_ns.0);
                 self.for_each_served(|stream, cx| {
                     if stream.last_ns < late_ns.0 {
                         return Ok(());
@@ -150,7 +150,7 @@ impl View {
         }
         let lead_ns = self.last_ns.saturating_sub(to_ns);
         self.last_ns = to_ns;
-        self.doubt = None;
+        self.unconfirmed_step = None;
         // Corrected messages predate whatever the group creates from now on.
         let to_ns = to_ns.saturating_sub(1);
         for earlier in &mut self.rewinds {

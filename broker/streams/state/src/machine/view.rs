@@ -31,7 +31,7 @@ pub struct View {
     /// The rewinds that can still be undone, oldest first.
     pub(super) rewinds: Vec<Rewind>,
     /// The timestamps that must be corrected if a step of the leader's clock is accepted.
-    pub(super) doubt: Option<crate::command::Doubt>,
+    pub(super) unconfirmed_step: Option<crate::command::UnconfirmedStep>,
     /// The error that stopped the state machine, if any.
     pub(super) broken: Option<StorageError>,
     /// The outcomes so far of an entry whose next command waits for the repair of an older entry.

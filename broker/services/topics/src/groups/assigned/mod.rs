@@ -22,7 +22,7 @@ use self::assignor::Assignor;
 use self::member::Member;
 pub(crate) use self::member::{MAX_PATTERN_BYTES, Subscription, text_bytes};
 use super::group::Caller;
-use super::roster::Unresolved;
+use super::member_list::Unresolved;
 use super::{ENTRY_OVERHEAD_BYTES, MAX_MEMBERS};
 use crate::error::Refused;
 use crate::topic::TopicId;
@@ -105,8 +105,8 @@ impl AssignedGroup {
         self.owned_partitions.iter().chain(targets).copied().collect()
     }
 
-    pub(super) fn roster(&self) -> impl Iterator<Item = Unresolved> {
-        self.members.iter().map(|(id, member)| member.to_roster(id))
+    pub(super) fn member_list(&self) -> impl Iterator<Item = Unresolved> {
+        self.members.iter().map(|(id, member)| member.to_unresolved(id))
     }
 
     pub(crate) fn to_stored(&self) -> Stored {

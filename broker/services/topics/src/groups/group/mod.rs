@@ -20,8 +20,8 @@ use wire_kafka::messages::{
 use wire_kafka::{ErrorCode, Reader, Value as _};
 
 use super::ENTRY_OVERHEAD_BYTES;
+use super::member_list::Unresolved;
 use super::members::Assignments;
-use super::roster::Unresolved;
 
 /// Minimum interval between checks for expired members.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -357,7 +357,7 @@ impl Group {
         consumers.map(|member| member.assignment.clone()).collect()
     }
 
-    pub(super) fn roster(&self) -> impl Iterator<Item = Unresolved> {
+    pub(super) fn member_list(&self) -> impl Iterator<Item = Unresolved> {
         let is_consumer = self.protocol_type == "consumer";
         self.members.iter().map(move |(id, member)| Unresolved {
             id: id.clone(),

@@ -1,7 +1,7 @@
 //! Corrections of a group's time.
 
 use super::*;
-use crate::command::{Doubt, SourceSeq, TimeChange};
+use crate::command::{SourceSeq, TimeChange, UnconfirmedStep};
 
 const STREAM: StreamId = StreamId(0);
 const NOW: u64 = 1 << 50;
@@ -158,7 +158,7 @@ fn rewind_stays_if_time_passes_gradually() {
 }
 
 #[test]
-fn messages_stored_while_a_step_was_in_doubt_do_not_age_by_it_or_count_as_new() {
+fn messages_stored_while_a_step_was_unconfirmed_do_not_age_by_it_or_count_as_new() {
     let harness = &mut harness();
     publish_all(harness, &[NOW - 20, NOW, NOW + 10]);
     let advance = TimeChange::Advance {
@@ -176,9 +176,9 @@ fn messages_stored_while_a_step_was_in_doubt_do_not_age_by_it_or_count_as_new() 
 }
 
 #[test]
-fn doubt_survives_a_restart_until_its_messages_are_corrected_in_order() {
+fn unconfirmed_step_survives_a_restart_until_its_messages_are_corrected_in_order() {
     let harness = &mut harness();
-    let doubt = Doubt {
+    let unconfirmed = UnconfirmedStep {
         late_ns: (NOW, NOW + 30),
         step_ns: YEAR,
     };
@@ -186,21 +186,24 @@ fn doubt_survives_a_restart_until_its_messages_are_corrected_in_order() {
     propose(
         harness,
         NOW + 1,
-        &Command::SetTime(TimeChange::Doubt(Some(doubt))),
+        &Command::SetTime(TimeChange::UnconfirmedStep(Some(unconfirmed))),
     );
     publish_all(harness, &[NOW + 10, NOW + YEAR]);
     assert_eq!(timestamps(harness), [NOW - 20, NOW, NOW + 10, NOW + YEAR]);
-    assert_eq!(harness.machine.with(|view| view.doubt()), Some(doubt));
+    assert_eq!(
+        harness.machine.with(|view| view.unconfirmed_step()),
+        Some(unconfirmed)
+    );
     let advance = TimeChange::Advance {
         to_ns: NOW + YEAR + 5,
-        late_ns: doubt.late_ns,
+        late_ns: unconfirmed.late_ns,
     };
     propose(harness, NOW + YEAR + 5, &Command::SetTime(advance));
     assert_eq!(
         timestamps(harness),
         [NOW - 20, NOW + YEAR, NOW + YEAR, NOW + YEAR]
     );
-    assert_eq!(harness.machine.with(|view| view.doubt()), None);
+    assert_eq!(harness.machine.with(|view| view.unconfirmed_step()), None);
 }
 
 #[test]

@@ -15,8 +15,8 @@ use super::{
     Beat, Caller, HeartbeatContext, JOIN_EPOCH, PartitionCounts, Partitions, Refused, STATIC_LEAVE_EPOCH,
     TopicId, refuse,
 };
+use crate::groups::member_list::Unresolved;
 use crate::groups::members::Assignments;
-use crate::groups::roster::Unresolved;
 
 /// Limits on the compiled size of a subscription pattern, and on the number of named topics.
 pub(crate) const MAX_PATTERN_BYTES: usize = 1 << 20;
@@ -279,7 +279,7 @@ impl Member {
     }
 
     /// The member holds a revoked partition until it confirms the revocation.
-    pub(super) fn to_roster(&self, id: &str) -> Unresolved {
+    pub(super) fn to_unresolved(&self, id: &str) -> Unresolved {
         let revoked = self.revoked.iter().flat_map(|(partitions, _)| partitions);
         Unresolved {
             id: id.to_owned(),

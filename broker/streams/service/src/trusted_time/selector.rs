@@ -26,7 +26,7 @@ impl Vote {
 }
 
 #[derive(Debug)]
-pub(super) struct Judge {
+pub(super) struct ClockSelector {
     pub(super) trusted_ns: i64,
     pub(super) own: Vote,
     /// The system clock after a step that has not persisted yet, and the monotonic time at which it was seen.
@@ -34,7 +34,7 @@ pub(super) struct Judge {
     started_ns: u64,
 }
 
-impl Judge {
+impl ClockSelector {
     pub(super) fn new(steady_ns: u64, system_ns: i64) -> Self {
         Self {
             trusted_ns: system_ns,
@@ -117,23 +117,29 @@ mod tests {
         }
     }
 
-    /// A judge whose clock has been right for a minute.
-    fn running() -> Judge {
-        let mut judge = Judge::new(0, 0);
-        judge.observe(60 * SECOND, 0, false);
-        judge
+    /// A selector whose clock has been right for a minute.
+    fn running() -> ClockSelector {
+        let mut selector = ClockSelector::new(0, 0);
+        selector.observe(60 * SECOND, 0, false);
+        selector
     }
 
-    fn trusted(judge: &mut Judge, at_s: u64, system_ns: i64, peers: &[Vote], members: usize) -> i64 {
-        judge.observe(at_s * SECOND, system_ns, false);
-        judge.decide(peers, members);
-        judge.trusted_ns
+    fn trusted(
+        selector: &mut ClockSelector,
+        at_s: u64,
+        system_ns: i64,
+        peers: &[Vote],
+        members: usize,
+    ) -> i64 {
+        selector.observe(at_s * SECOND, system_ns, false);
+        selector.decide(peers, members);
+        selector.trusted_ns
     }
 
     #[test]
     fn step_is_accepted_only_once_it_has_persisted() {
         for step in [YEAR, -YEAR] {
-            let mut judge = running();
+            let mut selector = running();
             for (at_s, system_ns, expected) in [
                 (100, step, 0),
                 (129, step, 0),
@@ -144,18 +150,22 @@ mod tests {
                 (162, 0, step),
                 (192, 0, 0),
             ] {
-                assert_eq!(trusted(&mut judge, at_s, system_ns, &[], 1), expected, "{at_s}");
+                assert_eq!(
+                    trusted(&mut selector, at_s, system_ns, &[], 1),
+                    expected,
+                    "{at_s}"
+                );
             }
         }
     }
 
     #[test]
     fn each_step_is_reported_once_and_small_ones_are_followed() {
-        let mut judge = running();
+        let mut selector = running();
         let readings =
-            [1000, YEAR, YEAR, 1000].map(|system_ns| judge.observe(100 * SECOND, system_ns, false));
+            [1000, YEAR, YEAR, 1000].map(|system_ns| selector.observe(100 * SECOND, system_ns, false));
         assert_eq!(readings, [None, Some(YEAR - 1000), None, Some(1000 - YEAR)]);
-        assert_eq!(trusted(&mut judge, 101, 2000, &[], 1), 2000);
+        assert_eq!(trusted(&mut selector, 101, 2000, &[], 1), 2000);
     }
 
     #[test]
@@ -167,35 +177,35 @@ mod tests {
             (&[vote(0), vote(-YEAR)], 0),
             (&[vote(0), vote(YEAR)], YEAR),
         ] {
-            let mut judge = running();
-            trusted(&mut judge, 100, YEAR, peers, 3);
-            assert_eq!(trusted(&mut judge, 200, YEAR, peers, 3), expected, "{peers:?}");
+            let mut selector = running();
+            trusted(&mut selector, 100, YEAR, peers, 3);
+            assert_eq!(trusted(&mut selector, 200, YEAR, peers, 3), expected, "{peers:?}");
         }
     }
 
     #[test]
     fn starting_node_takes_the_time_of_a_running_peer() {
-        let mut judge = Judge::new(0, YEAR);
-        assert_eq!(trusted(&mut judge, 0, YEAR, &[vote(0)], 3), 0);
-        assert_eq!(trusted(&mut judge, 100, YEAR, &[vote(0)], 3), 0);
-        assert_eq!(trusted(&mut judge, 101, YEAR, &[], 3), 0);
+        let mut selector = ClockSelector::new(0, YEAR);
+        assert_eq!(trusted(&mut selector, 0, YEAR, &[vote(0)], 3), 0);
+        assert_eq!(trusted(&mut selector, 100, YEAR, &[vote(0)], 3), 0);
+        assert_eq!(trusted(&mut selector, 101, YEAR, &[], 3), 0);
     }
 
     #[test]
     fn start_is_confirmed_by_a_running_peer_or_by_time() {
-        let mut judge = Judge::new(0, 0);
-        let starting = judge.own;
-        trusted(&mut judge, 29, 0, &[starting, starting], 3);
-        assert!(judge.own.is_starting);
-        trusted(&mut judge, 29, 0, &[starting, vote(0)], 3);
-        assert!(!judge.own.is_starting && !running().own.is_starting);
+        let mut selector = ClockSelector::new(0, 0);
+        let starting = selector.own;
+        trusted(&mut selector, 29, 0, &[starting, starting], 3);
+        assert!(selector.own.is_starting);
+        trusted(&mut selector, 29, 0, &[starting, vote(0)], 3);
+        assert!(!selector.own.is_starting && !running().own.is_starting);
     }
 
     #[test]
     fn clock_that_started_ahead_of_the_store_is_corrected_at_once() {
-        let mut judge = Judge::new(0, YEAR);
-        judge.observe(SECOND, 0, true);
-        judge.decide(&[], 1);
-        assert_eq!(judge.trusted_ns, 0);
+        let mut selector = ClockSelector::new(0, YEAR);
+        selector.observe(SECOND, 0, true);
+        selector.decide(&[], 1);
+        assert_eq!(selector.trusted_ns, 0);
     }
 }

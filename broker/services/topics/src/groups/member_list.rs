@@ -1,4 +1,4 @@
-//! Who is in a group, and which partitions each member holds, for operators.
+//! Lists a group's members and their assigned partitions, for operators.
 
 use serde::Serialize;
 
@@ -41,8 +41,8 @@ pub async fn find_members(
     let mut found = Vec::new();
     if store.load_groups(account).await.is_ok() {
         for entry in store.active_groups(account) {
-            let roster = entry.members().roster();
-            let wanted = roster
+            let members = entry.members().member_list();
+            let wanted = members
                 .into_iter()
                 .filter(|member| is_wanted(&member.client.client_id));
             found.extend(wanted.map(|member| (entry.name.clone(), member.resolve(store, &entry))));
