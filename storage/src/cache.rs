@@ -73,6 +73,16 @@ impl FrameCache {
 
 impl Frames {
     fn evict(&mut self) {
+        debug_assert_eq!(
+            self.eviction_queue.len(),
+            self.by_key.len(),
+            "each cached frame must be queued for eviction once"
+        );
+        debug_assert_eq!(
+            self.bytes == 0,
+            self.by_key.is_empty(),
+            "only cached frames may count towards the size"
+        );
         let Some(key) = self.eviction_queue.pop_front() else {
             return;
         };

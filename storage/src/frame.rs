@@ -111,6 +111,7 @@ impl Parts {
         out.clear();
         out.reserve(self.size);
         self.slices().for_each(|slice| out.extend_from_slice(slice));
+        debug_assert_eq!(out.len(), self.size, "a frame must have its computed size");
     }
 }
 

@@ -212,10 +212,11 @@ impl State {
             return Some((*index, Location::InMemory(data.clone())));
         }
         let tail = self.tail_first();
-        let run = self.runs.at_or_after(index).filter(|_| self.pending_resets == 0);
-        match run.filter(|run| index < tail && run.first < tail) {
-            Some(run) => Some((index.max(run.first), self.location_in_run(run))),
-            None => {
+        match self.runs.at_or_after(index) {
+            Some(run) if self.pending_resets == 0 && index < tail && run.first < tail => {
+                Some((index.max(run.first), self.location_in_run(run)))
+            }
+            _ => {
                 let index = index.max(tail);
                 let data = self.tail.get((index - tail) as usize)?;
                 Some((index, Location::InMemory(data.clone())))
@@ -241,6 +242,7 @@ impl State {
     }
 
     fn location_in_run(&self, mut run: Run) -> Location {
+        debug_assert_eq!(self.pending_resets, 0, "runs are obsolete during a reset");
         // From the start of the tail on, the run may hold truncated entries that the writer has not removed yet.
         run.last = run.last.min(self.tail_first() - 1);
         Location::OnDisk(run, self.truncation_generation)

@@ -54,6 +54,7 @@ impl Pins {
 
 impl Drop for Pin {
     fn drop(&mut self) {
-        self.pins.lock().active.remove(&self.number);
+        let removed = self.pins.lock().active.remove(&self.number);
+        debug_assert!(removed.is_some(), "a pin must stay active until it is dropped");
     }
 }

@@ -57,6 +57,11 @@ impl BlobWriter {
         let written = self.open(blobs, segment).and_then(|mut file| {
             self.end = header.end();
             let head = header.encode(segment, offset);
+            debug_assert_eq!(
+                header.frames.first().map(|frame| frame.pointer.offset),
+                Some(offset + head.len() as u64),
+                "a record's first frame must directly follow its header"
+            );
             let slices = frames.iter().flat_map(|frame| frame.parts.slices());
             write_all(&mut file, std::iter::once(&head[..]).chain(slices))?;
             file.sync_data()?;

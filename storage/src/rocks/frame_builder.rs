@@ -58,6 +58,10 @@ impl FrameBuilder {
 
     /// Adds an entry, which must [fit](Self::fits).
     pub fn push(&mut self, index: u64, data: Bytes) {
+        debug_assert!(
+            self.gap(index).is_some_and(|gap| gap <= MAX_GAP),
+            "the entries of a frame must ascend without long gaps"
+        );
         if self.entries.is_empty() {
             self.first = index;
         }

@@ -127,6 +127,10 @@ impl Writer {
     }
 
     fn write_batch(&mut self, ops: Vec<Op>, bytes: usize) -> Result<(), StorageError> {
+        debug_assert!(
+            !ops.iter().any(Op::needs_own_batch),
+            "an exclusive operation must not share a batch"
+        );
         let frames = self.build_frames(&ops);
         let record = self.write_blob(&ops, &frames, bytes);
         let commit = match record {
@@ -355,6 +359,10 @@ impl Writer {
 
     fn record_runs(&mut self, frames: Vec<NewFrame>) {
         for NewFrame { group, run, .. } in frames {
+            debug_assert_eq!(
+                run.segment, self.active_segment,
+                "the segment must not rotate during a batch"
+            );
             self.active_bytes += run.bytes;
             let Some(group) = self.active_groups.get(&group) else {
                 continue;
@@ -421,6 +429,10 @@ impl Writer {
             self.tail_bytes -= oldest.bytes;
             oldest.group.lock().evict(oldest.last);
         }
+        debug_assert!(
+            !self.tail.is_empty() || self.tail_bytes == 0,
+            "an empty tail must have no bytes"
+        );
         self.shared
             .metrics
             .tail_bytes

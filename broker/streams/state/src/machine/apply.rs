@@ -5,10 +5,11 @@ use mainstem_record::EntryReader;
 use mainstem_storage::StorageError;
 
 use super::MAX_SEQ;
+use super::context::Context;
 use super::publish::LogSlot;
 use super::stream::StreamState;
 use super::view::View;
-use crate::command::{Command, Decoded, Outcome, Publish, StreamId, TimedAction};
+use crate::command::{Command, Decoded, Outcome, StreamId, TimedAction};
 use crate::config::{Storage, StreamConfig};
 use crate::error::Error;
 use crate::matching::Filters;
@@ -46,6 +47,7 @@ impl View {
 
     fn apply_all(&mut self, index: u64, data: &Bytes) -> Result<Vec<Outcome>, StorageError> {
         let entry = EntryReader::new(data).map_err(|error| self.cx.bad_entry_error(index, &error))?;
+        // A paused entry continues at the command that found damage, with the time and budgets that it already had.
         let resumed = self.paused.take();
         if resumed.is_none() {
             // Keep time monotonic within the group, even across leaders.
@@ -66,16 +68,17 @@ impl View {
                 timestamp_ns: self.last_ns,
             };
             let outcome = match decoded {
-                Decoded::Publish(stream, publish) => self.publish(slot, stream, &publish)?,
+                Decoded::Publish(stream, publish) => {
+                    self.with_resident(stream, |stream, cx| stream.publish(cx, slot, &publish))?
+                }
                 Decoded::Share(stream, share) => {
                     let publish = share.resolve(ordinal, |at| entry.command(at));
                     let publish = publish.map_err(|error| self.cx.bad_entry_error(index, &error))?;
-                    self.publish(slot, stream, &publish)?
+                    self.with_resident(stream, |stream, cx| stream.publish(cx, slot, &publish))?
                 }
-                Decoded::Write(stream, write) => match self.resident(stream) {
-                    Ok((stream, cx)) => stream.write(cx, slot, &write)?,
-                    Err(refused) => refused,
-                },
+                Decoded::Write(stream, write) => {
+                    self.with_resident(stream, |stream, cx| stream.write(cx, slot, &write))?
+                }
                 Decoded::MovedMessage(stream, moved) => {
                     let timestamp_ns = moved.timestamp_ns;
                     self.apply_moved_message(LogSlot { timestamp_ns, ..slot }, stream, &moved)?
@@ -84,10 +87,9 @@ impl View {
                     self.publish_group(&entry, slot, (stream, group), &mut outcomes)?;
                     continue;
                 }
-                Decoded::Import(stream, import) => match self.resident(stream) {
-                    Ok((stream, cx)) => stream.import(cx, slot, &import)?,
-                    Err(refused) => refused,
-                },
+                Decoded::Import(stream, import) => {
+                    self.with_resident(stream, |stream, cx| stream.import(cx, slot, &import))?
+                }
                 Decoded::Timed(stream, timed) => {
                     if timed.action == TimedAction::Index
                         && let Err(error) = self.check_backlog(stream, timed.seq)
@@ -95,14 +97,22 @@ impl View {
                         self.paused = error.is_damage().then_some(outcomes);
                         return Err(error);
                     }
-                    self.resident(stream)
-                        .map_or_else(Ok, |(stream, cx)| stream.apply_timed(cx, slot, &timed))?
+                    self.with_resident(stream, |stream, cx| stream.apply_timed(cx, slot, &timed))?
                 }
                 Decoded::Other(command) => self.command(index, *command)?,
             };
             outcomes.push(outcome);
         }
+        debug_assert_eq!(
+            outcomes.len(),
+            entry.count(),
+            "each command must have one outcome"
+        );
         if self.cx.searches.has_undecided {
+            debug_assert!(
+                self.cx.jobs.is_stepped,
+                "only a stepped entry may leave a condition undecided"
+            );
             outcomes.push(Outcome::Entry(data[..].into()));
         }
         self.commands_since_sweep += entry.count();
@@ -112,14 +122,15 @@ impl View {
         Ok(outcomes)
     }
 
-    fn publish(
+    /// Applies a command to a stream that this group serves. Refuses the command if the stream is missing or moving.
+    #[inline]
+    pub(super) fn with_resident(
         &mut self,
-        slot: LogSlot,
-        stream: StreamId,
-        publish: &Publish<'_>,
+        id: StreamId,
+        apply: impl FnOnce(&mut StreamState, &mut Context) -> Result<Outcome, StorageError>,
     ) -> Result<Outcome, StorageError> {
-        match self.resident(stream) {
-            Ok((stream, cx)) => stream.publish(cx, slot, publish),
+        match self.resident(id) {
+            Ok((stream, cx)) => apply(stream, cx),
             Err(refused) => Ok(refused),
         }
     }
@@ -138,7 +149,9 @@ impl View {
                 self.create_stream(stream, &account, config);
                 Ok(NOTHING_REMOVED)
             }
-            Command::UpdateStream { stream, config } => self.update_stream(stream, config),
+            Command::UpdateStream { stream, config } => {
+                self.with_resident(stream, |stream, cx| stream.apply_update(cx, config))
+            }
             Command::DeleteStream { stream } => self.delete_stream(stream),
             Command::AdvanceJobs { stream } => self.advance_jobs(stream),
             Command::CheckJobs { stream } => Ok(self.check_jobs(stream)),
@@ -149,76 +162,66 @@ impl View {
                 filter,
                 below_seq,
                 keep,
-            } => self.purge(stream, &filter, below_seq, keep),
-            Command::DeleteMessage { stream, seq } => self.delete_message(stream, seq),
+            } => self.with_resident(stream, |stream, cx| {
+                stream.apply_purge(cx, &filter, below_seq, keep)
+            }),
+            Command::DeleteMessage { stream, seq } => {
+                self.with_resident(stream, |stream, cx| stream.apply_delete(cx, seq))
+            }
             Command::EraseMessage { stream, seq } => self.erase_message(stream, seq),
-            Command::DiscardMessages { stream, ranges } => match self.resident(stream) {
-                Ok((stream, cx)) => Ok(stream.receive_deletions(cx, 0, &ranges)?.outcome()),
-                Err(refused) => Ok(refused),
-            },
-            Command::Expire { stream, before_ns } => match self.resident(stream) {
-                Ok((stream, cx)) => Ok(stream.expire(cx, before_ns)?.outcome()),
-                Err(refused) => Ok(refused),
-            },
+            Command::DiscardMessages { stream, ranges } => self.with_resident(stream, |stream, cx| {
+                Ok(stream.receive_deletions(cx, 0, &ranges)?.outcome())
+            }),
+            Command::Expire { stream, before_ns } => {
+                self.with_resident(stream, |stream, cx| Ok(stream.expire(cx, before_ns)?.outcome()))
+            }
             Command::CreateConsumer {
                 stream,
                 consumer,
                 start_seq,
                 config,
-            } => Ok(match self.resident(stream) {
-                Ok((stream, cx)) => stream.create_consumer(cx, consumer, start_seq, config, now_ns),
-                Err(refused) => refused,
+            } => self.with_resident(stream, |stream, cx| {
+                Ok(stream.create_consumer(cx, consumer, start_seq, config, now_ns))
             }),
             Command::UpdateConsumer {
                 stream,
                 consumer,
                 config,
-            } => match self.resident(stream) {
-                Ok((stream, cx)) => stream.update_consumer(cx, consumer, config),
-                Err(refused) => Ok(refused),
-            },
-            Command::DeleteConsumer { stream, consumer } => match self.resident(stream) {
-                Ok((stream, cx)) => stream.delete_consumer(cx, consumer),
-                Err(refused) => Ok(refused),
-            },
+            } => self.with_resident(stream, |stream, cx| stream.update_consumer(cx, consumer, config)),
+            Command::DeleteConsumer { stream, consumer } => {
+                self.with_resident(stream, |stream, cx| stream.delete_consumer(cx, consumer))
+            }
             Command::ImportConsumer {
                 stream,
                 consumer,
                 row,
-            } => Ok(match self.resident(stream) {
-                Ok((stream, cx)) => stream.import_consumer(cx, consumer, &row),
-                Err(refused) => refused,
-            }),
-            Command::Republished { stream, seq } => self
-                .resident(stream)
-                .map_or_else(Ok, |(stream, cx)| stream.trim_outbox(cx, 0, seq)),
-            Command::SetMark { stream, source, seq } => Ok(match self.resident(stream) {
-                Ok((stream, cx)) => {
-                    stream.set_mark(cx, source, seq);
-                    NOTHING_REMOVED
-                }
-                Err(refused) => refused,
+            } => self.with_resident(
+                stream,
+                |stream, cx| Ok(stream.import_consumer(cx, consumer, &row)),
+            ),
+            Command::Republished { stream, seq } => {
+                self.with_resident(stream, |stream, cx| stream.trim_outbox(cx, 0, seq))
+            }
+            Command::SetMark { stream, source, seq } => self.with_resident(stream, |stream, cx| {
+                stream.set_mark(cx, source, seq);
+                Ok(NOTHING_REMOVED)
             }),
             Command::ResetConsumer {
                 stream,
                 consumer,
                 start_seq,
-            } => match self.resident(stream) {
-                Ok((stream, cx)) => stream.reset_consumer(cx, consumer, start_seq),
-                Err(refused) => Ok(refused),
-            },
-            Command::Progress(progress) => match self.resident(progress.stream) {
-                Ok((stream, cx)) => stream.apply_progress(cx, &progress),
-                Err(refused) => Ok(refused),
-            },
-            Command::TransactionMarker { stream, marker } => match self.resident(stream) {
-                Ok((stream, cx)) => stream.apply_marker(cx, &marker, now_ns),
-                Err(refused) => Ok(refused),
-            },
-            Command::Compact { stream, ranges, note } => match self.resident(stream) {
-                Ok((stream, cx)) => stream.compact(cx, ranges, note),
-                Err(refused) => Ok(refused),
-            },
+            } => self.with_resident(stream, |stream, cx| {
+                stream.reset_consumer(cx, consumer, start_seq)
+            }),
+            Command::Progress(progress) => {
+                self.with_resident(progress.stream, |stream, cx| stream.apply_progress(cx, &progress))
+            }
+            Command::TransactionMarker { stream, marker } => {
+                self.with_resident(stream, |stream, cx| stream.apply_marker(cx, &marker, now_ns))
+            }
+            Command::Compact { stream, ranges, note } => {
+                self.with_resident(stream, |stream, cx| stream.compact(cx, ranges, note))
+            }
             Command::Moving {
                 stream,
                 number: move_id,
@@ -238,33 +241,6 @@ impl View {
         self.cx.changed_bytes += CONFIG_CHECKPOINT_BYTES;
     }
 
-    fn update_stream(&mut self, id: StreamId, config: StreamConfig) -> Result<Outcome, StorageError> {
-        let (stream, cx) = match self.resident(id) {
-            Ok(parts) => parts,
-            Err(refused) => return Ok(refused),
-        };
-        let before = stream.msgs;
-        let old = std::mem::replace(&mut stream.config, config.into());
-        if !cx.jobs.is_stepped && !stream.enforce_limits(cx)?.is_complete {
-            // The limits are enforced over several commands. The new configuration takes effect only with the last of them.
-            stream.config = old;
-            return Ok(Outcome::Partial {
-                removed: before - stream.msgs,
-            });
-        }
-        stream.config_changed = true;
-        stream.reconfigure_deadlines(cx, &old);
-        cx.changed_bytes += CONFIG_CHECKPOINT_BYTES;
-        stream.record_change(cx, |change| change.configured = true);
-        if old.republish.is_some() && stream.config.republish.is_none() {
-            stream.clear_outbox(cx);
-        }
-        stream.enforce_update(cx, &old)?;
-        Ok(Outcome::Done {
-            removed: before - stream.msgs,
-        })
-    }
-
     pub(super) fn delete_stream(&mut self, id: StreamId) -> Result<Outcome, StorageError> {
         let Some((stream, cx)) = self.stream_and_context(id) else {
             return Ok(Outcome::Refused(Error::StreamNotFound));
@@ -279,22 +255,43 @@ impl View {
         self.delete_rows(id);
         Ok(Outcome::Done { removed })
     }
+}
 
-    fn purge(
+impl StreamState {
+    fn apply_update(&mut self, cx: &mut Context, config: StreamConfig) -> Result<Outcome, StorageError> {
+        let before = self.msgs;
+        let old = std::mem::replace(&mut self.config, config.into());
+        if !cx.jobs.is_stepped && !self.enforce_limits(cx)?.is_complete {
+            // The limits are enforced over several commands. The new configuration takes effect only with the last of them.
+            self.config = old;
+            return Ok(Outcome::Partial {
+                removed: before - self.msgs,
+            });
+        }
+        self.config_changed = true;
+        self.reconfigure_deadlines(cx, &old);
+        cx.changed_bytes += CONFIG_CHECKPOINT_BYTES;
+        self.record_change(cx, |change| change.configured = true);
+        if old.republish.is_some() && self.config.republish.is_none() {
+            self.clear_outbox(cx);
+        }
+        self.enforce_update(cx, &old)?;
+        Ok(Outcome::Done {
+            removed: before - self.msgs,
+        })
+    }
+
+    fn apply_purge(
         &mut self,
-        id: StreamId,
+        cx: &mut Context,
         filter: &str,
         below_seq: u64,
         keep: u64,
     ) -> Result<Outcome, StorageError> {
-        let (stream, cx) = match self.resident(id) {
-            Ok(parts) => parts,
-            Err(refused) => return Ok(refused),
-        };
-        if stream.config.sealed {
+        if self.config.sealed {
             return Ok(Outcome::Refused(Error::StreamSealed));
         }
-        if stream.config.deny_purge {
+        if self.config.deny_purge {
             return Ok(Outcome::Refused(Error::PurgeFailed(
                 "stream purge not permitted".into(),
             )));
@@ -306,36 +303,32 @@ impl View {
             "" => Filters::all(),
             filter => Filters::new([filter]),
         };
-        let removal = stream.purge(cx, &filters, below_seq, keep)?;
-        stream.skip_removed(cx)?;
+        let removal = self.purge(cx, &filters, below_seq, keep)?;
+        self.skip_removed(cx)?;
         Ok(removal.outcome())
     }
 
-    pub(super) fn delete_message(&mut self, id: StreamId, seq: u64) -> Result<Outcome, StorageError> {
-        let (stream, cx) = match self.resident(id) {
-            Ok(parts) => parts,
-            Err(refused) => return Ok(refused),
-        };
-        if stream.config.sealed {
+    pub(super) fn apply_delete(&mut self, cx: &mut Context, seq: u64) -> Result<Outcome, StorageError> {
+        if self.config.sealed {
             return Ok(Outcome::Refused(Error::StreamSealed));
         }
-        if stream.config.deny_delete {
+        if self.config.deny_delete {
             return Ok(Outcome::Refused(Error::DeleteFailed(
                 "message delete not permitted".into(),
             )));
         }
         // As in nats-server, file storage reports on which side of the stored range the sequence lies, and memory storage does
         // not.
-        let outside = match stream.config.storage {
+        let outside = match self.config.storage {
             Storage::Memory => None,
-            Storage::File if seq > stream.last_seq => Some("stream store EOF"),
-            Storage::File if seq < stream.first_seq.max(1) => Some("no message found"),
+            Storage::File if seq > self.last_seq => Some("stream store EOF"),
+            Storage::File if seq < self.first_seq.max(1) => Some("no message found"),
             Storage::File => None,
         };
         if let Some(reason) = outside {
             return Ok(Outcome::Refused(Error::DeleteFailed(reason.into())));
         }
-        if stream.remove(cx, seq)? {
+        if self.remove(cx, seq)? {
             Ok(Outcome::Done { removed: 1 })
         } else {
             Ok(Outcome::Refused(Error::SequenceNotFound { seq }))

@@ -184,7 +184,9 @@ impl GroupMachine {
             rows.seek(key)?;
         }
         let mut bytes = 0;
-        while let Some((key, value)) = rows.current().filter(|_| bytes < ahead_bytes) {
+        while let Some((key, value)) = rows.current()
+            && bytes < ahead_bytes
+        {
             bytes += key.len() + value.len();
             if is_reverse { rows.prev()? } else { rows.next()? }
         }

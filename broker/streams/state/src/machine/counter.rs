@@ -23,7 +23,7 @@ impl StreamState {
         let last = self
             .subjects
             .summary(&cx.rows, self.id, subject)?
-            .map(|(.., last)| last);
+            .map(|summary| summary.last);
         let is_current = match conditions.expected_last_subject_seq.and_then(Basis::decode) {
             Some(Basis::Invalid(error)) => return Ok(Some(Error::Counter(error))),
             Some(Basis::Seq(seq)) => last.map_or(0, |last| last.seq) == seq,

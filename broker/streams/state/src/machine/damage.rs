@@ -1,4 +1,4 @@
-//! What the state knows about messages without reading their log entries, for when those are damaged.
+//! Finds the sequences and subjects of messages from the indexes alone, for use when their log entries are damaged.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::{ControlFlow, Range, RangeInclusive};
@@ -14,7 +14,8 @@ use super::{GroupMachine, Position, postings};
 use crate::command::{MoveSummary, StreamId, record_at};
 use crate::matching::Filters;
 
-/// Sequences whose subjects one scan of the subject index finds. Damage usually affects consecutive messages.
+/// The number of sequences whose subjects are looked up in one scan of the subject index. Damage usually affects consecutive
+/// messages.
 const SEQS_PER_SCAN: u64 = 16 << 10;
 
 /// Consecutive live messages of a stream in one log entry.
@@ -29,8 +30,8 @@ pub struct LiveSpan {
 pub type LiveSpans = BTreeMap<u64, Vec<LiveSpan>>;
 
 impl LiveSpan {
-    /// Whether another replica's copy of the entry has these messages. A batch that it has compacted counts only if
-    /// `is_caught_up`: this replica has applied every removal that the other had.
+    /// Whether `payload`, another replica's copy of the log entry, contains this span's messages. A compacted batch counts only
+    /// if `is_caught_up`, which means that this replica has applied every removal that the other has.
     pub fn is_in(&self, payload: &[u8], is_caught_up: bool) -> bool {
         let Ok(entry) = EntryReader::new(payload) else {
             return false;
@@ -46,7 +47,7 @@ impl LiveSpan {
 }
 
 impl GroupMachine {
-    /// Returns the live messages in these applied entries. Blocks, and holds the lock for one run at a time.
+    /// Returns the live messages in a range of applied log entries. Blocks, and holds the state lock for one run at a time.
     pub fn live_spans(&self, indexes: Range<u64>) -> Result<LiveSpans, StorageError> {
         let mut spans = LiveSpans::new();
         for id in self.with(|view| view.streams.keys().copied().collect::<Vec<_>>()) {
@@ -79,7 +80,7 @@ impl View {
         Ok(low)
     }
 
-    /// The first live messages from a sequence on, and the index of their entry.
+    /// Returns the first span of live messages at or after sequence `from`, with the index of its log entry.
     fn next_span(&mut self, id: StreamId, from: u64) -> Result<Option<(u64, LiveSpan)>, StorageError> {
         let Some((stream, cx)) = self.stream_and_context(id) else {
             return Ok(None);
@@ -108,7 +109,7 @@ impl View {
         )))
     }
 
-    /// Changes a stream's summary to that of a copy which lacks these live messages. They must ascend.
+    /// Subtracts the live messages `seqs` from a stream's summary, to describe a copy that lacks them. `seqs` must ascend.
     pub fn omit_from_summary(
         &mut self,
         id: StreamId,
@@ -156,7 +157,7 @@ impl IndexedSubjects {
         }
     }
 
-    /// Finds the subjects of the messages from `from` on. It visits all subjects of the stream.
+    /// Finds the subjects of [`SEQS_PER_SCAN`] sequences starting at `from`, by visiting all subjects of the stream.
     pub(super) fn scan(rows: &Rows, stream: &StreamState, from: u64) -> Result<Self, StorageError> {
         let seqs = from..from + SEQS_PER_SCAN;
         let mut by_seq = HashMap::new();

@@ -1,6 +1,6 @@
 //! The index of a stream's TTL and schedule deadlines. It is stored in rows; memory holds only scan cursors.
 
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 
 use mainstem_storage::StorageError;
 
@@ -78,10 +78,13 @@ impl StreamState {
             Some(_) => rows.put(key, block.encode()),
             None => rows.delete(key),
         }
-        if let Some(before_ns) = before.filter(|_| before != after) {
+        if before == after {
+            return Ok(());
+        }
+        if let Some(before_ns) = before {
             rows.delete(index.queue_key(group, self.id, (before_ns, number)));
         }
-        if let Some(after_ns) = after.filter(|_| before != after) {
+        if let Some(after_ns) = after {
             rows.put(
                 index.queue_key(group, self.id, (after_ns, number)),
                 deadline::queue_value(),
@@ -126,12 +129,14 @@ impl StreamState {
         }
     }
 
-    pub(super) fn unindexed_range(&self, rows: &Rows) -> Result<Option<(u64, u64)>, StorageError> {
-        let row = rows.get(&deadline::backlog_key(rows.group(), self.id))?;
-        row.map(|row| {
-            deadline::decode_backlog(&row).map_err(|error| rows.damaged("message deadlines", error))
-        })
-        .transpose()
+    /// The sequences whose deadlines the leader has yet to index.
+    pub(super) fn unindexed_range(&self, rows: &Rows) -> Result<Option<Range<u64>>, StorageError> {
+        let Some(row) = rows.get(&deadline::backlog_key(rows.group(), self.id))? else {
+            return Ok(None);
+        };
+        let (from, end) =
+            deadline::decode_backlog(&row).map_err(|error| rows.damaged("message deadlines", error))?;
+        Ok(Some(from..end))
     }
 
     /// Marks the messages in `from..end` for indexing by the leader.
@@ -261,7 +266,7 @@ impl View {
             return Ok(DueWork::default());
         };
         let mut due = DueWork {
-            first_unindexed_seq: stream.unindexed_range(&cx.rows)?.map(|(from, _)| from),
+            first_unindexed_seq: stream.unindexed_range(&cx.rows)?.map(|seqs| seqs.start),
             ..DueWork::default()
         };
         if due.first_unindexed_seq.is_some() {

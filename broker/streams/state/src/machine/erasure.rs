@@ -1,4 +1,5 @@
-//! The list of secure deletions. It is part of the state, so a replica also learns of those that it gets through a snapshot.
+//! The list of secure deletions (erasures). The list is replicated state, so a replica that installs a snapshot also learns
+//! which log entries to erase.
 
 use std::ops::Range;
 use std::sync::atomic::Ordering;
@@ -11,7 +12,7 @@ use super::view::View;
 use crate::command::{Outcome, StreamId};
 use crate::keys::{Kind, erasure, kind_prefix};
 
-/// Erasures that stay listed. A replica that has missed more rewrites its whole log.
+/// Maximum erasures kept in the list. A replica that has missed more rewrites its whole log.
 const MAX_LISTED: u64 = if cfg!(test) { 3 } else { 1 << 20 };
 
 pub(super) fn load_count(rows: &Rows) -> Result<u64, StorageError> {
@@ -25,7 +26,7 @@ pub(super) fn load_count(rows: &Rows) -> Result<u64, StorageError> {
 impl View {
     pub(super) fn erase_message(&mut self, id: StreamId, seq: u64) -> Result<Outcome, StorageError> {
         let position = self.position(id, seq)?;
-        let outcome = self.delete_message(id, seq)?;
+        let outcome = self.with_resident(id, |stream, cx| stream.apply_delete(cx, seq))?;
         if let (Outcome::Done { .. }, Some(position)) = (&outcome, position) {
             self.cx.erasure_count += 1;
             let number = self.cx.erasure_count;
@@ -48,8 +49,8 @@ impl GroupMachine {
         self.erasure_count.load(Ordering::Relaxed)
     }
 
-    /// Returns the log entries that the erasures after number `done` concern, up to number `count`. `None` if some are no longer
-    /// listed. Blocks.
+    /// Returns the log entries that hold the messages of erasures `done + 1..=count`, or `None` if some of these erasures are
+    /// no longer listed. Blocks.
     pub fn entries_to_erase(&self, done: u64, count: u64) -> Result<Option<Vec<Range<u64>>>, StorageError> {
         let mut entries = Vec::new();
         for number in done + 1..=count {

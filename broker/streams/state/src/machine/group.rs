@@ -71,6 +71,11 @@ impl View {
         if let Some(refusal) = refusal {
             outcomes.resize(end, refusal);
         }
+        debug_assert_eq!(
+            outcomes.len(),
+            end,
+            "a publish group and each member must have one outcome"
+        );
         Ok(())
     }
 }
@@ -103,6 +108,7 @@ impl StreamState {
             || members
                 .iter()
                 .any(|(_, publish, _)| !publish.conditions.is_none());
+        // Check every message before storing any, because a stored message cannot be rolled back.
         for (_, publish, message) in members {
             if let Some(error) = self.check_batch_conflict(&mut added, message.subject, &publish.conditions) {
                 return Ok(Some(error));
@@ -130,6 +136,10 @@ impl StreamState {
                 Outcome::Stored { seq } if is_rolling_up => Outcome::RollingUp { seq },
                 outcome => outcome,
             };
+            debug_assert!(
+                !matches!(outcome, Outcome::Refused(_)),
+                "an admitted atomic batch must be stored completely"
+            );
             is_rolling_up = matches!(outcome, Outcome::RollingUp { .. });
             outcomes.push(outcome);
         }
@@ -196,7 +206,7 @@ impl StreamState {
             return Ok(None);
         }
         let stored = self.subjects.summary(&cx.rows, self.id, subject)?;
-        let count = stored.map_or(0, |(count, ..)| count) + added.subjects.get(subject).unwrap_or(&0);
+        let count = stored.map_or(0, |summary| summary.count) + added.subjects.get(subject).unwrap_or(&0);
         Ok((count > limit_or_unlimited(self.config.max_msgs_per_subject))
             .then_some(StoreRefusal::MaxMsgsPerSubject))
     }

@@ -111,7 +111,7 @@ impl StreamState {
         }
         self.skip_to(cx, import.seq - 1)?;
         let timestamp_ns = import.timestamp_ns;
-        let (seq, _) = self.store(cx, LogSlot { timestamp_ns, ..now }, message)?;
+        let seq = self.store(cx, LogSlot { timestamp_ns, ..now }, message)?.seq;
         // The deduplication index needs ascending times, so it gets the log entry's timestamp instead of the message's.
         if now.timestamp_ns.saturating_sub(timestamp_ns) < self.duplicate_window_ns() {
             self.record_msg_id(cx, now, conditions, seq);

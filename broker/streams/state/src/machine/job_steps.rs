@@ -1,7 +1,7 @@
 //! One step of each kind of [job](super::jobs).
 //!
-//! Every function returns whether the work is done. Where a step ends depends only on the stream's contents and the budget, never
-//! on what a replica has cached.
+//! Every step function returns whether its job is done. Where a step ends depends only on the stream's contents and the budget,
+//! never on what a replica has cached.
 
 use std::ops::ControlFlow;
 
@@ -28,22 +28,22 @@ impl StreamState {
             Job::Limits => self.trim_start(cx, budget, |stream| !stream.is_within_limits()),
             Job::SubjectLimits { from } => match limit_or_unlimited(self.config.max_msgs_per_subject) {
                 u64::MAX => Ok(true),
-                max => self.trim_subjects(cx, (&b">"[..], from), budget, |count, _| count > max),
+                max => self.trim_subjects(cx, b">", from, budget, |count, _| count > max),
             },
             Job::Purge(purge) | Job::Rollup(purge) => self.step_purge(cx, purge, budget),
-            // Deleting the last consumer removes everything at once, so without any this is a stream that was restored without
-            // its consumers, and keeps its messages.
+            // Deleting the last consumer removes all messages at once. So a stream that has this job but no consumers was
+            // restored without them, and keeps its messages.
             Job::Unwanted { .. }
                 if self.config.retention != Retention::Interest || self.consumers.is_empty() =>
             {
                 Ok(true)
             }
-            Job::Unwanted { from, to } => self.visit_range(cx, (from, *to), budget, Self::remove_if_unwanted),
+            Job::Unwanted { from, to } => self.visit_range(cx, from, *to, budget, Self::remove_if_unwanted),
             Job::Released {
                 from, to, filters, ..
             } => {
                 let filters = Filters::new(filters.iter());
-                self.visit_range(cx, (from, *to), budget, |stream, cx, seq| {
+                self.visit_range(cx, from, *to, budget, |stream, cx, seq| {
                     stream.remove_if_released(cx, seq, &filters)
                 })
             }
@@ -70,7 +70,8 @@ impl StreamState {
     fn visit_range(
         &mut self,
         cx: &mut Context,
-        (from, to): (&mut u64, u64),
+        from: &mut u64,
+        to: u64,
         budget: &mut Budget,
         visit: impl Fn(&mut Self, &mut Context, u64) -> Result<bool, StorageError>,
     ) -> Result<bool, StorageError> {
@@ -93,13 +94,13 @@ impl StreamState {
         budget: &mut Budget,
         is_excess: impl Fn(u64, u64) -> bool,
     ) -> Result<bool, StorageError> {
-        while let Some((count, first, _)) = self.subjects.summary(&cx.rows, self.id, subject)?
-            && is_excess(count, first)
+        while let Some(summary) = self.subjects.summary(&cx.rows, self.id, subject)?
+            && is_excess(summary.count, summary.first_seq)
         {
             if !budget.spend() {
                 return Ok(false);
             }
-            self.remove_of_subject(cx, first, subject)?;
+            self.remove_of_subject(cx, summary.first_seq, subject)?;
         }
         Ok(true)
     }
@@ -108,7 +109,8 @@ impl StreamState {
     fn trim_subjects(
         &mut self,
         cx: &mut Context,
-        (filter, from): (&[u8], &mut Box<[u8]>),
+        filter: &[u8],
+        from: &mut Box<[u8]>,
         budget: &mut Budget,
         is_excess: impl Fn(u64, u64) -> bool,
     ) -> Result<bool, StorageError> {
@@ -116,7 +118,7 @@ impl StreamState {
         if let Some(subject) = filters.literal() {
             return self.trim_subject(cx, subject, budget, is_excess);
         }
-        // A large subject takes many steps, which need not list the ones after it.
+        // Finish the current subject before listing the following ones, because a large subject takes many steps.
         if !from.is_empty() && filters.matches(from) && !self.trim_subject(cx, from, budget, &is_excess)? {
             return Ok(false);
         }
@@ -124,10 +126,10 @@ impl StreamState {
         let max = (budget.0 as usize).saturating_add(1);
         let page = self
             .subjects
-            .page_in_order(&cx.rows, self.id, &candidates(filter), (&**from, max))?;
-        for (subject, count, first) in page {
-            *from = subject;
-            let is_done = if filters.matches(from) && is_excess(count, first) {
+            .page_in_order(&cx.rows, self.id, &candidates(filter), from, max)?;
+        for listed in page {
+            *from = listed.subject;
+            let is_done = if filters.matches(from) && is_excess(listed.count, listed.first_seq) {
                 self.trim_subject(cx, from, budget, &is_excess)?
             } else {
                 budget.spend()
@@ -150,6 +152,8 @@ impl StreamState {
         if filters.is_all() {
             return self.purge_start(cx, purge, budget);
         }
+        // To keep the newest matches, count the matches if there are few subjects. Otherwise walk backwards past the messages
+        // to keep, and purge everything that matches below them.
         if purge.keep > 0 {
             if filters.are_literal() || self.has_few_candidates(cx, &purge.filter)? {
                 return self.purge_oldest(cx, &filters, purge, budget);
@@ -159,11 +163,12 @@ impl StreamState {
             }
         }
         let below_seq = purge.below_seq;
-        let subjects = (&*purge.filter, &mut purge.from);
-        self.trim_subjects(cx, subjects, budget, |_, first| first < below_seq)
+        self.trim_subjects(cx, &purge.filter, &mut purge.from, budget, |_, first| {
+            first < below_seq
+        })
     }
 
-    /// Purges without a filter.
+    /// Runs one step of an unfiltered purge, which removes messages from the start of the stream.
     fn purge_start(
         &mut self,
         cx: &mut Context,
@@ -181,12 +186,12 @@ impl StreamState {
         Ok(is_done)
     }
 
-    /// Whether each step can afford to visit all subjects that may match.
+    /// Whether so few subjects have the filter's literal prefix that every purge step can visit them all.
     fn has_few_candidates(&self, cx: &Context, filter: &[u8]) -> Result<bool, StorageError> {
         let max = MAX_MESSAGES_PER_COMMAND as usize;
         let page = self
             .subjects
-            .page_in_order(&cx.rows, self.id, &candidates(filter), (&[][..], max + 1))?;
+            .page_in_order(&cx.rows, self.id, &candidates(filter), &[], max + 1)?;
         Ok(page.len() <= max)
     }
 
@@ -216,7 +221,8 @@ impl StreamState {
         Ok(count == excess)
     }
 
-    /// Lowers a purge's bound past the messages that it keeps, after which it removes all that match.
+    /// Lowers a purge's `below_seq` past the newest `keep` matching messages. All matches below the new bound can then be
+    /// removed.
     fn pass_kept(
         &mut self,
         cx: &mut Context,
@@ -233,7 +239,7 @@ impl StreamState {
                 purge.keep -= u64::from(filters.matches(&self.subject_at(cx, &position)?));
                 continue;
             }
-            // Pass a block of deleted sequences at once.
+            // Skip the rest of this deletion bitmap if all its remaining sequences are deleted.
             let block_start = purge.below_seq - purge.below_seq % SEQS_PER_ROW;
             if self
                 .deleted

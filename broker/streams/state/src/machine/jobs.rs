@@ -20,14 +20,16 @@ use crate::error::Error;
 use crate::keys::job::{Job, rollup_key};
 use crate::keys::{self, Kind, kind_prefix, reclaim, stream_prefix};
 
-/// Messages and subjects that the steps of one entry visit together.
+/// Maximum messages and subjects that all job steps of one log entry visit together.
 const WORK_PER_ENTRY: u64 = MAX_MESSAGES_PER_COMMAND;
-/// What a step may visit after that, so that a small operation does not wait behind a large one.
+/// Visits that a job step gets even after the entry's budget is spent, so that a small operation does not wait behind a large
+/// one.
 const MIN_WORK_PER_STEP: u64 = if cfg!(test) { 1 } else { 32 };
-/// Messages that an entry's publishes may replace one for one, in addition. Only records of very many messages reach this.
+/// Old messages that an entry's publishes may evict, one for each new message, in addition to [`WORK_PER_ENTRY`]. Only records
+/// of very many messages reach this limit.
 pub(super) const REPLACEMENTS_PER_ENTRY: u64 = 16 * WORK_PER_ENTRY;
 
-/// Maximum purges per group whose counts wait to be taken. The oldest count is dropped.
+/// Maximum purges per group whose message counts are kept for their replies. Beyond the limit, the oldest count is dropped.
 const MAX_PURGE_COUNTS: usize = 64;
 
 /// Messages above which an operation on a whole stream delays the rest of its group noticeably.
@@ -35,11 +37,11 @@ const LARGE_STREAM_MESSAGES: u64 = 20_000;
 
 const NOTHING_REMOVED: Outcome = Outcome::Done { removed: 0 };
 
-/// The number of messages and subjects that a step may still visit.
+/// The number of messages and subjects that a job step may still visit.
 pub(super) struct Budget(pub(super) u64);
 
 impl Budget {
-    /// Pays for one visit. Returns `false` if nothing is left.
+    /// Deducts one visit from the budget. Returns `false` if the budget was already spent.
     pub(super) fn spend(&mut self) -> bool {
         let has_some = self.0 > 0;
         self.0 = self.0.saturating_sub(1);
@@ -52,15 +54,22 @@ impl Budget {
 pub(super) struct Jobs {
     /// Whether the entry being applied may start jobs.
     pub(super) is_stepped: bool,
-    /// The work that the entry's steps have done.
+    /// The number of messages and subjects that the current entry's job steps have visited.
     pub(super) work: u64,
     /// The part of [`REPLACEMENTS_PER_ENTRY`] that the entry has used.
     replacements: u64,
     streams: BTreeSet<StreamId>,
     /// The streams with [unreleased log space](super::reclaim), each with the end of its newest such range.
     pub(super) reclaims: BTreeMap<StreamId, u64>,
-    /// The messages that purges removed after their first step, by stream and filter. Not replicated.
-    purge_counts: VecDeque<(StreamId, Box<[u8]>, u64)>,
+    /// The message counts of recent purges, newest first. Not replicated.
+    purge_counts: VecDeque<PurgeCount>,
+}
+
+/// The number of messages that purges with one filter removed after their first step.
+struct PurgeCount {
+    stream: StreamId,
+    filter: Box<[u8]>,
+    removed: u64,
 }
 
 impl Jobs {
@@ -95,7 +104,7 @@ impl Jobs {
         count
     }
 
-    /// The work that the entry's next step may do.
+    /// The number of messages and subjects that the current entry's next job step may visit.
     pub(super) fn allowance(&self) -> u64 {
         WORK_PER_ENTRY.saturating_sub(self.work).max(MIN_WORK_PER_STEP)
     }
@@ -109,7 +118,7 @@ impl Jobs {
         self.streams.contains(&stream)
     }
 
-    /// Drops a stream whose job rows were deleted.
+    /// Removes a stream from the job index, after its job rows were deleted.
     pub(super) fn forget(&mut self, stream: StreamId) {
         self.streams.remove(&stream);
     }
@@ -118,14 +127,19 @@ impl Jobs {
         let counts = &mut self.purge_counts;
         let at = counts
             .iter()
-            .position(|(id, other, _)| *id == stream && **other == *filter);
-        at.and_then(|at| counts.remove(at)).map_or(0, |(.., count)| count)
+            .position(|count| count.stream == stream && *count.filter == *filter);
+        at.and_then(|at| counts.remove(at))
+            .map_or(0, |count| count.removed)
     }
 
     fn add_purge_count(&mut self, stream: StreamId, filter: &[u8], removed: u64) {
-        let count = self.take_purge_count(stream, filter) + removed;
+        let removed = self.take_purge_count(stream, filter) + removed;
         self.purge_counts.truncate(MAX_PURGE_COUNTS - 1);
-        self.purge_counts.push_front((stream, filter.into(), count));
+        self.purge_counts.push_front(PurgeCount {
+            stream,
+            filter: filter.into(),
+            removed,
+        });
     }
 }
 
@@ -136,7 +150,8 @@ impl StreamState {
             return self.start_jobs(cx, [job]);
         }
         let before = self.msgs;
-        self.step(cx, &mut job, &mut Budget(u64::MAX))?;
+        let is_done = self.step(cx, &mut job, &mut Budget(u64::MAX))?;
+        debug_assert!(is_done, "a job with an unlimited budget must finish");
         Ok(before - self.msgs)
     }
 
@@ -157,23 +172,31 @@ impl StreamState {
         Ok(before - self.msgs)
     }
 
-    /// Returns whether the job is done.
+    /// Runs one step of a job and charges it to the entry's budget. Returns whether the job is done.
     fn take_step(&mut self, cx: &mut Context, job: &mut Job) -> Result<bool, StorageError> {
         let allowance = cx.jobs.allowance();
         let mut budget = Budget(allowance);
         let is_done = self.step(cx, job, &mut budget)?;
+        debug_assert!(
+            is_done || budget.0 == 0,
+            "a job may pause only when its budget is spent"
+        );
         cx.jobs.work += allowance - budget.0;
         Ok(is_done)
     }
 
-    /// Removes the first message while `is_excess` holds, to make room for a record of `count` messages. Returns whether it left
-    /// a job.
+    /// Removes the stream's first message while `is_excess` holds, to make room for a record of `count` messages. Returns
+    /// whether the budget ran out, in which case a job removes the rest.
     pub(super) fn evict(
         &mut self,
         cx: &mut Context,
         count: u32,
         is_excess: impl Fn(&Self) -> bool,
     ) -> Result<bool, StorageError> {
+        debug_assert!(
+            cx.jobs.is_stepped,
+            "only a stepped entry may leave evictions to a job"
+        );
         let allowance = cx.jobs.allowance();
         let mut budget = Budget(allowance + cx.jobs.take_replacements(count));
         let is_done = self.trim_start(cx, &mut budget, is_excess)?;
@@ -197,6 +220,7 @@ impl StreamState {
 
     pub(super) fn put_job(&self, cx: &mut Context, mut job: Job) -> Result<(), StorageError> {
         let key = job.key(cx.rows.group(), self.id);
+        // Merge the range with that of the stored job, which this row replaces.
         if let Job::Unwanted { from, to } = &mut job
             && let Some(value) = cx.rows.get(&key)?
             && let Job::Unwanted {
@@ -218,6 +242,7 @@ impl StreamState {
         let mut next = cx.rows.first_at_or_after(&prefix, &prefix)?;
         while let Some((key, value)) = next {
             let mut job = decode(&cx.rows, &value)?;
+            // Take the job out of the store. If this step does not finish it, it is stored again with its progress.
             cx.rows.delete(key.clone());
             let before = self.msgs;
             let is_done = self.take_step(cx, &mut job)?;
@@ -250,7 +275,7 @@ impl StreamState {
         }
     }
 
-    /// Whether operations on the whole stream should take steps.
+    /// Whether the stream has so many messages that operations on all of them should be spread over several log entries.
     pub fn is_large(&self) -> bool {
         self.msgs > LARGE_STREAM_MESSAGES
     }
@@ -261,14 +286,12 @@ impl View {
         if self.cx.jobs.reclaims.contains_key(&id) {
             return self.cx.reclaim_step(id).map(|()| NOTHING_REMOVED);
         }
-        let (stream, cx) = match self.resident(id) {
-            Ok(parts) => parts,
-            Err(refused) => return Ok(refused),
-        };
-        let before = stream.msgs;
-        stream.advance_jobs(cx)?;
-        Ok(Outcome::Done {
-            removed: before - stream.msgs,
+        self.with_resident(id, |stream, cx| {
+            let before = stream.msgs;
+            stream.advance_jobs(cx)?;
+            Ok(Outcome::Done {
+                removed: before - stream.msgs,
+            })
         })
     }
 
@@ -280,7 +303,7 @@ impl View {
         }
     }
 
-    /// Whether messages that an operation removes are still in the stream.
+    /// Whether the stream has an unfinished removal, such as a large purge.
     pub fn has_jobs(&self, id: StreamId) -> bool {
         self.cx.jobs.has(id)
     }

@@ -1,4 +1,5 @@
-//! Which streams have changed recently, and by how much. This is local to the leader, and has no effect on replicated state.
+//! Measures which streams have changed recently, and by how much. The meter is local to the leader, and has no effect on
+//! replicated state.
 
 use std::time::Instant;
 
@@ -8,27 +9,27 @@ use super::stream::StreamState;
 use super::view::View;
 use crate::command::StreamId;
 
-/// A stream's end and size.
+/// A stream's last sequence and message count.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Level {
     pub last_seq: u64,
     pub msgs: u64,
 }
 
-/// What has happened to a stream since its turnover was last taken.
+/// The messages that a stream has stored and delivered since the last call of [`View::take_turnover`].
 #[derive(Clone, Copy, Debug)]
 pub struct Turnover {
     pub stream: StreamId,
-    /// Since when this replica has metered without interruption.
+    /// The time since which this replica has metered without interruption.
     pub since: Instant,
     pub stored: u64,
-    /// Deliveries by its consumers, including repeated ones.
+    /// Deliveries by the stream's consumers, including redeliveries.
     pub delivered: u64,
     pub before: Level,
     pub after: Level,
 }
 
-/// A stream's part of the meter.
+/// A stream's message counters for the current metering interval.
 #[derive(Default)]
 pub(super) struct Counts {
     /// Whether the stream is in [`Meter::before`]. Otherwise the counts are meaningless.
@@ -40,14 +41,14 @@ pub(super) struct Counts {
 #[derive(Default)]
 pub(super) struct Meter {
     running: Option<(Instant, Box<dyn Fn() + Send + Sync>)>,
-    /// The streams that have had a command, with their level before the first.
+    /// The streams that received a command in this interval, each with its level before the first such command.
     before: HashMap<StreamId, Level>,
-    /// What had not been taken when metering last stopped.
+    /// The turnover that had not been taken when metering last stopped.
     unreported: Vec<Turnover>,
 }
 
 impl Meter {
-    /// Called before a command can change the stream.
+    /// Records a stream's level once per metering interval. Must be called before a command changes the stream.
     #[inline]
     pub(super) fn touch(&mut self, stream: &mut StreamState) {
         if !stream.counts.is_listed && self.running.is_some() {
@@ -57,7 +58,9 @@ impl Meter {
 
     #[cold]
     fn list(&mut self, stream: &mut StreamState) {
-        if let Some((_, began)) = self.running.as_ref().filter(|_| self.before.is_empty()) {
+        if let Some((_, began)) = &self.running
+            && self.before.is_empty()
+        {
             began();
         }
         self.before.insert(stream.id, stream.level());
@@ -93,14 +96,15 @@ impl View {
         self.meter.running = None;
     }
 
-    /// Takes the turnover of the streams that have changed. Its cost does not depend on the others.
+    /// Returns and resets the turnover of the streams that have changed. Idle streams add no cost.
     pub fn take_turnover(&mut self) -> Vec<Turnover> {
         let mut all = std::mem::take(&mut self.meter.unreported);
         all.extend(self.take_listed());
         all
     }
 
-    /// Since when a stream has been metered, and its level when turnover was last taken. `None` if it is not metered here.
+    /// Returns when metering started, and the stream's level when turnover was last taken. `None` if this replica does not
+    /// meter the stream.
     pub fn metered_level(&self, id: StreamId) -> Option<(Instant, Level)> {
         let (since, _) = self.meter.running.as_ref()?;
         let stream = self.stream(id).filter(|stream| stream.is_resident())?;
@@ -110,6 +114,10 @@ impl View {
 
     fn take_listed(&mut self) -> Vec<Turnover> {
         let Some((since, _)) = self.meter.running else {
+            debug_assert!(
+                self.meter.before.is_empty(),
+                "a stopped meter must list no streams"
+            );
             return Vec::new();
         };
         let listed = std::mem::take(&mut self.meter.before).into_iter();

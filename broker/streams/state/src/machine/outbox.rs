@@ -119,7 +119,7 @@ impl StreamState {
         let previous = self.subjects.summary(&cx.rows, self.id, subject)?;
         let row = OutboxRow {
             timestamp_ns,
-            previous_seq: previous.map_or(0, |(_, _, last)| last.seq),
+            previous_seq: previous.map_or(0, |summary| summary.last.seq),
             headers_only: republish.headers_only,
             destination: &destination,
             record: *record,

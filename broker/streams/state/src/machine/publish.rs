@@ -34,6 +34,14 @@ pub(super) struct LogSlot {
     pub(super) timestamp_ns: u64,
 }
 
+/// The result of storing a record.
+pub(super) struct Stored {
+    /// The sequence of the record's last message.
+    pub(super) seq: u64,
+    /// Whether a job still has to evict messages to make room for the record.
+    is_evicting: bool,
+}
+
 /// The parts of a record that apply needs.
 pub(super) struct RecordInfo<'a> {
     pub(super) subject: &'a [u8],
@@ -183,9 +191,9 @@ impl StreamState {
             // Remove all older messages in one step first: removing them individually after the store would stall the group.
             self.remove_all(cx, self.last_seq)?;
         }
-        let (seq, is_evicting) = self.store(cx, slot, message)?;
+        let Stored { seq, is_evicting } = self.store(cx, slot, message)?;
         self.record_msg_id(cx, slot, conditions, seq);
-        let outcome = self.roll_up_for(cx, conditions, (message.subject, seq), u64::from(message.count))?;
+        let outcome = self.roll_up_for(cx, conditions, message.subject, seq, u64::from(message.count))?;
         // Waiting for the evictions also keeps publishers from outrunning them. Only `Stored` can report a counter's total.
         if is_evicting && !self.config.allow_msg_counter {
             return Ok(Outcome::RollingUp { seq });
@@ -199,14 +207,15 @@ impl StreamState {
         &mut self,
         cx: &mut Context,
         conditions: &Conditions<'_>,
-        (subject, seq): (&[u8], u64),
+        subject: &[u8],
+        seq: u64,
         keep: u64,
     ) -> Result<Outcome, StorageError> {
         self.roll_up(cx, conditions, subject, keep)?;
         if conditions.rollup == Rollup::Subject
             && cx.jobs.has(self.id)
-            && let Some((count, ..)) = self.subjects.summary(&cx.rows, self.id, subject)?
-            && count > keep
+            && let Some(summary) = self.subjects.summary(&cx.rows, self.id, subject)?
+            && summary.count > keep
         {
             return Ok(Outcome::RollingUp { seq });
         }
@@ -283,7 +292,7 @@ impl StreamState {
     fn last_matching_seq(&mut self, cx: &mut Context, subject: &[u8]) -> Result<Option<u64>, StorageError> {
         if is_literal(subject) {
             let summary = self.subjects.summary(&cx.rows, self.id, subject)?;
-            return Ok(Some(summary.map_or(0, |(_, _, last)| last.seq)));
+            return Ok(Some(summary.map_or(0, |summary| summary.last.seq)));
         }
         self.last_wildcard_seq(cx, subject)
     }
@@ -316,7 +325,7 @@ impl StreamState {
             _ => self.subjects.summary(&cx.rows, self.id, message.subject)?,
         };
         // A subject at its limit drops its oldest message for the new one.
-        let replaced = summary.filter(|(count, ..)| *count >= max_per_subject);
+        let replaced = summary.filter(|summary| summary.count >= max_per_subject);
         if replaced.is_some() && self.config.discard_new_per_subject && conditions.rollup == Rollup::None {
             return Ok(Some(StoreRefusal::MaxMsgsPerSubject));
         }
@@ -326,9 +335,9 @@ impl StreamState {
         let size = self.size_of(message);
         if self.bytes + size > limit_or_unlimited(self.config.max_bytes) {
             let freed = match replaced {
-                Some((_, first, last)) if first == last.seq => u64::from(last.size),
-                Some((_, first, _)) => self
-                    .position(&cx.rows, first)?
+                Some(summary) if summary.first_seq == summary.last.seq => u64::from(summary.last.size),
+                Some(summary) => self
+                    .position(&cx.rows, summary.first_seq)?
                     .map_or(0, |position| position.size.into()),
                 None => 0,
             };
@@ -339,19 +348,19 @@ impl StreamState {
         self.check_ready(&cx.rows, size, slot.timestamp_ns)
     }
 
-    /// Appends a message and enforces the stream's limits. Returns the message's last sequence, and whether it left evictions to
-    /// a job.
+    /// Appends a message and enforces the stream's limits.
     pub(super) fn store(
         &mut self,
         cx: &mut Context,
         slot: LogSlot,
         message: &RecordInfo<'_>,
-    ) -> Result<(u64, bool), StorageError> {
+    ) -> Result<Stored, StorageError> {
         let was_within = self.is_within_limits();
         let msgs_before = self.msgs;
         let bytes_before = self.bytes;
         let pushed = self.append(cx, slot, message)?;
         let mut is_evicting = false;
+        // Enforce the subject's limit first, since its removals may also satisfy the stream's limits.
         let max = limit_or_unlimited(self.config.max_msgs_per_subject);
         if pushed.count > max {
             // Fast path: usually the subject's only previous message is replaced, and its position is already known.
@@ -366,9 +375,10 @@ impl StreamState {
         }
         let seq = self.last_seq;
         if self.is_within_limits() {
-            return Ok((seq, is_evicting));
+            return Ok(Stored { seq, is_evicting });
         }
-        // A job removes an earlier excess. The stream only must not grow, or that job might never end.
+        // If a job is already removing an earlier excess, evict only enough to keep the stream from growing, so that the job
+        // ends.
         let is_behind = !was_within && cx.jobs.has(self.id);
         let is_excess = |stream: &Self| {
             !stream.is_within_limits()
@@ -382,10 +392,10 @@ impl StreamState {
             // Remove the excess that this message caused completely. An excess that existed before is removed in bounded steps.
             while !self.enforce_limits(cx)?.is_complete && was_within {}
         }
-        Ok((seq, is_evicting))
+        Ok(Stored { seq, is_evicting })
     }
 
-    /// Enforces `max_msgs_per_subject` after a message was appended. Returns whether it left a job.
+    /// Enforces `max_msgs_per_subject` after a message was appended. Returns whether evictions were left to a job.
     fn evict_from_subject(
         &mut self,
         cx: &mut Context,
@@ -425,6 +435,7 @@ impl StreamState {
             size,
             timestamp_ns: slot.timestamp_ns,
         };
+        // Index the message by subject, and then by sequence.
         let pushed = self
             .subjects
             .push(&mut cx.rows, self.id, message.subject, position, count - 1)?;
@@ -446,6 +457,7 @@ impl StreamState {
                 timestamp_ns: slot.timestamp_ns,
             },
         )?;
+        // Account for the message in the checkpoint size, the log's live bytes and the stream's totals.
         cx.changed_bytes += pushed.changed_bytes
             + RUN_CHECKPOINT_BYTES
             + if self.state_changed {
@@ -468,6 +480,7 @@ impl StreamState {
     }
 
     fn push_run(&mut self, cx: &mut Context, run: Run) -> Result<(), StorageError> {
+        // Before a full tail is written as a block, drop the runs whose messages have all been removed.
         if self.runs.is_tail_full() && self.num_deleted() > 0 {
             for run in &self.runs.tail {
                 let first = run.first_seq.max(self.first_seq);
@@ -507,7 +520,7 @@ impl StreamState {
         self.state_changed = true;
         let seq = self.last_seq;
         self.record_msg_id(cx, slot, conditions, seq);
-        self.roll_up_for(cx, conditions, (message.subject, seq), 0)
+        self.roll_up_for(cx, conditions, message.subject, seq, 0)
     }
 
     pub(super) fn record_msg_id(

@@ -17,7 +17,7 @@ use crate::command::StreamId;
 use crate::keys::deleted::{self, SEQS_PER_ROW};
 use crate::keys::{Kind, prefix_end, reclaim, run, stream_prefix};
 
-/// Sequences that one step accounts for. A stream with fewer messages needs no steps.
+/// Sequences whose log space one reclaim step releases. A stream with fewer messages is released at once.
 const SEQS_PER_STEP: u64 = if cfg!(test) { 16 } else { 32_768 };
 
 /// The first sequence of the bitmap that contains `end_seq`.
@@ -38,6 +38,7 @@ impl StreamState {
         };
         self.for_each_run(cx, from, |live, run, bytes| live.remove(run.index, bytes))?;
         if is_deferred {
+            // Later steps read only rows, so write out the cached runs and bitmaps before recording the range.
             let group = cx.rows.group();
             if let Some(first) = self.runs.tail.first() {
                 let key = run::key(group, self.id, first.first_seq);
@@ -51,7 +52,7 @@ impl StreamState {
         Ok(())
     }
 
-    /// Drops the runs and bitmaps of a stream that became empty, except those that steps still have to account for.
+    /// Drops the runs and deletion bitmaps of a stream that became empty, except those that reclaim steps still need.
     pub(super) fn clear_positions(&mut self, cx: &mut Context) -> Result<(), StorageError> {
         let Some(&end_seq) = cx.jobs.reclaims.get(&self.id) else {
             self.runs.clear(&mut cx.rows, self.id);
@@ -78,7 +79,7 @@ impl StreamState {
 }
 
 impl Context {
-    /// Takes a step of the stream's oldest unreleased range.
+    /// Releases the next part of the stream's oldest range of unreleased log space.
     pub(super) fn reclaim_step(&mut self, id: StreamId) -> Result<(), StorageError> {
         let prefix = stream_prefix(self.rows.group(), Kind::Reclaim, id);
         if let Some((key, value)) = self.rows.first_at_or_after(&prefix, &prefix)? {
@@ -95,8 +96,8 @@ impl Context {
         Ok(())
     }
 
-    /// Releases an earlier copy of a stream, before another writes rows for the same sequences. Returns whether that is done: a
-    /// stepped entry takes only one step.
+    /// Releases the log space of a deleted copy of a stream, before a new copy writes rows for the same sequences. Returns
+    /// whether all of it is released: a stepped entry runs only one reclaim step.
     pub(super) fn release_earlier_copy(&mut self, id: StreamId) -> Result<bool, StorageError> {
         if !self.jobs.is_stepped {
             self.finish_reclaim(id)?;
@@ -106,7 +107,7 @@ impl Context {
         Ok(!self.jobs.reclaims.contains_key(&id))
     }
 
-    /// Takes all remaining steps.
+    /// Releases all of a stream's unreleased log space at once.
     pub(super) fn finish_reclaim(&mut self, id: StreamId) -> Result<(), StorageError> {
         while self.jobs.reclaims.contains_key(&id) {
             self.reclaim_step(id)?;
@@ -114,7 +115,7 @@ impl Context {
         Ok(())
     }
 
-    /// Accounts for one step's sequences starting at `from`. Returns the sequence to continue at, if any.
+    /// Releases the log space of one step's sequences, starting at `from`. Returns the sequence to continue at, if any.
     fn release_range(&mut self, id: StreamId, from: u64, end_seq: u64) -> Result<Option<u64>, StorageError> {
         let Self { rows, live, .. } = self;
         let group = rows.group();
@@ -124,12 +125,14 @@ impl Context {
             .saturating_add(SEQS_PER_STEP)
             .min(bitmap_start(end_seq));
         let is_last = to == bitmap_start(end_seq);
+        // Start at the index block that contains `from`, whose key may have an earlier sequence.
         let from_key = run::key(group, id, from);
         let first = rows.last_at_or_before(&from_key, &stream_prefix(group, Kind::Runs, id))?;
         let from_key = first.map_or(from_key, |(key, _)| key);
         let to_key = run::key(group, id, if is_last { end_seq } else { to });
         for (key, value) in read_rows(rows, &from_key, &to_key)? {
             let runs = run::decode(&value).map_err(|error| rows.damaged("sequence index block", error))?;
+            // Subtract each run's messages from the live bytes. Messages that were deleted earlier are already subtracted.
             for run in &runs {
                 let first = run.first_seq.max(from);
                 let end = to.min(run.last_seq() + 1);
@@ -139,6 +142,7 @@ impl Context {
                     live.remove(run.index, messages * u64::from(run.size));
                 }
             }
+            // Keep a block that extends into the next step's range.
             if is_last || runs.last().is_none_or(|run| run.last_seq() < to) {
                 rows.delete(key);
             }

@@ -11,6 +11,7 @@ use super::context::Context;
 use super::damage::IndexedSubjects;
 use super::live_bytes::LiveBytes;
 use super::stream::StreamState;
+use super::subjects::SubjectSummary;
 use super::{Position, postings};
 use crate::command::Outcome;
 use crate::config::{Discard, Retention, SOFT_LIMIT_KEY, StreamConfig};
@@ -299,7 +300,12 @@ impl StreamState {
         subject: &[u8],
     ) -> Result<(), StorageError> {
         let max = limit_or_unlimited(self.config.max_msgs_per_subject);
-        while let Some((count, first, last)) = self.subjects.summary(&cx.rows, self.id, subject)? {
+        while let Some(SubjectSummary {
+            count,
+            first_seq: first,
+            last,
+        }) = self.subjects.summary(&cx.rows, self.id, subject)?
+        {
             if count <= max {
                 break;
             }

@@ -1,7 +1,7 @@
 //! Wildcard reads that visit many subjects without holding the state lock.
 //!
 //! Under the lock, such a read only takes a snapshot of the store and copies the unwritten changes, whose size a checkpoint
-//! bounds. Its result is that of this moment, whatever is applied or checkpointed while it runs.
+//! bounds. The result reflects the time of the snapshot, whatever is applied or checkpointed during the scan.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -19,7 +19,7 @@ use crate::command::StreamId;
 use crate::keys::{Kind, stream_prefix};
 use crate::matching::{Filters, literal_prefix};
 
-/// A read of more stored subjects than this is deferred. Small in tests.
+/// Maximum stored subjects that a read visits under the state lock. A larger read uses a snapshot. Small in tests.
 const MAX_LOCKED_SUBJECTS: usize = if cfg!(test) { 1 } else { 2048 };
 
 /// Messages that one call of [`View::add_subjects_from`] reads. Small in tests.
@@ -48,7 +48,7 @@ impl<R: 'static> Scan<R> {
         }
     }
 
-    /// Returns the result. Blocking, if it is deferred.
+    /// Returns the scan's result. Blocks while a deferred scan runs.
     pub fn finish(self) -> Result<R, StorageError> {
         match self {
             Self::Done(found) => Ok(found),
@@ -58,7 +58,7 @@ impl<R: 'static> Scan<R> {
 }
 
 impl View {
-    /// [`count_from`](View::count_from) as a scan.
+    /// Counts matching messages like [`count_from`](View::count_from), but defers the work if there are many subjects.
     pub fn scan_count(
         &mut self,
         id: StreamId,
@@ -133,7 +133,8 @@ impl View {
         })))
     }
 
-    /// Adds the matching subjects of some messages at or after `from`, and advances it. Returns whether it reached the end.
+    /// Adds the matching subjects of a bounded number of messages to `found`, and advances `from` past those messages. Returns
+    /// whether the end of the stream was reached.
     pub fn add_subjects_from(
         &mut self,
         id: StreamId,
@@ -166,13 +167,14 @@ impl View {
             .map_or(Ok(false), |stream| stream.is_long_scan(&self.cx.rows, filters))
     }
 
-    /// The sequence of [`last_stable`](View::last_stable) as a scan.
+    /// Finds the sequence of [`last_stable`](View::last_stable), and defers the work if there are many subjects.
     pub fn scan_last_seq(
         &mut self,
         id: StreamId,
         filters: &Filters,
     ) -> Result<Scan<Option<u64>>, StorageError> {
         let stable = self.stable_seq(id);
+        // A match among the newest messages makes the scan unnecessary.
         if let Some((stream, cx)) = self.stream_and_context(id)
             && stream.may_scan_many(filters)
             && let Some(last) = stream.last_recent_match(cx, filters)?
@@ -217,6 +219,7 @@ impl View {
         let Some((rows, subjects)) = self.snapshot_if_large(id, filters, &Filters::all())? else {
             return Ok(Scan::Done(false));
         };
+        // Register the filters, so that `confirm_coverage` can tell whether a non-matching subject was added during the scan.
         if let Some(stream) = self.streams.get_mut(&id) {
             stream
                 .covering_candidates
@@ -238,7 +241,8 @@ impl View {
         }))
     }
 
-    /// Records what [`scan_coverage`](View::scan_coverage) found, unless a subject that does not match was added meanwhile.
+    /// Records that `filters` match all subjects of the stream, unless a non-matching subject was added since
+    /// [`scan_coverage`](View::scan_coverage) began.
     pub fn confirm_coverage(&mut self, id: StreamId, filters: &Arc<Filters>) {
         let candidate = Arc::downgrade(filters);
         let is_same = |other: &Weak<Filters>| other.ptr_eq(&candidate);
@@ -266,7 +270,7 @@ impl View {
 }
 
 impl StreamState {
-    /// Whether a scan of the subjects can be long.
+    /// Whether the stream has too many subjects to scan them all under the state lock.
     #[inline]
     pub fn has_many_subjects(&self) -> bool {
         self.num_subjects > MAX_LOCKED_SUBJECTS as u64

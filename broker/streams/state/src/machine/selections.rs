@@ -25,7 +25,7 @@ const MAX_SELECTIONS: usize = 16;
 /// Maximum memory of a stream's selections.
 const MAX_TOTAL_BYTES: u64 = 64 << 20;
 
-/// Selections that stay although they exceed that together. One query needs at most this many.
+/// Selections that a stream keeps even if they exceed [`MAX_TOTAL_BYTES`]. One query needs at most this many.
 const MIN_KEPT_SELECTIONS: usize = 2;
 
 /// A selection is dropped if it is not read during this many changes of its stream.
@@ -35,7 +35,8 @@ const MAX_UNREAD_CHANGES: u32 = 1 << 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Rule {
     All,
-    /// Each subject's last one at or below `up_to`. No earlier one replaces it when it is removed, so consumers cannot share it.
+    /// Each subject's last message at or below `up_to`. A removed message is not replaced by an earlier one, so consumers
+    /// cannot share this selection.
     Last {
         consumer: ConsumerId,
         up_to: u64,
@@ -64,7 +65,7 @@ impl SelectionKey {
 #[derive(Debug)]
 enum State {
     Scanning {
-        /// Locked until the scan ends.
+        /// Held by the scanning thread until its scan ends, so that other threads can wait for the result.
         running: Arc<Mutex<()>>,
         stored: SeqSet,
         removed: SeqSet,
@@ -86,7 +87,7 @@ impl Selection {
         matches!(self.state, State::Scanning { .. })
     }
 
-    /// Whether its consumer has copied it, and so will hardly need it again.
+    /// Whether this selection belongs to a consumer that has already copied it, and is unlikely to need it again.
     fn is_spent(&self) -> bool {
         self.was_read && self.rule != Rule::All
     }
@@ -155,8 +156,9 @@ impl Selections {
         self.position(filters, rule).map(|at| &self.0[at].state)
     }
 
-    /// Drops the unused selections, and then the spent and the least recently read ones until the limits hold. Running scans
-    /// do not count, or they could displace a result before its first read.
+    /// Drops the selections that have long been unread. While the limits are exceeded, also drops those that their consumer has
+    /// copied, and then the least recently read. Running scans do not count, or they could displace a result before its first
+    /// read.
     pub(super) fn evict(&mut self) {
         self.0
             .retain(|selection| selection.is_scanning() || selection.unread_changes < MAX_UNREAD_CHANGES);
@@ -235,7 +237,7 @@ impl View {
         Ok(seqs)
     }
 
-    /// Drops what is kept for a consumer's [`initial_seqs`](View::initial_seqs).
+    /// Drops the selections cached for a consumer's [`initial_seqs`](View::initial_seqs).
     pub fn release_initial_seqs(&mut self, (id, owner): (StreamId, ConsumerId)) {
         if let Some(stream) = self.streams.get_mut(&id) {
             let selections = &mut stream.subjects.selections.0;
@@ -245,7 +247,8 @@ impl View {
         }
     }
 
-    /// Starts to record the changes to a selection, unless it exists. The caller holds `lock` until it ends the scan.
+    /// Creates a selection unless it exists, and starts recording the stream's changes in it. The caller holds `lock` until its
+    /// scan ends.
     fn begin_selection(&mut self, key: &SelectionKey, filters: &Filters, lock: &Arc<Mutex<()>>) -> Begun {
         let Some((stream, cx)) = self.stream_and_context(key.stream) else {
             return Begun::Nothing;
@@ -282,7 +285,16 @@ impl View {
         let Some(mut selection) = stream.subjects.selections.take_scanned(lock) else {
             return Ok(());
         };
+        debug_assert!(
+            stream
+                .subjects
+                .selections
+                .position(&selection.filters, selection.rule)
+                .is_none(),
+            "a stream must have only one selection for the same filters and rule"
+        );
         let mut seqs = scanned?;
+        // The scan saw a snapshot, so apply what was stored and removed since.
         if let State::Scanning { stored, removed, .. } = &selection.state {
             stored.iter_from(0).for_each(|seq| seqs.insert(seq));
             removed.iter_from(0).for_each(|seq| seqs.remove(seq));
@@ -298,22 +310,23 @@ impl View {
     }
 }
 
-/// What remains to be done for a selection.
+/// The caller's next step after [`View::begin_selection`].
 enum Begun {
     Nothing,
-    /// Another thread scans for it, and holds this lock meanwhile.
+    /// Another thread is scanning for the selection, and holds this lock until it is done.
     Earlier(Arc<Mutex<()>>),
     /// Scan this snapshot. `None` if the store has no snapshots.
     Scan(Option<Box<(Rows, Subjects)>>),
 }
 
 impl GroupMachine {
-    /// Finds a selection, or waits for the thread that does. Blocking.
+    /// Builds a selection, or waits for the thread that is already building it. Blocks.
     pub(super) fn fetch_selection(&self, key: &SelectionKey) -> Result<(), StorageError> {
         self.fetch_selection_with(key, || {})
     }
 
-    /// Calls `after_snapshot` before it scans, so that tests can change the stream then.
+    /// Builds a selection, and calls `after_snapshot` between the snapshot and the scan, so that tests can change the stream
+    /// there.
     pub(super) fn fetch_selection_with(
         &self,
         key: &SelectionKey,

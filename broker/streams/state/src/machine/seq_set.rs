@@ -2,15 +2,16 @@
 
 use roaring::RoaringTreemap;
 
-/// The bitmap has a container for each range of this many sequences in which it has any.
+/// The number of consecutive sequences that one container of a roaring bitmap covers. Empty containers are not stored.
 const SEQS_PER_CONTAINER: u64 = 1 << 16;
 const CONTAINER_BYTES: u64 = 48;
 
-/// A set of sequences. It takes about two bytes for each, or one bit for each sequence between its ends if that is less.
+/// A set of sequences. It takes about two bytes per member, or one bit per sequence from the first member to the last if that
+/// is less.
 #[derive(Clone, Debug, Default)]
 pub struct SeqSet {
     seqs: RoaringTreemap,
-    /// Counting the bitmap would visit all containers.
+    /// The number of sequences, cached because counting them would visit all containers of the bitmap.
     len: u64,
 }
 
@@ -62,6 +63,11 @@ impl SeqSet {
 
     #[inline]
     pub fn first(&self) -> Option<u64> {
+        debug_assert_eq!(
+            self.is_empty(),
+            self.seqs.is_empty(),
+            "the cached length must agree with the bitmap"
+        );
         if self.is_empty() { None } else { self.seqs.min() }
     }
 

@@ -17,8 +17,21 @@ use crate::keys::subject::{self, SubjectRow};
 use crate::keys::{self, Kind, stream_prefix};
 use crate::matching::Filters;
 
-/// A subject, its message count and its first sequence.
-type SubjectSummary = (Box<[u8]>, u64, u64);
+/// A subject's message count, first sequence and last position.
+#[derive(Clone, Copy)]
+pub(crate) struct SubjectSummary {
+    pub(crate) count: u64,
+    pub(crate) first_seq: u64,
+    pub(crate) last: Position,
+}
+
+/// A subject in a page of the subject index. Sorts by subject.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ListedSubject {
+    pub(crate) subject: Box<[u8]>,
+    pub(crate) count: u64,
+    pub(crate) first_seq: u64,
+}
 
 /// A cached subject row.
 #[derive(Debug)]
@@ -200,7 +213,8 @@ impl Subjects {
         subject: &[u8],
     ) -> Result<Option<SubjectRow>, StorageError> {
         match self.cache.get(subject) {
-            Some(cached) => Ok(Some(&cached.row).filter(|_| !cached.is_deleted).cloned()),
+            Some(cached) if cached.is_deleted => Ok(None),
+            Some(cached) => Ok(Some(cached.row.clone())),
             None => load(rows, stream, subject),
         }
     }
@@ -211,11 +225,15 @@ impl Subjects {
         rows: &Rows,
         stream: StreamId,
         subject: &[u8],
-    ) -> Result<Option<(u64, u64, Position)>, StorageError> {
+    ) -> Result<Option<SubjectSummary>, StorageError> {
         Ok(self
             .load_cached(rows, stream, subject)?
             .filter(|cached| !cached.is_deleted)
-            .map(|cached| (cached.row.count, cached.row.first, cached.row.last)))
+            .map(|cached| SubjectSummary {
+                count: cached.row.count,
+                first_seq: cached.row.first,
+                last: cached.row.last,
+            }))
     }
 
     /// The first message of the subject at or after `from`.
@@ -481,9 +499,14 @@ impl Subjects {
         rows: &Rows,
         stream: StreamId,
         filters: &Filters,
-        (from, max): (&[u8], usize),
-    ) -> Result<Vec<SubjectSummary>, StorageError> {
-        let summary = |subject: &[u8], row: &SubjectRow| (Box::<[u8]>::from(subject), row.count, row.first);
+        from: &[u8],
+        max: usize,
+    ) -> Result<Vec<ListedSubject>, StorageError> {
+        let summary = |subject: &[u8], row: &SubjectRow| ListedSubject {
+            subject: subject.into(),
+            count: row.count,
+            first_seq: row.first,
+        };
         let mut cached: Vec<_> = self
             .cache
             .matching(filters)

@@ -3,8 +3,8 @@
 //! The time is the latest timestamp of any entry, so a clock that was ahead leaves it in the future. A *rewind* sets it back, and
 //! gives the messages from the future the new time. No index is rewritten: each stream keeps a short list of corrections.
 //!
-//! A clock that is behind looks the same, and once it is right again everything would be too old. So a rewind is undone if the
-//! time jumps back to where it was, rather than passing it gradually.
+//! A clock that is wrongly behind also causes a rewind, and once that clock is corrected all messages would seem too old. So a
+//! rewind is undone if the time jumps back to where it was, rather than passing it gradually.
 
 use mainstem_record::EntryReader;
 use mainstem_storage::StorageError;
@@ -41,14 +41,15 @@ impl Rewind {
         self.from_ns.saturating_sub(self.to_ns)
     }
 
-    /// The time from which the group counts as being back where it was.
+    /// The group time at which this rewind ends: slightly before the time that the group was rewound from.
     fn end_ns(&self) -> u64 {
         self.from_ns - self.span_ns() / 16
     }
 }
 
 impl View {
-    /// Whether an entry with this timestamp may undo a rewind. The leader must apply one before it expires anything at that time.
+    /// Whether an entry with this timestamp may undo a rewind. The leader must apply such an entry before it expires anything
+    /// at that time.
     #[inline]
     pub fn ends_rewind(&self, now_ns: u64) -> bool {
         self.rewinds
@@ -56,8 +57,8 @@ impl View {
             .is_some_and(|rewind| rewind.end_ns() <= now_ns)
     }
 
-    /// The time at which the group needs an entry, so that an idle period does not look like a jump that undoes a rewind. A
-    /// rewind needs four of them.
+    /// The time at which the group needs its next log entry, so that an idle period does not look like a jump that undoes a
+    /// rewind. Each rewind needs four such entries.
     #[inline]
     pub fn next_tick_ns(&self) -> Option<u64> {
         let ticks = self.rewinds.iter().map(|rewind| {
@@ -81,8 +82,8 @@ impl View {
             .map_or(0, |correction| correction.index)
     }
 
-    /// Advances the time for an entry. One that is behind the group shares its time, which is rounded up to be
-    /// [recognizable](may_be_shared) after the entry is gone.
+    /// Advances the group's time to an entry's timestamp. A stepped entry with an older timestamp gets the group's time
+    /// instead, rounded up so that it is [recognizable](may_be_shared) as shared after the entry is gone.
     #[inline]
     pub(super) fn pass_time_of(&mut self, index: u64, entry: &EntryReader<'_>) -> Result<(), StorageError> {
         let is_shared = entry.is_stepped() && entry.timestamp_ns() < self.last_ns;
@@ -94,13 +95,16 @@ impl View {
         self.pass_time(index, now_ns)
     }
 
-    /// Advances the time to `now_ns`, unless it is later already.
+    /// Advances the group's time to `now_ns`, unless it is later already, and ends the rewinds that it has caught up with.
     #[inline]
     fn pass_time(&mut self, index: u64, now_ns: u64) -> Result<(), StorageError> {
         let jump_ns = now_ns.saturating_sub(self.last_ns);
         self.last_ns += jump_ns;
         while self.ends_rewind(self.last_ns) {
-            if let Some(rewind) = self.rewinds.pop().filter(|rewind| jump_ns > rewind.span_ns() / 2) {
+            // A jump over more than half of the rewound span means that the rewind followed a wrong clock.
+            if let Some(rewind) = self.rewinds.pop()
+                && jump_ns > rewind.span_ns() / 2
+            {
                 self.undo_rewind(index, rewind)?;
             }
         }
@@ -117,6 +121,7 @@ impl View {
             TimeChange::Advance { to_ns, late_ns } => {
                 self.pass_time(index, to_ns)?;
                 self.unconfirmed_step.take_if(|step| late_ns.0 <= step.late_ns.0);
+                // In each stream, move the timestamps in the range `late_ns` forward.
                 self.for_each_served(|stream, cx| {
                     if stream.last_ns < late_ns.0 {
                         return Ok(());
@@ -166,7 +171,7 @@ impl View {
         self.for_each_served(|stream, cx| stream.rewind(cx, index, to_ns, lead_ns))
     }
 
-    /// Restores the timestamps from before the rewind, and moves the messages stored since behind them.
+    /// Restores the timestamps from before a rewind. Messages stored since the rewind get a later timestamp, to keep the order.
     fn undo_rewind(&mut self, index: u64, rewind: Rewind) -> Result<(), StorageError> {
         self.last_ns = self.last_ns.max(rewind.from_ns);
         // A long pause after a short rewind is no reason to move timestamps far.
@@ -176,6 +181,7 @@ impl View {
                 return Ok(());
             }
             let changed_seq = stream.first_stamped_from(&cx.rows, rewind.to_ns)?;
+            // Replace the corrections made since the rewind with a single one for the messages stored after it.
             let corrections = &mut stream.runs.corrections;
             let own = corrections.iter().rfind(|undone| undone.index == rewind.index);
             let correction = Correction {
@@ -192,7 +198,8 @@ impl View {
         })
     }
 
-    /// Visits the streams in a deterministic order, except those that are arriving: their source corrects them.
+    /// Visits the resident and frozen streams in a deterministic order. The timestamps of an arriving stream are corrected by
+    /// its source group.
     fn for_each_served(
         &mut self,
         mut visit: impl FnMut(&mut StreamState, &mut Context) -> Result<(), StorageError>,
@@ -229,7 +236,7 @@ impl StreamState {
         Ok(low)
     }
 
-    /// Brings the times after `to_ns` back to it. The group's time was `lead_ns` ahead.
+    /// Sets back the stream's message and delivery times that are later than `to_ns`. The group's time was `lead_ns` ahead.
     fn rewind(&mut self, cx: &mut Context, index: u64, to_ns: u64, lead_ns: u64) -> Result<(), StorageError> {
         self.deadline_cursors = None;
         for consumer in self.consumers.values_mut() {
@@ -262,7 +269,7 @@ impl StreamState {
         self.correct(cx, correction, correction.first_seq)
     }
 
-    /// Adds a correction, and has the leader index the TTLs from `changed_seq` again.
+    /// Adds a timestamp correction, and marks the TTLs from `changed_seq` on for reindexing by the leader.
     fn correct(
         &mut self,
         cx: &mut Context,
@@ -278,7 +285,7 @@ impl StreamState {
         }
         if self.config.has_message_deadlines() {
             let unindexed = self.unindexed_range(&cx.rows)?;
-            let from = unindexed.map_or(changed_seq, |(from, _)| from.min(changed_seq));
+            let from = unindexed.map_or(changed_seq, |seqs| seqs.start.min(changed_seq));
             self.set_unindexed_range(&mut cx.rows, from, self.last_seq + 1);
         }
         self.mark_state_dirty(cx);

@@ -1,5 +1,7 @@
 //! Applies per-message TTLs, delete markers and schedules.
 
+use std::ops::Range;
+
 use mainstem_record::{Record, headers};
 use mainstem_storage::StorageError;
 
@@ -7,6 +9,7 @@ use super::context::{Context, record_at_position};
 use super::publish::{LogSlot, RecordInfo};
 use super::remove::MAX_MESSAGES_PER_COMMAND;
 use super::stream::StreamState;
+use super::subjects::SubjectSummary;
 use super::{MAX_SEQ, Position, View};
 use crate::command::{Conditions, Cycle, Outcome, Publish, Rollup, StreamId, Timed, TimedAction};
 use crate::config::StreamConfig;
@@ -46,7 +49,9 @@ impl StreamState {
         subject: &[u8],
         below_seq: u64,
     ) -> Result<(), StorageError> {
-        let Some((_, first, _)) = self.subjects.summary(&cx.rows, self.id, subject)? else {
+        let Some(SubjectSummary { first_seq: first, .. }) =
+            self.subjects.summary(&cx.rows, self.id, subject)?
+        else {
             return Ok(());
         };
         let from = self.rolled_up_below(cx, subject)?;
@@ -117,7 +122,7 @@ impl StreamState {
         cx: &Context,
         subject: &[u8],
     ) -> Result<Option<Error>, StorageError> {
-        let Some((_, _, last)) = self.subjects.summary(&cx.rows, self.id, subject)? else {
+        let Some(SubjectSummary { last, .. }) = self.subjects.summary(&cx.rows, self.id, subject)? else {
             return Ok(None);
         };
         let is_ordinary =
@@ -153,10 +158,13 @@ impl StreamState {
         {
             return Ok(Outcome::Refused(error));
         }
-        let record = timed
-            .record
-            .filter(|_| self.last_seq < MAX_SEQ)
-            .and_then(|record| Some((record, RecordInfo::from_record(&record)?)));
+        let record = if let Some(record) = timed.record
+            && self.last_seq < MAX_SEQ
+        {
+            RecordInfo::from_record(&record).map(|info| (record, info))
+        } else {
+            None
+        };
         match (timed.action, self.position(&cx.rows, timed.seq)?) {
             (TimedAction::Index, _) => self.index_backlog(cx, timed.seq)?,
             // A repair may have left deadlines without a message.
@@ -195,14 +203,18 @@ impl StreamState {
         marker: Option<(Record<'_>, RecordInfo<'_>)>,
     ) -> Result<(), StorageError> {
         let subject = self.subject_at(cx, position)?;
-        let is_last = matches!(self.subjects.summary(&cx.rows, self.id, &subject)?, Some((1, ..)));
-        let Some((record, marker)) = marker.filter(|_| is_last && self.has_interest_in(&subject)) else {
+        let summary = self.subjects.summary(&cx.rows, self.id, &subject)?;
+        let is_last = summary.is_some_and(|summary| summary.count == 1);
+        let Some((record, marker)) = marker else {
             return self.remove_known(cx, position, &subject);
         };
+        if !is_last || !self.has_interest_in(&subject) {
+            return self.remove_known(cx, position, &subject);
+        }
         self.enqueue_republish(cx, self.last_seq + 1, slot.timestamp_ns, &record)?;
         // Remove the message first, so that storing the delete marker does not evict another message.
         self.remove_known(cx, position, &subject)?;
-        let (seq, _) = self.store(cx, slot, &marker)?;
+        let seq = self.store(cx, slot, &marker)?.seq;
         self.record_msg_id(cx, slot, &Conditions::default(), seq);
         Ok(())
     }
@@ -225,9 +237,7 @@ impl StreamState {
 
     /// Selects the messages that one command indexes. `None` unless the unindexed ones start at `from`.
     fn backlog_step(&mut self, cx: &Context, mut from: u64) -> Result<Option<BacklogStep>, StorageError> {
-        let Some((_, end)) = self
-            .unindexed_range(&cx.rows)?
-            .filter(|(first, _)| *first == from)
+        let Some(Range { end, .. }) = self.unindexed_range(&cx.rows)?.filter(|seqs| seqs.start == from)
         else {
             return Ok(None);
         };
@@ -252,7 +262,7 @@ impl StreamState {
 
 struct BacklogStep {
     positions: Vec<Position>,
-    remaining: std::ops::Range<u64>,
+    remaining: Range<u64>,
 }
 
 impl View {

@@ -1,7 +1,8 @@
-//! Looks for a forwarded message in its origin.
+//! Checks whether a source stream still has the message that a forwarding position refers to.
 //!
 //! A stream reuses sequences when it is recreated, repaired or restored, or loses messages that were not synced. The order of
-//! timestamps cannot reveal that, since the clock may have been set back. Their equality does: a timestamp names one log entry.
+//! timestamps cannot reveal reuse, since the clock may have been set back. So timestamps are compared for equality: a timestamp
+//! identifies one log entry.
 
 use std::cmp::Ordering;
 
@@ -15,23 +16,25 @@ use super::time::may_be_shared;
 use super::view::View;
 use crate::command::{SourceSeq, StreamId};
 
-/// What a stream knows of the message that a forwarding position names.
+/// The result of looking up a forwarding position in its source stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trace {
-    /// The stream stored it, so the position holds.
+    /// The stream stored the message, so the position is valid.
     Found,
-    /// The timestamp is that of an earlier message, as behind a transaction's marker. The position holds up to that message.
+    /// The position has the timestamp of an earlier message, for example after a transaction marker. The position is valid up
+    /// to that message.
     Earlier,
     /// The message at that sequence was removed, along with its timestamp.
     Removed,
     /// The timestamps differ, but the message was first stored elsewhere. A migration imports only approximate positions.
     Imported,
-    /// The stream has another message there, or none yet, or cannot prove that it is the same.
+    /// The stream has a different message at the sequence, has not reached the sequence, or cannot prove that the message is
+    /// the same.
     Lost,
 }
 
 impl View {
-    /// Looks for the message at `position`. `may_lose_tail`: the stream's group can continue from an earlier log entry.
+    /// Looks for the message at `position`. Set `may_lose_tail` if the stream's group can lose its newest log entries.
     pub fn trace(
         &mut self,
         id: StreamId,
@@ -53,6 +56,7 @@ impl StreamState {
         may_lose_tail: bool,
     ) -> Result<Trace, StorageError> {
         let SourceSeq { seq, stored_ns } = position;
+        // Look for the timestamp at the position's own sequence first, and then anywhere in the stream.
         let original_ns = self.original_ns(&cx.rows, seq)?;
         let is_match = original_ns.is_some_and(|ns| self.runs.had_timestamp(seq, ns, stored_ns));
         let found = if is_match || self.is_in_outbox(&cx.rows, position)? {
@@ -86,8 +90,9 @@ impl StreamState {
         Ok(run.filter(|run| run.timestamp_ns == at_ns).map(|_| last))
     }
 
-    /// Whether a message was stored while its group's time was ahead of the clock. Such entries share one timestamp, which a lost
-    /// message may have had too. A removed message has no entry to tell. Its timestamp does, or before format 6 the latest entry.
+    /// Whether a message was stored while its group's time was ahead of the clock. Such entries share one timestamp, which a
+    /// lost message may have had too. A removed message has no log entry to check, so the answer is inferred from its timestamp
+    /// or, for a message from before format 6, from the latest entry.
     fn shares_time(&mut self, cx: &mut Context, seq: u64, stored_ns: u64) -> Result<bool, StorageError> {
         let is_suspect = may_be_shared(stored_ns) || (1..stored_ns).contains(&cx.proposed_ns);
         Ok(self
@@ -95,7 +100,8 @@ impl StreamState {
             .map_or(is_suspect, Ordering::is_gt))
     }
 
-    /// Compares a message's original timestamp to the clock that proposed its log entry. `None` if it does not exist.
+    /// Compares a message's original timestamp to the leader's clock when its log entry was proposed. `None` if the message
+    /// does not exist.
     fn compare_to_entry(&mut self, cx: &mut Context, seq: u64) -> Result<Option<Ordering>, StorageError> {
         let Some(position) = self.position(&cx.rows, seq)? else {
             return Ok(None);

@@ -20,14 +20,15 @@ use super::view::View;
 use crate::command::{LastMatch, StreamId};
 use crate::matching::{Filters, literal_prefix};
 
-/// Subjects that the conditions of one entry visit together. Like the other limits, small in tests.
+/// Maximum subjects that all wildcard conditions of one log entry visit together. Like the other limits, small in tests.
 pub(super) const SUBJECTS_PER_ENTRY: u64 = if cfg!(test) { 8 } else { 32_768 };
-/// What a condition may visit after that, so that a narrow wildcard is always decided.
+/// Subjects that a condition may visit even after the entry's budget is spent, so that a narrow wildcard is always decided.
 pub(super) const MIN_SUBJECTS: u64 = if cfg!(test) { 2 } else { 256 };
-/// Records stored after their hints that the conditions of one entry visit together. More than the entries in flight hold.
+/// Maximum records that one entry's conditions visit to check what was stored after their hints. The limit exceeds the number
+/// of records that can be in flight.
 pub(super) const RECORDS_PER_ENTRY: u64 = if cfg!(test) { 8 } else { 65_536 };
 
-/// Maximum size of the matches that a leader remembers. At the limit, it forgets all.
+/// Maximum size of a leader's cache of last matches. At the limit, the cache is cleared.
 const MAX_FOUND_BYTES: usize = 1 << 20;
 const FOUND_OVERHEAD_BYTES: usize = 96;
 
@@ -36,13 +37,13 @@ const FOUND_OVERHEAD_BYTES: usize = 96;
 pub(super) struct Searches {
     /// The hints of the entry being applied.
     hints: Vec<LastMatch>,
-    /// The work that its conditions have done.
+    /// The number of subjects and records that the current entry's conditions have visited.
     pub(super) subjects: u64,
     pub(super) records: u64,
-    /// Whether one of them is undecided.
+    /// Whether a condition of the current entry ran out of budget before it was decided.
     pub(super) has_undecided: bool,
-    /// The matches that this node has found. They outlive their selections, of which an atomic batch may need more than a stream
-    /// keeps. Not replicated, so apply never reads them.
+    /// The last matches that this node has found, by stream and filter. They are cached apart from selections, because an
+    /// atomic batch may need more selections than a stream keeps. Not replicated, so apply never reads them.
     found: HashMap<(StreamId, Box<[u8]>), LastMatch>,
     found_bytes: usize,
 }
@@ -86,6 +87,7 @@ impl StreamState {
             let last = self.last_match(cx, &filters)?;
             return Ok(Some(last.map_or(0, |last| last.seq)));
         }
+        // Try the cheapest search first: the newest messages, then the leader's hint, then the subject index.
         let recent = self.last_recent_match(cx, &filters)?;
         if recent.is_some() || self.first_recent_seq() == self.first_seq {
             return Ok(Some(recent.map_or(0, |last| last.seq)));
@@ -98,7 +100,8 @@ impl StreamState {
         Ok(last)
     }
 
-    /// Searches backwards from the newest few messages to the hint. `None` without a hint, or if it is too old to decide.
+    /// Finds the last match by searching backwards to the sequence at which the hint was computed. `None` if there is no hint,
+    /// or if the hint is too old to decide.
     fn last_seq_by_hint(
         &mut self,
         cx: &mut Context,
@@ -110,6 +113,10 @@ impl StreamState {
         let Some((as_of_seq, hinted_seq)) = hint.map(|hint| (hint.as_of_seq, hint.seq)) else {
             return Ok(None);
         };
+        debug_assert!(
+            cx.searches.records <= RECORDS_PER_ENTRY,
+            "searches must stay within the entry's budget"
+        );
         let mut seq = self.first_recent_seq();
         while seq > self.first_seq.max(as_of_seq.saturating_add(1)) {
             if cx.searches.records == RECORDS_PER_ENTRY {
@@ -125,6 +132,7 @@ impl StreamState {
                 seq -= u64::from(position.part);
             }
         }
+        // No newer message matches, so the hinted message is the last match unless it has been removed.
         if hinted_seq < self.first_seq {
             return Ok(Some(0));
         }
@@ -162,8 +170,8 @@ impl StreamState {
 }
 
 impl View {
-    /// Finds the last match of a wildcard for later [hints](View::last_match_hint). A long scan is a cache miss, if the lookup
-    /// allows those.
+    /// Finds the last match of a wildcard and caches it for later [hints](View::last_match_hint). Reports a cache miss instead
+    /// of running a long scan, if the read mode defers scans.
     pub fn prepare_last_match_hint(&mut self, id: StreamId, filter: &[u8]) -> Result<(), StorageError> {
         if let Some((stream, cx)) = self.stream_and_context(id)
             && stream.is_resident()
@@ -179,7 +187,7 @@ impl View {
         Ok(())
     }
 
-    /// The newest hint that is known without a search.
+    /// The newest hint about a wildcard's last match that is available without a search.
     pub fn last_match_hint(&mut self, id: StreamId, filter: &[u8]) -> Option<LastMatch> {
         let (stream, cx) = self.stream_and_context(id)?;
         let mut hint = cx.searches.found.get(&(id, Box::from(filter)))?.clone();
