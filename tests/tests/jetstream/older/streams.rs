@@ -106,11 +106,14 @@ pub async fn check_messages(api: &mut Api, sequences: &[u64]) -> Result<()> {
 
 pub async fn check(api: &mut Api, replicas: usize) -> Result<()> {
     check_messages(api, &final_sequences()).await?;
+    let mut replies = Vec::new();
     for sequence in 1..=MESSAGES {
         let id = sequence.to_string();
-        let ack = api
-            .put(&subject(sequence), &[("Nats-Msg-Id", &id)], "again")
-            .await?;
+        let headers = [("Nats-Msg-Id", id.as_str())];
+        replies.push(api.send_request(&subject(sequence), &headers, b"again").await?);
+    }
+    for (sequence, reply) in (1..=MESSAGES).zip(replies) {
+        let ack = api.await_response(&reply).await?.json()?;
         ensure!(ack["duplicate"] == true && ack["seq"] == sequence, "{ack}");
     }
     ensure!(api.publish_stored(&subject(1), "new").await? == MESSAGES + 1);
@@ -152,10 +155,9 @@ async fn read_messages(api: &mut Api, stream: &str) -> Result<BTreeMap<u64, Mess
     let state = api.state(stream).await?;
     let last = state["last_seq"].as_u64().context("a sequence")?;
     let mut messages = BTreeMap::new();
-    for sequence in 1..=last {
-        let body = json!({"seq": sequence}).to_string();
-        let subject = format!("$JS.API.DIRECT.GET.{stream}");
-        let response = api.request(&subject, &[], body.as_bytes()).await?;
+    let subject = format!("$JS.API.DIRECT.GET.{stream}");
+    let requests = (1..=last).map(|sequence| json!({"seq": sequence}).to_string());
+    for (sequence, response) in (1..).zip(api.request_all(&subject, requests).await?) {
         match response.status() {
             None => messages.insert(sequence, response),
             Some(404) => None,
