@@ -10,6 +10,7 @@ Each part creates resources named after it. It then sends its name to those and 
 
 import base64
 import contextlib
+import gzip
 import http.client
 import json
 import queue
@@ -22,7 +23,7 @@ import paho.mqtt.client as paho
 import pika
 from checks import expect, expect_equal
 from confluent_kafka import Consumer, Producer, TopicPartition
-from kafka_wire import Connection, batch, until
+from kafka_wire import GZIP, Connection, batch, until, varint
 
 HOST, TIMEOUT_S = "127.0.0.1", 30
 PARTS = ["applied", "tail", "new"]
@@ -34,6 +35,15 @@ KAFKA = {"bootstrap.servers": f"{HOST}:{PORTS['kafka']}", "log_level": 2, "retry
 # Record timestamps must not depend on the real time, because the broker's clock is set to a fixed date.
 TIMESTAMP_MS = 1
 PRODUCER_ID = 7
+MIB = 1 << 20
+# The types, texts and query strings of schemas that format 5 accepted, and later releases refuse or treat otherwise.
+LENIENT_SCHEMAS = [
+    ("JSON", '{"type":"string","format":"date"}', ""),
+    ("JSON", '{"type":"string","pattern":"^(ab"}', ""),
+    ("JSON", '{"maximum":25000000000000000001}', ""),
+    ("JSON", '{"minimum":25000000000000000001}', "?normalize=true"),
+    ("AVRO", '{"type":"record","name":"R","fields":[{"name":"a","type":"int","default":null}]}', ""),
+]
 
 
 def sent_to(name: str) -> list[str]:
@@ -163,10 +173,42 @@ def check_kafka(name: str) -> None:
             expect_equal([record.value().decode() for record in records], sent_to(name), topic)
 
 
+def write_malformed_batches() -> None:
+    """Format 2 stored compressed batches without validating their records."""
+
+    def compressed(count: int, records: bytes) -> Any:
+        return batch([(TIMESTAMP_MS, None, b"")] * count, GZIP, damage=lambda _: gzip.compress(records))
+
+    header_bytes = 61
+    large = batch([(TIMESTAMP_MS, None, bytes(MIB))] * 65)[header_bytes:]
+    connection = Connection(f"{HOST}:{PORTS['kafka']}")
+    expect_equal(connection.create("malformed").error_code, 0, "topic creation")
+    for data in [
+        batch([(TIMESTAMP_MS, None, b"first")]),
+        compressed(1, b"??"),
+        compressed(1, varint(100 * MIB)),
+        compressed(1, varint(1_000 * MIB)),
+        compressed(66, large + b"??"),
+        batch([(TIMESTAMP_MS, None, b"last")]),
+    ]:
+        expect_equal(connection.produce("malformed", data).error_code, 0, "malformed batch")
+
+
+def check_malformed_batches() -> None:
+    """Readers get every intact record, and skip the others."""
+    Connection(f"{HOST}:{PORTS['kafka']}").produce("malformed", batch([(TIMESTAMP_MS, None, b"new")]))
+    expected = [(0, 5), *((offset, MIB) for offset in range(4, 69)), (70, 4), (71, 3)]
+    with consumer("malformed") as group:
+        group.assign([TopicPartition("malformed", 0, 0)])
+        records = group.consume(len(expected), TIMEOUT_S)
+        expect_equal([(record.offset(), len(record)) for record in records], expected, "offsets and sizes")
+
+
 def call(port: str, method: str, path: str, body: object = None, user: str = "app") -> Any:
     """Calls an HTTP API. Each user's password is its name."""
     login = base64.b64encode(f"{user}:{user}".encode()).decode()
-    headers = {"Authorization": f"Basic {login}", "Content-Type": "application/json"}
+    content_type = "application/vnd.kafka.jsonschema.v2+json" if port == "rest" else "application/json"
+    headers = {"Authorization": f"Basic {login}", "Content-Type": content_type}
     with contextlib.closing(http.client.HTTPConnection(HOST, PORTS[port], TIMEOUT_S)) as connection:
         connection.request(method, path, json.dumps(body) if body else None, headers)
         response = connection.getresponse()
@@ -185,7 +227,16 @@ def write_schema() -> None:
 
 def check_schema(name: str) -> None:
     found = call("registry", "GET", f"/subjects/{name}/versions/1")
-    expect_equal([found["id"], json.loads(found["schema"])], [PARTS.index(name) + 1, schema(name)], "schema")
+    first_id = 1 + len(LENIENT_SCHEMAS) if FORMAT == 5 else 1
+    expect_equal([found["id"], json.loads(found["schema"])], [first_id + PARTS.index(name), schema(name)], "schema")
+
+
+def register_lenient_schemas() -> None:
+    """In every part, these schemas must keep their IDs, and the first must not have its `format` checked."""
+    for schema_id, (kind, text, query) in enumerate(LENIENT_SCHEMAS, 1):
+        path = f"/subjects/lenient{schema_id}-value/versions{query}"
+        expect_equal(call("registry", "POST", path, {"schemaType": kind, "schema": text})["id"], schema_id, text)
+    call("rest", "POST", "/topics/lenient1", {"value_schema_id": 1, "records": [{"value": "next week"}]})
 
 
 def request(subject: str, body: object) -> Any:
@@ -224,6 +275,13 @@ def check_user(name: str) -> None:
 
 
 def main() -> None:
+    if FORMAT == 5:
+        register_lenient_schemas()
+    if FORMAT == 2 and len(NODES) == 1:
+        if PART == "applied":
+            write_malformed_batches()
+        elif PART == "new":
+            check_malformed_batches()
     for first_format, write, check in [
         (6, write_user, check_user),
         (2, write_mqtt, check_mqtt),

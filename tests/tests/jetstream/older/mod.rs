@@ -96,7 +96,7 @@ fn run_other_protocols(nodes: &[Server], part: &str, format: u8) -> Result<()> {
     command.args([part, &format.to_string()]);
     for node in nodes {
         let mut ports = json!({});
-        for listener in ["nats", "mqtt", "amqp", "kafka", "registry", "console"] {
+        for listener in ["nats", "mqtt", "amqp", "kafka", "registry", "rest", "console"] {
             if let Ok(address) = node.address(listener) {
                 ports[listener] = address.port().into();
             }
