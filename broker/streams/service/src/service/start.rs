@@ -266,7 +266,8 @@ impl Streams {
     async fn start_clustered(self: &Arc<Self>, cluster: ClusterSetup, is_announced: bool) {
         if self.awaits_min_format() && self.is_member() {
             tracing::warn!(
-                "the cluster has format version {}: its streams are unavailable until a majority of its nodes is upgraded",
+                "the cluster has format version {}: this node serves no streams until a majority runs this release. \
+                 If the others still run the old one, restart this node with it, and see docs/upgrading.md",
                 self.load_format_version()
             );
         }
