@@ -58,7 +58,7 @@ pub struct Connection {
     pub subscription_list: Vec<ClientSubscription>,
     /// The numbers of the connection's AMQP channels, if subscriptions were asked for.
     pub channel_list: Vec<u16>,
-    /// The state of the connection's AMQP channels. Nodes of earlier releases report none.
+    /// The state of the connection's AMQP channels.
     #[serde(default)]
     pub channel_states: Vec<ChannelState>,
 }
@@ -180,7 +180,7 @@ pub struct Group {
     pub consumed: U64,
     /// The group's offset and lag in each partition. Empty in lists.
     pub partitions: Vec<GroupPartition>,
-    /// The group's members. Empty in lists, and while a node of an earlier release coordinates the group.
+    /// The group's members. Empty in lists.
     #[serde(default)]
     pub member_list: Vec<GroupMember>,
     /// Warnings about data that is missing from the response. Absent in lists, and if nothing is missing.
@@ -219,11 +219,6 @@ pub struct GroupAssignment {
     pub partitions: Vec<i32>,
 }
 
-/// Nodes of earlier releases report only partitions with a committed offset.
-fn is_committed_by_default() -> bool {
-    true
-}
-
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 pub struct GroupPartition {
     pub topic: String,
@@ -231,7 +226,6 @@ pub struct GroupPartition {
     /// The group's committed offset; 0 before the first commit.
     pub offset: U64,
     /// False for a partition that is assigned to a member, but has no committed offset yet.
-    #[serde(default = "is_committed_by_default")]
     pub committed: bool,
     pub end_offset: Option<U64>,
     /// The stored records from the offset on: not deleted, compacted or aborted ones, nor transaction markers.
