@@ -4,11 +4,11 @@
 
 pub mod amqp;
 mod block;
-pub mod crossing;
 pub mod deaths;
 mod escape;
 pub mod filter;
 pub mod import;
+pub mod imported;
 pub mod kafka;
 pub mod mqtt;
 pub mod nats;

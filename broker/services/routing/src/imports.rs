@@ -6,7 +6,7 @@ use std::sync::Arc;
 use mainstem_core::account::Account;
 use mainstem_core::imports::{Passage, Requester, ServiceHop, without_request_info};
 use mainstem_core::{Forbidden, Injection, Node};
-use mainstem_message::{crossing, reply, with_reply};
+use mainstem_message::{imported, reply, with_reply};
 use mainstem_streams::Stored;
 
 use crate::outcomes::{DUPLICATE, Parts, SUCCESS, Waiter};
@@ -17,8 +17,8 @@ use crate::{Message, Routes};
 /// The core's [`HeaderRewriter`](mainstem_core::imports::HeaderRewriter).
 pub fn rewrite_headers(block: &[u8], passage: Passage<'_>) -> Option<Vec<u8>> {
     match passage {
-        Passage::Stream => crossing::for_stream(block),
-        Passage::Request { reply } => crossing::for_request(block, reply),
+        Passage::Stream => imported::for_stream(block),
+        Passage::Request { reply } => imported::for_request(block, reply),
     }
 }
 

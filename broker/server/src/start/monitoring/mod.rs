@@ -1,8 +1,8 @@
 //! Starts the monitoring port, with the routes and metrics of all components.
 
 mod apply_stalls;
-mod crossing_metrics;
 pub(super) mod identity_metrics;
+mod import_metrics;
 pub(super) mod limits;
 pub(super) mod readiness;
 mod store_metrics;
@@ -71,9 +71,7 @@ pub(super) async fn start(
         node: Arc::clone(&front.node),
         streams: streams.clone(),
     }));
-    registry.add_metric_source(Arc::new(crossing_metrics::CrossingMetrics(Arc::clone(
-        &front.node,
-    ))));
+    registry.add_metric_source(Arc::new(import_metrics::ImportMetrics(Arc::clone(&front.node))));
     front_jetstream::register(&mut registry, &front.jetstream_context);
     frontends.register(&mut registry, front);
     mainstem_bridge::register(&mut registry, bridges);

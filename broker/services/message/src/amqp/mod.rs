@@ -14,7 +14,7 @@ use crate::table::{
     self, AMQP_PROPERTIES, CONTENT_TYPE, CORRELATION_ID, DEATHS, DELAY, EXCHANGE, EXPIRATION, MESSAGE_ID,
     OFFSET, PRIORITY, REPLY_TO, ROUTING_KEY, USER_ID,
 };
-use crate::{crossing, reply, routing};
+use crate::{imported, reply, routing};
 
 const NO_PROPERTIES: [u8; 2] = [0, 0];
 
@@ -167,7 +167,7 @@ fn original_properties(block: &[u8]) -> Option<Vec<u8>> {
     Some(encode_with_headers(properties, &added))
 }
 
-/// Rewrites the value of an `AMQP-Properties` line as [`crossing`] does the other lines. `reply` may be empty.
+/// Rewrites the value of an `AMQP-Properties` line as [`imported`] does the other lines. `reply` may be empty.
 pub(crate) fn for_other_account(encoded: &[u8], reply: &[u8]) -> Option<String> {
     let raw = STANDARD_NO_PAD.decode(encoded).ok()?;
     let mut properties = Properties::parse(&raw).ok()?;
@@ -184,7 +184,7 @@ pub fn without_request_info(properties: Properties<'_>) -> Vec<u8> {
     if let Some(table) = properties.headers {
         let kept: Vec<_> = table
             .iter()
-            .filter(|(name, _)| !crossing::is_request_info(name.0))
+            .filter(|(name, _)| !imported::is_request_info(name.0))
             .map(|(name, value)| (String::from_utf8_lossy(name.0), value))
             .filter(|(name, _)| name.len() <= MAX_SHORT_STRING_BYTES)
             .collect();

@@ -64,7 +64,7 @@ impl Copier {
                 rules::transformed_subject(&self.config, &self.source, self.owner.as_ref(), &message.subject);
             let crossed = self
                 .crosses_accounts
-                .then(|| mainstem_message::crossing::for_stream(&message.headers))
+                .then(|| mainstem_message::imported::for_stream(&message.headers))
                 .flatten();
             let headers =
                 rules::rewrite_headers(crossed.as_deref().unwrap_or(&message.headers), origin.as_deref());

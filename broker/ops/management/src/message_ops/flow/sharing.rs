@@ -80,7 +80,7 @@ pub(super) fn add_mapping(
 }
 
 /// Adds the exports and imports that cover `subject`, below its node `parent`.
-pub(super) fn add_crossings(graph: &mut Graph, actor: &Actor, parent: &str, subject: &[u8]) {
+pub(super) fn add_imports(graph: &mut Graph, actor: &Actor, parent: &str, subject: &[u8]) {
     let account = actor.account();
     let covers = |filter: &str| subject::matches(subject, filter.as_bytes());
     for (index, status) in account.imports().iter().enumerate() {

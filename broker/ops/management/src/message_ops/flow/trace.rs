@@ -297,7 +297,7 @@ impl<'a> Trace<'a> {
         self.published
             .insert((name, from_exchange, forwarder))
             .then_some(())?;
-        sharing::add_crossings(&mut self.graph, self.actor, &id, &step.subject);
+        sharing::add_imports(&mut self.graph, self.actor, &id, &step.subject);
         let (targets, result) = self.routes.probe(&Message {
             bypasses_taps: true,
             subject: &step.subject,

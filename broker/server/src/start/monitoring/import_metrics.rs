@@ -7,9 +7,9 @@ use mainstem_core::config::ShareKind;
 use mainstem_monitoring::BoxFuture;
 use mainstem_monitoring::metrics::{Family, MetricSource};
 
-pub(super) struct CrossingMetrics(pub(super) Arc<Node>);
+pub(super) struct ImportMetrics(pub(super) Arc<Node>);
 
-impl MetricSource for CrossingMetrics {
+impl MetricSource for ImportMetrics {
     fn collect(&self) -> BoxFuture<'_, Vec<Family>> {
         Box::pin(async {
             let mut messages = Family::counter(
