@@ -243,6 +243,10 @@ pub(super) async fn start(
     }
     let directory = Arc::clone(&frontends.identity.directory);
     directory.attach(&streams).await;
+    // The stored streams were announced before the directory had loaded its users and revocations. Their owners are
+    // authorized again before any message is routed.
+    topics.reauthorize();
+    republisher.reauthorize();
     router.open(&streams);
     runtime_guard
         .handle()

@@ -82,7 +82,8 @@ impl Republisher {
         let mut reloads = self.access.reloads();
         let mut pumps = Supervisor::<StreamId>::default();
         loop {
-            let mut led = self.refresh();
+            self.reauthorize();
+            let mut led = self.republishing_streams();
             led.retain(|_, stream| streams.leadership_of(stream).is_some());
             pumps.retain(|id, ()| led.contains_key(id));
             for (id, stream) in led {
@@ -98,11 +99,16 @@ impl Republisher {
         }
     }
 
-    /// Authorizes all transforms again, and returns the streams that republish.
-    fn refresh(&self) -> HashMap<StreamId, StreamRef> {
-        let mut republishing = HashMap::default();
+    /// Suspends and resumes subject transforms after the users have changed.
+    pub fn reauthorize(&self) {
         for (stream, config) in self.configs().values() {
             self.authorize_transform(stream, config);
+        }
+    }
+
+    fn republishing_streams(&self) -> HashMap<StreamId, StreamRef> {
+        let mut republishing = HashMap::default();
+        for (stream, config) in self.configs().values() {
             if config.republish.is_some() {
                 republishing.insert(stream.id(), stream.clone());
             }

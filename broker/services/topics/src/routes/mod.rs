@@ -224,8 +224,8 @@ impl TopicRoutes {
         self.changes.send_replace(());
     }
 
-    /// Suspends and resumes routes after a reload of the users.
-    pub(crate) fn reauthorize(&self) {
+    /// Suspends and resumes routes after the users have changed.
+    pub fn reauthorize(&self) {
         for (account, entries) in self.lock().iter_mut() {
             let relays = relays(entries);
             entries
