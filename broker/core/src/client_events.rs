@@ -1,4 +1,4 @@
-//! Connects, disconnects and failed logins of all protocols, on their way from the frontends to whoever publishes them.
+//! Passes connect, disconnect and failed-login events from all protocol frontends to the observer that publishes them.
 
 use std::net::IpAddr;
 use std::sync::OnceLock;
@@ -15,23 +15,23 @@ pub enum ClientEvent<'a> {
     LoginFailure,
 }
 
-/// What an event says about a client. Its texts hold no credentials, and have a bounded length.
+/// The client's details in a connection event. The strings hold no credentials, and have a bounded length.
 #[derive(Clone)]
 pub struct ClientDetails {
     /// The connection's ID, or 0 if it is unknown.
     pub id: u64,
     pub host: IpAddr,
     pub since: SystemTime,
-    /// The protocol or API, in lower case.
+    /// The name of the client's protocol or API, in lower case.
     pub protocol: &'static str,
     pub is_websocket: bool,
-    /// `None` unless the client is logged in.
+    /// The client's authenticated identity, or `None` if it is not logged in.
     pub principal: Option<Principal>,
     /// The user that the client claims to be, if there is no principal.
     pub user: String,
     /// The client ID or connection name.
     pub name: String,
-    /// A library or protocol, and its version.
+    /// The name and version of the client's library or protocol.
     pub software: [String; 2],
     pub rtt: Option<Duration>,
     pub traffic: Traffic,
@@ -59,7 +59,7 @@ impl ClientDetails {
 }
 
 pub trait ClientObserver: Send + Sync + 'static {
-    /// Runs on the connection's thread, and must not block. Calls `describe` only if someone wants the event.
+    /// Handles a client event on the connection's thread, and must not block. Calls `describe` only if the event is needed.
     fn observe(&self, event: ClientEvent<'_>, describe: &dyn Fn() -> ClientDetails);
 }
 
@@ -67,7 +67,7 @@ pub trait ClientObserver: Send + Sync + 'static {
 pub struct ClientEvents(OnceLock<Box<dyn ClientObserver>>);
 
 impl ClientEvents {
-    /// Only the first call has an effect.
+    /// Installs the observer of client events. Only the first call has an effect.
     pub fn set_observer(&self, observer: impl ClientObserver) {
         self.0.get_or_init(|| Box::new(observer));
     }

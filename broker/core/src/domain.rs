@@ -12,20 +12,20 @@ const API: &[u8] = b"$JS.API.";
 const ACK: &[u8] = b"$JS.ACK.";
 const FLOW_CONTROL: &[u8] = b"$JS.FC.";
 const STORES: [&[u8]; 2] = [b"$KV.", b"$OBJ."];
-/// Stands for the domain in the subjects of a node that has none.
+/// The placeholder token that a node without a JetStream domain uses for the domain in subjects.
 pub const UNNAMED: &str = "_";
 /// Minimum tokens of an acknowledgement subject, and of a flow control subject, that names a domain and an account.
 const LONG_ACK_TOKENS: usize = 11;
 const LONG_FLOW_CONTROL_TOKENS: usize = 7;
 
-/// A node's domain. It is set at most once, at startup.
+/// A node's JetStream domain. It is set at most once, at startup.
 #[derive(Debug, Default)]
 pub struct Domain(OnceLock<Named>);
 
 #[derive(Debug)]
 struct Named {
     name: Box<str>,
-    /// `$JS.DOMAIN.API.`
+    /// The domain's API prefix, `$JS.DOMAIN.API.`.
     api: Box<[u8]>,
 }
 
@@ -50,7 +50,7 @@ impl Domain {
         subject.strip_prefix(&*self.0.get()?.api)
     }
 
-    /// Whether the subject is a request to this domain's API, under the domain's name.
+    /// Whether the subject starts with `$JS.DOMAIN.API.` for this node's JetStream domain.
     pub fn is_own_api(&self, subject: &[u8]) -> bool {
         self.strip_api(subject).is_some()
     }
@@ -63,20 +63,20 @@ impl Domain {
             .unwrap_or(subject)
     }
 
-    /// Whether a message may leave on a link. A consumer's delivery is judged by its route, not by its stored subject.
+    /// Whether a message may be sent over a leaf link. For a consumer's delivery, pass the inbox rather than the stored subject.
     pub fn may_send(&self, subject: &[u8]) -> bool {
-        // All sides without a domain share one token, so their replies must cross.
+        // Servers without a JetStream domain all use the same placeholder, so their acknowledgements must still be forwarded.
         let is_own_reply = self.name().is_some() && self.is_own_reply(subject);
         !is_local(subject) && !self.is_own_api(subject) && !is_own_reply
     }
 
-    /// Whether a message that arrived on a link may reach this node's taps. The other side's clients acknowledge its consumers
-    /// in the short form, which a wildcard subscription brings here.
+    /// Whether a message from a leaf link may reach this node's taps (internal subscribers). Acknowledgements must name this
+    /// node's domain, because a wildcard subscription also brings in short-form acknowledgements for the remote side's consumers.
     pub fn may_tap(&self, subject: &[u8]) -> bool {
         !is_reply(subject) || self.is_own_reply(subject)
     }
 
-    /// The filter under which a tap's filter is announced on a link, if at all.
+    /// Returns the filter to announce on a leaf link for an internal subscriber's `filter`, or `None` if it must stay local.
     pub fn announced(&self, filter: &[u8]) -> Option<Vec<u8>> {
         let token = self.token();
         match filter {
@@ -87,8 +87,8 @@ impl Domain {
         }
     }
 
-    /// Whether a request, an acknowledgement or a flow control response is meant for the other side of a link. nats-server delivers
-    /// with the short form, and announces each of its consumers.
+    /// Whether a JetStream request, acknowledgement or flow control response is meant for the remote side of a leaf link.
+    /// nats-server omits the domain from acknowledgement subjects, so its consumers are recognized by their announced interest.
     #[inline]
     pub fn is_foreign(&self, account: &Account, subject: &[u8]) -> bool {
         match reply_domain(subject) {
@@ -103,13 +103,13 @@ impl Domain {
     }
 }
 
-/// Whether the other side of a link asks for this subject by name. Its catch-all subscriptions do not count.
+/// Whether the remote side of a leaf link subscribes to this subject. Filters that start with a wildcard do not count.
 #[inline]
 pub fn is_linked(account: &Account, subject: &[u8]) -> bool {
     account.has_named_leaf_interest(subject)
 }
 
-/// Whether a subject or filter never crosses a link, in either direction.
+/// Whether a subject or filter never crosses a leaf link, in either direction.
 pub fn is_local(subject: &[u8]) -> bool {
     subject.starts_with(API) || is_store(subject)
 }
@@ -123,7 +123,7 @@ pub fn is_reply(subject: &[u8]) -> bool {
     subject.starts_with(ACK) || subject.starts_with(FLOW_CONTROL)
 }
 
-/// The domain token of an acknowledgement or a flow control response in the long form.
+/// Returns the JetStream domain in an acknowledgement or flow control subject, or `None` for the short form without a domain.
 pub fn reply_domain(subject: &[u8]) -> Option<&[u8]> {
     let needed = if subject.starts_with(ACK) {
         LONG_ACK_TOKENS
@@ -170,7 +170,7 @@ mod tests {
         for own in [OWN_ACK, OWN_FLOW_CONTROL] {
             assert!(hub().may_tap(own) && !hub().may_send(own));
         }
-        // The first is for a stream named like the domain.
+        // The first subject is a short-form acknowledgement for a stream that has the same name as the domain.
         for other in [
             &b"$JS.ACK.hub.c.1.2.3.4.5"[..],
             b"$JS.ACK.edge.HASH.S.c.1.2.3.4.5",

@@ -11,9 +11,9 @@ use parking_lot::Mutex;
 
 /// Minimum time between log lines for one limit and account.
 pub(crate) const LOG_INTERVAL: Duration = Duration::from_secs(10);
-/// How long a refusal counts as recent.
+/// How long a limit is reported as recently hit after it refuses an operation.
 const RECENT: Duration = Duration::from_secs(60);
-/// The share of a limit from which its usage is near it. The alert rules use the same value.
+/// The percentage of a limit at which usage counts as near the limit. The alert rules use the same value.
 const NEAR_PERCENT: u128 = 90;
 
 macro_rules! limits {
@@ -121,7 +121,7 @@ limits! {
     KafkaTransactionalIds = "kafka_transactional_ids",
 }
 
-/// One lock per limit, so that a flood of refusals for one does not delay the others.
+/// The refusal counters. Each limit has its own lock, so that a flood of refusals for one limit does not delay the others.
 static LEDGERS: [Mutex<Ledger>; Limit::ALL.len()] = [const { Mutex::new(Ledger::new()) }; Limit::ALL.len()];
 
 impl Limit {
@@ -156,10 +156,10 @@ impl Limit {
     }
 }
 
-/// The refusals for one limit.
+/// Counts the operations that one limit has refused.
 struct Ledger {
     total: u64,
-    /// By account, which bounds its size. The node's key is empty.
+    /// The refusals by account name, so the number of accounts bounds the map. Node-wide refusals use the empty name.
     accounts: BTreeMap<Box<str>, Refusals>,
 }
 
@@ -211,15 +211,15 @@ impl Ledger {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Usage {
     pub limit: Limit,
-    /// `None` for a limit of the node.
+    /// The account that the limit applies to, or `None` for a node-wide limit.
     pub account: Option<String>,
     pub used: u64,
-    /// Never 0.
+    /// The limit's value, which is never 0.
     pub max: u64,
 }
 
 impl Usage {
-    /// Returns `None` unless `max` is positive: otherwise there is no limit, or nothing that could approach it.
+    /// Describes a limit's usage. Returns `None` unless `max` is positive, since usage cannot approach an absent or zero limit.
     pub fn new(limit: Limit, account: Option<&str>, used: u64, max: impl TryInto<u64>) -> Option<Self> {
         let max = max.try_into().ok().filter(|max| *max > 0)?;
         Some(Self {
@@ -241,12 +241,12 @@ impl Usage {
 
 type UsageSource = Box<dyn Fn() -> Option<Usage> + Send>;
 
-/// Measures the limits that the layers above the core enforce. Sources run only when someone asks.
+/// Callbacks that measure the usage of limits enforced outside the core. They run only when usage is queried.
 #[derive(Default)]
 pub struct UsageSources(Mutex<Vec<UsageSource>>);
 
 impl UsageSources {
-    /// `source` must not block, and must not keep the node alive.
+    /// Registers a callback that measures one limit's usage. It must not block or hold a strong reference to the node.
     pub fn add(&self, source: impl Fn() -> Option<Usage> + Send + 'static) {
         self.0.lock().push(Box::new(source));
     }

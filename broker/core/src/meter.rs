@@ -11,19 +11,19 @@ use tokio::sync::Notify;
 use crate::account::AccountId;
 use crate::conn::Traffic;
 
-/// What the connections of one account and frontend have moved on one worker.
+/// The traffic of one account's connections through one protocol frontend, on one worker.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct MeteredTraffic {
     /// Publishes and deliveries, as the core counts them.
     pub core: Traffic,
-    /// What the frontend has counted itself.
+    /// The traffic that the protocol frontend counts itself, separately from the core.
     pub own: Traffic,
 }
 
 /// An account, and the [frontend](crate::ConnIo::frontend) of its connections.
 pub type MeterKey = (AccountId, Option<TypeId>);
 
-/// Shared by the connections that have the same [`MeterKey`] and worker.
+/// The traffic counters that all connections with the same [`MeterKey`] and worker share.
 pub struct Meter {
     traffic: RefCell<MeteredTraffic>,
     is_used: Cell<bool>,

@@ -1,4 +1,4 @@
-//! What differs between an optimized build and a quick one.
+//! Constants that differ between optimized and unoptimized builds.
 
 /// The unoptimized cargo profiles, `quick` and `dev`, are those with debug assertions.
 const IS_UNOPTIMIZED: bool = cfg!(debug_assertions);

@@ -1,4 +1,4 @@
-//! The auth callout: which logins a service decides on, and the interface to the code that asks it.
+//! The auth callout: decides which logins an external service authenticates, and defines the interface to that service.
 
 use std::sync::Arc;
 
@@ -11,18 +11,18 @@ use crate::config::{CalloutConfig, GLOBAL_ACCOUNT};
 
 /// Sends logins to their callout service.
 pub trait CalloutClient: Send + Sync {
-    /// Must not block. Logs a refusal.
+    /// Asks the callout service to authenticate a login, and logs a refusal. Must not block.
     fn ask(self: Arc<Self>, label: &str, delegation: Delegation, presented: &Credentials<'_>) -> Login;
 }
 
-/// The service that decides on a login.
+/// The auth callout service that authenticates a login.
 pub enum Delegation {
     Configured {
         config: Arc<CalloutConfig>,
         /// The user that a certificate maps to, or the `no_auth_user`.
         implied_user: Option<String>,
     },
-    /// In operator mode, the service of the account whose user JWT the client has presented.
+    /// In operator mode, the callout service of the account that issued the client's user JWT.
     Account {
         account: AccountJwt,
         user: Box<Claims<User>>,
@@ -43,7 +43,7 @@ pub struct CalloutDetails<'a> {
     pub protocol: i64,
     pub signature: &'a str,
     pub tls: Option<TlsDetails<'a>>,
-    /// The credentials come with every request, so an answer may be reused.
+    /// Whether the client sends its credentials with every request, so that the callout's answer may be cached.
     pub repeats_login: bool,
 }
 
@@ -56,7 +56,7 @@ pub struct TlsDetails<'a> {
 }
 
 impl CalloutConfig {
-    /// Whether the service decides on a known user of this account.
+    /// Whether the callout service must authenticate `user` of `account`.
     fn covers(&self, user: &str, account: &str) -> bool {
         let is_listed = |names: &[String], name: &str| names.iter().any(|listed| listed == name);
         !is_listed(&self.auth_users, user)
@@ -67,7 +67,7 @@ impl CalloutConfig {
 }
 
 impl Access {
-    /// Installs the client of callout services. Until then their logins are refused.
+    /// Installs the client that calls auth callout services. Until then, logins that need a callout are refused.
     pub fn set_callout_client(&self, client: Arc<dyn CalloutClient>) {
         self.callout.get_or_init(|| client);
     }
@@ -82,7 +82,7 @@ impl Access {
 }
 
 impl Authenticator {
-    /// Whether a callout may decide on some logins.
+    /// Whether any login may be delegated to an auth callout service.
     pub fn may_call_out(&self) -> bool {
         self.file.callout.is_some() || self.is_operator_mode()
     }
@@ -94,8 +94,8 @@ impl Authenticator {
         callout.is_some_and(|callout| callout.covers(user, &principal.account.name))
     }
 
-    /// Returns the configured callout if it replaces the broker's own verdict. A user that bypasses it does so with a wrong
-    /// password too, and an OIDC token is always left to its issuer.
+    /// Returns the configured auth callout if this login must be delegated to it. A user that is exempt from the callout is not
+    /// delegated even with a wrong password, and neither is a login with an OIDC token.
     pub(super) fn delegation(
         &self,
         presented: &Credentials<'_>,

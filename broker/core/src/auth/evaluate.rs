@@ -1,4 +1,4 @@
-//! Evaluates a user's grant under the current roles, quotas and revocations.
+//! Computes a user's effective permissions from the current roles, quotas and revocations.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -11,13 +11,13 @@ use crate::config::{self, IssuerConfig, Quota, RoleConfig};
 use crate::permissions::{Permissions, merge};
 use crate::quota::Throttle;
 
-/// Grants are stored with bindings and wills, and travel in headers.
+/// The size limit of a token user's encoded grant, which is stored with bindings and MQTT wills and sent in headers.
 const MAX_GRANT_BYTES: usize = 1_024;
 
 #[derive(Clone)]
 pub(super) struct CompiledRole {
     pub(super) config: RoleConfig,
-    /// Shared by the users that have only this role; `None` if it has placeholders or allows everything.
+    /// The compiled permissions that users with only this role share. `None` if the role has placeholders or allows everything.
     shared: Option<Arc<Permissions>>,
 }
 
@@ -42,7 +42,7 @@ struct Rules<'a> {
 }
 
 impl Rules<'_> {
-    /// `None` if everything is allowed.
+    /// Merges the roles' permissions with the user's own. Returns `None` if the result allows everything.
     fn merged(&self) -> Option<config::Permissions> {
         let everything = config::Permissions::default();
         let of_roles = self
@@ -76,7 +76,7 @@ impl Rules<'_> {
         self.roles.iter().filter_map(|role| role.config.admin_role).max()
     }
 
-    /// The highest of each rate among the roles that limit it.
+    /// Combines the roles' quotas: each rate is the highest limit that any role sets.
     fn quota(&self) -> Quota {
         self.roles.iter().fold(Quota::default(), |all, role| Quota {
             messages_per_second: all.messages_per_second.max(role.config.quota.messages_per_second),
@@ -175,10 +175,10 @@ impl Authenticator {
         }
     }
 
-    /// The principal that a token's user would get with these values in its roles claim.
+    /// Returns the principal that an OIDC user would get if its token's roles claim held `roles`.
     ///
     /// # Errors
-    /// The reason why its login would be refused.
+    /// Returns the reason why the user's login would be refused.
     pub fn token_user_principal(
         &self,
         user: &str,
@@ -293,7 +293,8 @@ impl Authenticator {
         let rules = self.rules_of(access.or((user.account == account).then_some(&no_access))?);
         let mut principal =
             self.principal_with(Proof::Managed(Arc::clone(user)), account, &rules, client_id)?;
-        // A role applies in all of a user's accounts, so one that another account's administrator defines must not give it.
+        // An admin role applies in all of a user's accounts, so only roles of the user's default account may grant it. Another
+        // account's administrator must not be able to.
         let home = user.access.iter().find(|access| access.account == user.account);
         principal.admin_role = home
             .and_then(|home| self.rules_of(home).admin_role())
@@ -356,7 +357,7 @@ impl Authenticator {
             .iter()
             .filter_map(|name| self.role(&access.account, name))
             .collect();
-        // A role that was removed from the configuration may have held the deny rules that limit the rest.
+        // If one of the user's roles no longer exists, allow nothing: its deny rules may have restricted the other roles.
         if roles.len() < access.roles.len() {
             return Rules {
                 roles: Vec::new(),
@@ -371,7 +372,7 @@ impl Authenticator {
         }
     }
 
-    /// A configured role exists in every account, and hides a managed one of the same name.
+    /// Looks up a role. A role from the configuration file exists in every account, and shadows a managed role of that name.
     fn role(&self, account: &str, name: &str) -> Option<&CompiledRole> {
         self.file
             .roles
@@ -379,7 +380,7 @@ impl Authenticator {
             .or_else(|| self.managed.role(account, name))
     }
 
-    /// The roles that one value of a roles claim gives.
+    /// Returns the roles that one value of a token's roles claim maps to.
     fn mapped_roles<'a>(
         &'a self,
         issuer: &IssuerConfig,
@@ -399,7 +400,7 @@ impl Authenticator {
             .into_iter()
     }
 
-    /// Attaches the quotas, and marks the principal as current. `own` is the quota of its configuration or its roles.
+    /// Attaches the quotas and the current policy version to a principal. `own` is the user's configured or role-based quota.
     pub(super) fn finish(&self, mut principal: Principal, own: Quota) -> Principal {
         let name = &principal.account.name;
         let account = || name.clone();

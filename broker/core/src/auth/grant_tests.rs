@@ -37,7 +37,7 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// A broker with only an issuer.
+    /// Creates a fixture with an OIDC issuer and two roles, but no configured users.
     fn new() -> Self {
         let config = AuthConfig {
             issuers: vec![IssuerConfig {

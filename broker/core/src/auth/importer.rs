@@ -1,4 +1,4 @@
-//! The principal as which an importing account's requests act in the exporter.
+//! The principal under which requests to an imported service are authorized in the exporting account.
 
 use std::sync::Arc;
 
@@ -6,16 +6,16 @@ use super::Principal;
 use crate::account::Account;
 use crate::config::Permissions;
 
-/// An importer's [grant](Principal::owner) is this prefix and its account's name. Part of format 6.
+/// An importer's [grant](Principal::owner) is this prefix and its account's name. Part of storage format 6.
 const GRANT_PREFIX: &str = "$import?";
 
-/// The importing account that a grant names.
+/// Extracts the importing account's name from an encoded grant. Returns `None` for any other kind of grant.
 pub fn importer_of(grant: &str) -> Option<&str> {
     grant.strip_prefix(GRANT_PREFIX)
 }
 
 impl Principal {
-    /// May publish to `subjects` of the exporter, which `importer` imports as services, and may subscribe to nothing.
+    /// Creates the principal for `importer`'s service requests. It may only publish to the imported `subjects` of `exporter`.
     pub fn importer(exporter: &Arc<Account>, importer: &str, subjects: Vec<String>) -> Self {
         let mut rules = Permissions::default();
         rules.publish.allow = Some(subjects);
@@ -27,7 +27,7 @@ impl Principal {
         )
     }
 
-    /// The account whose requests an [importer](Self::importer) makes.
+    /// The name of the importing account, if this is an [importer](Self::importer) principal.
     pub fn importing_account(&self) -> Option<&str> {
         importer_of(self.service_name()?)
     }

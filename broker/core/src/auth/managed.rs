@@ -9,16 +9,17 @@ use super::scram::{Mechanism, Verifier};
 use super::{PatternRule, Role};
 use crate::config::{AccountConfig, Permissions, Quota, RoleConfig};
 
-/// A managed user. Unlike a configured one, it may do only what [`access`](Self::access) grants.
+/// A user that is managed at run time. Unlike a user in the configuration file, it may do only what
+/// [`access`](Self::access) grants.
 #[derive(Debug)]
 pub struct ManagedUser {
     pub name: String,
-    /// The account that its connections use, unless they select a virtual host.
+    /// The account that the user's connections use, unless they select a virtual host.
     pub account: String,
     /// Password hashes. A password is checked against the first one, and a SCRAM proof against that of its mechanism.
     pub hashes: Vec<String>,
     pub admin_role: Option<Role>,
-    /// `None` allows all.
+    /// The connection types that the user may log in with. `None` allows all types.
     pub allowed_connection_types: Option<Vec<String>>,
     pub access: Vec<AccountAccess>,
     pub(super) verified: VerifiedPassword,
@@ -29,7 +30,7 @@ pub struct ManagedUser {
 pub struct AccountAccess {
     pub account: String,
     pub roles: Vec<String>,
-    /// The default value allows everything.
+    /// The permissions set directly on the user. An entry equal to `Permissions::default()` allows everything.
     pub permissions: Vec<Permissions>,
     pub patterns: Vec<PatternRule>,
 }
@@ -57,14 +58,14 @@ impl ManagedUser {
     }
 }
 
-/// The subject of a managed quota.
+/// The account or user that a managed quota applies to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum QuotaKey {
-    /// All users of the account together.
+    /// A quota that all users of the account share.
     Account {
         account: String,
     },
-    /// Each user of the account that has no other quota.
+    /// The default quota for each user of the account that has no other quota.
     DefaultUser {
         account: String,
     },
@@ -82,23 +83,24 @@ impl QuotaKey {
     }
 }
 
-/// All managed state. Cloning is cheap, and a change copies only the part that it affects.
+/// All users, roles, accounts, quotas and revocations that are managed at run time. Cloning is cheap: the
+/// parts are copy-on-write.
 #[derive(Clone, Default)]
 pub struct Managed {
     users: Arc<HashMap<Arc<str>, Arc<ManagedUser>>>,
-    /// Every account that a user or an account's own entry has named. Like the node's accounts, these are never removed.
+    /// The names of all managed accounts and of managed users' accounts. Like the node's list of accounts, the set only grows.
     account_names: Arc<HashSet<String>>,
     policy: Arc<Policy>,
 }
 
-/// The managed state that can affect any user.
+/// The managed accounts, roles, quotas and revocations. A change to them can affect any user.
 #[derive(Clone, Default)]
 struct Policy {
     accounts: BTreeMap<String, AccountConfig>,
-    /// By account and name.
+    /// The managed roles, keyed by account and role name.
     roles: HashMap<(String, String), CompiledRole>,
     quotas: HashMap<QuotaKey, Quota>,
-    /// By account and user: tokens issued until this Unix time, in seconds, are revoked.
+    /// Revocation times in Unix seconds, by account and user. The user's tokens issued up to that time are revoked.
     revocations: HashMap<(String, String), u64>,
 }
 
@@ -180,13 +182,13 @@ impl Managed {
         self.policy.roles.get(&(account.to_owned(), name.to_owned()))
     }
 
-    /// Builds the key only if there is any quota.
+    /// Looks up a managed quota. `key` is not called if there are no quotas.
     pub(super) fn quota(&self, key: impl FnOnce() -> QuotaKey) -> Option<Quota> {
         let quotas = Some(&self.policy.quotas).filter(|quotas| !quotas.is_empty())?;
         quotas.get(&key()).copied()
     }
 
-    /// 0 if none of the user's tokens is revoked.
+    /// The Unix time, in seconds, up to which the user's tokens are revoked, or 0 if none is revoked.
     pub(super) fn revoked_until(&self, account: &str, user: &str) -> u64 {
         let key = (account.to_owned(), user.to_owned());
         self.policy.revocations.get(&key).copied().unwrap_or(0)

@@ -30,7 +30,7 @@ pub(super) fn expand(permissions: &Permissions, user: &str, client_id: Option<&s
         }
     }
     for side in [&mut expanded.groups, &mut expanded.transactional_ids] {
-        // A user's name must not turn into a prefix rule.
+        // Drop an allow rule that a user name ending in `*` would turn into a prefix match.
         if let Some(allow) = &mut side.allow {
             allow.retain(|rule| !(rule.ends_with("%u") && user.ends_with('*')));
         }
@@ -71,7 +71,7 @@ pub(super) fn widen_client_ids(permissions: &mut Permissions, user: &str) {
 }
 
 fn expand_filter(filter: &str, user: &str, client_id: Option<&str>) -> String {
-    // A name must stay within one token, so escape it in the way that the rule's kind of subject does.
+    // Escape the user name or client ID so that it stays one subject token. Queue and exchange subjects use their own escaping.
     let escape = |name: &str| {
         let mut token = Vec::new();
         if filter.starts_with("$QUEUE.") || filter.starts_with("$EXCHANGE.") {

@@ -1,32 +1,33 @@
-//! OIDC tokens: the interface to their verifier, and the grant that a verified token leaves behind.
+//! OIDC tokens: the interface to their verifier, and the user's identity and roles that are kept after verification.
 
 use std::borrow::Cow;
 use std::pin::Pin;
 use std::time::Instant;
 
-/// Larger tokens are refused.
+/// The size limit of an OIDC token. Larger tokens are refused.
 pub const MAX_TOKEN_BYTES: usize = 16 << 10;
 
-/// Shorter text with two dots is more likely a name or a password, such as `eye.of.newt`.
+/// The minimum length of a JWT. Shorter text with two dots is more likely a name or a password, such as `eye.of.newt`.
 const MIN_TOKEN_BYTES: usize = 40;
 
-/// Starts an encoded grant. No user name does: those of tokens start with their issuer's, and managed ones never with `$`.
+/// The prefix of an encoded OIDC grant. No user name has it: OIDC users' names start with their issuer's, and managed users'
+/// names never start with `$`.
 const GRANT_PREFIX: &str = "$oidc?";
 
 /// Checks the signature, issuer, audience and validity period of tokens.
 pub trait TokenVerifier: Send + Sync {
-    /// Must not block.
+    /// Verifies an OIDC token. Must not block.
     fn verify(&self, token: &str) -> Verification;
 }
 
 /// The claims of a token, or the reason for refusing it. The reason is logged, so it must not contain the token.
 pub enum Verification {
     Done(Result<TokenClaims, String>),
-    /// Waits for the issuer's keys.
+    /// The verification completes once the issuer's keys have been fetched.
     Pending(Pin<Box<dyn Future<Output = Result<TokenClaims, String>> + Send>>),
 }
 
-/// The claims of a verified token that its issuer's configuration selects.
+/// The claims of a verified OIDC token, extracted as configured for its issuer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TokenClaims {
     /// The issuer's configured name.
@@ -35,7 +36,7 @@ pub struct TokenClaims {
     pub account: String,
     /// The values of the roles claim.
     pub roles: Vec<String>,
-    /// Unix time in seconds.
+    /// The token's issue time, in Unix seconds.
     pub issued_at: Option<u64>,
     pub expires: Instant,
 }
@@ -47,22 +48,22 @@ pub fn is_jwt(secret: &str) -> bool {
         && secret.bytes().filter(|byte| *byte == b'.').count() == 2
 }
 
-/// The name of the user whose [grant](super::Principal::owner) this is.
+/// Extracts the user name from an encoded [grant](super::Principal::owner).
 pub fn owner_name(owner: &str) -> Cow<'_, str> {
     let of_token = TokenGrant::decode(owner).map(|grant| grant.user);
     let user = of_token.or_else(|| Some(super::JwtGrant::decode(owner)?.user));
     user.map_or(owner.into(), Cow::Owned)
 }
 
-/// What a token's user was granted. It is the same for all of the user's tokens until its roles change or it is revoked.
+/// An OIDC user's name, account and roles. All of the user's tokens yield the same grant until a role change or a revocation.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct TokenGrant {
-    /// `ISSUER:NAME`.
+    /// The qualified user name, `ISSUER:NAME`.
     pub(super) user: String,
     pub(super) account: String,
     /// The values of the roles claim that mapped to a role at login.
     pub(super) roles: Vec<String>,
-    /// The user's revocation that the token was issued after, or 0. A later revocation ends the grant.
+    /// The time of the user's last revocation before the token was issued, or 0. A later revocation invalidates the grant.
     pub(super) after: u64,
     encoded: String,
 }
@@ -95,7 +96,7 @@ impl TokenGrant {
                 "account" => account = Some(value.into_owned()),
                 "role" => roles.push(value.into_owned()),
                 "after" => after = value.parse().ok()?,
-                // It could be a restriction that this release cannot enforce.
+                // Reject an unknown field: it could be a restriction that this release cannot enforce.
                 _ => return None,
             }
         }

@@ -11,11 +11,11 @@ pub struct MappingConfig {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MappingDestination {
-    /// May use `$1` and the transform functions.
+    /// The destination subject, which may use wildcard references such as `$1` and the transform functions.
     pub subject: String,
-    /// The percentage of the messages, up to 100.
+    /// The percentage of matching messages that go to this destination, up to 100.
     pub weight: u8,
-    /// Applies only on the nodes of this cluster.
+    /// If set, the destination applies only on the nodes of the named cluster.
     pub cluster: Option<String>,
 }
 
@@ -43,29 +43,29 @@ pub enum ResponseType {
 pub struct ExportConfig {
     pub kind: ShareKind,
     pub subject: String,
-    /// The accounts that may import it. `None` makes it public.
+    /// The accounts that may import this export. `None` makes the export public.
     pub accounts: Option<Vec<String>>,
-    /// The token of an imported subject, counted from 1, that must be the importer's name.
+    /// The position, counted from 1, of the subject token that must equal the importing account's name.
     pub account_token_position: Option<u32>,
     pub response_type: ResponseType,
-    /// How long a response is awaited. Default two minutes.
+    /// How long a request to the exported service waits for a response. The default is two minutes.
     pub response_threshold: Option<Duration>,
 }
 
-/// Subjects of another account.
+/// An import of a stream or service that another account exports.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ImportConfig {
     pub kind: ShareKind,
-    /// The exporter.
+    /// The name of the exporting account.
     pub account: String,
     /// The subject in the exporter's account.
     pub subject: String,
-    /// The subject in this account, which may use `$1`.
+    /// The subject in the importing account, which may use wildcard references such as `$1`.
     pub to: Option<String>,
-    /// Puts a stream's subjects below this one. Excludes `to`.
+    /// A prefix for the subjects of a stream import. Cannot be combined with `to`.
     pub prefix: Option<String>,
-    /// Tells a service the details of each requesting client.
+    /// Whether requests to the imported service include details of the requesting client.
     pub share: bool,
-    /// A verified activation token grants the import, whatever the export's `accounts`.
+    /// Whether a verified activation token authorizes the import, even if the export's `accounts` omits the importer.
     pub is_activated: bool,
 }

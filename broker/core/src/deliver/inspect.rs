@@ -7,16 +7,16 @@ use crate::imports::{DropReason, Outcome, Seed, Table, seed_of_message, without_
 use crate::message::{Entry, Run, Span};
 use crate::worker::{LocalAccount, Worker};
 
-/// A publisher's view of its account's table.
+/// A publisher's state for applying its account's subject mappings and service exports.
 pub(super) struct Inspection {
     table: Arc<Table>,
     /// The subject of the current run, after mapping.
     pub(super) subject: Vec<u8>,
-    /// A buffer for the next such subject.
+    /// A reusable buffer for the next message's mapped subject.
     next: Vec<u8>,
-    /// The last message's mapping made no choice, so it holds for the next message on that subject.
+    /// Whether the last mapping involved no random choice or drop, so that the next message on that subject can reuse its result.
     pub(super) is_stable: bool,
-    /// The current run is for an exported service.
+    /// Whether the current subject belongs to an exported service.
     is_exported: bool,
 }
 
@@ -38,14 +38,14 @@ impl Inspection {
         })
     }
 
-    /// Returns the buffers to the worker.
+    /// Returns the subject buffers to the worker for reuse.
     pub(super) fn finish(self, worker: &Worker) {
         worker.subjects.set([self.subject, self.next]);
     }
 }
 
 impl<'a> Publisher<'a> {
-    /// Like [`publish`](Self::publish), with mappings, and without a forged `Nats-Request-Info`.
+    /// Like [`publish`](Self::publish), but applies subject mappings and removes a forged `Nats-Request-Info` header.
     #[inline(never)]
     pub(super) fn publish_inspected(
         &mut self,
@@ -87,7 +87,8 @@ impl<'a> Publisher<'a> {
         Ok(())
     }
 
-    /// Makes the message's new subject that of the current run. A dropped message keeps its subject.
+    /// Maps a message's subject, and starts a new run if the result differs from the current run's subject. If the mapping drops
+    /// the message, returns the reason and keeps the original subject.
     pub(super) fn map(&mut self, subject: &[u8], reply: &[u8], headers: &[u8]) -> Option<DropReason> {
         let account = &self.local.as_ref()?.account;
         let inspection = self.inspection.as_mut()?;
@@ -115,7 +116,7 @@ impl<'a> Publisher<'a> {
         dropped
     }
 
-    /// Authorizes a message under its new subject.
+    /// Checks the publisher's permission for a message's subject after mapping.
     pub(super) fn check(
         &self,
         dropped: Option<DropReason>,

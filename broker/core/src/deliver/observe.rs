@@ -1,4 +1,4 @@
-//! The spans of live messages, on their way into and out of the core.
+//! Records tracing spans for the receipt and delivery of live (not stored) messages.
 
 use std::rc::Rc;
 
@@ -14,19 +14,19 @@ use crate::telemetry::{
 };
 use crate::worker::{LocalAccount, Worker};
 
-/// Delivery spans per message and worker, for subscriptions outside queue groups.
+/// The maximum number of delivery spans per message and worker, for subscriptions outside queue groups.
 const MAX_DELIVERY_SPANS: u64 = 128;
 
-/// Starts the reply subject of a message that a JetStream consumer delivers.
+/// The prefix of the reply subject of a message that a JetStream consumer delivers.
 const ACK_PREFIX: &[u8] = b"$JS.ACK.";
 
 /// Which of a publisher's messages may need a span.
 #[derive(Clone, Copy)]
 pub(super) enum Observation<'a> {
     Off,
-    /// Those with headers.
+    /// Only messages with headers may need a span, since only they can carry a trace context.
     Contexts,
-    /// All, since the account has sampling rules.
+    /// Any message may need a span, since the account has sampling rules.
     Rules(Sampler<'a>),
 }
 
@@ -40,7 +40,7 @@ impl Observation<'_> {
         }
     }
 
-    /// The header length from which a message must be looked at.
+    /// The minimum header length at which a message must be checked for tracing.
     #[inline]
     pub(super) fn min_header_len(self) -> usize {
         match self {
@@ -52,7 +52,7 @@ impl Observation<'_> {
 }
 
 impl<'a> Publisher<'a> {
-    /// Passes over a message that has no context, gets none, and needs no mapping.
+    /// Whether a message can take the fast path: it has no headers, needs no subject mapping, and the trace sampler skips it.
     #[inline]
     pub(super) fn skips(&mut self, header_len: usize) -> bool {
         match &mut self.observation {
@@ -99,7 +99,7 @@ impl<'a> Publisher<'a> {
         self.receive_in_context(subject, message)
     }
 
-    /// Continues the message's own trace, if that is sampled.
+    /// Starts a `receive` span in the trace of the message's `traceparent` header, if that trace is sampled.
     #[inline]
     pub(super) fn receive_in_context(&self, subject: &[u8], message: Arrival<'_>) -> Receive {
         match (
@@ -177,7 +177,7 @@ impl Worker {
         let mut recipients = 0u64;
         let mut capped = 0u64;
         let taken = self.deliver_each(targets, run, publisher, |target| {
-            // These subscriptions feed queue consumers and MQTT sessions, which make their own spans.
+            // Skip internal subscriptions: they feed queue consumers and MQTT sessions, which record their own spans.
             if subject::is_internal(target.filter()) {
                 return;
             }
@@ -191,13 +191,13 @@ impl Worker {
                 capped = 1;
             }
         });
-        // The cap has counted the span that it refused.
+        // Subtract the first dropped span, which the span rate limiter has already counted.
         DropReason::RateCap.report(capped.saturating_sub(1));
         DropReason::FanOut.report(recipients.saturating_sub(MAX_DELIVERY_SPANS));
         taken
     }
 
-    /// Makes the spans of a run that was written to a leaf link.
+    /// Records a delivery span for each sampled message that was written to a leaf link.
     #[inline(never)]
     pub(crate) fn record_link_deliveries(&self, link: &Conn, groups: &[u8], run: &Run<'_>) {
         for (index, entry) in run.entries.iter().enumerate() {
@@ -209,7 +209,7 @@ impl Worker {
         }
     }
 
-    /// Makes the span of a one-message run's delivery. Returns false if the account is at its cap.
+    /// Records the delivery span of a single message. Returns false if the account has reached its span rate limit.
     fn record_delivery(&self, conn: &Conn, group: &[u8], run: &Run<'_>, context: TraceContext) -> bool {
         let (Some(local), [entry]) = (self.account(conn.account()), run.entries) else {
             return true;
@@ -218,10 +218,10 @@ impl Worker {
         let reply = run.reply(entry);
         let (reply, subject) = split_delivery(reply).unwrap_or((reply, run.subject));
         if reply.starts_with(ACK_PREFIX) {
-            // What a consumer behind a leaf link has delivered is live here.
+            // A delivery from a JetStream consumer on the remote side of a leaf link is traced here as a live message.
             let is_own = !self.node.domain.is_foreign(&local.account, reply)
                 && telemetry::stored::deliver_acked(&local.account, &context, subject, reply, conn);
-            // A mirror or source is no client, and has its commit span.
+            // A stream mirror or source needs no delivery span: it is not a client, and records a commit span instead.
             if is_own || conn.io().client().protocol.is_empty() {
                 return true;
             }

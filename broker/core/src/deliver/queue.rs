@@ -39,7 +39,7 @@ impl Worker {
         }
     }
 
-    /// Tries this worker's members in turn, starting at index `first`. Returns whether one accepted.
+    /// Offers a message to the queue group's members on this worker in turn, from index `first`. Returns whether one accepted it.
     fn deliver_to_member(
         &self,
         queue: &QueueRoute,
@@ -115,7 +115,7 @@ struct QueueGroupHop<'a> {
     destination: usize,
     /// Whether this is the message's second hop between workers or nodes. There is never a third.
     redirected: bool,
-    /// The message has no other recipient.
+    /// Whether the queue group is the message's only recipient.
     is_sole_recipient: bool,
     origin: Option<Origin>,
     from_peer: bool,

@@ -19,8 +19,8 @@ pub enum Passage<'a> {
     Request { reply: &'a [u8] },
 }
 
-/// Converts or removes the headers that mean something only in the publisher's account, such as reply addresses. Their encoding
-/// is unknown to the core. Returns `None` if the block stays as it is.
+/// Converts or removes the headers that mean something only in the publisher's account, such as reply addresses. It is a callback
+/// because the core does not know their encoding. Returns `None` if the block stays as it is.
 pub type HeaderRewriter = fn(block: &[u8], passage: Passage<'_>) -> Option<Vec<u8>>;
 
 impl Accounts {
@@ -41,8 +41,8 @@ impl NodeImports {
     }
 }
 
-/// Splits a block after each CRLF, as the frontends do when they mark a client's headers as untrusted. What follows a bare line
-/// feed is unmarked, so it must never become a line.
+/// Splits a header block at CRLF only, as the frontends do when they mark a client's headers as untrusted. Text after a bare line
+/// feed has no such mark, so it must never be treated as a separate header.
 fn lines(block: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut previous = 0;
     block.split_inclusive(move |&byte| std::mem::replace(&mut previous, byte) == b'\r' && byte == b'\n')
@@ -100,7 +100,7 @@ pub(super) fn with_request_info(block: &[u8], json: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Appends `"key":"value",` in printable ASCII without `%`, which a header block carries as it is.
+/// Appends the JSON field `"key":"value",`. The value is escaped to printable ASCII without `%`, so that it is safe in a header.
 pub(super) fn write_json_field(out: &mut Vec<u8>, key: &str, value: &str) {
     for part in [&b"\""[..], key.as_bytes(), b"\":\""] {
         out.extend_from_slice(part);
@@ -115,8 +115,8 @@ pub(super) fn write_json_field(out: &mut Vec<u8>, key: &str, value: &str) {
     out.extend_from_slice(b"\",");
 }
 
-/// Returns the seed with which [`Account::map`](crate::account::Account::map) makes the same choice for each transmission of the
-/// message with this ID, on every node.
+/// Hashes a message ID to a seed, so that [`Account::map`](crate::account::Account::map) picks the same weighted destination for
+/// every retransmission of the message, on every node.
 pub fn seed_of(id: &[u8]) -> u64 {
     id.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
@@ -137,7 +137,7 @@ pub fn seed_of_message(reply: &[u8], headers: &[u8]) -> Option<u64> {
     id.or_else(|| value(b"Nats-Msg-Id")).map(seed_of)
 }
 
-/// The end of a fast batch's reply subject, which the stream reads: `.ID.FLOW.GAP.SEQUENCE.OPERATION.$FI`.
+/// Returns the suffix of a fast batch publish's reply subject that the stream parses: `.ID.FLOW.GAP.SEQUENCE.OPERATION.$FI`.
 pub(super) fn fast_batch_tail(reply: &[u8]) -> Option<&[u8]> {
     reply.strip_suffix(b".$FI")?;
     let start = (0..reply.len()).rev().filter(|at| reply[*at] == b'.').nth(5)?;

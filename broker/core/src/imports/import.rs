@@ -1,4 +1,4 @@
-//! Imports: which export grants one, and how it renames subjects.
+//! Compiles an account's imports: finds the export that authorizes each import, and builds its subject transform.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -79,7 +79,7 @@ pub(super) struct Terms {
     pub(super) responses: Responses,
 }
 
-/// Converts a subject in the direction in which messages flow.
+/// Converts an imported message's subject from the sending account's form to the receiving account's.
 #[derive(Debug, PartialEq, Eq)]
 enum Rename {
     Same,
@@ -87,7 +87,7 @@ enum Rename {
     Transform(SubjectTransform),
 }
 
-/// An active import. The tables of both accounts hold it, and so do later tables while it is unchanged.
+/// An active import, shared by the importer's and the exporter's tables. It survives reloads that do not change it.
 pub(crate) struct Link {
     pub(super) importer: Arc<Account>,
     pub(super) exporter: Arc<Account>,
@@ -115,7 +115,7 @@ impl Link {
         }
     }
 
-    /// Whether a matching subject may leave its account.
+    /// Whether this import may carry a subject that matches its filter. Reserved subjects never leave their account.
     pub(super) fn takes(&self, subject: &[u8]) -> bool {
         may_handle(subject, self.source_filter())
     }
@@ -220,7 +220,7 @@ fn grants(export: &ExportConfig, importer: &str, import: &ImportConfig) -> bool 
     }
 }
 
-/// The import's subject in the importer, as it is written: it may refer to wildcards by number.
+/// The import's configured subject in the importing account, which may contain wildcard references such as `$1`.
 pub(super) fn local_subject(import: &ImportConfig) -> String {
     let given = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
     let prefixed = |prefix: String| format!("{}.{}", prefix.trim_end_matches('.'), import.subject);
@@ -229,7 +229,7 @@ pub(super) fn local_subject(import: &ImportConfig) -> String {
         .unwrap_or_else(|| import.subject.clone())
 }
 
-/// Returns the import's filter in the importer, and its renaming.
+/// Returns the import's filter in the importing account, and the conversion of subjects between the two accounts.
 fn compile_rename(import: &ImportConfig) -> Result<(String, Rename), ImportError> {
     if !import.prefix.iter().all(|prefix| is_literal(prefix.as_bytes())) {
         return Err(ImportError::WildcardPrefix);
@@ -296,7 +296,7 @@ fn compile_rename(import: &ImportConfig) -> Result<(String, Rename), ImportError
     Ok((filter, Rename::Transform(transform)))
 }
 
-/// Replaces each `*` with a reference to the wildcard with the next of these indexes.
+/// Replaces the n-th `*` in `filter` with a wildcard reference such as `$1`, for the zero-based position `indexes[n]`.
 fn fill_wildcards(filter: &str, indexes: &[usize]) -> String {
     let mut indexes = indexes.iter();
     let mut tokens = Vec::new();

@@ -14,7 +14,7 @@ use crate::node::{Node, WorkerMessage};
 use crate::tap::{self, Tap};
 use crate::worker::Worker;
 
-/// Collects the messages that leave an account, as one injection for each account that they enter.
+/// Collects the messages that leave an account, in one batch for each receiving account.
 #[derive(Default)]
 pub(crate) struct Departures {
     injections: HashMap<AccountId, Injection, foldhash::fast::RandomState>,
@@ -22,7 +22,8 @@ pub(crate) struct Departures {
 }
 
 impl Departures {
-    /// Adds a run that the broker publishes. Returns whether it has a recipient in another account.
+    /// Queues messages that the broker publishes for the accounts that import or await them. Returns whether
+    /// they have a recipient.
     pub(crate) fn add(
         &mut self,
         node: &Node,
@@ -47,7 +48,7 @@ impl Departures {
         departure.export(&links.unwrap_or_default(), &mut self.scratch, deliver)
     }
 
-    /// Adds responses that a peer has sent.
+    /// Queues service responses from a peer node for delivery to the requesting accounts.
     pub(crate) fn add_responses(
         &mut self,
         node: &Node,
@@ -65,7 +66,7 @@ impl Departures {
         departure.respond(|arrival| push(&mut self.injections, node, arrival, None));
     }
 
-    /// Sends the injections, each with a clone of `receipt`. Returns whether a queue is over its limit.
+    /// Sends each account's batch with a clone of `receipt`. Returns whether a destination's queue is over its limit.
     pub(crate) fn send(self, node: &Node, receipt: Option<impl Clone + Send + Sync + 'static>) -> bool {
         let mut is_full = false;
         for mut injection in self.injections.into_values() {
@@ -76,7 +77,7 @@ impl Departures {
     }
 }
 
-/// Queues a run for the subscribers and taps of the account that it enters. Returns whether it has a recipient there.
+/// Queues messages for the receiving account's subscribers and taps. Returns whether they have a recipient there.
 fn push(
     injections: &mut HashMap<AccountId, Injection, foldhash::fast::RandomState>,
     node: &Node,
@@ -92,7 +93,7 @@ fn push(
         has_subscribers |= interest.has_subscribers(route);
         tap::add_once(&mut taps, &interest.taps);
     });
-    // Observer taps get the run from the injection. Only the other taps need to be fed separately.
+    // Taps (internal subscribers) that only observe get the messages with the injected batch. Other taps are fed separately.
     let is_injected = has_subscribers || taps.iter().any(|tap| tap.is_observer());
     taps.retain(|tap| !arrival.skips_taps && !tap.is_observer() && reaches(&**tap, route));
     let is_tapped = !taps.is_empty();
@@ -102,7 +103,7 @@ fn push(
     if is_injected {
         let new_injection = || Injection::new(account).without_imports();
         let injection = injections.entry(account.id).or_insert_with(new_injection);
-        // A slow subscriber holds back the consumer that it reads from, and nothing else in the exporter.
+        // A slow subscriber applies backpressure only to the JetStream consumer that it reads from, not to the exporting account.
         if arrival.skips_taps && injection.batch.gate.is_none() {
             injection.batch.gate = gate.cloned();
         }
@@ -118,8 +119,8 @@ fn push(
     is_injected || is_tapped
 }
 
-/// Feeds taps on a worker, because the caller may itself be a tap, or hold a stream's locks. An account always uses the same
-/// worker, which keeps its messages in order.
+/// Passes messages to taps (internal subscribers) on a worker thread, because the caller may itself be a tap, or hold a stream's
+/// locks. An account always uses the same worker, which keeps its messages in order.
 fn feed_on_worker(node: &Node, arrival: &Arrival<'_>, taps: Vec<Arc<dyn Tap>>) {
     let Arrival {
         account, run, link, ..
@@ -129,7 +130,7 @@ fn feed_on_worker(node: &Node, arrival: &Arrival<'_>, taps: Vec<Arc<dyn Tap>>) {
         return link.report_drop(DropReason::ImporterFull, run.subject, run.entries.len());
     }
     let mut batch = Batch::default();
-    // Only the run's own bytes are needed, however large its buffer is.
+    // Reserve space for these messages only, not for the whole buffer that they point into.
     batch.reserve(run.entries.len(), run.subject.len() + run.body_bytes() as usize);
     batch.push(RunAddress::unrouted(account.id), run);
     let bytes = batch.size_bytes();

@@ -20,7 +20,7 @@ pub enum Mapped {
     To(Vec<u8>),
     /// The mapping's weights total less than 100%, and the message fell into the remainder. Its publisher sees no error.
     Dropped,
-    /// The new subject would be invalid or reserved.
+    /// The message is refused, because its mapped subject would be invalid or reserved.
     Refused,
 }
 
@@ -53,7 +53,7 @@ impl<'a> Seed<'a> {
         }
     }
 
-    /// Whether a choice was made, so that another message on the same subject may be mapped differently.
+    /// Whether a mapping made a weighted or random choice, so that another message on the same subject may be mapped differently.
     pub(crate) fn is_used(&self) -> bool {
         self.value.get().is_some()
     }

@@ -1,8 +1,8 @@
 //! Subject mappings within an account, and the imports and exports between accounts.
 //!
-//! Each account has one immutable [table](table::Table). A message is mapped, and crosses to other accounts, once and on its
-//! publisher's node. Only a response to an imported service crosses elsewhere: on the requester's node, which holds its
-//! [pending reply](replies).
+//! Each account compiles them into one immutable [table](table::Table). A message is mapped and forwarded to other accounts once,
+//! on its publisher's node. The exception is an imported service's response, which changes accounts on the requester's node,
+//! because that node holds the [pending reply](replies).
 
 mod drops;
 mod headers;
@@ -71,15 +71,15 @@ impl NodeImports {
 pub(crate) struct AccountImports {
     node: Arc<NodeImports>,
     table: ArcSwapOption<Table>,
-    /// Whether the account has ever had a table. The flag is never cleared, since responses may arrive after an import is
-    /// removed.
+    /// Whether the account has ever had mappings, imports or exports. The flag is never cleared, since responses may arrive after
+    /// an import is removed.
     is_used: AtomicBool,
-    /// Whether peers have been asked to forward the responses to this node's requests that are published in this account.
+    /// Whether this node has asked its peers to forward the service responses that are published for it in this account.
     takes_responses: AtomicBool,
-    /// The replies that this account awaits.
+    /// This account's requests to imported services that still await a response.
     replies: Mutex<PendingReplies>,
     drops: Mutex<Drops>,
-    /// The unauthenticated principal as which responses and the messages of stream imports act in this account.
+    /// The unauthenticated principal under which service responses and imported stream messages are authorized in this account.
     outsider: OnceLock<Arc<Principal>>,
 }
 
@@ -110,7 +110,7 @@ impl AccountImports {
         }
     }
 
-    /// Reads the account's table, if it has one, without changing the table's reference count.
+    /// Reads the account's table of mappings and imports, if it has one, without changing the table's reference count.
     #[inline]
     fn with_table<T>(&self, read: impl FnOnce(&Table) -> T) -> Option<T> {
         if !self.is_used() {
@@ -120,8 +120,8 @@ impl AccountImports {
     }
 }
 
-/// Whether a mapping, export or import with this filter or template may take or produce `subject`. Wildcards could otherwise
-/// spell the broker's own subjects, or reach queues, exchanges and system services that nobody meant to share.
+/// Whether a mapping, export or import with this filter or template may match or produce `subject`. Wildcards could otherwise
+/// produce the broker's reserved subjects, or reach queues, exchanges and system services that nobody meant to share.
 #[inline]
 fn may_handle(subject: &[u8], filter: &str) -> bool {
     match subject.first() {

@@ -16,7 +16,7 @@ use crate::tap::Tap;
 
 const ACK_PREFIX: &[u8] = b"$JS.ACK.";
 
-/// A run on its way into another account.
+/// Messages with one subject that are about to be delivered in another account.
 pub(super) struct Arrival<'a> {
     pub(super) account: &'a Arc<Account>,
     /// The subject that is matched against filters. For a consumer's delivery, this is the inbox rather than the stored
@@ -24,21 +24,21 @@ pub(super) struct Arrival<'a> {
     pub(super) route: &'a [u8],
     pub(super) run: &'a Run<'a>,
     pub(super) link: &'a Arc<Link>,
-    /// Whether the run is a consumer's delivery or status, which only subscribers may get.
+    /// Whether the messages are a JetStream consumer's deliveries or statuses, which go to subscribers but not to taps.
     pub(super) skips_taps: bool,
 }
 
-/// Whether taps would execute a message on this subject, instead of storing it.
+/// Whether the subject is a JetStream or system API request, which the broker would execute rather than store.
 pub(super) fn is_command(subject: &[u8]) -> bool {
     (subject.starts_with(b"$JS.") && !subject.starts_with(b"$JS.EVENT.")) || subject.starts_with(b"$SYS.REQ.")
 }
 
-/// Whether a tap gets a message that has arrived from another account.
+/// Whether a tap (internal subscriber) gets a message from another account. Such a message must not run as an API request.
 pub(super) fn reaches(tap: &dyn Tap, subject: &[u8]) -> bool {
     tap.stores() || tap.is_observer() || !is_command(subject)
 }
 
-/// A run that is built message by message.
+/// An owned buffer in which a run (consecutive messages with one subject) is built message by message.
 #[derive(Default)]
 pub(super) struct RunBuffer {
     bytes: Vec<u8>,
@@ -69,14 +69,14 @@ impl RunBuffer {
     }
 }
 
-/// Buffers that a thread reuses, so that a run crosses a stream import without an allocation.
+/// Buffers that a thread reuses, so that forwarding messages through a stream import does not allocate.
 #[derive(Default)]
 pub(crate) struct Scratch {
     subject: Vec<u8>,
     entries: Vec<Entry>,
 }
 
-/// A run that may leave its account.
+/// Messages with one subject that may be forwarded to other accounts, through stream imports or as service responses.
 pub(super) struct Departure<'a> {
     pub(super) account: &'a Account,
     /// The subject that is matched against filters. For a consumer's delivery, this is the inbox rather than the stored
@@ -109,12 +109,12 @@ impl Departure<'_> {
         self.is_from_broker && (reply.starts_with(ACK_PREFIX) || reply.starts_with(b"$JS.FC."))
     }
 
-    /// Whether the run delivers the messages of an internal stream.
+    /// Whether the messages are a consumer's deliveries from one of the broker's internal streams.
     fn is_internal_delivery(&self) -> bool {
         self.is_delivery() && subject::is_internal(protected_subject(self.run))
     }
 
-    /// Calls `deliver` for each stream import that takes the run. Returns whether any call reported a recipient.
+    /// Calls `deliver` for each stream import that may carry the messages. Returns whether any call reported a recipient.
     pub(super) fn export(
         &self,
         links: &[Arc<Link>],
@@ -150,7 +150,7 @@ impl Departure<'_> {
             run.entries
         };
         let mut is_received = false;
-        // Each importer gets the run under its own subject.
+        // Deliver the messages to each importing account, under that account's name for the subject.
         for link in links.iter().filter(|link| link.takes(self.route)) {
             let Some(route) = link.rename(self.route, &mut scratch.subject) else {
                 link.report_drop(DropReason::InvalidSubject, self.route, entries.len());

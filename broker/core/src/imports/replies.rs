@@ -1,4 +1,4 @@
-//! The replies that requests to imported services await.
+//! Tracks the requests to imported services that await a response.
 //!
 //! The service sees the reply subject `_R_.PROCESS.ACCOUNT.KEY`, which names the requester's node and account. Nothing runs on a
 //! timer: an expired entry is refused when it is used, and removed when the table has grown.
@@ -109,7 +109,7 @@ impl PendingReplies {
 }
 
 impl NodeImports {
-    /// Returns the requester and the key of one of this process's reply subjects.
+    /// Parses a reply subject that this process generated into the requesting account and the pending reply's key.
     fn parse_reply(&self, reply: &[u8]) -> Option<(Arc<Account>, u64)> {
         let mut numbers = subject::tokens(reply.strip_prefix(self.reply_prefix.as_bytes())?)
             .map(|token| u64::from_str_radix(std::str::from_utf8(token).ok()?, 16).ok());
@@ -119,7 +119,7 @@ impl NodeImports {
     }
 }
 
-/// A tap that discards its messages. It exists only so that its filter is announced to peers and leaf links.
+/// An internal subscriber that discards its messages. It exists only so that its filter is announced to peers and leaf links.
 pub(crate) struct PeerInterestTap;
 
 impl Tap for PeerInterestTap {
@@ -183,7 +183,7 @@ impl Account {
         let now = Instant::now();
         let mut replies = requester.imports.replies.lock();
         let pending = replies.find(key, self.id, now)?;
-        // Further responses could keep flowing forever through an import that has been removed.
+        // Stop a multi-response stream once its import has been removed. It could otherwise continue forever.
         if !pending.responses.is_singleton && !pending.link.is_active() {
             return None;
         }

@@ -87,12 +87,12 @@ pub struct Request {
 }
 
 impl ServiceHop {
-    /// The principal as which the request acts in the exporter.
+    /// The principal under which the request is authorized in the exporting account.
     pub fn principal(&self) -> &Arc<Principal> {
         &self.principal
     }
 
-    /// The account that imports from the exporter. In a chain, that is not the requester's.
+    /// The account that imports directly from the exporter. In a chain of imports, it differs from the requester's account.
     pub fn importer(&self) -> &str {
         &self.last.importer.name
     }
@@ -100,7 +100,7 @@ impl ServiceHop {
     /// Authorizes a request in the exporting account, and registers its pending reply.
     ///
     /// # Errors
-    /// A guard refuses the request. The refusal has already been counted and logged.
+    /// The request is not authorized in the exporting account. The refusal has already been counted and logged.
     pub fn open(
         &self,
         node: &Node,
@@ -214,7 +214,7 @@ impl<'a> Search<'a> {
         self.drops.iter().any(|hop| hop.reason == DropReason::MappingLoss)
     }
 
-    /// Reports each dropped hop as the loss of `messages` messages, and returns the successful hops.
+    /// Counts `messages` drops for each import that did not forward the request, and returns the accounts that it reached.
     pub(super) fn finish(self, messages: usize) -> Vec<ServiceHop> {
         for DroppedHop { link, reason } in &self.drops {
             link.report_drop(*reason, &self.original, messages);
@@ -265,7 +265,7 @@ impl<'a> Search<'a> {
             self.follow_all(&next, &mapped);
             self.path.pop();
         }
-        // The exporter gets the request in either case, under the strictest response limits of the chain.
+        // The exporter gets the request even if it also forwards it. The strictest response limits in the chain of imports apply.
         let responses = self
             .path
             .iter()

@@ -73,13 +73,13 @@ impl Account {
         self.imports.with_table(list).unwrap_or_default()
     }
 
-    /// The active imports of the account's exports.
+    /// Other accounts' active imports from this account.
     pub fn importers(&self) -> Vec<ImportStatus> {
         let list = |table: &Table| table.importers.iter().map(|link| link.status()).collect();
         self.imports.with_table(list).unwrap_or_default()
     }
 
-    /// The principal as which an account's requests act in this one, if it imports any service from it.
+    /// The principal that authorizes `importer`'s requests in this account, if `importer` imports any of its services.
     pub fn importer_principal(&self, importer: &str) -> Option<Arc<Principal>> {
         self.imports.with_table(|table| {
             let link = table

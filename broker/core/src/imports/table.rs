@@ -24,15 +24,15 @@ pub(crate) struct Table {
     mappings: Vec<Mapping>,
     /// The account's own imports, in the order of its configuration.
     pub(super) imports: Vec<Import>,
-    /// The active imports of the account's exports.
+    /// Other accounts' active imports from this account.
     pub(super) importers: Vec<Arc<Link>>,
-    /// The principal as which each importer's requests act here.
+    /// For each importing account, the principal under which its service requests are authorized in this account.
     pub(super) principals: HashMap<AccountId, Arc<Principal>>,
     filters: Trie<Entries>,
     has_service_exports: bool,
 }
 
-/// What a table holds for one filter.
+/// The mapping, service export and imports that are registered under one subject filter.
 #[derive(Clone, Default)]
 struct Entries {
     mapping: Option<usize>,
@@ -46,7 +46,7 @@ impl Value for Entries {
     }
 }
 
-/// The ways in which the messages of a route leave their account.
+/// The imports through which messages on one subject are forwarded to other accounts.
 pub(crate) struct Exits {
     /// Other accounts' stream imports.
     pub(super) streams: Vec<Arc<Link>>,
@@ -200,7 +200,7 @@ impl Account {
 }
 
 impl Link {
-    /// Whether the import is still granted, on whatever terms.
+    /// Whether the importer still imports this subject from the exporter, even if the import's other settings have changed.
     pub(super) fn is_active(&self) -> bool {
         let is_granted = |table: &Table| {
             let mut links = table.imports.iter().flatten();
@@ -242,7 +242,7 @@ impl Account {
             == Some(true)
     }
 
-    /// Visits the filters of the account's table.
+    /// Visits the subject filters of the account's mappings and service exports, and of the imports that carry its messages.
     pub(crate) fn visit_table_filters(&self, visit: &mut dyn FnMut(&[u8])) {
         self.imports
             .with_table(|table| table.filters.for_each(&mut |filter, _| visit(filter)));
@@ -261,7 +261,7 @@ impl Account {
         let mut links = table
             .iter()
             .flat_map(|table| table.imports.iter().flatten().chain(&table.importers));
-        // A response can itself be a request, so both sides of a service take responses.
+        // A response can have its own reply subject, so both the importer and the exporter of a service subscribe to responses.
         if links.any(|link| link.config.kind == ShareKind::Service) {
             self.take_responses();
         }
@@ -283,7 +283,7 @@ impl Accounts {
         self.imports.changes.subscribe()
     }
 
-    /// Derives all tables anew from the accounts' configurations, and installs those that differ.
+    /// Recompiles every account's table of mappings, imports and exports, and installs the tables that have changed.
     pub(crate) fn compile_tables(&self, configs: &[AccountConfig]) {
         let cluster = self.imports.cluster_name.lock();
         let accounts = self.all();
@@ -320,7 +320,7 @@ impl Accounts {
         self.imports.changes.send_replace(());
     }
 
-    /// Compiles an account's imports. Those that are unchanged keep their link, and with it their counters.
+    /// Compiles an account's imports. An unchanged import keeps its `Link`, and so its traffic counters.
     fn link(&self, account: &Arc<Account>, directory: &Directory<'_>) -> Vec<Import> {
         let config = account.config();
         let table = account.imports.table();

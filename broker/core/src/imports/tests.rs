@@ -37,7 +37,7 @@ fn import(kind: ShareKind, account: &str, subject: &str, to: &str) -> ImportConf
     }
 }
 
-/// A subject, its weight and its cluster.
+/// A mapping destination: its subject, weight and cluster.
 type Weighted<'a> = (&'a str, u8, &'a str);
 
 fn mapper(mappings: &[(&str, &[Weighted<'_>])]) -> AccountConfig {
@@ -56,7 +56,7 @@ fn mapper(mappings: &[(&str, &[Weighted<'_>])]) -> AccountConfig {
     }
 }
 
-/// Returns the accounts, and the first of them.
+/// Creates the accounts in `configs`. Returns the registry and the first account.
 fn configured(configs: &[AccountConfig]) -> (Accounts, Arc<Account>) {
     let accounts = Accounts::default();
     accounts.set_cluster_name("east");

@@ -73,7 +73,7 @@ pub fn validate(accounts: &[AccountConfig]) -> Result<(), ConfigError> {
                 };
                 error(account, ConfigItem::Import(index), message)
             })?;
-            // As in nats-server, a cycle that renames is accepted, and ends after one round.
+            // As in nats-server, an import cycle that renames subjects is accepted. A message goes around it at most once.
             if terms.local_filter == import.subject && import.account != account.name {
                 search.imports.entry(&account.name).or_default().push(import);
                 edges.push((account, index, import));
@@ -133,7 +133,7 @@ fn check_export(export: &ExportConfig, accounts: &Directory<'_>) -> Result<(), E
     }
 }
 
-/// A step of the cycle search: an account, and the subjects that imports have led to it.
+/// A step of the search for import cycles: an account, and the filter of the subjects that reach it through imports.
 #[derive(PartialEq, Eq, Hash)]
 struct Position<'a> {
     account: &'a str,
@@ -141,7 +141,7 @@ struct Position<'a> {
     filter: String,
 }
 
-/// A depth-first search along the imports that keep their subjects.
+/// A depth-first search for cycles among the imports that do not rename their subjects.
 #[derive(Default)]
 struct CycleSearch<'a> {
     imports: HashMap<&'a str, Vec<&'a ImportConfig>>,
@@ -178,7 +178,7 @@ impl<'a> CycleSearch<'a> {
     }
 }
 
-/// The filter of the subjects that match both of two colliding filters.
+/// Returns the intersection of two overlapping subject filters.
 fn intersection(one: &str, other: &str) -> String {
     let mut ones = one.split('.');
     let mut others = other.split('.');

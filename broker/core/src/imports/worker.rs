@@ -1,4 +1,4 @@
-//! Carries a connection's runs into other accounts, on its worker and through the cached routes of those accounts.
+//! Forwards a connection's messages to other accounts, on the connection's worker and through those accounts' cached routes.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -98,7 +98,7 @@ impl Worker {
         true
     }
 
-    /// Passes a stream import's run or a response to the receiving account's taps. A tap that is full loses the run.
+    /// Passes imported messages or responses to the receiving account's taps (internal subscribers). A full tap misses them.
     pub(super) fn feed_foreign_taps<'a>(
         &self,
         taps: impl Iterator<Item = &'a Arc<dyn Tap>>,
@@ -112,7 +112,7 @@ impl Worker {
         }
         let new_outsider = || Arc::new(Principal::unauthenticated(Arc::clone(account)));
         let outsider = account.imports.outsider.get_or_init(new_outsider);
-        // Headers can name further subjects, so drop the messages whose headers the guards refuse.
+        // Headers can name further subjects, so drop the messages whose headers fail authorization.
         let is_permitted = |entry: &&Entry| {
             entry.header_len == 0 || self.node.guards.permit_headers(outsider, run.parts(entry).0)
         };
@@ -152,7 +152,7 @@ impl Worker {
         run: &Run<'_>,
         may_be_sole: bool,
     ) -> Option<Vec<bool>> {
-        // A publisher that stores its messages itself also sends its own requests, so that it can wait for their destinations.
+        // Skip a publisher that writes to streams directly: it sends its service requests itself, to wait for their destinations.
         if exits.services.is_empty() || self.skips_storing_taps.get() {
             return None;
         }
@@ -245,7 +245,7 @@ impl Worker {
         };
         self.send_onward(&route, publisher, &local, run, onward, |undelivered| {
             indexes[undelivered.clone()].fill(None);
-            // Forget the pending replies, unless a tap has stored the requests, which can then be answered later.
+            // Remove the undelivered requests' pending replies, unless the requests were stored and can still be answered later.
             if !route.taps.iter().any(|tap| tap.stores()) {
                 for entry in &run.entries[undelivered] {
                     self.node.accounts.abandon_request(run.reply(entry));

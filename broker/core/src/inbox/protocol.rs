@@ -1,4 +1,4 @@
-//! The inbox's protocol: send then wake; register then check again.
+//! The inbox's wake-up protocol: a sender enqueues and then wakes; the receiver registers its waker and then rechecks the queue.
 //!
 //! The parent module supplies the primitives, so that `model.rs` can compile this file a second time against loom's.
 
@@ -49,7 +49,7 @@ impl<T> Inbox<T> {
         self.sent.load(Ordering::Relaxed)
     }
 
-    /// Whether all items have been received that had been sent when [`sent_count`](Inbox::sent_count) returned `mark`.
+    /// Whether the receiver has caught up with `sent_count`, an earlier result of [`sent_count`](Inbox::sent_count).
     pub fn has_reached(&self, sent_count: usize) -> bool {
         self.received.load(Ordering::Relaxed).wrapping_sub(sent_count) as isize >= 0
     }

@@ -22,23 +22,25 @@ pub(super) struct LinkDestination {
 }
 
 impl Account {
-    /// Whether the account has a link on this node.
+    /// Whether the account has a leaf link on this node.
     pub fn has_links(&self) -> bool {
         self.interest.feeds.is_used()
     }
 
-    /// Whether the remote side of any node's link is interested in the subject. Filters that start with a wildcard do not count.
+    /// Whether the remote side of any node's leaf link is interested in the subject. Filters that start with
+    /// a wildcard do not count.
     #[inline]
     pub fn has_named_leaf_interest(&self, subject: &[u8]) -> bool {
         self.interest.has_named_links(subject) && crosses(subject)
     }
 
-    /// Sets the tap that gets all runs with headers that this node's links publish. It costs other publishers nothing.
+    /// Sets the internal subscriber for messages with headers that arrive over this node's leaf links. Other
+    /// publishers bypass it.
     pub fn set_link_tap(&self, tap: Arc<dyn Tap>) {
         *self.interest.feeds.destination.tap.write() = Some(tap);
     }
 
-    /// Makes this node's links announce a filter on behalf of the [link tap](Self::set_link_tap).
+    /// Makes this node's leaf links announce a filter on behalf of the [link tap](Self::set_link_tap).
     pub fn add_link_filter(&self, filter: &[u8]) {
         let feeds = &self.interest.feeds;
         *feeds

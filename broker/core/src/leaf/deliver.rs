@@ -1,4 +1,4 @@
-//! Sends a connection's runs to links, and writes runs to the links of this worker.
+//! Routes a connection's messages to leaf links, and writes messages to the leaf links of this worker.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -23,15 +23,15 @@ const ACK_TOKENS: usize = 9;
 /// An upper bound on the bytes that a frame adds to a message's subjects and body.
 const FRAME_BYTES: usize = 40;
 
-/// One worker's links.
+/// The leaf links that one worker owns.
 #[derive(Default)]
 pub(crate) struct LocalLinks {
     by_id: RefCell<HashMap<u64, Rc<LeafLink>, foldhash::fast::RandomState>>,
     /// Maps a connection's ID to the ID of its leaf link.
     ids: RefCell<HashMap<u64, u64, foldhash::fast::RandomState>>,
-    /// Describes the run that a link is publishing.
+    /// The origin, subject and queue groups of the messages that a leaf link is currently publishing.
     pub(super) ingress: RefCell<Ingress>,
-    /// Whether the run that a link is publishing must bypass this server's taps.
+    /// Whether the messages that a leaf link is currently publishing must bypass this server's taps (internal subscribers).
     pub(crate) skips_taps: Cell<bool>,
     selection: RefCell<Selection>,
     deliveries: Cell<DeliveryBuffers>,
@@ -54,14 +54,14 @@ impl LocalLinks {
         self.by_id.borrow().get(&id).cloned()
     }
 
-    /// Whether the connection is a link that is publishing.
+    /// Whether `conn` is the leaf link whose incoming messages are currently being published.
     #[inline]
     pub(crate) fn is_publishing(&self, conn: &Conn) -> bool {
         self.ingress.borrow().conn == Some(conn.id())
     }
 }
 
-/// Describes a run that has arrived over a leaf link.
+/// The origin, subject and queue groups of messages that have arrived over a leaf link.
 #[derive(Clone, Default)]
 pub(crate) struct Ingress {
     pub(super) conn: Option<u64>,
@@ -103,8 +103,8 @@ impl Worker {
         }
     }
 
-    /// Continues [`send_onward`](Self::send_onward) for a run that has arrived by a link, or that links are interested in. A
-    /// link serves a queue group only if no member on this side takes the message.
+    /// Continues [`send_onward`](Self::send_onward) for messages that come from or go to leaf links. A link serves a queue group
+    /// only if no member in this cluster takes the message.
     #[inline(never)]
     pub(crate) fn send_with_links(
         &self,
@@ -122,8 +122,8 @@ impl Worker {
         };
         let ingress = self.links.ingress.borrow();
         let ingress = Some(&*ingress).filter(|ingress| ingress.conn == Some(publisher.id()));
-        // A run from a link goes only to the queue groups that its frame names. After a mapping or an import it goes to all
-        // groups, because the remote side cannot know them.
+        // A message from a leaf link goes only to the queue groups that its frame names. After a mapping or an import it goes to
+        // all groups, because the remote side cannot know them.
         let limit = ingress
             .filter(|ingress| local.account.id == publisher.account() && ingress.subject == run.subject);
         let is_named = |name: &[u8]| limit.is_none_or(|limit| limit.names(name));
@@ -137,7 +137,7 @@ impl Worker {
             links.is_some_and(|links| self.send_to_links(links, local, run, sender, is_wanted))
         };
         let queues = || route.queues.iter().filter(|queue| is_named(&queue.name));
-        // Without queue groups, the whole run goes to the same links.
+        // Without queue groups, all of the messages go to the same leaf links.
         if queues().next().is_none() && !links.is_some_and(|links| links.has_group(is_named)) {
             if !send(run, onward.delivered > 0, &|_| false) {
                 undelivered(onward.delivered..run.entries.len());
@@ -167,8 +167,8 @@ impl Worker {
         }
     }
 
-    /// Sends a run to the links with plain interest, and to one link of each queue group that `is_wanted` accepts. Returns
-    /// whether there was any.
+    /// Sends messages to the leaf links with non-queue subscribers, and to one link for each queue group that `is_wanted`
+    /// accepts. Returns whether they were sent to any link.
     pub(crate) fn send_to_links(
         &self,
         links: &LinkRoute,
@@ -204,7 +204,7 @@ impl Worker {
         is_sent
     }
 
-    /// Delivers a run that another thread or node has addressed to links.
+    /// Delivers messages that another thread or node has routed to this worker's leaf links.
     pub(crate) fn deliver_to_links(&self, address: &[u8], batch: &Batch, batch_run: &BatchRun) {
         let run = batch.run(batch_run);
         let route = batch.route(batch_run);
@@ -221,13 +221,13 @@ impl Worker {
         }
     }
 
-    /// The open links of an address on this worker, each with its queue groups.
+    /// Returns this worker's open leaf links among those encoded in `address`, each with the queue groups that it must serve.
     fn addressed<'a>(&'a self, address: &'a [u8]) -> impl Iterator<Item = (Rc<LeafLink>, &'a [u8])> {
         let links = links_of(address).filter_map(|(id, groups)| Some((self.links.get(id)?, groups)));
         links.filter(|(link, _)| !link.conn.is_closed())
     }
 
-    /// Writes a run to this worker's links in `address`. Returns whether the rules of any link permitted it.
+    /// Writes messages to this worker's leaf links that `address` lists. Returns whether any link's rules permitted them.
     fn write_to_links(&self, address: &[u8], run: &Run<'_>) -> bool {
         let mut is_sent = false;
         for (link, groups) in self.addressed(address) {
@@ -255,7 +255,7 @@ impl Worker {
                 continue;
             }
             is_sent |= link.send(self, &framed, groups);
-            // A slow link holds back the consumers that it reads from, and nothing else.
+            // A slow leaf link applies backpressure only to the JetStream consumers that deliver over it.
             if let Some(gate) = gate
                 && link.conn.pending_bytes() > self.link_limit() / 2
             {
@@ -273,7 +273,8 @@ impl Worker {
     }
 }
 
-/// Returns a consumer's deliveries as a link carries them: under the inbox, with the stored subject behind the reply subject.
+/// Rewrites a consumer's deliveries for a leaf link: the inbox becomes the subject, and `@STORED_SUBJECT` is
+/// appended to the reply.
 fn under_route<'a>(
     route: &'a [u8],
     run: &Run<'a>,

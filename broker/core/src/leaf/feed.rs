@@ -1,4 +1,4 @@
-//! Tells a link's remote side what the account is interested in.
+//! Announces an account's subscription interest to the remote side of each leaf link.
 //!
 //! Any thread marks a filter as changed in each link's [`Feed`]. The link's worker reads the current interest, compares it with
 //! what it has announced, and writes the difference. It does so before it writes any message, so a request never overtakes the
@@ -23,10 +23,10 @@ use crate::tap::TapInterest;
 
 /// The memory limit for one link's set of changed filters. Above the limit, the link compares all interest instead.
 const MAX_CHANGED_BYTES: usize = 256 << 10;
-/// The JetStream tap filters that a link [narrows](Domain::announced) to this server's domain before announcing them.
+/// The JetStream service filters that a leaf link [narrows](Domain::announced) to this server's domain before announcing them.
 const NARROWED_FILTERS: [&[u8]; 3] = [b"$JS.ACK.>", b"$JS.FC.>", b"$JS.*.API.>"];
 
-/// The feeds of one account's links on this node.
+/// The pending interest changes of each of an account's leaf links on this node.
 #[derive(Default)]
 pub(crate) struct Feeds {
     is_used: AtomicBool,
@@ -65,7 +65,7 @@ impl Feeds {
         self.list.read().iter().for_each(|feed| feed.mark_all());
     }
 
-    /// Wakes the account's links, so that they advance their elections.
+    /// Wakes the account's leaf links, so that they continue electing the cluster's active link.
     pub(super) fn wake(&self) {
         self.list.read().iter().for_each(|feed| feed.wake());
     }
@@ -83,7 +83,7 @@ impl Feeds {
     }
 }
 
-/// The changes that one link has not announced yet.
+/// The interest changes that one leaf link has not announced yet.
 pub(super) struct Feed {
     node: Weak<Node>,
     link: u64,
@@ -144,7 +144,7 @@ impl Feed {
         self.is_due.load(Ordering::Acquire)
     }
 
-    /// Takes the pending changes. Must be called before reading the interest, so that a later change makes the feed due again.
+    /// Takes the pending interest changes. Call it before reading the interest, so that a later change triggers another update.
     pub(super) fn take(&self) -> Changes {
         self.is_due.swap(false, Ordering::AcqRel);
         std::mem::take(&mut *self.changes.lock())
@@ -167,7 +167,7 @@ pub(super) struct QueueWeight {
     pub(super) weight: u32,
 }
 
-/// All interest in one filter.
+/// The interest of all queue groups and non-queue subscribers in one filter.
 pub(super) type Weights = Vec<QueueWeight>;
 
 /// The part of an account's interest that one link may announce.
@@ -215,7 +215,7 @@ impl View<'_> {
             })
     }
 
-    /// Adds the queue groups to `weights`. Returns whether there is plain interest.
+    /// Adds the weights of the filter's queue groups to `weights`. Returns whether the filter also has non-queue interest.
     fn add_interest(&self, filter: &[u8], interest: &Interest, weights: &mut Weights) -> bool {
         let mut add = |name: &[u8], weight: u32| {
             if weight == 0 || !is_valid_group(name) {
@@ -261,7 +261,7 @@ impl View<'_> {
     }
 }
 
-/// The largest weight that nats-server parses.
+/// The largest queue group weight that nats-server parses.
 const MAX_WEIGHT: u32 = 999_999_999;
 
 /// Whether a queue group's name is valid in the leaf protocol. Other protocols allow names that NATS does not.

@@ -1,6 +1,6 @@
-//! The interest of links' remote sides, in the node-wide trie.
+//! Stores the subscription interest of leaf links' remote sides in the node-wide subject trie.
 //!
-//! Between nodes, an entry travels as the interest of a queue group, and a run for links as a run for such a group. Their names
+//! Between nodes, a link's interest and its messages are encoded as those of a synthetic queue group. The names of such groups
 //! start with [`MARK`], which no client can send: NATS names have no space, and all others are UTF-8.
 
 use std::sync::Arc;
@@ -9,13 +9,13 @@ pub(super) const MARK: &[u8] = b"\xff ";
 /// The length of an encoded [`LinkKey`]: the mark, the link's ID, its origin and its role.
 const KEY_BYTES: usize = MARK.len() + 8 + 8 + 1;
 
-/// Whether a queue group's name is an encoded link entry or link address, rather than a client's group.
+/// Whether a queue group name is synthetic, encoding a leaf link's interest or a list of links, rather than a client's group.
 #[inline]
 pub(crate) fn is_for_links(name: &[u8]) -> bool {
     name.starts_with(MARK)
 }
 
-/// Identifies a link on all nodes.
+/// Identifies a leaf link across all nodes of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct LinkKey {
     /// A hash of the remote cluster's name.
@@ -30,7 +30,8 @@ pub(super) fn worker_of(id: u64) -> usize {
 }
 
 impl LinkKey {
-    /// The name of this link's entry for plain subscribers or for a queue group.
+    /// Encodes the synthetic queue group name under which this link's interest is stored, for `queue` or for
+    /// non-queue subscribers.
     pub(super) fn name(self, queue: Option<&[u8]>) -> Vec<u8> {
         let parts: [&[u8]; 5] = [
             MARK,
@@ -53,12 +54,12 @@ impl LinkKey {
     }
 }
 
-/// One link's interest in a filter.
+/// One leaf link's interest in a filter.
 #[derive(Clone)]
 pub(crate) struct LinkInterest {
     pub(super) key: LinkKey,
     pub(crate) name: Arc<[u8]>,
-    /// The worker or peer that has the link.
+    /// The worker or peer that owns the leaf link.
     pub(crate) destination: usize,
     pub(crate) weight: u32,
 }
@@ -75,7 +76,7 @@ impl LinkInterest {
     }
 }
 
-/// Splits a name into the part that identifies the entry, and its conditions.
+/// Splits an interest entry's name into its identity (leaf link and queue group) and the permission conditions that follow.
 fn split_conditions(name: &[u8]) -> (&[u8], &[u8]) {
     let at = name.iter().skip(KEY_BYTES).position(|byte| *byte == b'\n');
     name.split_at(at.map_or(name.len(), |at| KEY_BYTES + at))
@@ -95,7 +96,7 @@ impl LinkList {
         self.0.iter().flat_map(|list| list.iter())
     }
 
-    /// Sets an entry's weight and conditions, or with 0 removes it. Returns the change in the number of entries.
+    /// Sets a link's interest entry, or removes it if `weight` is 0. Returns the change in the number of entries.
     pub(crate) fn set(&mut self, destination: usize, name: &[u8], weight: u32) -> isize {
         let Some(key) = LinkKey::parse(name) else {
             return 0;

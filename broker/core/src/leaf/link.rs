@@ -1,4 +1,4 @@
-//! One link's state, on its connection's worker.
+//! The state of one leaf link, owned by its connection's worker.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -70,8 +70,8 @@ impl LeafLink {
             refused: Cell::new(0),
             account,
         });
-        // The account's first link creates this node's loop detection filter. A link that announces the filter back closes a
-        // loop.
+        // The account's first link creates this node's loop detection filter. If a remote side announces that filter
+        // back, the links form a loop.
         let feeds = &link.account.interest.feeds;
         feeds.loop_filter.get_or_init(|| {
             let filter = [LOOP_PREFIX, format!("{:032x}", rand::random::<u128>()).as_bytes()].concat();
@@ -94,7 +94,7 @@ impl LeafLink {
         self.account.interest.feeds.remove(&self.feed);
         let was_active = self.is_active();
         self.claim.set(self.claim.get().withdrawn());
-        // Remove the claim before the interest, so that another node's link takes over at once.
+        // Withdraw from the active-link election before removing the interest, so that another node's link takes over at once.
         self.publish_claim(worker, 0);
         if was_active {
             self.install_all(worker);
@@ -103,7 +103,7 @@ impl LeafLink {
         self.announced.take();
     }
 
-    /// Applies new rules, and the connection's current permissions.
+    /// Applies new allow and deny rules, and the connection's current permissions, to the leaf link.
     pub fn set_rules(&self, worker: &Worker, rules: &Rules) {
         if self.is_closed.get() {
             return;
@@ -118,7 +118,7 @@ impl LeafLink {
         self.refresh(worker);
     }
 
-    /// Records the remote side's interest in a filter, or with a weight of 0 its end. Denied interest has no effect.
+    /// Records the remote side's interest in a filter, or removes it if `weight` is 0. Denied interest has no effect.
     ///
     /// # Errors
     /// The interest is invalid, exceeds a limit, or shows a loop.
@@ -188,12 +188,13 @@ impl LeafLink {
         }) == Some(true)
     }
 
-    /// Handles pending changes to the account's interest: advances the election, and announces the changes to the remote side.
+    /// Handles pending changes to the account's interest: advances the active-link election, and announces the changes
+    /// to the remote side.
     #[inline]
     pub(super) fn refresh(&self, worker: &Worker) {
         while self.feed.is_due() && !self.is_closed.get() {
             let changes = self.feed.take();
-            // If the election changes the link's scope, it marks all interest as changed, which the next iteration announces.
+            // If the election changes what the link may announce, all interest is marked as changed for the next iteration.
             if !(self.key.is_spoke && self.elect(worker)) {
                 return self.announce(worker, changes);
             }
@@ -216,10 +217,10 @@ impl LeafLink {
         });
     }
 
-    /// Advances the link's claim in the election as far as possible. Returns whether the link's scope has changed.
+    /// Advances the election of the cluster's active leaf link as far as possible. Returns whether this link's `Scope` changed.
     fn elect(&self, worker: &Worker) -> bool {
         let (before, was_active) = (self.scope(), self.is_active());
-        // Repeat until the claim is stable, because publishing a claim may win this node's own vote.
+        // Repeat until the link's election state is stable, because publishing that state may win this node's own vote.
         loop {
             let claim = worker
                 .node
@@ -284,7 +285,7 @@ impl LeafLink {
             .for_each(|part| self.install(worker, part));
     }
 
-    /// Writes entries to the trie, and notifies the peers.
+    /// Writes the remote side's interest to the subject trie, and notifies the peer nodes.
     fn install(&self, worker: &Worker, entries: &[Announcement<'_>]) {
         let mut names = Vec::with_capacity(entries.len());
         for entry in entries {

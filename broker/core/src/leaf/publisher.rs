@@ -20,7 +20,7 @@ use crate::worker::Worker;
 const GATEWAY_PREFIX: &[u8] = b"_GR_.";
 const GATEWAY_PREFIX_BYTES: usize = 19;
 
-/// Collects a link's messages from one read, as [`Publisher`] does for a client. What may not cross is dropped and counted.
+/// Batches a leaf link's messages from one read, as [`Publisher`] does for a client. Denied messages are dropped and counted.
 pub struct LinkPublisher<'a> {
     worker: &'a Worker,
     link: &'a LeafLink,
@@ -38,7 +38,7 @@ pub struct LinkPublisher<'a> {
 }
 
 impl<'a> LinkPublisher<'a> {
-    /// All messages must be slices of `buffer`. `shared` is the same buffer, if it is reference-counted.
+    /// Creates a publisher whose messages must be slices of `buffer`. `shared` is the same buffer, if it is reference-counted.
     pub fn new(worker: &'a Worker, link: &'a LeafLink, buffer: &'a [u8], shared: Option<&'a Bytes>) -> Self {
         link.refresh(worker);
         let may_be_stale = link.key.is_spoke && worker.node.peers.election.may_be_stale();
@@ -97,7 +97,8 @@ impl<'a> LinkPublisher<'a> {
         }
     }
 
-    /// Whether `allow_responses` lets a message of the refused run pass. It then counts as a response.
+    /// Whether `allow_responses` permits a message that the link's rules denied. If so, it counts as one of
+    /// the allowed responses.
     #[cold]
     fn admit_response(&self, refusal: DropReason) -> bool {
         refusal == DropReason::LeafDenied
@@ -105,7 +106,7 @@ impl<'a> LinkPublisher<'a> {
             && self.link.conn.authorize_publish(self.subject, 1)
     }
 
-    /// Delivers the current run.
+    /// Delivers the messages that have been collected for the current subject.
     pub fn end_run(&mut self) {
         self.publisher.end_run();
         if self.deliveries.is_some() {
@@ -160,8 +161,8 @@ impl<'a> LinkPublisher<'a> {
         {
             return self.refuse(DropReason::LeafDenied);
         }
-        // Only a hub that this server has dialed may name a requester. Even then, `Publisher` removes the header from messages
-        // to this account's exported services.
+        // Only a hub that this server has dialed may set `Nats-Request-Info`. Even then, `Publisher` removes the header from
+        // messages to this account's exported services.
         let cleaned = if self.link.is_trusted {
             None
         } else {
@@ -183,8 +184,8 @@ impl<'a> LinkPublisher<'a> {
         }
     }
 
-    /// Adds a consumer's delivery or status. Like those of this side's consumers, it is for subscribers, and is not mapped or
-    /// stored.
+    /// Queues a delivery or status from a remote JetStream consumer. As with local consumers, it goes only to subscribers, and is
+    /// not mapped or stored.
     fn add_delivery(&mut self, stored: &[u8], reply: &[u8], headers: &[u8], payload: &[u8]) {
         let LeafLink { account, conn, .. } = self.link;
         conn.count_in(1, (headers.len() + payload.len()) as u64);

@@ -1,7 +1,7 @@
-//! Chooses the links that get a message, on its publisher's node.
+//! Chooses the leaf links that get a message, on its publisher's node.
 //!
-//! Each worker or peer with such links gets the message once, under an *address*: the mark, and for each link its ID and the
-//! queue groups that its remote side must serve.
+//! Each worker or peer with such links gets the message once, under an *address*: a marker prefix, and for each link its ID and
+//! the queue groups that its remote side must serve.
 
 use std::ops::Range;
 
@@ -49,7 +49,7 @@ struct Pick {
 pub(crate) struct LinkRoute {
     plain: Vec<Target>,
     groups: Vec<Group>,
-    /// The precomputed addresses of the links with plain subscribers.
+    /// The leaf links with non-queue subscribers, pre-encoded as one list for each worker or peer.
     addresses: Box<[Address]>,
     /// Whether a link's permissions make the route depend on the whole subject.
     pub(crate) is_checked: bool,
@@ -63,7 +63,7 @@ pub(super) struct Selection {
 }
 
 impl LinkRoute {
-    /// Adds the links of a matching filter.
+    /// Adds to `route` the leaf links that are interested in a filter that matches `subject`.
     #[inline]
     pub(crate) fn add(route: &mut Option<Box<Self>>, links: &LinkList, subject: &[u8]) {
         if !links.is_empty() {
@@ -185,8 +185,8 @@ impl LinkRoute {
         !picks.is_empty()
     }
 
-    /// Appends runs that send the injected run at index `at` to links, and returns their destinations. The groups in `queues`
-    /// have members in this cluster, so no link serves them.
+    /// Addresses the messages of `batch.runs[at]` to the interested leaf links, and returns those links' workers and peers. The
+    /// queue groups in `queues` have members in this cluster, so no link serves them.
     pub(crate) fn add_runs(
         &self,
         batch: &mut Batch,
@@ -226,7 +226,7 @@ impl LinkRoute {
 }
 
 impl Group {
-    /// Picks a link by weight.
+    /// Picks one of the queue group's leaf links at random, weighted by the number of members behind each link.
     fn pick(&self, is_open: impl Fn(&Target) -> bool) -> Option<Target> {
         let members = || self.members.iter().filter(|member| is_open(&member.target));
         let mut at = random().checked_rem(members().map(|member| u64::from(member.weight)).sum())?;
@@ -251,7 +251,7 @@ fn write_link<'a>(address: &mut Vec<u8>, id: u64, names: impl Iterator<Item = &'
     address.push(b'\n');
 }
 
-/// The links of an address: the ID of each, and its queue groups separated by spaces.
+/// Decodes a list of leaf links into each link's ID and its queue groups, which are separated by spaces.
 pub(super) fn links_of(address: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
     let mut rest = address.strip_prefix(MARK).unwrap_or_default();
     std::iter::from_fn(move || {
@@ -262,7 +262,7 @@ pub(super) fn links_of(address: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
     })
 }
 
-/// The workers that have the links of an address from a peer.
+/// Returns the workers that own the leaf links in an encoded list from a peer node.
 pub(crate) fn workers_of(address: &[u8], worker_count: usize) -> Destinations {
     links_of(address)
         .map(|(id, _)| worker_of(id))

@@ -20,7 +20,7 @@ pub(super) const LOOP_PREFIX: &[u8] = b"$LDS.";
 /// The prefix of the system requests about a server's own clients.
 const USER_PREFIX: &[u8] = b"$SYS.REQ.USER.";
 
-/// The prefixes of the inboxes of mirrors and sources.
+/// The prefixes of the inboxes on which JetStream mirrors and sources receive messages.
 const COPY_PREFIXES: [&[u8]; 2] = [b"$JS.M.", b"$JS.S."];
 
 /// The size limit for the permissions that are shared with a queue group's interest. Larger permissions are checked only after
@@ -30,7 +30,7 @@ const MAX_CONDITION_BYTES: usize = 2048;
 /// The number of leading tokens that [`crosses`] depends on.
 pub(crate) const RULE_TOKENS: usize = 3;
 
-/// Whether any link may carry this subject, or a subject of this filter.
+/// Whether any leaf link may carry this subject, or a subject of this filter.
 #[inline]
 pub(crate) fn crosses(subject: &[u8]) -> bool {
     !matches!(subject.first(), Some(b'$' | b'_'))
@@ -47,7 +47,7 @@ fn is_response(subject: &[u8]) -> bool {
     subject.starts_with(REPLY_PREFIX.as_bytes())
 }
 
-/// The rules of one link.
+/// The permissions that decide which subjects one leaf link may send and receive.
 pub(super) struct Policy {
     user: Option<Principal>,
     /// The link's own allow and deny lists. Incoming messages are checked as publishes, and outgoing messages as deliveries.
@@ -117,8 +117,8 @@ impl Policy {
         self.is_free(subject) || self.accepted.check(subject, || self.check_arrival(subject))
     }
 
-    /// Whether a delivery to `inbox` may show this stored subject. The inbox of a mirror or source stands for the whole stream,
-    /// and a hub applies its own allow list.
+    /// Whether the link accepts a consumer's delivery to `inbox` of a message with subject `stored`. Deny rules always apply. The
+    /// user's allow list is skipped for a mirror or source, which copies the whole stream; a hub applies its own allow list.
     pub(super) fn accepts_stored(&self, inbox: &[u8], stored: &[u8]) -> bool {
         let is_copy = COPY_PREFIXES.iter().any(|prefix| inbox.starts_with(prefix));
         !subject::is_internal(stored)
@@ -136,7 +136,7 @@ impl Policy {
         self.is_shared(subject) && self.all_permissions().all(permits)
     }
 
-    /// Whether `allow_responses` may admit a message on this subject, or on one of this filter.
+    /// Whether the user's `allow_responses` permission could admit incoming messages on this subject or filter.
     pub(super) fn accepts_responses(&self, subject: &[u8]) -> bool {
         subject::is_inbox(subject)
             && self
@@ -162,7 +162,8 @@ impl Policy {
         self.is_free(subject) || self.sent.check(subject, || self.sends(subject, None))
     }
 
-    /// Appends the conditions by which other workers and nodes know which subjects of a filter may leave for a queue group.
+    /// Serializes the link's permissions for `filter` and `queue`, so that other workers and nodes can tell which
+    /// subjects it may send.
     pub(super) fn write_conditions(&self, out: &mut Vec<u8>, filter: &[u8], queue: &[u8]) {
         let start = out.len();
         if let Some(rules) = self.user_permissions() {

@@ -1,4 +1,4 @@
-//! The subscribe rules that matter to one queue subscription, as text that any node can apply.
+//! Serializes the subscribe permissions that affect one queue subscription, as text that any node can evaluate.
 //!
 //! Each line is a list of filters that start with `+` or `-`. A subject passes a line if its first match starts with `+`.
 
@@ -6,8 +6,8 @@ use super::{Permissions, matches_queue};
 use crate::subject;
 
 impl Permissions {
-    /// Appends a line, unless all subjects of `filter` would pass it. `exempt` is a filter that needs no entry in the allow list.
-    /// Patterns are left out, so that a subject that passes can still be denied.
+    /// Appends the subscribe rules for `filter` and `queue` as one line, unless they allow all of `filter`. The filter `exempt`
+    /// needs no entry in the allow list. Pattern rules are omitted, so a subject that passes the line can still be denied.
     pub(crate) fn write_condition(
         &self,
         out: &mut Vec<u8>,

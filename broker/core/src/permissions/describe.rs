@@ -21,8 +21,8 @@ impl Principal {
         })
     }
 
-    /// The lists for the other side of a leaf link. They leave out what it cannot evaluate, patterns and responses, and so allow
-    /// at least what this side does.
+    /// The allow and deny lists to send to a leaf link's remote side. It cannot evaluate pattern rules or `allow_responses`, so
+    /// the lists are widened to allow at least what this side does.
     pub fn permissions_for_link(&self) -> config::Permissions {
         let mut lists = self.subject_permissions().unwrap_or_default();
         if let Some(rules) = &self.permissions {

@@ -5,7 +5,7 @@ use crate::config::{Permissions, SubjectPermission};
 
 type Side = fn(&Permissions) -> &SubjectPermission;
 
-/// Allows what any of the parts allows, unless one of them denies it. Without parts, nothing is allowed.
+/// Merges permission sets: the result allows what any part allows, unless a part denies it. Without parts, nothing is allowed.
 ///
 /// `configure`, `groups` and `transactional_ids` only restrict. A part that does not list them leaves the other parts' lists in
 /// force, unless it allows everything.

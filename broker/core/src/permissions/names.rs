@@ -25,7 +25,7 @@ impl NameSet {
                 .any(|pattern| pattern.covers(name.as_bytes()))
     }
 
-    /// `name` may be an entry itself, and is then matched only by entries that include it.
+    /// Whether a listed name or prefix matches `name`. If `name` is itself a prefix ending in `*`, an entry must cover all of it.
     fn has_entry_for(&self, name: &str) -> bool {
         self.entries.iter().any(|entry| match entry.strip_suffix('*') {
             Some(prefix) => name.starts_with(prefix),

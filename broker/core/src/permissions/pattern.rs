@@ -7,10 +7,10 @@ use super::WildcardScope;
 
 /// A set of subjects, or of Kafka names for [`Side::Group`] and [`Side::TransactionalId`].
 pub trait Pattern: Debug + Send + Sync {
-    /// Whether the set has every subject of `filter`, which may be a literal subject. False if unsure.
+    /// Whether the pattern matches every subject of `filter`, which may be a literal subject. Returns false if unsure.
     fn covers(&self, filter: &[u8]) -> bool;
 
-    /// Whether the set has any subject of `filter`. True if unsure. Only deny rules are asked.
+    /// Whether the pattern matches any subject of `filter`. Returns true if unsure. Called only for deny rules.
     fn overlaps(&self, _filter: &[u8], _scope: WildcardScope) -> bool {
         true
     }

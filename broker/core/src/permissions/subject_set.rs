@@ -25,7 +25,7 @@ impl Value for Entries {
     }
 }
 
-/// The entries of a set that match a subject: a plain one, and those for queue groups.
+/// The rules that match a subject: whether any has no queue group, and the queue groups that the others name.
 #[derive(Default)]
 pub(super) struct Lookup<'a> {
     pub(super) plain: bool,

@@ -1,7 +1,7 @@
 //! Quotas: rate limits of users and accounts on this node.
 //!
-//! A charge may put a quota into debt. Later ones wait until the debt is paid, so that the connections that share a quota take
-//! turns.
+//! Each quota is a token bucket that may go into debt. Later messages wait until the debt is paid off, so that the connections
+//! that share a quota take turns.
 
 mod pacer;
 
@@ -20,7 +20,7 @@ const NS_PER_SECOND: u64 = 1_000_000_000;
 const BURST_NS: u64 = NS_PER_SECOND;
 /// Minimum time between log lines for one quota.
 const LOG_INTERVAL_NS: u64 = 60 * NS_PER_SECOND;
-/// Unused meters are removed once there are this many, and then whenever their number has doubled.
+/// The number of quota meters at which unused meters are first pruned. Pruning repeats whenever their number has doubled.
 const MIN_PRUNE_AT: usize = 1_024;
 
 /// Monotonic time in nanoseconds. It starts at [`BURST_NS`], so that a new bucket, whose time is 0, allows a full burst.
@@ -29,7 +29,7 @@ fn now_ns() -> u64 {
     BURST_NS + START.elapsed().as_nanos() as u64
 }
 
-/// The nanoseconds that `amount` takes at `rate`.
+/// The time, in nanoseconds, that a token bucket needs to refill `amount` at `rate` per second.
 fn cost(amount: u64, rate: u64) -> u64 {
     let cost = u128::from(amount) * u128::from(NS_PER_SECOND) / u128::from(rate.max(1));
     u64::try_from(cost).unwrap_or(u64::MAX)
@@ -77,7 +77,7 @@ pub(crate) struct Meter {
     messages: Bucket,
     bytes: Bucket,
     fetched: Bucket,
-    /// The end of the latest pause.
+    /// The time at which this quota's latest throttling pause ends, in monotonic nanoseconds.
     throttled_until: AtomicU64,
     throttled_ns: AtomicU64,
     account_throttled_ns: Arc<AtomicU64>,
@@ -112,7 +112,7 @@ impl Meter {
         }
     }
 
-    /// Charges messages before they are handled. Returns how long they must wait for earlier charges.
+    /// Charges messages to the quota before they are handled. Returns how long they must wait until earlier usage is paid off.
     fn take_turn(&self, messages: u64, bytes: u64) -> Duration {
         Duration::from_nanos(self.charge(now_ns(), messages, bytes).before)
     }
@@ -145,7 +145,7 @@ impl Meter {
         delay
     }
 
-    /// The part of the recorded pauses that is still to come.
+    /// The nanoseconds that remain of the current throttling pause.
     fn pause_ahead(&self, now: u64) -> u64 {
         self.throttled_until.load(Relaxed).saturating_sub(now)
     }
@@ -187,8 +187,8 @@ impl Throttle {
         self.longest(|meter, now| meter.charge(now, messages, bytes).after)
     }
 
-    /// Charges input other than messages. It waits only for its own bytes, so that a publisher's debt cannot make the heartbeats
-    /// of another connection miss their timeout.
+    /// Charges protocol traffic other than messages to the quotas. The returned delay covers only these bytes, so that a
+    /// throttled publisher cannot make another connection's heartbeats time out.
     pub fn charge_control(&self, bytes: u64) -> Duration {
         self.longest(|meter, now| {
             let own_cost = meter.quota.bytes_per_second.map_or(0, |rate| cost(bytes, rate));
@@ -204,7 +204,7 @@ impl Throttle {
         })
     }
 
-    /// The time until all messages and bytes that were sent so far are paid.
+    /// The time until the quotas have refilled enough to cover all messages and bytes sent so far.
     pub fn debt(&self) -> Duration {
         self.longest(|meter, now| {
             meter
@@ -235,7 +235,7 @@ impl Throttle {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QuotaUsage {
     pub account: String,
-    /// `None` for the account's own quota.
+    /// The user that the quota applies to, or `None` for an account-wide quota.
     pub user: Option<String>,
     pub quota: Quota,
     /// Whether the quota has paused a client within the last second.
@@ -244,7 +244,7 @@ pub struct QuotaUsage {
     pub throttled: Duration,
 }
 
-/// A node's meters. They outlive connections, so that reconnecting does not clear a debt.
+/// The usage of all quotas on a node. It outlives connections, so that a client cannot escape throttling by reconnecting.
 #[derive(Default)]
 pub(crate) struct Meters(Mutex<MeterTable>);
 
@@ -343,7 +343,7 @@ mod tests {
         assert_eq!(bucket.charge(now, 5, Some(10)).after, SECOND / 2);
         assert_eq!(bucket.charge(now, 5, Some(10)).after, SECOND);
         assert_eq!(bucket.charge(now + SECOND, 1, Some(10)).after, SECOND / 10);
-        // Idle time beyond the burst is lost.
+        // A long idle period earns no more than one burst of quota.
         assert_eq!(bucket.charge(now + 60 * SECOND, 20, Some(10)).after, SECOND);
         assert_eq!(bucket.charge(now, u64::MAX, None).after, 0);
     }
@@ -366,7 +366,7 @@ mod tests {
         assert!(!throttle(1).debt().is_zero());
         assert!(throttle(1).charge(0, 100).is_zero());
         assert!(throttle(2).debt().is_zero());
-        // Only the part of the pause of eleven days that has passed is counted.
+        // The pause would have lasted eleven days, but only its elapsed part counts as throttled time.
         assert!((1..86_400 * u128::from(SECOND)).contains(&meters.throttled_time()[0].1.as_nanos()));
     }
 }

@@ -1,14 +1,15 @@
-//! Paces one connection. Its messages are charged in advance, so that a new connection takes its turn like any other.
+//! Throttles one connection. Messages are charged to its quotas before they are handled, so a new connection
+//! cannot skip the wait.
 
 use std::time::{Duration, Instant};
 
 use super::Throttle;
 
-/// Limits one advance charge to a second's quota divided by this number, which keeps pauses short. A single message may exceed
-/// it.
+/// A connection reserves at most one second's quota divided by this number at a time, which keeps pauses short. A single message
+/// may exceed that amount.
 const CHARGES_PER_SECOND: u64 = 20;
 
-/// Messages or bytes that are charged but not used yet.
+/// Quota, in messages or bytes, that a connection has reserved but not used yet.
 #[derive(Default)]
 struct Credit {
     left: u64,
@@ -17,8 +18,8 @@ struct Credit {
 }
 
 impl Credit {
-    /// Returns what must be charged so that `needed` is left. Charges grow with the burst, so that a busy connection makes few
-    /// of them, and a quiet one holds no quota that others could use.
+    /// Tops the credit up to at least `needed`, and returns the amount to charge to the quota. Top-ups grow during a burst, so
+    /// that a busy connection needs few of them, and a quiet connection holds no quota that others could use.
     fn top_up(&mut self, needed: u64, rate: impl FnOnce() -> Option<u64>) -> u64 {
         if needed <= self.left {
             return 0;
@@ -49,7 +50,7 @@ pub struct Pacer {
     /// The charge to the account's quota that is deferred until the user's own quota admits it. Until then, it must not delay
     /// the account's other users.
     deferred: Charge,
-    /// Whether a message has been reserved, but not admitted yet.
+    /// Whether quota has been reserved for a message that has not been admitted yet.
     is_reserved: bool,
     /// Bytes of admitted messages that [`charge_input`](Self::charge_input) has not seen yet.
     admitted_bytes: u64,
@@ -76,7 +77,7 @@ impl Pacer {
         &self.throttle
     }
 
-    /// The end of the latest pause.
+    /// The time at which the connection's latest throttling pause ends or ended.
     pub fn paused_until(&self) -> Option<Instant> {
         self.paused_until
     }
@@ -109,8 +110,8 @@ impl Pacer {
         self.admitted_bytes > 0
     }
 
-    /// Charges the next message, unless that has been done. Returns whether its turn has come; otherwise the connection is
-    /// [paused](Self::current_pause) until all earlier charges are paid.
+    /// Reserves quota for the next message, unless already reserved. Returns whether the message may proceed; if not, the
+    /// connection is [paused](Self::current_pause) until the quota's earlier usage is paid off.
     pub fn reserve(&mut self, bytes: u64) -> bool {
         let throttle = &self.throttle;
         let message_rate = || throttle.lowest(|quota| quota.messages_per_second);
@@ -128,7 +129,7 @@ impl Pacer {
         self.current_pause().is_none()
     }
 
-    /// Uses the charge of a [reserved](Self::reserve) message.
+    /// Consumes the quota that was [reserved](Self::reserve) for a message.
     pub fn admit(&mut self, bytes: u64) {
         self.is_reserved = false;
         self.messages.take(1);
@@ -136,8 +137,8 @@ impl Pacer {
         self.admitted_bytes += bytes;
     }
 
-    /// Charges the part of the handled input that is not messages. It pauses the connection, unless a message already waits
-    /// for its turn.
+    /// Charges the quotas for the input bytes that were not part of a message. This may pause the connection, unless a message is
+    /// already waiting for quota.
     pub fn charge_input(&mut self, bytes: u64, is_message_waiting: bool) {
         let other_bytes = bytes.saturating_sub(self.admitted_bytes);
         self.admitted_bytes = self.admitted_bytes.saturating_sub(bytes);
@@ -199,7 +200,7 @@ mod tests {
         Some(meters.get("A", user, quota))
     }
 
-    /// A message that exceeds the quota does not wait for its own charge.
+    /// Overdraws the quota with one huge message, which is admitted at once because a message waits only for earlier usage.
     fn run_into_debt(mut pacer: Pacer) {
         assert!(pacer.reserve(1_000_000));
         pacer.admit(1_000_000);
@@ -252,7 +253,7 @@ mod tests {
         let turn = second.paused_until();
         assert!(!third.reserve(1));
         assert!(third.paused_until() > turn.map(|turn| turn + DAY));
-        // Neither asking again nor the connection's other input costs it its place.
+        // Neither a repeated reservation nor other input extends the waiting connection's pause.
         second.charge_input(100, true);
         assert!(!second.reserve(1_000_000));
         assert_eq!(second.paused_until(), turn);

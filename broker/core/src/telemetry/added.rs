@@ -1,7 +1,7 @@
 //! The `traceparent` and `tracestate` lines that the broker adds to a message.
 //!
-//! They have two spaces after the colon, the tag of the broker's own values, which no client can produce. So any node can remove
-//! them from a copy that would otherwise exceed a limit.
+//! Two spaces after the colon mark a header as added by the broker; no client can produce that form. Any node can therefore
+//! remove these headers from a message that would otherwise exceed a size limit.
 
 use super::{TRACEPARENT, TRACESTATE, TraceContext};
 
@@ -22,7 +22,7 @@ pub fn is_added_line(line: &[u8]) -> bool {
     })
 }
 
-/// Returns the block as it was before the broker added a context, or `None` if it added none.
+/// Removes the trace headers that the broker added to a header block. Returns `None` if there are none.
 pub fn without_added(block: &[u8]) -> Option<Vec<u8>> {
     if !lines(block).any(is_added_line) {
         return None;
@@ -37,7 +37,8 @@ pub(super) fn is_extensible(block: &[u8]) -> bool {
     block.is_empty() || (block.starts_with(FIRST_LINE) && block.ends_with(b"\r\n\r\n"))
 }
 
-/// Adds `context` to an [extensible](is_extensible) block, and `state` unless it is empty or the block has its own.
+/// Adds `traceparent` to an [extensible](is_extensible) header block, and `tracestate` unless `state` is
+/// empty or the block has one.
 pub(super) fn with_context(block: &[u8], context: TraceContext, state: &str) -> Vec<u8> {
     let mut added = format!("{TRACEPARENT}{SEPARATOR}{context}\r\n");
     let is_state = |line: &[u8]| {

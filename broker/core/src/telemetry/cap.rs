@@ -1,8 +1,8 @@
 //! Caps each account's span rate, because clients choose the sampled flag.
 //!
-//! An account's spans are paid off at its rate. Any span is admitted while the debt is below a second. In the next second of debt,
-//! each trace has its own cutoff, derived from its ID. Under sustained overload the debt settles between those cutoffs, so traces
-//! are kept or dropped whole, and all nodes prefer the same ones.
+//! Each account has a leaky bucket. Every span is admitted while the bucket holds less than one second's worth. Between one and
+//! two seconds, each trace has its own cutoff, derived from its ID. Under sustained overload the level settles between those
+//! cutoffs, so traces are kept or dropped whole, and all nodes prefer the same traces.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -33,7 +33,7 @@ impl Bucket {
     }
 }
 
-/// Charges one span to `account`, or counts it as dropped.
+/// Returns whether the account's span rate limit admits one more span. A refused span is counted as dropped.
 pub(super) fn admit(account: &str, trace: TraceId) -> bool {
     let buckets = BUCKETS.load();
     let Some(bucket) = buckets.get(account) else {
@@ -76,7 +76,7 @@ mod tests {
     fn under_overload_the_rate_holds_and_nearly_all_kept_traces_are_whole() {
         const RATE: u32 = 10_000;
         let bucket = Bucket::default();
-        // Five times the rate for ten seconds. A trace's five spans are 10 ms apart.
+        // Offer spans at five times the rate limit for ten seconds. Each trace has five spans, 10 ms apart.
         let mut kept = vec![0; 100_400];
         for tick in 0..100_000 {
             for trace in (0..5).map(|span| tick + 100 * span) {

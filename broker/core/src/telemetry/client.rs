@@ -48,7 +48,8 @@ impl HttpContext {
 }
 
 impl SpanBuilder {
-    /// Adds the attributes that identify a connection's client. Its ID is missing while the frontend has borrowed its session.
+    /// Adds the span attributes that identify a connection's client. The client ID is omitted while its
+    /// session state is borrowed.
     pub fn client(self, conn: &Conn) -> Self {
         self.client_as(conn, conn.io().client())
     }

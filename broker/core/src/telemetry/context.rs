@@ -2,9 +2,9 @@
 
 use std::fmt;
 
-/// The name of the header that holds a context.
+/// The name of the header that holds a W3C trace context.
 pub const TRACEPARENT: &str = "traceparent";
-/// The name of the header that holds vendors' data about a context.
+/// The name of the header that holds vendors' data about a trace context.
 pub const TRACESTATE: &str = "tracestate";
 
 /// The length of a version 00 `traceparent`.
@@ -61,12 +61,12 @@ impl TraceContext {
         })
     }
 
-    /// Returns the context in a NATS header block, sampled or not. Only the first `traceparent` counts.
+    /// Returns the trace context in a NATS header block, sampled or not. Only the first `traceparent` counts.
     pub fn find(headers: &[u8]) -> Option<Self> {
         Self::parse(find_traceparent(headers)?)
     }
 
-    /// Returns the context in a NATS header block if spans are exported and it is sampled.
+    /// Returns the trace context in a NATS header block, if span export is enabled and the trace is sampled.
     #[inline]
     pub fn sampled(headers: &[u8]) -> Option<Self> {
         if !super::is_enabled() || headers.len() < TEXT_BYTES {
@@ -94,7 +94,7 @@ impl TraceContext {
         Self { span, ..self }
     }
 
-    /// The context of the span that stored a message of this trace.
+    /// Derives the trace context of the `commit` span, which records that a message was stored at `sequence` in `stream`.
     pub fn commit(self, account: &str, stream: &str, sequence: u64) -> Self {
         let trace = self.trace.0.to_be_bytes();
         let sequence = sequence.to_be_bytes();
@@ -106,7 +106,8 @@ impl TraceContext {
         ]))
     }
 
-    /// Called on the context of a [commit](Self::commit), returns that of the message's `count`th delivery to `consumer`.
+    /// Derives the trace context of a message's `count`th delivery to `consumer`. `self` must be its
+    /// [commit](Self::commit) context.
     pub fn delivery(self, consumer: &str, count: u64) -> Self {
         let commit = self.span.0.to_be_bytes();
         self.with_span(derive(&[&commit, consumer.as_bytes(), &count.to_be_bytes()]))

@@ -93,7 +93,7 @@ keys! {
         ClientId = "messaging.client.id",
         ClientAddress = "client.address",
         User = "user.name",
-        /// The message's subject, where the destination is something else.
+        /// The message's subject, for spans whose destination is not a subject but, for example, a stream.
         Subject = "mainstem.subject",
         Stream = "mainstem.stream",
         /// Why a message was dead-lettered.
@@ -113,7 +113,7 @@ keys! {
         Sequence = "mainstem.sequence",
         /// The number of times that the message has been delivered, starting at 1.
         DeliveryCount = "mainstem.delivery.count",
-        /// The time from the commit to a delivery.
+        /// The time from storing a message to delivering it, in microseconds.
         WaitMicros = "mainstem.delivery.wait_us",
     }
 }

@@ -98,7 +98,7 @@ impl LogPace {
         }
     }
 
-    /// If a log line is due, returns the number of spans since the previous one.
+    /// Counts dropped spans. If a log line is due, returns the number dropped since the previous log line.
     pub(super) fn note(&self, spans: u64, now: u64) -> Option<u64> {
         self.unlogged.fetch_add(spans, Relaxed);
         let postpone = |due_at| (due_at <= now).then_some(now + LOG_INTERVAL.as_nanos() as u64);

@@ -1,4 +1,4 @@
-//! Spans for distributed tracing: contexts, conventions, each account's cap and the queue to the exporter.
+//! Spans for distributed tracing: contexts, conventions, per-account rate limits and the queue to the exporter.
 //!
 //! Like the log, this state belongs to the process, so every layer reaches it without a handle. Nothing here waits, and nothing
 //! depends on OpenTelemetry's crates: `mainstem-otlp` converts and sends the spans.

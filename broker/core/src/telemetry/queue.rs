@@ -25,19 +25,19 @@ pub(super) fn push(span: Box<SpanRecord>) {
     }
 }
 
-/// The number of waiting spans.
+/// The number of finished spans that wait for export.
 pub fn len() -> usize {
     LENGTH.load(SeqCst)
 }
 
-/// Waits until there is a span.
+/// Waits until the export queue holds a span.
 pub async fn has_span() {
     while len() == 0 {
         GROWN.notified().await;
     }
 }
 
-/// Waits until a batch or the queue is full.
+/// Waits until the export queue holds a full batch of spans, or is at its capacity.
 pub async fn has_batch() {
     let wanted = || {
         let settings = SETTINGS.load();

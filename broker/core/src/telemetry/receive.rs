@@ -1,4 +1,4 @@
-//! A message's arrival from a client: its `receive` span, and the context that it gets if it has none.
+//! Traces a message's arrival from a client: records its `receive` span, and may add a trace context if the message has none.
 
 use super::{
     Client, Number, Operation, Ratio, SpanBuilder, TRACEPARENT, Text, TraceContext, added, find_traceparent,
@@ -76,7 +76,7 @@ struct AddedContext {
 }
 
 impl Receive {
-    /// Starts handling a message that `conn` published. Call it once, before the message goes to any recipient.
+    /// Starts tracing a message that `conn` published. Call it once, before the message goes to any recipient.
     pub fn begin(
         worker: &Worker,
         conn: &Conn,
@@ -110,7 +110,8 @@ impl Receive {
             });
             return receive;
         }
-        // Otherwise the sampling rules decide whether to start a trace. If no rule matches, only HTTP messages start one.
+        // Without a trace context, the sampling rules decide whether to start a trace. If no rule matches, only HTTP
+        // messages start one.
         let settings = peek_settings();
         if !is_enabled() || !(is_http || settings.highest_ratio(account) > 0.0) {
             return Self::default();
@@ -139,7 +140,8 @@ impl Receive {
         )
     }
 
-    /// Starts a trace. While the account is at its cap, the message gets no context, since that trace would lack its root.
+    /// Starts a new trace. If the account is at its span rate limit, the message gets no trace context: the
+    /// root span would be missing.
     pub(crate) fn root(account: &str, conn: &Conn, subject: &[u8], message: Arrival<'_>) -> Self {
         let context = TraceContext::generate();
         Self(
@@ -177,7 +179,7 @@ impl Receive {
         self.settle(Err(ReceiveError::PermissionDenied));
     }
 
-    /// Accepts the message if it `is_permitted`, and otherwise denies it.
+    /// Sets the `receive` span's outcome: success if `is_permitted`, and otherwise a permission error.
     #[inline]
     pub fn authorize(&mut self, is_permitted: bool) {
         if is_permitted { self.accept() } else { self.deny() }

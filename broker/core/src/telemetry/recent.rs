@@ -55,7 +55,7 @@ pub fn find_receive(context: &TraceContext, payload: &[u8]) -> Option<SpanId> {
     (known.message_hash == message_hash).then_some(known.span)
 }
 
-/// Returns `derived`, or a random ID if a recent span has it, as when a push consumer has two subscribers.
+/// Returns the span ID `derived`, or a random ID if a recent span already used it, as when a push consumer has two subscribers.
 pub(super) fn unused_id(derived: SpanId) -> SpanId {
     if DERIVED_IDS[derived.0 as usize % SLOTS].swap(derived.0, Relaxed) == derived.0 {
         SpanId::random()
@@ -64,7 +64,7 @@ pub(super) fn unused_id(derived: SpanId) -> SpanId {
     }
 }
 
-/// Deliveries that await an acknowledgement which may never come. The oldest are forgotten.
+/// A bounded map of traced deliveries that await an acknowledgement. The oldest are evicted, since some are never acknowledged.
 pub struct Unsettled<K, V> {
     /// The older and the newer generation of entries. When the newer one is full, it replaces the older one.
     generations: [BTreeMap<K, V>; 2],

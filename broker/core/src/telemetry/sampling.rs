@@ -1,4 +1,4 @@
-//! Decides which messages without a context start a trace.
+//! Decides which messages without a trace context start a trace.
 
 use super::{Ratio, SamplingRule, TraceSettings};
 use crate::subject;
@@ -19,13 +19,13 @@ impl SamplingRule {
 }
 
 impl TraceSettings {
-    /// The highest ratio among an account's rules, or 0.
+    /// The highest ratio among the account's trace sampling rules, or 0 if it has no rules.
     pub(crate) fn highest_ratio(&self, account: &str) -> f64 {
         let rules = self.rules.iter().filter(|rule| rule.applies_in(account));
         rules.map(|rule| rule.ratio.fraction()).fold(0.0, f64::max)
     }
 
-    /// The share of the messages on `subject` that get a context. `unmatched` applies if no rule does.
+    /// The fraction of messages on `subject` that start a trace. Returns `unmatched` if no sampling rule matches.
     pub fn ratio(&self, account: &str, subject: &[u8], unmatched: Ratio) -> Ratio {
         let is_api =
             subject.starts_with(b"$") && !QUEUE_PREFIXES.iter().any(|prefix| subject.starts_with(prefix));
@@ -49,7 +49,7 @@ pub(crate) struct Sampler<'a> {
     highest_ratio: f64,
     /// The number of messages to skip before the next sampling candidate.
     gap: u32,
-    /// The previous candidate, which saves looking up the rule again for the same subject.
+    /// The subject and ratio of the previous sampling candidate, which save a rule lookup if the subject repeats.
     last: Option<Candidate<'a>>,
 }
 
@@ -60,7 +60,7 @@ struct Candidate<'a> {
 }
 
 impl<'a> Sampler<'a> {
-    /// Returns `None` if no rule can choose a message of the account.
+    /// Creates an account's trace sampler. Returns `None` if no sampling rule for the account has a ratio above 0.
     pub(crate) fn new(settings: &TraceSettings, account: &str) -> Option<Self> {
         let highest_ratio = settings.highest_ratio(account);
         (highest_ratio > 0.0).then(|| Self {
@@ -132,7 +132,7 @@ mod tests {
                     chosen[index] += u32::from(sampler.chooses(subject, ratio));
                 }
             }
-            // Nine standard deviations.
+            // The ranges allow nine standard deviations around the expected counts.
             assert!(matches!(chosen, [7280..8720, 1600..2400, 0]), "{chosen:?}");
         }
     }

@@ -40,7 +40,7 @@ impl TraceSettings {
     }
 }
 
-/// Starts traces for a share of the messages that have no context.
+/// A rule that starts traces for a fraction of the messages that have no trace context.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SamplingRule {
     /// The account that the rule applies to, or `None` for every account.
@@ -57,7 +57,7 @@ pub struct Ratio(u32);
 impl Ratio {
     pub const ALWAYS: Self = Self(1_000_000_000);
 
-    /// Returns `None` unless `fraction` is between 0 and 1.
+    /// Converts a fraction to a ratio. Returns `None` unless `fraction` is between 0 and 1.
     pub fn new(fraction: f64) -> Option<Self> {
         let billionths = (fraction * f64::from(Self::ALWAYS.0)).round();
         (0.0..=1.0).contains(&fraction).then_some(Self(billionths as u32))

@@ -50,7 +50,7 @@ impl SpanRecord {
     }
 }
 
-/// A span that the account's cap has admitted. It is exported only if it is [finished](Self::finish).
+/// A span that the account's span rate limit has admitted. It is exported only if it is [finished](Self::finish).
 #[derive(Debug)]
 #[must_use]
 pub struct SpanBuilder {
@@ -60,7 +60,7 @@ pub struct SpanBuilder {
 
 impl SpanBuilder {
     /// Starts a child of `parent`, with a random ID. Returns `None` if tracing is off, `parent` is not sampled, or the account is
-    /// at its cap, which is counted as a drop.
+    /// at its span rate limit, which is counted as a drop.
     #[cold]
     pub fn start(operation: Operation, account: &str, parent: TraceContext) -> Option<Self> {
         if !super::is_enabled() || !parent.is_sampled() || !cap::admit(account, parent.trace) {
@@ -80,7 +80,7 @@ impl SpanBuilder {
         Some(Self { record, flags }.text(Text::Account, account))
     }
 
-    /// Like [`start`](Self::start), for the span that a [generated](TraceContext::generate) context names. It has no parent.
+    /// Like [`start`](Self::start), but starts a root span, with the span ID of a [generated](TraceContext::generate) context.
     pub fn start_root(operation: Operation, account: &str, context: TraceContext) -> Option<Self> {
         Self::start(operation, account, context).map(Self::into_root)
     }
@@ -132,8 +132,8 @@ impl SpanBuilder {
         self
     }
 
-    /// Sets the destination and adds it to the span's name. Only for names of which there are few: not for subjects or generated
-    /// queue names.
+    /// Sets the destination and adds it to the span's name. Only for low-cardinality names: not for subjects or
+    /// generated queue names.
     pub fn named_destination(mut self, name: impl AsRef<[u8]>) -> Self {
         self.record.names_destination = true;
         self.text(Text::Destination, name)

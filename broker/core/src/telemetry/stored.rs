@@ -1,4 +1,4 @@
-//! What the spans of stored messages share, and the span of a JetStream delivery.
+//! Helpers for tracing stored messages, and the span of a JetStream delivery.
 //!
 //! A delivery's span is made on the recipient's node, which alone knows the client. Its parent and its children are made on
 //! other nodes, so they refer to each other by derived IDs.
@@ -9,7 +9,7 @@ use crate::account::Account;
 use crate::conn::Conn;
 
 impl SpanBuilder {
-    /// Gives the span a derived ID, by which other nodes make it a parent.
+    /// Gives the span a deterministic ID, which other nodes can compute to use the span as a parent.
     pub fn known_as(self, context: TraceContext) -> Self {
         self.id(unused_id(context.span))
     }
@@ -65,7 +65,7 @@ pub fn deliver_acked(
     if find_receive(context, reply).is_some() {
         return false;
     }
-    // The stream is in the account that its acknowledgements go to.
+    // If the acknowledgement subject is an imported service, the stream belongs to the exporting account.
     let exporter = account.service_exporter(reply);
     let owner = exporter.as_deref().unwrap_or(account);
     let commit = context.commit(&owner.name, delivery.stream, delivery.sequence);

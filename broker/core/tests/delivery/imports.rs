@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 
 use crate::common::cluster::{Client, TestCluster, format_run};
 
-/// `B` imports `A`'s stream `news.>` under `a`, and its services under their own names.
+/// Configures account `B` to import `A`'s stream `news.>` with the prefix `a`, and `A`'s services without renaming.
 fn configs() -> [AccountConfig; 2] {
     let service = |subject: &str, response_type, response_threshold| ExportConfig {
         kind: ShareKind::Service,
@@ -74,7 +74,7 @@ fn subscriber(
     client
 }
 
-/// A storing tap that records its messages, and the principals that they act as.
+/// An internal subscriber that stands in for a stream, and records each message and the principal that it was sent under.
 #[derive(Default)]
 struct Recorder {
     runs: Mutex<Vec<String>>,
@@ -137,7 +137,7 @@ fn a_stream_crosses_once_on_its_publishers_node() {
     members
         .iter()
         .for_each(|member| cluster.subscribe_more(member, "a.>", Some("group")));
-    // The peers get the message in the exporter too, and must not import it again.
+    // Peer nodes also get the message in the exporting account, and must not apply the import a second time.
     subscriber(&cluster, (1, 0), "A", ">");
     let stored = [0, 1].map(|node| Recorder::on(&account(&cluster, node, "B"), "a.>"));
     cluster.run_until_idle();
@@ -199,7 +199,7 @@ fn a_full_importer_drops_but_a_full_exporter_stalls() {
     cluster.publish(&requester, "once", "", "1");
     assert!(cluster.is_stalled(&requester) && taps[1].runs.lock().len() == 1);
 
-    // A tap with several destinations pauses a requester itself, but never a stream's publisher.
+    // A tap learns a service request's sender, so that it can apply backpressure, but never an imported stream's publisher.
     taps[0].is_full.store(false, Ordering::Relaxed);
     cluster.publish(&publisher, "news.x", "", "2");
     assert_eq!(

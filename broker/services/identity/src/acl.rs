@@ -299,7 +299,7 @@ impl TopicSubjects {
                 is_whole,
             });
         }
-        // A subject that is not UTF-8 is still matched by its start.
+        // Decode the escapes to get the topic name. If the result is not valid UTF-8, its prefix is still matched.
         let mut name = Vec::new();
         address::subject_to_dotted(start, &mut name);
         Some(TopicPrefix {

@@ -1,4 +1,5 @@
-//! The values of the directory's rows. They are stored as JSON, so a field is never renamed, and a new one needs a new format.
+//! The values of the directory's rows. They are stored as JSON, so a field is never renamed, and adding one
+//! needs a new format version.
 
 use std::collections::BTreeMap;
 
@@ -239,7 +240,7 @@ impl From<&Permissions> for config::Permissions {
     }
 }
 
-/// Shows configured permissions in the managed form.
+/// Converts permissions from the configuration file to the form that managed users have, for display.
 impl From<&config::Permissions> for Permissions {
     fn from(permissions: &config::Permissions) -> Self {
         let rules = |side: &config::SubjectPermission, default: Option<&[&str]>| Rules {

@@ -19,7 +19,7 @@ pub struct AccountJwt(Arc<Verified>);
 struct Verified {
     text: String,
     claims: Claims<Account>,
-    /// The token of each import.
+    /// The activation token of each of the account's imports, if it has one.
     activations: Vec<Option<Claims<Activation>>>,
 }
 
@@ -70,7 +70,7 @@ impl AccountJwt {
         tokens.flat_map(|token| [token.not_before, token.expires])
     }
 
-    /// `all` has the exporters, which decide whether an activation token holds.
+    /// Converts the JWT to an account configuration. Activation tokens are checked against the exporters' JWTs in `all`.
     pub(super) fn config(&self, all: &HashMap<String, Self>, now: i64) -> AccountConfig {
         let account = &self.nats;
         let mappings = account

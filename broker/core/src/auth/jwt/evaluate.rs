@@ -1,4 +1,4 @@
-//! Evaluates a JWT user's grant under its account's current JWT.
+//! Computes a JWT user's effective permissions from its account's current JWT.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -38,7 +38,7 @@ impl Authenticator {
         }
     }
 
-    /// The principal of a stored grant, whatever has expired since.
+    /// Restores a JWT user's principal from its stored grant, even if the JWTs have expired since.
     pub(in crate::auth) fn jwt_owner(
         &self,
         grant: JwtGrant,
@@ -47,7 +47,7 @@ impl Authenticator {
         self.evaluate_jwt(Arc::new(grant), None, client_id).ok()
     }
 
-    /// The principal of a console session, which only a bearer JWT or a callout can have opened.
+    /// Restores the principal of a web console session, which must have been opened with a bearer JWT or through an auth callout.
     pub(in crate::auth) fn resume_jwt(&self, grant: JwtGrant, expires: Instant) -> Option<Principal> {
         let session = Session {
             rules: UserRules {
@@ -120,7 +120,7 @@ impl Authenticator {
         Ok(self.finish(principal, Quota::default()))
     }
 
-    /// Checks that the grant still holds. Returns its account's JWT, in operator mode.
+    /// Checks that a JWT user's grant is still valid. In operator mode, returns the JWT of the user's account.
     fn authority(&self, grant: &JwtGrant) -> Result<Option<&AccountJwt>, Refusal> {
         let Some(issue) = &grant.issue else {
             let name = &grant.user;
@@ -162,7 +162,7 @@ impl Authenticator {
     }
 }
 
-/// `None` if everything is allowed.
+/// Compiles a JWT's permissions, expanding templates with `values`. Returns `None` if they allow everything.
 fn compile(
     rules: &nats_jwt::Permissions,
     values: Option<&TemplateValues<'_>>,

@@ -1,46 +1,47 @@
-//! What remains of a user JWT after the login. It has no signature, so the JWT cannot be restored from it.
+//! A JWT grant: the claims of a user JWT that are kept after login. It omits the signature, so the JWT cannot be rebuilt.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use nats_jwt::Permissions;
 use serde::{Deserialize, Serialize};
 
-/// Starts an encoded grant.
+/// The prefix that identifies an encoded JWT grant.
 const PREFIX: &str = "$jwt?";
 
-/// Grants are stored with bindings and wills, and travel in headers and as names of queue groups.
+/// The size limit of an encoded grant, which is stored with bindings and MQTT wills, and sent in headers and queue group names.
 const MAX_ENCODED_BYTES: usize = 32 << 10;
 
 const JWT_QUALIFIER: &str = "jwt:";
 const CALLOUT_QUALIFIER: &str = "callout:";
 
-/// An unknown field could be a restriction that this release cannot enforce.
+/// A JWT user's identity and permissions. Unknown fields are rejected: they could be restrictions that this
+/// release cannot enforce.
 #[derive(Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub(in crate::auth) struct JwtGrant {
-    /// `jwt:KEY` or `callout:NAME`.
+    /// The qualified user name: `jwt:KEY` or `callout:NAME`.
     pub(in crate::auth) user: String,
     pub(in crate::auth) account: String,
-    /// Absent outside operator mode, where no account JWT can revoke the grant.
+    /// Who issued the user JWT, and when. Absent outside operator mode, where no account JWT can revoke the user.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) issue: Option<Issue>,
     #[serde(default, skip_serializing_if = "Permissions::is_empty")]
     pub(super) permissions: Permissions,
-    /// The user's own limit, which also holds for wills and forwarded requests.
+    /// The user's own payload limit, which also applies to its MQTT wills and forwarded requests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) max_payload_bytes: Option<u32>,
     #[serde(skip)]
     pub(super) encoded: String,
 }
 
-/// What the account's current JWT is checked against.
+/// A user JWT's public key, signer and issue time, which are checked against the account's signing keys and revocations.
 #[derive(Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Issue {
     pub(super) key: String,
     pub(super) signer: String,
     pub(super) at: i64,
-    /// Present if the signer was scoped.
+    /// The user's name and tags for permission templates. Present only if a scoped signing key issued the JWT.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) template_values: Option<Labels>,
 }
@@ -52,7 +53,7 @@ pub(super) struct Labels {
     pub(super) tags: Vec<String>,
 }
 
-/// The name of a JWT's user, or of the one whom a callout admitted under `callout_name`.
+/// Builds a qualified user name: `callout:NAME` if an auth callout admitted the user, and otherwise `jwt:KEY`.
 pub(super) fn qualify(key: &str, callout_name: Option<&str>) -> String {
     match callout_name {
         Some(name) => format!("{CALLOUT_QUALIFIER}{name}"),
@@ -61,7 +62,7 @@ pub(super) fn qualify(key: &str, callout_name: Option<&str>) -> String {
 }
 
 impl JwtGrant {
-    /// Fills in `encoded`.
+    /// Serializes the grant into its `encoded` field. Fails if the result exceeds the size limit.
     pub(super) fn encode(mut self) -> Result<Self, String> {
         let json = serde_json::to_vec(&self).map_err(|error| error.to_string())?;
         self.encoded = format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(json));

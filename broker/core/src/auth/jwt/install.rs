@@ -11,7 +11,7 @@ use super::{AccountJwt, AccountJwtError, Trust, deadline, unix_now};
 use crate::account::Accounts;
 use crate::auth::{Access, Authenticator};
 
-/// Bounds the effect of a step of the wall clock on a token's expiry.
+/// The longest sleep between checks for expired activation tokens. It bounds the delay that a wall-clock jump can cause.
 const MAX_TIMER: Duration = Duration::from_secs(60 * 60);
 
 type Preparation = Box<dyn Fn(&Authenticator) + Send>;
@@ -24,7 +24,7 @@ pub(in crate::auth) struct AccountChanges {
 }
 
 impl AccountChanges {
-    /// Must run before `next` admits anybody.
+    /// Runs the callback that sets up new accounts. Must be called before the authenticator `next` accepts any login.
     pub(in crate::auth) fn prepare(&self, next: &Authenticator) {
         if let Some(prepare) = &*self.preparation.lock() {
             prepare(next);
@@ -33,8 +33,8 @@ impl AccountChanges {
 }
 
 impl Access {
-    /// Makes these the accounts' current JWTs. Returns for each whether it changed anything. Of two JWTs that were issued in
-    /// the same second, the last one installed wins.
+    /// Installs account JWTs, and returns for each whether it changed anything. If two JWTs of an account were issued in the same
+    /// second, the last one installed wins.
     pub fn install_accounts(
         &self,
         accounts: &Accounts,
@@ -48,7 +48,7 @@ impl Access {
         outcomes
     }
 
-    /// Removes the accounts' JWTs, except the system account's, and returns their number. Stored data stays.
+    /// Removes these accounts' JWTs, except the system account's, and returns how many were removed. Their stored data is kept.
     pub fn delete_accounts(&self, accounts: &Accounts, keys: &[String]) -> usize {
         let users = self.users();
         let mut count = 0;
@@ -60,8 +60,8 @@ impl Access {
         count
     }
 
-    /// Calls `prepare` now and with every later authenticator, before it admits anybody, so that the first request in a new
-    /// account finds its services. Replaces the previous function.
+    /// Sets the callback that sets up accounts' services, replacing any previous one. It runs now and before each new
+    /// authenticator accepts logins, so that a new account's first request finds its services.
     pub fn prepare_accounts_with(&self, prepare: impl Fn(&Authenticator) + Send + 'static) {
         let _guard = self.updating.lock();
         prepare(&self.users());
@@ -69,7 +69,7 @@ impl Access {
     }
 
     /// Resolves when account JWTs have changed, so that connections must be [rechecked](Self::recheck). While it waits, it also
-    /// ends the imports whose activation tokens expire. For one caller; cancel safe.
+    /// ends the imports whose activation tokens expire. Only one task may call this. Cancel safe.
     pub async fn next_account_change(&self, accounts: &Accounts) {
         loop {
             let outdated_at = self.users().trust.outdated_at.and_then(deadline);
@@ -86,7 +86,7 @@ impl Access {
         }
     }
 
-    /// `change` returns whether it changed anything.
+    /// Applies `change` to a copy of the trusted JWTs, and installs the copy if `change` returns true.
     fn change_trust(&self, accounts: &Accounts, change: impl FnOnce(&mut Trust) -> bool) {
         let guard = self.updating.lock();
         let users = self.users();

@@ -1,4 +1,4 @@
-//! Admits the users of JWTs that a client presents, or that an auth callout returns.
+//! Logs in users with a JWT that either the client presented or an auth callout returned.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -38,7 +38,7 @@ pub(in crate::auth) fn log_refusal(label: &str, reason: &str) -> AuthError {
 }
 
 impl Authenticator {
-    /// Checks any credentials in operator mode.
+    /// Authenticates a login in operator mode, whatever kind of credentials the client presented.
     pub(in crate::auth) fn check_jwt(&self, presented: &Credentials<'_>) -> Verdict<'static> {
         let secrets = [presented.password, presented.token];
         let own = secrets
@@ -51,7 +51,7 @@ impl Authenticator {
             .operator
             .as_ref()
             .and_then(|operator| operator.default_sentinel.as_deref());
-        // Anything but a user JWT may be meant for the callout of the sentinel's account.
+        // Without a user JWT, fall back to `default_sentinel`: the credentials may be meant for its account's auth callout.
         let sentinel = sentinel.filter(|_| !matches!(decoded, Ok(_) | Err(nats_jwt::Error::Invalid(_))));
         if let Some(sentinel) = sentinel {
             jwt = sentinel;

@@ -27,7 +27,7 @@ fn since_epoch() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
-/// Converts an `exp` claim. `None` if it is absent, or too far away for a timer.
+/// Converts a JWT's `exp` claim to a deadline. Returns `None` if the claim is absent or too far away for a timer.
 fn deadline(expires: i64) -> Option<Instant> {
     const MAX_LIFETIME: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
     let expires = u64::try_from(expires).ok().filter(|expires| *expires > 0)?;
@@ -35,7 +35,7 @@ fn deadline(expires: i64) -> Option<Instant> {
     (lifetime < MAX_LIFETIME).then(|| Instant::now() + lifetime)
 }
 
-/// Converts a limit, which is negative if there is none.
+/// Converts a limit from a JWT, where a negative value means unlimited.
 fn limit(value: i64) -> Option<u32> {
     (value >= 0).then(|| u32::try_from(value).unwrap_or(u32::MAX))
 }

@@ -17,7 +17,7 @@ pub(in crate::auth) struct Trust {
     /// The keys that may sign accounts, each with whether its operator has `strict_signing_key_usage`.
     signers: HashMap<String, bool>,
     pub(super) accounts: HashMap<String, AccountJwt>,
-    /// The accounts of the configuration, followed by those of the JWTs.
+    /// The settings of all accounts: first from the configuration file, then from account JWTs.
     configs: Vec<AccountConfig>,
     configured_count: usize,
     /// When an activation token next becomes valid or expires.
@@ -43,7 +43,7 @@ impl Trust {
         trust
     }
 
-    /// Keeps the accounts from before a reload that are still trusted, and not replaced by a newer preloaded one.
+    /// Carries account JWTs over a configuration reload, if they are still trusted and no newer preloaded JWT replaces them.
     pub(in crate::auth) fn inherit(&mut self, old: &Self) {
         let (Some(config), Some(old_config)) = (&self.operator, &old.operator) else {
             return;
@@ -59,7 +59,7 @@ impl Trust {
             is_trusted && (has_resolver || preloaded.contains_key(key))
         });
         for (key, jwt) in preloaded {
-            // The resolver has since replaced or deleted the accounts that were preloaded before.
+            // Skip a JWT that was already preloaded before the reload: the resolver may have replaced or deleted it since.
             let is_settled = has_resolver && old_config.preload.iter().any(|before| before == jwt.text());
             if !is_settled && let Err(error) = self.install(jwt) {
                 tracing::warn!("ignored the preloaded JWT of account {key}: {error}");
@@ -72,7 +72,7 @@ impl Trust {
         AccountJwt::verify(jwt, |issuer| self.signers.contains_key(issuer))
     }
 
-    /// Returns whether anything changed. [`derive`](Self::derive) must follow.
+    /// Stores an account JWT, and returns whether it changed anything. The caller must then call [`derive`](Self::derive).
     pub(super) fn install(&mut self, jwt: AccountJwt) -> Result<bool, AccountJwtError> {
         if !self.signers.contains_key(&jwt.issuer) {
             return Err(AccountJwtError::Untrusted);
@@ -87,7 +87,7 @@ impl Trust {
         }
     }
 
-    /// Computes everything that follows from the JWTs and the time.
+    /// Recomputes the accounts' settings from their JWTs, and the next time that an activation token starts or expires.
     pub(super) fn derive(&mut self) {
         let now = unix_now();
         let mut all: Vec<_> = self.accounts.values().collect();
@@ -103,7 +103,7 @@ impl Trust {
         &self.configs
     }
 
-    /// Whether the account's own key may not sign users.
+    /// Whether the account's user JWTs must be signed with a signing key rather than with its identity key.
     pub(super) fn is_strict(&self, account: &AccountJwt) -> bool {
         self.signers
             .get(&account.issuer)
@@ -112,7 +112,7 @@ impl Trust {
 }
 
 impl Authenticator {
-    /// Whether accounts and users are JWTs. No other user can log in then.
+    /// Whether the broker is in operator mode, where JWTs define accounts and users and no other user can log in.
     pub fn is_operator_mode(&self) -> bool {
         self.trust.operator.is_some()
     }
@@ -122,7 +122,7 @@ impl Authenticator {
         self.trust.signers.contains_key(key)
     }
 
-    /// Accepts an expired JWT too, which must still replace an older one.
+    /// Verifies an account JWT. An expired JWT is accepted, because it must still replace an older JWT of the account.
     ///
     /// # Errors
     /// The JWT is invalid, or no trusted operator signed it.
@@ -176,7 +176,7 @@ pub fn check_sentinel(jwt: &str) -> Result<(), String> {
     let user = nats_jwt::decode::<User>(jwt)
         .map_err(|_| "default sentinel JWT not valid")?
         .nats;
-    // Only the account's JWT can tell whether a scope makes it a bearer token.
+    // A scoped signing key can make the user JWT a bearer token, which cannot be checked without the account's JWT.
     let may_be_scoped = !user.issuer_account.is_empty() && user.rules.is_empty();
     if user.rules.bearer_token || may_be_scoped {
         Ok(())

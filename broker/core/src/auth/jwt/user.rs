@@ -13,20 +13,20 @@ use super::{AccountJwt, JwtGrant, deadline, limit, unix_now};
 use crate::auth::{AuthError, UserSource};
 use crate::limits::Limit;
 
-/// The user of a JWT, as evaluated under one JWT of its account. It does not hold the user's JWT.
+/// A JWT user, with the limits computed from one version of its account's JWT. The user's own JWT is not kept.
 pub struct JwtUser {
     pub(super) grant: Arc<JwtGrant>,
-    /// Absent if the user was restored from its grant.
+    /// The details of the user's login. Absent if the user was restored from a stored grant.
     pub(super) session: Option<Arc<Session>>,
     pub(super) account: Option<AccountJwt>,
     pub(super) max_payload_bytes: Option<u32>,
     pub(super) max_subscriptions: Option<u32>,
-    /// Whether the principal was given an expiry, which an in-process client then drops.
+    /// Whether the principal initially had an expiry. If an in-process client has removed it, renewal must not restore it.
     pub(super) has_expiry: bool,
     pub(in crate::auth) expiry_error: AuthError,
 }
 
-/// What only concerns a login, and not the things that the user sets up.
+/// The parts of a user JWT that apply only to a login, and not to what outlives it, such as bindings and MQTT wills.
 #[derive(Default)]
 pub(super) struct Session {
     pub(super) rules: UserRules,
@@ -35,7 +35,7 @@ pub(super) struct Session {
     pub(super) expires: Option<Instant>,
     /// The client did not prove that it has the user's private key.
     pub(super) is_bearer: bool,
-    /// Absent for a console session, which was checked when it was opened.
+    /// The client's connection type and address. Absent for a console session, for which they were checked at login.
     pub(super) origin: Option<Origin>,
 }
 
@@ -44,7 +44,7 @@ pub(super) struct Origin {
     pub(super) address: Option<IpAddr>,
 }
 
-/// The error for the client, and the reason for the log.
+/// A refused login: the error to send to the client, and the reason to log.
 pub(super) struct Refusal(pub(super) AuthError, pub(super) String);
 
 impl<T: Into<String>> From<T> for Refusal {
@@ -54,17 +54,17 @@ impl<T: Into<String>> From<T> for Refusal {
 }
 
 impl JwtUser {
-    /// The name without its qualifier, as nats-server shows it.
+    /// The user name without its `jwt:` or `callout:` prefix, as nats-server shows it.
     pub fn nats_name(&self) -> &str {
         self.user().split_once(':').map_or("", |(_, name)| name)
     }
 
-    /// The `name` claim.
+    /// The `name` claim of the user's JWT.
     pub fn name_tag(&self) -> &str {
         self.session.as_ref().map_or("", |session| &session.labels.name)
     }
 
-    /// Whether its account's JWT has this `name`. Tenants choose such names, so one must never select another account.
+    /// Whether the JWT of the user's account has this `name`. Tenants choose these names, so never use one to select an account.
     pub fn is_account_named(&self, name: &str) -> bool {
         !name.is_empty() && self.account.as_ref().is_some_and(|jwt| jwt.name == name)
     }
@@ -96,7 +96,7 @@ impl JwtUser {
         self.max_payload_bytes
     }
 
-    /// A text that is the same for all JWTs of this user that have the same permissions, unlike the grant.
+    /// A key that is equal for all of this user's JWTs with the same permissions. Unlike the grant, it omits the issue time.
     pub fn identity(&self) -> String {
         let grant = &self.grant;
         let issue = grant
@@ -131,7 +131,7 @@ impl JwtUser {
             .is_none_or(|rules| rules.allows_connection_type(connection_type))
     }
 
-    /// Checks the rules for logins, and takes over their limits. Returns when the connection must be closed.
+    /// Checks the JWT's login restrictions and applies its limits. Returns the time at which the connection must be closed.
     pub(super) fn apply(
         &mut self,
         session: &Session,
@@ -185,7 +185,8 @@ impl JwtUser {
     }
 }
 
-/// Converts a user's limit. 0 is unlimited in a template, and from a callout, where nats-server ignores limits.
+/// Converts a user JWT's limit. 0 means unlimited in a signing key's template, and in a callout's JWT, whose limits
+/// nats-server ignores.
 pub(super) fn user_limit(value: Option<i64>, is_zero_unlimited: bool) -> Option<u32> {
     limit(value.unwrap_or(0)).filter(|limit| *limit > 0 || !is_zero_unlimited)
 }
@@ -197,7 +198,7 @@ pub(super) fn template_of<'a>(account: &'a AccountJwt, signer: &str) -> Option<&
     }
 }
 
-/// When the current one of the user's `times` ends, if it has any.
+/// Returns the end of the current login window, if the user JWT's `times` claim restricts when the user may connect.
 fn end_of_times(rules: &UserRules) -> Result<Option<Instant>, Refusal> {
     if rules.times.is_empty() {
         return Ok(None);
@@ -211,7 +212,7 @@ fn end_of_times(rules: &UserRules) -> Result<Option<Instant>, Refusal> {
     let second_of_day = local.duration_since(local.start_of_day()).as_secs() as u32;
     let outside = || Refusal(AuthError::UserExpired, "outside connect times".to_owned());
     let left = rules.seconds_left(second_of_day).ok_or_else(outside)?;
-    // The end is a local time, so a change to or from daylight saving time moves it.
+    // The login window ends at a local time, so a change to or from daylight saving time moves it.
     let end = zone.to_timestamp(local.saturating_add(SignedDuration::from_secs(left.into())));
     let left = end
         .and_then(|end| Duration::try_from(end.duration_since(now)))

@@ -1,4 +1,4 @@
-//! One behavior each.
+//! Tests of leaf links, each for a single behavior.
 
 use super::*;
 use crate::imports::DropReason;
@@ -247,7 +247,7 @@ fn one_link_of_a_cluster_stores() {
     assert_eq!(active(&links), [second]);
     cluster.cut(first, second);
     assert_eq!((active(&links), stored(&links)), (vec![second], 1));
-    // A node on its own keeps its subscribers.
+    // A node that is partitioned from its cluster still announces its own subscribers to the hub.
     cluster.client(second, 0).subscribe("live", None);
     cluster.cut(3 - first - second, second);
     assert_eq!((active(&links).len(), stored(&links)), (2, 1));

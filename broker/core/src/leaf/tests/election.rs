@@ -1,4 +1,4 @@
-//! The choice of a leaf cluster's active link.
+//! Tests the election of a leaf cluster's active link.
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};

@@ -1,4 +1,4 @@
-//! Links without sockets, on nodes whose workers and peer queues the test drives.
+//! A test harness for leaf links without sockets, in which the test drives the nodes' workers and peer queues.
 
 mod cases;
 mod election;
@@ -121,7 +121,7 @@ impl Cluster {
         }
     }
 
-    /// Moves everything that is queued, until nothing is.
+    /// Delivers queued messages between workers and nodes until all queues are empty.
     fn settle(&self) {
         let mut quiet_rounds = 0;
         while quiet_rounds < 3 {
@@ -188,7 +188,7 @@ struct Client {
 }
 
 impl Client {
-    /// The subscription's ID is its filter and its group.
+    /// Subscribes with `FILTER GROUP` as the subscription ID.
     fn subscribe(&self, filter: &str, queue: Option<&str>) {
         let id = format!("{filter} {}", queue.unwrap_or("-"));
         (self.worker.subscribe(
@@ -228,7 +228,7 @@ impl Client {
 struct Link {
     client: Client,
     link: Rc<LeafLink>,
-    /// Weights by `FILTER GROUP`, without the loop filters.
+    /// The weights that the link has announced, keyed by `FILTER GROUP`, without the loop detection filters.
     announced: BTreeMap<String, u32>,
 }
 
@@ -253,7 +253,7 @@ impl Link {
         worker.finish_batch();
     }
 
-    /// Applies the announcements, none of which may be redundant, and returns the messages.
+    /// Reads the link's output: records its interest announcements, asserts that none is redundant, and returns its messages.
     fn messages(&mut self) -> Vec<String> {
         let (interest, messages): (Vec<_>, _) = self
             .client

@@ -1,4 +1,4 @@
-//! Random changes of interest, compared with a model.
+//! Applies random subscription changes, and compares the leaf links' output with a reference model.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ fn announcements_and_frames_match_a_model() {
         let clients: Vec<_> = (0..4).map(|at| cluster.client(at / 2, at % 2)).collect();
         let open = |at: usize| cluster.link(at % 2, at / 2, hub_of(ORIGINS[at]));
         let mut links: Vec<_> = (0..4).map(open).collect();
-        // Clients are 0 to 3, and links 4 to 7.
+        // In the model's keys, indexes 0 to 3 are clients, and 4 to 7 are leaf links.
         let mut model = BTreeMap::<(usize, &str, Option<&str>), u32>::new();
         let mut taps = BTreeMap::new();
         for _ in 0..150 {
@@ -82,7 +82,7 @@ fn announcements_and_frames_match_a_model() {
                         link.filters();
                         assert_eq!(link.announced, expected, "seed {seed}");
                     }
-                    // From a client, from the broker, or by a link that names one group.
+                    // Publish a message from a client, from the broker, or over a leaf link that names one queue group.
                     let origin = match random.random_range(0..3) {
                         0 => Some(ORIGINS[at]),
                         _ => None,

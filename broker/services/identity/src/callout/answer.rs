@@ -66,7 +66,7 @@ pub(super) struct Expected<'a> {
 
 impl Expected<'_> {
     pub(super) fn read(&self, payload: &[u8]) -> Answer {
-        // Services refuse with an empty message, as nats-server allows.
+        // A callout service may refuse a login with an empty message, as nats-server allows.
         if payload.is_empty() {
             return Answer::Refuse(AnswerError::Empty);
         }

@@ -25,7 +25,7 @@ pub(super) struct Inbox {
     counts: Arc<CalloutCounts>,
 }
 
-/// One login's reply subject, which is forgotten on drop.
+/// The reply subject on which one login awaits the callout's answer. Dropping this value unregisters the subject.
 pub(super) struct Reply {
     pub(super) inbox: Arc<Inbox>,
     pub(super) subject: String,

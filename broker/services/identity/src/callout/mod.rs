@@ -1,4 +1,4 @@
-//! NATS's auth callout: asks a service, which is a client of any node, to decide on a login of any protocol.
+//! NATS's auth callout: delegates logins of any protocol to an external service, which may be connected to any node.
 
 mod answer;
 mod cache;
@@ -52,7 +52,7 @@ pub struct CalloutCounts {
     pub admitted: AtomicU64,
     pub refused: AtomicU64,
     pub timed_out: AtomicU64,
-    /// Answers that were late, malformed, or not the service's.
+    /// The number of callout answers that were ignored as late, malformed or not from the callout service.
     pub ignored_answers: AtomicU64,
 }
 

@@ -1,4 +1,4 @@
-//! Decides whether an actor may make a change, and whether its result is valid.
+//! Authorizes and validates an administrator's changes to managed users, roles, accounts, ACLs, quotas and revocations.
 
 use std::collections::BTreeSet;
 
@@ -346,7 +346,7 @@ fn check_permissions(permissions: &Permissions) -> Result<()> {
             )));
         }
     }
-    // Check the rules for Kafka's names.
+    // Check the rules for Kafka's consumer groups and transactional IDs.
     for (side, rules) in [
         ("groups", &permissions.groups),
         ("transactional_ids", &permissions.transactional_ids),

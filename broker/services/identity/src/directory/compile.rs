@@ -1,4 +1,4 @@
-//! Converts rows to the form in which the core evaluates logins.
+//! Converts the user directory's stored rows to the form that the core uses to authenticate and authorize logins.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

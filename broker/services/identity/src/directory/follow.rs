@@ -1,4 +1,4 @@
-//! Keeps this node's `Access` current: from its replica of the metadata group, or on a node without streams from a peer.
+//! Loads user directory changes into this node's `Access`, from the local metadata replica or, without streams, from a peer.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::{Change, Directory, Rows};
 
-/// How often a node without streams asks for changes that it was not told about, as after a partition.
+/// How often a node without streams polls for user directory changes that it missed, as after a partition.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The initial polling interval of a node without streams, until a peer first responds.
 const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -109,8 +109,8 @@ impl Directory {
         (is_current || page.revision >= request.revision).then_some(page)
     }
 
-    /// Loads changes until there are none, or returns `None` if a read fails. Rows that change during a listing are
-    /// read again afterwards.
+    /// Loads directory changes until this node is up to date. Returns `None` if a read fails. Rows that change during a listing
+    /// are read again afterwards.
     async fn load_from<F: Future<Output = Option<Page>>>(
         &self,
         read: impl Fn(ReadRequest) -> F,
@@ -160,7 +160,7 @@ impl Directory {
     }
 }
 
-/// Reads the local replica, and makes sure that a restart without a quorum cannot undo what was read.
+/// Reads the user directory from the local replica and persists it, so that a restart without a quorum cannot roll it back.
 async fn read_durably(streams: &Streams, request: ReadRequest) -> Option<Page> {
     let page = streams.read_directory(&request);
     // A full or slow disk must not hold up a revocation.

@@ -32,7 +32,7 @@ const MAX_ROW_BYTES: usize = 256 << 10;
 const MAX_CHANGE_BYTES: usize = 8 << 20;
 /// Maximum encoded size of the directory. Every node holds it in memory, at several times this size.
 const MAX_DIRECTORY_BYTES: usize = 256 << 20;
-/// Time limit for waiting behind other changes, and for planning again after conflicts.
+/// Time limit for a directory change to wait behind other changes, and to retry after conflicts.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a node has to confirm that it enforces a change, before it is reported as missing.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
@@ -44,7 +44,7 @@ pub struct Applied {
     pub missing: Vec<String>,
 }
 
-/// The revisions that this node has loaded into its `Access`, and rechecked its connections against.
+/// The latest directory revision that this node has loaded, and the latest that it has enforced on its open connections.
 #[derive(Clone, Copy, Debug, Default)]
 struct Progress {
     loaded: u64,

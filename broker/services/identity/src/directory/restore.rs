@@ -8,7 +8,7 @@ use mainstem_streams::backup::{self, BackupError, DirectoryOwner, row_bytes};
 use super::{Applied, Change, Directory, MAX_CHANGE_BYTES, MAX_DIRECTORY_BYTES, check_size, unavailable};
 use crate::{Error, Result};
 
-// A backup must hold a full directory, which the keys of its last change can take beyond `MAX_DIRECTORY_BYTES`.
+// A backup must fit a full user directory, which can exceed `MAX_DIRECTORY_BYTES` by the size of its last change's keys.
 const _: () = assert!(MAX_DIRECTORY_BYTES + MAX_CHANGE_BYTES <= backup::MAX_DIRECTORY_BYTES);
 
 impl DirectoryOwner for Directory {

@@ -16,7 +16,7 @@ use crate::model::{Account, Quota, Role, User};
 /// The key of a per-account row: the account's name, then the role's or user's name.
 type Scoped = (String, String);
 
-/// All managed state, as of one revision.
+/// All managed users, roles, accounts, ACLs, quotas and revocations, as of one directory revision.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Rows {
     pub users: BTreeMap<String, User>,

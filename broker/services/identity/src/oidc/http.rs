@@ -1,4 +1,4 @@
-//! Requests to a provider. They follow no redirects, and their responses are limited in size and time.
+//! Requests to an OIDC provider. They follow no redirects, and their responses are limited in size and time.
 
 use std::error::Error;
 use std::path::Path;

@@ -1,6 +1,6 @@
 //! OpenID Connect: verifies the tokens of the configured issuers against their keys.
 //!
-//! A token with a known key is verified on the caller's thread. Only an unknown key waits, for a refresh that all such tokens share.
+//! A token with a known key is verified on the caller's thread. Tokens with unknown keys wait for one shared key refresh.
 
 mod error;
 mod http;

@@ -20,12 +20,12 @@ use super::keys::KeySet;
 
 /// How often an issuer's keys are refreshed. A withdrawn key is accepted for up to this long.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
-/// After a failure, the delay starts at this and doubles.
+/// The initial retry delay after a failed key refresh. It doubles with each further failure.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Tokens with unknown keys cause at most one refresh in this time.
 const MIN_DEMAND_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The part of the discovery document that is used.
+/// The fields of the OIDC discovery document that the broker uses.
 #[derive(Deserialize)]
 pub(super) struct Endpoints {
     issuer: String,
@@ -60,9 +60,9 @@ struct DemandedRefresh {
 pub(super) struct Provider {
     pub(super) config: IssuerConfig,
     pub(super) keys: ArcSwap<KeySet>,
-    /// For discovery and the endpoints that it names.
+    /// The HTTP client for OIDC discovery and the discovered endpoints.
     pub(super) client: HttpClient,
-    /// For `jwks_url`, whose scheme may differ.
+    /// A separate HTTP client for `jwks_url`, whose scheme may differ from that of the issuer's URL.
     keys_client: Option<HttpClient>,
     endpoints: ArcSwapOption<Endpoints>,
     pub(super) refreshes: watch::Sender<Refreshes>,
@@ -147,7 +147,8 @@ impl Provider {
         }
     }
 
-    /// Asks for a refresh, unless one was asked for recently. Returns the number of the refresh to wait for, if it is not finished.
+    /// Requests a key refresh, unless one was requested recently. Returns the refresh's number to wait for,
+    /// unless it has finished.
     pub(super) fn demand_refresh(&self) -> Option<u64> {
         let refreshes = *self.refreshes.borrow();
         let mut demand = self.demand.lock();

@@ -1,4 +1,4 @@
-//! The provider's side of the console's single sign-on: the authorization code flow with PKCE (RFC 7636).
+//! The exchanges with the OIDC provider for the console's single sign-on: the authorization code flow with PKCE (RFC 7636).
 
 use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine as _;

@@ -1,4 +1,4 @@
-//! The regular expressions of permissions. As in RabbitMQ, they search bytes, and an empty one means `^$`.
+//! The regular expressions of RabbitMQ permissions. As in RabbitMQ, they match bytes, are unanchored, and mean `^$` if empty.
 
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock, Weak};
@@ -142,7 +142,7 @@ fn or_unchanged<'a>(stripped: Option<&'a str>, text: &'a str) -> (&'a str, bool)
     (stripped.unwrap_or(text), stripped.is_some())
 }
 
-/// The only text that the expression matches; `None` if it has an operator.
+/// Unescapes a regular expression that is plain text. Returns `None` if it contains an operator.
 fn unescape(expression: &str) -> Option<String> {
     let mut chars = expression.chars();
     let mut text = String::new();
@@ -218,7 +218,7 @@ fn split_look_ahead(text: &str) -> Vec<Part<String>> {
         });
         rest = &rest[end + 1..];
     }
-    // Without a group of its own, a leading quantifier would apply to the anchor.
+    // Wrap the rest of the expression in a group, so that a leading quantifier cannot apply to the `^` anchor.
     parts.push(Part {
         pattern: format!("^(?:{rest})"),
         must_match: true,

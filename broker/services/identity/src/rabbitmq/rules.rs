@@ -19,7 +19,7 @@ const DIRECT_REPLY_PREFIX: &[u8] = b"_INBOX.amqp.";
 #[derive(Debug)]
 pub(super) struct Right {
     names: Expression,
-    /// The routing keys of `amq.topic`; `None` without access to that exchange.
+    /// The pattern of the permitted routing keys on `amq.topic`, or `None` if the user has no access to that exchange.
     keys: Option<Expression>,
 }
 

@@ -1,4 +1,4 @@
-//! The decisions of the queue service for users with translated permissions.
+//! Tests what the queue service allows users with RabbitMQ permissions to do.
 
 use std::path::PathBuf;
 

@@ -34,7 +34,7 @@ const MAX_QUEUED_MESSAGES: usize = 4_096;
 const MAX_QUEUED_BYTES: usize = 64 << 20;
 /// Maximum messages that the resolver handles before it applies their changes to the accounts.
 const MAX_BATCH: usize = 64;
-/// Delay before another attempt to save records that are in effect.
+/// The delay before retrying to save account JWTs and deletions that are in effect but not on disk.
 const SAVE_RETRY: Duration = Duration::from_secs(10);
 /// Bounds the wait for the peers' JWTs at startup.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -44,15 +44,15 @@ pub struct ResolverCounts {
     /// The current numbers of account JWTs, and of records that are in effect but not on disk.
     pub accounts: AtomicU64,
     pub unsaved: AtomicU64,
-    /// Pushes, deletions and peers' records that were refused.
+    /// The number of refused JWT pushes, account deletions and records from peers.
     pub refused: AtomicU64,
-    /// Files that could not be used or written.
+    /// The number of failures to load or write an account JWT file.
     pub file_errors: AtomicU64,
     /// How often this node gave up synchronizing account JWTs with its peers.
     pub sync_failures: AtomicU64,
 }
 
-/// A resolver whose accounts are in effect, but which has not written anything and takes no requests yet.
+/// An account resolver that has loaded and applied its JWTs, but does not write files or serve requests yet.
 pub struct LoadedResolver(Store);
 
 /// The handle of a running resolver.
@@ -62,7 +62,7 @@ pub struct Resolver {
     queued_bytes: Arc<Semaphore>,
     /// The preloaded JWTs of a reload that the thread has yet to apply.
     reloaded: Mutex<Option<Vec<String>>>,
-    /// Completed once all linked peers have the same records as this node.
+    /// Signals that all connected peers have the same account JWTs as this node.
     caught_up: Mutex<Option<oneshot::Sender<()>>>,
     pub counts: Arc<ResolverCounts>,
 }
@@ -76,7 +76,7 @@ struct Message {
 }
 
 impl LoadedResolver {
-    /// Installs the accounts of the directory. Unusable files are logged and skipped.
+    /// Installs the account JWTs from the resolver's directory. Unusable files are logged and skipped.
     ///
     /// # Errors
     /// The directory exists, but cannot be listed.
@@ -138,7 +138,7 @@ impl LoadedResolver {
 }
 
 impl Resolver {
-    /// Reads the directory again, and takes the preloaded JWTs of a new configuration.
+    /// Makes the resolver reread its JWT directory and apply the preloaded JWTs of a new configuration.
     pub fn reload(&self, preload: &[String]) {
         *self.reloaded.lock() = Some(preload.to_vec());
         self.wake();
@@ -205,7 +205,7 @@ struct ResolverThread {
     resolver: Arc<Resolver>,
     store: Store,
     sync: PeerSync,
-    /// The system account.
+    /// The system account, in which the resolver serves requests.
     account: Arc<Account>,
     server: Box<dyn Fn() -> Value + Send>,
 }
@@ -241,7 +241,7 @@ impl ResolverThread {
             }
             let is_agreed = |_: &mut _| self.sync.is_agreed(&self.store);
             if let Some(caught_up) = self.resolver.caught_up.lock().take_if(is_agreed) {
-                // The receiver is gone after a timeout.
+                // The send fails harmlessly if `catch_up` has already timed out.
                 let _ = caught_up.send(());
             }
             if let Some(offer) = self.sync.offer(&self.store) {

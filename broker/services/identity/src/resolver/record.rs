@@ -1,4 +1,4 @@
-//! What the resolver knows about one account, and the order that decides between two such records.
+//! The resolver's record of one account (a JWT or a tombstone), and the ordering that decides which record is newer.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

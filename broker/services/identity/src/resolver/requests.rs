@@ -23,7 +23,7 @@ pub(super) const FILTERS: [&str; 7] = [
 /// The subject that requests all JWTs. Only the requester's node answers, because the response is a series of messages.
 pub(super) const PACK: &str = "$SYS.REQ.CLAIMS.PACK";
 
-/// How far an `iat` may be ahead of this node's clock. Nothing can replace a record until that time.
+/// How far a JWT's `iat` may be ahead of this node's clock. A future-dated JWT blocks updates to its account until that time.
 const MAX_FUTURE_S: i64 = 24 * 3_600;
 
 pub(super) enum Response {

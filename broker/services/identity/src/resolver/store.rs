@@ -26,9 +26,9 @@ pub(super) struct Store {
     pub(super) counts: Arc<ResolverCounts>,
     /// The newest record of each account, by the account's public key.
     pub(super) records: BTreeMap<String, Record>,
-    /// The preloaded JWTs of the last configuration; `None` before the first.
+    /// The preloaded JWTs of the last loaded configuration, or `None` before the first load.
     preload: Option<Vec<String>>,
-    /// Accounts whose record is not in the directory yet.
+    /// The accounts whose JWT or tombstone has not been written to disk yet.
     unsaved: BTreeSet<String>,
     /// Accounts whose record has changed since the last [`apply`](Self::apply).
     unapplied: BTreeSet<String>,
@@ -48,7 +48,7 @@ impl Store {
         }
     }
 
-    /// Merges the directory and the preloaded JWTs into the records, without writing anything.
+    /// Merges the account JWTs on disk and the preloaded JWTs into the in-memory records, without writing anything.
     pub(super) fn load(&mut self, preload: Vec<String>) -> io::Result<()> {
         let users = self.access.users();
         // Forget the JWTs whose signer is no longer a trusted operator key.

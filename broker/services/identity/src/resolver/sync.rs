@@ -1,4 +1,4 @@
-//! Brings the nodes' records into agreement, over internal subjects of the system account.
+//! Synchronizes account JWTs and deletions between nodes, over internal subjects of the system account.
 //!
 //! After a change, and when a link opens, a node offers its peers a digest of each bucket of its records. A peer answers with
 //! its own digests, and both send their records in the buckets that differ. The node repeats this, ever more slowly, until all
@@ -23,9 +23,9 @@ const RECORDS: &str = ".RECORDS";
 
 const BUCKETS: usize = 256;
 const DIGEST_BYTES: usize = 16;
-/// The size at which a message of records is complete, and the next message starts.
+/// The size at which a batch of account records for a peer is split into another message.
 const RECORDS_BYTES: usize = 256 << 10;
-/// The delay before the first offer, which doubles for each further one. Peers usually get a push themselves within this delay.
+/// The delay before first sending digests to peers, doubled for each retry. Peers usually get a pushed JWT directly by then.
 const FIRST_DELAY: Duration = Duration::from_millis(50);
 /// Maximum digest offers before a node gives up synchronizing, about 100 seconds after the first.
 const MAX_OFFERS: u32 = 11;
@@ -37,9 +37,9 @@ pub(super) struct Outgoing {
 }
 
 pub(super) struct Sync {
-    /// The prefix of this node's subjects.
+    /// The prefix of the subjects on which this node receives synchronization replies.
     pub(super) address: String,
-    /// The time of the next offer, or `None` if all peers agree.
+    /// When to next send this node's digests to its peers, or `None` if no synchronization is in progress.
     pub(super) due: Option<Instant>,
     offers: u32,
     /// The addresses of the peers whose digests have matched this node's since the last [`restart`](Self::restart).
@@ -63,12 +63,12 @@ impl Sync {
         self.agreeing.clear();
     }
 
-    /// Whether all linked peers have this node's records.
+    /// Whether all connected peers have the same account records as this node.
     pub(super) fn is_agreed(&self, store: &Store) -> bool {
         self.agreeing.len() >= store.node.connected_peers()
     }
 
-    /// Returns the next offer if it is due.
+    /// Returns the message that offers this node's digests to its peers, if one is due.
     pub(super) fn offer(&mut self, store: &Store) -> Option<Outgoing> {
         self.due.take_if(|due| *due <= Instant::now())?;
         if self.is_agreed(store) {
@@ -131,7 +131,7 @@ impl Sync {
     }
 }
 
-/// The position of an account's bucket in the digests.
+/// The byte range that the digest of an account's hash bucket has within the concatenated digests.
 fn bucket(key: &str) -> std::ops::Range<usize> {
     let hash = (key.bytes()).fold(0usize, |hash, byte| {
         hash.wrapping_mul(31).wrapping_add(byte.into())

@@ -22,7 +22,7 @@ impl Fixture {
         }
     }
 
-    /// Loads a node's directory, as a start does.
+    /// Loads a node's resolver directory, as at startup.
     fn store(&self, name: &str) -> Store {
         let operator = Claims::new(&self.operator.public_key(), 1, nats_jwt::Operator::default());
         let config = AuthConfig {
@@ -51,7 +51,7 @@ impl Fixture {
     }
 }
 
-/// Runs the exchange that follows an offer of `from`.
+/// Sends `from`'s digests to `to`, and runs the resulting synchronization to completion.
 fn exchange(from: &mut Store, to: &mut Store) {
     let mut ends = [(PeerSync::new(), from), (PeerSync::new(), to)];
     let mut messages = vec![sync::Outgoing {
