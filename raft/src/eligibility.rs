@@ -1,6 +1,6 @@
-//! Whether a node should lead. One that is full or in maintenance still votes and replicates, but lets others win elections.
+//! Tracks whether a node should lead. A full node, or one in maintenance, votes and replicates but lets others win elections.
 //!
-//! It is never barred from leading: it may have the longest log, or the others may be no better off.
+//! Such a node is never barred from leading: it may have the longest log, or the other nodes may be no better off.
 //!
 //! A node in maintenance tells its peers with a one-way message on the heartbeat stream: `[version][in maintenance u8]`.
 
@@ -20,7 +20,7 @@ use crate::groups::Groups;
 use crate::network::Network;
 use crate::types::NodeId;
 
-/// Size of the maintenance notice, which tells it from the disk-full notice.
+/// Size of the maintenance notice. Receivers use the size to distinguish it from the disk-full notice.
 const NOTICE_BYTES: usize = 2;
 /// Time for which a node that should not lead sits out an election. The others get about three attempts.
 const HEAD_START: Duration = Duration::from_secs(2);
@@ -31,9 +31,9 @@ const ELECTION_GAP: Duration = Duration::from_secs(3);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Eligibility {
     Eligible,
-    /// It can lead, but an operator wants it not to.
+    /// The node can lead, but an operator has put it in maintenance.
     InMaintenance,
-    /// Its store is full or read-only, so as a leader it would refuse publishes.
+    /// The node's store is full or read-only, so as a leader it would refuse publishes.
     Full,
 }
 
@@ -82,7 +82,7 @@ impl Candidacy {
 }
 
 impl Network {
-    /// Checks this node's store, and repeats its notices.
+    /// Checks whether this node's store is full, and resends any disk-full or maintenance notice to the peers.
     pub fn announce_eligibility(&self, log: &dyn LogStore) {
         let is_full = log.is_full().is_some();
         let own = &self.candidacy.own;
@@ -94,13 +94,13 @@ impl Network {
     }
 
     fn announce_maintenance(&self) {
-        // Held while sending, so that the last notice has the current state.
+        // Hold the read lock while sending, so that the last notice sent has the current state.
         let own = self.candidacy.own.borrow();
         let mut notice = versioned_buffer(NOTICE_BYTES);
         notice.put_u8(u8::from(own.is_in_maintenance));
         let notice = notice.freeze();
         for peer in self.transport.peers() {
-            // A missed notice is repeated, or the previous one expires.
+            // Ignore a send error: a maintenance notice is repeated, and expires on the peer once maintenance has ended.
             let _ = self.transport.send(peer.id, Service::Beat, notice.clone());
         }
     }
@@ -156,7 +156,7 @@ impl Groups {
         }
     }
 
-    /// Resolves once this node should not lead: at once, if that is so now. It does not keep the groups alive.
+    /// Resolves as soon as this node is full or in maintenance. The future does not keep the Raft groups alive.
     pub fn until_ineligible(&self) -> impl Future<Output = ()> + Send + use<> {
         let own = self
             .network

@@ -8,15 +8,15 @@ use parking_lot::Mutex;
 
 use crate::types::{Data, Entry};
 
-/// Bytes of waiting data from which further entries lose theirs. A state machine that keeps up never reaches it.
+/// Bytes of unapplied entries beyond which further entries wait without their payload. Reached only if the state machine lags.
 const MAX_BYTES: usize = 16 << 20;
 
-/// The bytes of data in one group's waiting entries.
+/// The payload bytes of one group's committed entries that wait to be applied.
 #[derive(Debug, Default)]
 pub struct ReadAhead(Mutex<usize>);
 
 impl ReadAhead {
-    /// Counts an entry that starts to wait, or drops its data if the limit is reached.
+    /// Counts an entry that is queued for apply, or drops its payload if the memory limit is reached.
     pub fn admit(&self, mut entry: Entry) -> Entry {
         if let EntryPayload::Normal(data) = &mut entry.payload {
             let mut bytes = self.0.lock();
@@ -29,14 +29,14 @@ impl ReadAhead {
         entry
     }
 
-    /// Stops counting an entry. Returns `None` if it must be read again.
+    /// Stops counting an entry that is about to be applied. Returns `None` if its payload must be read from the log again.
     pub fn release(&self, entry: Entry) -> Option<Entry> {
         if let EntryPayload::Normal(data) = &entry.payload {
             if data.bytes.is_empty() {
                 return None;
             }
             let mut bytes = self.0.lock();
-            // The entries that are replayed at startup were never counted.
+            // Saturate, because the entries that are replayed at startup were never counted.
             *bytes = bytes.saturating_sub(data.bytes.len());
         }
         Some(entry)

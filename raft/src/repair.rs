@@ -1,6 +1,6 @@
-//! Copies of committed entries, for a replica whose own are damaged.
+//! Serves and fetches copies of committed log entries, to repair a replica whose log is damaged.
 //!
-//! A node serves them straight from its store, even before its groups have started. Nodes that all start with damage can
+//! A node serves the copies straight from its store, even before its groups have started. Nodes that all start with damage can
 //! therefore repair each other.
 
 use std::ops::Range;
@@ -23,20 +23,20 @@ use crate::wire::{self, PeerResult, Refusal, WireValue};
 
 const COPY_FORMAT_VERSION: u32 = 7;
 const COPY_TIMEOUT: Duration = Duration::from_secs(15);
-/// The limits of one copy. A single entry may be larger.
+/// The size limits of one repair response. A single entry may exceed the byte limit.
 const MAX_COPY_BYTES: usize = 4 << 20;
 const MAX_COPY_INDEXES: usize = 16 << 10;
 
-/// What one replica has of the entries in a range.
+/// The log entries that one replica could read in a requested range.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogCopy {
     /// The readable entries below `next`.
     pub entries: Vec<Entry>,
-    /// The end of the indexes that were looked at.
+    /// The index after the last log entry that the replica tried to read.
     pub next: u64,
-    /// The replica's first unpurged index. Earlier entries may have been stripped.
+    /// The replica's first unpurged index. Earlier entries may have had their deleted messages stripped.
     pub first: u64,
-    /// Whatever was stripped is dead once the entries below this index are applied.
+    /// The replica's next index to apply. Every message stripped from `entries` was deleted by an entry below this index.
     pub applied: u64,
 }
 
@@ -111,7 +111,7 @@ pub fn committed_end(state: &dyn StateStore, group: GroupId, committed: Option<&
     committed.next_index().max(applied_end(state, group, None))
 }
 
-/// The store from which a node serves copies.
+/// The stores from which a node serves log entries to a damaged peer.
 #[derive(Clone)]
 pub struct CopySource {
     pub log: Weak<dyn LogStore>,
@@ -136,11 +136,11 @@ impl CopySource {
             }
             let end = indexes.end.min(known_committed(&*log, &*state, &network, group));
             let copy = LogCopy::read(indexes.start..end, |index| log.get(group, index))?;
-            // During an installation, the log and the state do not belong together.
+            // While a snapshot is being installed, the log and the state are inconsistent, so return no entries.
             if log.note(group, Note::Installing)?.is_some() {
                 return Ok(LogCopy::empty(indexes.start));
             }
-            // The cleaner writes the state before it strips entries, so both values cover what was read.
+            // Read `applied` and `first` last: the cleaner persists the state before it strips entries, so both cover the copy.
             let applied = read_applied(&*state, group)?.last.next_index();
             Ok(LogCopy {
                 first: log.bounds(group).first,
@@ -163,8 +163,8 @@ fn known_committed(log: &dyn LogStore, state: &dyn StateStore, network: &Network
 }
 
 impl Groups {
-    /// Asks a peer for the entries at the start of `indexes`. Returns `None` if it cannot tell now: it is unreachable, or one of
-    /// the two nodes does not know that they are committed.
+    /// Asks a peer for the log entries at the start of `indexes`. Returns `None` if there is no definite answer yet: the peer is
+    /// unreachable, or one of the two nodes does not know that the entries are committed.
     #[crate::boxed]
     pub async fn fetch_copy(&self, peer: NodeId, group: GroupId, indexes: Range<u64>) -> Option<LogCopy> {
         let network = self.network.as_ref()?;

@@ -1,4 +1,4 @@
-//! Detects groups that have committed entries and apply none.
+//! Detects stalled Raft groups, which have committed entries waiting but apply none of them.
 //!
 //! A stuck apply may hold the runtime's only thread and its state machine's lock, so the watchdog has its own thread and reads
 //! only atomics. A commit wakes it, and it sleeps again once everything is applied.
@@ -24,7 +24,7 @@ pub struct Watchdog {
     _stop: SyncSender<()>,
 }
 
-/// A group is watched until this is dropped.
+/// A Raft group's registration with the watchdog. Dropping it ends the monitoring.
 pub struct Watch {
     shared: Arc<Shared>,
     is_installing: AtomicBool,
@@ -87,9 +87,9 @@ fn check(groups: &mut Vec<GroupProgress>) -> bool {
 struct GroupProgress {
     group: GroupId,
     watch: Weak<Watch>,
-    /// The committed entry that was due at the last check, if there was one.
+    /// The index of the next committed entry to apply at the last check, if any was waiting.
     next_entry: Option<u64>,
-    /// The number of checks that have found the same entry due again.
+    /// The number of consecutive checks that found the same entry still unapplied.
     idle_checks: u32,
 }
 

@@ -19,24 +19,24 @@ pub struct Damage {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DamageCounts {
     pub found: u64,
-    /// Ranges that were replaced or deleted, or that became readable again.
+    /// The number of damaged ranges that were replaced or deleted, or that became readable again.
     pub repaired: u64,
     pub outstanding: u64,
 }
 
-/// The progress of the background verification. Sizes are approximate, and those of the current or last pass.
+/// The progress of the scrub (background verification). Sizes are approximate, and refer to the current or last pass.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ScrubStatus {
     pub is_running: bool,
     pub verified_bytes: u64,
     pub total_bytes: u64,
-    /// The end of the last complete pass; 0 if there was none.
+    /// When the last complete scrub ended; 0 if there was none.
     pub completed_unix_s: u64,
-    /// The start of the current or next pass; 0 if none is scheduled.
+    /// When the current scrub started, or the next is due; 0 if none is scheduled.
     pub due_unix_s: u64,
 }
 
-/// Maintenance of a log's files. The defaults suit a store that has none.
+/// Repair, scrubbing and secure erasure of a log's files. The default methods suit a store without files.
 ///
 /// A damaged entry fails only its own reads. The store lists it, and the store's owner supplies a good copy.
 pub trait Integrity: Send + Sync {
@@ -62,8 +62,8 @@ pub trait Integrity: Send + Sync {
         DamageCounts::default()
     }
 
-    /// Durably replaces `indexes`, a part of `damage`, with `entries`. They ascend, and may omit purged entries that nothing
-    /// needs. It has no effect if the entries were moved or truncated since the damage was found. Blocks.
+    /// Durably replaces `indexes`, a part of `damage`, with `entries`, which must ascend and may omit unneeded purged entries.
+    /// Has no effect if the entries were moved or truncated since the damage was found. Blocks.
     fn replace(
         &self,
         damage: &Damage,
@@ -76,7 +76,7 @@ pub trait Integrity: Send + Sync {
     /// Makes the store read-only because of damage that cannot be repaired in place.
     fn give_up(&self, _error: &StorageError) {}
 
-    /// Has the next cleaning passes remove the dead parts of these purged entries from all files. Blocks during a pass.
+    /// Schedules the deleted data in these purged entries for erasure from all files. Blocks while the log cleaner runs a pass.
     fn erase(&self, _group: GroupId, _indexes: &[Range<u64>]) {}
 
     /// Whether a file may still hold data that the group has asked to [erase](Self::erase). Blocks during a cleaning pass.

@@ -1,4 +1,4 @@
-//! The names of the nodes that this process has heard of, by which its log refers to them.
+//! Maps node IDs to names, so that log messages can show the names.
 //!
 //! The table is global because the logger is, and because libraries write node IDs into their lines too.
 
@@ -8,8 +8,7 @@ use parking_lot::Mutex;
 
 use crate::NodeId;
 
-/// Beyond this many nodes, the one that was not mentioned for longest is forgotten. A client-only node has a new ID after
-/// each start.
+/// Maximum node names kept; the least recently recorded is evicted. A client-only node has a new ID after each start.
 const MAX_NODES: usize = 1024;
 const MAX_NAME_CHARS: usize = 128;
 
@@ -20,15 +19,15 @@ static NAMES: Mutex<Names> = Mutex::new(Names::new());
 pub enum Source {
     /// The node's address stands in for its name.
     Address,
-    /// The cluster's list of members.
+    /// The name comes from the cluster's member list.
     Membership,
-    /// The node itself.
+    /// The node reported its own name.
     Node,
 }
 
 struct Entry {
     name: String,
-    /// The source of the name, and the tick at which it was given.
+    /// The source of the name, and the logical time at which it was recorded.
     rank: (Source, u64),
     mentioned_at: u64,
 }

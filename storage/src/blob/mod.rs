@@ -27,7 +27,7 @@ use crate::log::StorageError;
 
 const EXTENSION: &str = "blob";
 
-/// A record that recovery found without its pointers.
+/// A blob record that recovery found on disk, but whose frame pointers are missing from RocksDB.
 #[derive(Clone, Debug)]
 pub struct Adopted {
     pub header: Header,
@@ -35,14 +35,14 @@ pub struct Adopted {
     pub intact: Vec<Listed>,
 }
 
-/// A store's blobs. A file is open only during a read, so any number of them needs few descriptors.
+/// A store's blob files. A file is open only during a read, so any number of blobs needs few descriptors.
 pub struct Blobs {
     dir: DataDir,
-    /// The segments that have a blob, or a row for one.
+    /// The log segments that have a blob file, or a RocksDB row that describes one.
     segments: Mutex<BTreeSet<u64>>,
-    /// Segments whose blob has been deleted, but not yet its row.
+    /// The log segments whose blob file is deleted, but whose RocksDB row for it is not yet.
     deleted: Mutex<Vec<u64>>,
-    /// A semaphore: each read in progress has a message in the channel.
+    /// A semaphore that limits concurrent blob reads: each read in progress has a message in the channel.
     reads: (Sender<()>, Receiver<()>),
 }
 
@@ -81,7 +81,7 @@ impl Blobs {
         self.segments.lock().contains(&segment)
     }
 
-    /// Notes that a segment has a blob or a row for one, which must be [deleted](Self::delete) with it.
+    /// Records that a segment has a blob file or its RocksDB row, which must be [deleted](Self::delete) with the segment.
     pub fn insert(&self, segment: u64) {
         self.segments.lock().insert(segment);
     }
@@ -136,8 +136,8 @@ impl Blobs {
         Ok(headers)
     }
 
-    /// Makes records durable by writing them again in place. An fsync alone would skip the pages of one that failed, which stay
-    /// readable in the page cache.
+    /// Makes recovered records durable by rewriting them in place. An fsync alone would skip the pages of an earlier failed
+    /// fsync, which stay readable in the page cache.
     pub fn rewrite(&self, segment: u64, records: &[Adopted]) -> Result<(), StorageError> {
         let path = self.path(segment);
         let failed = |error| write_error(&path, &error);
@@ -184,7 +184,7 @@ impl Blobs {
         Ok(!dead.is_empty())
     }
 
-    /// Returns the segments whose rows are obsolete. A row that stays is found again at the next start.
+    /// Takes the segments whose blobs were deleted, so that their RocksDB rows can go. A leftover row is found at the next start.
     pub fn take_deleted(&self) -> Vec<u64> {
         std::mem::take(&mut self.deleted.lock())
     }
@@ -229,7 +229,7 @@ fn is_out_of_descriptors(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
 }
 
-/// Converts the error of a read.
+/// Converts a blob read's I/O error to a storage error. A missing, truncated or unreadable file counts as damage.
 fn classify(path: &Path, offset: u64, error: &io::Error) -> StorageError {
     let detail = match error.kind() {
         ErrorKind::NotFound => "the file is missing".to_owned(),

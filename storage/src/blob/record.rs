@@ -12,7 +12,7 @@ use bytes::{Buf, BufMut};
 
 use crate::log::GroupId;
 
-/// Takes the place of a frame's version.
+/// The first byte of a blob pointer. An inline frame has its version there, so this byte distinguishes the two.
 const POINTER_VERSION: u8 = 2;
 pub const POINTER_BYTES: usize = 17;
 
@@ -30,7 +30,7 @@ pub struct Pointer {
 }
 
 impl Pointer {
-    /// Returns `None` for any other value, such as a frame.
+    /// Decodes a RocksDB value as a blob pointer. Returns `None` for any other value, such as an inline frame.
     pub fn decode(value: &[u8]) -> Option<Pointer> {
         let (&version, mut fields) = value.split_first()?;
         if version != POINTER_VERSION || value.len() != POINTER_BYTES {
@@ -58,7 +58,7 @@ impl Pointer {
     }
 }
 
-/// A frame of a record.
+/// A frame as listed in a blob record's header: its Raft group, first log index and location.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Listed {
     pub group: GroupId,
@@ -133,7 +133,7 @@ impl Header {
         out
     }
 
-    /// Returns `None` unless `bytes` are exactly a header that was written at this place.
+    /// Decodes a record header. Returns `None` unless `bytes` are exactly a header written for this segment and offset.
     pub fn decode(segment: u64, offset: u64, bytes: &[u8]) -> Option<Header> {
         let (mut fields, sum) = bytes.split_last_chunk()?;
         if *sum != checksum(segment, offset, fields) {

@@ -11,29 +11,29 @@ use crate::rocks::frame_builder::NewFrame;
 #[derive(Default)]
 pub struct BlobWriter {
     file: Option<File>,
-    /// The end of the last record, even of one that failed: it may be complete on disk all the same.
+    /// The end offset of the last record, even if its write failed: the record may still be complete on disk.
     end: u64,
-    /// A write failed, so the rest of the segment goes to the WAL.
+    /// Whether a blob write failed, in which case the rest of the segment goes to the WAL.
     has_failed: bool,
     /// Whether the data directory has been prepared for blobs.
     is_prepared: bool,
 }
 
 impl BlobWriter {
-    /// The offset behind all records so far, or `None` if there are none.
+    /// The end offset of the blob's last record, or `None` if there are no records.
     pub fn end(&self) -> Option<u64> {
         (self.end > 0).then_some(self.end)
     }
 
-    /// Closes the blob. The next record starts that of another segment.
+    /// Closes the blob file. The next record creates the blob of another segment.
     pub fn close(&mut self) {
         (self.file, self.end, self.has_failed) = (None, 0, false);
     }
 
-    /// Writes and syncs a record. `sequence` is that of the last synced write to RocksDB.
+    /// Writes and syncs a record. `sequence` is RocksDB's sequence number of its last synced write.
     ///
-    /// Returns `None` for lack of space or descriptors: the frames must then go to the WAL, where writes can wait for those. Any
-    /// other failure aborts the process.
+    /// Returns `None` if disk space or file descriptors run out: the frames must then go to the WAL, whose writes can wait for
+    /// both. Any other failure aborts the process.
     pub fn append(
         &mut self,
         blobs: &Blobs,

@@ -1,4 +1,4 @@
-//! The list of damaged entries. A failed read makes its run a suspect, and a verification then finds the extent of the damage.
+//! The list of damaged log entries. A failed read marks the surrounding entries as suspect, and verification finds the extent.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,7 +15,7 @@ use crate::integrity::{Damage, DamageCounts};
 use crate::log::{GroupId, StorageError};
 use crate::segment_index::Run;
 
-/// Entries that need verification.
+/// A range of log entries that may be damaged, and must be verified.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Suspect {
     pub group: GroupId,
@@ -26,7 +26,7 @@ pub struct DamageList {
     /// A file with a line for each damaged range, so that a restart finds them at once. It is only a hint.
     file: PathBuf,
     state: Mutex<State>,
-    /// Held during a verification.
+    /// Allows only one verification of suspected damage at a time.
     verifying: Mutex<()>,
     pub listener: OnceLock<Box<dyn Fn() + Send + Sync>>,
 }
@@ -100,7 +100,7 @@ impl DamageList {
             .any(|damage| damage.segment == segment)
     }
 
-    /// Verifies the suspects and the known damage, and returns the new list.
+    /// Rereads the entries that are suspected or known to be damaged, and returns the updated list of damage.
     pub fn refresh(&self, shared: &Shared) -> Result<Vec<Damage>, StorageError> {
         let _verifying = self.verifying.lock();
         let (mut suspects, before) = {
@@ -173,7 +173,7 @@ fn verify_suspects(shared: &Shared, suspects: &[Suspect]) -> Result<Vec<Damage>,
             let state = group.lock();
             (state.runs.clone(), state.truncation_generation)
         };
-        // Each run is verified once, from its first suspected entry to its last.
+        // Merge the suspect ranges within each run of entries, so that the run is verified only once.
         let mut parts: BTreeMap<u64, (Run, Range<u64>)> = BTreeMap::new();
         for Suspect { indexes, .. } in suspects.iter().filter(|suspect| suspect.group == group.id) {
             for run in runs.overlapping(indexes.clone()) {
@@ -195,7 +195,7 @@ fn verify_suspects(shared: &Shared, suspects: &[Suspect]) -> Result<Vec<Damage>,
     Ok(found)
 }
 
-/// Verifies about `max_bytes` of a run while the log is in use. Entries that were moved or truncated meanwhile are not lost.
+/// Verifies about `max_bytes` of entries while the log is in use. Entries moved or truncated meanwhile are not reported as lost.
 pub fn verify_in_use(
     shared: &Shared,
     group: &Group,

@@ -1,4 +1,4 @@
-//! An iterator over the rows of frames.
+//! An iterator over the RocksDB rows that hold log frames or blob pointers.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -13,11 +13,11 @@ type Key = [u8; KEY_BYTES];
 /// The pointers that recovery found in a blob but not in RocksDB, by key.
 pub type Unindexed = BTreeMap<Key, [u8; POINTER_BYTES]>;
 
-/// Iterates like RocksDB, but includes the unindexed pointers, which a read-only store cannot write.
+/// A RocksDB iterator that also yields the recovered blob pointers, which a read-only store cannot write to RocksDB.
 pub struct FrameRows<'a> {
     rows: DBRawIterator<'a>,
     unindexed: &'a Unindexed,
-    /// The first unindexed pointer at or after the position.
+    /// The first recovered blob pointer at or after the iterator's position.
     pending: Option<(&'a Key, &'a [u8; POINTER_BYTES])>,
 }
 
@@ -58,7 +58,7 @@ impl<'a> FrameRows<'a> {
         }
     }
 
-    /// The row at the position. `None` at the end, and after an [error](Self::status).
+    /// The iterator's current key and value; `None` at the end, and after an [error](Self::status).
     pub fn item(&self) -> Option<(&[u8], &[u8])> {
         match self.current_unindexed() {
             Some((key, pointer)) => Some((key, pointer)),

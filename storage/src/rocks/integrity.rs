@@ -51,7 +51,7 @@ impl Integrity for RocksLog {
             )));
         }
         let mut cleaner = self.cleaner.lock();
-        // Recovery rebuilds the active segment's index from its frames, which would undo the replacement.
+        // Close the active segment first: recovery rebuilds its index from its frames, which would undo the replacement.
         if damage.segment == shared.active.load(Ordering::Acquire) {
             self.call(|done| Op::CloseSegment {
                 clears_wal: false,
@@ -69,7 +69,7 @@ impl Integrity for RocksLog {
         });
         self.call(|done| Op::Replace { replacement, done })?;
         cleaner.rewrites.add_repaired(damage.segment);
-        // A disk that cannot read what it has just written would be repaired without end.
+        // Read the replacement back, and give up if that fails: a faulty disk would otherwise cause endless repairs.
         if let Some(run) = to
             && let Some(lost) = verify_in_use(shared, &group, run, run.range(), u64::MAX)?
                 .lost

@@ -6,7 +6,7 @@ use rocksdb::{Cache, ColumnFamily, DB, DBPinnableSlice};
 /// Room in the block cache for pinned blocks, beyond which they would displace the index blocks.
 pub const MAX_PINNED_BYTES: usize = 16 << 20;
 
-/// A value of this size has its block almost to itself, so pinning it keeps little else in memory.
+/// Minimum size of a value to pin. Such a value almost fills its block, so pinning it keeps little else in memory.
 const MIN_PINNED_BYTES: usize = 16 << 10;
 
 /// A value, and the cache that holds it. The fields are dropped in this order.

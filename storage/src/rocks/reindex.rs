@@ -1,7 +1,7 @@
 //! Recovers the pointers into the active segment's blob, which are written without an fsync.
 //!
-//! RocksDB's rows are the authority up to the blob's *indexed length*. A truncation or a reset raises it, so that the frames
-//! which they remove stay removed. Every complete record behind it is part of the log.
+//! RocksDB's rows are authoritative up to the blob's *indexed length*. A truncation or a reset raises that length, so that the
+//! removed frames stay removed. Every complete record beyond that length is part of the log.
 
 use std::fs::{self, File};
 
@@ -23,7 +23,7 @@ pub fn find_unindexed(db: &LogDb, recovered: &mut Recovered) -> Result<(), Stora
     let hot = db.family(db::HOT_FAMILY)?;
     let mut headers = db.blobs.scan(segment, indexed)?.into_iter().peekable();
     while let Some(header) = headers.next() {
-        // The WAL has lost a synced write, which may have been a truncation. The log must stay a prefix of what it was.
+        // Stop if the WAL has lost a synced write, which may have been a truncation: the log must stay a prefix of what it was.
         if header.sequence > recovered.sequence {
             break;
         }
@@ -42,7 +42,7 @@ pub fn find_unindexed(db: &LogDb, recovered: &mut Recovered) -> Result<(), Stora
                 Ok(_) => intact.push(frame),
                 // A record is written only once the previous one is durable, so this frame was damaged later. Reads report it.
                 Err(StorageError::Damaged { .. }) if headers.peek().is_some() => (),
-                // A torn write. If it had been acknowledged, the watermark reveals the loss.
+                // Treat a damaged last record as a torn write. If it was acknowledged, the durability watermark reveals the loss.
                 Err(StorageError::Damaged { .. }) => return Ok(()),
                 Err(error) => return Err(error),
             }
@@ -72,10 +72,10 @@ pub fn evict_log(dir: &DataDir, segment: u64) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// Durably stores the unindexed pointers, and raises the indexed length to the blob's end. This must be the first write after
-/// opening: any other raises the sequence number, and a repeated scan would then accept more records.
+/// Durably stores the recovered blob pointers, and marks the whole blob as indexed. This must be the first write after opening:
+/// any other write raises RocksDB's sequence number, and a repeated recovery would then accept more records.
 pub fn store_unindexed(db: &LogDb, recovered: &Recovered) -> Result<(), StorageError> {
-    // Opening for writing has read the WAL a second time, and copied it to tables.
+    // Opening RocksDB for writing replayed the WAL again, into SST files. Fail if that replay found less than recovery did.
     if db.raw().latest_sequence_number() < recovered.sequence {
         return Err(evicted_error(db.dir()));
     }

@@ -1,4 +1,4 @@
-//! The segments that the cleaner copies however little of them is dead: to erase deleted data, or to drop a damaged file.
+//! The segments that the log cleaner must rewrite even if they are mostly live: to erase deleted data, or to drop a damaged file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
@@ -9,7 +9,7 @@ use super::log::RocksLog;
 use super::op::Op;
 use crate::log::{GroupId, StorageError};
 
-/// The interval and the number of checks for the end of a segment's flush.
+/// The polling interval and the maximum number of polls while waiting for a segment's flush.
 const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const MAX_FLUSH_POLLS: u32 = 200;
 
@@ -55,7 +55,7 @@ impl Rewrites {
         self.repaired.contains(&segment) || self.erasing.values().any(is_erased)
     }
 
-    /// Whether a copy of the run would carry data to erase into another segment, because a pin keeps it from being stripped.
+    /// Whether rewriting these entries must wait: while they are pinned, the data to erase would be copied along with them.
     pub fn must_wait(&self, usage: &RunUsage) -> bool {
         let segments = self.erasing.get(&usage.group.id);
         usage.is_pinned && segments.is_some_and(|segments| segments.contains(&usage.run.segment))
@@ -63,11 +63,11 @@ impl Rewrites {
 
     /// Closes the active segment and empties the WAL files, if an erasure needs that.
     pub fn clear_wal(&mut self, log: &RocksLog) -> Result<(), StorageError> {
-        // A full disk needs the space of the recycled files.
+        // Do not clear the WAL while the disk is full, because writes then need the space of the recycled WAL files.
         if !self.needs_wal_cleared || log.shared().space.is_full().is_some() {
             return Ok(());
         }
-        // Clearing blocks appends during a flush, so most of the data is flushed before it.
+        // Clearing the WAL blocks appends while it flushes, so flush most of the data beforehand.
         log.call(|done| Op::CloseSegment {
             clears_wal: false,
             done,
@@ -83,7 +83,7 @@ impl Rewrites {
         Ok(())
     }
 
-    /// Forgets the segments that are no longer `referenced`, and ends the erasures of which no file is left.
+    /// Forgets the segments that are no longer `referenced`, and completes each erasure whose files have all been deleted.
     pub fn on_pass_ended(&mut self, referenced: &BTreeSet<u64>, has_dead_files: bool) {
         for segments in self
             .erasing

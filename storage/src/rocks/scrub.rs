@@ -28,15 +28,15 @@ use crate::log::StorageError;
 use crate::segment_index::COLD_FLAG;
 use crate::watermark::evict_page_cache;
 
-/// Bytes verified between two pauses.
+/// Bytes that the scrub verifies between two rate-limiting pauses.
 const STEP_BYTES: u64 = 1 << 20;
-/// Delay before a pass continues after an error.
+/// Delay before a scrub continues after an error.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Progress {
     is_running: bool,
-    /// The start of the current or last pass, or before the first one, of the schedule.
+    /// When the current or last scrub started. Before the first scrub, the time from which the interval is counted.
     started_unix_s: u64,
     completed_unix_s: u64,
     verified_bytes: u64,
@@ -187,7 +187,7 @@ impl Drop for Scrubber {
     fn drop(&mut self) {
         self.scrub.control.lock().is_stopping = true;
         self.scrub.changed.notify_one();
-        // The thread returns no result.
+        // Wait for the scrub thread to exit. It returns no result.
         let _ = self.thread.take().map(JoinHandle::join);
     }
 }
@@ -204,7 +204,7 @@ impl Scrub {
         }
     }
 
-    /// Returns `false` if the store is closing.
+    /// Waits until a scrub is due or requested. Returns `false` if the store is closing.
     fn wait_until_due(&self) -> bool {
         let mut control = self.control.lock();
         while !control.is_stopping && !control.progress.is_running {
@@ -243,7 +243,7 @@ impl Scrub {
             }
         }
         self.control.lock().total_bytes = total_bytes;
-        // The cleaner verifies whatever it moves into newer segments meanwhile.
+        // Segments created during the scrub need no check here: the log cleaner verifies the data that it moves into them.
         for segment in segments {
             self.verify_segment(segment)?;
             self.control.lock().progress.next_segment = segment + 1;
@@ -251,7 +251,7 @@ impl Scrub {
         }
         read_meta(&shared.db, &mut Recovered::default()).inspect_err(|error| shared.on_error(error))?;
         self.verify_rows(start.next_row).inspect_err(|error| {
-            // A second instance of the database also fails on files that the first is replacing.
+            // Only an existing SST file counts as damaged: the scrub's own RocksDB instance also fails on files being replaced.
             if let StorageError::Damaged { file, .. } = error
                 && file.extension().is_some_and(|extension| extension == "sst")
                 && file.exists()
@@ -259,7 +259,7 @@ impl Scrub {
                 shared.on_error(error);
             }
         })?;
-        // The counts of a complete pass include everything that it found.
+        // Verify the suspect entries now, so that the damage counts are complete when the scrub is reported as finished.
         shared.damage.refresh(shared)?;
         let mut control = self.control.lock();
         control.progress.is_running = false;
@@ -330,7 +330,7 @@ impl Scrub {
         }
     }
 
-    /// Returns `false` if the store is closing.
+    /// Sleeps for `time`. Returns `false` early if the store is closing.
     fn pause(&self, time: Duration) -> bool {
         let mut control = self.control.lock();
         self.changed

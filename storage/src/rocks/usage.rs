@@ -9,13 +9,13 @@ use crate::group::Group;
 use crate::log::GroupId;
 use crate::segment_index::Run;
 
-/// The estimates of the fully purged runs, by group and first index.
+/// Cached live-byte estimates for the fully purged runs of log entries, by group and first index.
 #[derive(Default)]
 pub struct UsageCache(BTreeMap<GroupId, BTreeMap<u64, Estimate>>);
 
 struct Estimate {
     run: Run,
-    /// The group's newest pin number. Liveness may be incomplete while a pin is held.
+    /// The number of the group's newest log pin when the estimate was made. Liveness may be incomplete while a pin is held.
     pin: u64,
     live_bytes: u64,
 }

@@ -13,10 +13,10 @@ use crate::suite::{
 };
 use crate::truncation::{Random, content, copy_data_dir};
 
-/// An append of this many entries goes to a blob, and one of a single entry to the WAL.
+/// An append of this many entries goes to a blob file, whereas a single entry goes to the WAL.
 const BULK: u64 = 100;
 
-/// One segment holds everything.
+/// Options with a segment size large enough for all of a test's entries.
 fn options() -> Options {
     Options {
         segment_bytes: 16 << 20,
@@ -47,7 +47,7 @@ fn cut(file: &Path, length: u64) {
 struct Machine {
     storage: Storage,
     dir: TempDir,
-    /// The files after RocksDB's last synced write.
+    /// A copy of the data directory as of RocksDB's last synced write.
     synced: TempDir,
     entries: Vec<Bytes>,
     appends: u64,
@@ -89,7 +89,7 @@ impl Machine {
         self.synced = copy_data_dir(self.dir.path());
     }
 
-    /// Waits until the watermark covers all entries.
+    /// Waits until the durability watermark on disk covers all appended entries.
     fn await_watermark(&self) {
         loop {
             let image = self.after_power_failure();
@@ -105,7 +105,7 @@ impl Machine {
         }
     }
 
-    /// The files without RocksDB's unsynced writes.
+    /// Returns a copy of the data directory without RocksDB's unsynced writes, as after a power failure.
     fn after_power_failure(&self) -> TempDir {
         let image = copy_data_dir(self.dir.path());
         let log = image.path().join("log");
@@ -145,7 +145,7 @@ fn power_failure_keeps_acknowledged_entries_and_revives_no_truncated_one() {
             let image = machine.after_power_failure();
             let report = doctor::check(image.path(), &options()).unwrap();
             assert!(report.is_intact(), "{report}");
-            // The second start finds the pointers that the first has stored.
+            // Open twice: the second start must find the blob pointers that the first start recovered and stored.
             for _ in 0..2 {
                 let storage = open(image.path());
                 assert!(storage.read_only().is_none(), "{:?}", storage.read_only());
@@ -241,7 +241,7 @@ fn damaged_blob_is_named_and_a_repair_loses_only_its_frames() {
         let file = blobs(dir.path()).swap_remove(2);
         let middle = fs::metadata(&file).unwrap().len() / 2;
         match fault {
-            // Far enough apart that one is not in a header.
+            // Flip two bits, far enough apart that at least one is outside a record header.
             "flipped" => [middle, middle + 1000]
                 .into_iter()
                 .for_each(|at| flip_bit(&file, at)),
@@ -356,7 +356,7 @@ fn repair_does_not_give_up_a_blob_that_it_cannot_open() {
     let file = blobs(dir.path()).swap_remove(1);
     let aside = dir.path().join("aside");
     fs::rename(&file, &aside).unwrap();
-    // Permissions do not stop root, but a link to itself does.
+    // Make the file unopenable with a symlink loop, because permissions do not stop root.
     std::os::unix::fs::symlink(&file, &file).unwrap();
     let repairing = Options {
         accept_loss: true,

@@ -204,7 +204,7 @@ fn damage_does_not_keep_other_segments_from_being_cleaned() {
 fn a_scrub_resumes_after_a_restart_and_its_findings_outlive_another() {
     for layout in LAYOUTS {
         let dir = filled_store_with(layout);
-        // At this rate, the pass stops after its first step.
+        // At 1 byte per second, the scrub pauses after its first step until the store is closed.
         let storage = open_with(
             dir.path(),
             Options {
@@ -247,7 +247,7 @@ fn a_scheduled_scrub_finds_damaged_rows() {
             ..options()
         },
     );
-    // The damaged block is also in the cache.
+    // Load the block into the cache before damaging it on disk, so that the scrub must bypass the cache.
     storage.state.get(&[0; 4]).unwrap().unwrap();
     flip_bit(
         &files(&dir.path().join("state"), |name| name.ends_with(".sst"))[0],

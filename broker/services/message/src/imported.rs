@@ -1,5 +1,5 @@
-//! The headers of a message that enters another account. It loses those that name a subject, queue or user of its own account,
-//! and those that only the broker may set.
+//! Rewrites the headers of a message that enters another account. Removes the headers that name a subject, queue or user of the
+//! publisher's account, and the headers that only the broker may set.
 
 use crate::block::{self, FIRST_LINE, LINE_END, Line, Writer};
 use crate::table::{
@@ -8,9 +8,9 @@ use crate::table::{
 };
 use crate::{amqp, reply};
 
-/// Tells a service who sent a request.
+/// The header that tells a service who sent a request.
 const REQUEST_INFO: &[u8] = b"Nats-Request-Info";
-/// Meaningful only in the publisher's account, unless they are user headers.
+/// Protocol properties that are meaningful only in the publisher's account. User headers with the same names are kept.
 const LOCAL_PROPERTIES: [&str; 7] = [
     MQTT_RETAIN,
     MQTT_PUBLISHER,
@@ -20,13 +20,13 @@ const LOCAL_PROPERTIES: [&str; 7] = [
     CC,
     BCC,
 ];
-/// Name the user of a JetStream request that one node forwards to another.
+/// The headers that name the user of a JetStream request that one node forwards to another.
 const USER_GRANTS: [&str; 2] = ["Mainstem-User", "Mainstem-Puller"];
-/// Prefixes of the instructions for the stream that the publisher addressed.
+/// Prefixes of the JetStream headers that apply only to the stream that the publisher addressed.
 const STREAM_INSTRUCTIONS: [&[u8]; 3] = [b"Nats-Expected-", b"Nats-Batch-", b"Nats-Schedule-"];
 
-/// The block of a stream import's message, or of a service's response: at QoS 0 and without a reply address. `None` if it is
-/// unchanged.
+/// Rewrites the header block of a stream import's message, or of a service's response, to QoS 0 and no reply address. Returns
+/// `None` if the block needs no change.
 pub fn for_stream(block: &[u8]) -> Option<Vec<u8>> {
     let is_removed = |line: Line<'_>| {
         line.is_trusted(MQTT_QOS)
@@ -38,8 +38,8 @@ pub fn for_stream(block: &[u8]) -> Option<Vec<u8>> {
     rewrite(block, is_removed, b"")
 }
 
-/// The block of a request to an imported service. Its reply address becomes `reply`, which may be empty. `None` if it is
-/// unchanged.
+/// Rewrites the header block of a request to an imported service, replacing any reply address with `reply`, which may be empty.
+/// Returns `None` if the block needs no change.
 pub fn for_request(block: &[u8], reply: &[u8]) -> Option<Vec<u8>> {
     let has_address = reply::native_address(block).is_some();
     rewrite(block, |_| false, if has_address { reply } else { b"" })

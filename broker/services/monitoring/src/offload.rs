@@ -1,14 +1,14 @@
 //! Polls endpoints and metric sources on blocking threads.
 //!
-//! They may take a lock that a stuck component holds. On a thread of the runtime, that would also stop the probes, and the
-//! endpoints that report the problem.
+//! An endpoint or source may wait for a lock that a stuck component holds. On an async runtime thread, that wait would also block
+//! the health probes and the endpoints that report the problem.
 
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 
 use tokio::sync::{Notify, Semaphore};
 
-/// Runs futures that may block. A blocked one keeps its slot even after its caller has given up, which bounds the threads.
+/// Runs futures that may block. A blocked future keeps its permit even after its caller gives up, which bounds the thread count.
 pub(crate) struct Offload(Arc<Semaphore>);
 
 impl Offload {

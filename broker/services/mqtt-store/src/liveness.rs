@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 
 #[derive(Default)]
 pub(crate) struct Liveness {
-    /// When the heartbeats of the last check were written, by sequence.
+    /// The estimated write time of each heartbeat seen at the last check, by stream sequence.
     written_at: HashMap<u64, Instant>,
     last_check: Option<Instant>,
 }
 
 impl Liveness {
-    /// Takes the sequence of each current heartbeat and its age by its timestamp, and returns their true ages.
+    /// Returns each heartbeat's age on the monotonic clock, given its stream sequence and its age on the wall clock.
     pub(crate) fn ages(
         &mut self,
         heartbeats: impl Iterator<Item = (u64, Duration)>,

@@ -5,25 +5,25 @@ use std::time::Duration;
 
 use mainstem_core::telemetry::TraceSettings;
 
-/// Where spans and metrics go.
+/// The settings for exporting spans and metrics over OTLP.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TelemetryConfig {
     pub enabled: bool,
-    /// With HTTP, a base to which each signal's path is appended.
+    /// The collector's URL. With HTTP, `/v1/traces` or `/v1/metrics` is appended.
     pub endpoint: Option<String>,
     pub protocol: Protocol,
-    /// `NAME=VALUE,...`, with percent-encoded values.
+    /// Extra request headers, as `NAME=VALUE,...` with percent-encoded values.
     pub headers: Option<String>,
-    /// Holds more headers, separated by commas or line ends.
+    /// A file with more request headers, separated by commas or newlines.
     pub headers_file: Option<PathBuf>,
     pub gzip: bool,
-    /// For one request.
+    /// Timeout for one export request.
     pub timeout: Duration,
-    /// For one batch, with all its attempts.
+    /// Total time allowed for exporting one batch, including retries.
     pub retry_timeout: Duration,
     pub tls: TlsFiles,
     pub service_name: Option<String>,
-    /// Each is `NAME=VALUE`.
+    /// Extra OpenTelemetry resource attributes, each as `NAME=VALUE`.
     pub resource_attributes: Vec<String>,
     pub traces: SignalConfig,
     pub trace_settings: TraceSettings,
@@ -33,11 +33,11 @@ pub struct TelemetryConfig {
     pub metrics_interval: Duration,
 }
 
-/// What one signal does differently.
+/// The settings of one signal (traces or metrics), which override the shared settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SignalConfig {
     pub enabled: bool,
-    /// With HTTP, the entire URL.
+    /// The collector's URL for this signal. With HTTP, no path is appended.
     pub endpoint: Option<String>,
     pub protocol: Option<Protocol>,
     pub headers: Option<String>,
@@ -67,7 +67,7 @@ pub enum Signal {
 }
 
 impl Signal {
-    /// The name of its section, and the end of its HTTP path.
+    /// The signal's name, as used for its configuration section and at the end of its HTTP path.
     pub fn name(self) -> &'static str {
         match self {
             Self::Traces => "traces",
@@ -91,7 +91,7 @@ impl TelemetryConfig {
         endpoint.filter(|_| self.enabled && own.enabled)
     }
 
-    /// The files that a reload reads again.
+    /// The header and TLS files, which a configuration reload reads again.
     pub fn files(&self) -> impl Iterator<Item = &Path> {
         let TlsFiles {
             ca_file,

@@ -27,19 +27,19 @@ use self::link::{Link, Orders};
 pub use self::plan::{BadSetting, Plan};
 pub use self::resource::NodeInfo;
 
-/// Time limit at shutdown for sending what is left.
+/// Time limit at shutdown for sending the remaining spans and metrics.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time limit at shutdown for the last reading of the metrics.
 const GATHER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The tasks of both signals. A process has only one, because it has one queue of spans.
+/// Owns the tasks that export traces and metrics. A process has only one exporter, because the span queue is global.
 pub struct Exporter {
     node: NodeInfo,
     runtime: Handle,
     counts: Arc<Counts>,
     traces: watch::Sender<Orders>,
     metrics: watch::Sender<Orders>,
-    /// Closed once the metrics task no longer needs its sources.
+    /// A channel that closes once the metrics task has read the metric sources for the last time.
     sources_in_use: watch::Sender<()>,
     tasks: JoinSet<()>,
 }
@@ -68,7 +68,7 @@ impl Exporter {
         }
     }
 
-    /// Adds the exporter's metrics to `registry`, and starts pushing all that it has by now.
+    /// Adds the exporter's own metrics to `registry`, and starts pushing the metrics of all sources registered so far.
     pub fn register(&mut self, registry: &mut Registry) {
         registry.add_metric_source(Arc::<Counts>::clone(&self.counts));
         let link = Link::new(Signal::Metrics, self.node.clone(), self.metrics.subscribe());
@@ -91,14 +91,14 @@ impl Exporter {
         activate(&plan, Some(&previous));
     }
 
-    /// Reads the metrics for the last time, and starts pushing them. Their sources must still run.
+    /// Gathers the metrics for the last time, and starts pushing them. Call it before the metric sources shut down.
     pub async fn stop_metrics(&self) {
         self.metrics.send_modify(|orders| orders.is_stopping = true);
-        // `stop` reports a push that does not finish.
+        // Ignore a timeout here: `stop` logs a warning if the last push does not finish.
         let _ = tokio::time::timeout(GATHER_TIMEOUT, self.sources_in_use.closed()).await;
     }
 
-    /// Sends what is left, for a limited time. Call [`stop_metrics`](Self::stop_metrics) first.
+    /// Flushes the remaining telemetry, with a timeout. Call [`stop_metrics`](Self::stop_metrics) first.
     pub async fn stop(mut self) {
         self.traces.send_modify(|orders| orders.is_stopping = true);
         let ended = async { while self.tasks.join_next().await.is_some() {} };
@@ -109,7 +109,7 @@ impl Exporter {
     }
 }
 
-/// Hands the settings to the core, and logs the endpoints that have changed.
+/// Applies the trace settings to the broker core, and logs the collector endpoints that have changed.
 fn activate(plan: &Plan, previous: Option<&Plan>) {
     telemetry::configure(
         plan.config.trace_settings.clone(),

@@ -1,4 +1,4 @@
-//! One signal's connection to its collector, with retries.
+//! The connection over which one signal (traces or metrics) is sent to its collector, with retries.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,14 +16,14 @@ use crate::request::{self, Failure};
 use crate::resource::NodeInfo;
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
-/// Minimum time between warnings about one signal.
+/// Minimum time between export warnings, separately for traces and for metrics.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// What a signal's task is told to do.
+/// The current configuration and shutdown flag of an export task.
 #[derive(Clone)]
 pub(crate) struct Orders {
     pub(crate) plan: Arc<Plan>,
-    /// Send what is left without waiting, and end.
+    /// Whether the task must flush its remaining data at once and exit.
     pub(crate) is_stopping: bool,
 }
 
@@ -31,10 +31,10 @@ pub(crate) struct Link {
     signal: Signal,
     node: NodeInfo,
     orders: watch::Receiver<Orders>,
-    /// With the plan that it was made for.
+    /// The cached HTTP client, and the configuration that it was built from.
     client: Option<(Arc<Plan>, Client)>,
     warnings: LogThrottle,
-    /// Whether the log's last word is that exports fail.
+    /// Whether an export failure was logged, and no recovery since.
     is_logged_as_failing: bool,
 }
 
@@ -50,7 +50,7 @@ impl Link {
         }
     }
 
-    /// Returns the current orders, and closes a connection that they have outdated.
+    /// Returns the current configuration and shutdown flag. Closes the connection if the configuration was reloaded.
     pub(crate) fn orders(&mut self) -> Orders {
         let mut orders = self.orders.borrow_and_update().clone();
         orders.is_stopping |= self.orders.has_changed().is_err();
@@ -58,7 +58,7 @@ impl Link {
         orders
     }
 
-    /// Waits for `event`. Returns false if new orders arrive first.
+    /// Waits for `event`. Returns false if a reload or shutdown comes first.
     pub(crate) async fn wait(&mut self, event: impl Future<Output = ()>) -> bool {
         tokio::select! {
             () = event => true,
@@ -70,7 +70,7 @@ impl Link {
         self.node.resource(&self.orders.borrow().plan.config)
     }
 
-    /// Sends an encoded message until the collector answers for good, or `telemetry.retry_timeout` passes. Returns the encoded
+    /// Sends an encoded message, retrying transient failures until `telemetry.retry_timeout` passes. Returns the encoded
     /// response. After a reload, the next attempt goes to the new collector.
     pub(crate) async fn send(&mut self, message: Bytes) -> Result<Bytes, Failure> {
         let deadline = Instant::now() + self.orders().plan.config.retry_timeout;
@@ -108,7 +108,7 @@ impl Link {
         let sending = request::send(client, target, message, plan.config.gzip);
         let outcome = timeout(plan.config.timeout, sending).await;
         outcome.unwrap_or_else(|_| {
-            // The connection may be dead.
+            // After a timeout the connection may be dead, so the next attempt opens a new one.
             self.client = None;
             Err(Failure::transient(
                 "no response within telemetry.timeout".to_owned(),
@@ -116,7 +116,7 @@ impl Link {
         })
     }
 
-    /// Logs a problem at a limited rate. Returns whether it did.
+    /// Logs a rate-limited warning about an export failure. Returns whether the warning was logged.
     pub(crate) fn warn(&mut self, cause: &str) -> bool {
         let plan = Arc::clone(&self.orders.borrow().plan);
         let Some(endpoint) = plan.config.endpoint_of(self.signal) else {
@@ -125,7 +125,7 @@ impl Link {
         if !self.warnings.should_log(LOG_INTERVAL) {
             return false;
         }
-        // The appended path shows an endpoint that has it already.
+        // Log the full URL, which reveals a doubled path if the configured endpoint already ends in `/v1/traces` or the like.
         let endpoint = match plan.target(self.signal) {
             Some(target) if target.protocol == Protocol::Http => target.url.to_string(),
             _ => endpoint.to_owned(),
@@ -145,7 +145,7 @@ mod tests {
 
     const RETRY_TIMEOUT: Duration = Duration::from_millis(300);
 
-    /// Exports to a collector that gives one response.
+    /// Exports to a mock collector that answers with `response`, and returns the resulting failure.
     async fn fail_with(response: String) -> Failure {
         let collector = TcpListener::bind("127.0.0.1:0").unwrap();
         let config = TelemetryConfig {

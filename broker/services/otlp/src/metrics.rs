@@ -27,14 +27,14 @@ use crate::resource::{scope, signed, text};
 /// Keeps requests below the 4 MiB that gRPC servers accept by default.
 const POINTS_PER_REQUEST: usize = 2_000;
 
-/// The period of cumulative values, in nanoseconds since the Unix epoch.
+/// The time range that cumulative metric values cover, in nanoseconds since the Unix epoch.
 #[derive(Clone, Copy)]
 struct Period {
     start: u64,
     end: u64,
 }
 
-/// Drops `sources_in_use` once it has gathered for the last time.
+/// Pushes the metrics periodically until shutdown. Drops `sources_in_use` after gathering them for the last time.
 pub(crate) async fn run(
     mut link: Link,
     gatherer: Gatherer,
@@ -86,7 +86,7 @@ async fn push(link: &mut Link, families: &[Family], period: Period, counts: &Cou
             }],
         }
         .encode_to_vec();
-        // The values are cumulative, so the next push makes up for the rest.
+        // After a failure, skip the remaining requests: the values are cumulative, so the next push makes up for them.
         let Ok(response) = link.send(message.into()).await else {
             break;
         };
@@ -182,7 +182,7 @@ fn number_point(sample: &Sample, period: Period) -> Option<NumberDataPoint> {
     })
 }
 
-/// Unlike Prometheus' buckets, OTLP's do not include the lower ones.
+/// Converts a histogram sample from Prometheus' cumulative buckets to OTLP's per-bucket counts.
 fn histogram_point(sample: &Sample, period: Period) -> Option<HistogramDataPoint> {
     let Value::Histogram(histogram) = &sample.value else {
         return None;
@@ -195,7 +195,7 @@ fn histogram_point(sample: &Sample, period: Period) -> Option<HistogramDataPoint
     let mut count = 0;
     let bucket_counts = totals
         .map(|total| {
-            // The totals are not read at one instant.
+            // Saturate, because the cumulative counts are not read atomically and so may not ascend.
             let own = total.saturating_sub(count);
             count += own;
             own

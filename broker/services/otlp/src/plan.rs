@@ -1,4 +1,4 @@
-//! Turns the configuration into everything that a request needs, and reads its files.
+//! Validates the telemetry configuration, and resolves it to the URL, headers and TLS settings of export requests.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use mainstem_net::tls::ClientConfig;
 
 use crate::config::{Protocol, Signal, TelemetryConfig, TlsFiles};
 
-/// A setting that cannot be used. The text never has a header's value.
+/// An invalid telemetry setting. The error text never includes a header's value, which may be secret.
 #[derive(Debug, thiserror::Error)]
 #[error("{key}: {text}")]
 pub struct BadSetting {
@@ -25,14 +25,14 @@ impl BadSetting {
     }
 }
 
-/// A configuration that is known to be usable.
+/// A validated telemetry configuration, with its header and TLS files loaded.
 pub struct Plan {
     pub(crate) config: TelemetryConfig,
     traces: Option<Target>,
     metrics: Option<Target>,
 }
 
-/// Where one signal goes.
+/// The collector URL and connection settings for one signal (traces or metrics).
 pub(crate) struct Target {
     pub(crate) url: Uri,
     pub(crate) protocol: Protocol,

@@ -19,9 +19,9 @@ use crate::plan::Target;
 const MAX_RESPONSE_BYTES: usize = 64 << 10;
 /// A collector's explanation is cut to this length for the log.
 const MAX_MESSAGE_CHARS: usize = 200;
-/// The flag and the length before a gRPC message.
+/// Size of the compression flag and the length that precede a gRPC message.
 const GRPC_PREFIX_BYTES: usize = 5;
-/// CANCELLED, DEADLINE_EXCEEDED, ABORTED, OUT_OF_RANGE, UNAVAILABLE and DATA_LOSS.
+/// The gRPC statuses that are retried: CANCELLED, DEADLINE_EXCEEDED, ABORTED, OUT_OF_RANGE, UNAVAILABLE and DATA_LOSS.
 const TRANSIENT_GRPC_CODES: [&str; 6] = ["1", "4", "10", "11", "14", "15"];
 const RESOURCE_EXHAUSTED: &str = "8";
 
@@ -29,7 +29,7 @@ const RESOURCE_EXHAUSTED: &str = "8";
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Failure {
     pub(crate) cause: String,
-    /// The least time to wait before another attempt; `None` if it would fail too.
+    /// The minimum delay before a retry; `None` if the failure is permanent.
     pub(crate) retry_after: Option<Duration>,
 }
 
@@ -49,7 +49,7 @@ impl Failure {
     }
 }
 
-/// Returns a client that keeps its connection open, without any timer.
+/// Returns an HTTP client that keeps its connection to the collector open, with no idle timer.
 pub(crate) fn client(target: &Target) -> Client {
     let mode = match target.protocol {
         Protocol::Http => Mode::Http1,
@@ -68,7 +68,7 @@ pub(crate) async fn send(
     let exchange = async {
         let response = client.request(build(target, message, gzip)?).await?;
         let (head, body) = response.into_parts();
-        // An error page may be large.
+        // Skip the body of an error response, which may be a large page.
         let body = if head.status.is_success() {
             Some(Limited::new(body, MAX_RESPONSE_BYTES).collect().await?)
         } else {
@@ -77,7 +77,7 @@ pub(crate) async fn send(
         Ok::<_, Box<dyn Error + Send + Sync>>((head, body))
     };
     let (head, body) = exchange.await.map_err(|error| {
-        // The collector may have taken the request, so a retry would only duplicate it.
+        // An oversized response is not retried: the collector may have accepted the data, so a retry would duplicate it.
         if error.is::<LengthLimitError>() {
             Failure::permanent("the response is too large".to_owned())
         } else if error
@@ -96,14 +96,14 @@ pub(crate) async fn send(
     let Some(body) = body else {
         return Err(http_failure(head.status, &head.headers));
     };
-    // A viewer's port answers any path with its page.
+    // Detect an endpoint that points at a trace viewer's web UI, which answers any path with an HTML page.
     if text(&head.headers, CONTENT_TYPE.as_str()).is_some_and(|kind| kind.starts_with("text/html")) {
         return Err(Failure::permanent("the response is a web page".to_owned()));
     }
     if target.protocol == Protocol::Http {
         return Ok(body.to_bytes());
     }
-    // A response without a message has its status in the headers.
+    // The gRPC status is in the trailers, or in the headers if the response has no message.
     check_grpc_status(body.trailers().unwrap_or(&head.headers))?;
     Ok(grpc_message(&body.to_bytes()).unwrap_or_default())
 }
@@ -162,7 +162,7 @@ fn check_grpc_status(headers: &HeaderMap) -> Result<(), Failure> {
     };
     let message = percent_encoding::percent_decode_str(text(headers, "grpc-message").unwrap_or_default());
     let cause = quote(&format!("gRPC status {code} {}", message.decode_utf8_lossy()));
-    // A collector that can recover from exhaustion adds `RetryInfo`. Without details, the request is too large.
+    // `RESOURCE_EXHAUSTED` with details (`RetryInfo`) means throttling. Without details, the request is too large.
     let is_throttled = code == RESOURCE_EXHAUSTED && headers.contains_key("grpc-status-details-bin");
     if is_throttled || TRANSIENT_GRPC_CODES.contains(&code) {
         Err(Failure::transient(cause))
@@ -171,7 +171,7 @@ fn check_grpc_status(headers: &HeaderMap) -> Result<(), Failure> {
     }
 }
 
-/// Unwraps a response. A server may compress it if the request was compressed.
+/// Extracts the message from a gRPC response body. The server may have compressed it if the request was compressed.
 fn grpc_message(body: &[u8]) -> Option<Bytes> {
     let (prefix, message) = body.split_at_checked(GRPC_PREFIX_BYTES)?;
     if prefix[0] == 0 {

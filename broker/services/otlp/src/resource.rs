@@ -11,12 +11,12 @@ use crate::config::TelemetryConfig;
 const PRODUCT: &str = "mainstem";
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// This node.
+/// The names that identify this node in exported telemetry.
 #[derive(Clone, Debug)]
 pub struct NodeInfo {
     pub name: String,
     pub host: String,
-    /// `None` on a standalone node.
+    /// The cluster's name; `None` on a standalone node.
     pub cluster: Option<String>,
 }
 

@@ -17,7 +17,7 @@ use crate::link::Link;
 use crate::request::quote;
 use crate::resource::{number, scope, text};
 
-/// The W3C flag in a span's `flags`.
+/// The W3C Trace Context "sampled" bit in a span's `flags`.
 const SAMPLED: u32 = 1;
 
 pub(crate) async fn run(mut link: Link, counts: Arc<Counts>) {
@@ -26,7 +26,7 @@ pub(crate) async fn run(mut link: Link, counts: Arc<Counts>) {
         if !orders.is_stopping {
             let is_due = async {
                 queue::has_span().await;
-                // A timeout sends a smaller batch.
+                // If the batch does not fill in time, a partial batch is sent.
                 let _ = timeout(orders.plan.config.batch_delay, queue::has_batch()).await;
             };
             if !link.wait(is_due).await {
@@ -39,7 +39,7 @@ pub(crate) async fn run(mut link: Link, counts: Arc<Counts>) {
         } else if orders.is_stopping {
             return;
         } else {
-            // A span is counted just before it can be taken.
+            // The queue counts a span just before the span becomes available, so yield and try again.
             tokio::task::yield_now().await;
         }
     }

@@ -8,14 +8,14 @@ use crate::delays;
 /// Why dead letters are published.
 #[derive(Clone, Copy)]
 pub(crate) enum DeadLetterSource<'a> {
-    /// They died in their queue.
+    /// The messages were stored in their queue, and dead-lettered later.
     Stored(&'a DeadLetters),
-    /// Their queue was full.
+    /// The messages were refused because their queue was full.
     Refused,
 }
 
 impl DeadLetterSource<'_> {
-    /// Makes the message IDs of the copies unique.
+    /// The message ID prefix that keeps the copies of stored and of refused dead letters distinct.
     pub(crate) fn id_prefix(self) -> &'static str {
         match self {
             Self::Stored(_) => "dead",
@@ -23,7 +23,7 @@ impl DeadLetterSource<'_> {
         }
     }
 
-    /// Starts the span of a letter that is about to be published. The commits of its copies become its children.
+    /// Starts the span of a dead letter that is about to be published. The commit spans of its copies become child spans.
     pub(crate) fn start_span(self, queue: &StreamRef, letter: &DeadLetter) -> Option<SpanBuilder> {
         let context = TraceContext::sampled(&letter.headers).filter(|_| !delays::is_delay_queue(queue))?;
         let (parent, sequence) = match self {

@@ -18,9 +18,9 @@ use crate::ownership::{is_marked_consumed, is_owner_connected};
 use crate::queues::{Backend, QueueError, Queues};
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
-/// How long a queue must have been without its consumers, which may resume through another node.
+/// How long an auto-delete queue is kept after losing its consumers, which may reconnect through another node.
 const CONSUMER_GRACE: Duration = SWEEP_INTERVAL;
-/// How long a queue must have been without its owner in a cluster, where the owner's node may only be unreachable.
+/// How long a cluster keeps an exclusive queue whose owner is gone, because the owner's node may only be unreachable.
 const OWNER_GRACE: Duration = Duration::from_secs(60);
 /// Page size for listing bindings.
 const PAGE_SIZE: usize = 1_024;
@@ -28,7 +28,7 @@ const PAGE_SIZE: usize = 1_024;
 /// Queues by account and name.
 type QueueNames = HashSet<(Arc<str>, Box<str>)>;
 
-/// What the sweep has yet to look at.
+/// The queue changes that the cleanup task has not processed yet.
 #[derive(Default)]
 pub(crate) struct SweepInbox {
     /// The queues deleted since the last sweep.
@@ -53,11 +53,11 @@ fn is_temporary(config: &StreamConfig) -> bool {
     names::is_queue_name(&config.name) && (lifetime.is_auto_delete || lifetime.owner.is_some())
 }
 
-/// A queue that this node leads and has found without its clients.
+/// An exclusive or auto-delete queue that this node leads, and whose owner or consumers are gone.
 #[derive(Clone, Copy)]
 struct Orphan {
     since: Instant,
-    /// The queue's last declaration at that time. A later one keeps an auto-delete queue.
+    /// When the queue was last declared before it was found orphaned. A later declaration keeps an auto-delete queue alive.
     declared_us: Option<u64>,
 }
 
@@ -70,7 +70,7 @@ struct Sweep {
 }
 
 impl Backend {
-    /// Starts the sweep, which runs until the result is dropped.
+    /// Starts the task that removes orphaned queues and bindings. The task runs until the returned backend is dropped.
     pub fn start(self) -> Arc<Self> {
         let store = Arc::new(self);
         let changes = store.queues.sweep_inbox.changes.subscribe();
@@ -142,7 +142,7 @@ impl Sweep {
     async fn remove_bindings(&mut self, store: &Backend) {
         let recent = std::mem::take(&mut *store.queues.sweep_inbox.deleted.lock());
         let mut due = std::mem::replace(&mut self.deleted, recent);
-        // Queues may also have gone while this node was down, as a standalone node's in-memory queues do.
+        // Scan all bindings once, because queues can vanish while this node is down, as a standalone node's in-memory queues do.
         if !self.has_scanned_bindings {
             self.has_scanned_bindings = find_missing_queues(store, &mut due).await.is_ok();
         }
@@ -161,7 +161,7 @@ impl Sweep {
     }
 }
 
-/// Whether an auto-delete queue had consumers, and has none now. Records a consumer that its own node did not record.
+/// Whether an auto-delete queue had consumers and has none now. Also marks the queue as consumed if a consumer's node did not.
 async fn has_lost_consumers(store: &Backend, queue: &StreamRef) -> bool {
     let is_marked = is_marked_consumed(&store.streams, queue);
     if !store.queues.has_live_consumer(queue) {
@@ -188,7 +188,7 @@ fn has_leftover_bindings(store: &Backend, account: &str, queue: &str) -> bool {
         && store.topologies.follow(account).has_bindings_to(queue)
 }
 
-/// Adds the queues that have bindings, but that this node does not know.
+/// Adds to `missing` the queues that have bindings, but do not exist in this node's metadata.
 async fn find_missing_queues(store: &Backend, missing: &mut QueueNames) -> Result<(), QueueError> {
     store.streams.refresh().await?;
     for account in store.streams.accounts() {
@@ -213,15 +213,15 @@ async fn find_missing_queues(store: &Backend, missing: &mut QueueNames) -> Resul
 }
 
 impl Queues {
-    /// Removes the bindings of a queue that does not exist. A declaration does so before it creates the queue: repeating a
-    /// leftover binding would write no new row, and a removal that another node has begun would take it away.
+    /// Removes the bindings of a queue that does not exist. Called before a declaration creates the queue: repeating a leftover
+    /// binding would write no new row, so a removal that another node has begun would delete the binding.
     #[crate::boxed]
     pub(crate) async fn unbind_if_missing(&self, account: &str, queue: &str) -> Result<(), QueueError> {
         let streams = self.streams()?;
         if !has_exchanges(&streams, account) {
             return Ok(());
         }
-        // A copy that is loading or behind may lack a leftover binding.
+        // Load the current topology: a cached copy that is still loading or lagging may lack a leftover binding.
         let topology = self.topologies()?.load(account).await?;
         if !topology.has_bindings_to(queue) {
             return Ok(());

@@ -1,7 +1,7 @@
-//! Decides where a source or `mainstem.to` continues, given a position that is stored outside its origin.
+//! Decides where a stream source or a `mainstem.to` route resumes, given a position stored outside the origin stream.
 //!
-//! The position holds if the origin still has its message. Otherwise the origin may have reused sequences, and forwarding
-//! continues at the *checkpoint*: a recent position that is stored in the origin itself, and so is never ahead of it.
+//! The position is valid if the origin still has the message at it. If not, the origin may have reused sequences, and forwarding
+//! resumes at the *checkpoint*: a recent position that is stored in the origin itself, and so is never ahead of it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,20 +18,20 @@ use crate::sources;
 /// Minimum time between two writes of a checkpoint.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// One reader's checkpoint in an origin.
+/// A forwarder's recent position, stored in the stream that the forwarder reads.
 pub struct Checkpoint {
     streams: Arc<Streams>,
     origin: StreamRef,
-    /// The pseudo source under which the origin stores the checkpoint.
+    /// The synthetic source ID under which the origin stream stores the checkpoint.
     key: StreamId,
-    /// A source's destination, and the pseudo source under which it stores the ID of the origin that has the checkpoint.
+    /// For a stream source: the destination stream, and the key under which it records the ID of the checkpointed origin.
     destination: Option<(StreamRef, StreamId)>,
     position: watch::Sender<SourceSeq>,
     has_warned: AtomicBool,
 }
 
 impl Checkpoint {
-    /// The checkpoint of a partition's `mainstem.to`.
+    /// Creates the checkpoint for forwarding a partition's records through its topic's `mainstem.to` route.
     pub fn of_partition(streams: &Arc<Streams>, origin: &StreamRef) -> Self {
         Self {
             streams: Arc::clone(streams),
@@ -97,8 +97,8 @@ impl Checkpoint {
         Ok(())
     }
 
-    /// Returns the first sequence to forward after `position`. It is at most the position's own if the origin may have lost
-    /// messages. This node's replica must have caught up since the position was read.
+    /// Returns the first sequence to forward after `position`. If the origin may have lost messages, the result can be
+    /// `position.seq` or lower. This node's replica must have caught up since the position was read.
     ///
     /// # Errors
     /// The origin or the destination is unavailable.
@@ -133,7 +133,8 @@ impl Checkpoint {
             if has_checkpoint && known.seq == origin.id().0 && !streams.may_lose_tail(origin) {
                 return Ok(next_seq);
             }
-            // A position from a migration, or from before format 6. Copying a whole origin again would be the rule for those.
+            // A position from a migration or from before format 6 has no checkpoint. Resume by timestamp, or such positions would
+            // routinely cause the whole origin to be copied again.
             if !has_checkpoint && known.stored_ns == 0 && !is_ahead(position.stored_ns, streams.wall_ns()) {
                 if later_seq > start_seq.max(1) {
                     self.warn(later_seq, "assuming that earlier messages were forwarded");
@@ -141,7 +142,7 @@ impl Checkpoint {
                 return Ok(later_seq);
             }
         }
-        // A position behind the checkpoint was set back, and may then be one from before the origin's loss.
+        // A position behind the checkpoint has been rewound, so it may date from before the origin lost messages.
         let is_behind = position.stored_ns > 0 && !position.covers(checkpoint);
         let first_seq = checkpoint
             .seq

@@ -1,5 +1,5 @@
-//! Publishing to imported services. The core crosses stream imports by itself, but a request needs a live and a stored copy with
-//! the same reply subject, and one outcome for the destinations of all accounts.
+//! Publishes to services imported from other accounts. The core handles stream imports itself, but a service request needs a live
+//! and a stored copy with the same reply subject, and one combined outcome for the destinations in all accounts.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::pressure::LocalClient;
 use crate::publish::LiveCopy;
 use crate::{Message, Routes};
 
-/// The core's [`HeaderRewriter`](mainstem_core::imports::HeaderRewriter).
+/// Rewrites headers that cross accounts. This is the core's [`HeaderRewriter`](mainstem_core::imports::HeaderRewriter).
 pub fn rewrite_headers(block: &[u8], passage: Passage<'_>) -> Option<Vec<u8>> {
     match passage {
         Passage::Stream => imported::for_stream(block),
@@ -29,20 +29,20 @@ pub fn without_forged_info(account: &Account, subject: &[u8], headers: &[u8]) ->
         .flatten()
 }
 
-/// A message as one exporter receives it.
+/// A request to an imported service, rewritten for the exporting account.
 pub(crate) struct ServiceRequest {
     hop: ServiceHop,
-    /// The exporter's table; `None` if the publisher stores nothing itself.
+    /// The exporting account's routing table; `None` if the publisher does not submit stored copies itself.
     pub(crate) routes: Option<Arc<Routes>>,
     headers: Vec<u8>,
-    /// The message's ID, qualified so that no importer can suppress the messages of another.
+    /// The deduplication ID, prefixed with the importing account so that no importer can suppress another's messages.
     id: Vec<u8>,
     at_least_once: bool,
     live: LiveCopy,
 }
 
 impl ServiceRequest {
-    /// One request for each service that `account` imports under the message's subject. The core logs and counts a refusal.
+    /// Builds a request for each service that `account` imports on the message's subject. The core logs and counts refusals.
     pub(crate) fn open_all(
         node: &Node,
         (account, routes): (&Account, Option<&Arc<Routes>>),
@@ -74,7 +74,7 @@ impl ServiceRequest {
         hops.into_iter().map(open).collect()
     }
 
-    /// As [`open_all`](Self::open_all), for a message that has no publisher to refuse.
+    /// Like [`open_all`](Self::open_all), but skips forbidden requests, because there is no publisher to report them to.
     pub(crate) fn open_permitted(
         node: &Node,
         importer: (&Account, Option<&Arc<Routes>>),
@@ -98,7 +98,7 @@ impl ServiceRequest {
         }
     }
 
-    /// The copy for the exporter's live subscribers.
+    /// Builds the copy of the request for the exporting account's live subscribers.
     pub(crate) fn live(&self, original: &Message<'_>) -> Injection {
         let mut injection = Injection::new(&self.hop.account).for_request(&self.hop);
         if self.routes.is_none() {
@@ -109,7 +109,7 @@ impl ServiceRequest {
     }
 }
 
-/// The message for `routes`, followed by its copies for the exporters.
+/// Yields the original message and then its copy for each exporting account, each with that account's routing table.
 pub(crate) fn in_each_account<'a>(
     routes: &'a Arc<Routes>,
     message: Message<'a>,
@@ -126,7 +126,7 @@ impl Routes {
         Some(self.shared.router.upgrade()?.routes(&account.name))
     }
 
-    /// Like [`submit`](Self::submit), with one outcome for the message and its `requests`.
+    /// Like [`submit`](Self::submit), but also submits the `requests` to imported services, and reports one combined outcome.
     pub(crate) fn submit_with<'w>(
         self: &Arc<Self>,
         message: &Message<'_>,

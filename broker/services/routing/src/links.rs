@@ -1,4 +1,4 @@
-//! Stores what arrives by a leaf link with QoS 1 or 2 for MQTT sessions, which skip the live copy of such a message.
+//! Stores QoS 1 and 2 messages from leaf links for MQTT sessions, which deliver such messages only from storage.
 
 use std::sync::{Arc, Weak};
 
@@ -17,7 +17,7 @@ impl Tap for SessionTap {
         let Some(routes) = self.0.upgrade() else { return };
         for entry in run.entries {
             let message = message_of_entry(run, entry);
-            // A JetStream publish reaches the sessions by way of its stream.
+            // Skip a JetStream publish: it reaches the MQTT sessions through the stream that captures it.
             if mainstem_message::is_stored_for_sessions(message.headers)
                 && (entry.reply.is_empty() || !routes.is_captured(run.subject))
             {

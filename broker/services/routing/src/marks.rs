@@ -1,7 +1,7 @@
-//! Checks a destination's forwarding mark before a forwarder relies on it.
+//! Validates forwarding marks. A mark is the last origin position that a destination stream stored, and filters out duplicates.
 //!
-//! A mark outlives the messages that its origin loses, and would then drop the new ones that reuse their sequences. An origin
-//! loses messages only together with its leader, so one check for each destination and leadership suffices.
+//! If the origin stream loses messages and reuses their sequences, a stale mark would drop the new messages as duplicates. An
+//! origin loses messages only together with its leader, so one check per destination and leadership suffices.
 
 use std::sync::Arc;
 
@@ -13,11 +13,11 @@ use parking_lot::Mutex;
 
 use crate::{ForwardedMessage, sources};
 
-/// The marks that destinations keep for one origin. It must not outlast this node's leadership of the origin.
+/// Tracks which destinations have a valid forwarding mark for one origin stream. Drop it when this node stops leading the origin.
 pub struct Marks {
     streams: Arc<Streams>,
     origin: StreamRef,
-    /// The destinations whose marks cover only messages that they have received.
+    /// The destinations whose forwarding marks are known to cover only messages that they have received.
     verified: Mutex<HashSet<StreamId>>,
 }
 
@@ -38,7 +38,7 @@ impl Marks {
         self.verified.lock().contains(&destination)
     }
 
-    /// Ensures that the destination's mark drops none of `messages` that it lacks.
+    /// Clears the destination's forwarding mark if it could wrongly drop any of `messages` as a duplicate.
     pub(crate) async fn check(
         &self,
         destination: &StreamRef,
@@ -53,7 +53,7 @@ impl Marks {
                 clear(streams, origin, destination, origin.id(), mark).await?;
             }
         } else if messages.first().is_some_and(|first| first.seq.seq <= mark.seq) {
-            // The first copy that is stored replaces the mark. Until then, a corrected timestamp could fall under it.
+            // Leave the mark unverified until a stored copy replaces it: a timestamp correction could make a message look old.
             return Ok(());
         }
         let mut verified = self.verified.lock();
@@ -66,7 +66,7 @@ impl Marks {
     }
 }
 
-/// Makes a destination's `mark` for `source` cover no message. It keeps its sequence, so that a source does not count as new.
+/// Resets a forwarding `mark` so that it drops no message as a duplicate. The sequence stays, so `source` does not count as new.
 ///
 /// # Errors
 /// The destination is unavailable.

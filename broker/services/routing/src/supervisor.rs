@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 
 pub const MIN_BACKOFF: Duration = Duration::from_millis(20);
 pub const MAX_BACKOFF: Duration = Duration::from_secs(1);
-/// The delays between a task's attempts to copy. A task logs that it is stalled once they reach the maximum.
+/// The backoff between a copy task's retries. The task logs that it is stalled once the delay reaches the maximum.
 pub const BACKOFF: Backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
 /// Minimum interval between a task's warnings of one kind.
 pub const LOG_INTERVAL: Duration = Duration::from_secs(60);

@@ -1,4 +1,4 @@
-//! Which stored schema a submitted one is.
+//! Matches a submitted schema to an identical or equivalent stored schema.
 
 use mainstem_core::auth::Principal;
 use serde_json::Value;
@@ -8,10 +8,10 @@ use crate::parse::fingerprint;
 use crate::state::State;
 use crate::{Definition, Error, Format, Guid, Schema, SchemaId};
 
-/// Number of most recent versions that are normalized in search of a match.
+/// Number of a subject's most recent versions that are normalized when searching for an equivalent schema.
 const MAX_NORMALIZED_VERSIONS: usize = 20;
 
-/// Identifies definitions that are submitted under one subject.
+/// Derives and looks up the GUIDs of schemas that are submitted under one subject.
 #[derive(Clone, Copy)]
 pub struct Identifier<'a> {
     pub state: &'a State,
@@ -26,7 +26,7 @@ impl Identifier<'_> {
             return self.derive(definition, schema.text());
         }
         let exact = schema.normalized()?;
-        // Earlier releases rounded numbers beyond 64 bits, in the GUID and in a normalized text.
+        // Earlier releases rounded JSON numbers beyond 64 bits, in GUIDs and normalized text. Reuse such a GUID if it is stored.
         let rounded = serde_json::from_str::<Value>(&exact).map(|value| value.to_string());
         if let Some(rounded) = rounded.ok().filter(|rounded| *rounded != exact) {
             let former = self.derive(definition, &rounded)?;
@@ -40,7 +40,7 @@ impl Identifier<'_> {
         self.derive(definition, &exact)
     }
 
-    /// The definition with this GUID, under any subject of the context.
+    /// Returns the stored schema with this GUID, from any subject in the same schema context.
     pub fn stored(&self, guid: Guid) -> Option<&Definition> {
         let (_, stored) = self
             .state
@@ -78,7 +78,7 @@ impl Identifier<'_> {
     }
 
     fn derive(self, definition: &Definition, text: &str) -> Result<Guid, Error> {
-        // Include the targets' GUIDs: after a permanent delete, the same subject and version can hold another schema.
+        // Hash the referenced schemas' GUIDs too: after a permanent delete, a subject and version can hold another schema.
         let targets = definition.references.iter().map(|reference| {
             let target = self.state.resolve(self.subject, reference);
             target.map(|target| target.guid.to_string())

@@ -1,4 +1,4 @@
-//! The usage of the limits on streams, and the limit behind a refused configuration.
+//! Reports the usage of stream limits, and which limit caused a configuration to be refused.
 
 use mainstem_core::limits::{Limit, Usage};
 use serde::Serialize;
@@ -10,15 +10,15 @@ use crate::error::Error;
 /// A node's disk storage, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct DiskUsage {
-    /// Messages of the file streams with a replica on the node.
+    /// The size of the messages in this node's replicas of file streams.
     pub stored_bytes: u64,
     /// The limit on `stored_bytes`, if any.
     pub max_store_bytes: Option<u64>,
-    /// What the disk can still take before the store counts as full.
+    /// The bytes that can still be written before the store counts as full.
     pub free_bytes: u64,
 }
 
-/// The limit on the streams of all accounts together.
+/// The node-wide limit for this storage type, shared by all accounts.
 pub(crate) fn node_limit(storage: Storage) -> Limit {
     match storage {
         Storage::Memory => Limit::Memory,
@@ -34,8 +34,8 @@ pub(crate) fn account_limit(storage: Storage) -> Limit {
 }
 
 impl Streams {
-    /// Returns the usage of the node's and the accounts' limits. Bytes are those of this node's replicas, and consumers those of
-    /// the account's fullest stream that this node leads.
+    /// Returns the usage of the node's and the accounts' limits. Byte counts cover this node's replicas. An account's consumer
+    /// count is the highest among its streams that this node leads.
     pub fn limit_usage(&self) -> Vec<Usage> {
         let node = self.registry.node_usage();
         let mut all = Vec::new();
@@ -61,7 +61,7 @@ impl Streams {
                 let streams = self.meta.with(|catalog| catalog.count(&name));
                 add(Limit::AccountStreams, streams as u64, limits.max_streams);
             }
-            // A stalled group may hold the lock on its streams.
+            // Skip the consumer count while a Raft group is stalled, because the group may hold the lock on its streams.
             if limits.max_consumers > 0 && self.apply_stalled_groups().is_empty() {
                 let mut most = 0;
                 self.visit_led_streams(&name, |stream| {
@@ -85,7 +85,7 @@ impl Streams {
         }
     }
 
-    /// Validates a stream's configuration, and reports the limit if one refuses it.
+    /// Validates a stream's configuration. If the configuration exceeds a limit, reports that limit.
     pub(crate) fn validate_stream(
         &self,
         account: &str,
@@ -109,7 +109,7 @@ impl Streams {
         Err(error)
     }
 
-    /// Reports the limit, if one of the node or the account caused this refusal of a consumer's configuration.
+    /// Reports the node or account limit, if any, that caused a consumer's configuration to be refused with `error`.
     pub(crate) fn report_consumer_limit(&self, account: &str, error: &Error) {
         let limits = self.consumer_limits(account);
         let limit = match *error {

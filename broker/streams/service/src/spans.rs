@@ -1,4 +1,4 @@
-//! The spans of a stream's sampled messages: how they name the stream, and the commit span.
+//! Builds the tracing spans of a stream's sampled messages, including their destination attributes and the commit span.
 //!
 //! A commit span is made on the node that submits the message, so neither replicas nor a replay of the log make one.
 
@@ -16,7 +16,7 @@ use crate::handle::StreamRef;
 use crate::kind::StreamKind;
 use crate::machine::Commands;
 
-/// The names of queues that the broker generates, which would make too many span names.
+/// Prefixes of broker-generated queue names, which are left out of span names to limit cardinality.
 const GENERATED_QUEUE_PREFIXES: [&str; 2] = ["amq.", "stomp-subscription-"];
 
 impl StreamRef {
@@ -52,7 +52,7 @@ impl StreamRef {
         })
     }
 
-    /// The context of the span that stored a message of this trace.
+    /// Derives the trace context of the commit span for the message at `sequence`.
     pub fn commit_context(&self, trace: TraceContext, sequence: u64) -> TraceContext {
         trace.commit(self.account(), self.name(), sequence)
     }
@@ -85,13 +85,14 @@ impl StreamRef {
     }
 }
 
-/// The parent of a sampled message's commits: its receive span if this node remembers one, or else its own context.
+/// The parent for a sampled message's commit spans: its receive span if this node remembers it, or else the
+/// context in its headers.
 pub fn commit_parent(headers: &[u8], payload: &[u8]) -> Option<TraceContext> {
     let context = TraceContext::sampled(headers)?;
     Some(context.with_span(recent::find_receive(&context, payload).unwrap_or(context.span)))
 }
 
-/// The value of `error.type`: the name of the variant in snake case. Its text can quote a header.
+/// The `error.type` span attribute: the variant's name in snake case. The error's message is omitted, as it can quote a header.
 pub fn error_type(error: &Error) -> String {
     let mut name = String::new();
     for letter in format!("{error:?}")
@@ -111,7 +112,7 @@ pub fn error_type(error: &Error) -> String {
 pub(crate) struct PendingCommits(Vec<PendingCommit>);
 
 struct PendingCommit {
-    /// The position of the command.
+    /// The command's index among the commands that were submitted together.
     ordinal: usize,
     stream: StreamRef,
     parent: TraceContext,
@@ -140,7 +141,7 @@ impl PendingCommits {
         } else {
             commit_parent(message.headers, message.payload)
         };
-        // The other internal streams hold state, and are not destinations.
+        // Of the internal streams, only these two are message destinations. The rest hold broker state and get no spans.
         let is_destination = || {
             stream.kind() != StreamKind::Internal
                 || [MQTT_MESSAGES, UNDELIVERABLE].contains(&&**stream.name())
@@ -168,7 +169,7 @@ impl PendingCommits {
                     Outcome::Stored { seq } | Outcome::Counted { seq, .. } | Outcome::RollingUp { seq },
                 )) => stored(seq, false),
                 Ok(Some(Outcome::Duplicate { seq })) => stored(seq, true),
-                // It is proposed again, and gets another outcome.
+                // Emit no span yet: the publish is proposed again, and gets another outcome.
                 Ok(Some(Outcome::Refused(error))) if *error == Error::UNDECIDED => continue,
                 Ok(Some(Outcome::Refused(error))) | Err(error) => Err(error),
                 Ok(Some(_)) => continue,

@@ -12,18 +12,18 @@ use super::clients::{ClientQuery, count_backlog, stored_sessions};
 use super::scan::ScanPosition;
 use crate::store::Store;
 
-/// Sessions that are described at a time.
+/// Number of sessions that are looked up per batch.
 const BATCH_SIZE: usize = 1_000;
 
-/// The names and backlogs of the sessions that have one.
+/// The client ID and backlog size of each MQTT session that has undelivered messages.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct Backlogs {
     pub connected: Vec<(String, u64)>,
-    /// Includes sessions that are connected to other nodes, whose own counts are more recent.
+    /// The backlogs of stored sessions. Includes sessions connected to other nodes, which have more recent counts.
     pub stored: Vec<(String, u64)>,
 }
 
-/// Counts the clients that are connected to this node and, if it leads their stream, the stored sessions.
+/// Counts the backlogs of this node's connected clients and, if this node leads the session stream, of the stored sessions.
 ///
 /// # Errors
 /// The stored sessions cannot be read.

@@ -1,4 +1,4 @@
-//! The filters of stored sessions, as leaf links announce them. A session that is offline has no subscription to do that.
+//! Announces the filters of stored MQTT sessions over leaf links, because an offline session has no live subscription.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -7,13 +7,13 @@ use mainstem_core::account::Account;
 
 use super::levels::Levels;
 
-/// Further filters are announced by their first level, which attracts more messages than the sessions want.
+/// Maximum filters announced exactly. Further filters are widened to their first topic level, which attracts unwanted messages.
 const MAX_FILTERS: usize = 10_000;
 const MAX_FILTER_BYTES: usize = 256;
 
 pub(super) struct LinkFilters {
     account: Arc<Account>,
-    /// Each filter, and whether a session has had it since the sessions were last read.
+    /// The announced filters, each with whether it was seen in a session since the last scan of the sessions began.
     filters: HashMap<Box<[u8]>, bool>,
 }
 
@@ -25,7 +25,7 @@ impl LinkFilters {
         }
     }
 
-    /// The number of filters that links announce.
+    /// The number of session filters announced over leaf links; 0 if the account has no link.
     pub(super) fn announced_count(&self) -> usize {
         if self.account.has_links() {
             self.filters.len()
@@ -34,7 +34,7 @@ impl LinkFilters {
         }
     }
 
-    /// Adds a filter that is routed under `level`. Returns whether links announce more than before.
+    /// Adds a session filter whose first topic level is `level`. Returns whether leaf links now announce more filters.
     pub(super) fn add(&mut self, filter: &[u8], level: &[u8]) -> bool {
         let before = self.filters.len();
         if filter.len() <= MAX_FILTER_BYTES && (before < MAX_FILTERS || self.filters.contains_key(filter)) {

@@ -1,7 +1,7 @@
 //! Forgets the topic levels that no session subscribes to any more, and removes the rows that announced them.
 //!
-//! Each node does this for itself. An expired announcement matters only while the level has a live subscriber, which this node
-//! can tell only while it is linked to all the others.
+//! Each node prunes its own table. An expired announcement is needed only while its topic level has a live subscriber, and a node
+//! can rule that out only while it is connected to all other nodes.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -16,26 +16,26 @@ use super::SessionRoute;
 use super::levels::{ANNOUNCEMENT_TTL, Levels};
 use crate::store::{SESSIONS, Store};
 
-/// A level is forgotten at the second pass that finds it unused.
+/// Interval between pruning passes. A topic level is removed when two passes in a row find it unused.
 pub(super) const PASS_INTERVAL: Duration = Duration::from_secs(20);
-/// The sessions are read again once they have added this many levels, and a quarter of those found last time.
+/// The stored sessions are rescanned once their topic levels have grown by this number, and by a quarter, since the last scan.
 const MIN_NEW_LEVELS: usize = 16;
-/// The pause after reading the sessions, as a multiple of the time that it took.
+/// The minimum interval between scans of the stored sessions, as a multiple of the last scan's duration.
 const SCAN_PAUSE_FACTOR: u32 = 100;
 
 #[derive(Default)]
 struct Pruner {
-    /// The levels that the last pass found unused.
+    /// The topic levels that had no subscriber at the last pruning pass.
     unused: HashSet<Box<[u8]>>,
-    /// The node's count of opened links at that pass. Interest arrives only after a link has opened.
+    /// The node's count of opened links at the last pruning pass. A new link's subscriptions may not have arrived yet.
     links_opened: u64,
-    /// The number of stored levels after the sessions were last read.
+    /// The number of topic levels and leaf link filters that stored sessions had after the last scan.
     stored_levels: Option<usize>,
     next_scan: Option<Instant>,
 }
 
 impl SessionRoute {
-    /// Runs until it is aborted.
+    /// Periodically removes unused topic levels, until the task is aborted.
     pub(super) async fn prune(self: Arc<Self>) {
         let mut pruner = Pruner::default();
         loop {
@@ -52,7 +52,7 @@ impl SessionRoute {
         }
     }
 
-    /// The levels that have an announcement or its row, except the catch-alls, and when that expires.
+    /// Returns the topic levels announced in memory or in a stored row, each with its expiry time. Omits the catch-all levels.
     fn announced_levels(&self) -> Vec<(Box<[u8]>, Instant)> {
         let mut levels = self.levels.load().announced();
         let rows = self.announcement_rows.lock();
@@ -61,7 +61,7 @@ impl SessionRoute {
         levels
     }
 
-    /// Removes a level's announcement and its row, unless they have been renewed.
+    /// Removes a topic level's expired announcement from memory and from the session stream, unless it has been renewed.
     async fn forget_announcement(&self, store: &Store, key: &[u8]) -> Result<(), Error> {
         let now = Instant::now();
         let row = self.announcement_rows.lock().get(key).copied();
@@ -78,7 +78,7 @@ impl SessionRoute {
         Ok(())
     }
 
-    /// Reads all sessions, as a restart would, and keeps only the stored levels that they or newer rows have.
+    /// Rescans all stored sessions, as a restart would, and drops the topic levels that no session uses any more.
     async fn rescan_sessions(&self, store: &Store) -> Result<(), Error> {
         self.update_levels(Levels::unconfirm_stored);
         self.link_filters.lock().unconfirm();
@@ -86,7 +86,7 @@ impl SessionRoute {
         while let Some(row) = rows.next().await? {
             self.apply_subscriptions(&row);
         }
-        // The scan misses a session that is rewritten during its last page. Following the stream confirms that one.
+        // The scan misses a session that is rewritten during the last page, so catch up with the session stream too.
         let followed = timeout(PASS_INTERVAL, self.catch_up()).await;
         followed.map_err(|_| Error::NotAvailable)??;
         self.update_levels(Levels::remove_unconfirmed);
@@ -94,7 +94,7 @@ impl SessionRoute {
         Ok(())
     }
 
-    /// The stored levels, and the filters that leaf links announce.
+    /// The number of topic levels that stored sessions use, plus the number of filters announced over leaf links.
     fn stored_count(&self) -> usize {
         self.levels.load().stored_count() + self.link_filters.lock().announced_count()
     }
@@ -118,7 +118,7 @@ impl Pruner {
         }
         let started = Instant::now();
         if self.needs_scan(route) && self.next_scan.is_none_or(|at| at <= started) {
-            // At the first pass, the sessions have only just been loaded.
+            // The first pruning pass needs no rescan, because the sessions have only just been loaded.
             if self.stored_levels.is_some() {
                 route.rescan_sessions(&store).await?;
             }

@@ -15,19 +15,19 @@ use super::{external, rules};
 /// Upper bound on a stream's accounted size per message, beyond its subject, headers and payload.
 const MESSAGE_OVERHEAD_BYTES: usize = 34;
 
-/// Links each copy to the one before it.
+/// Encodes the copies for a mirror or source. Each copy carries the origin position of the previous copy.
 pub(super) struct Copier {
     /// The destination's configuration.
     pub(super) config: Arc<StreamConfig>,
     pub(super) source: StreamSource,
     pub(super) owner: Option<Principal>,
-    /// Set if the destination republishes into a cycle with the origin, and a full outbox has stopped the feed.
+    /// Whether the destination republishes back to the origin, and a full republish outbox has stopped the copying.
     pub(super) is_in_cycle: bool,
-    /// The origin removes the messages that were copied.
+    /// Whether the origin stream removes messages once they are copied.
     pub(super) consumes_origin: bool,
-    /// The origin is in another account, where reply addresses mean something else.
+    /// Whether the origin stream is in another account, whose reply addresses are not valid in the destination's account.
     pub(super) crosses_accounts: bool,
-    /// The last message that was submitted.
+    /// The origin position of the last message that was submitted to the destination.
     pub(super) previous: SourceSeq,
 }
 

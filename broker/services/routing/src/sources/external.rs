@@ -1,5 +1,5 @@
-//! Origins in other accounts. A feed copies from them directly, but only while the imports would let the destination's account
-//! create a consumer there and receive its deliveries.
+//! Mirrors and sources of streams in other accounts. Messages are copied directly, but only while the imports would let the
+//! destination's account create a consumer on the origin stream and receive its deliveries.
 
 use std::sync::Arc;
 
@@ -13,16 +13,16 @@ use sha2::{Digest as _, Sha256};
 use super::feed::FeedError;
 use super::rules::{self, API_PREFIX};
 
-/// Separates the account from a stream of another account, in the holder of a holding consumer. No stream name contains it.
+/// Separates account and stream where a consumer names the foreign stream that it retains messages for. No stream name has it.
 pub const ACCOUNT_SEPARATOR: char = '/';
 
-/// A source's prefixes, unless it has none or they name this node's own domain.
+/// Returns a source's external API and deliver prefixes; `None` if it has none, or they name this node's JetStream domain.
 pub(super) fn foreign<'a>(node: &Node, source: &'a StreamSource) -> Option<&'a ExternalStream> {
     let external = source.external.as_ref()?;
     (!node.domain.is_own_api(format!("{}.", external.api).as_bytes())).then_some(external)
 }
 
-/// Whether a source's origin can only be behind a leaf link, because no import of `account` takes its requests.
+/// Whether a source's origin must be behind a leaf link, because `account` imports none of its consumer API subjects.
 pub(super) fn is_remote(node: &Node, account: &Account, source: &StreamSource) -> bool {
     foreign(node, source).is_some_and(|ExternalStream { api, .. }| {
         let mut requests = rules::consumer_requests(source).into_iter().flatten();
@@ -30,7 +30,7 @@ pub(super) fn is_remote(node: &Node, account: &Account, source: &StreamSource) -
     })
 }
 
-/// The account of a source's origin, for a destination in `account`.
+/// Resolves the account that owns a source's origin stream, through the imports of the destination's `account`.
 pub(super) fn origin_account(
     node: &Node,
     account: &Arc<Account>,
@@ -43,7 +43,7 @@ pub(super) fn origin_account(
     let exporters_of = |request: &String| {
         let exported = format!("{API_PREFIX}.{request}").into_bytes();
         let hops = account.probe_services(format!("{api}.{request}").as_bytes(), Some(0));
-        // The request may end in a filter, whose wildcards must not stand for more than those of the import.
+        // The request subject may end in a consumer filter, whose wildcards must not match more than the import allows.
         let hops = hops.into_iter().filter(move |hop| {
             hop.subject == exported && hop.principal().may_publish_all(&exported, WildcardScope::All)
         });
@@ -115,7 +115,7 @@ pub(super) fn qualified_name(account: &str, stream: &str) -> String {
     format!("{account}{ACCOUNT_SEPARATOR}{stream}")
 }
 
-/// Whether a destination's messages could return to it through `source`. The configuration's own check sees only one account.
+/// Whether `source` would create a cycle of streams across accounts. Configuration validation checks only within one account.
 pub(super) fn forms_cycle(
     (node, streams): (&Node, &Streams),
     account: &str,
@@ -148,7 +148,7 @@ pub(super) fn forms_cycle(
         .is_some_and(|first| qualify(account, config).forms_cycle(&first, &find))
 }
 
-/// The origin's name in `Nats-Stream-Source`. As in nats-server, a digest of the API prefix tells external namesakes apart.
+/// The origin's name in `Nats-Stream-Source`. As in nats-server, an external stream's name gets a hash of its API prefix.
 pub(super) fn name_in_header(source: &StreamSource) -> String {
     match &source.external {
         Some(external) => format!("{}:{}", source.name, digest(&external.api)),

@@ -1,4 +1,4 @@
-//! The destinations that a message reaches.
+//! Tests of which destinations a message is routed to.
 
 use std::sync::Arc;
 
@@ -55,7 +55,7 @@ fn sequences(tokens: &[&'static str]) -> Vec<Vec<&'static str>> {
     all
 }
 
-/// NATS's definition of a match.
+/// A reference implementation of NATS subject matching.
 fn is_match(filter: &[&str], subject: &[&str]) -> bool {
     match (filter, subject) {
         ([], []) | ([">"], [_, ..]) => true,
@@ -187,7 +187,7 @@ async fn sessions_store_only_acknowledged_messages() {
         (Origin::AMQP, "house.door", false, false),
         (Origin::AMQP, "garden", true, false),
         (Origin::MQTT, "house.door", false, false),
-        // MQTT's own messages do not depend on a route.
+        // An MQTT publish at QoS 1 is stored for sessions even if no session route matches.
         (Origin::MQTT, "garden", true, true),
     ] {
         let sent = Message {

@@ -1,4 +1,4 @@
-//! Forwarding from an origin that reuses sequences.
+//! Tests of forwarding from a stream that has lost messages and reuses their sequences.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +30,7 @@ async fn origin(fixture: &Fixture) -> (StreamRef, Vec<SourceSeq>) {
     (origin, positions)
 }
 
-/// Stores one message that leaves `mark`, as an earlier incarnation of the origin would have.
+/// Stores one message that sets the destination's forwarding position to `mark`, as an earlier incarnation of the origin would.
 async fn leave_mark(destination: &StreamRef, source: StreamId, mark: SourceSeq) {
     let mut batch = StoreBatch::new(destination);
     batch.push(&Publish {

@@ -1,4 +1,4 @@
-//! How the outcomes of a message's copies become one.
+//! Tests of how the outcomes from a message's destinations are combined into one response.
 
 use mainstem_streams::error::StoreRefusal;
 use mainstem_streams::{Error, FrontId, Published, Stored};
@@ -47,7 +47,7 @@ async fn the_publisher_gets_one_outcome_whatever_the_order_of_the_copies() {
         duplicate: true,
         ..SUCCESS
     };
-    // Each takes precedence over those before it. A retry may cure the last, so it hides a permanent refusal.
+    // Outcomes in ascending precedence. "Full" outranks a permanent refusal, because a retry may succeed.
     let ranked: [Outcome; 4] = [Ok(duplicate), Ok(SUCCESS), Err(Error::StreamSealed), Err(FULL)];
     for combination in 0..64_usize {
         let ranks = [combination % 4, combination / 4 % 4, combination / 16];

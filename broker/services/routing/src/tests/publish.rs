@@ -1,4 +1,4 @@
-//! What destinations store, and what the publisher is told.
+//! Tests of what each destination stores for a publish, and of the response to the publisher.
 
 use mainstem_core::Injection;
 use mainstem_core::config::{AccountConfig, ExportConfig, ImportConfig, ShareKind};
@@ -178,7 +178,7 @@ async fn a_flood_from_another_account_leaves_room_for_acknowledged_publishes() {
     while fixture.routes.held.is_active() {
         tokio::task::yield_now().await;
     }
-    // Nothing is proposed meanwhile, since the runtime has one thread.
+    // The flood stays queued during this loop, because the single-threaded runtime cannot run the Raft proposer.
     let payload = vec![0; 1 << 20];
     for _ in 0..80 {
         let mut injection = Injection::new(&hop.account).for_request(hop).with_storing_taps();

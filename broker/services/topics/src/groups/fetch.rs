@@ -14,7 +14,7 @@ use wire_kafka::messages::OffsetsTopic;
 use super::offsets::{self, CommittedOffset, Partition};
 use crate::service::Topics;
 
-/// Larger requests are not forwarded. With the longest metadata, a response then has about 4 MiB.
+/// Maximum partitions in an offset fetch that is forwarded to the coordinator. Limits the response to about 4 MiB.
 const MAX_FORWARDED_PARTITIONS: usize = 1000;
 
 #[derive(Default)]
@@ -24,7 +24,7 @@ pub(super) struct Committed {
     pub(super) pending: BTreeSet<Partition>,
 }
 
-/// Reads the offsets of the `wanted` partitions, or all.
+/// Reads a group's committed offsets for the `wanted` partitions, or for all partitions if none are given.
 pub(super) async fn read(
     store: &Topics,
     account: &str,
@@ -84,7 +84,7 @@ async fn read_local(store: &Topics, request: &CommittedRequest) -> Result<Commit
 async fn forward(store: &Topics, request: &CommittedRequest) -> Option<Committed> {
     let streams = &store.streams;
     let stream = streams.find(&request.account, offsets::STREAM).ok()?;
-    // The first attempt may go to a leader that is no longer one.
+    // Try twice, because the cached leader may be stale.
     for _ in 0..2 {
         let node = match streams.await_leader_location(&stream).await {
             LeaderLocation::Local => return read_local(store, request).await.ok(),

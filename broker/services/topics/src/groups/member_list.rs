@@ -31,7 +31,7 @@ pub(super) struct Unresolved {
     pub(super) assignments: Assignments,
 }
 
-/// The members with a wanted client ID, each with the name of its group. Empty unless this node coordinates the groups.
+/// Returns the members whose client ID matches, each with its group's name. Empty unless this node is the group coordinator.
 #[crate::boxed]
 pub async fn find_members(
     store: &Topics,

@@ -7,16 +7,16 @@ use super::GroupEntry;
 use super::offsets::CommittedOffset;
 use crate::service::Topics;
 
-/// A group's position in one partition.
+/// Identifies a consumer group's committed offset for one partition.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct GroupPartition {
-    /// The offsets stream of the group's account.
+    /// The stream that stores the committed offsets of the group's account.
     pub offsets: StreamId,
     pub group: String,
     pub partition: StreamId,
 }
 
-/// `None` stands for no committed offset.
+/// A committed offset before and after a change. `None` means that no offset was committed.
 #[derive(Clone, Copy, Debug)]
 pub struct OffsetChange {
     pub before: Option<u64>,
@@ -26,13 +26,13 @@ pub struct OffsetChange {
 pub type OffsetChanges = HashMap<GroupPartition, OffsetChange>;
 
 impl Topics {
-    /// Takes the changes since the last call. [`Streams::turnover_began`](mainstem_streams::Streams::turnover_began) announces
-    /// new ones.
+    /// Takes the committed offset changes since the last call.
+    /// [`Streams::turnover_began`](mainstem_streams::Streams::turnover_began) is notified when there are new changes.
     pub fn take_offset_changes(&self) -> OffsetChanges {
         std::mem::take(&mut self.offset_changes.lock())
     }
 
-    /// The change that has not been taken yet, if any.
+    /// Returns a committed offset's change since the last call of `take_offset_changes`, if any.
     pub fn offset_change(&self, of: &GroupPartition) -> Option<OffsetChange> {
         self.offset_changes.lock().get(of).copied()
     }

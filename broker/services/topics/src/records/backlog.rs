@@ -22,12 +22,12 @@ pub type Position = (StreamId, u64);
 pub struct Backlog {
     /// The partition's end offset.
     pub end: u64,
-    /// The stored records from the offset on. Deleted, compacted and aborted records and transaction markers are not among them.
+    /// The number of records from the offset on, excluding deleted, compacted and aborted records and transaction markers.
     pub records: u64,
 }
 
-/// Asks the leaders of one account's partitions, all at once. The result lacks the positions whose leader did not answer
-/// within `timeout`.
+/// Measures the backlog at each of one account's `positions`, asking the partition leaders concurrently. Omits the positions
+/// whose leader did not answer within `timeout`.
 #[crate::boxed]
 pub async fn measure(
     store: &Topics,
@@ -50,7 +50,7 @@ pub async fn measure(
         match streams.leader_location(&stream) {
             LeaderLocation::Local => by_leader.entry(streams.node_id()).or_default().push(partition),
             LeaderLocation::Remote(node) => by_leader.entry(node).or_default().push(partition),
-            // It waits for its leader without delaying the others.
+            // A partition with no known leader gets its own request, so that its wait does not delay the other partitions.
             LeaderLocation::Unknown => requests.push(vec![partition]),
         }
     }
@@ -99,7 +99,7 @@ pub(crate) async fn serve(store: Arc<Topics>, request: BacklogRequest) -> Option
     Some(count(&store.streams, request).await)
 }
 
-/// Counts in the partitions that this node leads. A record's sequence is its offset plus one.
+/// Counts the backlogs of the partitions that this node leads. A record's stream sequence is its offset plus one.
 async fn count(streams: &Streams, request: BacklogRequest) -> BacklogResponse {
     let mut backlogs = Vec::new();
     for PartitionOffsets { stream: id, offsets } in request.partitions {

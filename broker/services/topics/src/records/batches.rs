@@ -41,7 +41,7 @@ impl Scope<'_> {
 }
 
 impl Batches {
-    /// The offset at which to continue.
+    /// The offset after these batches, where the next read starts.
     pub fn next_offset(&self) -> i64 {
         let ends = self
             .iter()

@@ -16,8 +16,8 @@ fn has_header(record: &RecordContents<'_>, wanted: &str) -> bool {
 }
 
 impl Scope<'_> {
-    /// Like [`produce`](Self::produce). A record without a context gets the request's, unless that could make it too large. If
-    /// the request has none either, the record may start a trace in a topic that asks for tracing.
+    /// Like [`produce`](Self::produce), but adds the HTTP request's trace context to records that have none, unless that could
+    /// make them too large. If the request has no context, a record may start a new trace in a topic with tracing enabled.
     #[crate::boxed]
     pub async fn produce_for_request<'a>(
         &self,

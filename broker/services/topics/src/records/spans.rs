@@ -18,21 +18,21 @@ use crate::scope::Scope;
 use crate::settings;
 use crate::topic::Topic;
 
-/// The sampled records of one batch that get spans.
+/// Maximum sampled records per batch that get spans.
 pub(super) const MAX_SAMPLED_RECORDS: usize = 1024;
 
 /// The sampled deliveries whose offsets are not committed yet, by partition, hash of the client ID and sequence. A fetch does not
 /// name its group, so the client ID relates it to a commit.
 pub(crate) type TracedFetches = Unsettled<(StreamId, u64, u64), TraceContext>;
 
-/// The client on whose behalf a [`Scope`] works, as spans name it.
+/// The protocol and identity of a [`Scope`]'s client, for span attributes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Client<'a> {
     pub(crate) protocol: &'static str,
     pub(crate) id: &'a str,
-    /// The span ID in the contexts that the broker has generated for the client's records.
+    /// The root span ID of the trace contexts that the broker generated for the client's records.
     pub(crate) root: Option<telemetry::SpanId>,
-    /// A batch with invalid records is submitted again in halves, which get the spans.
+    /// Whether the client resubmits a batch with invalid records in halves. If so, only the halves get spans.
     pub(crate) bisects: bool,
 }
 
@@ -63,7 +63,7 @@ fn sampled_context<'a>(
 /// The sampled records of a batch.
 #[derive(Default)]
 pub(crate) struct SampledRecords {
-    /// Each one's index, context and value size.
+    /// Each sampled record's index in the batch, trace context and value size.
     records: Vec<(u32, TraceContext, usize)>,
     omitted: u64,
 }
@@ -99,7 +99,7 @@ impl TracedBatch {
         })
     }
 
-    /// Makes the receive spans. Returns the index of each record, with the parent of its commit.
+    /// Emits the receive spans. Returns each sampled record's index, with the parent context for its commit span.
     fn receive(&self, client: Client<'_>) -> Vec<(u32, TraceContext)> {
         DropReason::FanOut.report(self.sampled.omitted);
         let receive = |&(index, context, bytes): &(u32, TraceContext, usize)| {
@@ -127,8 +127,8 @@ impl TracedBatch {
         }
     }
 
-    /// Returns a replacement for `outcome`. A task awaits the original, so that the commit spans end with the commit, even if
-    /// the producer has disconnected or earlier responses hold back its own.
+    /// Wraps `outcome` so that it emits the commit spans. A separate task awaits the commit, so the spans end on time even if the
+    /// producer has disconnected or its response waits behind earlier responses.
     pub(crate) fn on_submitted(
         self,
         client: Client<'_>,
@@ -144,7 +144,7 @@ impl TracedBatch {
         let task = tokio::spawn(async move {
             let outcome = outcome.await;
             for (index, parent) in parents {
-                // The outcome has the sequence of the last record.
+                // Derive this record's sequence from the outcome, which has the sequence of the batch's last record.
                 let result = outcome.as_ref().map(|last| Stored {
                     seq: (last.seq + 1 + u64::from(index)).saturating_sub(count),
                     ..*last
@@ -180,7 +180,7 @@ impl SampledDelivery {
 }
 
 impl Scope<'_> {
-    /// Makes the delivery spans of a fetch whose records are about to be sent. If it is cancelled, it makes none.
+    /// Emits the delivery spans of a fetch whose records are about to be sent. A cancelled call emits no spans.
     #[crate::boxed]
     pub async fn trace_fetch(&self, fetch: &mut Fetch) {
         let mut deliveries = Vec::new();
@@ -259,7 +259,7 @@ impl Scope<'_> {
                 context: sampled_context(headers.map(|header| (&header.name[..], header.value.as_deref())))?,
                 stream: stream.clone(),
                 seq: record.offset as u64 + 1,
-                // The time of the commit stays on the partition's leader.
+                // Use the record's timestamp, because only the partition's leader knows the commit time.
                 stored_ns: u64::try_from(record.timestamp_ms)
                     .map_or(u64::MAX, |ms| ms.saturating_mul(1_000_000)),
             })

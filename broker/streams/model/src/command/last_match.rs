@@ -1,19 +1,19 @@
-//! The command that tells apply where a wildcard matched last.
+//! The command in which the leader tells the replicas the last sequence that matches a wildcard filter.
 
 use mainstem_record::{EntryReader, Reader, Record, Writer};
 
 use super::{Decoded, InvalidCommand, LAST_MATCH, StreamId, put_header};
 use crate::matching::is_literal;
 
-/// A hint for the publishes of its entry that expect the last sequence of `filter`. Hints end the entry, so that adding them
-/// changes no ordinal. They have no effect of their own.
+/// A search result that spares replicas a scan when a publish in the same log entry expects the last sequence of `filter`. Such
+/// hints come last in the entry, so the other commands keep their ordinals. A hint alone changes no state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LastMatch {
     pub stream: StreamId,
     pub filter: Box<[u8]>,
     /// The stream's last sequence when the match was found.
     pub as_of_seq: u64,
-    /// The last match at that time; 0 if there was none.
+    /// The last sequence that matched the filter as of `as_of_seq`; 0 if there was none.
     pub seq: u64,
 }
 
@@ -34,7 +34,7 @@ impl LastMatch {
         })
     }
 
-    /// Decodes a hint; `None` for any other command.
+    /// Decodes a `LastMatch` command; `None` for any other command.
     #[inline]
     pub fn from_command(command: &[u8]) -> Option<Self> {
         let mut reader = Reader::new(command.strip_prefix(&[LAST_MATCH])?);
@@ -43,7 +43,7 @@ impl LastMatch {
     }
 }
 
-/// The wildcard whose last sequence command `ordinal` expects, if it is such a publish.
+/// Returns the wildcard filter of the command at `ordinal`, if it is a publish that expects that filter's last sequence.
 pub fn expected_wildcard<'a>(entry: &EntryReader<'a>, ordinal: usize) -> Option<&'a [u8]> {
     let publish = match Decoded::decode(entry.command(ordinal)?).ok()? {
         Decoded::Publish(_, publish) => publish,

@@ -1,10 +1,10 @@
-//! The command that corrects a group's time after a clock was wrong.
+//! The command that corrects a Raft group's replicated time after a node's clock was wrong.
 
 use mainstem_record::{Reader, Writer as _};
 
 use super::InvalidCommand;
 
-/// A correction of a group's time. Times are in nanoseconds since the Unix epoch.
+/// A correction of a Raft group's replicated time. Times are in nanoseconds since the Unix epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimeChange {
     /// Sets the time back. Messages with later timestamps count as stored now.

@@ -1,4 +1,4 @@
-//! Waits for a stream's jobs: the removals that continue in steps after the command that began them.
+//! Waits for a stream's jobs: large removals, such as purges, that are spread over several log entries.
 
 use std::time::Duration;
 
@@ -17,8 +17,8 @@ use crate::replica_manager::replica::Replica;
 const CHECK_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(100));
 
 impl Streams {
-    /// Waits until the commands that were applied so far have had their whole effect on the stream. Returns whether they may
-    /// have started a job. The caller must not hold a stream lock, which other streams share.
+    /// Waits for the stream's unfinished removals (jobs), so that all commands applied so far have taken full effect. Returns
+    /// whether there may have been a job. The caller must not hold a stream lock, which other streams share.
     pub(super) async fn finish_jobs(&self, replica: &Replica, id: StreamId) -> Result<bool, Error> {
         // After a leadership transfer, the local replica may not have applied the command yet.
         let may_lag = !replica.is_leader();
@@ -35,8 +35,8 @@ impl Streams {
     }
 }
 
-/// Waits until the stream has no jobs, or is deleted. It asks through the log, so it works on any node, and across leader changes
-/// and moves.
+/// Waits until the stream has no unfinished removals (jobs), or is deleted. Polls through the Raft log, so it works on any node,
+/// and across leader changes and stream moves.
 ///
 /// # Errors
 /// [`Error::OutcomeUnknown`]: the stream's group does not respond. The jobs continue once it has a leader.

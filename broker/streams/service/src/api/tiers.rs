@@ -11,8 +11,8 @@ use crate::meta::StreamRecord;
 use crate::types::{AccountInfo, AccountLimits};
 
 impl Streams {
-    /// Replaces an account's tiers, by number of replicas. If it has any, it can create only streams that belong to one. Its
-    /// own limits still apply to all streams together, except that tiers count reserved bytes, once per stream.
+    /// Replaces an account's limit tiers, keyed by replica count. An account with tiers can create only streams that fit a tier.
+    /// The account-wide limits still apply to all streams together, except that tiers count reserved bytes, once per stream.
     pub fn set_account_tiers(&self, account: &str, tiers: Vec<(i32, AccountLimits)>) {
         *self.registry.usage(account).tiers.lock() = tiers;
     }
@@ -51,8 +51,8 @@ impl Streams {
         tier.unwrap_or_else(|| usage.limits())
     }
 
-    /// Checks a new or changed stream against its tier. Returns whether the account has tiers. `previous` is what the stream
-    /// already reserves.
+    /// Checks a new or changed stream against the limits for its replica count. Returns whether the account has such tiered
+    /// limits. `previous` is the number of bytes that the stream already reserves.
     pub(super) fn check_tier(
         &self,
         account: &str,

@@ -1,4 +1,4 @@
-//! The recent changes of the streams that this node leads, for the admin API's history.
+//! Recent message counts (stored, delivered and read) of the streams that this node leads, for the admin API's history.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use crate::command::StreamId;
 use crate::machine::{Level, Turnover, View};
 use crate::replica_manager::replica::Replica;
 
-/// A group whose state stays locked for this long is passed over, so that it does not hold up the others.
+/// Metering skips a Raft group whose state stays locked for this long, so that it does not delay the other groups.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(250);
 
 #[derive(Default)]
@@ -23,12 +23,12 @@ pub(crate) struct Metering {
 }
 
 impl Streams {
-    /// Gets a permit when there is new [turnover](Self::take_turnover), or there are new [reads](Self::take_reads).
+    /// The notifier that fires when there are new [message counts](Self::take_turnover) or [reads](Self::take_reads) to collect.
     pub fn turnover_began(&self) -> &Arc<Notify> {
         &self.metering.began
     }
 
-    /// Takes the changes since the last call.
+    /// Takes each changed stream's counts of messages stored and delivered since the last call.
     pub fn take_turnover(&self) -> Vec<Turnover> {
         let mut all = Vec::new();
         let stalled = self.apply_stalled_groups();
@@ -43,7 +43,7 @@ impl Streams {
         all
     }
 
-    /// Since when this node has led a stream's group, and the stream's level when turnover was last taken.
+    /// Returns when this node began to lead a stream, and its last sequence and message count at the last `take_turnover`.
     pub fn metered_level(&self, id: StreamId) -> Option<(Instant, Level)> {
         let replica = self.replicas.get(self.by_id(id)?.group())?;
         replica
@@ -64,7 +64,7 @@ impl Streams {
         std::mem::take(&mut self.metering.reads.lock())
     }
 
-    /// Only a leader meters: a follower applies entries late, or many at once when it catches up.
+    /// Starts counting a group's messages. Only the leader counts: a follower applies entries late, or in bursts.
     pub(crate) fn start_metering(&self, replica: &Replica) {
         let began = Arc::clone(&self.metering.began);
         replica

@@ -1,4 +1,4 @@
-//! The directory's part in a restore. Its rows are opaque here, so the service that owns them checks and writes them.
+//! Restores the user directory from a backup. Its rows are opaque here, so the service that owns them checks and writes them.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Weak};
@@ -10,7 +10,7 @@ use mainstem_rpc::directory::Row;
 use super::{BackupError, Backups};
 use crate::error::Error;
 
-/// The service that owns the directory's rows.
+/// The service that validates and writes the user directory's rows during a restore.
 pub trait DirectoryOwner: Send + Sync {
     /// Checks an archived row, and returns the account that it defines, if any.
     fn check_row(&self, row: &Row) -> Result<Option<String>, BackupError>;
@@ -24,7 +24,7 @@ pub trait DirectoryOwner: Send + Sync {
     ) -> BoxFuture<'a, Result<Vec<String>, BackupError>>;
 }
 
-/// The rows of an archive, which are held back until its checksum has matched.
+/// A backup's user directory rows, buffered until the archive's checksum is verified.
 pub(super) struct ArchivedDirectory {
     pub(super) owner: Arc<dyn DirectoryOwner>,
     pub(super) actor: Actor,
@@ -40,11 +40,11 @@ impl Backups {
         *self.directory_owner.lock() = Some(owner);
     }
 
-    /// Returns the directory's revision, and those of an archive's `rows` that it lacks. An interrupted restore may have written
-    /// the others.
+    /// Returns the user directory's revision, and the archived `rows` that are not stored yet. An interrupted restore may have
+    /// written the other rows.
     ///
     /// # Errors
-    /// The directory has a row that the archive has not, or has with another value.
+    /// The directory has a row that is absent from the archive, or has a different value there.
     pub fn missing_rows<'a>(&self, rows: &'a [Row]) -> Result<(u64, Vec<&'a Row>), BackupError> {
         self.meta.with_directory(|stored| {
             let is_stored = |row: &&Row| stored.get(&row.key) == row.value.as_ref();

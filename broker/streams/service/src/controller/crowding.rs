@@ -1,7 +1,7 @@
-//! Moves streams apart that are crowded on one leader, as the last part of a rebalance.
+//! Moves streams off a node that leads too many of them, as the last phase of a rebalance.
 //!
-//! A topic's partitions are spread evenly over the preferred leaders. Other streams move only while one leader has most of those
-//! with the same needs, because each move copies the stream.
+//! A topic's partitions are spread evenly over the preferred leaders. Because each move copies the stream, other streams move
+//! only while one node leads most of the streams with the same durability, replica count and placement tags.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -23,7 +23,7 @@ use crate::meta::totals::is_dedicated;
 use crate::meta::{GroupRecord, Members, MetaCommand, StreamCatalog, StreamRecord};
 use crate::metadata::cluster::durability_of;
 
-/// Time for which rebalancing does not move a stream again. Otherwise it would never end if a stream's moves are aborted.
+/// Minimum time before rebalancing moves the same stream again, so that aborted moves cannot keep a rebalance going forever.
 const MOVE_AGAIN_DELAY: Duration = Duration::from_secs(600);
 
 /// The streams that rebalancing has moved or tried to move, and when.
@@ -33,7 +33,7 @@ pub(super) struct RecentMoves(Mutex<BTreeMap<StreamId, Instant>>);
 /// Identifies the streams that should not share a leader: a topic's partitions, or other streams that fit the same groups.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Family<'a> {
-    /// The account, and the mark of the topic's partitions.
+    /// The account and the `mainstem.topic` metadata value, if the streams are a topic's partitions.
     topic: Option<(&'a str, &'a str)>,
     durability: u8,
     replicas: usize,
@@ -69,7 +69,7 @@ struct Spreader<'a> {
 }
 
 impl<'a> Spreader<'a> {
-    /// Returns the next stream to move, and its new group. Each move narrows a difference between two leaders, so they end.
+    /// Returns the next stream to move, and its new group. Each move reduces the imbalance between leaders, so moving terminates.
     fn next_move(&self) -> Option<(&'a StreamRecord, u32)> {
         let leader_of = |group: &Arc<GroupRecord>| Some((group.id, *self.preferred.get(&group.id)?));
         let groups = self.members.groups().filter(|group| (self.is_healthy)(group));

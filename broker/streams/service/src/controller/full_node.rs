@@ -1,4 +1,5 @@
-//! Sends the clients of a full node to the others. Its replicas fall behind, so it could neither read them nor load routes.
+//! Sends clients to other nodes while this node's disk is full: its replicas fall behind, so it cannot serve
+//! reads or load routes.
 
 use std::sync::Weak;
 
@@ -8,8 +9,8 @@ use tokio::time::sleep;
 use super::{CONTROL_INTERVAL, Controller};
 use crate::Streams;
 
-/// Consecutive checks for which the node keeps its clients. Replicas tend to fill and recover together, and a peer's notice may
-/// be late.
+/// Consecutive checks before a node with a full disk disconnects its clients. Replicas tend to fill and recover together, and a
+/// peer's disk-full notice may be late.
 const GRACE_CHECKS: u32 = 5;
 
 impl Controller {
@@ -47,7 +48,7 @@ async fn until_recovered(service: &Streams) {
     while is_full() {
         sleep(CONTROL_INTERVAL).await;
         if !is_full() {
-            // This may fill the disk again.
+            // Catching up may fill the disk again, so the loop checks once more.
             service.wait_until_caught_up().await;
         }
     }
@@ -65,7 +66,7 @@ pub(super) async fn release_clients_while_full(streams: Weak<Streams>) {
         }
         service.controller.set_full(false);
         drop(service);
-        // A node in maintenance stays ineligible.
+        // Avoid a busy loop: a node in maintenance stays ineligible to lead, so the wait above returns at once.
         sleep(CONTROL_INTERVAL).await;
     }
 }

@@ -19,21 +19,21 @@ const SHUTDOWN_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay before retrying a failed leadership transfer for balancing.
 const BALANCE_RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// Delay before retrying a failed transfer that is urgent. Each attempt pauses its group.
+/// Delay before retrying an urgent leadership transfer that failed. Each attempt pauses the Raft group.
 const URGENT_RETRY_DELAY: Duration = Duration::from_secs(3);
 
 /// A connected voter that could take over a group. The fields rank candidates, best first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Candidate {
-    /// It does not answer heartbeats in time, or its replica is being removed.
+    /// Whether the node answers heartbeats too slowly, or its replica is being removed.
     is_unreliable: bool,
     eligibility: Eligibility,
     is_departing: bool,
-    /// It lacks so many bytes that the transfer may be slow.
+    /// Whether the node's log lags by so many bytes that a leadership transfer may be slow.
     is_behind: bool,
 }
 
-/// Picks the best candidate. Equal ones take turns by group number, so that a node's groups are spread over the others.
+/// Picks the best leader candidate. Ties are broken by group number, so that a node's groups are spread over the other nodes.
 fn best_candidate(group: u32, mut candidates: Vec<(Candidate, u64)>) -> Option<(Candidate, u64)> {
     let best = candidates.iter().min()?.0;
     candidates.retain(|(candidate, _)| *candidate == best);
@@ -43,7 +43,7 @@ fn best_candidate(group: u32, mut candidates: Vec<(Candidate, u64)>) -> Option<(
 /// A leader for each group, by group number.
 pub(super) type Leaders = BTreeMap<u32, u64>;
 
-/// Lets each group's active members take turns by group number. This is even only among groups with the same members.
+/// Assigns leaders round-robin by group number. The result is balanced only among groups with the same active members.
 fn leaders_in_turn(members: &Members) -> Leaders {
     let leader_of = |group: &Arc<GroupRecord>| {
         let active = || group.members.iter().copied().filter(|id| members.is_active(*id));
@@ -53,8 +53,8 @@ fn leaders_in_turn(members: &Members) -> Leaders {
     members.groups().filter_map(leader_of).collect()
 }
 
-/// Starts from [`leaders_in_turn`], and passes a group to another member while that one leads at least two fewer groups of the same
-/// persistence mode and size. Each pass narrows a difference, so they end.
+/// Balances the result of [`leaders_in_turn`]: reassigns a group to any member that leads at least two fewer groups of the same
+/// persistence mode and size. Each reassignment reduces the imbalance, so the loop terminates.
 pub(super) fn even_leaders(members: &Members) -> Leaders {
     let mut leaders = leaders_in_turn(members);
     let sizes = 2..members.active().count();
@@ -87,7 +87,7 @@ pub(super) fn even_leaders(members: &Members) -> Leaders {
 }
 
 impl Controller {
-    /// Returns the node that leads each group while all are well. Do not call it while reading the metadata.
+    /// Returns the node that should lead each group in a healthy cluster. Do not call it while holding the metadata lock.
     pub(super) fn preferred_leaders(&self) -> Leaders {
         self.meta.with_members(even_leaders)
     }
@@ -119,7 +119,7 @@ impl Controller {
         let number = group.id().0;
         let candidate = |id: u64| {
             let (is_staying, is_active) = self.meta.with_members(|members| {
-                // The metadata group has no record.
+                // The metadata group has no placement record, so all its voters count as staying.
                 let is_staying = members
                     .group(number)
                     .is_none_or(|record| record.members.contains(&id));
@@ -152,7 +152,7 @@ impl Controller {
         let _ = tokio::time::timeout(SHUTDOWN_TRANSFER_TIMEOUT, join_all(transfers)).await;
     }
 
-    /// Transfers each group for which another node is more eligible, even if it is pinned. Returns false if a transfer failed.
+    /// Transfers each group, even a pinned one, to a node better suited to lead, if any. Returns false if a transfer failed.
     async fn hand_over(&self) -> bool {
         let own = self.eligibility(self.node_id());
         let groups = self.led_groups();
@@ -178,7 +178,7 @@ impl Controller {
     /// Transfers groups to their preferred leaders, if those are eligible and caught up. `not_before` delays the retry of failed
     /// transfers.
     pub(super) async fn balance_leaders(&self, not_before: &mut BTreeMap<u32, Instant>) {
-        // Otherwise `hand_over` chooses, and two transfers of one group would compete.
+        // While this node should not lead, `hand_over` transfers its groups. Balancing too would start competing transfers.
         if !self.may_lead(self.node_id()) {
             return;
         }
@@ -195,7 +195,7 @@ impl Controller {
             };
             if let Err(error) = self.transfer_leadership(&replica.group, to).await {
                 tracing::info!(group = number, to, %error, "leadership transfer failed");
-                // The same founder tends to win the first election of every group, so a new cluster must not wait long.
+                // Retry sooner after startup: in a new cluster, one node tends to win the first election of every group.
                 let delay = if self.started_recently() {
                     URGENT_RETRY_DELAY
                 } else {

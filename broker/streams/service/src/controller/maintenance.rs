@@ -1,5 +1,5 @@
-//! Maintenance: a node gives up its leaderships and clients, and keeps its replicas. Only its own memory records that, so a
-//! restart ends it, and neither beginning nor ending it needs a quorum.
+//! Maintenance mode: a node gives up its leaderships and clients, and keeps its replicas. The mode is kept only in the node's
+//! memory, so a restart ends it, and neither entering nor leaving it needs a quorum.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,9 +17,9 @@ use crate::replica_manager::replica::META;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MaintenanceStatus {
     pub is_on: bool,
-    /// Groups with other voters that the node still leads.
+    /// The number of Raft groups that the node still leads although they have other voters.
     pub led_groups: u32,
-    /// What no other node can lead, such as single-replica streams. A long list is shortened.
+    /// The names of the streams (and the metadata group) whose only voter is this node. A long list is truncated.
     pub immovable: Vec<String>,
 }
 
@@ -44,11 +44,11 @@ impl Controller {
             .is_ok_and(|service| service.groups.is_in_maintenance(node))
     }
 
-    /// Begins or ends the maintenance of a node, given by name or ID, or with `None` only reports on it. It does not wait for
-    /// leaders to move. Call it on any node.
+    /// Begins or ends the maintenance of a node, given by name or ID. If `is_on` is `None`, only returns the status. Does not
+    /// wait for leaders to move, and works on any node.
     ///
     /// # Errors
-    /// Nothing changed, except possibly after [`MaintenanceError::NoResponse`].
+    /// An error leaves the node's mode unchanged, except that the outcome of [`MaintenanceError::NoResponse`] is unknown.
     #[crate::boxed]
     pub async fn maintenance(
         &self,

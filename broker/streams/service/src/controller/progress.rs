@@ -15,7 +15,7 @@ use crate::replica_manager::replica::Replica;
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Controller {
-    /// Answers the other nodes' requests for progress.
+    /// Answers other nodes' requests for the bytes that a drain has yet to copy.
     pub(crate) fn serve_progress(service: &Arc<Streams>) {
         service.serve_call(service, |streams, request: ProgressRequest| async move {
             let bytes_left = streams.controller.bytes_left_in_led_groups(request.node);
@@ -23,7 +23,7 @@ impl Controller {
         });
     }
 
-    /// Returns the approximate bytes to copy before `node` has no replicas, or `None` if some node does not tell.
+    /// Estimates the bytes left to copy before `node` is drained; `None` if a connected node does not respond.
     pub(super) async fn bytes_left(&self, node: u64, survey: &ClusterSurvey) -> Option<u64> {
         let service = self.service().ok()?;
         let request = ProgressRequest { node };

@@ -34,11 +34,11 @@ impl Controller {
     }
 }
 
-/// Describes a replicated group in which `node` may vote. Node 0 stands for any node.
+/// Describes `group` for the quorum check, if it is replicated and `node` may be a voter in it. Node 0 stands for any node.
 fn dependent_group(group: &GroupRecord, node: u64, survey: &ClusterSurvey) -> Option<Group> {
     let report = survey.reports.get(&group.id);
     let voters: &BTreeSet<u64> = report.map_or(&group.members, |report| &report.voters);
-    // Two voters never have a quorum without one of them, so deleting their streams must end the wait.
+    // A group of two has no quorum without the damaged node. Ignore it when empty, so deleting its streams unblocks the rebuild.
     let min_voters = if survey.used_groups.contains(&group.id) {
         2
     } else {
@@ -50,7 +50,7 @@ fn dependent_group(group: &GroupRecord, node: u64, survey: &ClusterSurvey) -> Op
     (may_vote && voters.len().min(group.replicas) >= min_voters).then(|| Group {
         id: group.id,
         voters: voters.iter().copied().collect(),
-        // A restarted in-memory replica may wait for the damaged node, whose directory has nothing for it.
+        // Exempt in-memory groups: a restarted replica may wait for the damaged node, whose disk has no data for the group.
         is_unsettled: group.durability != Durability::Memory
             && report.is_none_or(|report| !report.is_settled),
     })

@@ -7,7 +7,7 @@ use super::Controller;
 use crate::error::Error;
 use crate::meta::{Members, MetaCommand, NodeRecord, NodeState};
 
-/// Whether two IDs belong to the same host, of which only one can be running.
+/// Whether two node records have the same name and address, so that only one of the nodes can be running.
 pub(super) fn is_same_host(one: &NodeRecord, other: &NodeRecord) -> bool {
     (&one.name, &one.address) == (&other.name, &other.address)
 }
@@ -22,8 +22,8 @@ pub(super) fn successor(members: &Members, id: u64, is_connected: impl Fn(u64) -
 }
 
 impl Controller {
-    /// Whether a new ID must continue the drain of its host, because streams depend on an earlier ID that may return. Ask before
-    /// the node is a member: afterwards, an operator's drain looks like the one that follows any replacement.
+    /// Whether a node that rejoins with a new ID must stay draining, because streams depend on its earlier ID, which may return.
+    /// Call it before the node is a member: afterwards, an operator's drain looks like the drain that follows any replacement.
     pub(super) async fn inherits_drain(&self, new: &NodeRecord) -> bool {
         let earlier: Vec<(u64, NodeState)> = self.meta.with_members(|members| {
             let same_host = members.nodes().filter(|old| is_same_host(old, new));
@@ -38,7 +38,7 @@ impl Controller {
             .any(|(old, _)| !self.streams_depending_on(*old, &survey).is_empty())
     }
 
-    /// Drains a new member that [inherits a drain](Self::inherits_drain).
+    /// Marks a node as draining because its [earlier ID was draining](Self::inherits_drain).
     pub(super) async fn continue_drain(&self, node: u64) {
         match self.set_node_state(node, NodeState::Draining).await {
             Ok(()) => tracing::warn!(
@@ -65,7 +65,7 @@ impl Controller {
                 continue;
             }
             let is_active = state(old) == NodeState::Active;
-            // First, because this is told from an operator's drain only by the active ID that it replaces.
+            // Reactivate a returning node first: only the still-active ID that it replaces shows that no operator drained it.
             if is_active && state(new) == NodeState::Draining {
                 self.set_node_state(new, NodeState::Active).await?;
                 tracing::info!(node = new, "a node returned with its earlier data directory");

@@ -14,7 +14,8 @@ use crate::peers::PeerResponse;
 pub enum ServiceState {
     #[default]
     InService,
-    /// The node is full or has not caught up since, and a majority of nodes has space. Kafka clients stay.
+    /// The node's disk is full, or it is catching up after that, while a majority of nodes has space. Kafka
+    /// clients stay connected.
     Full,
     /// An operator took the node out of service, until that is ended or the node restarts.
     Maintenance,
@@ -28,7 +29,7 @@ impl Controller {
         self.service_state.subscribe()
     }
 
-    /// Takes this node out of service, or returns it. Has no effect on a removed node.
+    /// Takes this node out of service for maintenance, or puts it back in service. Has no effect on a removed node.
     pub fn set_maintenance(&self, on: bool) {
         self.set_service_state(if on {
             ServiceState::Maintenance
@@ -37,7 +38,7 @@ impl Controller {
         });
     }
 
-    /// Takes this node out of service for its full disk, or returns it. Maintenance and removal take precedence.
+    /// Takes this node out of service because its disk is full, or puts it back. Maintenance and removal take precedence.
     pub(super) fn set_full(&self, on: bool) {
         let (from, to) = if on {
             (ServiceState::InService, ServiceState::Full)
@@ -68,7 +69,7 @@ impl Controller {
         }
     }
 
-    /// Returns whether the state changed.
+    /// Sets the service state, unless the node was removed. Returns whether the state changed.
     fn set_service_state(&self, new: ServiceState) -> bool {
         self.service_state.send_if_modified(|state| {
             let is_due = *state != new && *state != ServiceState::Removed;
@@ -84,8 +85,8 @@ impl Controller {
         self.meta.with_members(|members| members.state(self.node_id())) == NodeState::Leaving
     }
 
-    /// On the metadata leader, returns the refusal for the join request of a removed node. If it has come back in place of the
-    /// node that replaced it, its data directory is only stale: it may rejoin with an empty one.
+    /// On the metadata leader, returns the error for a removed node's join request. If the node has come back in place of its own
+    /// replacement, its data directory is merely stale, and the node may rejoin with an empty directory.
     pub(super) fn refuse_removed(&self, node: &NodeRecord) -> Option<Error> {
         self.meta.with_members(|members| {
             if members.state(node.id) != NodeState::Gone {
@@ -113,7 +114,7 @@ impl Controller {
         }
     }
 
-    /// Whether the node is this one, or connected to it.
+    /// Whether `node` is the local node or a connected peer.
     pub(super) fn is_reachable(&self, node: u64) -> bool {
         let peers = self.peers.as_ref();
         peers.is_none_or(|peers| node == peers.node_id() || peers.is_connected(node))

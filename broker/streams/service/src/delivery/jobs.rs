@@ -1,6 +1,6 @@
 //! Proposes the steps of the group's jobs, which are the removals too large for one log entry.
 //!
-//! One step is in flight at a time and the streams take turns, so other commands never wait for more than one.
+//! One step is in flight at a time, round-robin over the streams, so other commands never wait for more than one step.
 
 use std::sync::Arc;
 use std::task::Context;
@@ -10,7 +10,7 @@ use crate::command::{Command, StreamId};
 use crate::machine::View;
 use crate::proposer::ProposalQueue;
 
-/// Delay after a step that was not applied.
+/// Delay before the next removal step is proposed, after a proposal failed.
 const RETRY_NS: u64 = 250_000_000;
 
 impl ConsumerEngine {
@@ -28,7 +28,7 @@ impl ConsumerEngine {
         }
     }
 
-    /// Completes when no jobs are left.
+    /// Returns a future that proposes removal steps until no stream of the group has an unfinished removal.
     fn run_jobs(&self) -> impl Future<Output = ()> + Send + use<> {
         let machine = Arc::clone(&self.parts.machine);
         let proposals = Arc::clone(&self.parts.proposals);

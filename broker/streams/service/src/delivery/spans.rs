@@ -1,6 +1,6 @@
-//! The spans that settle sampled deliveries: acknowledgements, and the delivery limit.
+//! Emits a span when a sampled delivery is acknowledged, or reaches its delivery limit.
 //!
-//! The leader remembers only each delivery's trace, in memory. A successor makes no span for the deliveries of its predecessor.
+//! Trace contexts are kept only in the leader's memory, so a new leader emits no spans for the previous leader's deliveries.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ use crate::types::{Ack, AckKind};
 /// Sampled deliveries that a consumer remembers. Beyond this, the oldest message gets no further span.
 const MAX_TRACED_DELIVERIES: usize = 4096;
 
-/// A consumer's unsettled sampled messages by sequence, each with its context and the count of its last delivery.
+/// A consumer's unacknowledged sampled messages by sequence, each with its trace context and delivery count.
 pub(super) type TracedDeliveries = BTreeMap<u64, (TraceContext, u64)>;
 
 impl Consumer {
@@ -33,7 +33,7 @@ impl Consumer {
             };
             self.traced
                 .insert(delivery.stream_seq, (context, delivery.delivered));
-            // The oldest may have been purged or deleted instead of acknowledged.
+            // Count a dropped span only if the evicted message is still pending: it may have been purged or deleted.
             if self.traced.len() > MAX_TRACED_DELIVERIES
                 && let Some((seq, _)) = self.traced.pop_first()
                 && self.pending.get(seq).is_some()
@@ -43,7 +43,7 @@ impl Consumer {
         }
     }
 
-    /// Forgets the messages that an acknowledgement of `seq` settles.
+    /// Drops the trace contexts of the messages that an acknowledgement of `seq` covers.
     #[inline]
     pub(super) fn forget_sampled(&mut self, seq: u64) {
         if self.traced.is_empty() {
@@ -61,7 +61,7 @@ impl Consumer {
         Some(self.delivery_context(context, seq, count))
     }
 
-    /// Makes the span of a message that has reached its delivery limit and has nowhere to go.
+    /// Emits the span of a message that has reached its delivery limit and has no dead-letter destination.
     pub(super) fn trace_exhausted(&mut self, seq: u64) {
         if let Some(sampled) = self.traced.remove(&seq)
             && let Some(span) = self.settling_span(Operation::DeadLetter, seq, sampled)
@@ -85,7 +85,7 @@ impl Consumer {
     ) -> Option<SpanBuilder> {
         let stream = self.handle.stream();
         let span = stream.span(operation, self.delivery_context(context, seq, count), seq)?;
-        // Users do not know the consumers of queues and of MQTT's shared subscriptions.
+        // Omit the consumer's name for queues and MQTT shared subscriptions, whose consumers are internal.
         let consumer = match stream.kind() {
             StreamKind::Plain | StreamKind::Partition => &**self.handle.name(),
             StreamKind::Queue | StreamKind::Internal => "",
@@ -98,7 +98,7 @@ impl Consumer {
 }
 
 impl ConsumerEngine {
-    /// Makes a span for each sampled message that `ack` is about to settle. One that has no effect gets none.
+    /// Emits a span for each sampled message that `ack` is about to settle. An acknowledgement with no effect gets no span.
     pub(super) fn trace_ack(&self, key: ConsumerKey, ack: &Ack) {
         let Some(consumer) = self
             .consumers
@@ -123,7 +123,7 @@ impl ConsumerEngine {
             if unacked.is_none_or(|unacked| operation == Operation::Nack && unacked.is_queued()) {
                 continue;
             }
-            // A late acknowledgement names an earlier delivery.
+            // A late acknowledgement refers to an earlier delivery attempt, so attach its span to that attempt.
             let (operation, count) = if seq != ack.stream_seq {
                 (Operation::Ack, last_count)
             } else if (1..last_count).contains(&ack.delivered) {

@@ -1,4 +1,4 @@
-//! Keeps the group's time in line with the trusted time, and restarts the timers when either jumps.
+//! Keeps a Raft group's replicated time in line with the node's trusted wall clock, and restarts the timers when either jumps.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -14,24 +14,24 @@ use crate::machine::MAX_LEAD_NS;
 use crate::timed::SECOND_NS;
 use crate::trusted_time::{self, Change, MAX_SKEW_NS};
 
-/// The most by which a stream's last message may lead the clock without a rewind. A migration accepts a lead of one minute.
+/// How far a stream's last timestamp may be ahead of the clock before it is set back. A migration accepts one minute.
 const MAX_STREAM_LEAD_NS: u64 = 120 * SECOND_NS;
-/// Maximum time that consumers wait for a change of the group's time.
+/// Maximum time that deliveries pause while a correction of the group's time commits.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// The range of an `Advance` that only lets time pass.
+/// An empty timestamp range, for an `Advance` that moves the group's time forward and restamps no messages.
 const NOTHING_LATE: (u64, u64) = (u64::MAX, u64::MAX);
 
-/// Keeps messages from expiring while a correction that makes them younger is outstanding.
+/// Suspends message expiry while a clock correction that moves timestamps forward is outstanding.
 #[derive(Default)]
 pub(crate) struct ExpiryGate {
-    /// The number of changes of the trusted time for which no such correction is needed.
+    /// The trusted clock's change count at which expiry is allowed; `None` while a timestamp correction is outstanding.
     open_at: Option<u64>,
 }
 
 impl ExpiryGate {
-    /// Whether messages may expire at a time that was read before this call. If not, the timers restart once they may.
+    /// Whether messages may expire by a clock reading taken before this call. The timers restart when expiry is allowed again.
     pub(super) fn is_open(&self) -> bool {
         self.open_at == Some(trusted_time::change_count())
     }
@@ -39,7 +39,7 @@ impl ExpiryGate {
 
 enum State {
     Idle,
-    /// Consumers wait for a change that `blocks`.
+    /// A time change has been proposed. If `blocks` is set, deliveries pause until it completes.
     Changing {
         change: TimeChange,
         outcome: BoxFuture<'static, Result<(), Error>>,
@@ -48,11 +48,11 @@ enum State {
     Retrying(BoxFuture<'static, ()>),
 }
 
-/// What the clock and the group say about the time.
+/// A snapshot of the node's wall clock and of the Raft group's replicated time.
 #[derive(Clone, Copy, Default)]
 struct Reading {
     wall_ns: u64,
-    /// See [`trusted_time::unconfirmed_step`].
+    /// Whether the system clock has made a step that is not accepted yet. See [`trusted_time::unconfirmed_step`].
     is_unconfirmed: bool,
     group_ns: u64,
     recorded: Option<UnconfirmedStep>,
@@ -62,20 +62,20 @@ struct Reading {
 
 pub(super) struct GroupTime {
     state: State,
-    /// The number of changes of the trusted time that this engine has handled; `None` before its first check.
+    /// The number of trusted clock changes handled so far; `None` before the first check.
     change_count: Option<u64>,
-    /// The time since which the trusted time has run without a jump or a restart.
+    /// The wall time of the trusted clock's last jump or restart.
     continuous_since_ns: u64,
-    /// The correction of the timestamps that this node issued during an unconfirmed step, until it has been applied.
+    /// The pending correction of the timestamps that this node issued while a clock step was unconfirmed.
     advance: Option<TimeChange>,
-    /// Whether this node has seen an unconfirmed step since it became the leader.
+    /// Whether this node has seen an unconfirmed clock step since it became the leader.
     has_seen_step: bool,
     has_logged_step: bool,
-    /// Whether expiry waits for a correction.
+    /// Whether message expiry is suspended until a timestamp correction is applied.
     is_holding: bool,
-    /// The wall time of the group's next tick, and the timer for it.
+    /// When an idle group next needs a log entry to advance its time, and the timer for that.
     tick: Option<(u64, Sleep)>,
-    /// The latest timestamp of a stream's last message.
+    /// The newest message timestamp in any of the group's streams.
     latest_ns: u64,
     has_failed: bool,
 }
@@ -100,12 +100,12 @@ impl GroupTime {
         self.latest_ns = self.latest_ns.max(last_ns);
     }
 
-    /// Takes note of the latest change of the trusted time. Returns whether it happened while this engine was running.
+    /// Records the trusted clock's latest jump. Returns whether it happened while this consumer engine was running.
     fn record_change(&mut self, count: u64, change: Change, group_ns: u64) -> bool {
         let is_running = self.change_count.replace(count).is_some();
         self.continuous_since_ns = change.to_ns;
-        // Without a recorded step, a new leader makes up for its predecessor only if the group's time is still in the range.
-        // Otherwise the correction has been applied, or another node's clock issued those timestamps and may have been right.
+        // If no clock step is recorded, a new leader corrects earlier timestamps only while the group's time is within `late_ns`.
+        // Past that range, the correction has been applied, or another node issued those timestamps and may have been right.
         self.advance = change
             .late_ns
             .filter(|(first_ns, end_ns)| *first_ns <= group_ns && (is_running || group_ns < *end_ns))
@@ -116,10 +116,10 @@ impl GroupTime {
         is_running
     }
 
-    /// The outstanding change that makes messages younger.
+    /// Returns the pending time change that moves message timestamps forward, which expiry must wait for.
     fn correction(&self, reading: &Reading) -> Option<TimeChange> {
         let since_ns = self.continuous_since_ns;
-        // The step counts as accepted if this node jumped or started at a time that the stepped clock has shown.
+        // A recorded clock step counts as accepted if this node's clock jumped to, or started at, a time after the step.
         let accepted = reading
             .recorded
             .filter(|step| step.late_ns.0.saturating_add(step.step_ns) <= since_ns + MAX_SKEW_NS)
@@ -134,7 +134,7 @@ impl GroupTime {
         accepted.or(self.advance).or(undo)
     }
 
-    /// The outstanding change that expiry need not wait for.
+    /// Returns a pending time change that does not block expiry: a rewind, an idle advance, or the withdrawal of a clock step.
     fn upkeep(&self, reading: &Reading) -> Option<TimeChange> {
         let to_ns = reading.wall_ns;
         if reading.group_ns.saturating_sub(to_ns) > MAX_LEAD_NS
@@ -148,7 +148,7 @@ impl GroupTime {
                 late_ns: NOTHING_LATE,
             });
         }
-        // The proposer records unconfirmed steps. A previous leader's step stays for as long as the other nodes may accept it.
+        // Only withdraw clock steps here; the proposer records them. A previous leader's step stays while others may accept it.
         let is_over = |step: UnconfirmedStep| self.has_seen_step || step.late_ns.1 <= to_ns;
         (!reading.is_unconfirmed && reading.recorded.is_some_and(is_over))
             .then_some(TimeChange::UnconfirmedStep(None))
@@ -204,7 +204,7 @@ impl ConsumerEngine {
     }
 
     fn read_time(&mut self) -> Reading {
-        // A jump is counted before it shows in the time or clears the unconfirmed step, so the count must be read after them.
+        // Read the change count last: a clock jump is counted before it shows in the time or clears the unconfirmed step.
         let wall_ns = self.parts.clock.wall_ns();
         let is_unconfirmed = trusted_time::unconfirmed_step().is_some();
         let reading = self.parts.machine.with(|view| Reading {
@@ -237,7 +237,7 @@ impl ConsumerEngine {
         reading
     }
 
-    /// Has the engine woken for the group's next tick.
+    /// Sets a timer for when the group next needs a log entry to advance its time.
     fn poll_tick(&mut self, reading: &Reading, cx: &mut Context<'_>) {
         let tick = &mut self.time.tick;
         if tick.as_ref().map(|(tick_ns, _)| *tick_ns) != reading.tick_ns {
@@ -305,7 +305,7 @@ impl ConsumerEngine {
         }
     }
 
-    /// Timers run on the monotonic clock, so those that stand for a wall time must be set again.
+    /// Resets the timers after a clock jump: they run on the monotonic clock, but some represent wall-clock deadlines.
     fn restart_timers(&mut self) {
         self.time.latest_ns = 0;
         self.start();

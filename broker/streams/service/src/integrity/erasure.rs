@@ -1,5 +1,5 @@
-//! Erases securely deleted messages from this node's files. Each round takes all requests so far: it purges the log past their
-//! entries, has the cleaner rewrite those, and then records the progress. A restart repeats an unfinished round.
+//! Erases securely deleted messages from this node's files, in rounds. A round purges the Raft log past all pending erasures, has
+//! the log cleaner rewrite their entries, and then records the progress. A restart repeats an unfinished round.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -10,7 +10,7 @@ use mainstem_storage::{GroupId, Note, StorageError};
 
 use crate::replica_manager::replica::Replica;
 
-/// Minimum cleaner passes between the starts of two rounds.
+/// Minimum number of log cleaner passes between the starts of two rounds of secure erasure.
 const PASSES_PER_ROUND: u32 = 3;
 
 #[derive(Default)]
@@ -22,13 +22,13 @@ pub(crate) struct Eraser {
 /// One replica's erasures in progress.
 struct Erasures {
     replica: Arc<Replica>,
-    /// The number of the last erasure that a round has taken.
+    /// The serial number of the last secure deletion that this replica has started to erase.
     taken: u64,
-    /// The entries that wait for the purge.
+    /// The log entries to erase once the Raft log has been purged past them.
     unpurged: Vec<Range<u64>>,
 }
 
-/// The number of the last erasure that a replica has completed.
+/// The serial number of the last secure deletion that the replica has erased from its files.
 fn completed(replica: &Replica) -> u64 {
     let note = replica
         .log
@@ -50,7 +50,7 @@ impl Eraser {
         let mut before = std::mem::take(&mut self.groups);
         for replica in replicas {
             let (id, completed) = (replica.group.id(), completed(replica));
-            // The count is lower than the completed one only after an offline repair has lost state.
+            // The erasure count is below `completed` only after an offline repair has lost state.
             let count = replica.machine.erasure_count();
             if count == completed {
                 continue;
@@ -65,7 +65,7 @@ impl Eraser {
             });
             if erasures.unpurged.is_empty() {
                 if erasures.taken != completed && !replica.log.integrity().is_erasing(id) {
-                    // If the note is lost, the round is repeated.
+                    // Do not wait for this progress record: if it is lost, the erasure is only repeated.
                     replica.log.set_note(
                         id,
                         Note::Erased,

@@ -20,7 +20,7 @@ use crate::command::{Command, StreamId};
 use crate::error::Error;
 use crate::replica_manager::replica::META;
 
-/// The delay before damage that remains is tried again. It doubles from the first value to the second.
+/// The initial delay before a failed repair is retried. It doubles up to `MAX_RETRY_DELAY`.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(250);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(8);
 /// Timeout for the last attempt at a repair before a loss is accepted.
@@ -34,7 +34,7 @@ pub struct UnreadableMessages {
     pub account: String,
     pub stream: String,
     pub sequences: Vec<RangeInclusive<u64>>,
-    /// Every other replica has answered, and none has a good copy.
+    /// Whether the messages are lost: every other replica has answered, and none has a good copy.
     pub is_lost: bool,
 }
 
@@ -42,7 +42,7 @@ pub struct UnreadableMessages {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct IntegrityStatus {
     pub scrub: ScrubStatus,
-    /// Damaged ranges of the log since the store was opened.
+    /// The number of damaged log ranges found since the store was opened.
     pub damage_found: u64,
     pub damage_repaired: u64,
     pub damage_outstanding: u64,
@@ -51,7 +51,7 @@ pub struct IntegrityStatus {
     pub pending_erasures: u64,
 }
 
-/// Counts the requests for a round of repairs that no complete round has served yet.
+/// The number of repair requests that still wait for a complete repair pass.
 #[derive(Clone, Default)]
 pub(crate) struct RepairRequests(watch::Sender<u64>);
 
@@ -251,7 +251,7 @@ impl Streams {
     }
 }
 
-/// Appends a range to ascending ones, or extends the last.
+/// Appends `range` to a sorted list, merging it with the last range if they are adjacent.
 pub(crate) fn add_range(ranges: &mut Vec<RangeInclusive<u64>>, range: RangeInclusive<u64>) {
     match ranges.last_mut() {
         Some(last) if last.end() + 1 == *range.start() => *last = *last.start()..=*range.end(),

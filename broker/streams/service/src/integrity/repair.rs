@@ -1,7 +1,7 @@
 //! Replaces one range of damaged entries with copies from memory or from other replicas.
 //!
-//! An unpurged entry can be replayed or replicated, so only the original will do. A purged one needs the records of its live
-//! messages, and replicas strip the others at different times. One without live messages is dropped.
+//! An entry still in the Raft log can be replayed or replicated, so it needs an exact copy. A purged entry needs only its live
+//! messages, since replicas strip deleted messages at different times. A purged entry with no live messages is dropped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -22,7 +22,7 @@ use crate::machine::{GroupMachine, LiveSpan, LiveSpans};
 use crate::readers::Readers;
 use crate::replica_manager::replica::META;
 
-/// Timeout for each step that depends on the group's progress: the group may itself be waiting for the repair.
+/// Timeout for each repair step that waits on the Raft group, because the group may itself be waiting for the repair.
 const GROUP_TIMEOUT: Duration = Duration::from_secs(2);
 const PURGE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -38,11 +38,11 @@ pub(crate) struct Repair<'a> {
 #[derive(Default)]
 pub(crate) struct Unrepaired {
     pub(crate) messages: Vec<LiveSpan>,
-    /// Some replica has not given a definite answer.
+    /// Whether a good copy may still exist, because some replica has not given a definite answer.
     pub(crate) may_have_copy: bool,
 }
 
-/// The search for copies of as many entries as one response holds.
+/// The state of a search for good copies of damaged log entries, limited to the range that fits in one peer response.
 struct Page {
     group: GroupId,
     indexes: Range<u64>,
@@ -55,7 +55,7 @@ struct Page {
 }
 
 impl Page {
-    /// Takes the wanted entries of which `copy` has a good one, and ends the page where the copy ends.
+    /// Takes the needed log entries that are usable in `copy`, and shortens this page to the range that `copy` covers.
     fn take_from(&mut self, copy: LogCopy, is_caught_up: bool) {
         self.indexes.end = self.indexes.end.min(copy.next);
         self.wanted.split_off(&self.indexes.end);
@@ -76,13 +76,13 @@ impl Page {
                 self.found.insert(index, data);
             }
         }
-        // What the other replica lacks may have been deleted by entries that are not applied here yet.
+        // The other replica's answer is not final: messages that it lacks may have been deleted by entries not yet applied here.
         self.may_have_copy |= !is_caught_up && self.indexes.start < self.first;
     }
 }
 
-/// Whether a purged entry is certainly as it was proposed. Only those with messages are ever stripped, which clears their stepped
-/// flag.
+/// Whether a purged log entry is certainly unmodified. The cleaner strips only entries with messages, and doing so clears their
+/// `is_stepped` flag.
 fn is_original(group: GroupId, payload: &[u8]) -> bool {
     group.0 == META || payload.is_empty() || EntryReader::new(payload).is_ok_and(|entry| entry.is_stepped())
 }
@@ -96,8 +96,8 @@ pub(super) async fn find_damage(readers: &Readers, log: &Arc<dyn LogStore>) -> R
 }
 
 impl Repair<'_> {
-    /// Makes a group's unpurged entries readable, which its start requires. If no replica can supply one, the store becomes
-    /// read-only.
+    /// Repairs a group's unpurged log entries, which the group needs to start. If no replica has a good copy of an entry, the
+    /// store becomes read-only.
     ///
     /// # Errors
     /// The call must be repeated, usually because a replica that may have a copy is unreachable.
@@ -161,7 +161,7 @@ impl Repair<'_> {
         if remaining.is_empty() {
             return Ok(unrepaired);
         }
-        // Without the originals, the entries must never be replayed or replicated again.
+        // No exact copies were found, so purge the entries from the Raft log: they must never be replayed or replicated again.
         let purge = async {
             while !group.request_purge(end) {
                 sleep(PURGE_POLL_INTERVAL).await;
@@ -200,12 +200,13 @@ impl Repair<'_> {
                         data: data.clone(),
                     })
                     .collect();
-                // Dead entries among lost ones are dropped together with them.
+                // Unneeded entries that lie between unrecoverable entries stay for now, and are dropped together with them.
                 if !entries.is_empty() || page.wanted.is_empty() {
                     if let Some(group) = group
                         && start < page.first
                     {
-                        // A restart must not return to a state that needs more than these entries hold.
+                        // Persist the commit index first, so that a restart cannot need messages that these
+                        // copies no longer hold.
                         timeout(GROUP_TIMEOUT, group.persist_committed())
                             .await
                             .unwrap_or(Ok(()))
@@ -296,7 +297,7 @@ impl Repair<'_> {
                 to = indexes.end - 1,
                 "{outcome}"
             );
-            // The other replica may not have completed an erasure that this one has.
+            // Erase again: the copy may hold securely deleted messages that the other replica has not erased yet.
             if may_hold_erased {
                 log.integrity().erase(group, &[indexes]);
             }

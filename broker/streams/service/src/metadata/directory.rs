@@ -1,4 +1,4 @@
-//! Reads and changes the directory's rows in the metadata group, for `mainstem-identity`.
+//! Reads and changes the user directory's rows in the metadata group, for `mainstem-identity`.
 
 use mainstem_rpc::directory::{Page, ReadRequest, Row};
 use tokio::sync::watch;
@@ -8,7 +8,7 @@ use crate::meta::MetaCommand;
 use crate::{Streams, from_storage};
 
 impl Streams {
-    /// Reads the local replica, which needs no quorum.
+    /// Reads a page of the user directory from the local replica, which needs no quorum.
     pub fn read_directory(&self, request: &ReadRequest) -> Page {
         Page {
             format: self.load_format_version(),
@@ -25,7 +25,7 @@ impl Streams {
         self.meta.with_directory(|rows| rows.bytes())
     }
 
-    /// Signals each change of the local replica.
+    /// Returns a receiver that is notified whenever the local replica of the user directory changes.
     pub fn directory_changes(&self) -> watch::Receiver<()> {
         self.meta.directory_changes()
     }
@@ -40,7 +40,7 @@ impl Streams {
         self.change_metadata(&command).await.map(drop)
     }
 
-    /// Makes sure that the local replica has its present rows after a restart, even without a quorum.
+    /// Persists the commit index, so that this node has the current user directory after a restart, even without a quorum.
     #[crate::boxed]
     pub async fn persist_directory(&self) -> Result<(), Error> {
         self.meta_group.persist_committed().await.map_err(from_storage)

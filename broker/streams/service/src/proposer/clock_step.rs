@@ -1,5 +1,5 @@
-//! Records an [unconfirmed step](UnconfirmedStep) of the leader's clock in every entry that is proposed during it. A message and the data
-//! needed to correct its timestamp are thus stored atomically.
+//! Records an [unconfirmed step](UnconfirmedStep) of the leader's clock in every log entry proposed while it is unconfirmed. A
+//! message and the data needed to correct its timestamp are thus stored atomically.
 
 use mainstem_record::EntryBuilder;
 
@@ -8,7 +8,7 @@ use crate::clock::Clock;
 use crate::command::{Command, TimeChange, UnconfirmedStep};
 use crate::trusted_time::{self, ForwardStep, PERSIST_NS};
 
-/// The timestamp range of a recorded step covers at most this much of the past and of the future.
+/// How far the timestamp range of a recorded clock step may extend into the past and into the future.
 const STEP_REACH_NS: u64 = 2 * PERSIST_NS;
 
 pub(super) struct ClockReading {
@@ -23,7 +23,7 @@ pub(super) fn read_clock(clock: &dyn Clock) -> ClockReading {
     let mut wall_ns = clock.wall_ns();
     let unconfirmed_step = trusted_time::unconfirmed_step();
     if unconfirmed_step.is_none() {
-        // A step may have been accepted since the first reading.
+        // Read the time again, because a clock step may have been accepted since the first reading.
         wall_ns = clock.wall_ns();
     }
     ClockReading {
@@ -41,14 +41,14 @@ pub(super) fn record(route: &LeaderRoute, entry: &mut EntryBuilder, step: Forwar
     entry.push_with(|out| Command::SetTime(TimeChange::UnconfirmedStep(Some(renewed))).encode(out));
 }
 
-/// Returns the step to record in an entry at `now_ns`. The trusted time has run without a jump from `continuous_since_ns`.
+/// Returns the clock step to record in a log entry at `now_ns`. The trusted clock has not jumped since `continuous_since_ns`.
 fn renew(
     recorded: Option<UnconfirmedStep>,
     ForwardStep { since_ns, step_ns }: ForwardStep,
     continuous_since_ns: u64,
     now_ns: u64,
 ) -> UnconfirmedStep {
-    // This node may have noticed the step later than its predecessor.
+    // Keep the earlier start: this node may have noticed the clock step later than the previous leader.
     let first_ns = recorded
         .map_or(since_ns, |step| since_ns.min(step.late_ns.0))
         .max(continuous_since_ns)

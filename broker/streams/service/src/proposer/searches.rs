@@ -1,5 +1,5 @@
-//! The leader's part in deciding a publish that expects the last sequence of a wildcard: it finds the match without the state
-//! lock, and adds it to later entries as a [hint](LastMatch).
+//! Background searches for publishes that expect the last sequence of a wildcard. The leader finds the last match without the
+//! state lock, and adds it to later log entries as a [hint](LastMatch).
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -14,19 +14,19 @@ use crate::command::{LastMatch, Outcome, StreamId, expected_wildcard, publish_ta
 use crate::from_storage;
 use crate::machine::View;
 
-/// The streams that recently had an undecided publish. While there are none, no entry is inspected.
+/// The streams in which a publish recently needed a wildcard search. While there are none, log entries are not inspected.
 #[derive(Default)]
 pub(super) struct Searches(HashMap<StreamId, Search>);
 
 struct Search {
     task: JoinHandle<()>,
-    /// When a publish was last undecided, or got a hint.
+    /// When a publish last needed this search or used its result.
     needed_at: Instant,
 }
 
 impl Searches {
-    /// Searches for the wildcards of an entry's undecided publishes. A stream runs one search task at a time. Publishes that
-    /// the running task does not cover stay undecided, and start a search when they are retried.
+    /// Starts searches for the wildcard conditions that were too costly to check while applying `entry`. A stream runs one search
+    /// task at a time. Publishes that the running task does not cover start a search when they are retried.
     pub(super) fn start(&mut self, route: &LeaderRoute, entry: &EntryReader<'_>, outcomes: &[Outcome]) {
         let Some(replica) = route.state.load_full() else {
             return;
@@ -72,7 +72,7 @@ impl Searches {
         }
     }
 
-    /// Appends the hints that are known for the entry's publishes.
+    /// Appends to a log entry the known last matches of the wildcards that its publishes are conditional on.
     pub(super) fn add_hints(&mut self, route: &LeaderRoute, data: Bytes) -> Bytes {
         if self.0.is_empty() {
             return data;
@@ -82,7 +82,7 @@ impl Searches {
         self.with_hints(route, &data).unwrap_or(data)
     }
 
-    /// Returns a copy of the entry with hints appended, or `None` if no hint applies.
+    /// Returns a copy of the log entry with `LastMatch` hints appended, or `None` if no hint applies.
     fn with_hints(&mut self, route: &LeaderRoute, data: &[u8]) -> Option<Bytes> {
         let entry = EntryReader::new(data).ok()?;
         let wanted: BTreeSet<(StreamId, &[u8])> = (0..entry.count())

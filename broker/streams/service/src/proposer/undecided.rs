@@ -1,7 +1,8 @@
-//! Proposes [undecided](Error::UNDECIDED) publishes again, until the leader has a [hint](super::searches) for them.
+//! Retries [undecided](Error::UNDECIDED) publishes, whose expected last sequence of a wildcard was too costly to check during
+//! apply, until the leader has [found the last match](super::searches).
 //!
-//! They wait on the publisher's node and outside the proposal queue, so that they delay no other publish and survive a change of
-//! leader. A stream's publishes are retried one at a time, which keeps their order and limits the attempts.
+//! The publishes wait on the publisher's node and outside the proposal queue, so they delay no other publish and survive a change
+//! of leader. A stream's publishes are retried one at a time, which keeps their order and limits the attempts.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -27,10 +28,10 @@ use crate::error::Error;
 use crate::events::StreamEvents;
 use crate::handle::StreamRef;
 
-/// Time after which a publish that is still undecided is refused.
+/// Time after which a publish is refused if its wildcard condition still cannot be checked.
 pub(super) const DECISION_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Delay before the first retry of an undecided publish. It doubles with each attempt, up to [`MAX_RETRY_DELAY`].
+/// Initial retry delay for a publish that awaits a wildcard search. It doubles with each attempt, up to [`MAX_RETRY_DELAY`].
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(5);
 const MAX_RETRY_DELAY: Duration = Duration::from_millis(200);
 
@@ -43,18 +44,18 @@ pub(super) fn is_undecided(outcome: &Outcome) -> bool {
     matches!(outcome, Outcome::Refused(error) if *error == Error::UNDECIDED)
 }
 
-/// The undecided publishes, by stream.
+/// The publishes that wait for the leader's wildcard search, by stream.
 #[derive(Default)]
 pub(super) struct WaitingPublishes(HashMap<StreamId, RetryQueue>);
 
-/// The undecided publishes of one stream.
+/// One stream's publishes that wait for the leader's wildcard search.
 struct RetryQueue {
-    /// The task of the newest publish. Each task waits for its predecessor.
+    /// The retry task of the newest publish. Each task waits for the previous task, which keeps the order.
     last: Option<JoinHandle<()>>,
     free_bytes: Arc<Semaphore>,
 }
 
-/// An undecided publish, with the rest of its atomic batch.
+/// A publish whose wildcard condition could not be checked yet, with the rest of its atomic batch.
 struct Undecided {
     group: Option<PublishGroup>,
     commands: Vec<Vec<u8>>,
@@ -63,7 +64,7 @@ struct Undecided {
 }
 
 impl Proposer {
-    /// Takes over the response to an entry's undecided publishes. The leader also starts to search for their wildcards.
+    /// Queues for retry the publishes whose wildcard conditions could not be checked. The leader also starts the searches.
     pub(super) fn retry_undecided(&mut self, waiters: &[Waiters], outcomes: &[Outcome], sent: &SentCommands) {
         if !outcomes.iter().any(is_undecided) {
             return;
@@ -155,7 +156,8 @@ impl Proposer {
 }
 
 impl Undecided {
-    /// Proposes the commands until all are decided, and responds to each. An error applies to the commands without a response.
+    /// Proposes the publishes until each is stored or refused, and responds to each. An error applies to all
+    /// unanswered publishes.
     async fn decide(&mut self, stream: &StreamRef, deadline: Instant) -> Result<(), Error> {
         let mut delay = FIRST_RETRY_DELAY;
         while Instant::now() < deadline {

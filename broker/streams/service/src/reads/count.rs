@@ -10,7 +10,7 @@ use crate::{Streams, from_storage};
 /// Sequences counted per acquisition of the group's lock. Their deletion bitmap has at most 128 KiB.
 const STEP_SEQS: u64 = 1 << 20;
 
-/// The extent of a stream when the count starts.
+/// A stream's sequence range and message count when counting starts.
 struct Extent {
     seqs: Range<u64>,
     msgs: u64,
@@ -54,8 +54,8 @@ impl Streams {
 }
 
 impl Extent {
-    /// Counts from whichever end of the stream is nearer, and covers no sequence twice. So neither a reader that keeps up nor
-    /// one that never started costs more in a longer stream.
+    /// Counts the messages at or after each of `starts`, from the nearer end of the stream and visiting no sequence twice. For a
+    /// reader near either end, the cost is thus independent of the stream's length.
     async fn count_from_each<F: Future<Output = Result<u64, Error>>>(
         &self,
         starts: &BTreeSet<u64>,

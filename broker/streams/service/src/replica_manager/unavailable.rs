@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::groups::{Member, format_group_name};
 use crate::Streams;
 
-/// Maximum streams that are named, over all groups.
+/// Maximum stream names listed across all unavailable groups.
 const MAX_LISTED_STREAMS: usize = 100;
 
 /// A group whose streams are unavailable. It may have no replica on any node that is still running.
@@ -14,13 +14,13 @@ pub struct UnavailableGroup {
     pub name: Box<str>,
     pub members: Vec<Member>,
     pub stream_count: usize,
-    /// The account and name of its first streams.
+    /// The account and name of the group's streams. The list may be truncated.
     pub streams: Vec<(String, String)>,
 }
 
 impl Streams {
-    /// Returns the groups in use whose local replica has no leader or cannot commit, and those without a local replica of which
-    /// no majority is connected. It reads only local state, so it works without a quorum.
+    /// Returns the groups with streams whose local replica has no leader or cannot commit. A group with no local replica is
+    /// included if no majority of its members is connected. Reads only local state, so it works without a quorum.
     pub fn unavailable_groups(&self) -> Vec<UnavailableGroup> {
         let Some(peers) = &self.peers else {
             return Vec::new();
@@ -47,7 +47,7 @@ impl Streams {
                     None => 2 * members.iter().filter(|member| member.is_connected).count() > members.len(),
                 };
                 if !is_available {
-                    // Operators must see one name for a group, and its replicas derive theirs from the voters.
+                    // Prefer the local replica's name for the group, derived from its voters, so that operators see one name.
                     let with_voters = local.get(&id).filter(|group| !group.members.is_empty());
                     let name = with_voters.map_or_else(
                         || format_group_name(id, record.durability, members.len()),

@@ -1,4 +1,4 @@
-//! A cluster activates the newest format at the end of an upgrade, so that what needs it later does not depend on all nodes.
+//! A cluster activates the newest data format as soon as an upgrade ends, so features that need it work even if a node is down.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Operations on a large stream take steps, are confirmed after the last one, and outlive the leader that began them.
+//! Large removals run in several steps, are acknowledged after the last step, and survive a change of leader.
 
 use mainstem_streams::command::{Conditions, Rollup};
 use mainstem_streams::config::{Retention, StreamConfig};
@@ -7,7 +7,7 @@ use mainstem_streams::{InfoOptions, PurgeOptions};
 use crate::common::{ACCOUNT, Harness};
 use crate::nodes::{create_stream, leader, three_nodes, until, wait_until_known};
 
-/// Enough for several steps.
+/// Enough messages that removing them takes several log entries.
 const MESSAGES: u64 = 7000;
 
 async fn messages(harness: &Harness) -> u64 {

@@ -1,4 +1,4 @@
-//! A publish that expects the last sequence of a wildcard among more subjects than one entry visits.
+//! Tests of a publish that expects the last sequence of a wildcard, with more subjects than one log entry may scan.
 
 use mainstem_record::{Native, Record};
 use mainstem_streams::command::{Conditions, Publish, PublishGroup};
@@ -8,7 +8,7 @@ use crate::common::{ACCOUNT, Harness};
 use crate::nodes::{create_stream, leader, three_nodes, until, wait_until_known};
 
 const SUBJECTS: u64 = 33_000;
-/// Above the tickets that the harness assigns.
+/// The first publish correlation ID of this test, chosen above the IDs that the harness assigns.
 const TICKET: u64 = 1 << 40;
 
 fn expecting(filter: &str, seq: u64) -> Conditions<'_> {
@@ -65,7 +65,7 @@ async fn it_is_decided_from_any_node_in_batches_and_after_a_failover() {
     let messages: Vec<_> = subjects.iter().map(|subject| (subject.as_str(), plain)).collect();
     assert_eq!(publish_all(local, TICKET, None, &messages).await, Ok(SUBJECTS));
 
-    // The later publish of the same entry does not wait for the search.
+    // The unconditional publish is stored first: it does not wait for the wildcard search of the publish before it.
     let messages = [("S.a", expecting("S.*.x", 1)), ("S.b", plain)];
     assert_eq!(
         publish_all(local, TICKET + 1, None, &messages).await,

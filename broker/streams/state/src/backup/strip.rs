@@ -1,14 +1,14 @@
-//! Removes the directory's rows from an archive, so that a restore without users never sends their password hashes.
+//! Removes the user directory from a backup archive, so that a restore without users never sends their password hashes.
 
 use mainstem_rpc::Message as _;
 
 use super::framing::Decoder;
 use super::{BackupError, Encoder, Header, Kind};
 
-/// Converts an archive as its bytes arrive. The result gets its checksum only if that of the input matches.
+/// Strips the user directory from an archive as its bytes arrive. The output gets a checksum only if the input's is valid.
 pub struct WithoutDirectory {
     decoder: Decoder,
-    /// `None` once the result is complete.
+    /// The encoder of the output archive; `None` once the output is complete.
     encoder: Option<Encoder>,
 }
 

@@ -1,4 +1,4 @@
-//! The rows of a group's latest erasures, numbered from 1. Each has the index of the log entry to rewrite.
+//! The rows of a group's latest secure deletions, numbered from 1. Each row has the index of the log entry to rewrite.
 
 use super::{Kind, kind_prefix, number_at_end, with_number};
 pub(crate) use super::{decode_number as decode, encode_number as encode};

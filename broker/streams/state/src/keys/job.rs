@@ -1,4 +1,4 @@
-//! A stream's unfinished removals, one row each. Format 6.
+//! The rows that store a stream's unfinished removals, one row per removal. Added in format 6.
 
 use mainstem_record::{Reader, Writer};
 
@@ -20,14 +20,15 @@ pub(crate) enum Job {
         from: u64,
         to: u64,
     },
-    /// Removes the acknowledged messages of a work queue that only the deleted hold with these filters retained.
+    /// Removes the acknowledged work-queue messages that were retained only for `hold`, a deleted consumer with these filters.
     Released {
         hold: ConsumerId,
         from: u64,
         to: u64,
         filters: Vec<Box<[u8]>>,
     },
-    /// The purge of a subject's rollup. A subject has at most one, since a later rollup includes an earlier one.
+    /// Removes the messages that a subject rollup replaces. A subject has at most one such job: a later rollup
+    /// covers an earlier one.
     Rollup(Purge),
 }
 
@@ -37,11 +38,11 @@ pub(crate) struct Purge {
     pub(crate) filter: Box<[u8]>,
     pub(crate) below_seq: u64,
     pub(crate) keep: u64,
-    /// The subject to continue at.
+    /// The subject at which the purge's next step resumes.
     pub(crate) from: Box<[u8]>,
 }
 
-// Jobs run in this order, which is that of a stream update's effects.
+// Jobs run in the order of these tags, which is the order in which a stream update takes effect.
 const LIMITS: u8 = 1;
 const SUBJECT_LIMITS: u8 = 2;
 const PURGE: u8 = 3;
@@ -65,7 +66,7 @@ impl Job {
         }
     }
 
-    /// Jobs that can be merged into one have the same key.
+    /// Returns the job's row key. Jobs that can be merged have the same key.
     pub(crate) fn key(&self, group: u32, stream: StreamId) -> Vec<u8> {
         let mut key = stream_prefix(group, Kind::Job, stream);
         key.push(self.tag());

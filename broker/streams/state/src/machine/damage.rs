@@ -30,8 +30,8 @@ pub struct LiveSpan {
 pub type LiveSpans = BTreeMap<u64, Vec<LiveSpan>>;
 
 impl LiveSpan {
-    /// Whether `payload`, another replica's copy of the log entry, contains this span's messages. A compacted batch counts only
-    /// if `is_caught_up`, which means that this replica has applied every removal that the other has.
+    /// Whether `payload`, another replica's copy of the log entry, contains these messages. A compacted batch counts only if
+    /// `is_caught_up`, which means that this replica has applied every removal that the other has.
     pub fn is_in(&self, payload: &[u8], is_caught_up: bool) -> bool {
         let Ok(entry) = EntryReader::new(payload) else {
             return false;
@@ -64,7 +64,7 @@ impl GroupMachine {
 }
 
 impl View {
-    /// The sequence from which a stream's messages are in the entry at `index` or in later ones.
+    /// Returns the stream's first sequence that is stored in log entry `index` or later.
     fn first_seq_from(&mut self, id: StreamId, index: u64) -> Result<u64, StorageError> {
         let Some((stream, cx)) = self.stream_and_context(id) else {
             return Ok(0);

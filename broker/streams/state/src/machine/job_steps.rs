@@ -1,4 +1,4 @@
-//! One step of each kind of [job](super::jobs).
+//! Runs one bounded step of each kind of [job](super::jobs), a removal that is spread over several log entries.
 //!
 //! Every step function returns whether its job is done. Where a step ends depends only on the stream's contents and the budget,
 //! never on what a replica has cached.
@@ -122,7 +122,7 @@ impl StreamState {
         if !from.is_empty() && filters.matches(from) && !self.trim_subject(cx, from, budget, &is_excess)? {
             return Ok(false);
         }
-        // Each subject costs at least one visit, so the budget ends before a full page does.
+        // List one more subject than the budget allows. Each costs at least one visit, so the budget runs out before a full page.
         let max = (budget.0 as usize).saturating_add(1);
         let page = self
             .subjects
@@ -195,7 +195,7 @@ impl StreamState {
         Ok(page.len() <= max)
     }
 
-    /// Purges with `keep` by counting the messages of all matching subjects.
+    /// Purges all but the newest `keep` matching messages, by counting the messages of all matching subjects.
     fn purge_oldest(
         &mut self,
         cx: &mut Context,

@@ -22,8 +22,8 @@ use crate::keys::{self, Kind, kind_prefix, reclaim, stream_prefix};
 
 /// Maximum messages and subjects that all job steps of one log entry visit together.
 const WORK_PER_ENTRY: u64 = MAX_MESSAGES_PER_COMMAND;
-/// Visits that a job step gets even after the entry's budget is spent, so that a small operation does not wait behind a large
-/// one.
+/// The messages or subjects that a removal step may visit even after the log entry's budget is spent, so that a small operation
+/// does not wait behind a large one.
 const MIN_WORK_PER_STEP: u64 = if cfg!(test) { 1 } else { 32 };
 /// Old messages that an entry's publishes may evict, one for each new message, in addition to [`WORK_PER_ENTRY`]. Only records
 /// of very many messages reach this limit.
@@ -49,10 +49,10 @@ impl Budget {
     }
 }
 
-/// A group's index of its jobs, and the budget of the entry being applied.
+/// A Raft group's index of unfinished removals (jobs), and the work budget of the log entry being applied.
 #[derive(Default)]
 pub(super) struct Jobs {
-    /// Whether the entry being applied may start jobs.
+    /// Whether the log entry being applied may leave part of a large removal to later entries.
     pub(super) is_stepped: bool,
     /// The number of messages and subjects that the current entry's job steps have visited.
     pub(super) work: u64,
@@ -94,7 +94,7 @@ impl Jobs {
         self.replacements = 0;
     }
 
-    /// How many old messages a record of `count` messages may replace outside the entry's budget.
+    /// Returns how many old messages a record of `count` messages may evict without charging the log entry's work budget.
     pub(super) fn take_replacements(&mut self, count: u32) -> u64 {
         let mut count = u64::from(count);
         if self.is_stepped {
@@ -144,7 +144,7 @@ impl Jobs {
 }
 
 impl StreamState {
-    /// Starts a job if the entry is stepped, and otherwise does all its work. Returns the number of messages removed.
+    /// Runs a removal: in steps if the log entry allows that, or else all at once. Returns the number of messages removed so far.
     pub(super) fn run_job(&mut self, cx: &mut Context, mut job: Job) -> Result<u64, StorageError> {
         if cx.jobs.is_stepped {
             return self.start_jobs(cx, [job]);
@@ -256,7 +256,7 @@ impl StreamState {
             if !is_done {
                 return self.put_job(cx, job);
             }
-            // Even a job with nothing left to do has a cost.
+            // Charge a minimum for each finished job, so that many empty jobs cannot make one log entry slow.
             cx.jobs.work += MIN_WORK_PER_STEP;
             next = cx.rows.first_at_or_after(&key, &prefix)?;
             if next.is_some() && cx.jobs.work >= WORK_PER_ENTRY {
@@ -267,7 +267,7 @@ impl StreamState {
         Ok(())
     }
 
-    /// Stores a job from a move or an archive.
+    /// Stores an unfinished removal that arrives with a moved or restored stream.
     pub(super) fn receive_job(&self, cx: &mut Context, row: &[u8]) -> Result<Outcome, StorageError> {
         match Job::decode(row) {
             Ok(job) => self.put_job(cx, job).map(|()| NOTHING_REMOVED),
@@ -330,7 +330,7 @@ impl View {
 }
 
 impl OutgoingMove {
-    /// Builds a move step for each of the stream's jobs.
+    /// Builds the commands that transfer the stream's unfinished removals to its new group.
     pub(super) fn jobs(&self, view: &View) -> Result<Vec<Command>, StorageError> {
         let rows = &view.cx.rows;
         let mut commands = Vec::new();

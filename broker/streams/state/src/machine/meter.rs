@@ -32,7 +32,7 @@ pub struct Turnover {
 /// A stream's message counters for the current metering interval.
 #[derive(Default)]
 pub(super) struct Counts {
-    /// Whether the stream is in [`Meter::before`]. Otherwise the counts are meaningless.
+    /// Whether the stream is in [`Meter::before`]. The counters are valid only while this is set.
     is_listed: bool,
     pub(super) stored: u64,
     pub(super) delivered: u64,
@@ -41,14 +41,14 @@ pub(super) struct Counts {
 #[derive(Default)]
 pub(super) struct Meter {
     running: Option<(Instant, Box<dyn Fn() + Send + Sync>)>,
-    /// The streams that received a command in this interval, each with its level before the first such command.
+    /// The streams that received a command in this interval, each with its last sequence and message count beforehand.
     before: HashMap<StreamId, Level>,
-    /// The turnover that had not been taken when metering last stopped.
+    /// The message counts that had not been collected when metering last stopped.
     unreported: Vec<Turnover>,
 }
 
 impl Meter {
-    /// Records a stream's level once per metering interval. Must be called before a command changes the stream.
+    /// Records a stream's last sequence and message count once per interval. Call it before a command changes the stream.
     #[inline]
     pub(super) fn touch(&mut self, stream: &mut StreamState) {
         if !stream.counts.is_listed && self.running.is_some() {
@@ -96,15 +96,15 @@ impl View {
         self.meter.running = None;
     }
 
-    /// Returns and resets the turnover of the streams that have changed. Idle streams add no cost.
+    /// Returns and resets the stored and delivered counts of the streams that have changed. Idle streams add no cost.
     pub fn take_turnover(&mut self) -> Vec<Turnover> {
         let mut all = std::mem::take(&mut self.meter.unreported);
         all.extend(self.take_listed());
         all
     }
 
-    /// Returns when metering started, and the stream's level when turnover was last taken. `None` if this replica does not
-    /// meter the stream.
+    /// Returns when metering started, and the stream's last sequence and message count at the start of the current interval.
+    /// Returns `None` if this replica does not meter the stream.
     pub fn metered_level(&self, id: StreamId) -> Option<(Instant, Level)> {
         let (since, _) = self.meter.running.as_ref()?;
         let stream = self.stream(id).filter(|stream| stream.is_resident())?;

@@ -20,13 +20,13 @@ use crate::keys::{Kind, prefix_end, reclaim, run, stream_prefix};
 /// Sequences whose log space one reclaim step releases. A stream with fewer messages is released at once.
 const SEQS_PER_STEP: u64 = if cfg!(test) { 16 } else { 32_768 };
 
-/// The first sequence of the bitmap that contains `end_seq`.
+/// The first sequence of the deletion bitmap that contains `end_seq`.
 fn bitmap_start(end_seq: u64) -> u64 {
     end_seq - end_seq % SEQS_PER_ROW
 }
 
 impl StreamState {
-    /// Releases the log space of all messages, or arranges for steps to do so. The stream must then be reset to empty.
+    /// Releases the log space of all messages, now or in later log entries. The caller must then reset the stream to empty.
     pub(super) fn release_all(&mut self, cx: &mut Context) -> Result<(), StorageError> {
         let end_seq = self.last_seq + 1;
         let is_deferred =
@@ -38,7 +38,7 @@ impl StreamState {
         };
         self.for_each_run(cx, from, |live, run, bytes| live.remove(run.index, bytes))?;
         if is_deferred {
-            // Later steps read only rows, so write out the cached runs and bitmaps before recording the range.
+            // Later steps read only the store, so write out the cached sequence index and deletion bitmaps first.
             let group = cx.rows.group();
             if let Some(first) = self.runs.tail.first() {
                 let key = run::key(group, self.id, first.first_seq);
@@ -52,7 +52,7 @@ impl StreamState {
         Ok(())
     }
 
-    /// Drops the runs and deletion bitmaps of a stream that became empty, except those that reclaim steps still need.
+    /// Drops an emptied stream's sequence index and deletion bitmaps, except the rows still needed to release its log space.
     pub(super) fn clear_positions(&mut self, cx: &mut Context) -> Result<(), StorageError> {
         let Some(&end_seq) = cx.jobs.reclaims.get(&self.id) else {
             self.runs.clear(&mut cx.rows, self.id);
@@ -97,7 +97,7 @@ impl Context {
     }
 
     /// Releases the log space of a deleted copy of a stream, before a new copy writes rows for the same sequences. Returns
-    /// whether all of it is released: a stepped entry runs only one reclaim step.
+    /// whether all space is released: a log entry with bounded work (`is_stepped`) releases only one part.
     pub(super) fn release_earlier_copy(&mut self, id: StreamId) -> Result<bool, StorageError> {
         if !self.jobs.is_stepped {
             self.finish_reclaim(id)?;

@@ -202,8 +202,8 @@ impl View {
         }))
     }
 
-    /// Finds out whether `filters` match all subjects, if that would spare a long scan in counting their messages from `from`.
-    /// Follow a result of `true` with [`confirm_coverage`](View::confirm_coverage).
+    /// Checks whether `filters` match all of the stream's subjects, if knowing that would spare a long scan when counting
+    /// messages from `from`. If the result is `true`, call [`confirm_coverage`](View::confirm_coverage).
     pub fn scan_coverage(
         &mut self,
         id: StreamId,

@@ -1,4 +1,4 @@
-//! Selections: the sequences that a wildcard selects among many subjects, found once and then kept current.
+//! Selections: cached sets of the sequences that match a wildcard, built by one scan and then kept current.
 //!
 //! A query that would visit many subjects reports a cache miss instead. Fetching it scans a snapshot without the state lock,
 //! and adds what was stored and removed meanwhile. Selections are local to the node, so apply never reads them.
@@ -19,16 +19,16 @@ use super::{GroupMachine, View};
 use crate::command::{ConsumerId, StreamId};
 use crate::matching::Filters;
 
-/// Maximum selections per stream. Each costs a comparison of subjects for every message that is stored or removed.
+/// Maximum cached wildcard results (selections) per stream. Each costs a subject match for every message stored or removed.
 const MAX_SELECTIONS: usize = 16;
 
-/// Maximum memory of a stream's selections.
+/// Maximum memory for a stream's cached wildcard results.
 const MAX_TOTAL_BYTES: u64 = 64 << 20;
 
-/// Selections that a stream keeps even if they exceed [`MAX_TOTAL_BYTES`]. One query needs at most this many.
+/// Cached wildcard results that a stream keeps even beyond [`MAX_TOTAL_BYTES`]. One query needs at most this many.
 const MIN_KEPT_SELECTIONS: usize = 2;
 
-/// A selection is dropped if it is not read during this many changes of its stream.
+/// A cached wildcard result is dropped if it is not read during this many changes of its stream.
 const MAX_UNREAD_CHANGES: u32 = 1 << 20;
 
 /// Which messages of the matching subjects are selected.
@@ -43,7 +43,7 @@ pub(super) enum Rule {
     },
 }
 
-/// Identifies a selection that a query needs.
+/// Identifies a cached wildcard result (selection) that a query needs.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SelectionKey {
     stream: StreamId,
@@ -87,7 +87,7 @@ impl Selection {
         matches!(self.state, State::Scanning { .. })
     }
 
-    /// Whether this selection belongs to a consumer that has already copied it, and is unlikely to need it again.
+    /// Whether this cached result belongs to a consumer that has already copied it, and is unlikely to need it again.
     fn is_spent(&self) -> bool {
         self.was_read && self.rule != Rule::All
     }
@@ -100,7 +100,7 @@ impl Selection {
     }
 }
 
-/// A stream's selections, most recently read last.
+/// A stream's cached wildcard results, most recently read last.
 #[derive(Debug, Default)]
 pub(super) struct Selections(Vec<Selection>);
 
@@ -131,7 +131,7 @@ impl Selections {
         }
     }
 
-    /// The selected sequences, if they are known.
+    /// Returns the cached sequences for these filters; `None` if there are none or their scan is still running.
     pub(super) fn get(&mut self, filters: &Filters, rule: Rule) -> Option<&SeqSet> {
         let at = self.position(filters, rule)?;
         self.0[at..].rotate_left(1);
@@ -188,7 +188,7 @@ impl Selections {
 }
 
 impl StreamState {
-    /// Fails with a cache miss if a scan for `filters` would be long, and the query can be repeated with a selection.
+    /// Fails with a cache miss if a scan for `filters` would be long and the caller can retry after caching the result.
     pub(super) fn defer_long_scan(
         &self,
         rows: &Rows,
@@ -355,7 +355,7 @@ impl GroupMachine {
     }
 }
 
-/// Scans for the selected sequences.
+/// Scans the subject index for the sequences that match `filters` and the key's rule.
 fn select(
     rows: &Rows,
     subjects: &Subjects,

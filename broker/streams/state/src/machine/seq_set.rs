@@ -51,7 +51,7 @@ impl SeqSet {
     /// Removes the sequences below `seq`.
     #[inline]
     pub fn remove_below(&mut self, seq: u64) {
-        // Removing a range visits all containers, and a consumer usually passes one sequence at a time.
+        // Try a single removal first: removing a range visits all containers, and a consumer usually advances by one sequence.
         let Some(first) = self.first().filter(|first| *first < seq) else {
             return;
         };
@@ -101,7 +101,7 @@ mod tests {
 
     #[test]
     fn it_agrees_with_an_ordered_set() {
-        // Within one container, across containers, and across 32-bit bitmaps.
+        // The scales put the sequences within one roaring container, across containers, and across 32-bit bitmaps.
         for scale in [1, 1 << 12, 1 << 28] {
             compare_with_an_ordered_set(scale);
         }

@@ -1,4 +1,4 @@
-//! A group's time, and its correction after a clock was wrong.
+//! A Raft group's replicated time, and its correction after a node's clock was wrong.
 //!
 //! The time is the latest timestamp of any entry, so a clock that was ahead leaves it in the future. A *rewind* sets it back, and
 //! gives the messages from the future the new time. No index is rewritten: each stream keeps a short list of corrections.
@@ -22,16 +22,16 @@ use crate::keys::stream::Correction;
 /// themselves, so that a change of leader causes no rewind.
 pub const MAX_LEAD_NS: u64 = 5_000_000_000;
 
-/// Maximum rewinds per group that can be undone separately. Further ones are undone together with the last of these.
+/// Maximum time rewinds per group that can be undone separately. Further rewinds are undone together with the last recorded one.
 const MAX_REWINDS: usize = 8;
 
-/// Maximum corrections per stream. Beyond it the two oldest are merged, which only makes messages younger.
+/// Maximum timestamp corrections per stream. Beyond it the two oldest are merged, which only moves timestamps forward.
 const MAX_CORRECTIONS: usize = 32;
 
-/// The low bits, about a millisecond's worth, that are all set in a timestamp that several entries share.
+/// The low bits of a timestamp (about 1 ms), which are all set to mark it as shared by several log entries.
 const SHARED_BITS: u64 = (1 << 20) - 1;
 
-/// Whether stepped entries may have shared this timestamp, because their group's time was ahead of the clock.
+/// Whether several log entries may share this timestamp, because their group's time was ahead of the clock.
 pub(super) fn may_be_shared(timestamp_ns: u64) -> bool {
     timestamp_ns & SHARED_BITS == SHARED_BITS
 }
@@ -48,8 +48,8 @@ impl Rewind {
 }
 
 impl View {
-    /// Whether an entry with this timestamp may undo a rewind. The leader must apply such an entry before it expires anything
-    /// at that time.
+    /// Whether a log entry at `now_ns` may undo a rewind of the group's time. The leader must apply such an entry before it
+    /// expires anything at that time.
     #[inline]
     pub fn ends_rewind(&self, now_ns: u64) -> bool {
         self.rewinds
@@ -101,7 +101,7 @@ impl View {
         let jump_ns = now_ns.saturating_sub(self.last_ns);
         self.last_ns += jump_ns;
         while self.ends_rewind(self.last_ns) {
-            // A jump over more than half of the rewound span means that the rewind followed a wrong clock.
+            // A forward jump of more than half the rewind means that the clock behind the rewind was wrong, so undo the rewind.
             if let Some(rewind) = self.rewinds.pop()
                 && jump_ns > rewind.span_ns() / 2
             {
@@ -127,7 +127,8 @@ impl View {
                         return Ok(());
                     }
                     let next_seq = stream.first_stamped_from(&cx.rows, late_ns.1)?;
-                    // Another leader may have accepted the step earlier, and timestamps must ascend.
+                    // Cap at the next message's timestamp to keep the order: another leader may have accepted
+                    // the clock step earlier.
                     let next = stream.runs.run_from(&cx.rows, stream.id, next_seq)?;
                     let to_ns = next.map_or(to_ns, |next| next.timestamp_ns.min(to_ns));
                     let correction = Correction {
@@ -156,7 +157,7 @@ impl View {
         let lead_ns = self.last_ns.saturating_sub(to_ns);
         self.last_ns = to_ns;
         self.unconfirmed_step = None;
-        // Corrected messages predate whatever the group creates from now on.
+        // Subtract 1 ns, so that the corrected messages are older than anything that the group creates from now on.
         let to_ns = to_ns.saturating_sub(1);
         for earlier in &mut self.rewinds {
             earlier.to_ns = earlier.to_ns.min(to_ns);
@@ -174,7 +175,7 @@ impl View {
     /// Restores the timestamps from before a rewind. Messages stored since the rewind get a later timestamp, to keep the order.
     fn undo_rewind(&mut self, index: u64, rewind: Rewind) -> Result<(), StorageError> {
         self.last_ns = self.last_ns.max(rewind.from_ns);
-        // A long pause after a short rewind is no reason to move timestamps far.
+        // Cap the new timestamp, so that a long idle period after a short rewind does not move messages far forward.
         let timestamp_ns = self.last_ns.min(rewind.from_ns.saturating_add(rewind.span_ns()));
         self.for_each_served(|stream, cx| {
             if stream.last_ns < rewind.to_ns {
@@ -198,8 +199,8 @@ impl View {
         })
     }
 
-    /// Visits the resident and frozen streams in a deterministic order. The timestamps of an arriving stream are corrected by
-    /// its source group.
+    /// Visits the group's streams, including those frozen for a move, in a deterministic order. Skips streams that are moving in,
+    /// whose timestamps their source group corrects.
     fn for_each_served(
         &mut self,
         mut visit: impl FnMut(&mut StreamState, &mut Context) -> Result<(), StorageError>,

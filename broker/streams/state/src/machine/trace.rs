@@ -75,7 +75,7 @@ impl StreamState {
         })
     }
 
-    /// The timestamp that a message was stored with; `None` if no run contains it.
+    /// The timestamp that a message was stored with, before any correction; `None` if the sequence index lacks the message.
     fn original_ns(&mut self, rows: &Rows, seq: u64) -> Result<Option<u64>, StorageError> {
         let run = self.runs.stored_run_from(rows, self.id, seq)?;
         Ok(run.filter(|run| run.first_seq <= seq).map(|run| run.timestamp_ns))

@@ -24,8 +24,8 @@ use crate::matching::{Filters, literal_prefix};
 pub(super) const SUBJECTS_PER_ENTRY: u64 = if cfg!(test) { 8 } else { 32_768 };
 /// Subjects that a condition may visit even after the entry's budget is spent, so that a narrow wildcard is always decided.
 pub(super) const MIN_SUBJECTS: u64 = if cfg!(test) { 2 } else { 256 };
-/// Maximum records that one entry's conditions visit to check what was stored after their hints. The limit exceeds the number
-/// of records that can be in flight.
+/// Maximum records that one log entry's wildcard conditions visit among those stored since the leader's search. The limit exceeds
+/// the number of records that can be in flight.
 pub(super) const RECORDS_PER_ENTRY: u64 = if cfg!(test) { 8 } else { 65_536 };
 
 /// Maximum size of a leader's cache of last matches. At the limit, the cache is cleared.
@@ -35,7 +35,7 @@ const FOUND_OVERHEAD_BYTES: usize = 96;
 /// A group's searches for the last matches of wildcards.
 #[derive(Default)]
 pub(super) struct Searches {
-    /// The hints of the entry being applied.
+    /// The wildcard search results that the leader attached to the log entry being applied.
     hints: Vec<LastMatch>,
     /// The number of subjects and records that the current entry's conditions have visited.
     pub(super) subjects: u64,
@@ -139,7 +139,7 @@ impl StreamState {
         Ok(self.is_live(&cx.rows, hinted_seq)?.then_some(hinted_seq))
     }
 
-    /// Visits the subjects that have the wildcard's literal prefix. `None` if there are too many.
+    /// Finds a wildcard's last sequence by scanning the subjects with its literal prefix; `None` if they exceed the budget.
     fn last_seq_by_subjects(
         &self,
         cx: &mut Context,

@@ -1,4 +1,4 @@
-//! The directory's rows. They are opaque here: `mainstem-identity` stores managed users, roles, accounts and quotas in them.
+//! The user directory's rows. They are opaque here: `mainstem-identity` stores managed users, roles, accounts and quotas in them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -9,7 +9,7 @@ use mainstem_rpc::directory::{Page, ReadRequest, Row};
 
 use crate::error::Error;
 
-/// Keys remembered as recently changed. A reader that is further behind gets a listing.
+/// Maximum changed keys kept for incremental reads. A reader that is further behind gets a full listing.
 const MAX_RECENT_KEYS: usize = 4_096;
 /// A page ends once it has this many bytes.
 const PAGE_BYTES: usize = 4 << 20;
@@ -17,11 +17,11 @@ const PAGE_BYTES: usize = 4 << 20;
 #[derive(Default)]
 pub struct DirectoryRows {
     rows: BTreeMap<Arc<str>, Bytes>,
-    /// The number of changes so far.
+    /// The directory's revision, which each change raises by one.
     revision: u64,
     /// The total size of keys and values.
     bytes: usize,
-    /// All keys that changed after revision `recent_from`, each with the revision that did it.
+    /// All keys that changed after revision `recent_from`, each with the revision of the change.
     recent: VecDeque<(u64, Arc<str>)>,
     recent_from: u64,
 }

@@ -1,5 +1,5 @@
-//! The requests and subjects of the consumer API that a feed uses. They are those of nats-server's mirrors and sources, so that the
-//! same permissions and imports serve both.
+//! The JetStream consumer API requests of a remote mirror or source. They match nats-server's, so that the same permissions and
+//! imports work for both servers.
 
 use mainstem_core::domain;
 use mainstem_streams::Error;
@@ -14,24 +14,24 @@ const HEARTBEAT_NS: u64 = 1_000_000_000;
 const INACTIVE_THRESHOLD_NS: u64 = 10 * HEARTBEAT_NS;
 const MAX_DESCRIPTION_CHARS: usize = 256;
 
-/// Where a new consumer starts. One that exists continues after its last acknowledged message.
+/// Where a new consumer starts. An existing consumer continues after its last acknowledged message.
 #[derive(Clone, Copy)]
 pub(super) enum Start {
     Seq(u64),
     Time(u64),
 }
 
-/// The origin's description of a consumer that has delivered nothing yet.
+/// The remote server's response to creating or resetting a consumer.
 pub(super) struct Created {
     pub(super) name: String,
     pub(super) deliver_subject: String,
-    /// Its flow control responses are acknowledgements, which may remove messages from the origin.
+    /// Whether the consumer treats flow control responses as acknowledgements, which may remove messages from the origin.
     pub(super) is_durable: bool,
     pub(super) first_seq: u64,
     pub(super) pending: u64,
 }
 
-/// The numbers in a delivery's reply subject.
+/// The sequences, timestamp and pending count from a delivery's `$JS.ACK` reply subject.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Delivery {
     pub(super) position: SourceSeq,
@@ -74,7 +74,7 @@ impl RemoteFeed {
         self.source.external.as_ref().map_or("", |external| &external.api)
     }
 
-    /// The subject that creates the feed's consumer, or resets the one that the source names.
+    /// The API subject that creates a consumer on the origin stream, or resets the consumer named in the source's configuration.
     pub(super) fn open_subject(&self) -> String {
         match (&self.source.consumer, &rules::filters(&self.source)[..]) {
             (Some(named), _) => self.consumer_subject("RESET", &named.name),

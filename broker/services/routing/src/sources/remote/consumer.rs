@@ -1,4 +1,4 @@
-//! A push consumer of an origin behind a link. It yields the origin's messages without gaps, or fails.
+//! A push consumer on a stream behind a leaf link. The consumer yields the stream's messages without gaps, or fails.
 
 use std::time::Duration;
 
@@ -17,15 +17,15 @@ use crate::sources::Sources;
 use crate::sources::feed::FeedError;
 
 const MAX_BATCH_BYTES: usize = 1 << 20;
-/// The unit of waiting. The origin sends a heartbeat in each idle one.
+/// The unit of this module's timeouts. An idle remote consumer sends one heartbeat per tick.
 const TICK: Duration = Duration::from_secs(1);
-/// Silence after which the origin is asked about the consumer. The response queues behind whatever a slow link still carries, so
-/// only if it comes first has the consumer stopped.
+/// Ticks of silence before the consumer is probed with an `INFO` request. The response queues behind any deliveries on a slow
+/// link, so the consumer counts as stopped only if the response arrives first.
 const PROBE_TICKS: u32 = 2;
 const MAX_SILENT_TICKS: u32 = 60;
 const GAP: FeedError = FeedError::Interrupted("messages were lost on the link");
 
-/// What arrived up to a size limit, a control message or a pause.
+/// The messages received until a size limit, a flow control request or an empty receive queue ended the batch.
 #[derive(Default)]
 pub(super) struct Batch {
     pub(super) messages: Vec<StoredMessage>,
@@ -41,10 +41,10 @@ pub(super) struct Consumer<'a> {
     pub(super) info: Created,
     consumer_seq: u64,
     stream_seq: u64,
-    /// The number of messages that the origin had left at its last delivery.
+    /// The consumer's pending message count, as reported with the last delivery.
     pub(super) pending: u64,
     peeked: Option<Batch>,
-    /// An error that follows the last batch.
+    /// An error that ended the last batch, and that the next read returns.
     fault: Option<FeedError>,
     is_subscribed: bool,
 }
@@ -84,7 +84,7 @@ impl<'a> Consumer<'a> {
         })
     }
 
-    /// Whether the first message is this one. It stays unread.
+    /// Whether the consumer's first message is the one at `position`. Peeks without consuming the message.
     pub(super) async fn starts_with(&mut self, position: SourceSeq) -> Result<bool, FeedError> {
         if self.info.pending == 0 {
             return Ok(false);
@@ -219,7 +219,7 @@ async fn call(
 }
 
 impl Drop for Consumer<'_> {
-    /// If the request is lost, the origin deletes the consumer once it has been inactive.
+    /// Asks the origin to delete an ephemeral consumer. If the request is lost, the inactivity threshold removes the consumer.
     fn drop(&mut self) {
         if !self.info.is_durable {
             self.request("DELETE");

@@ -1,4 +1,4 @@
-//! One attempt to copy from an origin behind a link: finding where to continue, and storing what arrives.
+//! One attempt to copy from a stream behind a leaf link: finds the position to resume at, and stores the delivered messages.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -42,7 +42,7 @@ impl RemoteFeed {
             crosses_accounts: false,
             previous: mark,
         };
-        // An origin moves a start beyond its end back to there.
+        // The origin clamps a start sequence that is beyond its end, so enforce the configured start here too.
         let first_seq = if mark.seq == 0 {
             self.source.opt_start_seq
         } else {
@@ -91,7 +91,7 @@ impl RemoteFeed {
         if self.config.mirror.is_some() {
             return open(Start::Seq(next_seq)).await;
         }
-        // An origin that was recreated, or has lost its last messages, has later messages at sequences up to the mark.
+        // Start by time: an origin that was recreated or lost its tail has new messages at sequences that were already copied.
         let by_time = open(Start::Time(mark.stored_ns)).await?;
         let first_seq = by_time.info.first_seq;
         if by_time.info.is_durable || (mark.seq..=next_seq).contains(&first_seq) {
@@ -101,7 +101,7 @@ impl RemoteFeed {
         if first_seq > next_seq {
             return open(Start::Seq(next_seq)).await;
         }
-        // So has one whose clock was set back, but it still has the marked message.
+        // An origin whose clock was set back looks recreated too, but still has the last copied message. Check for that.
         let mut by_seq = open(Start::Seq(mark.seq)).await?;
         if by_seq.starts_with(mark).await? {
             return Ok(by_seq);
@@ -110,7 +110,7 @@ impl RemoteFeed {
         open(Start::Time(mark.stored_ns)).await
     }
 
-    /// The number of leading messages that the destination has already, or as a mirror cannot take.
+    /// The number of leading `messages` to skip: the destination already has them, or is a mirror that is past their sequences.
     fn count_copied(
         &self,
         messages: &[StoredMessage],
@@ -119,14 +119,15 @@ impl RemoteFeed {
     ) -> Result<usize, FeedError> {
         let passed = &messages[..messages.partition_point(|message| message.seq <= mark.seq)];
         if self.config.mirror.is_none() {
-            // A durable consumer repeats what was not acknowledged. Another one starts no earlier than the mark's time.
+            // A durable consumer redelivers unacknowledged messages. An ephemeral one starts at the last copied
+            // timestamp or later.
             let is_copied = |message: &&StoredMessage| {
                 message.timestamp_ns == mark.stored_ns
                     || (is_durable && message.timestamp_ns < mark.stored_ns)
             };
             return Ok(passed.iter().take_while(is_copied).count());
         }
-        // Acknowledging such a message would delete its only copy.
+        // A mirror cannot store a new message at a reused sequence, and acknowledging it would delete its only copy.
         if is_durable
             && mark.stored_ns > 0
             && passed.iter().any(|message| message.timestamp_ns > mark.stored_ns)
@@ -138,7 +139,7 @@ impl RemoteFeed {
         Ok(passed.len())
     }
 
-    /// Prepares for a new message whose sequence the origin has used before.
+    /// Handles an origin that reuses sequences: warns, and rewinds the stored position if `next` would count as a duplicate.
     async fn rewind_mark(
         &self,
         service: &Service,
@@ -165,7 +166,7 @@ impl RemoteFeed {
             "the origin was recreated or has lost messages; continuing at sequence {}",
             next.seq
         );
-        // Its clock is behind too, so the destination would ignore the message.
+        // If the timestamp is old as well as the sequence, the destination would drop the message as a duplicate.
         if copier.previous.covers(next) {
             let streams = &*service.streams;
             copier.previous = SourceSeq {
@@ -180,7 +181,7 @@ impl RemoteFeed {
         Ok(())
     }
 
-    /// Stores messages in order. A full destination is retried with the same ones, so that they cross the link only once.
+    /// Stores messages in order. Keeps and retries them while the destination is full, so that they cross the link only once.
     async fn store(
         &self,
         service: &Service,

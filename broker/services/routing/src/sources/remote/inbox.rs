@@ -1,4 +1,4 @@
-//! A feed's subscriptions, on a connection of the core that has no socket.
+//! The subscriptions of a remote mirror or source, on an in-process connection that has no socket.
 
 use std::cell::RefCell;
 use std::collections::{HashMap, VecDeque};
@@ -20,11 +20,11 @@ const MAX_BYTES: usize = 64 << 20;
 const FRAME_OVERHEAD_BYTES: usize = size_of::<Frame>();
 
 thread_local! {
-    /// The worker's inboxes. They are not attached to it, so that they do not count as clients.
+    /// This worker thread's inbox connections. They are not registered with the worker, so they do not count as clients.
     static CONNS: RefCell<HashMap<u64, Rc<Conn>>> = RefCell::default();
 }
 
-/// The two subscriptions of an inbox.
+/// An inbox's two subscriptions: one for API responses, and one for the consumer's deliveries.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Channel {
     Responses,
@@ -37,7 +37,7 @@ pub(super) struct Frame {
     pub(super) reply: Bytes,
     pub(super) headers: Bytes,
     pub(super) payload: Bytes,
-    /// The frame's share of the node's limit.
+    /// Reserves the frame's bytes in the memory budget that all inboxes of the node share.
     pub(super) permit: OwnedSemaphorePermit,
 }
 
@@ -45,7 +45,7 @@ pub(super) struct Frame {
 struct Queue {
     frames: VecDeque<Frame>,
     bytes: usize,
-    /// A frame was dropped, and so are all later ones.
+    /// Whether a frame was dropped for lack of memory. All later frames are then dropped too.
     has_overflowed: bool,
 }
 
@@ -64,7 +64,7 @@ pub(super) struct Inbox {
 }
 
 impl Inbox {
-    /// `budget` has a permit for each byte that the node's inboxes may hold.
+    /// Creates an inbox. `budget` has one permit for each byte that the node's inboxes may buffer.
     pub(super) fn new(node: &Arc<Node>, account: &Arc<Account>, budget: &Arc<Semaphore>) -> Self {
         let id = node.next_conn_id();
         let inbox = Self {
@@ -99,7 +99,7 @@ impl Inbox {
                 subscribed.is_ok()
             });
             worker.finish_batch();
-            // The feed may have stopped meanwhile.
+            // Ignore a send error: the task that asked to subscribe may have stopped.
             let _ = done.send(subscribed);
         });
         let reason =

@@ -1,6 +1,7 @@
-//! Origins behind a leaf link. A feed on the destination's leader reads a push consumer of the origin, as nats-server does.
+//! Mirrors and sources of streams behind a leaf link. A task on the destination's leader, the *feed*, reads a push consumer of
+//! the origin stream, as nats-server does.
 //!
-//! A link can lose messages. The consumer's sequence reveals that, and the feed then starts a new consumer at the destination's mark.
+//! A link can lose messages. On a gap in the consumer sequence, the feed starts a new consumer at the last stored position.
 
 mod api;
 mod consumer;
@@ -25,12 +26,12 @@ use super::status::error_status;
 use super::{Destination, FeedKey, Feeds, Service, Status, external, rules};
 use crate::supervisor::{BACKOFF, LOG_INTERVAL, MAX_BACKOFF, MIN_BACKOFF, Supervisor};
 
-/// Seconds to wait for a response. They double while there is none, because a slow link may first carry earlier deliveries.
+/// Initial response timeout in seconds. It doubles after each timeout, because a slow link may still carry earlier deliveries.
 const MIN_TIMEOUT_TICKS: u32 = 2;
 const MAX_TIMEOUT_TICKS: u32 = 16;
 /// A stall is logged once it has lasted this long.
 const LOG_DELAY: Duration = Duration::from_secs(3);
-/// How long a status request waits for the outcome of a feed's first attempt.
+/// How long a status request waits for a remote mirror's or source's first attempt to reach its origin.
 const START_TIMEOUT: Duration = Duration::from_millis(1500);
 const DELETION_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -40,16 +41,16 @@ pub(super) struct RemoteFeed {
     config: Arc<StreamConfig>,
     source: StreamSource,
     leadership: Option<Leadership>,
-    /// The same on every node and after a restart, so that a durable consumer is found again.
+    /// The remote consumer's name. It is the same on every node and after a restart, so that a durable consumer is found again.
     consumer_name: String,
     state: watch::Sender<State>,
 }
 
 #[derive(Default)]
 struct State {
-    /// The lag at the last contact with the origin, if there was any.
+    /// The number of messages left to copy at the last contact with the origin; `None` before the first contact.
     lag: Option<u64>,
-    /// The time of that contact. An idle origin sends heartbeats.
+    /// When the origin last sent a message or an idle heartbeat.
     heard: Option<Instant>,
     /// The error that stalled the feed, and when the stall began.
     fault: Option<(FeedError, Instant)>,
@@ -57,7 +58,7 @@ struct State {
 }
 
 impl Service {
-    /// Keeps a feed running for each remote origin of the destinations that this node leads.
+    /// Keeps a copy task running for each remote mirror or source of the streams that this node leads.
     pub(super) fn update_remote_feeds(
         self: &Arc<Self>,
         feeds: &mut Supervisor<FeedKey, Arc<RemoteFeed>>,
@@ -116,7 +117,7 @@ impl RemoteFeed {
 
     async fn copy_with_retries(&self, service: &Service) {
         let mut backoff = BACKOFF;
-        // The shortest delay is only for attempts that ran for a while.
+        // Skip the shortest backoff delay, which is only for retrying an attempt that ran for a while.
         backoff.next_delay();
         let mut timeout_ticks = MIN_TIMEOUT_TICKS;
         loop {
@@ -134,7 +135,7 @@ impl RemoteFeed {
             self.state
                 .send_modify(|state| self.stall(state, fault, is_lasting));
             if is_final {
-                // A reload restarts this task, and an update of the stream replaces it.
+                // Do not retry: a configuration reload restarts this task, and an update of the stream replaces it.
                 std::future::pending::<()>().await;
             }
             backoff.wait().await;
@@ -154,7 +155,7 @@ impl RemoteFeed {
         state.fault = Some((fault, since));
     }
 
-    /// Records that the origin was heard from, and why nothing can be stored, if so.
+    /// Records a contact with the origin, the current lag, and any error that prevents storing messages.
     fn report_contact(&self, lag: u64, fault: Option<FeedError>) {
         self.state.send_modify(|state| {
             state.lag = Some(lag);
@@ -192,7 +193,7 @@ impl RemoteFeed {
             let config = service.streams.config(stream.account(), stream.name());
             config.is_some_and(|config| config.origins().any(|source| rules::source_id(source) == id))
         };
-        // A deletion is announced before it commits, and may fail.
+        // A stream's deletion is announced before it commits and may still fail, so wait for the outcome.
         let deadline = Instant::now() + DELETION_TIMEOUT;
         let is_announced = || !service.sources.destinations.lock().contains_key(&stream.id());
         while is_needed() && is_announced() && Instant::now() < deadline {
@@ -224,7 +225,7 @@ impl RemoteFeed {
 }
 
 impl Service {
-    /// The status of a remote feed. It waits until this node runs that feed.
+    /// Returns the status of a remote mirror or source, after waiting for its task to start on this node.
     pub(super) async fn describe_remote(&self, key: FeedKey) -> Option<Status> {
         let mut feeds = self.sources.remote_feeds.subscribe();
         let is_running =
@@ -240,7 +241,8 @@ impl Service {
         }
         let state = feed.state.borrow();
         let fault = state.fault.as_ref();
-        // The origin may be heard from while the destination refuses its messages.
+        // Count inactivity from the start of a stall, because the origin may stay in contact while the
+        // destination refuses writes.
         let active = state
             .heard
             .map(|heard| fault.map_or(heard, |(_, since)| heard.min(*since)));

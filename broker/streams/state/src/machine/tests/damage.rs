@@ -17,7 +17,7 @@ fn apply_command(harness: &mut Harness, command: &Command) -> Outcome {
     harness.apply(entry).remove(0)
 }
 
-/// Checks that the spans of each entry are in that entry, and that together they are the model's messages.
+/// Checks that each log entry contains the live messages reported for it, and that together they match the reference model.
 fn check_spans(harness: &Harness) {
     let mut found = Vec::new();
     for index in 1..=harness.index {

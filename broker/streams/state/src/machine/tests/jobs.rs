@@ -1,4 +1,4 @@
-//! Operations on a whole stream take bounded steps, and end as if they had taken one entry.
+//! Operations on a whole stream run in bounded steps, with the same result as if they had run in one log entry.
 
 use mainstem_record::{Batch, EntryBuilder, Native, Record};
 use mainstem_storage::Liveness;
@@ -40,7 +40,7 @@ fn encode(command: &Command) -> Vec<u8> {
     out
 }
 
-/// Sizes vary, so that each message has its own run.
+/// Encodes a test publish. Payload sizes vary, so that the sequence index cannot merge consecutive messages into one run.
 fn message(number: u64, rollup: Rollup) -> Vec<u8> {
     let subject = format!(
         "{}.{}",
@@ -344,7 +344,7 @@ fn publishes_that_replace_one_message_each_need_no_job() {
 
 const DUE_NS: u64 = 100;
 
-/// A schedule on `a.2`, which is due at `DUE_NS`.
+/// Encodes the publish of a scheduled message on `a.2`, due at `DUE_NS`.
 fn schedule() -> Vec<u8> {
     let record = Record::Native(Native {
         subject: b"a.2",
@@ -376,7 +376,7 @@ fn a_schedule_can_be_stopped_before_its_rollup_ends() {
     let seq = MESSAGES + 1;
     let firing_ns =
         |harness: &Harness, seq| harness.machine.with(|view| view.firing_ns(STREAM, seq)).unwrap();
-    // With each command, the firing times of the schedule and of the command's message after the last step.
+    // Each case is a command and the final firing times of two messages: the original schedule and the command's own.
     for (command, expected) in [
         (message(2, Rollup::None), [NEVER, 0]),
         (schedule(), [0, DUE_NS]),
@@ -397,7 +397,7 @@ fn a_schedule_can_be_stopped_before_its_rollup_ends() {
 
 #[test]
 fn a_step_ends_at_the_same_message_whatever_is_cached() {
-    // These visit subjects, of which a replica may have any number cached.
+    // These commands iterate over subjects, and replicas may differ in which subjects they have cached.
     let commands = [
         update(|config| config.max_msgs_per_subject = 28),
         purge("*.9", 60, 0),
@@ -448,7 +448,7 @@ fn the_operations_of_an_entry_share_its_budget() {
         .map(|at| Outcome::RollingUp { seq: MESSAGES + at })
         .collect();
     assert_eq!(harness.apply(entry), unfinished);
-    // The first takes the budget, and each of the others the minimum of one message.
+    // The first rollup uses the entry's whole budget, and each other rollup removes the minimum of one message.
     let removed = MESSAGES + 10 - harness.seqs().len() as u64;
     assert_eq!(removed, MAX_MESSAGES_PER_COMMAND + 9);
     while harness.needs_step() {
@@ -462,7 +462,7 @@ fn removing_everything_is_immediate_and_releases_the_log_in_steps() {
     let mut at_once = Harness::filled(Retention::Limits, false);
     let mut stepped = Harness::filled(Retention::Limits, true);
     for harness in [&mut at_once, &mut stepped] {
-        // Interior deletions, a second purge before the first is released, and a stream that empties message by message.
+        // Cover interior deletions, a second purge before the first has freed its space, and emptying message by message.
         for command in [purge("b.3", 0, 0), purge("", 0, 0)] {
             while let Outcome::Partial { .. } = harness.apply_one(&command) {}
             while harness.machine.with(|view| view.has_jobs(STREAM)) {

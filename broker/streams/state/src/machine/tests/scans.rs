@@ -1,4 +1,4 @@
-//! A deferred scan has the result of the moment at which it began.
+//! A scan that runs outside the state lock sees the stream as it was when the scan began.
 
 use std::sync::Arc;
 

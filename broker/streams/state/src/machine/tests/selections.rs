@@ -1,4 +1,4 @@
-//! Selections agree with the model and with a scan of the subjects, whatever is applied during and after their scans.
+//! Cached wildcard results agree with the reference model and a subject scan, whatever is applied while or after they are built.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::machine::SelectionKey;
 use crate::machine::selections::{Rule, Selections};
 use crate::matching::Filters;
 
-/// Checks a selection, if it exists. Returns the number of its sequences.
+/// Checks a cached wildcard result against the reference model. Returns its number of sequences, or 0 if it is not cached.
 fn check(harness: &Harness, id: StreamId, filters: &Filters, offset: u64) -> usize {
     harness.machine.with(|view| {
         let Some((stream, _)) = view.stream_and_context(id) else {
@@ -48,7 +48,7 @@ fn selections_match_the_model_and_a_scan_of_the_subjects() {
             let id = StreamId(u64::from(stream) % 6);
             let machine = Arc::clone(&harness.machine);
             machine.with(|view| {
-                // Otherwise the stream's selections stay, and only the first scan would overlap with steps.
+                // Sometimes clear the cached results, or only the stream's first scan would overlap with writes.
                 if let Some((stream, _)) = view.stream_and_context(id).filter(|_| offset % 4 == 0) {
                     stream.subjects.selections = Selections::default();
                 }

@@ -1,4 +1,4 @@
-//! Corrections of a group's time.
+//! Tests of how a Raft group's time and its message timestamps are corrected after a clock was wrong.
 
 use super::*;
 use crate::command::{SourceSeq, TimeChange, UnconfirmedStep};
@@ -43,7 +43,7 @@ fn propose(harness: &mut Harness, at_ns: u64, command: &Command) -> Outcome {
     harness.apply(entry).remove(0)
 }
 
-/// Rewinds so that the messages from the future get the timestamp `at_ns`.
+/// Sets the group's time back, so that messages with later timestamps get the timestamp `at_ns`.
 fn rewind(harness: &mut Harness, at_ns: u64) {
     propose(
         harness,

@@ -38,7 +38,7 @@ fn push_expecting(entry: &mut EntryBuilder, filter: &str, seq: u64) {
     entry.push_with(|out| Publish { conditions, record }.encode(STREAM, out));
 }
 
-/// The last match that apply finds, if it decides. Stores nothing.
+/// Returns the filter's last sequence as a conditional publish sees it; `None` if the search runs out of budget. Stores nothing.
 fn last_seq(harness: &mut Harness, filter: &str, hint: Option<&LastMatch>) -> Option<u64> {
     let mut entry = EntryBuilder::new(harness.now_ns);
     push_expecting(&mut entry, filter, u64::MAX);
@@ -64,7 +64,7 @@ fn hint(harness: &Harness, filter: &str) -> LastMatch {
         .unwrap()
 }
 
-/// The subjects and records that the last entry's conditions visited.
+/// The numbers of subjects and records visited to check the last log entry's wildcard conditions.
 fn work(harness: &Harness) -> (u64, u64) {
     harness
         .machine
