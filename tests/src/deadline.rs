@@ -1,4 +1,4 @@
-//! Deadlines for waits that have none of their own. Errors name the line of the wait.
+//! Timeouts for test steps that could otherwise wait forever. A timeout error names the caller's source line.
 
 use std::panic::Location;
 use std::time::{Duration, Instant};
@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::server::WAIT_TIMEOUT;
 
-/// Longer than a single wait, so that a wait inside the loop fails first, with its more specific error.
+/// Timeout for a polling loop. It exceeds `WAIT_TIMEOUT`, so that a wait inside the loop fails first, with a more specific error.
 const LOOP_TIMEOUT: Duration = WAIT_TIMEOUT.saturating_mul(2);
 
 /// Bounds a loop that polls, retries, or skips messages that may keep arriving, such as heartbeats.

@@ -27,7 +27,7 @@ struct State {
 }
 
 impl Issuer {
-    /// Serves on a free loopback port until the process ends.
+    /// Starts the OIDC provider on a free loopback port. It runs until the test process ends.
     pub fn start() -> Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         let address = listener.local_addr()?;
@@ -44,7 +44,7 @@ impl Issuer {
         let state = Arc::clone(&issuer.state);
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                // The broker may have been killed during its request.
+                // Ignore I/O errors, because a test may kill the broker in the middle of a request.
                 let _ = respond(&stream, &url, &state);
             }
         });
@@ -55,7 +55,7 @@ impl Issuer {
         &self.url
     }
 
-    /// Returns an item of `auth.issuers` in flow style.
+    /// Returns this provider's entry for the broker's `auth.issuers` setting, as inline YAML.
     pub fn config(&self, name: &str) -> String {
         self.config_with(name, "")
     }
@@ -83,12 +83,12 @@ impl Issuer {
         self.sign(&self.claims(user, roles, lifetime))
     }
 
-    /// Signs exactly these claims.
+    /// Returns a signed JWT with exactly these claims.
     pub fn sign(&self, claims: &Value) -> String {
         self.sign_with_header(&json!({}), claims)
     }
 
-    /// Like [`Issuer::sign`], but the fields of `header` replace or join `alg` and `kid`.
+    /// Like [`Issuer::sign`], but merges `header` over the default JWT header fields, `alg` and `kid`.
     pub fn sign_with_header(&self, header: &Value, claims: &Value) -> String {
         let state = self.state.lock();
         let mut fields = json!({"alg": "ES256", "kid": state.key_id()});
@@ -107,14 +107,14 @@ impl Issuer {
         self.state.lock().keys()
     }
 
-    /// Replaces the key and its ID. The previous key is withdrawn.
+    /// Replaces the signing key and its ID, and removes the previous key from the served key set.
     pub fn rotate(&self) {
         let mut state = self.state.lock();
         state.key = generate_key();
         state.rotations += 1;
     }
 
-    /// Returns how often the keys have been served.
+    /// Returns how many times the JSON Web Key Set has been fetched.
     pub fn key_requests(&self) -> usize {
         self.state.lock().key_requests
     }
@@ -132,7 +132,7 @@ impl State {
     }
 
     fn keys(&self) -> Value {
-        // An uncompressed point: one byte for the form, then both coordinates.
+        // The public key is an uncompressed P-256 point: a format byte, then the x and y coordinates.
         let (x, y) = self.key.public_key().as_ref()[1..].split_at(32);
         json!({"keys": [{
             "kty": "EC",

@@ -56,19 +56,19 @@ impl Process {
 
     /// Replaces the timeout with one that starts now. [`Duration::MAX`] disables it.
     pub fn set_timeout(&self, timeout: Duration) {
-        // Fails only after the timeout has elapsed, which `wait` reports.
+        // Sending fails only if the process has already timed out, which `wait` reports.
         let _ = self.timeouts.send(timeout);
     }
 
     /// # Errors
-    /// The timeout has elapsed.
+    /// The child process exceeded its timeout.
     pub fn wait(&mut self) -> Result<ExitStatus> {
         let status = self.child.wait()?;
         unless_timed_out(&self.parent, status)
     }
 
     /// # Errors
-    /// The timeout has elapsed; the error includes the output.
+    /// The child process exceeded its timeout; the error includes its output.
     pub fn wait_with_output(self) -> Result<Output> {
         let output = self.child.wait_with_output()?;
         unless_timed_out(&self.parent, output)
@@ -106,12 +106,12 @@ pub trait Timed {
         self.timed_spawn()?.wait()
     }
 
-    /// Captures stdout and stderr. Stdin is empty.
+    /// Runs the program with an empty stdin, and captures its stdout and stderr.
     fn timed_output(&mut self) -> Result<Output> {
         self.timed_output_from(Stdio::null())
     }
 
-    /// Captures stdout and stderr.
+    /// Runs the program with the given stdin, and captures its stdout and stderr.
     fn timed_output_from(&mut self, stdin: Stdio) -> Result<Output>;
 }
 

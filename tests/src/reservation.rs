@@ -1,11 +1,11 @@
-//! Names that only one test process can hold at a time.
+//! Named locks that only one test process can hold at a time.
 
 use std::io::{ErrorKind, Result};
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-/// An abstract Unix socket. Like a port, it belongs to a network namespace, and the kernel releases it even if the process is
-/// killed.
+/// A lock between test processes, held by binding an abstract Unix socket. Like a port, the socket belongs to a network
+/// namespace, and the kernel releases it even if the process is killed.
 #[derive(Debug)]
 pub struct Reservation {
     _socket: UnixDatagram,

@@ -1,4 +1,4 @@
-//! A Raft group whose apply hangs, holding its thread and its state machine's lock.
+//! Tests a Raft group that hangs while applying an entry, holding its thread and its state machine's lock.
 
 use std::path::Path;
 
@@ -10,7 +10,7 @@ use mainstem_tests::server::{Launch, Signal};
 use mainstem_tests::{binaries, watch};
 use serde_json::json;
 
-/// Enough that a start does not read all their rows into the cache.
+/// The number of subjects to store: enough that the broker does not cache all their index entries at startup.
 const SUBJECTS: u64 = 3000;
 
 #[tokio::test]
@@ -26,7 +26,7 @@ async fn a_group_that_applies_nothing_is_reported_and_the_probes_pass() -> Resul
     }
     api.until_state("s", |state| state["messages"] == SUBJECTS)
         .await?;
-    // After a restart, apply has to read from disk which message a new one replaces.
+    // After a restart, applying a publish needs a disk read to find the older message that it replaces.
     server.restart(Signal::TERM)?;
     let mut api = Api::open(&server).await?;
     let console = Client::for_api(&server, "console")?;

@@ -1,4 +1,4 @@
-//! Large commits in blob files: what they cost, and what happens when their files fail.
+//! Tests the cost of storing large log writes in separate blob files, and what happens when those files fail.
 
 use std::path::Path;
 
@@ -11,7 +11,7 @@ use rustix::io::Errno;
 use serde_json::json;
 
 const MESSAGE_BYTES: usize = 500_000;
-/// Enough messages to close a segment.
+/// The number of messages to publish, which is enough to fill and close a log segment.
 const COUNT: u64 = 40;
 
 async fn start(errors: &ErrorInjector) -> Result<(Server, Api)> {

@@ -1,4 +1,4 @@
-//! The log says why the broker closed a connection, at a bounded rate.
+//! Tests that the broker logs why it closed a connection, and rate-limits those log lines.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;

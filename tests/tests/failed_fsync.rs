@@ -14,7 +14,7 @@ use rustix::io::Errno;
 
 const STREAM: &str = "s";
 const BLOB_BYTES: usize = 900_000;
-/// Several pages, but less than the threshold for blobs.
+/// A message size that spans several pages, but is small enough to go to the WAL instead of a blob file.
 const WAL_BYTES: usize = 20_000;
 /// Time after which a publish without a response is sent again.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -49,7 +49,7 @@ impl Broker {
         Ok(broker)
     }
 
-    /// Sends the first unacknowledged message with its ID. Returns whether it is a duplicate.
+    /// Publishes the first unacknowledged message with its deduplication ID. Returns whether the broker reports a duplicate.
     async fn try_publish(&mut self) -> Result<bool> {
         let number = self.acknowledged.len() as u64;
         let payload = vec![number as u8 | 0x80; self.message_bytes];
@@ -158,7 +158,7 @@ async fn restart_after_a_failed_fsync_of_the_wal_or_watermark_loses_nothing() ->
 async fn watermark_does_not_cover_a_manifest_record_whose_fsync_failed() -> Result<()> {
     let mut broker = Broker::start(BLOB_BYTES).await?;
     broker.fail_sync(Errno::DQUOT, "log/MANIFEST").await?;
-    // Closing the store records the lengths of the manifests.
+    // Stop the broker cleanly, so that the store records the lengths of its RocksDB manifests.
     broker.server.signal(Signal::TERM)?;
     broker.server.await_exit()?;
     broker.disk.heal_syncs()?;

@@ -1,4 +1,4 @@
-//! What departed clients, failed nodes and deleted topics leave behind is removed.
+//! Tests that the broker cleans up the state left by disconnected clients, failed nodes and deleted topics.
 
 use anyhow::Result;
 use mainstem_tests::cluster::Cluster;
@@ -92,7 +92,7 @@ async fn new_queue_inherits_no_bindings() -> Result<()> {
     Ok(())
 }
 
-/// Deleting the queue's stream leaves the bindings, as a node does that fails while it deletes a queue.
+/// Deletes a queue's stream directly to orphan its bindings, as happens if a node fails while deleting the queue.
 #[tokio::test]
 async fn bindings_that_outlive_their_queue_are_removed() -> Result<()> {
     let server = stomp::start("")?;
@@ -167,7 +167,7 @@ async fn a_deleted_topic_leaves_no_offsets_and_no_metrics() -> Result<()> {
     client.read_response()?;
     for topic in ["gone", "kept"] {
         kafka::kcat(&server, &["-P", "-t", topic], "record\n")?;
-        // Version 2: no generation, member or retention, and offset 0 without metadata for partition 0.
+        // An OffsetCommit v2 request: no generation, member or retention, and offset 0 without metadata for partition 0.
         let request: [&[u8]; 7] = [
             GROUP,
             &[0xff, 0xff, 0xff, 0xff, 0, 0],

@@ -1,4 +1,4 @@
-//! The black-box tests. They are one program, because every program links the harness and all the clients again.
+//! The black-box tests. They form one binary, because each further binary would link the harness and all the clients again.
 
 mod abuse;
 mod accounts;
@@ -49,7 +49,7 @@ mod torture;
 mod upgrade;
 mod websocket;
 
-/// Cargo does not discover the files of this directory, so the tests of an undeclared one would never run.
+/// Cargo does not discover this directory's files, so the tests in a file without a `mod` declaration would never run.
 #[test]
 fn every_file_is_a_module() -> anyhow::Result<()> {
     for entry in std::fs::read_dir(mainstem_tests::package_dir().join("tests"))? {

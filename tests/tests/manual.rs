@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use mainstem_tests::process::Timed as _;
 use mainstem_tests::{binaries, clients, package_dir};
 
-/// Runs the Python program with the broker and `argument`, and returns its stdout.
+/// Runs the Python program in `tests/manual` with the broker's path and `argument`, and returns its stdout.
 fn run(argument: &str) -> Result<String> {
     let output = clients::python()?
         .arg("-B")

@@ -1,4 +1,4 @@
-//! A quick build says what it is wherever users might judge its speed, and an optimized build does not.
+//! Tests that an unoptimized build warns users wherever they might judge its speed, and that an optimized build does not.
 
 use std::process::Command;
 
@@ -7,7 +7,7 @@ use mainstem_tests::process::Timed as _;
 use mainstem_tests::{binaries, http, kafka};
 use serde_json::Value;
 
-/// Tells the builds apart without asking the broker: a quick one has no jemalloc, and a plain `cargo build` writes to `debug/`.
+/// Detects an unoptimized binary without running it: the quick build has no jemalloc, and `cargo build` writes to `debug/`.
 fn is_unoptimized() -> Result<bool> {
     let broker = binaries::broker()?;
     let mut grep = Command::new("grep");
@@ -31,7 +31,7 @@ fn only_an_unoptimized_binary_warns_about_its_speed() -> Result<()> {
         .arg(format!("nats://{}", server.nats_address()?))
         .timed_output()?;
     ensure!(bench.status.success(), "{bench:?}");
-    // Programs parse the report, so the warning must not be part of it.
+    // The benchmark's stdout must stay valid JSON, so the warning about an unoptimized build must not appear there.
     serde_json::from_slice::<Value>(&bench.stdout)?;
 
     let is_unoptimized = is_unoptimized()?;

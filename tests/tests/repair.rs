@@ -1,4 +1,4 @@
-//! Bit rot in stored messages, and the erasure of deleted ones.
+//! Tests the repair of bit rot in stored messages, and the secure erasure of deleted messages.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
@@ -14,8 +14,8 @@ use serde_json::{Value, json};
 
 use crate::management::commands::{run_failing, run_json, run_ok};
 
-/// Each message gets a table block of its own, and the later ones push the first out of memory. With blobs, a message that went to
-/// the WAL would share its block with the pointers of others.
+/// Settings that give each message its own SST block, and let later messages evict the first from memory. Blob files are off,
+/// because a message that went to the WAL would share its block with other messages' blob pointers.
 const CONFIG: &str = "
 streams: {tail: 1MiB, log_cache: 64KiB, blob_threshold: 1GiB}
 auth: {no_auth_user: app, users: [{name: app, password: app}, {name: sys, password: sys, account: $SYS}]}
@@ -64,7 +64,7 @@ pub fn logs(nodes: &[Server]) -> String {
     nodes.iter().map(Server::log).collect()
 }
 
-/// Fills the stream `S`, with a subject for each message. A scrub then moves them from the WAL to a table.
+/// Fills the stream `S` with one message per subject, then runs a scrub to flush the messages from the WAL to an SST file.
 async fn fill(nodes: &[Server]) -> Result<Api> {
     let mut api = Api::open(&nodes[0]).await?;
     let config = bulk::config(nodes.len(), COUNT as i64);
@@ -103,7 +103,7 @@ async fn await_message(node: &Server, sequence: u64) -> Result<()> {
     .await
 }
 
-/// The sequences that a single get does not return.
+/// Returns the sequences of the messages that one `STREAM.MSG.GET` attempt fails to read.
 async fn unreadable(api: &mut Api) -> Result<Vec<u64>> {
     let mut missing = Vec::new();
     for sequence in 1..=COUNT {
@@ -133,7 +133,7 @@ async fn replicas_repair_each_other_while_running_and_at_startup() -> Result<()>
         rot(&nodes, 1)?;
         let missing = unreadable(&mut api).await?;
         ensure!(missing.is_empty(), "{missing:?}");
-        // The gets have met only the damage of the leader.
+        // Scrub all nodes, because reading the messages has detected only the corruption on the leader.
         run_ok(&nodes[0], &format!("cluster scrub {LOGIN}"))?;
         for node in &mut nodes {
             node.signal(Signal::KILL)?;
@@ -160,7 +160,7 @@ async fn replicas_repair_each_other_while_running_and_at_startup() -> Result<()>
 async fn a_damaged_standalone_broker_is_backed_up_and_outlives_the_damage() -> Result<()> {
     let mut server = kafka::start(CONFIG)?;
     fill(std::slice::from_ref(&server)).await?;
-    // A restart writes the WAL's frames to a table.
+    // Restart the broker to flush the log entries from the WAL to an SST file.
     server.restart(Signal::TERM)?;
     damage(&server, 1)?;
     damage(&server, 3)?;
@@ -168,10 +168,10 @@ async fn a_damaged_standalone_broker_is_backed_up_and_outlives_the_damage() -> R
     let mut api = Api::open(&server).await?;
     assert_eq!(unreadable(&mut api).await?, [1, 3]);
 
-    // The damaged messages are no obstacle for a filter that does not match them.
+    // Corrupt messages do not block a consumer whose filter does not match them.
     api.consumer("S", "c", json!({"filter_subject": "*.4"})).await?;
     ensure!(api.consume("S", "c", 1).await? == [payload(4)]);
-    // A batch returns the messages in front of a damaged one.
+    // A batched direct get returns the messages that precede a corrupt message.
     let batch = api
         .request("$JS.API.DIRECT.GET.S", &[], br#"{"seq":2,"batch":5}"#)
         .await?;
@@ -232,7 +232,7 @@ async fn secure_delete_erases_on_every_replica_despite_restarts() -> Result<()> 
         let mut api = fill(&nodes).await?;
         nodes[2].signal(Signal::TERM)?;
         nodes[2].await_exit()?;
-        // The stopped node has the first secret, and would get the second with the log.
+        // The stopped node already stores the first secret message, and would receive the second when it catches up on the log.
         let secrets = [&*marker(5), "a small secret"];
         let small = api.publish_stored("S.a", secrets[1]).await?;
         ensure!(

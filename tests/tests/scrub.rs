@@ -1,4 +1,4 @@
-//! `mainstem cluster scrub` and `accept-loss`, with their metrics and their alarm.
+//! Tests `mainstem cluster scrub` and `mainstem cluster accept-loss`, with their metrics and their alarm.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
@@ -54,7 +54,7 @@ fn payload(sequence: u64) -> Vec<u8> {
 async fn fill(nodes: &[Server]) -> Result<jetstream::Api> {
     let counts =
         || -> Result<Vec<usize>> { nodes.iter().map(|node| Ok(copies(node.dir())?.len())).collect() };
-    // A commit goes to the WAL instead if it includes a vote, as it may while a new cluster creates its groups.
+    // Retry, because a write that includes a Raft vote goes to the WAL instead of a blob file, as can happen in a new cluster.
     for _ in 0..10 {
         let before = counts()?;
         let mut api = create_and_publish(nodes).await?;
@@ -85,7 +85,7 @@ async fn create_and_publish(nodes: &[Server]) -> Result<jetstream::Api> {
     Ok(api)
 }
 
-/// The places of the first message's payload in the blob files below `path`.
+/// Returns the file and offset of each copy of the first message's payload in the blob files below `path`.
 fn copies(path: &Path) -> Result<Vec<(PathBuf, u64)>> {
     let mut found = Vec::new();
     if path.is_dir() {

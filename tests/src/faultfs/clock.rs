@@ -9,8 +9,8 @@ use tempfile::NamedTempFile;
 use super::preload_library;
 use crate::server::Launch;
 
-/// The wall clock of one or more processes. It is right until it is stepped, and keeps its offset when they restart. Their
-/// monotonic clocks are unaffected.
+/// A fake wall clock for one or more processes. It shows the real time until a test sets an offset, which survives process
+/// restarts. Monotonic clocks are unaffected.
 #[derive(Debug)]
 pub struct WallClock(NamedTempFile);
 

@@ -10,7 +10,7 @@ use super::journal::{FileOp, Record};
 
 const PAGE_BYTES: u64 = 4096;
 
-/// What a part of a page held before a write.
+/// The bytes that a write overwrote within one file page, kept to roll the write back.
 struct OldBytes {
     offset: u64,
     bytes: Vec<u8>,

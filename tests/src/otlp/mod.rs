@@ -21,17 +21,17 @@ use crate::process::{Process, Timed as _};
 #[derive(Clone, Copy, Debug)]
 pub enum Mode {
     Accept,
-    /// Holds requests until the mode changes.
+    /// The receiver leaves export requests unanswered until its mode changes.
     Stall,
-    /// 503 or `UNAVAILABLE`, which a client may retry.
+    /// The receiver answers with HTTP 503 or gRPC `UNAVAILABLE`, which an exporter may retry.
     Refuse,
-    /// 400 or `INVALID_ARGUMENT`.
+    /// The receiver answers with HTTP 400 or gRPC `INVALID_ARGUMENT`.
     Reject,
-    /// A partial success that rejects one span. Nothing is recorded.
+    /// The receiver answers with an OTLP partial success that rejects one span, and records no spans.
     Partial,
 }
 
-/// Everything that has arrived, in order.
+/// The spans, metrics and export requests that the OTLP receiver has received, in arrival order.
 #[derive(Debug, Default)]
 struct Received {
     spans: Vec<Span>,
@@ -40,7 +40,7 @@ struct Received {
     mode_changes: usize,
 }
 
-/// Listens for gRPC and HTTP on two free loopback ports, until it is dropped.
+/// An OTLP receiver process that listens for gRPC and HTTP on two free loopback ports, until it is dropped.
 #[derive(Debug)]
 pub struct Receiver {
     process: Process,
@@ -51,12 +51,12 @@ pub struct Receiver {
 
 impl Receiver {
     /// # Errors
-    /// The program is not installed, or fails to start.
+    /// The Python OTLP receiver is not installed, or fails to start.
     pub fn start() -> Result<Self> {
         Self::spawn("http://127.0.0.1", &[])
     }
 
-    /// Uses TLS on both ports. With `client_ca`, it requires a client certificate.
+    /// Starts a receiver with TLS on its gRPC and HTTP ports. With `client_ca`, it requires a client certificate.
     ///
     /// # Errors
     /// As for [`Receiver::start`].
@@ -104,7 +104,7 @@ impl Receiver {
         format!("{}:{}", self.scheme_and_host, self.ports["http"])
     }
 
-    /// Returns once the mode is in effect.
+    /// Sets how the receiver responds to exports, and waits until the new mode is in effect.
     ///
     /// # Errors
     /// The receiver has exited.
@@ -116,7 +116,7 @@ impl Receiver {
             .await
     }
 
-    /// Returns the spans so far.
+    /// Returns the spans received so far.
     #[must_use]
     pub fn spans(&self) -> Vec<Span> {
         self.received.borrow().spans.clone()
@@ -128,7 +128,7 @@ impl Receiver {
         self.received.borrow().requests.clone()
     }
 
-    /// Waits for `count` spans that match, and returns all that do.
+    /// Waits until at least `count` received spans satisfy `matches`, and returns all matching spans.
     ///
     /// # Errors
     /// The wait times out; the error shows all spans.
@@ -141,7 +141,7 @@ impl Receiver {
         .with_context(|| format!("the receiver has:\n{}", Trace { spans: self.spans() }))
     }
 
-    /// Waits for a span that matches.
+    /// Waits for a received span that satisfies `matches`, and returns it.
     ///
     /// # Errors
     /// As for [`Receiver::await_spans`].
@@ -164,7 +164,7 @@ impl Receiver {
             })
     }
 
-    /// Waits for a data point that matches, and returns the latest one.
+    /// Waits for a metric data point that satisfies `matches`, and returns the latest match.
     ///
     /// # Errors
     /// The wait times out.

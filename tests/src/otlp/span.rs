@@ -11,15 +11,15 @@ pub fn traceparent(trace_id: &str, span_id: &str) -> String {
     format!("00-{trace_id}-{span_id}-01")
 }
 
-/// IDs are in lower-case hexadecimal, and times in nanoseconds since the epoch.
+/// An exported trace span. IDs are in lower-case hexadecimal, and times in nanoseconds since the epoch.
 #[derive(Clone, Debug)]
 pub struct Span {
     pub trace_id: String,
     pub span_id: String,
-    /// Empty for a root.
+    /// The parent span's ID, or an empty string for a root span.
     pub parent_id: String,
     pub name: String,
-    /// `internal`, `server`, `client`, `producer` or `consumer`.
+    /// The span kind: `internal`, `server`, `client`, `producer` or `consumer`.
     pub kind: String,
     pub start: u64,
     pub end: u64,
@@ -27,7 +27,7 @@ pub struct Span {
     pub error: Option<String>,
     pub attributes: Value,
     pub resource: Value,
-    /// The receiver's line, which also has `trace_state`, `scope`, `links` and `events`.
+    /// The span's full JSON from the OTLP receiver, which also has `trace_state`, `scope`, `links` and `events`.
     pub json: Value,
 }
 
@@ -56,7 +56,7 @@ impl Span {
         value.as_str().unwrap_or_default()
     }
 
-    /// Returns `messaging.operation.name`.
+    /// Returns the span's `messaging.operation.name` attribute.
     #[must_use]
     pub fn operation(&self) -> &str {
         self.text("messaging.operation.name")
@@ -127,7 +127,7 @@ impl Trace {
             span.text("service.instance.id"),
             span.attributes
         )?;
-        // Duplicate IDs can form a cycle.
+        // Limit the recursion depth, because duplicate span IDs can form a cycle.
         if depth < self.spans.len() {
             for child in self.children(span) {
                 self.write_subtree(f, child, depth + 1)?;

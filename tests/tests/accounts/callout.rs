@@ -1,4 +1,4 @@
-//! The auth callout, with a service that decides by the user's name.
+//! Tests the NATS auth callout, with an authorization service that decides by user name.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -22,10 +22,10 @@ use crate::certificates::CertificateAuthority;
 
 const SUBJECT: &str = "$SYS.REQ.USER.AUTH";
 
-/// The claims of the requests that a service has seen.
+/// The JWT claims of each authorization request that the auth callout service has received.
 type Requests = Arc<Mutex<Vec<Value>>>;
 
-/// Runs a service that sends the answers of `decide` for each request, encrypted if it has an `xkey`.
+/// Runs an auth callout service that answers each request with the responses from `decide`, encrypted if `xkey` is set.
 async fn serve(
     options: ConnectOptions,
     server: &Server,
@@ -170,7 +170,7 @@ async fn the_service_decides_on_logins_of_every_protocol() -> Result<()> {
         replicas: 1,
         timeout: Duration::from_secs(30),
     };
-    // These clients have a runtime of their own.
+    // Connect from another thread, because these blocking clients run their own async runtime.
     let admitted = std::thread::scope(|scope| {
         let endpoint = &endpoint;
         let admits = move |protocol| ["ann", "banned"].map(|user| endpoint(user).connect(protocol).is_ok());
@@ -221,7 +221,7 @@ async fn the_service_decides_on_logins_of_every_protocol() -> Result<()> {
     insider.publish(SUBJECT, "forged").await?;
     ensure!(insider.round_trip().await.is_err());
 
-    // The service checks only the user name, so the key must not name the user.
+    // The callout service checks only the user name, so a client's unverified `nkey` must not become its identity.
     let mut impostor = Wire::login(nats, &format!(r#"{},"nkey":"ann""#, login_fields("eve"))).await?;
     impostor
         .send("SUB info 1\r\nPUB $SYS.REQ.USER.INFO info 0\r\n\r\n")
@@ -232,7 +232,7 @@ async fn the_service_decides_on_logins_of_every_protocol() -> Result<()> {
         info["data"]["user"].as_str()
     );
 
-    // AMQP's start-ok, tune-ok, open and update-secret.
+    // Send the raw AMQP methods start-ok, tune-ok, open and update-secret.
     let mut amqp = tokio::net::TcpStream::connect(server.address("amqp")?).await?;
     amqp.write_all(b"AMQP\0\0\x09\x01").await?;
     for (method, response) in [

@@ -1,4 +1,4 @@
-//! System events and services.
+//! Tests the `$SYS` events and request services.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::SocketAddr;
@@ -19,7 +19,7 @@ use crate::cross::brokers::{ADMIN, Brokers, administrator};
 
 const WRONG_PASSWORD: &str = "not-the-password";
 
-/// The system account has the exports that `nsc` gives it, and `APP` imports them.
+/// Returns a configuration in which the system account has the exports that `nsc` creates, and account `APP` imports them.
 fn config() -> Value {
     let user = |name, account| json!({"name": name, "password": name, "account": account});
     let limited = |name, account| {
@@ -53,7 +53,7 @@ struct Client {
 }
 
 impl Client {
-    /// The connection is named after its user.
+    /// Logs in to a node over NATS, with the user's name as the connection name.
     fn login(brokers: &Brokers, node: usize, user: &str) -> Result<Self> {
         let fields = format!(r#""user":"{user}","pass":"{user}","name":"{user}""#);
         Self::connect(brokers.endpoint(node, user).address(Protocol::Nats), &fields)
@@ -89,7 +89,7 @@ impl Client {
         self.info["server_id"].as_str().unwrap_or_default()
     }
 
-    /// The next message's subject and body; `null` for a status.
+    /// Returns the next message's subject and JSON body. The body of a status message is `null`.
     fn next(&mut self) -> Result<(String, Value)> {
         let message = block_on(WAIT_TIMEOUT, self.wire.message())?;
         let text = String::from_utf8(message.payload)?;
@@ -134,7 +134,7 @@ impl Client {
     }
 }
 
-/// One field of each item in the lists that `pointer` selects, sorted.
+/// Collects `field` from each item of the arrays at the JSON pointer `pointer`, and sorts the values.
 fn column(answers: &[Value], pointer: &str, field: &str) -> Vec<String> {
     let lists = answers
         .iter()
@@ -159,7 +159,7 @@ fn clients_of_every_protocol_are_reported_and_can_be_kicked() -> Result<()> {
         ..app.clone()
     };
 
-    // The gateway's in-process client causes no event: the next one is the failed login.
+    // The HTTP gateway's in-process client emits no system event, so the next event is the failed login.
     let through_gateway = Endpoint {
         gateway: Some(brokers.gateway_address(0)),
         ..app.clone()
@@ -256,7 +256,7 @@ fn clients_of_every_protocol_are_reported_and_can_be_kicked() -> Result<()> {
 
         drop(app.connect(protocol)?);
         events.expect(connects)?;
-        // A client that leaves output unread resets its connection.
+        // The disconnect reason varies, because a client that closes with unread data resets its TCP connection.
         let end = events.expect(disconnects)?;
         assert!(
             ["Client Closed", "Read Error", "Write Error"]
@@ -413,7 +413,7 @@ fn every_node_answers_and_reports() -> Result<()> {
     assert_eq!(counts.next()?.1["conns"], 1);
     let mut far = Client::login(&brokers, 2, "limited")?;
     let connect = loop {
-        // The importer may get its own connect first.
+        // Skip the importing client's own connect event, which may arrive first.
         let connect = imported.expect("$SYS.ACCOUNT.APP.CONNECT")?;
         if connect["client"]["user"] != "app" {
             break connect;

@@ -15,7 +15,7 @@ use crate::cross::brokers::{ADMIN, Brokers, user};
 
 const INFO: &str = "Nats-Request-Info";
 
-/// `app` imports from `bank`, and `front` imports one of those services from `app`.
+/// Returns a configuration in which account `app` imports from `bank`, and `front` re-imports one service from `app`.
 fn config(imports_news: bool) -> Value {
     let exports = json!([
         {"service": "rate.*"},
@@ -86,7 +86,7 @@ async fn services_answer_across_nodes_chains_and_a_reload() -> Result<()> {
     brokers.reload(&config(true))?;
     bank.send(&requests[0].reply, "1.1").await?;
     ensure!(app.await_response(&shared).await?.text() == "1.1");
-    // This response asks for a response of its own.
+    // The service's response carries its own reply subject, so the requester can answer back across the imports.
     let confirmation = bank.send_request(&requests[1].reply, &[], b"1.0").await?;
     let response = front.await_response(&chained).await?;
     ensure!(response.text() == "1.0", "{response:?}");

@@ -11,7 +11,7 @@ pub fn now() -> i64 {
     elapsed.unwrap_or_default().as_secs() as i64
 }
 
-/// `defaults`, with the fields of `changes` replacing or joining its own.
+/// Merges the fields of the JSON object `changes` over `defaults`.
 fn merged(mut defaults: Value, changes: &Value) -> Value {
     for (key, value) in changes.as_object().into_iter().flatten() {
         defaults[key] = value.clone();
@@ -65,7 +65,7 @@ pub struct User {
 }
 
 impl User {
-    /// A user without limits, unless `nats` sets them.
+    /// Creates a user key and JWT. The user has no limits unless the `nats` claims set them.
     pub fn new(signer: &Key, nats: Value, claims: Value) -> Self {
         let key = Key::user();
         let nats = merged(json!({"subs": -1, "data": -1, "payload": -1}), &nats);
@@ -79,7 +79,7 @@ impl User {
         Self::new(signer, json!({"bearer_token": true}), json!({}))
     }
 
-    /// The text of a credentials file.
+    /// Returns the user's JWT and seed as the text of a NATS `.creds` file.
     pub fn creds(&self) -> String {
         let seed = self.key.pair.seed().expect("the key has a seed");
         let blocks = [("NATS USER JWT", &self.jwt), ("USER NKEY SEED", &seed)];
@@ -115,7 +115,7 @@ impl Operator {
         self.key.jwt("operator", &self.key.id, nats, json!({}))
     }
 
-    /// An account without limits and without JetStream, unless `nats.limits` changes that.
+    /// Signs an account JWT. The account has no limits and no JetStream access, unless `nats.limits` says otherwise.
     pub fn account(&self, key: &Key, mut nats: Value, claims: Value) -> String {
         let unlimited = json!({"subs": -1, "data": -1, "payload": -1, "imports": -1, "exports": -1,
             "wildcards": true, "conn": -1, "leaf": -1});

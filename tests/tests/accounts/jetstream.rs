@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::cross::brokers::{ADMIN, Brokers, user};
 
-/// `books` imports all of JetStream from each of `exporters`, under the exporter's name.
+/// Returns a configuration in which account `books` imports each exporter's JetStream API, prefixed with the exporter's name.
 fn config(exporters: &[&str]) -> Value {
     let exports = json!([
         {"service": "$JS.API.>", "response_type": "stream"},
@@ -115,7 +115,7 @@ async fn use_imported_api(brokers: &Brokers, node: usize) -> Result<()> {
         .map(drop)
 }
 
-/// Messages of 512 KiB that exceed the first window of flow control.
+/// The number of 512 KiB messages to send, which is enough to exceed the initial flow control window.
 const LARGE_COUNT: usize = 6;
 
 #[test]
@@ -251,7 +251,7 @@ fn await_info(endpoint: &Endpoint, stream: &str, holds: impl Fn(&Value) -> bool)
     })
 }
 
-/// Publishes one message in each exporter.
+/// Publishes one message in each exporting account.
 fn publish(brokers: &Brokers, round: u64) -> Result<()> {
     let message = Message::new(round.to_string()).with_header("Nats-Msg-Id", &round.to_string());
     ["shop", "depot"].iter().try_for_each(|account| {

@@ -1,4 +1,4 @@
-//! Subject mappings of NATS publishes.
+//! Tests subject mappings on messages that NATS clients publish.
 #![allow(
     clippy::disallowed_methods,
     reason = "the harness blocks, and these runtimes are multi-threaded"

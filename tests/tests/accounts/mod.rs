@@ -1,4 +1,4 @@
-//! Mappings, imports and exports, JWTs, the auth callout and system events.
+//! Tests subject mappings, account imports and exports, JWTs, the auth callout and system events.
 
 mod callout;
 mod events;

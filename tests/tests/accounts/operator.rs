@@ -1,4 +1,4 @@
-//! Operator mode: JWT logins on every port, account JWTs applied to open connections, and the grants of JWT users.
+//! Tests NATS operator mode: JWT logins on every port, account JWT updates on open connections, and JWT users' permissions.
 
 use std::process::Command;
 
@@ -345,7 +345,7 @@ async fn what_a_jwt_user_sets_up_works_on_all_nodes_until_it_is_revoked() -> Res
         "{created} {consumer}"
     );
 
-    // The owner's wills are published, stored, and pulled through each node.
+    // Through each node, the stream owner's MQTT will message is published, stored, and then pulled from a consumer.
     for node in &nodes {
         let will = mqtt::Login::v5("").will(mqtt::Publish::new("new", "7").qos(1));
         drop(will.user("any", &owner.jwt).connect(mqtt::address(node)?).await?);

@@ -241,7 +241,7 @@ fn a_service_sees_only_the_genuine_request_info(brokers: &Brokers) -> Result<()>
                 .iter()
                 .filter(|(name, _)| name.eq_ignore_ascii_case(REQUEST_INFO));
             let accounts: Vec<_> = infos
-                // The STOMP client leaves colons escaped.
+                // Unescape colons in the header value, which the test's STOMP client does not do.
                 .map(|(_, info)| String::from_utf8_lossy(info).replace("\\c", ":"))
                 .map(|info| Ok(serde_json::from_str::<Value>(&info)?["acc"].take()))
                 .collect::<Result<_>>()?;

@@ -1,4 +1,4 @@
-//! The full resolver: pushes, deletions, its directory, and nodes that catch up.
+//! Tests the `full` account JWT resolver: pushes, deletions, its files on disk, and nodes that catch up on missed updates.
 
 use std::fs;
 use std::process::Command;
@@ -32,7 +32,7 @@ async fn request(client: &Client, subject: &str, body: &str) -> Result<String> {
     Ok(String::from_utf8(response.payload.to_vec())?)
 }
 
-/// Returns the response's message or error.
+/// Sends a JWT to the account resolver, and returns the text of its success or error response.
 async fn change(client: &Client, subject: &str, jwt: &str) -> Result<String> {
     let response: Value = serde_json::from_str(&request(client, subject, jwt).await?)?;
     ensure!(response["server"]["id"].is_string(), "{response}");
@@ -51,7 +51,7 @@ fn deletion(signer: &Key, account: &Key, issued_at: i64) -> String {
     )
 }
 
-/// Waits until the account's file holds `jwt`, or is gone.
+/// Waits until the resolver's file for the account contains `jwt` or, if `jwt` is `None`, is deleted.
 async fn until_stored(server: &Server, account: &Key, jwt: Option<&str>) -> Result<()> {
     let path = server.dir().join(format!("jwt/{}.jwt", account.id));
     let deadline = Deadline::start();
@@ -196,7 +196,7 @@ async fn nodes_without_streams_catch_up_after_being_down_or_new() -> Result<()> 
     second.await_ready()?;
     ensure!(connect(&second, &User::bearer(&deleted)).await.is_err());
     for node in [&start(2)?, &second, &first] {
-        // A node has caught up by the time it serves clients.
+        // A node applies the account JWT updates that it missed before it serves clients.
         ensure!(connect(node, &User::bearer(&deleted)).await.is_err());
         connect(node, &User::bearer(&kept)).await?;
         until_stored(node, &kept, Some(&latest)).await?;

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use super::nodes::create_stream_per_node;
 
-/// Returns the states of the members with this name, in alphabetical order.
+/// Returns the states of all cluster members with this node name, in alphabetical order.
 fn states_of(cluster: &Cluster, name: &str) -> Result<Vec<String>> {
     let status = status(cluster, 0)?;
     let nodes = status["nodes"].as_array().context("nodes")?.iter();
@@ -63,7 +63,7 @@ fn check_out_of_service(cluster: &Cluster, number: usize) -> Result<()> {
 async fn removed_node_has_no_clients_and_is_not_missed() -> Result<()> {
     run(3, async |cluster| {
         let until_closed = connect(cluster.node(2).nats_address()?)?;
-        // The command ends although it asks the node that it removes.
+        // `cluster remove` completes even when it is connected to the node that it removes.
         run_command(cluster, 2, &["remove", "n2"])?;
         let received = until_closed()?;
         ensure!(!received.contains("-ERR"), "{received}");
@@ -85,7 +85,7 @@ async fn removed_node_has_no_clients_and_is_not_missed() -> Result<()> {
             Ok(Some(()))
         })
         .await?;
-        // It needs no peer to remember.
+        // The removed node remembers its removal after a restart, even with all its peers down.
         cluster.kill(0)?;
         cluster.kill(1)?;
         cluster.start_again(2)?;
@@ -152,7 +152,7 @@ async fn unfinished_drain_outlasts_a_start_without_the_volume() -> Result<()> {
     run(3, async |cluster| {
         connect_jetstream(cluster, 0).await?.delete_stream("s").await?;
         create_stream_per_node(cluster).await?;
-        // While the volume is away its stream cannot move, which keeps the host's drain unfinished.
+        // While n2's data volume is unmounted, the stream on it cannot move, so draining n2 cannot finish.
         unmount(cluster)?;
         until_states(cluster, "n2", &["active", "draining"]).await?;
         until("n2 is drained", async || {
@@ -210,7 +210,7 @@ async fn removal_of_a_node_that_dies_names_its_streams_and_ends_without_them() -
         let dying = (1..3).find(is_follower).context("a follower")?;
         let node = format!("n{dying}");
         let name = hosts.get(&node).context("no stream is on it")?;
-        // Moving its stream takes several passes of the controller, so the node dies before that.
+        // Moving the node's stream takes several controller passes, so the node is killed before the move completes.
         let mut removal = RunningCommand::start(cluster, 0, &["remove", &node])?;
         removal.await_output("is leaving")?;
         cluster.kill(dying)?;
@@ -267,7 +267,7 @@ async fn drain_one_of_five(cluster: &Cluster) -> Result<()> {
     })
     .await?;
 
-    // A stream whose user asked for five replicas still blocks the drain.
+    // A stream explicitly configured with five replicas still prevents draining one of the five nodes.
     let config = json!({"subjects": ["t.>"], "num_replicas": 5});
     cluster.create_stream(0, "t", config).await?;
     expect_command_failure(cluster, 0, &["drain", "n4"], "streams: t of account A;")?;

@@ -9,7 +9,7 @@ use mainstem_tests::operator::{
 use mainstem_tests::watch;
 use serde_json::{Value, json};
 
-/// Waits until node `number` is in `state`, is ready only if that is `active`, and leads replicated groups only then.
+/// Waits until node `number` is in `state`. The node must be ready and lead replicated groups only if `state` is `active`.
 async fn until_state(cluster: &Cluster, number: usize, state: &str) -> Result<()> {
     let name = format!("n{number}");
     let is_active = state == "active";
@@ -67,7 +67,7 @@ async fn maintenance_is_refused_with_a_reason_and_ends_without_a_quorum() -> Res
         run_command(cluster, 0, &["maintenance", "n0"])?;
         cluster.kill(2)?;
         for (node, reason) in [("n2", "is offline"), ("n1", "no other node could lead")] {
-            // Until n1 notices that n2 is gone, it may begin its maintenance.
+            // Retry, because n1 may still be allowed to enter maintenance until it notices that n2 is down.
             until(&format!("{node} is refused"), async || {
                 run_command(cluster, 1, &["maintenance", "n1", "--end"])?;
                 expect_command_failure(cluster, 1, &["maintenance", node, "--no-wait"], reason).map(Some)

@@ -1,4 +1,4 @@
-//! Tests that streams are spread over leaders: in a new cluster, and by `mainstem cluster rebalance`.
+//! Tests that stream leadership is spread across nodes, both in a new cluster and by `mainstem cluster rebalance`.
 
 use std::collections::BTreeSet;
 

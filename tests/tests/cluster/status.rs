@@ -48,7 +48,7 @@ async fn status_shows_disk_use_and_the_stream_of_a_node_that_is_down() -> Result
             let table = table(cluster, other)?;
             let groups: Vec<_> = table.lines().filter(|line| line.starts_with('R')).collect();
             let is_lost = |line: &&str| line.starts_with(group) && line.ends_with("(OFFLINE)");
-            // The groups of the two streams, and no empty one.
+            // The status lists only the two streams' Raft groups, and omits groups without streams.
             ensure!(groups.len() == 2 && groups.iter().any(is_lost), "{table}");
             ensure!(
                 table.contains("Unavailable streams: 1") && table.contains("DISK FREE"),

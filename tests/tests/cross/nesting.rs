@@ -1,4 +1,4 @@
-//! Input at the nesting limits fits the stack of every thread that handles it. Stack frames are largest in the quick build.
+//! Tests that maximally nested input overflows no thread's stack. Stack frames are largest in the unoptimized build.
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::protocols::{Client, Message, Mqtt, Nats, Protocol, Stomp};
@@ -117,7 +117,7 @@ fn the_deepest_schemas_are_registered_and_compared() -> Result<()> {
 fn the_deepest_records_are_converted_in_both_directions() -> Result<()> {
     on_one_node(|brokers| {
         let rest = brokers.http("rest", &brokers.endpoint(0, ADMIN))?;
-        // The request's envelope takes three levels.
+        // The request's JSON envelope uses three of the allowed nesting levels.
         let levels = DATA_LEVELS - 3;
         let value: Value = serde_json::from_str(&nest(levels - 1, r#"{"a":"#, "{}", "}"))?;
         let maps = nest(levels, r#"{"type":"map","values":"#, r#""int""#, "}");

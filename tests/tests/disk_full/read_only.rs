@@ -14,7 +14,7 @@ use serde_json::json;
 
 const MESSAGES: usize = 100;
 
-/// Takes all space from a stopped node, including its reserve.
+/// Fills a stopped node's disk completely, including the space that its ballast file reserved.
 fn exhaust(server: &Server, disk: &Mount) -> Result<()> {
     std::fs::remove_file(server.dir().join("store/jetstream/ballast"))?;
     disk.fill(0)

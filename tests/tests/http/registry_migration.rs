@@ -1,4 +1,4 @@
-//! Moving from another schema registry: what it may hold, how its clients behave, and `mainstem migrate registry`.
+//! Tests migration from another schema registry: its possible contents, its clients, and `mainstem migrate registry`.
 
 use std::process::Command;
 
@@ -27,7 +27,7 @@ fn import(api: &RegistryApi, subject: &str, version: u32, id: u32, body: &Value)
     Ok(())
 }
 
-/// Returns the exit code, the summary and standard error.
+/// Runs `mainstem migrate registry`, and returns its exit code, JSON summary and standard error.
 fn migrate(origin: &Server, target: &Server, flags: &[&str]) -> Result<(Option<i32>, Value, String)> {
     let [from, to] = [origin, target].map(|server| server.address("registry"));
     let output = Command::new(binaries::broker()?)
@@ -236,7 +236,7 @@ fn migration_copies_everything_resumes_and_overwrites_nothing() -> Result<()> {
         ),
     ])?;
 
-    // Both sides change.
+    // Change the origin registry too, so that it conflicts with the target in the next migration.
     import(
         &from,
         "taken",

@@ -1,4 +1,4 @@
-//! Managed users in backups, and in the offline operations on a data directory.
+//! Tests how backups and offline operations on a data directory handle API-managed users.
 
 use std::fs;
 use std::path::Path;
@@ -16,10 +16,10 @@ use mainstem_tests::{binaries, http, watch};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
-/// The first bytes of every archive.
+/// The magic bytes that start every backup archive: Snappy's stream identifier.
 const ARCHIVE_START: &[u8] = b"\xff\x06\0\0sNaPpY";
 
-/// Each user's password is its name.
+/// Returns the test broker's configuration, in which each user's password is its name.
 fn config() -> Value {
     json!({"auth": {"users": [
         {"name": "sys", "password": "sys", "account": "$SYS"},
@@ -92,7 +92,7 @@ async fn check_tenant(server: &Server, messages: u64) -> Result<()> {
     Ok(())
 }
 
-/// Returns standard output, or fails with standard error.
+/// Runs the `mainstem` CLI, and returns its standard output. On failure, the error has its standard error.
 fn mainstem(args: &[&str], path: &Path) -> Result<Vec<u8>> {
     let mut command = Command::new(binaries::broker()?.canonicalize()?);
     let output = command.args(args).arg(path).timed_output()?;
@@ -127,7 +127,7 @@ async fn observe(server: &Server) -> Result<Wire<TcpStream>> {
     observer.round_trip().await.map(|_| observer)
 }
 
-/// Returns what the observer has received up to a message on `marker`, which is sent through `sender`.
+/// Publishes to the subject `marker` through `sender`, and returns the messages that `observer` received up to that point.
 async fn observed(observer: &mut Wire<TcpStream>, sender: &Server, marker: &str) -> Result<Vec<Message>> {
     let mut sender = login(sender, "sys").await?;
     let mut messages = Vec::new();
@@ -144,7 +144,7 @@ async fn observed(observer: &mut Wire<TcpStream>, sender: &Server, marker: &str)
     Ok(messages)
 }
 
-/// Checks that the observer saw the transfer's request, but no part of its archive.
+/// Checks that an eavesdropping subscriber saw the backup or restore request, but no part of the archive.
 fn check_hidden(messages: &[Message], request: &str, archive: &[u8]) -> Result<()> {
     ensure!(messages.iter().any(|message| message.subject == request));
     for message in messages {
@@ -184,7 +184,7 @@ async fn a_cluster_backup_restores_managed_users_and_hides_them_from_subscribers
         )?;
     }
 
-    // An older client gets the streams as ordinary messages, which also shows that the observers would see chunks.
+    // An older client gets its backup as ordinary messages. This also proves that the eavesdroppers can see such chunks.
     let mut older = login(&nodes[1], "sys").await?;
     let sid = older.subscribe("_INBOX.older").await?;
     let response = older
@@ -289,7 +289,7 @@ async fn users_need_an_administrator_an_intact_archive_and_no_different_rows() -
     }
     ensure!(login(&target, "ann").await.is_err());
 
-    // An interrupted restore can leave some of the archive's rows, such as this one.
+    // Create one of the archive's accounts in advance, as an interrupted restore could have done.
     admin(&target, "PUT", "accounts/shop", &json!({}))?;
     admin(
         &target,

@@ -29,7 +29,7 @@ fn check(server: &Server, arguments: &[&str]) -> Result<()> {
 fn acls_and_credentials_are_read_back_and_enforced() -> Result<()> {
     let server = start(USERS)?;
     check(&server, &["acls"])?;
-    // The user ended with its last credential.
+    // Deleting the user's last SCRAM credential also deleted the user.
     let console = http::Client::for_api(&server, "console")?.login("root", "root");
     assert_eq!(console.get("/api/v1/users/ann")?.status, 404);
     Ok(())

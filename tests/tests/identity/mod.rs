@@ -1,4 +1,4 @@
-//! Token users, managed users and quotas.
+//! Tests OIDC token logins, API-managed users and quotas.
 
 mod backup;
 mod console;

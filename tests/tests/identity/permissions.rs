@@ -1,4 +1,4 @@
-//! Grants of token users, in the cases that do not fit the permission matrix of `cross::permissions`.
+//! Tests the permissions of OIDC token users, in the cases that `cross::permissions` does not cover.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::cross::brokers::{ADMIN, Brokers, ISSUER, administrator, issuer_config
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
-/// Everyone but the administrator may use `home.%u` and nothing else of `home`.
+/// Returns a configuration in which the only `home` subject that a non-administrator may use is `home.<user name>`.
 fn config(issuer: &Issuer) -> Value {
     let rules = json!({"allow": ["home.%u", "shared"]});
     let permissions = json!({"publish": rules, "subscribe": rules});
@@ -125,7 +125,7 @@ fn settings_without_an_owner_stay_in_force() -> Result<()> {
     let issuer = Issuer::start()?;
     let mut brokers = Brokers::start(1, &json!({}))?;
     let admin = brokers.endpoint(0, ADMIN);
-    // Without authentication there are no owners. The settings form two chains.
+    // Set up two forwarding chains while authentication is off, so that no user is recorded as their owner.
     let republish = json!({"src": "copied.*", "dest": "republished.$1"});
     let source = json!({"name": "origin", "subject_transforms": [{"src": "origin.*", "dest": "copied.$1"}]});
     let mut nats = Nats::connect(&admin)?;

@@ -1,4 +1,4 @@
-//! A new connection waits for its user's quota like any other, and its messages survive its end.
+//! Tests that a new connection is throttled by its user's quota, and that its delayed messages arrive even after it closes.
 
 use std::io::Write as _;
 use std::net::TcpStream;
@@ -99,7 +99,7 @@ fn a_connection_per_message_does_not_escape_the_quota() -> Result<()> {
     let brokers = Brokers::start(1, &config(Some(json!({"bytes_per_second": "1000B"}))))?;
     let mut reader = subscribe(&brokers)?;
     let app = brokers.endpoint(0, APP);
-    // This message is accepted, and leaves a debt of ten minutes.
+    // The broker accepts this message, which uses up the next ten minutes of the user's byte quota.
     let mut first = TcpStream::connect(app.address(Protocol::Nats))?;
     first.write_all(&[nats_login(&app), encode_publish(SUBJECT, "x".repeat(600_000))].concat())?;
     assert_eq!(receive(&mut reader, 1, WAIT_TIMEOUT)?, 1);
@@ -130,7 +130,7 @@ fn the_first_messages_of_a_connection_take_their_turn() -> Result<()> {
     let app = brokers.endpoint(0, APP);
     for protocol in Protocol::SUBJECT_BASED {
         brokers.reload(&limited)?;
-        // At one message per second, even the slowest machine stays far below half of these.
+        // At one message per second, far fewer messages than connections get through, even on the slowest machine.
         let senders = (0..CONNECTIONS).map(|id| send(&app, protocol, id, PIPELINED));
         let _senders = senders.collect::<Result<Vec<_>>>()?;
         let early = receive(&mut reader, CONNECTIONS, SILENCE)?;
@@ -138,7 +138,7 @@ fn the_first_messages_of_a_connection_take_their_turn() -> Result<()> {
             early < CONNECTIONS,
             "{protocol}: every connection got a message through"
         );
-        // Logging in and subscribing do not wait for the messages of other connections.
+        // A new client can log in and subscribe while the user's other connections are throttled.
         Mqtt::connect(&app)?.subscribe("other")?;
 
         brokers.reload(&config(None))?;

@@ -1,6 +1,6 @@
 //! Quotas pause publishers without losing their messages or connections, and refuse HTTP requests.
 //!
-//! The publishers owe minutes of their quota, so they stay paused until a test lifts it.
+//! The publishers send several minutes' worth of their quota, so they stay paused until a test removes the quota.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -24,7 +24,7 @@ const SYSTEM_ADMIN: &str = "root";
 const SUBJECT: &str = "readings";
 const MESSAGES: usize = 100;
 const MESSAGE_BYTES: usize = 4_000;
-/// One message takes longer than any keepalive in these tests.
+/// A byte quota so low that one message pauses its publisher for longer than any keepalive in these tests.
 const BYTES_PER_SECOND: usize = 500;
 const POLL_TIMEOUT: Duration = Duration::from_millis(20);
 
@@ -37,7 +37,7 @@ enum Quota {
     ManagedAccount,
 }
 
-/// An account with one publisher, which has the account's name.
+/// A test account with one publishing user, who is named after the account.
 struct Tenant {
     name: String,
     quota: Quota,
@@ -160,7 +160,7 @@ async fn publish_nats(address: SocketAddr, name: &str) -> Result<()> {
     for body in bodies() {
         wire.publish(SUBJECT, body).await?;
     }
-    // The raw stream does not answer pings.
+    // Read the raw socket without answering pings, so that the broker closes the connection as stale.
     let mut rest = String::new();
     in_time(wire.into_stream().read_to_string(&mut rest)).await??;
     ensure!(rest.contains("Stale Connection"), "{rest}");
@@ -293,7 +293,7 @@ fn publishers_are_paused_until_their_quota_is_lifted() -> Result<()> {
                 Ok(())
             })?;
         }
-        // These start later, and return when their keepalives have run out.
+        // Start the unthrottled publishers last. They return once the broker's keepalive has closed their connections.
         in_parallel(&free, publish).into_iter().collect::<Result<()>>()?;
         for (tenant, reader) in setup.tenants.iter().zip(&mut readers) {
             let is_free = tenant.quota == Quota::None;
@@ -360,7 +360,7 @@ fn http_requests_are_refused_while_a_debt_remains() -> Result<()> {
             json!({"value": {"type": "STRING", "data": "x"}}),
         ),
     ];
-    // Each request has a new connection.
+    // Each HTTP request uses a new connection, so the quota must apply across connections.
     let send_all = |endpoint: &Endpoint, is_refused: bool| {
         requests.iter().try_for_each(|(api, path, body)| {
             let response = brokers.http(api, endpoint)?.json("POST", path, body)?;
@@ -390,7 +390,7 @@ fn http_requests_are_refused_while_a_debt_remains() -> Result<()> {
     };
 
     assert!(!is_throttled(&brokers, "$G")?);
-    // The debt comes from another protocol's connection, which is closed.
+    // Exceed the quota on a NATS connection and close it. The user's HTTP requests must then be refused.
     Nats::connect(&app)?.store("s.x", &Message::new("x".repeat(MESSAGES * MESSAGE_BYTES)))?;
     assert!(is_throttled(&brokers, "$G")?);
     send_all(&app, true)?;

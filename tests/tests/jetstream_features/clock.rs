@@ -1,4 +1,4 @@
-//! Timers on a node whose clock is wrong.
+//! Tests JetStream's timers, such as message expiry, on a node whose wall clock is wrong.
 
 use std::process::Command;
 

@@ -9,13 +9,13 @@ use serde_json::{Value, json};
 use crate::jetstream_features::sources::await_info;
 use crate::jetstream_features::support;
 
-/// A restart of all nodes empties the memory streams, which then reuse their sequences as after a repair.
+/// Restarting all nodes empties the memory streams, which then reuse sequence numbers, as a repaired stream does.
 #[tokio::test]
 async fn reused_sequences_are_forwarded_and_an_intact_origin_is_not_copied_again() -> Result<()> {
     Cluster::run_on_clocks(async |cluster, clocks| {
         restart_with_offset(cluster, clocks, WallClock::YEAR).await?;
         let republish = json!({"src": "o", "dest": "republished"});
-        // Kafka cannot create a topic in memory. The first key makes a stream a topic.
+        // The Kafka API cannot create an in-memory topic, so mark a memory stream as a topic with `mainstem.captures`.
         let metadata = json!({"mainstem.captures": "subjects", "mainstem.to": "forwarded"});
         for (name, config) in [
             ("republished", json!({})),
@@ -57,7 +57,7 @@ async fn restart_with_offset(cluster: &mut Cluster, clocks: &[WallClock], second
     cluster.await_ready().await
 }
 
-/// Publishes at least `count` messages, and returns the number that the stream has.
+/// Publishes at least `count` messages, and returns the stream's message count.
 async fn publish(api: &mut Api, stream: &str, count: usize) -> Result<u64> {
     for _ in 0..count {
         support::retry("a publish is stored", async || {

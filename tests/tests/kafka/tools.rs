@@ -1,4 +1,4 @@
-//! What administration tools learn about the broker and its topics.
+//! Tests the broker and topic metadata that Kafka administration tools read.
 
 use anyhow::{Result, ensure};
 use mainstem_tests::kafka::{Client, start};
@@ -17,13 +17,13 @@ fn contains(response: &[u8], part: &[u8]) -> bool {
 fn the_broker_advertises_its_kafka_version() -> Result<()> {
     let server = start("")?;
     let mut client = Client::open(&server)?;
-    // The header's tagged fields, a software name and version, and the request's tagged fields.
+    // The ApiVersions bytes are the header's tagged fields, a software name and version, and the body's tagged fields.
     client.send(API_VERSIONS, 3, b"\0\x02x\x021\0")?;
     ensure!(contains(
         &client.read_response()?,
         b"metadata.version\0\x1e\0\x1e"
     ));
-    // One broker resource without a name, and all of its keys.
+    // The DescribeConfigs request asks for all keys of one broker resource with an empty name.
     client.send(DESCRIBE_CONFIGS, 1, b"\0\0\0\x01\x04\0\0\xff\xff\xff\xff\0")?;
     let setting = b"inter.broker.protocol.version\0\x074.3-IV0";
     ensure!(contains(&client.read_response()?, setting));

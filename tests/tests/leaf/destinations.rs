@@ -1,4 +1,4 @@
-//! Every kind of destination gets a message from the other side of a link once, also between clusters.
+//! Tests that a message that crosses a leaf link reaches every kind of destination exactly once, also between clusters.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::cross::brokers::{ADMIN, Brokers, user};
 
 const POLL: Duration = Duration::from_millis(20);
 
-/// Starts a side that accepts leaves, and is itself a leaf of `hub`.
+/// Starts a broker or cluster that accepts leaf nodes and, if `hub` is given, connects to that hub as a leaf.
 fn start(name: &str, nodes: usize, hub: Option<&Brokers>, mut config: Value) -> Result<Brokers> {
     config["leafnodes"] = json!({"host": "127.0.0.1", "port": 0, "reconnect": "100ms"});
     if let Some(hub) = hub {
@@ -34,14 +34,14 @@ fn start(name: &str, nodes: usize, hub: Option<&Brokers>, mut config: Value) -> 
     Brokers::start(nodes, &config)
 }
 
-/// The readers of one namespace.
+/// The test clients that receive the messages under one subject prefix.
 struct Readers {
     namespace: &'static str,
     all: Vec<(String, Box<dyn Client>)>,
 }
 
 impl Readers {
-    /// A durable destination of each protocol, and nothing else that would attract the messages.
+    /// Creates a durable destination for each protocol, with no other subscription that would pull messages across the link.
     fn durable(namespace: &'static str, protocols: &[Protocol], at: &Endpoint) -> Result<Self> {
         let filter = format!("{namespace}.>");
         let mut all = Vec::new();
@@ -139,7 +139,7 @@ fn each_protocol_reaches_each_destination() -> Result<()> {
         for (name, protocol) in names.into_iter().zip(Protocol::ALL) {
             Readers::durable(name, &[protocol], &to[0])?.exchange(&mut writers)?;
         }
-        // A session that is offline gets a QoS 1 message, for which nothing else asks.
+        // An offline MQTT session gets a QoS 1 message across the leaf link, even as the subject's only subscriber.
         let (filter, subject) = (format!("{}.lamp.>", names[6]), format!("{}.lamp.7", names[6]));
         to[0].connect(Protocol::Mqtt)?.create_durable("lamp", &filter)?;
         retry(WAIT_TIMEOUT, || {
@@ -203,7 +203,7 @@ fn mappings_and_imports_attract_messages() -> Result<()> {
     let (up, down) = (hub.endpoint(0, ADMIN), leaf.endpoint(0, ADMIN));
     let (mut mapped, mut imported) = (Nats::connect(&up)?, Nats::connect(&hub.endpoint(0, "reader"))?);
     let mut service = Nats::connect(&hub.endpoint(0, "shop"))?;
-    // The link names none of these groups, since the leaf does not know them.
+    // The leaf does not know these queue groups, so the messages that it sends to the hub do not name them.
     mapped.join_queue_group("new.>", "q")?;
     imported.join_queue_group("news.>", "q")?;
     service.join_queue_group("help", "q")?;
@@ -235,7 +235,7 @@ fn mappings_and_imports_attract_messages() -> Result<()> {
     Ok(())
 }
 
-/// The node whose link carries the cluster's traffic, by the last such line in each log.
+/// Finds the node whose leaf link carries the cluster's traffic, from the last link status in each node's log.
 fn active_node(side: &Brokers) -> Result<usize> {
     retry(WAIT_TIMEOUT, || {
         let is_active = |node: &usize| {
@@ -274,7 +274,8 @@ fn a_cluster_between_a_hub_and_a_leaf_stores_once_after_a_failure() -> Result<()
     middle.report(vec![("three tiers".into(), result)])
 }
 
-/// `all` are two nodes of the top cluster, three of the middle one, and the edge.
+/// Checks that a queue group gets each message once, at a nearby member. `all` has two nodes of the top cluster, three of the
+/// middle cluster, and the edge node.
 fn a_group_is_served_once_and_nearby(all: &[Endpoint]) -> Result<()> {
     let mut members = Vec::new();
     for member in [&all[1], &all[5]] {

@@ -1,4 +1,4 @@
-//! JetStream domains across a link.
+//! Tests JetStream domains across a leaf link.
 
 use anyhow::Result;
 use mainstem_tests::jetstream::Api;
@@ -32,7 +32,7 @@ async fn namesakes_on_both_sides_stay_apart() -> Result<()> {
         api.consumer("S", "c", json!({"durable_name": "c", "ack_policy": "explicit"}))
             .await?;
         api.fill(subject, 2).await?;
-        // It draws the other side's acknowledgements across the link.
+        // Subscribe to everything, so that the other domain's acknowledgements cross the leaf link.
         api.subscribe(">").await?;
     }
     link(&hub.server, &leaf, "").await?;

@@ -1,4 +1,4 @@
-//! Transports, reloads, failover, and the ways in which a link ends.
+//! Tests the transports, configuration reloads, failover and disconnects of leaf links.
 
 use anyhow::{Context, Result};
 use mainstem_tests::cluster::{Cluster, free_ports};
@@ -28,7 +28,7 @@ fn accounts(names: &[&str]) -> String {
     )
 }
 
-/// Waits for the link between two users, and sends a message that takes many reads in each direction.
+/// Waits until a hub user and a leaf user can reach each other, then sends a message each way that spans many socket reads.
 async fn exchange(hub: (&Server, &str), leaf: (&Server, &str)) -> Result<()> {
     let mut clients = [client(hub.0, hub.1).await?, client(leaf.0, leaf.1).await?];
     let payload: Vec<u8> = (0..300_000_u32).map(|n| (n % 251) as u8).collect();
@@ -62,7 +62,7 @@ async fn links_run_over_tls_and_websocket() -> Result<()> {
         ]) + &users
     };
 
-    // The certificate's name is the user.
+    // With `verify_and_map`, the hub takes the user name from the leaf's client certificate.
     let hub = start(&hub_config("verify_and_map: true", "no_tls: true"))?;
     let ws = format!("url: \"ws://WS:pw@{}\"", hub.address("websocket")?);
     let leaf = start(&leaf_config("localhost:pw@", "", ws.clone()))?;
@@ -170,7 +170,7 @@ async fn a_message_above_the_other_sides_limit_is_not_sent() -> Result<()> {
     assert_eq!(down.message().await?.payload, b"small");
     assert!(!leaf.log().contains(CLOSED));
 
-    // nats-server does not announce its limit, and closes the link.
+    // Act as a nats-server leaf, which does not announce its maximum payload, and closes the link if a message exceeds it.
     let login = json!({"server_id": "N", "name": "real", "remote_account": "$G"});
     let mut first = linked(hub.port, login.clone()).await?;
     first.send("-ERR 'Maximum Payload Violation'\r\n").await?;
@@ -229,7 +229,7 @@ async fn clusters_with_the_default_name_are_told_apart() -> Result<()> {
     let mut plant = Cluster::spawn(3, NAME, &remote(port, "", ""))?;
     let vehicle = Cluster::spawn(1, NAME, &remote(port, "", ""))?;
     plant.await_ready().await?;
-    // A node with another name than its peers would see their loop filters, and lose its link.
+    // Check every node: if a node used a different cluster name than its peers, loop detection would close its leaf link.
     for node in 0..3 {
         exchange((plant.node(node), ""), (vehicle.node(0), "")).await?;
     }

@@ -1,4 +1,4 @@
-//! The handshake and the logins of the leaf port.
+//! Tests the handshake and authentication on the leaf node port.
 
 use std::net::Ipv4Addr;
 
@@ -14,7 +14,7 @@ use crate::accounts::issuing::{Key, Operator, User, now};
 
 const ESTABLISHED: &str = "Leafnode connection established";
 
-/// A leaf that sends whatever the test says.
+/// A fake leaf node, through which a test sends raw protocol lines.
 pub(super) struct RawLeaf {
     stream: BufReader<TcpStream>,
     pub(super) info: Value,
@@ -30,7 +30,7 @@ impl RawLeaf {
         Ok(leaf)
     }
 
-    /// Sends CONNECT. Returns the link, or else the hub's error.
+    /// Connects as a leaf node and sends CONNECT. Returns the connection, or the hub's error if the login is refused.
     pub(super) async fn login(port: u16, fields: Value) -> Result<Result<Self, String>> {
         Self::open(port).await?.connect(fields).await
     }
@@ -59,7 +59,7 @@ impl RawLeaf {
         Ok(self.stream.write_all(text.as_ref()).await?)
     }
 
-    /// Skips to the next line with this prefix, and returns its rest.
+    /// Reads up to the next protocol line that starts with `prefix`, and returns the text after the prefix.
     pub(super) async fn await_line(&mut self, prefix: &str) -> Result<String> {
         loop {
             let mut line = String::new();

@@ -1,4 +1,4 @@
-//! Leaf nodes.
+//! Tests of NATS leaf node connections.
 
 mod destinations;
 mod domains;

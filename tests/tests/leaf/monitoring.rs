@@ -1,4 +1,4 @@
-//! What operators see of links and remotes.
+//! Tests the monitoring output for leaf links and configured remotes.
 
 use anyhow::{Result, ensure};
 use mainstem_tests::cluster::{Cluster, free_ports};
@@ -66,7 +66,7 @@ async fn links_are_reported_apart_from_clients() -> Result<()> {
         assert_eq!(response["data"]["leafnodes"], count, "{subject}");
     }
 
-    // The totals outlive the link.
+    // The hub's leaf traffic counters remain after the leaf disconnects.
     drop(leaf);
     let metrics = until("the link is gone", async || {
         let metrics = get_text(&hub.server, "/metrics")?;

@@ -1,4 +1,4 @@
-//! What a logged-in leaf cannot do to the hub's clients and its other leaves.
+//! Tests that an authenticated leaf node cannot bypass permissions to affect the hub's clients or its other leaves.
 
 use anyhow::Result;
 use serde_json::{Value, json};
@@ -14,7 +14,7 @@ authorization { users: [
   {user: service, password: pw, permissions: {publish: {deny: ">"}, allow_responses: true}}
 ] }"#;
 
-/// Links under the same names whatever the user, and sends `frames`.
+/// Connects a fake leaf node as `user`, always with the same server and cluster name, and sends `frames`.
 async fn link(hub: &Hub, user: &str, is_hub: bool, frames: &str) -> Result<RawLeaf> {
     let login = json!({"user": user, "pass": "pw", "name": "edge", "cluster": "edge", "server_id": "N",
         "remote_account": "$G", "headers": true, "is_hub": is_hub});
@@ -47,7 +47,7 @@ async fn a_links_permissions_hold_for_deliveries_groups_and_responses() -> Resul
     app.send("SUB > 1\r\n").await?;
     app.round_trip().await?;
 
-    // A subscriber sees a delivery under its stored subject.
+    // Subscribers see a JetStream delivery under the stored subject after `@`, so permissions must cover that subject too.
     let delivery = |route, stored| format!("LMSG {route} $JS.ACK.S.c.1.1.1.1.0@{stored} 0\r\n\r\n");
     let frames = [
         delivery("sensors.a", "door.open"),
@@ -60,7 +60,7 @@ async fn a_links_permissions_hold_for_deliveries_groups_and_responses() -> Resul
     assert_eq!(app.message().await?.subject, "sensors.b");
     assert_eq!(app.message().await?.subject, "copied");
 
-    // Only the hub that this node has dialed may name a requester.
+    // A node trusts the `Nats-Request-Info` header only from a hub that it has dialed, and strips it from this link.
     let headers = "NATS/1.0\r\nNats-Request-Info: {}\r\nKept: 1\r\n\r\n";
     let forged = format!("HMSG forged {0} {0}\r\n{headers}\r\n", headers.len());
     link(&hub, "other", true, &forged).await?;
@@ -70,7 +70,7 @@ async fn a_links_permissions_hold_for_deliveries_groups_and_responses() -> Resul
         "{headers}"
     );
 
-    // A group's messages do not go to a member that may not read them.
+    // A queue group's messages do not go to a member that may not read them.
     app.send("UNSUB 1\r\nPUB jobs.open 0\r\n\r\n").await?;
     assert_eq!(sensor.await_line("LMSG ").await?, "jobs.open | q 0");
     let mut worker = link(&hub, "app", false, "LS+ jobs.* q 1\r\n").await?;

@@ -1,4 +1,4 @@
-//! Mirrors and sources across a link.
+//! Tests stream mirrors and sources across a leaf link.
 
 use anyhow::Result;
 use mainstem_tests::cluster::{Cluster, free_ports};
@@ -12,7 +12,7 @@ use super::domains::{EDGE, HUB};
 use super::support::{Hub, Proxy, await_linked, client, listener, reload, remote, start_leaf};
 use crate::management::support::cli;
 
-/// A hub, and a leaf behind a proxy. `config` is added to the hub's.
+/// Starts a hub, and a leaf that connects to it through a proxy. `config` is added to the hub's configuration.
 async fn start(config: &str) -> Result<(Hub, Server, Proxy)> {
     let hub = Hub::start("no_advertise: true", &format!("{HUB}{config}"))?;
     let proxy = Proxy::start(hub.port).await?;
@@ -21,7 +21,7 @@ async fn start(config: &str) -> Result<(Hub, Server, Proxy)> {
     Ok((hub, leaf, proxy))
 }
 
-/// `fields` with the name and the domain of an origin.
+/// Builds a mirror or source configuration from `fields`, for the origin stream `name` in a JetStream `domain`.
 fn origin(domain: &str, name: &str, mut fields: Value) -> Value {
     fields["name"] = name.into();
     fields["external"] = json!({"api": format!("$JS.{domain}.API")});
@@ -147,7 +147,7 @@ async fn a_recreated_origin_and_a_full_copy_lose_nothing() -> Result<()> {
     down.call_ok("STREAM.UPDATE.small", &small).await?;
     expect(&mut down, "small", 1..=10).await?;
     expect(&mut down, "mirror", 1..=10).await?;
-    // The second origin stays below the mark, and the third has passed it by the time the link returns.
+    // Recreate the origin stream twice while the link is down: first ending below the last copied sequence, then above it.
     for numbers in [11..=14, 15..=40] {
         proxy.cut();
         await_error(&mut down, "small", "leaf link").await?;
@@ -175,7 +175,7 @@ async fn a_backlog_fits_a_small_link_buffer() -> Result<()> {
     let deleted = down.subscribe("$JS.EVENT.ADVISORY.CONSUMER.DELETED.>").await?;
     up.stream("mirror", copy_config(config)).await?;
     up.until_state("mirror", |state| state["messages"] == 400).await?;
-    // A gap would have replaced the consumer.
+    // Check that no delivery was dropped: a sequence gap would have made the mirror delete and recreate its consumer.
     down.round_trip().await?;
     assert!(
         down.next_within(&deleted, std::time::Duration::ZERO)
@@ -347,7 +347,7 @@ async fn a_leaf_mirrors_a_stream_that_its_account_imports_at_the_hub() -> Result
         .await?;
     expect(&mut down, "prices", 1..=5).await?;
 
-    // These exceed the first window of flow control, whose replies also pass through an import.
+    // These messages exceed the initial flow control window, so flow control replies must pass through an import too.
     for _ in 0..60 {
         catalog.publish_stored("prices.tea", "x".repeat(50_000)).await?;
     }

@@ -29,7 +29,7 @@ pub struct Hub {
 }
 
 impl Hub {
-    /// `leafnodes` goes into that block, and `config` outside it.
+    /// Starts a hub. `leafnodes` is added to the configuration's `leafnodes` block, and `config` to its top level.
     pub fn start(leafnodes: &str, config: &str) -> Result<Self> {
         let port = free_ports(1)?[0];
         let server = start(&format!("{}\n{config}", listener(port, leafnodes)))?;
@@ -76,8 +76,8 @@ pub async fn client(server: &Server, user: &str) -> Result<Client> {
     Wire::login(server.nats_address()?, &fields).await
 }
 
-/// Waits until a new subscription of the receiver, and so its earlier ones, gets the sender's messages. It uses a subject
-/// of `probe.*`, and discards the other messages that either client has received.
+/// Waits until the receiver's subscriptions have propagated to the sender, by publishing to a new `probe.*` subscription.
+/// Discards the other messages that either client has received.
 pub async fn await_reach(sender: &mut Client, receiver: &mut Client) -> Result<()> {
     static PROBES: AtomicU64 = AtomicU64::new(0);
     let subject = format!("probe.{}", PROBES.fetch_add(1, Ordering::Relaxed));
@@ -110,8 +110,8 @@ enum Line {
     Frozen,
 }
 
-/// Carries links to a loopback port, on a thread of its own, until it is dropped. The hub needs `no_advertise`, or the leaf
-/// goes around it.
+/// A TCP proxy for leaf links, which runs on its own thread until it is dropped. The hub needs `no_advertise`, or the leaf
+/// bypasses the proxy.
 pub struct Proxy {
     pub port: u16,
     line: watch::Sender<Line>,
@@ -122,7 +122,7 @@ impl Proxy {
         Self::between(Ipv4Addr::LOCALHOST, (Ipv4Addr::LOCALHOST, to).into())
     }
 
-    /// Listens on `host`, for nodes in other network namespaces.
+    /// Starts a proxy that listens on `host`, so that nodes in other network namespaces can reach it.
     pub fn between(host: Ipv4Addr, to: SocketAddr) -> Result<Self> {
         let listener = std::net::TcpListener::bind((host, 0))?;
         listener.set_nonblocking(true)?;
@@ -144,17 +144,17 @@ impl Proxy {
         Ok(Self { port, line })
     }
 
-    /// Closes all connections, and new ones until [`restore`](Self::restore).
+    /// Closes all proxied connections, and keeps closing new connections until [`restore`](Self::restore).
     pub fn cut(&self) {
         self.line.send_replace(Line::Cut);
     }
 
-    /// Keeps all connections open, but reads from none. They stay so after [`restore`](Self::restore).
+    /// Stops forwarding without closing the proxied connections. They stay stalled even after [`restore`](Self::restore).
     pub fn freeze(&self) {
         self.line.send_replace(Line::Frozen);
     }
 
-    /// Carries new connections again.
+    /// Makes the proxy forward new connections again after a cut or a freeze.
     pub fn restore(&self) {
         self.line.send_replace(Line::Up);
     }
@@ -171,7 +171,7 @@ async fn carry(mut near: TcpStream, to: SocketAddr, mut line: watch::Receiver<Li
             changed = line.changed() => changed?,
         }
     }
-    // The line may be up again by now, but only a frozen connection outlives a change.
+    // Keep a frozen connection open until the next cut. Close any other, even if the proxy has been restored since.
     if *line.borrow() == Line::Frozen {
         line.wait_for(|line| *line == Line::Cut).await?;
     }

@@ -1,4 +1,4 @@
-//! The history of traffic and resources is recorded while nobody looks, and joined across nodes.
+//! Tests that the history of rates and backlogs is recorded without any viewer, and is combined across nodes.
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::kafka::{self, kcat};
@@ -23,7 +23,7 @@ auth:
       permissions: {publish: {allow: [other]}, subscribe: {allow: [other]}}
 ";
 
-/// The messages that a rate adds up to. Within 15 minutes, each point covers five seconds.
+/// Sums a rate series into a message count. In a history of up to 15 minutes, each point covers five seconds.
 fn total(history: &Value, rate: &str) -> u64 {
     let rates = history["rates"][rate].as_array().into_iter().flatten();
     (rates.filter_map(Value::as_f64).sum::<f64>() * 5.0).round() as u64
@@ -113,7 +113,7 @@ fn rates_and_backlog_follow_each_kind_of_resource() -> Result<()> {
     api.create("queues", &json!({"name": "again"}))?;
     amqp.send("again", &message)?;
     kcat(&server, &["-t", "t", "-p", "1", "-C", "-e"], "")?;
-    // The group does nothing, and falls behind.
+    // Produce more records while the consumer group is idle, so that its lag grows.
     produce(&server, 0, 7)?;
     await_history(&viewer, "kind=queue&name=jobs", &[("in", 4), ("out", 4)], Some(0))?;
     let history = await_history(
@@ -145,7 +145,7 @@ fn rates_and_backlog_follow_each_kind_of_resource() -> Result<()> {
     let hidden = api.login("limited").get("history?kind=group&name=g");
     assert_eq!(hidden.map_or(0, |history| backlog(&history).len()), 0);
 
-    // Replaying the log is not traffic.
+    // Messages replayed from the log after a restart must not count as traffic.
     server.restart(Signal::KILL)?;
     let api = Api::new(&server)?.login("viewer");
     await_history(&api, "kind=topic&name=t", &[("in", 0)], Some(17))?;

@@ -50,7 +50,7 @@ fn transaction_markers_and_deleted_records_are_not_lag() -> Result<()> {
     let nodes = kafka::start_cluster()?;
     let api = Api::new(&nodes[0])?;
     create_topic(&api)?;
-    // Offsets 2 and 5 are markers.
+    // Produce two transactions, whose commit markers take offsets 2 and 5.
     for _ in 0..2 {
         kcat(
             &nodes[0],

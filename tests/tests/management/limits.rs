@@ -183,7 +183,7 @@ fn an_amqp_client_that_asks_for_larger_frames_is_reported() -> Result<()> {
 #[test]
 fn a_fixed_bound_is_logged_but_is_no_limit() -> Result<()> {
     let server = kafka::start("")?;
-    // A Metadata request of 16 MiB.
+    // Send the start of a Kafka Metadata request that claims a size of 16 MiB.
     let _client = send(&server, "kafka", &[1, 0, 0, 0, 0, 3])?;
     server.await_log("request of 16777216 bytes exceeds")?;
     assert_eq!(refusals(&server, "kafka.max_request")?, 0);

@@ -1,4 +1,4 @@
-//! The live view of a subject or MQTT filter.
+//! Tests the live view, which shows the messages on a subject or MQTT filter as they are published.
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::http::Connection;
@@ -30,7 +30,7 @@ struct View {
 }
 
 impl View {
-    /// Opens a view, and waits until all nodes capture for it.
+    /// Opens a live view, and waits until all nodes are capturing messages for it.
     fn open(api: &Api, kind: &str, filter: &str) -> Result<Self> {
         let mut events = api
             .0
@@ -42,7 +42,7 @@ impl View {
         Ok(view)
     }
 
-    /// Reads events up to the first that `is_last`. An idle view sends one each second.
+    /// Reads server-sent events until `is_last` accepts one. An idle live view sends an event each second.
     fn until(&mut self, mut is_last: impl FnMut(&Value) -> bool) -> Result<Value> {
         let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
         loop {
@@ -56,7 +56,7 @@ impl View {
         }
     }
 
-    /// Returns the next messages, once `count` have arrived or were skipped.
+    /// Reads from the live view until `count` messages have arrived or been reported as skipped, and returns those that arrived.
     fn take(&mut self, count: u64) -> Result<Vec<Value>> {
         let mut messages = Vec::new();
         let mut skipped = 0;
@@ -131,7 +131,7 @@ fn a_view_follows_the_users_current_permissions() -> Result<()> {
     let mut view = View::open(&viewer, "subject", ">")?;
     Nats::connect(&endpoint(&server, "tenant")?)?.publish("a.tenant", &Message::new("a"))?;
     let app = endpoint(&server, "app")?;
-    // Its session and messages are stored on internal subjects.
+    // A persistent MQTT session makes the broker store its state and messages on internal subjects.
     let mut client = Mqtt::session(&app, "stored")?;
     client.subscribe("a.open")?;
     let mut publish = |subjects: [&str; 2]| {
@@ -160,7 +160,7 @@ fn a_view_follows_the_users_current_permissions() -> Result<()> {
     };
     reload(USERS.replace("a.secret", "a.open"))?;
     server.await_log("Reloaded")?;
-    // What was denied appears from the next collection on.
+    // After the permission change, the live view shows the previously denied subject from its next poll on.
     retry(WAIT_TIMEOUT, || {
         publish(["a.open", "a.secret"])?;
         let batch = view.until(|_| true)?;

@@ -1,4 +1,4 @@
-//! The name of a node without a `server_name`.
+//! Tests the default name of a node that has no `server_name` setting.
 
 use anyhow::Result;
 use mainstem_tests::binaries;

@@ -1,4 +1,4 @@
-//! `mainstem consumer`, `group`, `connection`, `schema` and `flow`.
+//! Tests the commands `mainstem consumer`, `group`, `connection`, `schema` and `flow`.
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::http;
@@ -155,7 +155,7 @@ fn groups_connections_and_flows_are_served_by_any_node() -> Result<()> {
         &json!([{"name": "g", "lag": 2}]),
     )?;
 
-    // A subscriber makes the requests reach its node too.
+    // The subscriber to `$JS.API.ADMIN.>` on n2 causes the CLI's admin requests to be routed to that node too.
     let mut device = Mqtt::session(&endpoint(&nodes[2], "app")?, "device\u{202e}")?;
     device.subscribe("s.>")?;
     let mut watcher = endpoint(&nodes[2], "app")?.connect(Protocol::Nats)?;

@@ -1,4 +1,4 @@
-//! Finding who is stuck: the members of groups, what Kafka connections consume, sessions by backlog, and bridges.
+//! Tests the views for diagnosing stuck consumers: group members, Kafka subscriptions, MQTT sessions by backlog, and bridges.
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::process::Process;
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::management::commands::{run_notes, run_ok};
 use crate::management::support::{Api, cli, endpoint, json_contains};
 
-/// One member of each group protocol, which names its group and its client.
+/// A Python script that runs one Kafka consumer per group protocol, with group and client IDs named after the protocol.
 const CONSUMERS: &str = "
 import sys
 from confluent_kafka import Consumer
@@ -61,7 +61,7 @@ fn every_node_links_members_with_connections_and_sorts_sessions_by_backlog() -> 
                 .as_str()
                 .context("no connection")?;
             api.await_matching(&format!("connection?id={heartbeats}"), &consumed)?;
-            // The client fetches on another connection.
+            // The Kafka client uses separate connections for fetches and for group heartbeats.
             retry(WAIT_TIMEOUT, || {
                 let page = api.get(&format!("connections?search={group}-7&subscriptions=true"))?;
                 let mut all = page["items"].as_array().into_iter().flatten();
@@ -152,7 +152,7 @@ fn answers_without_a_leader_say_what_they_lack() -> Result<()> {
         Ok(())
     })?;
 
-    // The topic's only replica is lost, and its group stays.
+    // Kill the node that has the topic's only replica. The consumer group remains available.
     let stream: Value = serde_json::from_str(&run_ok(&nodes[0], "stream info t --json")?)?;
     let leader = stream["cluster"]["leader"].as_str().context("no leader")?;
     let mut killed = nodes.remove(leader.trim_start_matches('n').parse()?);
@@ -166,7 +166,7 @@ fn answers_without_a_leader_say_what_they_lack() -> Result<()> {
         Api::new(&nodes[0])?.await_matching("group?name=g", &json!({"partitions": [{"lag": null}]}))?;
     assert!(group["warnings"][0].is_string(), "{group}");
 
-    // Without a quorum, the sessions have no leader.
+    // Kill a second node, so that the stream that stores MQTT sessions loses its quorum and its leader.
     nodes[1].signal(Signal::KILL)?;
     nodes[1].await_exit()?;
     retry(WAIT_TIMEOUT, || {

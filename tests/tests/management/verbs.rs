@@ -1,4 +1,4 @@
-//! The verbs that the CLI's resources share, `--lines`, and the errors of denied commands.
+//! Tests the subcommands common to all CLI resources, the `--lines` flag, and the errors of denied commands.
 
 use std::io::{Seek as _, Write as _};
 use std::process::Command;
@@ -130,7 +130,7 @@ fn piped_lines_become_messages_in_order() -> Result<()> {
             "{send}: {errors}"
         );
         if send == "pub s" {
-            // The stream acknowledges this after it has stored everything before it.
+            // Publish a final message as a barrier: the stream acknowledges it only after storing all earlier messages.
             assert!(pipe(&server, "pub s --request", b"last")?.0);
         }
         let output = run_ok(&server, &format!("{read} --json"))?;
@@ -190,7 +190,7 @@ auth:
     - {name: open, password: p, permissions: {publish: {allow: ["$JS.API.TOPIC.>", "open"]}}}
 "#,
     )?;
-    // A command that waited for this timeout would exceed the limit of the test's processes.
+    // Denied commands must fail at once: waiting for this one-hour timeout would exceed the test's process time limit.
     let login = |user| format!("--user {user} --password p --timeout 1h");
     run_ok(&server, &format!("topic create t {}", login("admin")))?;
     run_ok(&server, &format!("topic produce t v {}", login("admin")))?;
@@ -322,7 +322,7 @@ fn headers_take_either_separator_and_times_are_rfc_3339() -> Result<()> {
         ("topic produce t", "topic consume t --no-follow", "f=g"),
         ("queue publish q", "queue get q", "f:g"),
     ] {
-        // With both separators, the command's own one ends the name.
+        // If a header argument contains both `:` and `=`, the command's preferred separator ends the header's name.
         let both = if value == "f=g" { "e:f=g" } else { "e=f:g" };
         run_ok(&server, &format!("{send} v -H a:b -H c=d -H {both}"))?;
         let message = run_json(&server, read)?;

@@ -1,4 +1,4 @@
-//! The exporter: transports, TLS, variables, reloads, failing collectors, the cap and pushed metrics.
+//! Tests the OTLP exporter: transports, TLS, environment variables, reloads, failing collectors, the span limit and metrics.
 
 use std::fs;
 use std::ops::Range;
@@ -30,7 +30,7 @@ fn yaml(endpoint: &str, keys: &str, traces: &str) -> String {
     )
 }
 
-/// Returns each protocol with its endpoint.
+/// Returns each OTLP transport's name with the receiver's endpoint for it.
 fn transports(receiver: &Receiver) -> [(&'static str, String); 2] {
     [
         ("grpc", receiver.grpc_endpoint()),
@@ -38,7 +38,7 @@ fn transports(receiver: &Receiver) -> [(&'static str, String); 2] {
     ]
 }
 
-/// Publishes a message that nobody receives, and so makes one span, in each of `traces`. Returns once they are processed.
+/// Creates one span in each of `traces` by publishing a message without subscribers. Waits until the broker has processed all.
 async fn publish_as(server: &Server, login: &str, traces: Range<u32>) -> Result<()> {
     let mut wire = Wire::login(server.nats_address()?, login).await?;
     let command = |number| {

@@ -151,7 +151,7 @@ fn refusals_imports_runs_and_fan_out() -> Result<()> {
         Some("shop")
     );
 
-    // One read, in which a sampled message lies between others. The first subscription ends before it.
+    // Send a sampled message between other messages in one socket write. The first subscription ends before the sampled message.
     let id = trace_id(11);
     let bodies = block_on(WAIT_TIMEOUT, async {
         let address = brokers.endpoint(0, ADMIN).address(Protocol::Nats);

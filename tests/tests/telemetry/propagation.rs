@@ -1,4 +1,4 @@
-//! A context survives the paths on which the broker publishes a message again. `cross::matrix` covers the pairs of protocols.
+//! Tests that a trace context survives when the broker republishes a message. `cross::matrix` covers the pairs of protocols.
 
 use anyhow::Result;
 use mainstem_tests::mqtt::{self, Broker, Login, Publish, id};

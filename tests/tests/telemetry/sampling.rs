@@ -1,4 +1,4 @@
-//! The contexts that sampling rules and the HTTP APIs add to messages.
+//! Tests the trace contexts that sampling rules and the HTTP APIs add to messages.
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::mqtt::{Login, Publish, Version, id};
@@ -19,7 +19,7 @@ pub fn values(message: &Message, wanted: &str) -> Vec<String> {
         .collect()
 }
 
-/// Checks that a message has one context, which is that of its receive span, the root of its trace. Returns the span's protocol.
+/// Checks that a message has one `traceparent`, which names its receive span, the trace's root. Returns the span's protocol.
 fn root_protocol(brokers: &Brokers, receiver: &Receiver, message: &Message) -> Result<String> {
     let [context] = &values(message, "traceparent")[..] else {
         panic!("{message:?}");
@@ -33,7 +33,7 @@ fn root_protocol(brokers: &Brokers, receiver: &Receiver, message: &Message) -> R
     Ok(protocol(receive).to_owned())
 }
 
-/// Paths that publish to `SUBJECT` through the gateway.
+/// Returns the HTTP gateway's URL paths that publish to `subject`.
 fn gateway_paths(subject: &str) -> [String; 5] {
     let topic = subject.replace('.', "/");
     [
@@ -102,7 +102,7 @@ fn a_rule_gives_all_copies_one_context_and_breaks_nothing() -> Result<()> {
     )?;
     assert_eq!(values(&live.receive()?, "traceparent"), ["invalid"]);
 
-    // Each of these would exceed a limit with a context, or cannot take headers.
+    // The following messages get no trace context, because it would exceed a limit or they cannot carry headers.
     let mut nats = Nats::connect(&node)?;
     nats.create_stream("small", json!({"subjects": ["small.>"], "max_msg_size": 64}))?;
     for writer in Protocol::SUBJECT_BASED {

@@ -1,4 +1,4 @@
-//! Tests the spans and contexts of messages that a recipient skips, or that are near a limit.
+//! Tests the spans and trace contexts of messages that a recipient skips, or that are near a limit.
 
 use anyhow::{Context, Result};
 use mainstem_tests::mqtt::{Login, id};

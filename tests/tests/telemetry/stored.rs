@@ -15,7 +15,7 @@ use serde_json::json;
 
 use crate::cross::brokers::{ADMIN, Brokers, administrator};
 
-/// The publisher's span.
+/// The ID of the publisher's span, which test messages carry in their `traceparent` header.
 const CREATION: &str = "00f067aa0ba902b7";
 const TRACED: (&str, &str) = ("mainstem.trace", "true");
 
@@ -67,14 +67,14 @@ fn path(trace: &Trace, span: &Span) -> String {
     }
 }
 
-/// The paths of spans that are each the parent of the next, below the path `prefix`.
+/// Returns the path below `prefix` of each span in a parent-to-child chain, such as `a`, `a/b` and `a/b/c`.
 fn chain(prefix: &str, names: &[&str]) -> Vec<String> {
     let ends = 1..=names.len();
     ends.map(|end| format!("{prefix}{}", names[..end].join("/")))
         .collect()
 }
 
-/// The paths of a message's commit, delivery and acknowledgement in one destination.
+/// Returns the expected span paths for a message's commit, delivery and acknowledgement in one destination.
 fn consumed(destination: &str) -> Vec<String> {
     let names = ["commit", "deliver", "ack"].map(|operation| format!("{operation} {destination}"));
     chain("receive/", &names.each_ref().map(String::as_str))
@@ -244,7 +244,7 @@ fn streams_trace_duplicates_refusals_batches_and_each_kind_of_acknowledgement() 
     );
     traced.expect_chain(&terminated_id, &["receive", "commit S", "deliver S", "reject S"])?;
 
-    // The log is replayed before the next message is stored.
+    // Log replay must not emit spans again. Storing a new message after the restart proves that the replay has finished.
     traced.brokers.restart()?;
     let (message, id) = sampled();
     Nats::connect(&traced.node(0))?.store("S.plain", &message)?;

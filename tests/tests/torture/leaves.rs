@@ -1,5 +1,5 @@
-//! A leaf link between the cluster and a standalone node, which is killed while the link is cut again and again. Each side copies
-//! the other's streams, and every copy must hold each acknowledged message once and in order.
+//! Leaf link workload: a standalone node is linked to the cluster, and repeatedly killed and disconnected. Each side copies the
+//! other's streams, and every copy must hold each acknowledged message once and in order.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -20,10 +20,10 @@ use crate::torture::nodes::{LEAF_LISTENER, Nodes};
 use crate::torture::run::{RUN_LOCK, RunPlan, create_streams};
 use crate::torture::run_state::{Findings, RunState, Violation, login, with_timeout};
 
-/// Both sides use the same stream names, so that a request or an acknowledgement on the wrong side does damage.
+/// The hub and the leaf use the same stream names, so that a misrouted request or acknowledgement causes a detectable error.
 const LOG: &str = "LOG";
 const JOBS: &str = "JOBS";
-/// Each copy, and the other side's stream that it must equal.
+/// Pairs each copying stream with the origin stream, across the leaf link, whose messages it must hold.
 const COPIES: [(&str, &str); 4] = [
     ("MIRROR", LOG),
     ("SOURCED", LOG),
@@ -35,14 +35,14 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
 const PAYLOAD_BYTES: usize = 500;
 
-/// The cluster's end of the link.
+/// Whether the cluster under test is the hub or the leaf of the leaf link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     Hub,
     Leaf,
 }
 
-/// One JetStream domain.
+/// One end of the leaf link: its JetStream domain and its nodes' addresses.
 #[derive(Clone)]
 struct Side {
     domain: &'static str,
@@ -159,7 +159,7 @@ async fn run_with_faults(
         println!("{origin} of {}: {last} messages acknowledged", side.domain);
         ensure!(last > 0, "nothing was acknowledged");
         for (copy, _) in COPIES.iter().filter(|(_, copied)| *copied == origin) {
-            // A copy that stays short is reported by the check.
+            // Ignore a timeout here: if the copy never catches up, `check` reports its missing messages.
             let _ = other
                 .retry(async |api| holds(api, copy, "last_seq", |seq| seq >= last).await)
                 .await;
@@ -196,7 +196,7 @@ impl Standalone {
     async fn inject_faults(&mut self, world: &RunState, mut random: Random) -> Result<()> {
         while !world.is_over() {
             sleep(Duration::from_millis(random.within(1_000..5_000))).await;
-            // A frozen link loses what was written to it.
+            // Sometimes stall the link before cutting it, so that data in flight is lost.
             if random.chance(50) {
                 self.proxies.iter().for_each(Proxy::freeze);
                 sleep(Duration::from_millis(random.within(0..1_000))).await;
@@ -256,8 +256,8 @@ impl Side {
         Ok(())
     }
 
-    /// Publishes each sequence as its own payload until the run ends, and returns the last one. A condition makes retries
-    /// harmless; a message ID would also hide duplicates in the copies.
+    /// Publishes messages whose payload is their sequence until the run ends, and returns the last sequence. An expected-sequence
+    /// header makes retries idempotent; a message ID would also hide duplicates in the copied streams.
     async fn write(self, stream: &'static str, world: Arc<RunState>) -> u64 {
         let subject = format!("{}.{stream}", self.domain);
         let mut last = 0;
@@ -296,7 +296,7 @@ async fn holds(api: &mut Api, stream: &str, field: &str, test: impl Fn(u64) -> b
     Ok(())
 }
 
-/// The numbers in a stream, in its order.
+/// Reads a stream's payloads as numbers, in stream order.
 async fn read(api: &mut Api, stream: &str) -> Result<Vec<u64>> {
     let last = api.state(stream).await?["last_seq"]
         .as_u64()

@@ -1,4 +1,4 @@
-//! Bit rot in the log's frames. The files are parsed, so that no entry is ever damaged on two nodes.
+//! Injects bit rot into stored Raft log entries. The files are parsed, so that no entry is ever damaged on two nodes.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -10,16 +10,16 @@ use std::path::{Path, PathBuf};
 use anyhow::Result;
 use mainstem_tests::random::Random;
 
-/// Settings under which a node soon reads its damaged files.
+/// Small caches and frequent scrubs, so that a node soon reads its corrupted files.
 pub const SETTINGS: &str = "streams: {tail: 1MiB, log_cache: 64KiB, scrub_interval: 2s, scrub_rate: 64MiB}\n";
-/// The directories of a store that hold frames.
+/// The subdirectories of a node's store that hold Raft log entries.
 pub const DIRECTORIES: [&str; 3] = ["blobs", "log", "cold"];
 
-/// A frame's key, followed by RocksDB's row type and sequence number.
+/// The length of a key in an SST file: the log frame's key, followed by RocksDB's value type and sequence number.
 const ROW_KEY_BYTES: usize = 28;
 const ROWS_PER_RESTART: usize = 16;
 
-/// Consecutive entries of a group.
+/// A range of consecutive log entries of one Raft group.
 #[derive(Clone, Debug)]
 struct Entries {
     group: u32,
@@ -34,19 +34,19 @@ impl Entries {
     }
 }
 
-/// Bytes with one checksum: a frame in a blob, or a data block in a table.
+/// A byte range that one checksum covers: a log frame in a blob file, or a data block in an SST file.
 struct Block {
     bytes: Range<usize>,
     entries: Vec<Entries>,
 }
 
-/// The entries that have been damaged during a run, by node.
+/// The Raft log entries that the test has corrupted during a run, by node.
 #[derive(Default)]
 pub struct Rot(BTreeMap<usize, Vec<Entries>>);
 
 impl Rot {
-    /// Flips a bit of a file in `dir`, and describes it. The affected entries are below their group's index in `replicated`, and
-    /// intact on all other nodes. Returns `None` if there is no such place.
+    /// Flips a bit of a file in `dir`, and returns a description. Only corrupts log entries that are below their Raft group's
+    /// index in `replicated`, and intact on all other nodes. Returns `None` if there are no such entries.
     pub fn flip(
         &mut self,
         node: usize,
@@ -71,7 +71,7 @@ impl Rot {
         while let Some(path) = take_any(&mut paths, random) {
             let opened = File::options().write(true).open(&path);
             let (file, bytes) = match opened.and_then(|file| Ok((file, fs::read(&path)?))) {
-                // A running node has deleted the file.
+                // Skip a file that the running node has deleted since it was listed.
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
                 opened => opened?,
             };
@@ -95,7 +95,7 @@ impl Rot {
     }
 }
 
-/// Lists the blobs and tables in a directory, which may be missing.
+/// Lists the blob and SST files in a directory. Returns an empty list if the directory does not exist.
 pub fn frame_files(dir: &Path) -> Vec<PathBuf> {
     let files = fs::read_dir(dir).into_iter().flatten().flatten();
     let mut paths: Vec<PathBuf> = files.map(|file| file.path()).collect();
@@ -111,14 +111,14 @@ fn take_any<T>(items: &mut Vec<T>, random: &mut Random) -> Option<T> {
     (!items.is_empty()).then(|| items.swap_remove(random.within(0..items.len() as u64) as usize))
 }
 
-/// Returns the blocks at the start of a file, up to anything else.
+/// Parses the checksummed blocks of a blob or SST file, and stops at the first bytes that are not such a block.
 fn parse(bytes: &[u8], is_blob: bool) -> Vec<Block> {
     let mut parser = Parser { bytes, at: 0 };
     if !is_blob {
         return std::iter::from_fn(|| parser.data_block()).collect();
     }
     let mut records: Vec<_> = std::iter::from_fn(|| parser.record()).collect();
-    // Damage in the last record can look like a torn write.
+    // Leave out the last record, because recovery could mistake its corruption for a torn write.
     records.pop();
     records.into_iter().flatten().collect()
 }
@@ -132,7 +132,7 @@ impl<'a> Parser<'a> {
     /// Parses a blob's record; see `storage/src/blob/record.rs`.
     fn record(&mut self) -> Option<Vec<Block>> {
         let count = self.u32().filter(|count| *count > 0)? as usize;
-        // The list of frames is between a sequence number and a checksum.
+        // The record's header has an 8-byte sequence number, 20 bytes for each log frame, and a 4-byte checksum.
         let mut header = Parser {
             bytes: self.take(8 + 20 * count + 4)?,
             at: 8,
@@ -156,13 +156,13 @@ impl<'a> Parser<'a> {
         let start = self.at;
         let mut key = Vec::new();
         let mut entries = vec![self.row(&mut key)?];
-        // The first restart offset is 0, which no row starts with.
+        // Four zero bytes end the block's rows: the first restart offset is 0, and no row starts with these bytes.
         while !self.bytes[self.at..].starts_with(&[0; 4]) {
             entries.push(self.row(&mut key)?);
         }
         let restarts = entries.len().div_ceil(ROWS_PER_RESTART);
         self.take(4 * restarts)?;
-        // The count's high bits are flags.
+        // RocksDB keeps flags in the high bits of the restart count, so mask them off.
         self.u32().filter(|count| (count & 0xFFFF) as usize == restarts)?;
         self.take(5)?;
         Some(Block {
@@ -178,9 +178,9 @@ impl<'a> Parser<'a> {
         key.extend(self.take(unshared)?);
         let count = match self.take(value_bytes)? {
             _ if key.len() != ROW_KEY_BYTES => return None,
-            // A frame, or a pointer to one.
+            // The row's value is a frame of log entries, or a pointer to a frame in a blob file.
             [1, 0, 0, 0, rest @ ..] | [2, rest @ ..] => u32::from_le_bytes(*rest.first_chunk()?),
-            // A deletion.
+            // An empty value is a RocksDB tombstone, which holds no log entries.
             [] => 0,
             _ => return None,
         };

@@ -1,5 +1,5 @@
-//! Timer workload: TTLs, schedules and `max_age` are set throughout the run. Short ones must fire after each fault, and long ones
-//! never.
+//! Timer workload: message TTLs, schedules and `max_age` are set throughout the run. Short timers must fire after each fault, and
+//! long timers must never fire.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ const NO_MESSAGE: u64 = 10037;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Term {
     Short,
-    /// Longer than any run, and shorter than a clock step.
+    /// A timer duration that is longer than any test run, but shorter than an injected clock jump.
     Long,
 }
 
@@ -51,12 +51,12 @@ fn stream_name(kind: Kind, term: Term) -> String {
     format!("{kind:?}-{term:?}")
 }
 
-/// A timer whose message was acknowledged.
+/// A TTL, schedule or `max_age` timer on a message that the broker has acknowledged.
 #[derive(Clone, Copy, Debug)]
 struct Timer {
     kind: Kind,
     term: Term,
-    /// When it was set, which also makes its subjects unique.
+    /// The time at which the timer was set, in milliseconds. It also makes the timer's subjects unique.
     set_ms: u64,
     sequence: u64,
 }
@@ -192,7 +192,7 @@ impl TimerWorkload {
     }
 }
 
-/// Sets one timer of each kind and term at a time, through each node in turn.
+/// Repeatedly sets a short and a long timer of each kind, through each node in turn.
 async fn run_publisher(nodes: Vec<SocketAddr>, pending: Arc<Mutex<Vec<Timer>>>, world: Arc<RunState>) {
     let mut round = 0;
     while !world.is_over() {
@@ -206,7 +206,7 @@ async fn run_publisher(nodes: Vec<SocketAddr>, pending: Arc<Mutex<Vec<Timer>>>, 
             }
             Ok(())
         };
-        // A timer that is refused, or whose outcome is unknown, promises nothing.
+        // Ignore failures: a timer whose publish was refused or not acknowledged is not required to fire.
         drop(with_timeout(RESPONSE_TIMEOUT, set_all).await);
         tokio::time::sleep(INTERVAL).await;
         round += 1;

@@ -1,4 +1,4 @@
-//! Format 7 is written only once all nodes support it. From then on, older nodes are rejected.
+//! Tests that data format version 7 is written only once all nodes support it, and that older nodes are then rejected.
 
 use anyhow::{Context as _, Result, ensure};
 use mainstem_tests::binaries;
@@ -29,7 +29,7 @@ async fn create_stream(node: &Server, name: &str) -> Result<()> {
     .await
 }
 
-/// Stores a message and deletes it securely. Each attempt has its own payload; returns that of the successful one.
+/// Stores a message and deletes it securely, retrying with a new payload each time. Returns the payload that succeeded.
 async fn store_and_erase(node: &Server, stream: &str) -> Result<String> {
     let mut attempts = 0;
     until("a message is stored and deleted", async || {
@@ -44,7 +44,8 @@ async fn store_and_erase(node: &Server, stream: &str) -> Result<String> {
     .await
 }
 
-/// Checks that the old binary neither opens the last node's data directory nor joins with an empty one, and upgrades it again.
+/// Checks that the old binary can neither open the last node's data nor join with an empty directory. Then
+/// upgrades the node again.
 async fn check_downgrade_is_refused(nodes: &mut [Server]) -> Result<()> {
     ensure!(
         replace_binary(&mut nodes[2], false).is_err(),
@@ -77,7 +78,7 @@ async fn secure_delete_erases_only_after_the_last_upgrade() -> Result<()> {
         for node in &mut nodes[..2] {
             replace_binary(node, true)?;
         }
-        // The stream's leader decides whether to erase, and an old leader logs nothing.
+        // Move leadership to an upgraded node: the leader decides whether to erase, and the old release does not log that.
         until("an upgraded leader declines to erase", async || {
             let placement = json!({"placement": {"preferred": "n0"}});
             Api::open(&nodes[0])
@@ -92,7 +93,7 @@ async fn secure_delete_erases_only_after_the_last_upgrade() -> Result<()> {
 
         replace_binary(&mut nodes[2], true)?;
         until_logged(&nodes, ACTIVATED).await?;
-        // A node that has applied this metadata change has applied the activation too.
+        // Create a stream as a barrier: a node that has applied it has also applied the earlier activation of format 7.
         create_stream(&nodes[2], "upgraded").await?;
         check_downgrade_is_refused(&mut nodes).await?;
 

@@ -1,4 +1,4 @@
-//! Reports why a command failed: the errors that the server sends outside any response, and the text of an error's causes.
+//! Explains why a command failed, from the server's asynchronous errors and from an error's chain of causes.
 
 use anyhow::{Result, anyhow};
 use tokio::sync::watch;
@@ -8,9 +8,9 @@ use crate::{Server, escape};
 
 /// How the server's error for a denied publish or subscription begins. A denied request gets no response.
 const DENIAL: &str = "Permissions Violation";
-/// What the NATS client says when nobody serves a JetStream request.
+/// The NATS client's error text for a JetStream request that has no responders.
 const NO_RESPONDERS: &str = "requested JetStream resource does not exist";
-/// What the layers of the NATS client and Tokio each add to one timeout.
+/// The redundant error messages that the NATS client and Tokio chain together for a single timeout.
 const TIMEOUT_CAUSES: [&str; 4] = [
     "timed out",
     "request timed out",
@@ -33,7 +33,7 @@ fn denial_hint(denial: &str) -> &'static str {
     }
 }
 
-/// Keeps an error that the server sent. It does not replace a denied subscription, which the server reports only once.
+/// Records the server's latest error. Never overwrites a subscription denial, which the server reports only once.
 pub fn record(last_error: &watch::Sender<String>, error: String) {
     if !last_error.borrow().contains("Violation for Subscription") {
         last_error.send_replace(error);
@@ -41,8 +41,8 @@ pub fn record(last_error: &watch::Sender<String>, error: String) {
 }
 
 impl Server {
-    /// Fails with [`Denied`] as soon as the server denies a subject that contains `subject`. Every command runs inside this with
-    /// `""`, so only a step that outlives its own denial needs to call it.
+    /// Runs `work`, and fails with [`Denied`] as soon as the server denies a subject that contains `subject`. Every command is
+    /// already wrapped in this call with `""`, so call it again only to handle a denial without ending the command.
     pub(crate) async fn unless_denied<T>(
         &self,
         subject: &str,
@@ -52,12 +52,13 @@ impl Server {
             .await
     }
 
-    /// Fails as soon as the server sends any error.
+    /// Runs `work`, but fails as soon as the server sends any error.
     pub(crate) async fn unless_refused<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
         self.unless_error(|text| !text.is_empty(), work).await
     }
 
-    /// `work` is polled first, so of nested calls the innermost takes the error, and the others never see it.
+    /// Runs `work` until the server sends a fatal error. `work` is polled first, so if calls are nested, only
+    /// the innermost sees the error.
     async fn unless_error<T>(
         &self,
         is_fatal: impl Fn(&String) -> bool,
@@ -82,7 +83,7 @@ impl Server {
     }
 }
 
-/// The failure of a command that was run with the `--domain` `domain`.
+/// Converts a command's error to a [`Failure`]. Adds a hint if the JetStream domain given with `--domain` did not respond.
 pub fn failure(error: &anyhow::Error, domain: Option<&str>) -> Failure {
     let text = describe(error);
     let unreached = domain.filter(|_| text.contains(NO_RESPONDERS));

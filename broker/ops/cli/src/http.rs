@@ -1,4 +1,4 @@
-//! What the clients of HTTP APIs share.
+//! Helpers shared by the CLI's HTTP API clients.
 
 use std::path::Path;
 
@@ -12,18 +12,18 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 const MAX_RESPONSE_BYTES: usize = 256 << 20;
 
-/// The request was not sent.
+/// The error for a failed connection to an HTTP server, which means that the request was never sent.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot connect to {0}")]
 pub struct Unreachable(pub String);
 
-/// Whether paths can be appended to the URL, and it has no credentials. Do not echo one that fails: any part may be a password.
+/// Whether `url` is an HTTP(S) URL without credentials, query or fragment. Never print a rejected URL: it may hold a password.
 pub fn is_base_url(url: &str) -> bool {
     let is_valid = |uri: Uri| matches!(uri.scheme_str(), Some("http" | "https")) && uri.query().is_none();
     !url.contains(['@', '#']) && url.parse().is_ok_and(is_valid)
 }
 
-/// `identity` is a client certificate and its key.
+/// Builds an HTTP client for `url`. `identity` has the paths of a TLS client certificate and its key.
 pub fn client(url: &str, ca_file: Option<&Path>, identity: Option<(&Path, &Path)>) -> Result<Client> {
     let tls = match url.parse::<Uri>()?.scheme_str() {
         Some("https") => Some(mainstem_net::tls::client_config(ca_file, identity)?),
@@ -32,7 +32,7 @@ pub fn client(url: &str, ca_file: Option<&Path>, identity: Option<(&Path, &Path)
     Ok(Client::new(tls, Mode::Http1))
 }
 
-/// The `Authorization` header. Without a user, the password is a token.
+/// Builds the `Authorization` header: Basic with a user, and otherwise Bearer with `password` as the token.
 pub fn authorization(user: Option<&str>, password: &str) -> String {
     match user {
         Some(user) => format!("Basic {}", BASE64_STANDARD.encode(format!("{user}:{password}"))),

@@ -36,7 +36,7 @@ pub fn parse<T: DeserializeOwned, E: DeserializeOwned>(response: &[u8]) -> serde
     }
 }
 
-/// An error of Mainstem's own requests. It is shown without its code.
+/// An error response to a Mainstem-specific API request. It is displayed without its error code.
 #[derive(Debug, Deserialize, thiserror::Error)]
 #[error("{description}")]
 pub struct Refusal {
@@ -58,7 +58,7 @@ pub struct Page<T> {
         deserialize_with = "nullable"
     )]
     pub items: Vec<T>,
-    /// The names of those that are offline.
+    /// The names of the streams or consumers that are offline.
     #[serde(default, deserialize_with = "nullable")]
     pub missing: Vec<String>,
 }
@@ -92,11 +92,11 @@ pub struct StreamInfo {
     #[serde(deserialize_with = "nullable")]
     pub sources: Vec<SourceInfo>,
     pub mirror: Option<SourceInfo>,
-    /// The server's time.
+    /// The server's clock time when it built the response.
     pub ts: String,
 }
 
-/// A limit of 0 or -1 means none.
+/// A JetStream stream's configuration. A limit of 0 or -1 means unlimited.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct StreamConfig {
@@ -165,7 +165,7 @@ pub struct StreamSource {
     pub filter_subject: String,
     #[serde(deserialize_with = "nullable", skip_serializing_if = "Vec::is_empty")]
     pub subject_transforms: Vec<Transform>,
-    /// Set if the stream is in another account or domain.
+    /// How to reach the origin stream, if it is in another account or JetStream domain.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub external: Option<Value>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -175,7 +175,7 @@ pub struct StreamSource {
 }
 
 impl StreamSource {
-    /// Whether a leaf link can reach the stream, as opposed to an import from another account.
+    /// Whether the origin stream is addressed by JetStream domain, over a leaf link, instead of through an account import.
     pub fn is_in_domain(&self) -> bool {
         let api = self
             .external
@@ -204,12 +204,12 @@ pub struct Transform {
     pub other: Map<String, Value>,
 }
 
-/// The state of a source.
+/// The replication status of a stream's source or mirror.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct SourceInfo {
     pub lag: u64,
-    /// Time since the last contact; negative if there was none.
+    /// Nanoseconds since the last contact with the origin stream; negative if there has been no contact.
     pub active: Option<i64>,
     pub error: Option<Value>,
     /// The part of the configuration that identifies the source.
@@ -256,7 +256,7 @@ pub struct ConsumerConfig {
     #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
     pub filter_subjects: Vec<String>,
     pub num_replicas: u64,
-    /// With `direct`, marks the consumers that a server creates for mirrors and sources.
+    /// This flag and `direct` mark the consumers that a server creates to feed mirrors and sources.
     #[serde(skip_serializing_if = "is_default")]
     pub sourcing: bool,
     #[serde(skip_serializing_if = "is_default")]
@@ -275,7 +275,7 @@ impl ConsumerConfig {
     }
 }
 
-/// A position of a consumer.
+/// A consumer's position, as a consumer sequence and a stream sequence.
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Sequences {

@@ -1,4 +1,4 @@
-//! `mainstem leaf`.
+//! The `mainstem leaf` command, which shows leaf node connections.
 
 use anyhow::{Result, anyhow};
 use clap::{Args, Subcommand};
@@ -30,7 +30,7 @@ struct Leafz {
     remotes: Vec<WithJson<Entry>>,
 }
 
-/// A link or a remote.
+/// An entry of a `/leafz` report: a leaf node connection or a configured remote.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Entry {

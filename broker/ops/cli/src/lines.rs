@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use crate::{Server, describe, print};
 
 const MAX_BATCH_LINES: usize = 1_000;
-/// A batch ends once it has this many bytes. It is at most twice as large, unless it is a single line.
+/// The size at which a batch of input lines is sent. A batch can reach twice this size, or more if it is a single line.
 const BATCH_BYTES: usize = 64 << 10;
 
 pub type Line = Vec<u8>;
@@ -21,13 +21,13 @@ pub struct FailedLine {
     /// The first line that failed, as an index into the batch. All earlier lines succeeded.
     pub index: usize,
     pub error: Error,
-    /// How many lines after it were sent, and how many of those succeeded.
+    /// The number of lines sent after the failed line. `later_confirmed` counts how many of them succeeded.
     pub later_sent: usize,
     pub later_confirmed: usize,
 }
 
 impl FailedLine {
-    /// The line at `index` failed, and none after it was sent.
+    /// Builds the outcome of a batch in which the line at `index` failed and no later line was sent.
     pub fn at(index: usize, error: Error) -> Self {
         Self {
             index,
@@ -95,7 +95,7 @@ impl Server {
     }
 }
 
-/// Emits batches that are never empty, then an error if there is one. Stops when `emit` returns false.
+/// Passes the input's lines to `emit` in non-empty batches, followed by any read error. Stops when `emit` returns false.
 fn read_batches(
     mut input: BufReader<impl Read>,
     max_line_bytes: usize,
@@ -111,7 +111,7 @@ fn read_batches(
             }
             end => break end,
         }
-        // A slow writer's line must not wait for its next one.
+        // Send the batch before a read that may block, so that slow input does not delay the lines already read.
         let may_block = !input.buffer().contains(&b'\n');
         if may_block || batch.len() == MAX_BATCH_LINES || bytes >= input.capacity() {
             bytes = 0;

@@ -1,4 +1,4 @@
-//! `mainstem cluster maintenance`.
+//! The `mainstem cluster maintenance` command, which moves Raft leadership off a node.
 
 use std::time::{Duration, Instant};
 
@@ -8,10 +8,10 @@ use serde_json::json;
 
 use super::{Server, escape, print};
 
-/// Interval between progress requests.
+/// How often the command polls the progress of a node's leadership transfers.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Fail after no leader has moved for this long.
+/// The maintenance command fails if no leadership has moved off the node for this long.
 const STUCK_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Default, Deserialize)]
@@ -20,7 +20,7 @@ struct Status {
     maintenance: bool,
     /// Number of replicated groups that the node still leads.
     leading: u64,
-    /// What no other node can lead.
+    /// The resources that no other node can lead, such as single-replica streams.
     immovable: Vec<String>,
 }
 
@@ -80,7 +80,7 @@ impl Server {
     async fn maintenance_request(&self, node: &str, is_on: Option<bool>) -> Result<Status> {
         let request = json!({ "node": node, "maintenance": is_on });
         match self.node_request("MAINTENANCE", &request).await {
-            // This is how a release without the command answers.
+            // An older server without maintenance mode answers "bad request".
             Err(error) if error.to_string() == "bad request" && !node.is_empty() => {
                 bail!("this server does not support maintenance: upgrade all nodes first")
             }

@@ -30,7 +30,7 @@ pub struct Report<T = IgnoredAny> {
 #[serde(default)]
 pub struct Sender {
     pub name: String,
-    /// Identifies the process. It is not the Raft node ID.
+    /// The ID of the responding server process, which differs from its Raft node ID.
     pub id: String,
     pub cluster: Option<String>,
 }
@@ -49,7 +49,7 @@ pub struct Stats {
 pub type Raftz = BTreeMap<String, BTreeMap<String, GroupView>>;
 
 impl Report<Raftz> {
-    /// The groups of all accounts, with their names.
+    /// Lists the node's Raft groups in all accounts, with their names.
     pub fn groups(&self) -> impl Iterator<Item = (&String, &GroupView)> {
         self.data.values().flatten()
     }
@@ -67,12 +67,12 @@ pub struct GroupView {
     pub term: u64,
     pub committed: u64,
     pub streams: u64,
-    /// The other members, by Raft node ID.
+    /// The Raft group's other members, by Raft node ID.
     #[serde(deserialize_with = "nullable")]
     pub peers: BTreeMap<String, Peer>,
-    /// Set only for the metadata group, like `unavailable`.
+    /// The node's disk usage. Only the metadata Raft group reports this field and `unavailable`.
     pub disk: Option<WithJson<Disk>>,
-    /// The groups that cannot serve their streams, by name.
+    /// The Raft groups that cannot serve their streams, by name.
     pub unavailable: BTreeMap<String, UnavailableGroup>,
 }
 
@@ -86,11 +86,11 @@ impl GroupView {
 #[serde(default)]
 pub struct Peer {
     pub name: String,
-    /// nats-server does not send it.
+    /// Whether the Raft peer is connected. nats-server does not send this field.
     pub connected: Option<bool>,
-    /// Known only on the leader.
+    /// The peer's replication lag, which only the Raft leader reports.
     pub lag: Option<u64>,
-    /// What nats-server sends instead of `lag`.
+    /// The last log index replicated to the peer. nats-server sends this instead of `lag`.
     pub last_replicated_index: Option<u64>,
 }
 
@@ -105,7 +105,7 @@ pub struct Disk {
 #[serde(default)]
 pub struct UnavailableGroup {
     pub streams: u64,
-    /// The account and name of its first streams.
+    /// The account and name of the first few streams in the unavailable Raft group.
     pub stream_names: Vec<(String, String)>,
     pub peers: BTreeMap<String, Peer>,
 }

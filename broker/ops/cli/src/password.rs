@@ -10,7 +10,7 @@ use crate::exit::{Exit, Failure};
 /// Prompts for the password twice on a terminal, and otherwise reads it from standard input.
 ///
 /// # Errors
-/// It cannot be read, or is empty or too long.
+/// The password cannot be read, or is empty or too long.
 pub fn read_password(name: &str) -> Result<String, Failure> {
     let failure = |error| Failure::new(Exit::IoError, format!("cannot read the password: {error}"));
     let usage_error = |message: &str| Err(Failure::new(Exit::Usage, message));
@@ -23,7 +23,7 @@ pub fn read_password(name: &str) -> Result<String, Failure> {
         text
     } else {
         let mut bytes = Vec::new();
-        // The limit allows for UTF-16, a byte order mark and a line ending.
+        // Read enough for the longest password in UTF-16, with a byte order mark and a line ending.
         let mut input = io::stdin().lock().take(2 * (MAX_PASSWORD_BYTES as u64 + 4));
         input.read_to_end(&mut bytes).map_err(failure)?;
         mainstem_text::text::decode(&bytes).map_err(failure)?

@@ -1,4 +1,4 @@
-//! Typed responses of the server.
+//! Parses the server's JSON API responses into typed values.
 
 use std::ops::Deref;
 

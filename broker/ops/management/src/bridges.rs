@@ -1,4 +1,4 @@
-//! MQTT bridges. Every node knows all of them, and the one that runs a bridge has its state.
+//! Lists MQTT bridges. Every node knows every bridge, but only the node that runs a bridge knows its state.
 
 use mainstem_core::auth::Actor;
 use serde::{Deserialize, Serialize};

@@ -69,7 +69,7 @@ impl Service {
         }
     }
 
-    /// Completes the subscriptions of Kafka connections from their groups, and removes what the actor may not see.
+    /// Adds consumer group assignments to the subscriptions of Kafka connections, and hides what the caller may not see.
     pub(crate) async fn link_connections(
         &self,
         cluster: &mut ClusterQuery<'_>,
@@ -159,7 +159,7 @@ fn subscriptions(connection: &Connection, members: &[(String, GroupMember)]) -> 
     list
 }
 
-/// Node call that returns the members with these client IDs, each with its group, if the node coordinates the groups.
+/// Inter-node call that finds Kafka group members by client ID, in the groups that the called node coordinates.
 #[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct FindMembers {
     account: String,

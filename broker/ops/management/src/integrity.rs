@@ -14,7 +14,7 @@ use crate::model::{
 };
 use crate::{Kind, Result, Service};
 
-/// The first format version whose nodes serve this module's calls.
+/// The lowest format version that a node must support to answer scrub and accept-loss calls.
 const MIN_FORMAT_VERSION: u32 = 7;
 const MAX_LISTED_STREAMS: usize = 100;
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(50);
@@ -39,7 +39,7 @@ impl Service {
         actor.change(Role::Operator, "scrub.start", "", work).await
     }
 
-    /// Deletes a stream's lost messages, through the first node that lists them.
+    /// Deletes a stream's unrecoverable messages, through the first node that reports them as lost.
     pub async fn accept_loss(&self, actor: &Actor, request: &AcceptLoss) -> Result<AcceptedLoss> {
         let AcceptLoss { account, stream } = request;
         let work = async {

@@ -1,4 +1,4 @@
-//! Leaf links and remotes. Each node has its own, and reports them in the form of `/leafz`.
+//! Lists leaf node connections and configured remotes. Each node reports its own in the `/leafz` format.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -12,7 +12,7 @@ use crate::calls::NodeCall;
 use crate::model::{LeafLink, ListQuery, Page};
 use crate::{Kind, Result, Service};
 
-/// Returns this node's `/leafz`.
+/// A callback that returns this node's `/leafz` report of its leaf node connections.
 pub type LeafzSource = Box<dyn Fn() -> BoxFuture<'static, Value> + Send + Sync>;
 
 impl Service {

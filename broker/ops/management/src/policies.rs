@@ -1,4 +1,4 @@
-//! Queue policies.
+//! Lists, creates and deletes queue policies, which apply settings to the queues whose names match a pattern.
 
 use std::sync::Arc;
 
@@ -80,7 +80,7 @@ impl Service {
         actor.change(Role::Administrator, "policy.set", &name, work).await
     }
 
-    /// The account's policies by name, with the number of queues of each.
+    /// Returns the account's queue policies by name, each with the number of queues that it applies to.
     async fn describe_policies(&self, actor: &Actor) -> Result<HashMap<String, QueuePolicy>> {
         let store = self.store()?;
         store.refresh().await;

@@ -16,9 +16,9 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::calls::NodeCall;
 use crate::{Result, Service};
 
-/// How long a call waits for a count. It is below the timeout of calls between nodes.
+/// How long a request waits for MQTT session backlogs to be counted. It is below the timeout of calls between nodes.
 const MAX_WAIT: Duration = Duration::from_secs(1);
-/// A count that takes longer than this is reused for `REUSE_FACTOR` times its duration, which bounds its share of a core.
+/// If counting backlogs takes longer than this, the result is cached for `REUSE_FACTOR` times as long, to bound CPU use.
 const SLOW_COUNT: Duration = Duration::from_millis(100);
 const REUSE_FACTOR: u32 = 10;
 /// How long a backlog count is kept after its reuse period, to answer requests while the next count runs.
@@ -26,7 +26,7 @@ const STALE_LIFETIME: Duration = Duration::from_secs(60);
 
 type Counted = Result<Arc<Backlogs>>;
 
-/// The running or reusable count of each account.
+/// Each account's running or cached count of MQTT session backlogs.
 #[derive(Clone, Default)]
 pub(crate) struct BacklogCounts(Arc<Mutex<HashMap<String, Count>>>);
 
@@ -69,7 +69,7 @@ impl BacklogCounts {
             self.0.lock().remove(&account.name);
         }
         sender.send_replace(Some(counted.map(Arc::new).map_err(Into::into)));
-        // Reuse a slow count for a while, then mark it stale, and finally drop it unless a newer count has replaced it.
+        // Cache a slow backlog count for a while, then mark it stale, and finally drop it unless a newer count replaced it.
         if is_reused {
             sleep(took * REUSE_FACTOR).await;
             if let Some(count) = self.0.lock().get_mut(&account.name) {
@@ -83,7 +83,7 @@ impl BacklogCounts {
     }
 }
 
-/// Node call that returns the node's backlogs, or `None` while it counts them for the first time.
+/// Inter-node call that returns a node's MQTT session backlogs, or `None` while the first count is still running.
 #[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct CountBacklogs {
     pub(crate) account: String,

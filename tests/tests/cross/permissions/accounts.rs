@@ -1,5 +1,5 @@
-//! Permission matrix entries for mappings, where a rule applies to the result, and for imports, where it applies to the
-//! importer's own subject.
+//! Permission test cases for subject mappings and imports. Permissions apply to a mapping's destination subject, and to an
+//! import's subject in the importing account.
 
 use anyhow::Result;
 use mainstem_tests::protocols::{Amqp, Client, Endpoint, Kafka, Mqtt, Nats, Protocol};
@@ -12,9 +12,9 @@ use super::rules::AccessPolicy::{Checked, Filtered};
 use super::writes::WRITE_SUBJECT;
 use crate::cross::brokers::user;
 
-/// The users of paths with this prefix are configured in the account [`TENANT`], because the global account has no imports.
+/// Test cases whose name has this prefix use the account [`TENANT`], because the global account cannot have imports.
 pub const IMPORT_PATH_PREFIX: &str = "import:";
-/// Each of these accounts has an unrestricted user of the same name.
+/// The importing account. It and the exporting account `PROVIDER` each have an unrestricted user of the same name.
 pub const TENANT: &str = "tenant";
 const PROVIDER: &str = "provider";
 
@@ -84,7 +84,7 @@ pub fn add_paths(table: &mut AccessPathTable) {
     }
 }
 
-/// The subject that is mapped to the protected one.
+/// Returns the source subject that the broker maps to the subject whose permissions are tested.
 fn mapped(cell: &Cell) -> String {
     format!("old.{}", cell.subject)
 }
@@ -110,7 +110,7 @@ fn write_via_mapped_dead_letters(cell: &Cell) -> Result<bool> {
     )
 }
 
-/// Connects to the node of the cell's user, so that no subscription has to reach another node.
+/// Connects as `name` to the same node as the user under test, so that no subscription has to propagate between nodes.
 fn connect_as(cell: &Cell, name: &str) -> Result<Nats> {
     Nats::connect(&Endpoint {
         user: name.to_owned(),

@@ -1,4 +1,4 @@
-//! Events between a user's setup and the probe, which must not change what the path permits.
+//! Disruptions, such as restarts, between a permission test's setup and its check. They must not change what a user may do.
 
 use std::time::Duration;
 
@@ -23,7 +23,8 @@ pub enum Disruption {
 impl Disruption {
     pub const ALL: &[Self] = &[Self::Expiry, Self::Restart, Self::Failover];
 
-    /// `permitted` is a case whose user may still log in. `token_lifetime` is that of the cells' setup tokens.
+    /// Causes the disruption. `permitted` is a test case whose user may still log in, and `token_lifetime` is the lifetime of the
+    /// tokens used during setup.
     pub fn cause(
         self,
         brokers: &RwLock<Brokers>,
@@ -34,13 +35,13 @@ impl Disruption {
         let mut brokers = brokers.write();
         match self {
             Self::Expiry => {
-                // This token is the last to expire.
+                // This token is issued after all setup tokens, so once it expires, they have expired too.
                 let endpoint = Endpoint {
                     password: users.password(permitted, token_lifetime),
                     ..brokers.endpoint(0, &permitted.user)
                 };
                 let mut client = Nats::connect(&endpoint)?;
-                // Each read has its own timeout.
+                // Retry, because a single read can time out before the token expires.
                 retry(token_lifetime + WAIT_TIMEOUT, || {
                     let closed = format!("{:?}", client.receive());
                     ensure!(closed.contains("Authentication Expired"), "{closed}");

@@ -1,4 +1,4 @@
-//! Checks that tokens are neither stored nor shown, and that people see a token's user by name instead of as its stored grant.
+//! Checks that OIDC tokens are never stored or shown, and that APIs show a token's user by name, not as its serialized identity.
 
 use std::process::Command;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::cross::brokers::{ADMIN, Brokers};
 const GRANT_MARKER: &str = "$oidc?";
 
 pub struct Secrets {
-    /// The encoded header, with which all of the issuer's tokens start.
+    /// The encoded JWT header that starts all of the issuer's tokens, used to detect a leaked token.
     token_marker: String,
 }
 
@@ -34,7 +34,7 @@ impl Secrets {
         )
     }
 
-    /// Reads the lists of every API, and the details of what the users of `cases` have set up.
+    /// Checks for leaked tokens in every API's listings, and in the details of the resources that the users of `cases` created.
     pub fn check_lists<'a>(
         &self,
         brokers: &Brokers,
@@ -44,7 +44,8 @@ impl Secrets {
         let mut nats = Nats::connect(&admin)?;
         let console = brokers.http("console", &admin)?;
         let management = brokers.http("management", &admin)?;
-        // These return stream configurations as they are stored, so that they can be sent back. Owners are part of them.
+        // These endpoints return stream configurations as stored, including the owner's identity, so that
+        // clients can send them back.
         let raw = nats.call("STREAM.LIST", &json!({}))?.to_string()
             + &watch::get_text(brokers.server(0), "/jsz?consumers=1&config=1")?;
         ensure!(
@@ -64,7 +65,7 @@ impl Secrets {
             pages.push((path.to_owned(), watch::get_text(brokers.server(0), path)?));
         }
         for name in cases.map(|case| &case.permitted_name) {
-            // A case has only some of these.
+            // Ignore the response status, because each test case creates only some of these resource types.
             for item in ["stream", "topic", "queue", "exchange", "mqtt/session", "group"] {
                 let path = format!("/api/v1/{item}?name={name}");
                 pages.push((path.clone(), console.get(&path)?.text()));

@@ -1,5 +1,5 @@
-//! Permission matrix entries for streams that forward on their owner's behalf, and for consumers that cannot deliver a withheld
-//! message again.
+//! Permission test cases for streams that forward messages with their owner's permissions, and for consumers that cannot
+//! redeliver a message that a reader was denied.
 
 use anyhow::Result;
 use mainstem_tests::protocols::{Client, Endpoint, Message, Nats, Property};
@@ -72,8 +72,8 @@ fn read_via_waiting_pull(cell: &Cell) -> Result<bool> {
     })
 }
 
-/// Returns whether the user takes the probe from a consumer without acknowledgements. If it may not, the probe must be left for
-/// the next reader.
+/// Returns whether the user receives the test message from a consumer without acknowledgements. If the user is denied, the
+/// message must remain for the next reader.
 fn probe_is_used_up(
     cell: &Cell,
     mut config: Value,

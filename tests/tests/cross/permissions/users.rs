@@ -1,4 +1,4 @@
-//! Defines the users of the permission matrix: in the configuration, through the admin API, or as roles that tokens name.
+//! Defines the permission tests' users: in the configuration, through the admin API, or as roles named in OIDC tokens.
 
 use std::time::Duration;
 
@@ -11,9 +11,9 @@ use super::rules::{Case, Grant};
 use crate::cross::brokers::{ADMIN, Brokers, ISSUER, administrator, issuer_config, user};
 
 const MANAGED_PASSWORD: &str = "secret";
-/// RabbitMQ's hash, because it is cheap to verify.
+/// The password hash of API-managed test users. It is in RabbitMQ's format, which is cheap to verify.
 const MANAGED_PASSWORD_HASH: &str = "RABBITMQ-SHA-256$c2FsdL7ekDhtRQzqi3e4IviIcGXk5avxMsL53M/Mf71Mul41";
-/// One token in this many names a managed role. The others name configured ones, which one reload changes together.
+/// One token in this many uses an API-managed role. The rest use configured roles, which a single reload updates together.
 const MANAGED_ROLE_INTERVAL: usize = 5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,7 +57,7 @@ impl Users {
         })
     }
 
-    /// Gives each case's user its grant, and returns when all nodes enforce them.
+    /// Sets the permissions of each test case's user, and waits until all nodes enforce them.
     pub fn apply<'a>(
         &self,
         brokers: &Brokers,
@@ -85,7 +85,7 @@ impl Users {
                     grant,
                 )),
                 (Source::Token, mut grant) => {
-                    // An unrestricted namesake, whose rights the token must never get.
+                    // Add an unrestricted user with the same name as the token's user. The token must never get its permissions.
                     users.push(user(name));
                     if grant == Grant::Removed {
                         change("PUT", format!("revocations/{ISSUER}:{name}"), &json!({}))?;
@@ -118,7 +118,7 @@ fn configured(mut entry: Value, grant: Grant) -> Value {
     entry
 }
 
-/// Unlike configured permissions, managed ones allow only what they list.
+/// Adds permissions to an API-managed user or role. Unlike configured permissions, they allow only what they list.
 fn managed(mut entry: Value, grant: Grant) -> Value {
     let Grant::Permissions(mut permissions) = grant else {
         entry["full_access"] = true.into();

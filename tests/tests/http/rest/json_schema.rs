@@ -1,4 +1,4 @@
-//! The `jsonschema` format.
+//! Tests the Kafka REST API's `jsonschema` record format.
 
 use anyhow::Result;
 use mainstem_tests::kafka;

@@ -1,4 +1,4 @@
-//! The rules of the admin API, on one node.
+//! Tests the admin API's rules for managing users, roles and accounts on a single node.
 
 use std::time::Duration;
 
@@ -125,7 +125,7 @@ fn nobody_grants_or_sees_more_than_they_have() -> Result<()> {
     )?;
     sys.expect_refusal("DELETE users/bea/access?account=A", NONE, 404, "has no access")?;
 
-    // One entry for each request, without secrets.
+    // The audit log has one entry for each request, and contains no secrets.
     let password = json!({"password": "tulip-secret"});
     admin.change("PUT users/audited", &password)?;
     operator.expect_refusal("PUT users/audited", &password, 403, "")?;

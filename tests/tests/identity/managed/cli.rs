@@ -1,4 +1,4 @@
-//! `mainstem user`, `role`, `account`, `quota` and `revocation`.
+//! Tests the commands `mainstem user`, `role`, `account`, `quota` and `revocation`.
 
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -49,7 +49,7 @@ impl Cli {
         Ok(child.wait_with_output()?)
     }
 
-    /// Runs a command that must exit with `code`, and print `text` on either stream.
+    /// Runs a command that must exit with `code`, and print `text` on stdout or stderr.
     fn expect(&self, line: &str, input: &str, code: i32, text: &str) -> Result<()> {
         let output = self.run(line, input)?;
         let printed = String::from_utf8([output.stdout, output.stderr].concat())?;

@@ -1,4 +1,4 @@
-//! Changes on three nodes, and on a fourth without streams.
+//! Tests that changes to users and quotas reach three clustered nodes, and a fourth node that stores no streams.
 
 use anyhow::{Result, ensure};
 use mainstem_tests::cluster::free_ports;
@@ -140,7 +140,7 @@ fn logins_outlive_the_quorum_and_a_missing_node_catches_up() -> Result<()> {
         admin.change(&format!("PUT users/{name}"), &json!({"password": name}))?;
     }
     kill(&mut nodes[2])?;
-    // The dead node may have been the leader.
+    // Retry, because the killed node may have been the leader.
     let created = retry(WAIT_TIMEOUT, || {
         admin.send("PUT users/cid", &json!({"password": "cid"}))
     })?;

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::management::support::{Api, json_contains};
 
-/// Each user's password is its name. `limited` administers account `A` with permissions on `app.>` only.
+/// Returns the test configuration. Passwords equal user names, and `limited` administers account `A` with access to `app.>` only.
 fn config() -> Value {
     let own = json!({"allow": ["app.>"], "deny": ["app.secret"]});
     json!({"auth": {
@@ -38,7 +38,7 @@ fn await_ready(server: &Server) -> Result<()> {
     retry(WAIT_TIMEOUT, || watch::get_text(server, "/readyz")).map(drop)
 }
 
-/// A user of the admin API.
+/// An admin API client that is logged in as one user.
 struct Admin(Api);
 
 impl Admin {
@@ -53,7 +53,7 @@ impl Admin {
         response.ok().with_context(|| format!("{request} {body}"))
     }
 
-    /// Makes a change that every node must confirm.
+    /// Sends a write request to the admin API, and checks that every node confirmed the change.
     fn change(&self, request: &str, body: &Value) -> Result<()> {
         let response = self.send(request, body)?;
         ensure!(response == json!({"missing": []}), "{request}: {response}");

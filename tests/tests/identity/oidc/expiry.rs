@@ -11,7 +11,7 @@ use mainstem_tests::server::Server;
 use super::ports::{Connection, PORTS, amqp_login};
 use super::{APP, HOUR, start};
 
-/// Long enough for one login on a busy machine.
+/// A short token lifetime that still allows one login on a busy machine.
 const SHORT: Duration = Duration::from_secs(5);
 const METHOD: &str = "OAUTHBEARER";
 const NOT_AUTHORIZED: u8 = 0x87;
@@ -58,7 +58,7 @@ async fn idle_connections_are_closed_at_expiry_unless_they_have_renewed_their_to
         assert!(reason.contains(expected), "{port}: {reason}");
     }
 
-    // Their first tokens were older than those that have now expired.
+    // The AMQP and MQTT connections that renewed their tokens still work, although their original tokens have expired.
     assert_eq!(amqp.declare("orders").await?, 0);
     assert_eq!(mqtt.subscribe("orders", 0).await?, 0);
     Ok(())

@@ -1,4 +1,4 @@
-//! Where an issuer's keys come from: rotation, outages, files and HTTPS.
+//! Tests how the broker gets an OIDC issuer's signing keys: rotation, outages, files and HTTPS.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -39,7 +39,7 @@ async fn a_rotated_key_is_fetched_at_once_but_unknown_keys_do_not_flood_the_prov
         let token = stranger.sign_with_header(&header, &claims);
         assert!(Connection::login(&server, "nats", &token).await.is_err());
     }
-    // One at startup, and one for each five seconds that have begun since the rotation.
+    // The broker fetches the signing keys once at startup, and at most once every five seconds after the rotation.
     assert!(issuer.key_requests() as u64 <= 2 + started.elapsed().as_secs() / 5);
     assert_eq!(stranger.key_requests(), 0);
     Ok(())

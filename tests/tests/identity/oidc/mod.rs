@@ -37,7 +37,7 @@ auth:
     ))
 }
 
-/// Logs in with NATS, and expects a refusal for this reason.
+/// Logs in over NATS with `token`, and checks that the broker refuses the login and logs `reason`.
 async fn expect_refusal(server: &Server, token: &str, reason: &str) -> Result<()> {
     assert!(
         Connection::login(server, "nats", token).await.is_err(),

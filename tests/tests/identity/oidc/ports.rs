@@ -1,11 +1,11 @@
-//! A login with a token on any client port, which exposes the protocol's own refusal.
+//! A test client that logs in with a token on any client port, and returns the protocol's own error if refused.
 
 use anyhow::{Result, anyhow, ensure};
 use mainstem_tests::server::Server;
 use mainstem_tests::{amqp, http, kafka, mqtt, stomp, wire};
 use tokio::net::TcpStream;
 
-/// Each port's name in the ports file, and a part of its refusal of a login.
+/// Each listener's name, and text that its protocol's error for a refused login must contain.
 pub const PORTS: [(&str, &str); 10] = [
     ("nats", "-ERR Authorization Violation"),
     ("mqtt", "code: 134"),
@@ -102,7 +102,7 @@ fn kafka_login(server: &Server, token: &str) -> Result<kafka::Client> {
     };
     let sized = |text: &str| [&(text.len() as u32).to_be_bytes(), text.as_bytes()].concat();
     call(SASL_HANDSHAKE, b"\0\x0bOAUTHBEARER")?;
-    // A refusal is a challenge, and the error follows its acknowledgement (RFC 7628).
+    // OAUTHBEARER rejects a token with a SASL challenge. The error follows once the client acknowledges it (RFC 7628).
     let message = format!("n,,\x01auth=Bearer {token}\x01\x01");
     if call(SASL_AUTHENTICATE, &sized(&message))?.contains("invalid_token") {
         call(SASL_AUTHENTICATE, &sized("\x01"))?;

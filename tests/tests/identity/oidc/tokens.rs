@@ -22,7 +22,7 @@ async fn every_port_accepts_a_large_token_and_refuses_invalid_ones_without_loggi
     let claims = issuer.claims("ann", APP, HOUR);
     let with = |claim, value| token_with(&issuer, claim, value);
     let with_algorithm = |algorithm| issuer.sign_with_header(&json!({"alg": algorithm}), &claims);
-    // Base64 adds a third.
+    // Base64 expands the 9 KiB of padding to 12 KiB in the token.
     let large = with("padding", "x".repeat(9 << 10).into());
     let invalid = [
         (Issuer::start()?.sign(&claims), "wrong signature"),

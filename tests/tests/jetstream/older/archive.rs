@@ -1,4 +1,4 @@
-//! The archives in `tests/stores/`, and the brokers that run on them.
+//! Helpers for the archived data directories of older releases in `tests/stores/`, and for starting brokers on them.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -65,7 +65,7 @@ pub fn clock_at(unix_s: i64) -> Result<WallClock> {
     Ok(clock)
 }
 
-/// Prepares a standalone broker. Settings that not all releases have are environment variables, which the others ignore.
+/// Prepares a standalone broker. Newer settings are passed as environment variables, which older releases ignore.
 pub fn standalone(program: &Path, clock: &WallClock) -> Result<Launch> {
     let config = json!({"data_dir": DATA_DIR, "auth": {"no_auth_user": "app", "users": [
         {"name": "app", "password": "app"},

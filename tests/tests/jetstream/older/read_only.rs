@@ -31,7 +31,8 @@ async fn check_reads_and_backup(server: &Server, clock: &WallClock, sequences: &
     streams::check_messages(&mut Api::open(&restored).await?, sequences).await
 }
 
-/// Also proves that each archive has an unapplied tail: without the log's WAL, exactly the first half remains.
+/// Also proves that each archived store has unapplied log entries: without the log's WAL, only the first half
+/// of the data remains.
 #[tokio::test]
 async fn damaged_stores_serve_reads_and_backups() -> Result<()> {
     let clock = archive::clock_at(OPENED_AT_S)?;

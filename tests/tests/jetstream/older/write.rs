@@ -16,10 +16,10 @@ use mainstem_tests::{binaries, watch};
 use super::archive::{self, WRITTEN_AT_S};
 use super::{await_health, buckets, consumers, logs, run_other_protocols, streams};
 
-/// The upgraded nodes try these stored ports too, so they are outside the range that tests allocate from.
+/// The archived cluster's peer ports. Upgraded nodes still dial them, so they are outside the range that tests allocate from.
 const CLUSTER_PORTS: [u16; 3] = [6291, 6292, 6293];
 
-/// Long enough for deferred writes, such as acknowledgements and the watermark, to reach the disk.
+/// The wait before stopping a node, so that deferred writes, such as acknowledgements and the watermark file, reach the disk.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
 
 async fn stop(nodes: &mut [Server], signal: Signal) -> Result<()> {
@@ -48,7 +48,7 @@ async fn write(nodes: &mut [Server]) -> Result<()> {
     buckets::write_second_half(&nodes[0]).await?;
     run_other_protocols(nodes, "tail", format)?;
     stop(nodes, Signal::KILL).await?;
-    // The state has no WAL, so without a new table the second half is only in the log.
+    // The state database has no WAL, so if it has no new SST file, the second half of the data is only in the Raft log.
     ensure!(
         state_tables(nodes)? == state_before,
         "the tail was flushed to the state"

@@ -1,4 +1,4 @@
-//! Finding messages, and warnings about unknown query parameters.
+//! Tests the admin API's message search, and its warnings about unknown query parameters.
 
 use anyhow::{Result, ensure};
 use mainstem_tests::http::Client;
@@ -38,7 +38,7 @@ fn export(user: &User, query: &str) -> Result<String> {
     Ok(join_field(&json!({"items": items?}), "/value/text"))
 }
 
-/// Searches in both directions and exports, one match at a time.
+/// Checks that a forward search, a backward search and an export all find `expected`. Searches use one match per page.
 fn assert_finds(user: &User, query: &str, expected: &str) -> Result<()> {
     let paged = format!("{query}&limit=1");
     let found = [
@@ -168,7 +168,7 @@ fn values_are_searched_as_their_schemas_show_them() -> Result<()> {
     Ok(())
 }
 
-/// Each source has one replica, so two of the three nodes must ask another one.
+/// Each searched resource has one replica, so two of the three nodes must forward the search to another node.
 #[test]
 fn any_node_searches_and_reveals_nothing_about_denied_messages() -> Result<()> {
     let nodes = kafka::start_cluster_with(&binaries::broker()?, USERS)?;
@@ -190,7 +190,7 @@ fn any_node_searches_and_reveals_nothing_about_denied_messages() -> Result<()> {
     ] {
         retry(WAIT_TIMEOUT, || admin.send("subject", subject, value))?;
     }
-    // Several compressed batches per partition, and more data than one read returns.
+    // Produce several compressed batches per partition, and more data than one log read returns.
     let lines = String::from_iter((0..3000).map(|number| format!("k{number}:n{number:0>600}.\n")));
     let broker = kafka::address(&nodes[0])?.to_string();
     let mut kcat = clients::installed_command("kcat")?;

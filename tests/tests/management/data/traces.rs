@@ -1,4 +1,4 @@
-//! The trace contexts of browsed messages.
+//! Tests the trace contexts that the admin API reports when browsing messages.
 
 use anyhow::Result;
 use mainstem_tests::otlp::traceparent;
@@ -37,7 +37,7 @@ fn only_a_valid_first_traceparent_gives_a_trace_id() -> Result<()> {
             admin
                 .publish(kind, name, "x", json!({"headers": headers}))?
                 .ok()?;
-            // The ID does not depend on how much of the header is shown.
+            // The trace ID is reported in full even if `max_bytes` truncates the displayed header.
             let page = admin.get(&format!("messages?{source}&limit=1&max_bytes=8"))?;
             assert_eq!(&page["items"][0]["trace"], expected, "{kind} {headers}");
         }

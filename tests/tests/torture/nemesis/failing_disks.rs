@@ -1,4 +1,4 @@
-//! The faults of failing disks: bit rot and failed fsyncs. Each checks that the nodes have met it.
+//! Injects disk faults: bit rot and failed fsyncs. Each injection checks that the nodes actually encountered the fault.
 
 use std::time::Instant;
 
@@ -17,7 +17,7 @@ const REPAIRED: &str = "mainstem_storage_damage_repaired_total";
 const OUTSTANDING: &str = "mainstem_storage_damage_outstanding";
 const SCRUBBED_AT: &str = "mainstem_storage_scrub_completed_timestamp_seconds";
 
-/// The errors of fsync and the files that get them, which are used in turn.
+/// The fsync failures to inject in rotation, each as an error code and a part of the affected files' paths.
 const SYNC_FAILURES: [(Errno, &str); 6] = [
     (Errno::IO, ".blob"),
     (Errno::IO, ".log"),
@@ -50,7 +50,7 @@ impl Nemesis {
             }
         }
         self.nodes.heal()?;
-        // The first scrub may have passed the bits before they flipped.
+        // Wait for two scrubs, because the first may have checked the data before it was corrupted.
         self.await_scrubs().await?;
         self.await_scrubs().await?;
         for (node, before) in repaired.into_iter().enumerate() {
@@ -85,8 +85,8 @@ impl Nemesis {
         .await
     }
 
-    /// Erases a message, so that every node purges its group's log and copies a segment to a cold table. Log tables need no help,
-    /// because each scrub closes a segment.
+    /// Securely deletes a message, so that every node purges the Raft group's log and copies a segment to a cold-storage SST
+    /// file. The log's own SST files appear anyway, because each scrub closes a segment.
     async fn fill_tables(&self) -> Result<()> {
         until("a message is deleted", async || {
             let mut api = login(self.nodes.address(0)).await?;
@@ -108,7 +108,7 @@ impl Nemesis {
         Ok(())
     }
 
-    /// Fails fsyncs on `victims`, lets them continue with the page cache that this leaves, and then cuts their power.
+    /// Fails fsyncs on `victims`, lets them keep running with the unsynced data in the page cache, and then cuts their power.
     pub(super) async fn fail_syncs(&mut self, victims: &[usize]) -> Result<()> {
         let (error, part) = SYNC_FAILURES[self.sync_failures % SYNC_FAILURES.len()];
         self.sync_failures += 1;
@@ -116,7 +116,7 @@ impl Nemesis {
         let disks = victims.iter().map(|node| self.nodes.power(*node));
         let disks = disks.collect::<Result<Vec<_>>>()?;
         disks.iter().try_for_each(|disk| disk.fail_syncs(error, part))?;
-        // Once a quorum is lost, the other nodes have nothing to sync.
+        // Require failed fsyncs on only half of the victims: once the quorum is lost, the other nodes have nothing to sync.
         self.retry(Instant::now() + RECOVERY_TIMEOUT, || {
             let failed = disks.iter().filter(|disk| disk.has_failed_sync()).count();
             ensure!(2 * failed >= disks.len(), "fsyncs fail on only {failed} nodes");

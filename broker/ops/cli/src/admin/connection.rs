@@ -1,4 +1,4 @@
-//! `mainstem connection`.
+//! The `mainstem connection` command, which administers client connections.
 
 use anyhow::Result;
 use clap::{Args, Subcommand};

@@ -1,4 +1,4 @@
-//! `mainstem flow`.
+//! The `mainstem flow` command, which prints the routes that messages take as a tree.
 
 use std::collections::{HashMap, HashSet};
 use std::io::Write as _;
@@ -32,7 +32,7 @@ pub struct Flow {
 
 #[derive(Deserialize)]
 struct Graph {
-    /// The first is the entry point.
+    /// The nodes of the flow graph. The first node is the entry point.
     nodes: Vec<Node>,
     edges: Vec<Edge>,
     warnings: Vec<String>,
@@ -131,7 +131,8 @@ impl Graph {
         }
         let mut tree = String::new();
         let mut expanded = HashSet::new();
-        // Each entry is a node, the label of its edge, and the text before its own line and before its children's.
+        // Each stack entry has a graph node, its edge's label, the prefix of its own line, and the prefix of
+        // its children's lines.
         let mut pending = Vec::from_iter(
             self.nodes
                 .first()

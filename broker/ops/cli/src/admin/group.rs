@@ -1,4 +1,4 @@
-//! `mainstem group`.
+//! The `mainstem group` command, which administers Kafka consumer groups.
 
 use anyhow::{Context as _, Result, ensure};
 use clap::{Args, Subcommand};
@@ -87,7 +87,7 @@ struct Partition {
     committed: bool,
     end_offset: Option<String>,
     lag: Option<u64>,
-    /// A member's ID.
+    /// The ID of the group member that the partition is assigned to.
     owner: Option<String>,
 }
 
@@ -113,7 +113,7 @@ struct OffsetChanges {
 
 #[derive(Deserialize, Serialize)]
 struct OffsetChange {
-    /// Not in a response, which covers one topic.
+    /// The partition's topic. The CLI fills it in, because each response covers one topic and does not name it.
     #[serde(default)]
     topic: String,
     partition: i32,
@@ -201,7 +201,7 @@ fn print_group(group: &GroupInfo) -> Result<()> {
     Ok(())
 }
 
-/// Resets one topic after another. If one fails, the changes to those before it are still printed.
+/// Resets a group's offsets topic by topic. If a topic fails, the changes to earlier topics are still printed.
 async fn reset(api: &Api<'_>, args: Reset) -> Result<()> {
     let Reset {
         name, to, dry_run, ..

@@ -21,9 +21,9 @@ use crate::response::WithJson;
 use crate::{Server, escape, print};
 
 const PREFIX: &str = "$JS.API.ADMIN.";
-/// The header on every part of a response but the last.
+/// The header that marks each message of a multi-part response, except the last.
 const CONTINUED: &str = "Mainstem-Continued";
-/// The broker does not respond to larger requests.
+/// Maximum size of an admin request. The broker does not respond to larger requests.
 const MAX_REQUEST_BYTES: usize = 256 << 10;
 const PAGE_ITEMS: usize = 1_000;
 const UNSUPPORTED: &str =
@@ -45,22 +45,22 @@ pub struct ListArgs {
 struct Refusal {
     /// The HTTP status that the admin API would return.
     code: Option<u16>,
-    /// Set if the JetStream API answered instead, because the server does not know the subject.
+    /// The JetStream error code. Set if the server does not know the admin subject, so that its JetStream API answered.
     err_code: Option<u64>,
     description: String,
 }
 
-/// An item of a list.
+/// A resource that an `ls` command prints as one table row.
 trait Row: DeserializeOwned {
     const TITLES: &[&str];
 
-    /// Identifies the item in its list.
+    /// Returns the name or ID that identifies this resource in a listing.
     fn key(&self) -> &str;
 
     fn cells(&self) -> Vec<String>;
 }
 
-/// Sends requests on behalf of one command.
+/// Sends the admin requests of one CLI command over NATS.
 struct Api<'a> {
     server: &'a Server,
     account: Option<String>,
@@ -164,7 +164,7 @@ impl Api<'_> {
         table(T::TITLES, items.iter().map(|item| item.cells()))
     }
 
-    /// Requests one item, and prints its JSON or calls `show`.
+    /// Requests one resource, and prints it as JSON with `--json`, or else with the `show` callback.
     async fn show<T: DeserializeOwned>(
         &self,
         verb: &str,
@@ -180,7 +180,7 @@ impl Api<'_> {
         Ok(item.typed)
     }
 
-    /// Requests a change that returns nothing, and reports it: with `--json` as its parameters.
+    /// Sends a request that returns no data. On success, prints `line`, or the request's parameters with `--json`.
     async fn change(&self, verb: &str, params: &Value, line: &str) -> Result<()> {
         self.request::<()>(verb, params).await?;
         self.server.report_success(params, line)

@@ -1,4 +1,4 @@
-//! `mainstem schema`.
+//! The `mainstem schema` command, which administers the schema registry.
 
 use std::io::{IsTerminal as _, Write as _};
 use std::path::PathBuf;
@@ -88,7 +88,7 @@ struct Source {
 struct Reference {
     name: String,
     subject: String,
-    /// -1 for the latest.
+    /// The version of the referenced schema, or -1 for the latest.
     version: i32,
 }
 
@@ -121,7 +121,7 @@ struct SchemaInfo {
     id: u32,
     versions: Vec<u32>,
     compatibility: String,
-    /// Absent in lists, like `references`.
+    /// The schema's text. List responses omit this field and `references`.
     #[serde(default)]
     schema: String,
     #[serde(default)]
@@ -270,7 +270,7 @@ async fn register(api: &Api<'_>, new: &NewSchema, latest: Option<&SchemaInfo>) -
 }
 
 impl Source {
-    /// Reads the schema. What no flag names is taken from the subject's `latest` version.
+    /// Reads a new schema from a file or standard input. Options without a flag default to the subject's `latest` version.
     fn read(&self, latest: Option<&SchemaInfo>) -> Result<NewSchema> {
         let file = self.file.as_ref().filter(|file| file.as_os_str() != "-");
         let schema = match file {

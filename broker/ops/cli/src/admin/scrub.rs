@@ -71,7 +71,7 @@ impl Server {
         };
         let verb = if status_only { "SCRUB.INFO" } else { "SCRUB.START" };
         let mut report: WithJson<Report> = api.request(verb, &()).await?;
-        // A node that missed the start has verified nothing, even if it answers later.
+        // A node that missed the request to start the scrub has verified nothing, even if it answers later polls.
         let mut missing = report.missing.clone();
         if !status_only {
             report = await_scrub(&api, report).await?;
@@ -156,7 +156,7 @@ impl Server {
     }
 }
 
-/// Polls until no node lists the stream. A replica updates its list at its next attempt to repair.
+/// Polls until no node reports unreadable messages in the stream. A replica updates its report at its next repair attempt.
 async fn await_cleared(api: &Api<'_>, lost: &Unreadable) -> Result<()> {
     loop {
         let report: Report = api

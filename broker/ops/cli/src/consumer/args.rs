@@ -133,7 +133,7 @@ pub(super) struct Settings {
     pub config: Option<PathBuf>,
 }
 
-/// A name becomes a token of the request's subject, so a dot or a space would address something else.
+/// Validates a stream or consumer name. It becomes a token of the request's subject, which a dot or a space would alter.
 fn name(text: &str) -> Result<String, &'static str> {
     mainstem_streams_model::config::is_valid_name(text)
         .then(|| text.to_owned())

@@ -20,7 +20,7 @@ use crate::response::{WithJson, none_if};
 use crate::{Server, confirm, print, text};
 
 const NO_MESSAGE_FOUND: u64 = 10037;
-/// The end of a pause that has none. JetStream's times end in April 2262.
+/// The `pause_until` time that pauses a consumer indefinitely. JetStream's timestamps end in April 2262.
 const INDEFINITELY: Timestamp = Timestamp::constant(9_214_646_400, 0);
 
 #[derive(Default, Deserialize)]
@@ -40,7 +40,7 @@ struct Status {
     paused: bool,
 }
 
-/// The part of a configuration that is shown. Durations are in nanoseconds.
+/// The fields of a consumer's configuration that the CLI prints. Durations are in nanoseconds.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Config {
@@ -88,7 +88,7 @@ impl Status {
 }
 
 impl Target {
-    /// Refuses the consumers through which the broker delivers queues and sessions.
+    /// Returns the consumer's name. Without `--allow-internal`, refuses the broker's own consumers for queues and sessions.
     fn checked(&self) -> Result<&Name> {
         let stream = &self.consumer.stream;
         ensure!(
@@ -234,7 +234,7 @@ impl Server {
     }
 
     async fn put_consumer(&self, action: &str, Name { stream, name }: &Name, config: Value) -> Result<()> {
-        // Permissions can limit a user to the consumers of one filter, which is then part of the subject.
+        // Append the consumer's filter to the API subject, because permissions may limit a user to consumers with that filter.
         let filter = Config::deserialize(&config)
             .context("invalid configuration")?
             .filter_subject;
@@ -362,7 +362,7 @@ fn start(from: Position) -> Value {
     }
 }
 
-/// The fields of a configuration that the `--config` file and the flags set.
+/// Returns the consumer configuration fields that the `--config` file and the flags set.
 fn changes(settings: &Settings) -> Result<Value> {
     let mut changes = json!({});
     if let Some(file) = &settings.config {
@@ -381,7 +381,7 @@ fn changes(settings: &Settings) -> Result<Value> {
         "description": settings.description,
     });
     merge(&mut changes, flags);
-    // A configuration may have only one of the two fields.
+    // A consumer may have `filter_subject` or `filter_subjects` but not both, so clear the unused field.
     let filters = match settings.filter.as_deref() {
         None => Value::Null,
         Some([only]) => json!({"filter_subject": only, "filter_subjects": []}),

@@ -66,7 +66,7 @@ pub(super) struct Refusal {
     message: String,
 }
 
-/// The body of a refusal.
+/// The JSON body of an error response from the admin API.
 #[derive(Deserialize)]
 struct Problem {
     error: String,
@@ -77,15 +77,15 @@ struct Page {
     items: Vec<Value>,
     #[serde(default)]
     total: usize,
-    /// The nodes that did not answer.
+    /// The cluster nodes that did not answer, so that the list may be incomplete.
     #[serde(default)]
     missing: Vec<String>,
 }
 
-/// The response to a change.
+/// The admin API's response to a create, update or delete request.
 #[derive(Deserialize)]
 struct Confirmation {
-    /// The nodes that did not confirm it.
+    /// The cluster nodes that did not confirm that they applied the change.
     #[serde(default)]
     missing: Vec<String>,
 }
@@ -186,7 +186,7 @@ impl Api {
         }
     }
 
-    /// Makes a change, and names the nodes that did not confirm it.
+    /// Sends a write request to the admin API, and warns about the nodes that did not confirm the change.
     pub(super) async fn change(&self, method: Method, route: &Route, body: &impl Serialize) -> Result<()> {
         let response: WithJson<Confirmation> = self.send(method, route, body).await?;
         warn_of_missing(

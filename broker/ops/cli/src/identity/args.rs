@@ -323,7 +323,7 @@ impl Rates {
     }
 }
 
-/// `None` is unlimited.
+/// The parsed value of a limit flag. `None` means unlimited.
 #[derive(Clone, Copy, Debug)]
 struct Limit(Option<u64>);
 

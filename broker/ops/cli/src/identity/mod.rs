@@ -26,7 +26,7 @@ use crate::{describe, escape, is_broken_pipe, print};
 #[derive(Debug)]
 pub enum Command {
     User(UserVerb),
-    /// `mainstem user rm` without a users file.
+    /// `mainstem user rm` when no users file is given, which deletes the user through the admin API.
     RemoveUser(WithApi<Name>),
     Role(Noun<RoleVerb>),
     Account(Noun<AccountVerb>),
@@ -34,7 +34,7 @@ pub enum Command {
     Revocation(Noun<RevocationVerb>),
 }
 
-/// A kind of item: its list's path, and its columns.
+/// A resource type, such as users or roles: its admin API path and its table columns.
 struct Kind {
     path: &'static str,
     /// The fields that `ls` shows.
@@ -78,7 +78,7 @@ struct AccessAnswer {
 /// Runs a command. The exit code is 0 on success, 69 if the admin API is unreachable, and otherwise 1.
 ///
 /// # Errors
-/// The command failed, or the check was answered with no.
+/// The command failed, or `mainstem user check` found that access is denied.
 pub fn run(command: Command) -> Result<Exit, Failure> {
     match crate::runtime()?.block_on(execute(command)) {
         Ok(()) => Ok(Exit::Ok),
@@ -134,7 +134,7 @@ async fn user(verb: UserVerb) -> Result<()> {
                 &answer.json,
                 &format!("{verdict}: {}", answer.reason),
             );
-            // A closed pipe counts as success, which must not hide a denial.
+            // Fail on denied access before checking for a print error, because a broken pipe would exit with success.
             ensure!(
                 answer.allowed,
                 Failure {
@@ -219,7 +219,7 @@ impl Api {
     /// Changes the user's access to `--account`, or else to its own account.
     async fn update_user(&self, fields: &UserFields, has_new_password: bool) -> Result<()> {
         let name = &fields.common.name;
-        // The prompt comes first, so that the user is not stale when it is written back.
+        // Prompt for the password before fetching the user, so that a slow prompt does not write back stale settings.
         let password = has_new_password.then(|| read_password(name)).transpose()?;
         let found: UserInfo = self.get(&USERS.item(name)).await?;
         let own_account = found.account.as_deref().filter(|_| self.account().is_none());
@@ -309,7 +309,7 @@ fn cell(value: &Value) -> String {
     if text.is_empty() { "-".to_owned() } else { text }
 }
 
-/// Lists the leaves of a value by their paths. An entry of a list is named by its account, or else by its position.
+/// Flattens JSON into rows of dotted path and value. Array items are keyed by their account, or else by their position.
 fn flatten(path: &str, value: &Value, rows: &mut Vec<(String, String)>) {
     match value {
         Value::Object(fields) if !fields.is_empty() => {

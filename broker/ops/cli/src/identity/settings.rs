@@ -1,4 +1,4 @@
-//! What the `create` and `update` verbs send. An update reads these fields from the present item, and sends them all back.
+//! The request bodies of the `create` and `update` commands. An update reads a resource's fields, and sends them all back.
 //!
 //! Permissions and quotas keep their unknown fields in `other`, so that an update does not clear those of a newer broker.
 
@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 /// A user, with its access to one account.
 #[derive(Default, Serialize)]
 pub(super) struct UserSettings {
-    /// `None` keeps the present one.
+    /// The user's new password. `None` keeps the current password.
     pub(super) password: Option<String>,
     pub(super) allowed_connection_types: Option<Vec<String>>,
     pub(super) roles: Vec<String>,
@@ -83,7 +83,7 @@ pub(super) struct Permissions {
     other: Map<String, Value>,
 }
 
-/// One pair of allow and deny lists.
+/// A permission category. Each category has its own allow list and deny list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Side {
     Publish,
@@ -124,7 +124,7 @@ pub(super) struct AccountSettings {
     pub(super) quota: Quota,
 }
 
-/// `None` is unlimited.
+/// A quota's rate limits. A field that is `None` is unlimited.
 #[derive(Clone, Default, Deserialize, Serialize)]
 pub(super) struct Quota {
     pub(super) messages_per_second: Option<u64>,

@@ -12,7 +12,7 @@ use super::{node_name, sort_key};
 use crate::response::WithJson;
 use crate::{Server, confirm, escape, print};
 
-/// The table title and the label of each of [`Client::cells`].
+/// The column title and the detail view's label for each value of [`Client::cells`].
 const COLUMNS: [(&str, &str); 11] = [
     ("CLIENT", "Client"),
     ("STATE", "State"),
@@ -43,7 +43,7 @@ struct Client {
     subscriptions_list: Vec<Subscription>,
     inflight: u64,
     queued: u64,
-    /// Absent if the node could not count the stored messages.
+    /// The number of stored messages waiting for the MQTT client, or `None` if the node could not count them.
     waiting: Option<u64>,
 }
 

@@ -1,4 +1,4 @@
-//! `mainstem mqtt retained`.
+//! The `mainstem mqtt retained` command, which administers retained MQTT messages.
 
 use std::io::Write as _;
 

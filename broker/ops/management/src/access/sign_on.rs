@@ -23,7 +23,7 @@ use crate::http::{Admin, Json, Routes};
 use crate::{Error, Kind, Result, Service};
 
 const CALLBACK_PATH: &str = "/api/v1/sso/callback";
-/// The console's page, relative to the callback. The browser is never sent anywhere else.
+/// The console's URL, relative to the OAuth callback. The callback never redirects the browser anywhere else.
 const PAGE: &str = "../../../";
 /// The prefix of the sign-on cookie's name. The OAuth state follows it, so that several tabs can sign on at once.
 const COOKIE_PREFIX: &str = "mainstem_sso_";
@@ -68,7 +68,7 @@ struct Callback {
     iss: Option<String>,
 }
 
-/// One attempt to sign on.
+/// The state of one single sign-on attempt, derived from its cookie.
 struct Attempt {
     sign_on: SignOn,
     /// The cookie's value. It includes a random secret, so nobody can make up a cookie for another attempt's state or nonce.
@@ -116,7 +116,7 @@ impl Attempt {
         })
     }
 
-    /// The attempt that this browser started with `state`.
+    /// Finds the sign-on attempt with this OAuth `state` in the request's cookies.
     fn find(headers: &HeaderMap, state: &str) -> Option<Self> {
         Self::parse(cookie(headers, &format!("{COOKIE_PREFIX}{state}"))?).filter(|found| found.state == state)
     }
@@ -238,7 +238,7 @@ async fn finish_sign_on(
     (AppendHeaders(cookies), Redirect::to(&location)).into_response()
 }
 
-/// Exchanges the provider's answer for a principal. Adds the user to `entry` as soon as it is known.
+/// Exchanges the OAuth authorization code for a principal. Adds the user to the audit `entry` as soon as it is known.
 async fn redeem(
     service: &Service,
     request: &PublicRequest,

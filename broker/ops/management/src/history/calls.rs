@@ -1,4 +1,4 @@
-//! Node calls that read one node's history. Slot numbers in replies are relative to the start of the caller's window.
+//! Inter-node calls that read a node's metrics history. Replies number time slots from the start of the requested window.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -16,25 +16,25 @@ use crate::calls::{NodeCall, READ_TIMEOUT};
 use crate::model::{GapReason, Protocol};
 use crate::{Result, Service, Store};
 
-/// The approximate maximum of changes that a node returns per series, over all requested streams. Adjacent changes are merged
-/// to stay below it.
+/// The approximate maximum of history samples that a node returns per series, over all requested streams. Adjacent samples are
+/// merged to stay below this limit.
 const MAX_CHANGES: i64 = 20_000;
 
 #[derive(Clone, Copy, Deserialize, Serialize)]
 pub(super) struct Window {
-    /// The caller's current time, with which the called node converts the caller's slot numbers to its own.
+    /// The calling node's current time, which the called node uses to convert time slot numbers to its own clock.
     pub(super) now_ms: i64,
     pub(super) first: i64,
 }
 
 impl Window {
-    /// The window's first slot in this node's numbering.
+    /// Converts the requested window's first time slot from the calling node's clock to this node's.
     fn local_first(self, now: Now) -> i64 {
         self.first + nearest_slots(now.ms - self.now_ms)
     }
 }
 
-/// The slot before which a node has no history, and why.
+/// The time slot before which a node has no metrics history, and the reason.
 pub(super) type Gap = Option<(i64, GapReason)>;
 
 fn gap<T: Sample>(recorder: &Recorder, ring: &Ring<T>, first: i64) -> Gap {
@@ -110,8 +110,8 @@ pub(super) struct GroupOffsets {
 
 pub(super) type Changes = Vec<(Range<i64>, Change)>;
 
-/// One node's recorded changes to the requested streams. The current leader or coordinator appends a change with an empty slot
-/// range, which means that nothing has happened since its last sample.
+/// One node's metrics history of the requested streams. The current stream leader or group coordinator appends an entry with an
+/// empty time range, which means that nothing has happened since its last sample.
 #[derive(Default, Deserialize, Serialize)]
 pub(crate) struct ResourceHistory {
     pub(super) gap: Gap,
@@ -162,8 +162,8 @@ impl ReadResourceHistory {
             streams: read(STATE),
             ..ResourceHistory::default()
         };
-        // Reading a stream's current level waits for its stream group's lock. Stop at half the call's timeout, and leave the
-        // remaining levels unknown.
+        // Reading a stream's current sequence and message count waits for its Raft group's lock. Stop at half the call's timeout,
+        // and leave the remaining streams' values unknown.
         let began = Instant::now();
         let in_time = self
             .streams

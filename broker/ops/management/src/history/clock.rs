@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use mainstem_streams::trusted_time;
 
 pub(super) const SLOT_MS: i64 = 5_000;
-/// The number of slots that history is kept for.
+/// The number of time slots in an hour, which is how long the metrics history is kept.
 pub(super) const HOUR: i64 = 3_600_000 / SLOT_MS;
 
 pub(super) struct Clock {
@@ -18,7 +18,7 @@ pub(super) struct Clock {
 pub(super) struct Now {
     /// The wall time in milliseconds, shifted by whole slots to stay within half a slot of the monotonic clock.
     pub(super) ms: i64,
-    /// The wall time minus `ms`, which is a whole number of slots.
+    /// The offset from `ms` to the wall clock time. It is always a whole number of five-second slots.
     pub(super) wall_offset_ms: i64,
 }
 

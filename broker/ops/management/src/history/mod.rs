@@ -30,7 +30,7 @@ use crate::{Kind, Result, Service};
 
 /// Longer series are averaged down to about this many points.
 const MAX_POINTS: usize = 180;
-/// The time that nodes get to sample a slot before it is shown.
+/// How long the history withholds a finished time slot, so that all nodes can sample it first.
 const SAMPLING_MS: i64 = 1_000;
 const COUNTERS: [&str; 4] = ["messages_in", "messages_out", "bytes_in", "bytes_out"];
 
@@ -114,7 +114,7 @@ impl Service {
         for (slots, read) in replies.iter().flat_map(|reply| &reply.reads) {
             spread(out, slots, read.taken);
         }
-        // The slot before the creation is kept, so that a new resource starts from zero.
+        // Keep one time slot from before the resource was created, so that its series starts from zero.
         let created_ms = (entry.stream.created_ns / 1_000_000) as i64 - series.now.wall_offset_ms;
         if created_ms <= series.now.ms + SLOT_MS {
             series.forget_before(created_ms / SLOT_MS - 1 - series.first);
@@ -162,8 +162,8 @@ impl Service {
     }
 }
 
-/// A group's lag at a past time, from the partition's level (`log`) and the committed offset (`group`) at that time. It is
-/// exact if neither has changed since; otherwise it also counts transaction markers and compaction gaps.
+/// A consumer group's lag at a past time, from the partition's state (`log`) and the committed offset (`group`) at that time. The
+/// lag is exact if neither has changed since; otherwise it also counts transaction markers and compaction gaps.
 fn lag(now: &GroupPartition, latest: Option<Level>, log: Level, group: Level) -> u64 {
     let offset = group.position.saturating_sub(1);
     let is_unchanged =
@@ -213,8 +213,7 @@ impl Series {
         }
     }
 
-    /// Adds one stream's or partition's values to the totals. A slot's total is unknown if any stream's backlog is unknown in
-    /// it.
+    /// Adds one stream's or partition's values to the totals. A time slot's total is unknown if any backlog in it is unknown.
     fn add(&mut self, added: &[f64], taken: &[f64], backlog: impl Iterator<Item = Option<u64>>) {
         let len = self.is_known.len();
         for (name, amounts) in [("in", added), ("out", taken)] {
@@ -236,8 +235,8 @@ impl Series {
         earlier.for_each(|is_known| *is_known = false);
     }
 
-    /// Groups the slots, from the first known one, into the response's intervals. Their bounds are aligned, so they stay the
-    /// same from one request to the next.
+    /// Groups the time slots into one interval per data point, starting at the first slot with data. Interval bounds are aligned,
+    /// so they stay the same from one request to the next.
     fn intervals(&self) -> Vec<Range<usize>> {
         if self.amounts.is_empty() {
             return Vec::new();

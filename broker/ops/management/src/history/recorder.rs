@@ -1,4 +1,4 @@
-//! Samples this node's traffic, streams and groups at the end of each slot in which something happened, and sleeps otherwise.
+//! Samples this node's traffic, streams and consumer groups after each five-second slot with activity, and sleeps when idle.
 
 use std::any::TypeId;
 use std::collections::HashMap;
@@ -112,14 +112,14 @@ impl From<machine::Level> for Level {
     }
 }
 
-/// What happened to a stream, or to a group's offset in it.
+/// A history sample: how a stream, or a consumer group's offset in it, changed during a sampling period.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Change {
     pub(super) stream: u64,
     /// The slot since which this node has led the stream, and so has seen all of its changes.
     pub(super) since: i64,
     pub(super) added: u64,
-    /// Messages that were delivered, fetched or committed.
+    /// The number of messages delivered, fetched or committed during the sampling period.
     pub(super) taken: u64,
     pub(super) before: Level,
     pub(super) after: Level,
@@ -172,7 +172,7 @@ pub(crate) async fn record(weak: Weak<Service>) -> Option<()> {
         tokio::time::sleep(now.until_start_of(start + 1)).await;
 
         let service = weak.upgrade()?;
-        // A late sample covers several slots, so that it does not look like a burst.
+        // Spread a late sample over all elapsed time slots, so that it does not look like a traffic burst.
         end = service.history.clock.now().slot().max(start + 1);
         if let Ok(store) = service.store() {
             let sampling = service
@@ -248,7 +248,7 @@ async fn take_traffic(service: &Service, produced: &mut HashMap<AccountId, u64>)
             });
         }
     };
-    // Add the traffic of the connections that run on workers.
+    // Add the traffic of the connections that worker threads serve.
     for ((account, frontend), metered) in by_worker.into_iter().flatten() {
         let protocol = protocol_of(service, frontend);
         let traffic = match protocol {
@@ -260,7 +260,7 @@ async fn take_traffic(service: &Service, produced: &mut HashMap<AccountId, u64>)
         };
         add(account, protocol, traffic);
     }
-    // Add the traffic of the connections that run as tasks.
+    // Add the traffic of the connections that run as their own async tasks.
     for (protocol, source) in &service.connection_sources {
         let ConnectionSource::Tasks(registry) = source else {
             continue;

@@ -5,14 +5,14 @@ use std::ops::Range;
 
 use super::clock::{HOUR, SLOT_MS};
 
-/// The number of slots in a minute. At the memory limit, frames of the same minute are merged before any frame is evicted.
+/// Time slots per minute. At the memory limit, samples of the same minute are merged before any sample is evicted.
 const COARSE_SLOTS: i64 = 60_000 / SLOT_MS;
 
 pub(super) trait Sample {
     type Key: Ord;
 
     fn key(&self) -> Self::Key;
-    /// Adds a later sample with the same key.
+    /// Merges a later sample with the same key into this sample.
     fn absorb(&mut self, later: &Self);
 }
 
@@ -60,7 +60,7 @@ impl<T: Sample> Ring<T> {
         }
     }
 
-    /// The frames that reach into `first` or a later slot, oldest first.
+    /// Returns the sample frames that cover time slot `first` or later, oldest first.
     pub(super) fn since(&self, first: i64) -> impl Iterator<Item = &Frame<T>> {
         self.frames
             .iter()
@@ -85,7 +85,7 @@ impl<T: Sample> Ring<T> {
         }
     }
 
-    /// Merges the oldest two frames that lie in the same minute, if there are any.
+    /// Saves memory by merging the oldest two sample frames in the same minute. Returns `None` if there is no such pair.
     fn coarsen(&mut self) -> Option<()> {
         let minute = |slot: i64| slot / COARSE_SLOTS;
         let mut pairs = self.frames.iter().zip(self.frames.iter().skip(1));
@@ -116,7 +116,7 @@ mod tests {
         }
     }
 
-    /// Counts 1 for each of `keys` in each slot of two hours. Returns the ring, and the total that it has kept for key 0.
+    /// Fills a ring with two hours of samples, counting 1 per key and time slot. Returns the ring and its total for key 0.
     fn busy_ring(keys: u64) -> (Ring<(u64, u64)>, i64) {
         let mut ring = Ring::new(100_000);
         for slot in 0..2 * HOUR {

@@ -1,4 +1,4 @@
-//! Joins the changes that the successive leaders of a stream have recorded.
+//! Joins the history samples that a stream's successive leaders have recorded into one timeline.
 
 use std::ops::Range;
 
@@ -11,14 +11,14 @@ pub(super) struct Timeline {
     pub(super) levels: Vec<Option<Level>>,
     pub(super) added: Vec<f64>,
     pub(super) taken: Vec<f64>,
-    /// The slot of the first message or commit, if a node has seen it.
+    /// The time slot of the stream's first message or the group's first commit, if any node recorded it.
     pub(super) began: Option<i64>,
 }
 
 impl Timeline {
     pub(super) fn new(len: usize, mut changes: Changes) -> Self {
         changes.sort_by_key(|(slots, change)| (slots.end, slots.start, change.since));
-        // Skip everything before the last change that starts at position 0: it belongs to a deleted group of the same name.
+        // Skip the samples before the last one that starts at position 0: they belong to a deleted group of the same name.
         let fresh = changes
             .iter()
             .rposition(|(_, change)| change.before.position == 0);
@@ -30,8 +30,8 @@ impl Timeline {
         };
         let mut previous: Option<(i64, Level)> = None;
         for (slots, change) in &changes[fresh.unwrap_or(0)..] {
-            // Fill the idle slots before this change. If it starts at the level where the previous change ended, the whole gap
-            // was idle, even if other nodes led the stream meanwhile.
+            // Fill the idle time slots before this sample. If it starts with the position and message count at which the previous
+            // sample ended, the whole gap was idle, even if other nodes led the stream meanwhile.
             let quiet_from = match previous {
                 Some((end, level)) if level == change.before => end,
                 Some((end, _)) => end.max(change.since),
@@ -41,7 +41,7 @@ impl Timeline {
             for slot in clip(quiet_from..slots.start, len) {
                 timeline.levels[slot] = Some(change.before);
             }
-            // Interpolate the level linearly over the slots that the change spans.
+            // Interpolate the position and message count linearly over the time slots that the sample spans.
             for slot in clip(slots.clone(), len) {
                 let between = |from: u64, to: u64| {
                     let done = i128::from(slot as i64 + 1 - slots.start);
@@ -78,7 +78,7 @@ mod tests {
     use super::super::recorder::Change;
     use super::*;
 
-    /// A change from one last sequence to another, seen by a node that has led since `since`.
+    /// Builds a sample in which a stream's last sequence grows from `from` to `to`, on a node that has led since slot `since`.
     fn grew(slots: Range<i64>, since: i64, from: u64, to: u64) -> (Range<i64>, Change) {
         let level = |position| Level {
             position,
@@ -94,7 +94,7 @@ mod tests {
         (slots, change)
     }
 
-    /// The positions, with -1 where they are unknown, and the added messages.
+    /// Builds a timeline, and returns each time slot's last sequence (-1 if unknown) and number of added messages.
     fn joined(changes: Changes) -> (Vec<i64>, Vec<f64>) {
         let timeline = Timeline::new(6, changes);
         let levels = timeline.levels.iter();
@@ -119,7 +119,7 @@ mod tests {
         let (positions, added) = joined(vec![grew(0..1, -9, 5, 10), grew(6..6, 4, 900, 900)]);
         assert_eq!(positions, [10, -1, -1, -1, 900, 900]);
         assert_eq!(added, [5.0, 0.0, 0.0, 0.0, 0.0, 0.0]);
-        // If the stream was idle, the lost leader's records are not needed.
+        // If the stream was idle, its history is complete even without the failed leader's samples.
         assert_eq!(
             joined(vec![grew(0..1, -9, 5, 10), grew(6..6, 4, 10, 10)]).0,
             [10; 6]

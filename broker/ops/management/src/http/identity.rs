@@ -1,6 +1,6 @@
-//! Users, roles, accounts, quotas, revocations and the access check.
+//! Admin API routes for users, roles, accounts, quotas, token revocations and the access check.
 //!
-//! Resource names are path segments here, because the directory refuses names that a URL path cannot carry.
+//! Resource names are path segments here, because the user directory refuses names that a URL path cannot carry.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -38,8 +38,8 @@ pub(super) fn routes() -> Routes {
         .routes(routes!(check_access))
 }
 
-/// Extracts the actor in the account that the request is about. A user of the system account must name it, so that nothing is
-/// granted in the system account by accident.
+/// Extracts the caller, scoped to the request's target account. A system account user must name the target account explicitly, so
+/// that nothing is granted in the system account by accident.
 struct AccountActor(Actor);
 
 impl FromRequestParts<Arc<Service>> for AccountActor {

@@ -1,4 +1,4 @@
-//! Routes for scrubs and lost messages.
+//! Admin API routes that scrub stored data for corruption and delete unrecoverable messages.
 
 use axum::extract::Query;
 use front_http_common::RequestActor;

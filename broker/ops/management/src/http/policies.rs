@@ -1,4 +1,4 @@
-//! Queue policies.
+//! Admin API routes for queue policies.
 
 use axum::extract::Query;
 use axum::response::NoContent;

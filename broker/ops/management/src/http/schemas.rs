@@ -1,4 +1,4 @@
-//! The schema registry.
+//! Admin API routes for the schema registry.
 
 use axum::extract::Query;
 use axum::response::NoContent;

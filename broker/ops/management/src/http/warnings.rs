@@ -66,7 +66,7 @@ impl Parameters {
     }
 }
 
-/// Adds the warning to the response's headers, and to `warnings` if its body is a JSON object.
+/// Middleware that reports unknown query parameters in a response header, and in `warnings` if the body is a JSON object.
 pub(super) async fn warn(
     State(parameters): State<Arc<Parameters>>,
     request: Request,

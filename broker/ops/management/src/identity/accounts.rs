@@ -1,4 +1,4 @@
-//! Configured and managed accounts.
+//! Administers accounts, which are either defined in the configuration or managed through the API.
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use mainstem_core::auth::{Actor, Authenticator, QuotaKey, Role};
@@ -16,7 +16,7 @@ use crate::{Kind, Result, Service};
 const MAX_CONCURRENT_DELETIONS: usize = 16;
 
 impl Service {
-    /// Lists the accounts that the actor can enter.
+    /// Lists the accounts that the caller has access to.
     pub fn accounts(&self, actor: &Actor, query: &ListQuery) -> Result<Page<AccountInfo>> {
         let visibility = self.visibility(actor)?;
         let configured = self.access.users();
@@ -87,7 +87,7 @@ impl Service {
             let store = self.store()?;
             let streams = || store.streams.stream_names(name, None, 0, usize::MAX).items;
             let clear = |rows: &Rows| {
-                // Rewrite the account's row unchanged, so that the directory checks that the actor may manage the account.
+                // Rewrite the account's record unchanged, so that the user directory checks that the caller may manage it.
                 let mut changes = vec![Change::Account(name.to_owned(), rows.accounts.get(name).cloned())];
                 if actor.sees_all_accounts() {
                     self.check_removal(rows, name, (!force).then(streams))?;
@@ -98,7 +98,7 @@ impl Service {
             // Remove the account's users first, which disconnects them, so that they create no more streams.
             self.directory.commit(actor, &clear).await?;
             store.streams.refresh().await?;
-            // Delete the account's streams. Without `force`, delete only its exchanges stream.
+            // Delete the account's streams. Without `force`, delete only the internal stream that stores its AMQP exchanges.
             let doomed = streams()
                 .into_iter()
                 .filter(|stream| force || **stream == *reserved::EXCHANGES);
@@ -144,8 +144,8 @@ impl Service {
             return Err(not_managed("account", name, is_configured));
         }
         let Some(streams) = streams else { return Ok(()) };
-        // Do not count the exchanges stream: any node that has loaded the account's exchanges keeps it in existence, even if it
-        // is empty.
+        // Ignore the internal stream that stores AMQP exchanges: any node that has loaded the account's exchanges keeps that
+        // stream in existence, even if it is empty.
         let streams = streams
             .iter()
             .filter(|stream| ***stream != *reserved::EXCHANGES)
@@ -163,7 +163,7 @@ impl Service {
     }
 }
 
-/// Node call that deletes a stream on its leader, including a stream that backs a queue or topic.
+/// Inter-node call that deletes a stream on its leader, including a stream that backs a queue or topic.
 #[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct DeleteStream {
     account: String,
@@ -211,7 +211,7 @@ pub(super) fn quota_key(account: &str) -> QuotaKey {
     }
 }
 
-/// Whether the configuration defines an account, either directly or by naming it in an issuer.
+/// Whether the configuration defines an account, either directly or by naming it in an OIDC issuer's settings.
 fn is_configured(configured: &Authenticator, name: &str) -> bool {
     let mut of_issuers = configured
         .issuers()

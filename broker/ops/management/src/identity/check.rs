@@ -36,7 +36,7 @@ impl Requirement {
         Self { side, target }
     }
 
-    /// Whether this is a subscription, and a deny rule matches at least one of its subjects.
+    /// Whether the required permission is to subscribe, and a deny rule matches at least one of the filter's subjects.
     fn overlaps_denial(&self, principal: &Principal) -> bool {
         self.side == Side::Subscribe && principal.denies_any(self.target.as_bytes(), WildcardScope::All)
     }
@@ -135,8 +135,8 @@ impl Service {
         }
     }
 
-    /// Decides an action on a Kafka topic. A topic that does not exist is checked by its default subject, and `configure` then
-    /// means creating it.
+    /// Checks access to a Kafka topic. A topic that does not exist is checked by its default subject, and
+    /// `configure` then means creating it.
     fn on_topic(&self, principal: &Principal, action: Action, name: &str) -> Result<Decision> {
         if !mainstem_topics::is_valid_name(name) {
             return Err(Kind::Invalid.with(format!("{name:?} is not a valid topic name")));
@@ -209,7 +209,7 @@ fn on_queue(principal: &Principal, action: Action, name: &str) -> Decision {
     }
 }
 
-/// Decides an action on an exchange. `subscribe` means creating a binding from the exchange.
+/// Checks access to an AMQP exchange. `subscribe` means creating a binding from the exchange.
 fn on_exchange(principal: &Principal, action: Action, name: &str, key: Option<&str>) -> Result<Decision> {
     let subject = mainstem_queues::subject_of_exchange(name);
     let is_topics = name == topics::EXCHANGE;
@@ -294,7 +294,7 @@ fn holds(principal: &Principal, side: Side, target: &str) -> bool {
 
 /// One source of a user's permissions: a role, or the user's own settings.
 struct Grant {
-    /// The grant's name in an explanation, such as `role "reader"`.
+    /// How the access check's explanation names this source of permissions, such as `role "reader"`.
     label: String,
     /// The granted permissions, or `None` for full access.
     permissions: Option<Permissions>,
@@ -404,7 +404,7 @@ fn explain(principal: &Principal, decision: &Decision, grants: &[Grant]) -> Stri
             _ => None,
         }
     };
-    // Prepare the explanations that do not come from a listed rule.
+    // Prepare fallback explanations, such as a reserved subject, in case no allow or deny rule explains the decision.
     let is_reserved = match side {
         Side::Publish => subject::is_reserved(target.as_bytes()),
         _ => !is_name && subject::is_internal(target.as_bytes()),

@@ -1,4 +1,4 @@
-//! Users, roles, accounts, quotas and revocations: the configured and the managed ones in one view.
+//! Administers users, roles, accounts, quotas and revocations, combining the configuration's entries with API-managed entries.
 //!
 //! This module only translates requests into directory changes. `Directory::change` authorizes, validates and audits them. Put
 //! any check that can fail in the `plan` closure, so that its failure is audited too.
@@ -40,7 +40,7 @@ impl WriteMode {
 
 /// The accounts whose users and roles an administrator sees.
 struct Visibility {
-    /// The accounts that the actor can enter.
+    /// The accounts that the caller has access to.
     accounts: BTreeSet<String>,
     /// The account that lists are limited to; `None` in the system account.
     listed: Option<String>,
@@ -94,7 +94,7 @@ fn not_found(noun: &str, name: &str) -> DirectoryError {
     DirectoryError::NotFound(format!("{noun} {name:?} not found"))
 }
 
-/// The error for deleting a resource that the directory does not hold: a conflict if it is configured, and otherwise not found.
+/// The error for deleting a resource that is not API-managed: a conflict if the configuration defines it, or else not found.
 fn not_managed(noun: &str, name: &str, is_configured: bool) -> DirectoryError {
     if is_configured {
         DirectoryError::Conflict(format!(

@@ -48,7 +48,7 @@ impl Service {
         })
     }
 
-    /// Describes a quota that is set in the actor's account.
+    /// Describes a quota that is set in the caller's account.
     pub async fn quota(&self, actor: &Actor, scope: QuotaScope, user: Option<&str>) -> Result<QuotaInfo> {
         actor.require(Role::Administrator)?;
         let wanted = key_of(actor, scope, user)?;
@@ -120,8 +120,8 @@ impl Service {
                     Some(user) => users::quota_key(&meter.account, user),
                     None => accounts::quota_key(&meter.account),
                 };
-                // A meter remains after its quota is removed. Show a meter without a listed quota only while it is throttling a
-                // client.
+                // A rate limiter remains after its quota is removed. Show a limiter without a listed quota only while it is
+                // throttling a client.
                 if !is_wanted(&key) || (!meter.is_throttled && !all.contains_key(&key)) {
                     continue;
                 }
@@ -145,7 +145,7 @@ impl Service {
     }
 }
 
-/// Node call that returns the quotas that have throttled a client.
+/// Inter-node call that returns the quotas that have throttled a client on the called node.
 #[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct GetThrottling {
     /// The account to report on, or `None` for all accounts.

@@ -1,4 +1,4 @@
-//! Configured and managed users.
+//! Administers users, which are either defined in the configuration or managed through the API.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -82,7 +82,8 @@ impl Service {
         Ok(self.directory.change(actor, "user.delete", name, plan).await?)
     }
 
-    /// Removes a user's roles, permissions, ACLs and quota in the actor's account. If that is its own account, it can still log in.
+    /// Removes a user's roles, permissions, ACLs and quota in the caller's account. If that is the user's default account, the
+    /// user can still log in.
     pub async fn remove_user_access(&self, actor: &Actor, name: &str) -> Result<Applied> {
         let account = &actor.account().name;
         let plan = |rows: &Rows| {
@@ -104,7 +105,7 @@ impl Service {
             .await?)
     }
 
-    /// The managed user of this name, if the actor can see it.
+    /// Looks up an API-managed user by name. Fails if the user does not exist or the caller may not see it.
     fn managed_user<'a>(
         &self,
         actor: &Actor,
@@ -147,7 +148,7 @@ impl Service {
         Ok(self.directory.change(actor, "user.put", target, plan).await?)
     }
 
-    /// Checks the request's form, and hashes its passwords one at a time.
+    /// Validates a request to create or replace users, and hashes its passwords one at a time.
     async fn prepare<'a>(
         &self,
         actor: &Actor,
@@ -207,7 +208,7 @@ impl Prepared<'_> {
         }
         if user.admin_role != settings.admin_role {
             user.admin_role = settings.admin_role;
-            // RabbitMQ's tags would misreport the new role.
+            // Clear the user's RabbitMQ tags, which would still show its previous admin role.
             user.tags.clear();
         }
         user.allowed_connection_types
@@ -217,7 +218,7 @@ impl Prepared<'_> {
         access.full_access = settings.full_access;
         access.permissions = settings.permissions.clone().map(Box::new);
         changes.push(Change::User(self.name.to_owned(), Some(user)));
-        // A restricted administrator may change a user that has a quota, but not the quota.
+        // Write the quota only if it changed: an administrator with restricted permissions may edit users, but not quotas.
         let key = quota_key(account, self.name);
         if rows.quotas.get(&key).copied().unwrap_or_default() != settings.quota.unwrap_or_default() {
             changes.push(Change::Quota(key, settings.quota));

@@ -1,4 +1,4 @@
-//! MQTT bridges.
+//! The admin API's types for MQTT bridges.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

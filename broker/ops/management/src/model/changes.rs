@@ -1,4 +1,4 @@
-//! Changes to the settings of streams and topics, and queue policies.
+//! The admin API's types for queue policies, and for updates to stream and topic settings.
 
 use std::collections::BTreeMap;
 

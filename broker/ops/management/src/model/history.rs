@@ -1,4 +1,4 @@
-//! Rates and backlog over the last hour.
+//! The admin API's types for message rates and backlog over the last hour.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Users, roles, accounts, quotas, revocations and the access check.
+//! The admin API's types for users, roles, accounts, quotas, token revocations and the access check.
 
 use mainstem_core::auth::UserSource;
 use mainstem_identity::Applied;

@@ -1,4 +1,4 @@
-//! Scrubs, damage and unreadable messages.
+//! The admin API's types for storage scrubs, corruption reports and unreadable messages.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

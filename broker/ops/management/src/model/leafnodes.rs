@@ -1,4 +1,4 @@
-//! Leaf nodes.
+//! The admin API's types for leaf node connections.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

@@ -1,4 +1,5 @@
-//! `$JS.API.ADMIN.`: the admin API's groups, connections, schemas, flows and scrubs, under the admin API's access rules.
+//! Serves the admin API's groups, connections, schemas, flows and scrubs on `$JS.API.ADMIN.` subjects, under the same access
+//! rules as over HTTP.
 //!
 //! The requester's node responds, and only to the requester's connection: other subscribers of the reply subject may have no role.
 
@@ -23,7 +24,7 @@ use crate::{Kind, Result, Service};
 
 /// The audit log's name for this API.
 const VIA: &str = "nats";
-/// The headers of every part of a response but the last.
+/// The header block that marks each message of a multi-part response, except the last.
 const CONTINUED: &[u8] = b"NATS/1.0\r\nMainstem-Continued: 1\r\n\r\n";
 const MIN_PART_BYTES: usize = 128;
 const MAX_PART_BYTES: usize = 1 << 20;
@@ -36,7 +37,7 @@ struct Request {
     account: Option<String>,
     /// The largest message that the requester accepts. A larger response is sent in parts.
     max_payload: Option<usize>,
-    /// The query parameters or the body of the admin API's route.
+    /// The operation's arguments: the query parameters or the body of the equivalent HTTP request.
     params: Value,
 }
 
@@ -115,7 +116,7 @@ async fn respond(service: &Service, message: &AdminRequest, request: Result<Requ
         run(service, &actor, message.verb, &params).await
     }
     .await;
-    // As over HTTP, an attempted change is recorded even if it did not get as far as its operation.
+    // As over HTTP, write a failed change to the audit log even if it was rejected before its operation ran.
     let is_read = matches!(message.verb.split_once('.'), Some((_, "LIST" | "INFO" | "CHECK")));
     if let Err(error) = &response
         && !is_read

@@ -1,4 +1,4 @@
-//! Lets the sender of a request that all nodes answer find out whether the answers are complete.
+//! Lets a client that sends a request to all nodes check whether their responses cover every stream.
 
 use mainstem_core::account::Account;
 use mainstem_streams::LeaderLocation;
@@ -12,13 +12,13 @@ use crate::Service;
 pub(super) struct Coverage {
     streams: usize,
     led: usize,
-    /// The nodes that this one cannot reach.
+    /// The cluster nodes that the responding node cannot reach.
     missing: Vec<String>,
 }
 
 impl Coverage {
-    /// Counts the internal streams named `stream` in one account or in all. Call it before reading them, so that a leader that
-    /// is elected meanwhile does not count.
+    /// Counts the internal streams named `stream` in one account or in all. Call this before reading the streams, so that a node
+    /// that becomes leader in between does not claim to have reported their contents.
     pub(super) fn new(service: &Service, account: Option<&Account>, stream: &str) -> Self {
         let Ok(store) = service.store() else {
             return Self::default();

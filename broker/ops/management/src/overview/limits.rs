@@ -6,7 +6,7 @@ use super::health::alarm;
 use crate::model::Alarm;
 use crate::model::Severity::{Critical, Warning};
 
-/// Returns the limits that have recently refused something on this node, each with its account.
+/// Returns the limits that have recently caused this node to refuse a request, each with its account.
 pub(super) fn recent_refusals() -> Vec<(Limit, Option<String>)> {
     let accounts = |&limit: &Limit| {
         limit

@@ -113,7 +113,7 @@ pub(super) fn render_topics(user: Known<'_>, vhost: &Vhost) -> Vec<Value> {
     topics.map(render).collect()
 }
 
-/// The user's name, if the path also names a virtual host.
+/// Returns the user in the request's path if the path also names a virtual host, and so selects a single permission.
 fn only_user(request: &Request) -> Option<&str> {
     request.optional_path("vhost").and(request.optional_path("user"))
 }

@@ -13,10 +13,10 @@ use super::users::{Known, Update, audit_target};
 use crate::{Error, Kind, Result};
 
 pub(super) const KINDS: [&str; 3] = ["users", "permissions", "topic_permissions"];
-/// Maximum users that one directory change imports.
+/// Maximum users imported in one atomic write to the user directory.
 const BATCH_SIZE: usize = 500;
 
-/// Returns a list for each of [`KINDS`]. Configured users and subject rules cannot be imported, so they are left out.
+/// Exports users, permissions and topic permissions. Omits configured users and subject rules, which cannot be imported.
 pub(super) fn export(request: &Request, vhosts: &[Vhost]) -> Result<[Vec<Value>; 3]> {
     request.with_users(vhosts, |_, users| {
         let mut lists = KINDS.map(|_| Vec::new());
@@ -97,7 +97,7 @@ impl Import {
     }
 }
 
-/// Imports a list for each of [`KINDS`]. A user that is refused is skipped and reported.
+/// Imports users, permissions and topic permissions. A user that is refused is skipped and reported.
 ///
 /// # Errors
 /// An item names no user, or the broker is unavailable.
@@ -135,7 +135,7 @@ pub(super) async fn import(request: &Request, lists: [Vec<Fields>; 3], report: &
             .await
             .map_err(Error::from)
         {
-            // Halving the batch finds the users that are refused.
+            // Split a rejected batch in half and retry, to isolate the users that caused the rejection.
             Err(error) if batch.len() > 1 && !is_outage(&error) => {
                 batches.extend(batch.chunks(batch.len().div_ceil(2)).rev())
             }

@@ -14,7 +14,7 @@ use crate::{Kind, Result};
 const MAX_CONNECTIONS: &str = "max-connections";
 const LIMITS_COMPONENT: &str = "vhost-limits";
 
-/// The settings of an account. A configured one has only its connection limit.
+/// Returns an account's settings. For an account defined in the configuration, only the connection limit is filled in.
 fn settings(request: &Request, account: &str) -> Account {
     let users = request.service.access.users();
     match users
@@ -69,7 +69,7 @@ pub(super) async fn list(request: Request) -> Reply {
     request.one_or_all("virtual host", request.optional_path("vhost"), items.into_iter())
 }
 
-/// The names of the given settings that Mainstem has no equivalent of.
+/// Lists the RabbitMQ virtual host settings in `fields` that Mainstem does not support.
 fn unsupported_settings(fields: &Fields) -> Result<Vec<String>> {
     let mut names = Vec::new();
     for flag in ["tracing", "protected_from_deletion"] {
@@ -166,7 +166,7 @@ pub(super) async fn import(request: &Request, name: &str, item: &Fields, report:
     Ok(())
 }
 
-/// Imports the parameters that hold the limits of virtual hosts, and reports all others.
+/// Imports the `vhost-limits` parameters of a definitions file, and reports all other parameters as not imported.
 ///
 /// # Errors
 /// A parameter is malformed, or the broker is unavailable.

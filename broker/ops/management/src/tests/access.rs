@@ -1,4 +1,4 @@
-//! Roles, accounts, sessions and the audit log.
+//! Tests admin roles, account isolation, login sessions and the audit log.
 
 use mainstem_core::auth::Role;
 use mainstem_core::config::Credential;

@@ -1,4 +1,4 @@
-//! Lists and validation in the admin API.
+//! Tests the admin API's list endpoints and input validation.
 
 use serde_json::json;
 

@@ -1,4 +1,4 @@
-//! The statuses of errors, and the encoding of numbers.
+//! Tests the HTTP statuses of errors, and the JSON encoding of numbers.
 
 use axum::response::IntoResponse;
 use mainstem_core::auth::{ChangeError, Outcome};

@@ -166,7 +166,7 @@ impl Drop for Fixture {
     }
 }
 
-/// Confirms each change of the directory, since there are no connections to recheck.
+/// Marks each user directory change as enforced at once, since the fixture has no client connections to recheck.
 async fn enforce(directory: Arc<Directory>) {
     loop {
         directory.mark_enforced(directory.next_unenforced().await);

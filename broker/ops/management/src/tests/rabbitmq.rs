@@ -1,4 +1,4 @@
-//! RabbitMQ's management API. Its lists block in place, which needs a multi-threaded runtime.
+//! Tests RabbitMQ's management API. Its list endpoints call `block_in_place`, which needs a multi-threaded runtime.
 
 use serde_json::json;
 

@@ -1,7 +1,7 @@
-//! The parts of a definitions file that determine its users' permissions.
+//! The parts of a RabbitMQ definitions file that determine its users' permissions.
 //!
-//! Such files are also written by hand, and RabbitMQ's versions differ. A value of another type counts as absent, and does not
-//! affect the other values: to lose a topic permission would widen a user's access.
+//! Parsing is lenient, because these files are also written by hand and differ between versions. A value of the wrong type counts
+//! as absent, and the other values are kept: dropping a whole topic permission would widen a user's access.
 
 use std::fmt;
 
@@ -47,14 +47,14 @@ impl User {
         let is_wanted = |tag: &str| tag.trim() == wanted;
         match &self.tags {
             Value::Array(tags) => tags.iter().filter_map(Value::as_str).any(is_wanted),
-            // The format of older RabbitMQ versions.
+            // Older RabbitMQ versions write a user's tags as one comma-separated string.
             Value::String(tags) => tags.split(',').any(is_wanted),
             _ => false,
         }
     }
 }
 
-/// Something that belongs to a virtual host.
+/// An entry of a RabbitMQ definitions file, with the virtual host that it belongs to.
 #[derive(Default, Deserialize)]
 pub(super) struct InVhost<T> {
     #[serde(default, deserialize_with = "lenient")]
@@ -69,7 +69,7 @@ impl<T> InVhost<T> {
     }
 }
 
-/// A user's regular expressions for names or, in a topic permission, for the routing keys of one exchange.
+/// A RabbitMQ user's permission patterns. They match resource names or, in a topic permission, one exchange's routing keys.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Permission {

@@ -14,11 +14,11 @@ use crate::args::Client;
 use crate::escape;
 use crate::http::{self, Unreachable};
 
-/// The delays before each further attempt. Every request of a migration is safe to repeat.
+/// The delay before each retry of a registry request. Every request of a migration is safe to repeat.
 const RETRY_DELAYS_MS: [u64; 3] = [250, 1000, 4000];
 
 pub struct Api {
-    /// `origin` or `target`.
+    /// The registry's role in the migration: `origin` or `target`.
     pub role: &'static str,
     pub url: String,
     authorization: Option<String>,
@@ -41,7 +41,7 @@ struct Problem {
 }
 
 impl Refusal {
-    /// The refusal in `error`, if it concerns only that request, so that others are still worth sending.
+    /// Returns the registry's error response if it is specific to one request, so that the migration can continue.
     pub fn of_request(error: &anyhow::Error) -> Option<&Self> {
         let refusal = error.downcast_ref::<Self>();
         refusal.filter(|refusal| matches!(refusal.status, 400 | 404 | 409 | 413 | 422))
@@ -63,7 +63,7 @@ impl Api {
         })
     }
 
-    /// Returns `None` for status 404.
+    /// Sends a GET request to the registry, and returns `None` for status 404.
     pub async fn find<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>> {
         match self.get(path).await {
             Err(error) if Refusal::of_request(&error).is_some_and(|refusal| refusal.status == 404) => {
@@ -116,7 +116,7 @@ impl Api {
             .method(method)
             .uri(format!("{}{path}", self.url))
             .header(CONTENT_TYPE, "application/vnd.schemaregistry.v1+json")
-            // Without it, Confluent's registry leaves out some rules.
+            // Without this header, Confluent's registry omits some schema rules from its responses.
             .header("confluent-accept-unknown-properties", "true");
         if let Some(authorization) = &self.authorization {
             request = request.header(AUTHORIZATION, authorization);

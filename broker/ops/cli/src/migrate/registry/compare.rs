@@ -1,4 +1,4 @@
-//! How the target differs from the origin.
+//! Finds the differences between the origin and target schema registries of a migration.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,7 +14,7 @@ use super::snapshot::{Key, Snapshot, Version};
 use crate::escape;
 use crate::http::encode;
 
-/// Settings whose loss changes what clients do: without a default rule, for example, they leave a field unencrypted.
+/// Registry settings that clients depend on. Without a default rule set, for example, clients leave a field unencrypted.
 pub const ESSENTIAL_SETTINGS: [&str; 5] = [
     "alias",
     "defaultMetadata",
@@ -23,15 +23,15 @@ pub const ESSENTIAL_SETTINGS: [&str; 5] = [
     "overrideRuleSet",
 ];
 
-/// How a version differs.
+/// How a schema version in the target registry differs from the origin's.
 pub enum Gap {
     Missing,
-    /// Only the origin has soft-deleted it.
+    /// The schema version is soft-deleted in the origin registry, but not in the target.
     NotDeleted,
     Conflict(String),
 }
 
-/// Why something was not copied.
+/// The reasons why schema versions, settings or highest schema IDs were not copied to the target registry.
 #[derive(Default)]
 pub struct Reasons {
     pub versions: BTreeMap<Key, String>,
@@ -41,7 +41,7 @@ pub struct Reasons {
 
 #[derive(Serialize)]
 pub struct Difference {
-    /// A subject, a context, or empty for the whole registry.
+    /// Where the registries differ: a subject, a schema context, or an empty string for the whole registry.
     subject: String,
     version: Option<u32>,
     problem: String,
@@ -92,14 +92,15 @@ pub async fn gaps(api: &Api, origin: &Snapshot, target: &Snapshot) -> Result<BTr
     Ok(gaps)
 }
 
-/// Each registry prints a schema in its own way, so if the texts differ, the target looks the original up.
+/// Whether two versions have the same schema. Registries format schemas differently, so if the texts differ, this looks up the
+/// original schema in the target registry.
 async fn is_same_schema(api: &Api, subject: &str, original: &Version, copy: &Version) -> Result<bool> {
     if original.content == copy.content {
         return Ok(true);
     }
     let path = format!("/subjects/{}?deleted=true", encode(subject));
     match api.send::<Version>(Method::POST, &path, original).await {
-        // One schema can have several IDs.
+        // Compare the content too, because the same schema can be registered under several IDs.
         Ok(found) => Ok(found.id == copy.id || found.content == copy.content),
         Err(error) if Refusal::of_request(&error).is_some() => Ok(false),
         Err(error) => Err(error),

@@ -1,4 +1,4 @@
-//! Adding to the target what it lacks.
+//! Copies missing schema versions and settings to the target registry.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,11 +21,11 @@ pub struct Copier<'a> {
     pub target: &'a Snapshot,
     pub overwrites_settings: bool,
     pub reasons: Reasons,
-    /// The number of versions that were added.
+    /// The number of schema versions added to the target registry.
     pub copied: u64,
 }
 
-/// The steps in which settings are written.
+/// The phases of copying registry settings. Writable modes go first and restrictive modes last.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Step {
     WritableModes,
@@ -36,11 +36,11 @@ enum Step {
 impl Copier<'_> {
     pub async fn run(&mut self) -> Result<()> {
         let gaps = compare::gaps(self.api, self.origin, self.target).await?;
-        // A subject with other content may belong to other applications, whose latest version must not change.
+        // Skip subjects with conflicting schemas: other applications may use them, so their latest version must not change.
         let conflicts = gaps.iter().filter(|(_, gap)| matches!(gap, Gap::Conflict(_)));
         let skipped: BTreeSet<_> = conflicts.map(|((subject, _), _)| &**subject).collect();
         self.copy_settings(Step::WritableModes, &skipped).await?;
-        // First, so that a registration during the copy does not take one of the origin's IDs.
+        // Reserve the origin's schema IDs first, so that a schema registered in the target during the copy cannot take one.
         self.reserve_ids().await?;
         self.copy_versions(&gaps, &skipped).await?;
         self.copy_deletions(&gaps, &skipped).await?;
@@ -107,8 +107,8 @@ impl Copier<'_> {
         Ok(())
     }
 
-    /// Soft-deletes the versions that the origin has deleted since an earlier run. One that is still referenced is refused, so
-    /// this repeats while any succeeds.
+    /// Soft-deletes the schema versions that the origin has deleted since an earlier run. The target refuses to delete a version
+    /// that is still referenced, so refused deletions are retried until a pass deletes nothing.
     async fn copy_deletions(&mut self, gaps: &BTreeMap<Key, Gap>, skipped: &BTreeSet<&str>) -> Result<()> {
         let due = gaps
             .iter()
@@ -158,7 +158,7 @@ impl Copier<'_> {
     }
 }
 
-/// Returns the reason if the target refused just this change, and fails on any other error.
+/// Returns the error text if the target registry rejected only this request. Propagates any other error.
 fn refusal<T>(result: Result<T>) -> Result<Option<String>> {
     let Err(error) = result else { return Ok(None) };
     let reason = Refusal::of_request(&error).map(ToString::to_string);

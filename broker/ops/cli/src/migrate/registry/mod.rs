@@ -1,4 +1,4 @@
-//! `mainstem migrate registry`: copies a schema registry, which it only reads, with its IDs.
+//! `mainstem migrate registry`: copies a schema registry and preserves its schema IDs. The origin is only read.
 //!
 //! A run reads both sides, adds what the target lacks, and then reads and compares both again. Each version is imported by one
 //! request that needs no `IMPORT` mode, so an interrupted run leaves nothing to undo.
@@ -62,12 +62,12 @@ pub struct MigrateRegistryArgs {
 struct Summary {
     subjects: u64,
     versions: u64,
-    /// The versions that this run added.
+    /// The number of schema versions that this run added to the target registry.
     copied: u64,
     differences: Vec<Difference>,
 }
 
-/// Reports a long step on standard error.
+/// Prints the progress of a long migration step to standard error.
 struct Progress {
     what: String,
     done: usize,
@@ -196,7 +196,7 @@ impl MigrateRegistryArgs {
     }
 }
 
-/// Reads both sides anew, so that it also finds what has changed during the copy.
+/// Compares the two registries. Reads both again, so that changes made during the copy are found too.
 async fn compare(origin: &Api, target: &Api, reasons: &Reasons, copied: u64) -> Result<Summary> {
     let names = Names::read(origin).await?;
     let original = Snapshot::read(origin, &names).await?;

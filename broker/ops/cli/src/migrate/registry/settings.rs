@@ -19,10 +19,10 @@ pub enum Kind {
     Mode,
 }
 
-/// A subject, a context, or an empty name for the whole registry; and which of its settings.
+/// Identifies a registry setting by scope (a subject, a context, or empty for global) and kind (configuration or mode).
 pub type Place = (String, Kind);
 
-/// The body of `/config` or of `/mode`.
+/// The JSON body of a schema registry's `/config` or `/mode` endpoint.
 #[derive(Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Setting {
@@ -51,9 +51,9 @@ struct Response {
 
 #[derive(Default)]
 pub struct Settings {
-    /// What is set, leaving out global settings that have their defaults.
+    /// The registry's settings, except for global settings that have their default values.
     pub values: BTreeMap<Place, Setting>,
-    /// The names and fields of settings that Mainstem lacks.
+    /// The registry settings that Mainstem does not support, each as its subject or context and its field name.
     pub unsupported: Vec<(String, String)>,
 }
 
@@ -76,7 +76,7 @@ impl Kind {
 }
 
 impl Setting {
-    /// The mode, if it keeps clients from registering.
+    /// Returns the registry mode if it keeps clients from registering schemas, as all modes but `READWRITE` do.
     pub fn restriction(&self) -> Option<&str> {
         self.mode.as_deref().filter(|mode| *mode != "READWRITE")
     }
@@ -103,7 +103,8 @@ impl Settings {
             let global: Response = api.find(&kind.path("")).await?.unwrap_or_default();
             for context in &names.contexts {
                 let mut found: Option<Response> = api.find(&kind.path(context)).await?;
-                // In Confluent's registry, a context need not inherit from the global settings. Here it does.
+                // Read the context's effective setting: contexts inherit the global settings in Mainstem, but need not in
+                // Confluent's registry.
                 if found.is_none() {
                     found = api.find(&kind.inherited_path(context)).await?;
                     found = found.filter(|inherited| inherited.setting != global.setting);
@@ -136,7 +137,7 @@ impl Settings {
         }
     }
 
-    /// The places where the two differ, with the setting of each.
+    /// Lists the settings that differ between two registries, with each registry's value.
     pub fn differences<'a>(
         &'a self,
         other: &'a Self,
@@ -152,7 +153,8 @@ impl Settings {
     }
 }
 
-/// Adds the inherited level to a configuration that names none. The target always names one, so the two would never be equal.
+/// Fills in the inherited compatibility level if a configuration has none. The target registry always reports a level, so the
+/// configurations would otherwise never compare equal.
 async fn with_level(
     api: &Api,
     kind: Kind,
@@ -170,7 +172,7 @@ async fn with_level(
     Ok(found)
 }
 
-/// Sets or removes a setting. An update of a configuration keeps the fields that it omits, so an old one is removed first.
+/// Sets or removes a registry setting. An existing configuration is deleted first, because an update keeps omitted fields.
 pub async fn write(api: &Api, (name, kind): &Place, wanted: Option<&Setting>, has_old: bool) -> Result<()> {
     let path = kind.path(name);
     if has_old && (*kind == Kind::Config || wanted.is_none()) {

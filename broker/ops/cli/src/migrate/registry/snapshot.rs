@@ -14,15 +14,15 @@ use crate::http::encode;
 use crate::jetstream::nullable;
 
 pub const CONCURRENT_READS: usize = 8;
-/// Limit on what is read from one registry, which is several times what an account can hold.
+/// Maximum bytes read from one schema registry. This is several times the schema data that an account can hold.
 const MAX_BYTES: usize = 1 << 30;
-/// Bytes counted for each subject and version besides its text.
+/// The overhead that each subject and schema version counts towards `MAX_BYTES`, in addition to its text.
 const ITEM_BYTES: usize = 1024;
 
-/// A subject and a version number.
+/// Identifies a schema version by its subject and version number.
 pub type Key = (String, u32);
 
-/// A version, as it is read and as it is imported.
+/// A schema version, in the JSON form used both to read it from a registry and to import it.
 #[derive(Debug, Deserialize, Serialize)]
 pub struct Version {
     pub id: u32,
@@ -60,11 +60,11 @@ pub struct MaxId {
 pub struct Snapshot {
     pub versions: BTreeMap<Key, Version>,
     pub settings: Settings,
-    /// The highest ID that each context has assigned, also to a schema that was erased since.
+    /// The highest schema ID that each registry context has assigned, including IDs of permanently deleted schemas.
     pub max_ids: BTreeMap<String, u32>,
 }
 
-/// What a registry lists. A context has the form `:.NAME:`.
+/// The names of a schema registry's subjects and contexts. A context has the form `:.NAME:`.
 pub struct Names {
     pub subjects: BTreeSet<String>,
     pub contexts: BTreeSet<String>,
@@ -73,7 +73,7 @@ pub struct Names {
 impl Names {
     pub async fn read(api: &Api) -> Result<Self> {
         let mut subjects = BTreeSet::<String>::new();
-        // A registry may cap a list without saying so, and an old one ignores the offset.
+        // Page until no new subject appears: a registry may silently cap a list, and old registries ignore `offset`.
         loop {
             let known = subjects.len();
             let page: Vec<String> = api.get(&format!("/subjects?deleted=true&offset={known}")).await?;
@@ -134,7 +134,7 @@ impl Snapshot {
         })
     }
 
-    /// The versions that a version refers to.
+    /// Lists the schema versions that the version `key` references.
     pub fn referenced<'a>(&'a self, key: &'a Key) -> impl Iterator<Item = Key> + 'a {
         self.versions[key].content.references.iter().map(|reference| {
             let subject = match context_of(&reference.subject) {
@@ -192,7 +192,7 @@ fn check_size(api: &Api, bytes: usize) -> Result<()> {
     Ok(())
 }
 
-/// The `:.NAME:` at the start of a subject, or nothing.
+/// Returns a registry subject's context prefix (`:.NAME:`), or an empty string if it has none.
 fn context_of(subject: &str) -> &str {
     let end = subject.strip_prefix(":.").and_then(|rest| rest.find(':'));
     &subject[..end.map_or(0, |end| end + 3)]

@@ -1,4 +1,4 @@
-//! Mappings, exports and imports in the flow view. A flow ends at the border of its account.
+//! Adds subject mappings, exports and imports to the message flow graph. The graph stops at the account's boundary.
 
 use mainstem_core::auth::{Actor, Role};
 use mainstem_core::config::{ExportConfig, MappingConfig, MappingDestination, ShareKind};
@@ -39,14 +39,14 @@ impl Service {
     }
 }
 
-/// Adds the mapping of `subject`, if it has one. Returns each subject that the message may get, with the link that leads to it.
+/// Adds the mapping of `subject`, if any, to the flow graph. Returns each resulting subject with the edge that leads to it.
 pub(super) fn add_mapping(
     graph: &mut Graph,
     actor: &Actor,
     link: Link,
     subject: Vec<u8>,
 ) -> Vec<(Link, Vec<u8>)> {
-    // The trace ends at a subject that the actor may not read, without naming it.
+    // Do not follow or reveal the mapping of a subject that the caller may not read.
     if !actor.principal().may_receive(&subject) {
         return vec![(link, subject)];
     }
@@ -79,7 +79,7 @@ pub(super) fn add_mapping(
     results
 }
 
-/// Adds the exports and imports that cover `subject`, below its node `parent`.
+/// Adds the exports and imports that match `subject` to the flow graph, as children of the graph node `parent`.
 pub(super) fn add_imports(graph: &mut Graph, actor: &Actor, parent: &str, subject: &[u8]) {
     let account = actor.account();
     let covers = |filter: &str| subject::matches(subject, filter.as_bytes());

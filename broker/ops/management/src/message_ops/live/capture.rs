@@ -25,15 +25,15 @@ use crate::{Kind, Result, Service};
 
 const MAX_VIEWS: usize = 32;
 const MAX_VIEWS_PER_ACCOUNT: usize = 8;
-/// Capacity of a live view's buffer between two collections. Further messages are counted as skipped.
+/// Maximum messages that a live view buffers between two polls. Further messages are counted as skipped.
 const MAX_BUFFERED_MESSAGES: usize = 200;
 const MAX_BUFFERED_BYTES: usize = 1 << 20;
 /// Maximum captured size of a payload or a header block. A longer payload is truncated, and longer headers are omitted.
 pub(super) const MAX_PART_BYTES: usize = 64 << 10;
-/// A capture ends if it is not collected for this long, as when its viewer's node has stopped.
+/// A node stops capturing messages for a live view that is not polled for this long, as when the viewer's node has stopped.
 const LEASE: Duration = Duration::from_secs(10);
 
-/// The captures of this node, by the ID of their view.
+/// This node's running message captures, by live view ID.
 #[derive(Default)]
 pub(crate) struct Captures(Arc<Mutex<HashMap<u64, Capture>>>);
 
@@ -59,7 +59,7 @@ struct BufferedMessages {
 struct Buffer {
     selection: Selection,
     principal: ArcSwap<Principal>,
-    /// The messages captured since the last collection.
+    /// The messages captured since the live view was last polled.
     messages: Mutex<BufferedMessages>,
     /// Set while the buffer is full, so that publishers need not take its lock.
     is_full: AtomicBool,
@@ -74,7 +74,7 @@ pub(crate) struct Captured {
     /// The message's headers, or `None` if they exceed [`MAX_PART_BYTES`].
     pub(super) headers: Option<Binary>,
     pub(super) payload: Binary,
-    /// The payload's size before it was cut.
+    /// The payload's size in bytes before truncation.
     pub(super) size: usize,
 }
 
@@ -156,14 +156,14 @@ impl Tap for Buffer {
     }
 }
 
-/// Node call that empties a view's buffer and renews its lease, or starts its capture.
+/// Inter-node call that drains a live view's buffer and renews its lease. The first call starts capturing messages.
 #[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct CollectLive {
     pub(super) view: u64,
     pub(super) account: String,
     pub(super) selection: Selection,
-    /// The viewer's grant and login account, if its permissions are restricted. Messages that it may not see are neither
-    /// buffered nor counted.
+    /// The viewer's serialized identity and login account, if its permissions are restricted. Messages that the viewer may not
+    /// see are neither buffered nor counted.
     pub(super) restricted: Option<(String, String)>,
 }
 

@@ -1,4 +1,4 @@
-//! The live view as server-sent events.
+//! Streams the live view of published messages to an HTTP client as server-sent events.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -65,7 +65,7 @@ async fn watch_messages(
 struct Viewer {
     view: LiveView,
     caller: Caller,
-    /// The token of the console's login, if that authenticated the request.
+    /// The console's session token, if the request was authenticated by a session.
     session: Option<String>,
     last_sent: Option<Instant>,
 }

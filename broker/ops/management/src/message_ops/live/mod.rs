@@ -1,4 +1,4 @@
-//! The live view of a subject or MQTT filter. The viewer's node collects what every node has captured.
+//! The live view, which shows messages on a subject or MQTT filter as they are published. The viewer's node polls all nodes.
 
 mod capture;
 mod http;
@@ -62,7 +62,7 @@ struct LiveBatch {
 #[derive(Clone, Deserialize, Serialize)]
 struct Selection {
     kind: LiveKind,
-    /// Subject filters. An MQTT filter that ends in `/#` has a second one for its parent level.
+    /// The subject filters to watch. An MQTT filter that ends in `/#` needs two, because it also matches its parent level.
     filters: Vec<String>,
 }
 
@@ -107,7 +107,7 @@ fn is_withheld(principal: &Principal, subject: &[u8]) -> bool {
     carries_others && !(principal.may_receive_all(b">", WildcardScope::All) && principal.may_use_all_groups())
 }
 
-/// An open view. Dropping it ends its captures.
+/// An open live view of published messages. Dropping it stops the message capture on the nodes.
 struct LiveView {
     service: Arc<Service>,
     actor: Actor,
@@ -199,7 +199,7 @@ impl LiveView {
         })
     }
 
-    /// Converts a message, unless the actor may not see it now.
+    /// Converts a captured message for display. Returns `None` if the viewer's current permissions hide the message.
     fn entry(&mut self, captured: Captured) -> Option<Entry> {
         let principal = self.actor.principal();
         let selection = &self.call.selection;

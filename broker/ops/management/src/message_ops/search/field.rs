@@ -7,7 +7,7 @@ use serde_json::value::RawValue;
 /// Maximum JSON nesting that is searched. It bounds the recursion, and how often nested text is parsed.
 const MAX_DEPTH: usize = 64;
 
-/// A condition on a JSON document.
+/// A search condition on one field of a JSON document.
 #[derive(Clone, Copy)]
 pub(super) struct Field<'a> {
     /// The value that the field must have. With `None`, the field only has to exist.
@@ -44,7 +44,7 @@ impl Field<'_> {
             if is_name_optional {
                 rests.extend_from_slice(paths);
             }
-            // Remove duplicate remainders. All are suffixes of one path, so comparing their lengths is enough.
+            // Deduplicate the remaining paths. All are suffixes of the search path, so comparing their lengths is enough.
             rests.sort_unstable_by_key(|rest| rest.map(str::len));
             rests.dedup_by_key(|rest| rest.map(str::len));
             !rests.is_empty() && self.is_at(child.get(), &rests, depth + 1)
@@ -62,7 +62,7 @@ impl Field<'_> {
     }
 }
 
-/// Whether a JSON value is written as `expected`, or is the string `expected`.
+/// Whether a JSON value equals `expected`, either as raw JSON text or as a decoded string.
 pub(super) fn has_value(json: &str, expected: &str) -> bool {
     json == expected || serde_json::from_str::<String>(json).is_ok_and(|text| text == expected)
 }

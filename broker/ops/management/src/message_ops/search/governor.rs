@@ -1,5 +1,5 @@
-//! Makes searches give way to clients. A low thread priority is not enough, because reading takes the streams' locks and the
-//! shared threads.
+//! Throttles message searches in favor of client traffic. A low thread priority is not enough, because a search's reads take
+//! stream locks and run on shared threads.
 //!
 //! All scans on a node pause at the same time. The CPU time that the process uses during a pause shows whether it is busy with
 //! other work.
@@ -34,7 +34,7 @@ impl Cycle {
 static CYCLE: Mutex<Option<Cycle>> = Mutex::const_new(None);
 static SEARCH_CPU_NS: AtomicU64 = AtomicU64::new(0);
 
-/// Pauses the calling scan if the current work period has ended. Scans call this before each read.
+/// Pauses a message search once the node's searches have used up their time slice. Call this before each read.
 pub(super) async fn give_way(cores: usize) {
     let mut cycle = CYCLE.lock().await;
     let Cycle { began, work, rest } = cycle.get_or_insert_with(|| Cycle::new(false));

@@ -16,8 +16,8 @@ use crate::{Kind, Result};
 
 const MAX_CONDITION_BYTES: usize = 1024;
 
-/// The conditions of a message search. A node that ignored a new field would return wrong matches, so adding one needs a new
-/// call name.
+/// The conditions of a message search. Adding a field requires renaming the inter-node call, because an older node would ignore
+/// the field and return wrong matches.
 #[derive(Clone, Deserialize, Serialize)]
 pub(in crate::message_ops) struct Conditions {
     text: Option<String>,
@@ -75,7 +75,7 @@ impl Conditions {
         Ok(Some(conditions))
     }
 
-    /// Whether keys or values are compared, which may need their schemas.
+    /// Whether the search examines message keys or values, which may need schemas to decode.
     pub(super) fn reads_data(&self) -> bool {
         self.text.is_some() || self.key.is_some() || self.field.is_some()
     }
@@ -138,7 +138,7 @@ impl Matcher {
         })
     }
 
-    /// Counts a message, and returns whether it meets all conditions.
+    /// Adds a message to the scan statistics, and returns whether it meets all search conditions.
     pub(super) fn examine(&mut self, message: &Candidate<'_>, counts: &mut ScanCounts) -> bool {
         let mut bytes = message.key.map_or(0, <[u8]>::len) + message.value.map_or(0, <[u8]>::len);
         for (name, value) in message.headers {

@@ -26,7 +26,7 @@ use crate::{Kind, Result};
 
 /// How long one request scans. It stays well below the ten-second timeout of calls between nodes.
 pub(super) const SLICE: Duration = Duration::from_secs(1);
-/// Partitions that one request scans at once.
+/// Maximum partitions that one search request scans concurrently.
 const PARALLEL_LOGS: usize = 4;
 /// Maximum total size of the matches that one scan of a log returns.
 pub(super) const MAX_MATCH_BYTES: usize = 4 << 20;
@@ -53,7 +53,7 @@ impl Conditions {
         Ok(log.scan(self, range, limits, SLICE).await?.0)
     }
 
-    /// The positions of a log that can have messages of the time range.
+    /// Returns the range of offsets or sequences that can hold messages in the search's time range.
     pub(super) async fn bounds(&self, log: &Log<'_>) -> Result<Range<u64>> {
         let Range { start, end } = log.bounds(self.since_ns).await?;
         // `until_ns` cannot narrow a topic's range: producers choose the timestamps, so an old record can be at any offset.
@@ -111,7 +111,8 @@ impl Log<'_> {
                 result => return result,
             }
         }
-        // The leader applies permissions by the user's grant, and a system user has none in another account.
+        // The stream's leader could not enforce a restricted system user's permissions: that user has no
+        // identity in this account.
         if call.owner.is_none() && self.principal.is_restricted() {
             return Err(Kind::Forbidden.with(format!(
                 "permission denied to search another account's {:?} through this node: ask its leader, or add the \

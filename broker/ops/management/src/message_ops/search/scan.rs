@@ -31,13 +31,13 @@ use crate::message_ops::window::PageLimits;
 use crate::{Error, Kind, Result, Service};
 
 const CHUNK_BYTES: usize = 512 << 10;
-/// Scans that a node runs at once. Each holds two chunks and its matches.
+/// Maximum concurrent search scans on a node. Each scan holds two chunks of the log and its matches in memory.
 const MAX_SCANS: usize = 8;
 const MAX_QUEUE_TIME: Duration = Duration::from_secs(5);
 const NICENESS: i32 = 15;
 
-/// A backward search sweeps one span of positions after another. It adapts their length to take `READS_PER_SPAN` reads, and
-/// gives up a span that takes `MAX_READS_PER_SPAN`.
+/// The length of the first span of offsets that a backward search scans. Later spans are sized to take `READS_PER_SPAN` reads,
+/// and a span that takes `MAX_READS_PER_SPAN` reads is abandoned.
 const FIRST_SPAN: u64 = 16;
 const READS_PER_SPAN: u64 = 8;
 const MAX_READS_PER_SPAN: u64 = 32;
@@ -76,7 +76,7 @@ fn failure(error: impl std::fmt::Display) -> Error {
     Kind::Unavailable.with(format!("the search failed: {error}"))
 }
 
-/// Node call that scans `range` from one end, until it has a page of matches or `duration` has passed.
+/// Inter-node call that searches a log's `range` from one end, until it has a page of matches or `duration` has passed.
 #[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct ScanMessages {
     pub(super) stream: u64,
@@ -84,7 +84,7 @@ pub(crate) struct ScanMessages {
     pub(super) name: String,
     pub(super) partition: Option<i32>,
     pub(super) filters: Vec<String>,
-    /// The grant of the user whose permissions limit the scan. With `None`, the scan is unrestricted.
+    /// The serialized identity of the user whose permissions limit the scan. With `None`, the scan is unrestricted.
     pub(super) owner: Option<String>,
     pub(super) conditions: Conditions,
     pub(super) range: Range<u64>,
@@ -197,7 +197,7 @@ impl Scan<'_> {
         let mut unread = self.call.range.clone();
         let mut counts = ScanCounts::default();
         let mut span = FIRST_SPAN;
-        // Logs can only be read forward, so sweep one span at a time, starting with the newest.
+        // Logs can only be read forward, so search backward one span of offsets at a time, starting with the newest.
         while !unread.is_empty() && limits.entries > 0 && limits.bytes > 0 {
             let has_advanced = unread != self.call.range;
             if has_advanced && Instant::now() >= self.deadline {
@@ -209,13 +209,13 @@ impl Scan<'_> {
                 .sweep(from..unread.end, limits, MAX_READS_PER_SPAN, has_advanced)
                 .await?;
             if sweep.next < unread.end {
-                // The sweep stopped before the span's newest messages. Discard its matches, and retry with a shorter span.
+                // The scan stopped before the range's newest messages. Discard its matches, and retry with a shorter range.
                 span = (sweep.next - from) / (MAX_READS_PER_SPAN / READS_PER_SPAN);
                 continue;
             }
-            // Size the next span to take about `READS_PER_SPAN` reads.
+            // Size the next range of offsets so that scanning it takes about `READS_PER_SPAN` reads.
             span = span.saturating_mul(READS_PER_SPAN) / sweep.reads;
-            // A full sweep may have dropped older matches, so everything before its oldest match stays unread.
+            // A scan that filled the page may have dropped older matches, so treat everything before its oldest match as unread.
             unread.end = match sweep.matches.front() {
                 Some(oldest) if sweep.is_full() => oldest.position(),
                 _ => from,
@@ -269,7 +269,7 @@ impl Scan<'_> {
 
     /// Reads a chunk from the start of `range`, and returns it with the position at which to continue.
     async fn read(&self, range: Range<u64>) -> Result<ChunkRead> {
-        // Reads from memory never wait, so a scan would otherwise hold up other connections.
+        // Yield explicitly: reads from memory never suspend, so a scan would starve other connections.
         tokio::task::yield_now().await;
         governor::give_way(*CORES).await;
         let ChunkRead { chunk, next } = match self.call.partition {

@@ -71,7 +71,7 @@ pub(super) struct Sweep {
     end: u64,
     /// The log position at which the scan continues.
     pub(super) next: u64,
-    /// Whether the sweep stopped at `next` because a chunk took too long.
+    /// Whether the scan stopped early, at position `next`, because matching one chunk exceeded the time limit.
     pub(super) is_cut: bool,
     visited: u64,
     pub(super) reads: u64,
@@ -99,7 +99,7 @@ impl Sweep {
         self.matches.len() >= self.limits.entries || self.bytes >= self.limits.bytes
     }
 
-    /// Whether to stop before the message at `position`, in a chunk that was begun at `began`.
+    /// Whether the scan must stop before the message at `position`. `began` is when matching of the current chunk started.
     fn stops_at(&mut self, position: u64, began: Instant) -> bool {
         if position >= self.end {
             return true;
@@ -129,7 +129,7 @@ impl Sweep {
     }
 }
 
-/// Examines the messages of one log that a principal may read.
+/// Tests a log's messages against the search conditions, skipping the messages that the user may not read.
 pub(super) struct Examiner {
     pub(super) matcher: Matcher,
     pub(super) principal: Principal,
@@ -209,7 +209,7 @@ impl Examiner {
     }
 }
 
-/// Copies a message: its slices would keep its whole log entry in memory.
+/// Deep-copies a matching message, because sharing its buffers would keep the whole log entry in memory.
 fn copy(message: &StoredMessage) -> Match {
     Match::Message(WireMessage(StoredMessage {
         subject: Bytes::copy_from_slice(&message.subject),
