@@ -1,4 +1,4 @@
-//! Core NATS through imports and a mapping. The broker must have the accounts of `benches/accounts.conf`.
+//! Benchmarks of Core NATS through imports and a subject mapping. The broker needs the accounts of `benches/accounts.conf`.
 
 use anyhow::Result;
 
@@ -9,9 +9,9 @@ use crate::progress::Progress;
 use crate::report::Report;
 use crate::request::RequestReply;
 
-/// The user of the account that imports the stream, exports the service and has the mapping. It is also its password.
+/// User name and password for the account that imports the stream, exports the service and has the mapping.
 const RECEIVER: &str = "receiver";
-/// The mapping's source.
+/// The source subject of the subject mapping.
 const OLD_SUBJECT: &str = "older";
 
 /// A benchmark whose messages change their account or subject on the way.

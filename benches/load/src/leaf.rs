@@ -1,4 +1,4 @@
-//! Core NATS over a leaf link. The target's first node is the hub, and its second the leaf.
+//! Benchmarks of Core NATS over a leaf link. The target's first node is the hub, and its second is the leaf.
 
 use anyhow::Result;
 

@@ -1,4 +1,4 @@
-//! Checks of leaf node settings, for both formats.
+//! Validates leaf node settings, for both YAML and nats-server configuration files.
 
 use front_nats::leaf::RemoteConfig;
 use nats_jwt::KeyPair;

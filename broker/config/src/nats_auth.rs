@@ -14,7 +14,7 @@ const JWT_PREFIX: &str = "eyJ";
 /// A YAML key, and what is wrong with it.
 pub type Finding = (&'static str, String);
 
-/// Returns the JWT that `source` is, or that the file with that name holds.
+/// Returns `source` itself if it is a JWT, or else reads the JWT from the file at that path.
 pub fn read_jwt(source: &str) -> Result<String, String> {
     let literal = nats_jwt::undecorate(source);
     if literal.starts_with(JWT_PREFIX) && !Path::new(source).is_file() {
@@ -39,7 +39,7 @@ pub fn check_account_jwt(jwt: &str) -> Result<(), String> {
     }
 }
 
-/// Whether `name` is an account of the configuration, or can be one of its operator.
+/// Whether `name` is a built-in or configured account or, in operator mode, any account public key.
 pub fn is_account(auth: &AuthConfig, name: &str) -> bool {
     name == GLOBAL_ACCOUNT
         || name == auth.system_account.as_deref().unwrap_or(SYSTEM_ACCOUNT)
@@ -139,7 +139,8 @@ fn check_conflicts(auth: &AuthConfig) -> Result<(), Finding> {
     Ok(())
 }
 
-/// An unknown account or user of the service is only a warning, as in nats-server: it may be a managed one.
+/// Validates the auth callout. As in nats-server, an unknown account or user for the callout service is only a
+/// warning: it may be created at runtime.
 fn check_callout(auth: &AuthConfig) -> Result<Vec<Finding>, Finding> {
     let Some(callout) = &auth.callout else {
         return Ok(Vec::new());

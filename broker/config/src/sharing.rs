@@ -1,4 +1,4 @@
-//! What both file formats need for mappings, exports and imports.
+//! Code for mappings, exports and imports that the YAML and nats-server configuration formats share.
 
 use mainstem_core::config::{AccountConfig, AuthConfig, GLOBAL_ACCOUNT, MappingDestination, SYSTEM_ACCOUNT};
 use mainstem_core::imports::{self, ConfigItem};
@@ -9,12 +9,12 @@ pub const FULL_WEIGHT: u8 = 100;
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub struct Entry {
     pub account: String,
-    /// `mappings`, `exports` or `imports`.
+    /// The list that holds the entry: `mappings`, `exports` or `imports`.
     pub list: &'static str,
     pub index: usize,
 }
 
-/// A destination that gets every message.
+/// Builds a mapping destination that gets 100% of the messages.
 pub fn whole_destination(subject: &str) -> MappingDestination {
     MappingDestination {
         subject: subject.to_owned(),
@@ -23,7 +23,7 @@ pub fn whole_destination(subject: &str) -> MappingDestination {
     }
 }
 
-/// Returns the global account, which is listed, first, only if it has mappings.
+/// Returns the global account, inserting it at the front of `accounts` if needed. It is listed only if it has mappings.
 pub fn global_account(accounts: &mut Vec<AccountConfig>) -> &mut AccountConfig {
     if accounts.first().is_none_or(|first| first.name != GLOBAL_ACCOUNT) {
         accounts.insert(0, named(GLOBAL_ACCOUNT));

@@ -1,4 +1,4 @@
-//! OpenTelemetry's standard variables, and the checks of the `telemetry` section.
+//! Reads OpenTelemetry's standard environment variables, and validates the `telemetry` section.
 //!
 //! Platforms set these variables for every process, whether or not it is meant to use them. So they only fill in keys that no other
 //! source has set, and a bad one is a warning.
@@ -15,23 +15,23 @@ use crate::variables::Variables;
 pub const VARIABLE_PREFIX: &str = "OTEL_";
 const RESOURCE_ATTRIBUTES: &str = "OTEL_RESOURCE_ATTRIBUTES";
 
-/// How a variable's value becomes that of its key.
+/// How an environment variable's value is converted to the value of its configuration key.
 #[derive(Clone, Copy)]
 enum Form {
     Same,
     Word,
     Milliseconds,
-    /// gRPC endpoints may lack the scheme.
+    /// The variable is an endpoint URL. A gRPC endpoint may lack the scheme.
     Url,
-    /// `true` turns the key off.
+    /// Setting the variable to `true` turns the configuration key off.
     Disables,
-    /// Any value turns the key on.
+    /// Setting the variable to any value turns the configuration key on.
     Enables,
-    /// A list, which turns the key on if it has `otlp`.
+    /// The variable is a list of exporters, and turns the configuration key on if it includes `otlp`.
     Exporters,
 }
 
-/// Each variable without its prefix, and its key within `telemetry`. A later row overrides an earlier one.
+/// Maps each environment variable, without `OTEL_`, to its key in `telemetry`. A later row overrides an earlier one.
 const VARIABLES: &[(&str, &str, Form)] = &[
     ("SDK_DISABLED", "enabled", Form::Disables),
     ("SERVICE_NAME", "service_name", Form::Same),
@@ -59,7 +59,7 @@ const VARIABLES: &[(&str, &str, Form)] = &[
     ("METRIC_EXPORT_INTERVAL", "metrics.interval", Form::Milliseconds),
 ];
 
-/// Applies the variables, and checks the result. `report` knows the keys that other sources have set.
+/// Applies the `OTEL_*` variables, and validates the result. `report` records the keys that other sources have set.
 pub fn resolve(environment: &[(String, String)], options: &mut Options, report: &mut Report) {
     read_variables(environment, options, report);
     add_resource_attributes(environment, options);
@@ -81,7 +81,7 @@ fn value<'a>(environment: &'a [(String, String)], name: &str) -> Option<&'a str>
     Some(value.trim()).filter(|value| !value.is_empty())
 }
 
-/// Whether another source has set the key, or the shared key that it would override.
+/// Whether another configuration source has set `key`, or the setting for all signals that `key` would override.
 fn is_taken(key: &str, report: &Report) -> bool {
     let is_given = |key: &str| report.is_given(&format!("telemetry.{key}"));
     match key.rsplit('.').next() {
@@ -131,7 +131,7 @@ fn read_variables(environment: &[(String, String)], options: &mut Options, repor
     }
 }
 
-/// Puts the variable's attributes before those of the key, which therefore win.
+/// Prepends the attributes from `OTEL_RESOURCE_ATTRIBUTES` to the configured attributes, which therefore take precedence.
 fn add_resource_attributes(environment: &[(String, String)], options: &mut Options) {
     let items = value(environment, RESOURCE_ATTRIBUTES)
         .unwrap_or_default()

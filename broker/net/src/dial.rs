@@ -28,7 +28,7 @@ pub struct Dialed {
 
 impl Dialed {
     /// # Errors
-    /// Nobody accepts the connection.
+    /// The TCP connection cannot be established.
     pub async fn connect(address: SocketAddr) -> io::Result<Self> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
@@ -59,7 +59,7 @@ impl Dialed {
     /// Upgrades to WebSocket. `authority` and `path` must be valid in an HTTP request.
     ///
     /// # Errors
-    /// The server refuses.
+    /// The server refuses the upgrade.
     pub async fn start_websocket(&mut self, authority: &str, path: &str) -> io::Result<()> {
         let key = STANDARD.encode(rand::random::<[u8; 16]>());
         let request = format!(
@@ -101,7 +101,8 @@ impl Dialed {
         }
     }
 
-    /// Hands the connection over like an accepted one, with `state` in place of a greeting's.
+    /// Converts this outbound connection to an `Accepted` with the handshake state `state`, to be served like
+    /// an inbound connection.
     ///
     /// # Errors
     /// The socket is closed.
@@ -127,7 +128,7 @@ impl Dialed {
         }
     }
 
-    /// Decodes `raw`, and sends what the layers have to say, which is an alert if decoding fails.
+    /// Decodes `raw` through the TLS and WebSocket layers, and sends any output they produce, such as an alert if decoding fails.
     async fn decode(&mut self, raw: &[u8]) -> io::Result<()> {
         let mut wire = Vec::new();
         let decoded = self.layers.decode(raw, &mut self.input, &mut wire);

@@ -1,7 +1,7 @@
 //! Logs why the broker closes a client's connection, at a bounded rate.
 //!
-//! Each reason has its own allowance, so that a flood of one does not hide another. Lines beyond it are counted, and the count
-//! is logged when the period ends.
+//! Each reason has its own rate limit, so that a flood of one reason does not hide another. Suppressed lines are counted, and the
+//! count is logged when the period ends.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -14,14 +14,14 @@ pub use tracing::Level;
 
 const PERIOD: Duration = Duration::from_secs(10);
 const MAX_LINES_PER_REASON: u64 = 20;
-/// Reasons can quote a client. Beyond this many in a period, the rest share one allowance.
+/// Maximum reasons with their own rate limit, because a reason can quote client input. Further reasons share one limit.
 const MAX_REASONS: usize = 64;
 const OTHER_REASONS: &str = "various reasons";
 const MAX_REASON_CHARS: usize = 512;
 
 static ALLOWANCES: Mutex<Allowances> = Mutex::new(Allowances(BTreeMap::new()));
 
-/// The current period of each reason, by its text without numbers and quotations.
+/// The current rate limit period of each disconnect reason, keyed by the reason's text without digits and quoted parts.
 struct Allowances(BTreeMap<String, Period>);
 
 struct Period {
@@ -32,7 +32,7 @@ struct Period {
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
     Log,
-    /// The first line beyond the allowance. The caller must [finish](Allowances::finish) this key's period when it ends.
+    /// The first line over the rate limit. The caller must [finish](Allowances::finish) this key's period when it ends.
     StartCounting {
         key: String,
         ends: Instant,
@@ -59,7 +59,7 @@ pub fn log_as(level: Level, client: impl Display, text: impl Display) {
     }
 }
 
-/// Counts a disconnect, and returns whether its reason may have another line.
+/// Counts a disconnect, and returns whether the rate limit of its reason allows another log line.
 pub(crate) fn should_log(reason: &str) -> bool {
     let verdict = ALLOWANCES.lock().count(reason, Instant::now());
     let Verdict::StartCounting { key, ends } = verdict else {
@@ -83,7 +83,7 @@ pub(crate) fn should_log(reason: &str) -> bool {
     false
 }
 
-/// Ends a period and logs its count when dropped, so that this also happens if the runtime stops first.
+/// Ends a rate limit period and logs the number of suppressed lines. Does so on drop, in case the runtime stops first.
 struct Summary {
     key: String,
     example: String,

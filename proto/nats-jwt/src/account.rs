@@ -15,10 +15,10 @@ pub struct Account {
     pub limits: AccountLimits,
     #[serde(skip_serializing_if = "is_default")]
     pub signing_keys: Vec<SigningKey>,
-    /// Of users.
+    /// The account's revoked user JWTs.
     #[serde(skip_serializing_if = "is_default")]
     pub revocations: Revocations,
-    /// For users that have none.
+    /// The permissions of users whose JWT sets no permissions.
     #[serde(skip_serializing_if = "is_default")]
     pub default_permissions: Permissions,
     #[serde(skip_serializing_if = "is_default")]
@@ -33,7 +33,7 @@ pub struct Account {
     pub tags: Vec<String>,
 }
 
-/// A missing limit is 0, and [`UNLIMITED`] allows everything.
+/// An account's limits. A missing limit is 0, and [`UNLIMITED`] allows everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct AccountLimits {
@@ -41,7 +41,7 @@ pub struct AccountLimits {
     pub connections: i64,
     #[serde(rename = "leaf")]
     pub leaf_nodes: i64,
-    /// Of each connection.
+    /// Maximum subscriptions per connection.
     #[serde(rename = "subs")]
     pub subscriptions: i64,
     pub payload: i64,
@@ -50,15 +50,15 @@ pub struct AccountLimits {
     /// Exports may have wildcards, even if their number is limited.
     pub wildcards: bool,
     pub disallow_bearer: bool,
-    /// Ignored if there are tiers.
+    /// The account-wide JetStream limits. Ignored if `tiered_limits` is not empty.
     #[serde(flatten)]
     pub jetstream: JetStreamLimits,
-    /// The limits of the streams with one number of replicas: `R1`, `R3` and so on.
+    /// JetStream limits by replication factor: `R1`, `R3` and so on.
     #[serde(skip_serializing_if = "is_default")]
     pub tiered_limits: BTreeMap<String, JetStreamLimits>,
 }
 
-/// 0 allows no storage, but does not limit anything else.
+/// The JetStream limits of an account or tier. 0 means no storage in `mem_storage` and `disk_storage`, and no limit elsewhere.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct JetStreamLimits {
@@ -85,7 +85,7 @@ pub enum SigningKey {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Scope {
-    /// Always `user_scope`.
+    /// The type of the scope, which is always `user_scope`.
     pub kind: String,
     pub key: String,
     pub template: UserRules,
@@ -95,7 +95,7 @@ pub struct Scope {
 #[serde(default)]
 pub struct Destination {
     pub subject: String,
-    /// 0 stands for 100.
+    /// The percentage of messages that go to this destination. 0 means 100.
     pub weight: u8,
     #[serde(skip_serializing_if = "is_default")]
     pub cluster: String,
@@ -106,7 +106,7 @@ pub struct Destination {
 #[serde(default)]
 pub struct Authorization {
     pub auth_users: Vec<String>,
-    /// The other accounts that the service may put users in, or `*`.
+    /// The other accounts that the auth callout service may put users in, or `*` for any.
     pub allowed_accounts: Vec<String>,
     pub xkey: String,
 }
@@ -194,7 +194,7 @@ impl Destination {
 }
 
 impl Authorization {
-    /// Whether the service decides on the logins of this user.
+    /// Whether this user's logins are delegated to the auth callout service.
     pub fn delegates(&self, user: &str) -> bool {
         !self.auth_users.is_empty() && !self.auth_users.iter().any(|key| key == user)
     }
@@ -223,7 +223,7 @@ fn check_mapping(source: &str, destinations: &[Destination]) -> Result<(), Strin
     subject::check(source)?;
     let mut totals = BTreeMap::new();
     for destination in destinations {
-        // Transform functions may contain spaces.
+        // Ignore spaces when checking the subject, because its transform functions may contain them.
         subject::check(&destination.subject.replace(' ', ""))?;
         let total = totals.entry(&destination.cluster).or_insert(0);
         *total += u32::from(destination.percent());

@@ -11,11 +11,11 @@ use sha2::{Digest, Sha512_256};
 use crate::{Error, KeyKind, MAX_JWT_BYTES, UNLIMITED, is_default, quoted};
 
 const ALGORITHM: &str = "ed25519-nkey";
-/// Version 1 signs only the payload.
+/// The algorithm name in version 1 JWTs, whose signature covers only the payload.
 const V1_ALGORITHM: &str = "ed25519";
 const VERSION: u64 = 2;
 
-/// The types that are not [`Generic`].
+/// The JWT types that cannot be decoded as [`Generic`].
 const KNOWN_TYPES: [&str; 6] = [
     "operator",
     "account",
@@ -51,11 +51,11 @@ pub struct Claims<T> {
 /// The `nats` section of one type of JWT, without its `type` and `version`.
 pub trait Body: Serialize + DeserializeOwned + Default {
     const TYPE: &'static str;
-    /// The kinds of keys that may sign it. Empty allows any.
+    /// The kinds of keys that may sign this type of JWT. An empty list allows any kind.
     const ISSUERS: &'static [KeyKind];
 
     /// # Errors
-    /// The reason why the claims are invalid at any time.
+    /// The claims are invalid, regardless of the current time.
     fn validate(_claims: &Claims<Self>) -> Result<(), String> {
         Ok(())
     }
@@ -122,7 +122,7 @@ impl<T: Body> Claims<T> {
 /// Decodes a JWT, and verifies that its issuer signed it. Checks neither the time nor whether the issuer is trusted.
 ///
 /// # Errors
-/// It is malformed, forged, invalid or of another type.
+/// The JWT is malformed, forged, invalid or of another type.
 pub fn decode<T: Body>(jwt: &str) -> Result<Claims<T>, Error> {
     if jwt.len() > MAX_JWT_BYTES {
         return Err(Error::TooLarge);
@@ -208,7 +208,8 @@ fn upgrade(payload: &mut Map<String, Value>, nats: &mut Map<String, Value>) {
     nats.insert("version".to_owned(), VERSION.into());
 }
 
-/// Issuers write `null` for absent fields. Returns false if the value itself is `null`. The parser has limited the depth.
+/// Removes `null` fields, which issuers write for absent values. Returns false if `value` itself is `null`. The parser's depth
+/// limit bounds the recursion.
 fn remove_nulls(value: &mut Value) -> bool {
     match value {
         Value::Object(fields) => fields.retain(|_, value| remove_nulls(value)),
@@ -239,7 +240,7 @@ fn object(chunk: &str) -> Result<Map<String, Value>, Error> {
     }
 }
 
-/// A parser's error may quote a value of any size, with control characters.
+/// Builds the error for a malformed JWT. Sanitizes `reason`, which may quote a value of any size, with control characters.
 fn malformed(reason: impl std::fmt::Display) -> Error {
     const MAX_CHARS: usize = 256;
     let reason = reason.to_string();

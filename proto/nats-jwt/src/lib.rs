@@ -19,7 +19,7 @@ pub use sharing::{Activation, Export, Import, ResponseType, Revocations, ShareKi
 pub use template::TemplateValues;
 pub use user::{Permission, Permissions, Responses, TimeRange, User, UserRules};
 
-/// Larger JWTs are refused, as in nats-server.
+/// Maximum size of a JWT, as in nats-server.
 pub const MAX_JWT_BYTES: usize = 1 << 20;
 
 /// The value of a limit that allows everything. A missing limit is 0, which allows nothing.
@@ -34,7 +34,7 @@ pub enum Error {
     Malformed(String),
     #[error("claim failed signature verification")]
     Signature,
-    /// Holds the expected type.
+    /// The JWT is of the wrong type. Holds the expected type.
     #[error("not {0} claim")]
     WrongType(&'static str),
     #[error("its issuer is the wrong kind of key")]

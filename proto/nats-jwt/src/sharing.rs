@@ -22,7 +22,7 @@ pub enum ResponseType {
     Chunked,
 }
 
-/// Maps a public key, or `*` for all, to the time until which its JWTs are revoked.
+/// Maps a public key, or `*` for all keys, to a time. The key's JWTs issued at or before that time are revoked.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Revocations(pub BTreeMap<String, i64>);
 
@@ -36,21 +36,21 @@ impl Revocations {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Export {
-    /// `None` is invalid.
+    /// Whether a stream or a service is exported. `None` fails validation.
     #[serde(rename = "type")]
     pub kind: Option<ShareKind>,
     pub subject: String,
     /// An importer needs an activation token.
     #[serde(skip_serializing_if = "is_default")]
     pub token_req: bool,
-    /// Of activation tokens, by importer.
+    /// The revoked activation tokens, by importing account.
     #[serde(skip_serializing_if = "is_default")]
     pub revocations: Revocations,
     #[serde(skip_serializing_if = "is_default")]
     pub response_type: ResponseType,
     #[serde(rename = "response_threshold", skip_serializing_if = "is_default")]
     pub response_threshold_ns: u64,
-    /// Counted from 1. If set, it replaces `token_req`.
+    /// The 1-based position of the subject token that must be the importer's account key. If set, it replaces `token_req`.
     #[serde(skip_serializing_if = "is_default")]
     pub account_token_position: u32,
 }
@@ -58,14 +58,14 @@ pub struct Export {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Import {
-    /// `None` is invalid.
+    /// Whether a stream or a service is imported. `None` fails validation.
     #[serde(rename = "type")]
     pub kind: Option<ShareKind>,
     pub account: String,
     pub subject: String,
     #[serde(skip_serializing_if = "is_default")]
     pub local_subject: String,
-    /// The older form of renaming: the prefix of a stream, or the exporter's subject of a service whose local one is `subject`.
+    /// Legacy subject renaming. For a stream, the local prefix. For a service, the exporter's subject; `subject` is then local.
     #[serde(skip_serializing_if = "is_default")]
     pub to: String,
     /// An activation JWT.
@@ -81,7 +81,7 @@ pub struct Import {
 pub struct Activation {
     pub subject: String,
     pub kind: Option<ShareKind>,
-    /// The exporter, if a signing key is the issuer.
+    /// The exporting account's public key, if one of its signing keys issued the token.
     #[serde(skip_serializing_if = "is_default")]
     pub issuer_account: String,
 }
@@ -97,7 +97,7 @@ impl Body for Activation {
 }
 
 impl Export {
-    /// Whether it offers all that the import asks for.
+    /// Whether this export is of the import's kind and includes all of the import's subjects.
     pub fn covers(&self, import: &Import) -> bool {
         self.kind == import.kind && subject::contains(&self.subject, import.exported_subject())
     }

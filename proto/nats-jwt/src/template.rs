@@ -6,7 +6,7 @@ use crate::{MAX_JWT_BYTES, quoted, subject};
 /// Maximum rules that one list expands to, as in nats-server.
 const MAX_RULES: usize = 4_096;
 
-/// What the functions of a template stand for.
+/// The user and account values that the functions of a permission template expand to.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TemplateValues<'a> {
     pub name: &'a str,
@@ -29,7 +29,7 @@ impl<'a> TemplateValues<'a> {
     /// Expands a deny list.
     ///
     /// # Errors
-    /// As [`expand_allow`](Self::expand_allow), or a rule would be left out.
+    /// A function is unknown, the result is too large, or a rule has a missing tag or an invalid result.
     pub fn expand_deny(&self, rules: &[String]) -> Result<Vec<String>, String> {
         self.expand(rules, true)
     }
@@ -55,7 +55,7 @@ impl<'a> TemplateValues<'a> {
         Ok(all)
     }
 
-    /// One result for each combination of the functions' values. All text that is built counts against the budget.
+    /// Expands a rule once for each combination of its functions' values. All generated text counts against `budget_bytes`.
     fn expand_rule(&self, rule: &str, budget_bytes: &mut usize) -> Result<Vec<String>, String> {
         let mut results = vec![String::new()];
         for (literal, function) in parts(rule) {
@@ -86,7 +86,7 @@ impl<'a> TemplateValues<'a> {
                 .filter_map(|tag| tag.strip_prefix(key)?.strip_prefix(':'));
             Ok(values.collect())
         };
-        // Users often choose their own name, and one such as `*` would stand for all others.
+        // A name with wildcards expands to nothing: users often choose their own name, and `*` would match all other users.
         let literal = |name: &'a str| Ok(Vec::from_iter((!subject::has_wildcards(name)).then_some(name)));
         let call = function.trim().to_lowercase();
         match call.strip_suffix(')').and_then(|call| call.split_once('(')) {

@@ -239,7 +239,7 @@ proptest! {
     }
 }
 
-/// serde_json would parse the member's string as the header, with a new depth limit.
+/// serde_json would parse the string under its reserved `RawValue` key as the JWT header, with a fresh depth limit.
 #[test]
 fn the_parsers_private_key_is_refused() {
     let header = json!({"$serde_json::private::RawValue": r#"{"typ":"JWT","alg":"ed25519-nkey"}"#});

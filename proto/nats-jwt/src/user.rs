@@ -11,7 +11,7 @@ const DAY_SECONDS: u32 = 24 * 60 * 60;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct User {
-    /// The account, if a signing key is the issuer.
+    /// The public key of the user's account, if one of the account's signing keys issued the JWT.
     #[serde(skip_serializing_if = "is_default")]
     pub issuer_account: String,
     #[serde(skip_serializing_if = "is_default")]
@@ -20,13 +20,13 @@ pub struct User {
     pub rules: UserRules,
 }
 
-/// What a user's JWT, or the template of a scoped signing key, allows.
+/// The permissions and limits in a user's JWT, or in the template of a scoped signing key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct UserRules {
     #[serde(flatten)]
     pub permissions: Permissions,
-    /// Networks in CIDR notation.
+    /// The networks from which the user may connect, in CIDR notation.
     #[serde(
         rename = "src",
         deserialize_with = "list_or_text",
@@ -38,13 +38,13 @@ pub struct UserRules {
     /// The IANA time zone of `times`. Empty means the server's.
     #[serde(skip_serializing_if = "is_default")]
     pub times_location: String,
-    /// If absent, 0 for a user and unlimited in a template.
+    /// Maximum subscriptions. If absent, the limit is 0 in a user's JWT and unlimited in a template.
     #[serde(rename = "subs", skip_serializing_if = "is_default")]
     pub subscriptions: Option<i64>,
-    /// In bytes, with the defaults of `subscriptions`.
+    /// Maximum payload in bytes. If absent, the limit is 0 in a user's JWT and unlimited in a template.
     #[serde(skip_serializing_if = "is_default")]
     pub payload: Option<i64>,
-    /// No server enforces it.
+    /// The user's data limit, which no server enforces.
     #[serde(skip_serializing_if = "is_default")]
     pub data: Option<i64>,
     /// The JWT alone is enough to log in.
@@ -52,7 +52,7 @@ pub struct UserRules {
     pub bearer_token: bool,
     #[serde(skip_serializing_if = "is_default")]
     pub proxy_required: bool,
-    /// Empty allows all.
+    /// The connection types that the user may use. An empty list allows all types.
     #[serde(skip_serializing_if = "is_default")]
     pub allowed_connection_types: Vec<String>,
 }
@@ -71,7 +71,7 @@ pub struct Permissions {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Permission {
-    /// Empty allows everything.
+    /// The allowed subjects. An empty list allows all subjects.
     #[serde(skip_serializing_if = "is_default")]
     pub allow: Vec<String>,
     #[serde(skip_serializing_if = "is_default")]
@@ -125,7 +125,7 @@ impl Claims<User> {
 }
 
 impl UserRules {
-    /// Whether nothing is set, as a scoped signing key requires of its users.
+    /// Whether no permission or limit is set, which is required of users issued by a scoped signing key.
     pub fn is_empty(&self) -> bool {
         let set = |limit: Option<i64>| limit.filter(|limit| *limit != 0);
         is_default(&Self {
@@ -144,7 +144,7 @@ impl UserRules {
                 .any(|kind| kind.eq_ignore_ascii_case(connection_type))
     }
 
-    /// An unknown address is in no network.
+    /// Whether the user may connect from `address`. An unknown address is allowed only if no networks are listed.
     pub fn allows_address(&self, address: Option<IpAddr>) -> bool {
         let contains = |network: &String| {
             let (network, prefix) = parse_network(network)?;
@@ -162,7 +162,7 @@ impl UserRules {
                 .any(|network| contains(network) == Some(true))
     }
 
-    /// The seconds until the last of the `times` that include this second of the day ends; `None` if none does.
+    /// Seconds until the last allowed time range that contains `second_of_day` ends, or `None` if no range contains it.
     pub fn seconds_left(&self, second_of_day: u32) -> Option<u32> {
         let left = |range: &TimeRange| {
             let start = parse_time(&range.start)?;
@@ -210,7 +210,7 @@ fn parse_time(text: &str) -> Option<u32> {
     parts.next().is_none().then_some(second)
 }
 
-/// Version 1 has the networks in one string, separated by commas.
+/// Deserializes the networks from a list or, as in version 1 JWTs, from a comma-separated string.
 fn list_or_text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged)]

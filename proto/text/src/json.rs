@@ -1,7 +1,7 @@
 //! A check of untrusted JSON before serde_json builds a `Value` from it.
 //!
-//! That parser replaces an object that starts with its private key by the JSON in the member's string, and restarts its depth limit
-//! there. A document could then pass for what it is not, or overflow the stack.
+//! If an object starts with serde_json's reserved `RawValue` key, the parser replaces it with the JSON in that key's string, and
+//! restarts its depth limit there. A document could then disguise its content, or overflow the stack.
 
 const RESERVED_KEY: &[u8] = b"$serde_json::private::RawValue";
 
@@ -11,7 +11,7 @@ pub fn from_slice<'a, T: serde::Deserialize<'a>>(json: &'a [u8]) -> serde_json::
     serde_json::from_slice(json)
 }
 
-/// Refuses a document that has serde_json's private key, however it is escaped.
+/// Rejects a document that contains serde_json's reserved object key, however it is escaped.
 pub fn check_keys(json: &[u8]) -> Result<(), &'static str> {
     let mut strings = (0..json.len()).filter(|at| json[*at] == b'"');
     let is_reserved = |at: usize| {

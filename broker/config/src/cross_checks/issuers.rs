@@ -1,5 +1,5 @@
-//! Validates issuers against the other credentials and the file system. Their accounts and roles may be managed ones, and so are
-//! not checked.
+//! Validates OIDC issuers against the other credentials and the file system. The accounts and roles that an issuer names are not
+//! checked, because they may be created at runtime.
 
 use std::fs;
 use std::net::IpAddr;
@@ -36,7 +36,7 @@ pub(super) fn check(auth: &AuthConfig, report: &mut Report) {
     }
 }
 
-/// Refuses a configured user's name that could be taken for a token's user, or for its stored grant.
+/// Rejects a configured user name that could be mistaken for the name of an OIDC user or of its stored grant.
 pub fn check_user_name(auth: &AuthConfig, name: &str) -> Result<(), String> {
     let issuer = name.split_once(':').map(|(issuer, _)| issuer);
     if name.starts_with("$oidc?") || auth.issuers.iter().any(|other| Some(&*other.name) == issuer) {

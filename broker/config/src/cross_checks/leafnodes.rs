@@ -1,4 +1,4 @@
-//! Validates the accounts of leaf links, and loads the files of remotes as connecting would.
+//! Validates the accounts of leaf links, and checks that each remote's credential and certificate files load.
 
 use mainstem_core::config::Credential;
 

@@ -1,4 +1,4 @@
-//! Keys of OpenID Connect issuers.
+//! Configuration keys of OpenID Connect issuers.
 
 use std::path::Path;
 
@@ -24,7 +24,7 @@ pub static ISSUERS: Records<AuthConfig, IssuerDraft> = Records {
     fresh: Default::default,
 };
 
-/// An issuer's keys as read so far.
+/// The settings of an OIDC issuer that have been parsed so far.
 #[derive(Default)]
 pub struct IssuerDraft {
     config: IssuerConfig,

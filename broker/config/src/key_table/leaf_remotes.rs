@@ -179,7 +179,7 @@ impl FieldValue for Secret {
     }
 }
 
-/// The URL for `--print-config`, whose output must load to the same options.
+/// Formats the URL with its credentials, because the output of `--print-config` must load to the same options.
 fn with_credentials(url: &RemoteUrl) -> String {
     let encode = |secret: &Secret| utf8_percent_encode(&secret.0, NON_ALPHANUMERIC).to_string();
     let login = match (&url.user, &url.password) {

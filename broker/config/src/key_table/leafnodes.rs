@@ -1,4 +1,4 @@
-//! Keys of leaf nodes: the port that leaves connect to, and the hubs that this node connects to.
+//! Configuration keys of leaf nodes: the port that leaves connect to, and the hubs that this node connects to.
 
 use std::path::PathBuf;
 
@@ -42,7 +42,7 @@ pub static LEAFNODES: &[Key<LeafConfig>] = &[
         Kind::Port,
         Field {
             get: |leaf: &LeafConfig| leaf.listen.as_ref().map_or(Value::Off, |at| at.port.load()),
-            // `off` is applied after all sources are read.
+            // A port of `off` is applied later, after all configuration sources are read.
             set: |leaf: &mut LeafConfig, value: Value| {
                 if value != Value::Off {
                     listener(leaf).port.store(value);
@@ -126,7 +126,7 @@ fn listener(leaf: &mut LeafConfig) -> &mut ListenAddr {
     })
 }
 
-/// A user's keys as read so far.
+/// The settings of a leaf port user that have been parsed so far.
 #[derive(Clone, Default)]
 struct UserDraft {
     name: Option<String>,

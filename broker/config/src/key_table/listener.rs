@@ -1,4 +1,4 @@
-//! Keys that the listeners of several frontends share.
+//! Configuration keys that the listeners of several frontends share.
 
 use mainstem_net::config::{HandshakeFirst, TlsConfig, WebsocketConfig};
 

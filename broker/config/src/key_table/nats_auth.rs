@@ -1,4 +1,4 @@
-//! Keys of operator mode and of the auth callout.
+//! Configuration keys of operator mode and of the auth callout.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Keys of subject mappings, exports and imports.
+//! Configuration keys of subject mappings, exports and imports.
 
 use mainstem_core::config::{
     AccountConfig, AuthConfig, ExportConfig, GLOBAL_ACCOUNT, ImportConfig, MappingConfig, MappingDestination,
@@ -49,7 +49,7 @@ pub static IMPORTS: Records<AccountConfig, Shared<ImportConfig>> = Records {
     fresh: Default::default,
 };
 
-/// A mapping's keys as read so far.
+/// The settings of a subject mapping that have been parsed so far.
 #[derive(Default)]
 pub struct MappingDraft {
     source: String,
@@ -57,7 +57,7 @@ pub struct MappingDraft {
     destinations: Vec<MappingDestination>,
 }
 
-/// An export's or import's keys as read so far.
+/// The settings of an export or import that have been parsed so far.
 #[derive(Default)]
 pub struct Shared<T> {
     stream: Option<String>,

@@ -1,4 +1,4 @@
-//! Keys of the export of spans and metrics.
+//! Configuration keys for exporting OpenTelemetry spans and metrics.
 
 use mainstem_core::telemetry::{Ratio, SamplingRule, TRACE_ID_PLACEHOLDER};
 use mainstem_otlp::config::{Protocol, TelemetryConfig, TlsFiles};
@@ -57,7 +57,7 @@ impl FieldValue for Ratio {
     }
 }
 
-/// A section whose keys are fields of its parent.
+/// Builds a subsection of `telemetry` whose values are stored directly in `TelemetryConfig`.
 const fn part(keys: &'static [Key<TelemetryConfig>]) -> Section<TelemetryConfig, TelemetryConfig> {
     Section {
         keys,
@@ -67,7 +67,7 @@ const fn part(keys: &'static [Key<TelemetryConfig>]) -> Section<TelemetryConfig,
     }
 }
 
-/// Keys of `telemetry`.
+/// Configuration keys of the `telemetry` section.
 pub static TELEMETRY: &[Key<TelemetryConfig>] = &[
     Key::value(
         "enabled",
@@ -169,7 +169,7 @@ static TLS: &[Key<TlsFiles>] = &[
     ),
 ];
 
-/// The keys of a signal: those that both have, and then `$own`.
+/// Builds the configuration keys of a signal (traces or metrics): the keys common to both, followed by `$own`.
 macro_rules! signal_keys {
     ($signal:ident, $enabled:literal, $($own:expr,)*) => {
         &[

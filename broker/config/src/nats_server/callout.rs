@@ -6,7 +6,7 @@ use nats_conf::Node;
 use super::reading::{ReadResult, Report, array_or, error_at, map_or, text, text_array};
 use crate::nkey::{self, Role};
 
-/// Reads all but the timeout, which is that of `authorization`.
+/// Reads the `auth_callout` block. The callout's timeout comes from the enclosing `authorization` block.
 pub(super) fn read_block(node: &Node, report: &mut Report) -> ReadResult<CalloutConfig> {
     let mut callout = CalloutConfig::default();
     let keys = map_or(node, "Expected authorization callout to be a map/struct, got %T")?;

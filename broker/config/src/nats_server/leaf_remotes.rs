@@ -33,7 +33,7 @@ pub(super) fn read(node: &Node, report: &mut Report) -> ReadResult<Located<Remot
                 format_args!("duplicate remote {}", remote.display_name()),
             ));
         }
-        // This format has no names, and one account may link to a hub as several users.
+        // Make the name unique: nats-server's format has no remote names, and an account may link to a hub as several users.
         if is_name_taken(&remotes, &remote) {
             remote.name = format!("{}#{}", remote.display_name(), remotes.len() + 1);
         }
@@ -74,7 +74,7 @@ fn read_key(
         "ignore_discovered_servers" => remote.ignore_discovered_servers = boolean(node)?,
         "hub" => remote.is_hub = boolean(node)?,
         "disabled" => remote.is_disabled = boolean(node)?,
-        // One timeout covers all steps of an attempt.
+        // Both keys set the same timeout, which covers all steps of a connection attempt.
         "first_info_timeout" | "dial_timeout" => {
             let ms = positive_ms(key, node, report)?.unwrap_or(0);
             remote.connect_timeout_ms = remote.connect_timeout_ms.max(ms);
@@ -99,7 +99,7 @@ fn read_key(
     Ok(())
 }
 
-/// Unlike nats-server's, the error does not quote the URL, which may hold a password.
+/// Parses a remote's URL. Unlike in nats-server, the error does not quote the URL, which may hold a password.
 fn read_url(node: &Node) -> ReadResult<RemoteUrl> {
     let url = text(node)?;
     let parsed = match (url.parse(), url.split_once("://")) {

@@ -1,7 +1,7 @@
 //! The `leafnodes` block: the leaf port and its users, and the list of remotes.
 //!
-//! What fails nats-server's `-t` is an error. What fails only its startup, such as an unknown account, closes the leaf port or
-//! disables that remote with a warning, so that the node still serves its clients.
+//! A problem that fails `nats-server -t` is an error. A problem that fails only nats-server's startup, such as an unknown
+//! account, closes the leaf port or disables the remote with a warning, so that the node still serves its clients.
 
 use front_nats::leaf::{LeafConfig, LeafUser, RemoteConfig};
 use mainstem_core::config::{AuthConfig, Credential, GLOBAL_ACCOUNT};
@@ -23,10 +23,10 @@ use crate::{leafnodes, nkey};
 /// A `leafnodes` block, before defaults are applied.
 #[derive(Debug, Default)]
 pub(super) struct Leafnodes {
-    /// The settings that need no resolving.
+    /// The settings that are used exactly as parsed.
     config: LeafConfig,
     host: String,
-    /// 0 disables the listener, and -1 means any free port.
+    /// The leaf port. 0 disables the listener, and -1 means any free port.
     port: i64,
     tls: Option<Tls>,
     dial_timeout_ms: u64,
@@ -43,7 +43,7 @@ pub(super) fn read_directive(leaf: &mut Leafnodes, node: &Node, report: &mut Rep
     Ok(())
 }
 
-/// The keys of `authorization`, or of one of its users.
+/// The login settings in the `authorization` block, or in an entry of its `users` list.
 #[derive(Default)]
 struct Login {
     name: String,
@@ -171,7 +171,7 @@ impl Leafnodes {
         Ok(())
     }
 
-    /// Applies defaults, and turns off what cannot work with `auth`.
+    /// Applies defaults. Disables the leaf port or a remote, with a warning, if it cannot work with the `auth` settings.
     pub fn resolve(self, auth: &AuthConfig, warnings: &mut Vec<String>) -> Result<LeafConfig, String> {
         let mut is_open = self.port != 0;
         if is_open && let Some((at, reason)) = self.authorization_at.as_ref().zip(self.port_problem(auth)) {

@@ -48,7 +48,7 @@ impl Operator {
         Ok(true)
     }
 
-    /// Returns `None` without an operator.
+    /// Builds the operator mode configuration, or returns `None` if no operator is configured.
     pub fn resolve(self, warnings: &mut Vec<String>) -> Result<Option<OperatorConfig>, String> {
         let Some(operator_at) = self.operator_at.filter(|_| !self.config.jwts.is_empty()) else {
             if let Some(at) = self
@@ -71,7 +71,7 @@ impl Operator {
     }
 }
 
-/// Returns `None` for the memory resolver.
+/// Reads the `resolver` directive. Returns `None` for the memory resolver.
 fn read_resolver(node: &Node, report: &mut Report) -> ReadResult<Option<ResolverConfig>> {
     let unsupported = |kind: &str| {
         let reason =
@@ -79,7 +79,7 @@ fn read_resolver(node: &Node, report: &mut Report) -> ReadResult<Option<Resolver
         Err(error_at(node, reason))
     };
     match &node.value {
-        // `URL` comes first, because a host name may contain `mem`.
+        // Test for `URL` before `MEM`, because the URL's host name may contain `mem`.
         Value::String(text) if text.to_uppercase().contains("URL") => unsupported("URL"),
         Value::String(text) if text.to_uppercase().contains("MEM") => Ok(None),
         Value::String(_) => Err(error_at(node, UNKNOWN_RESOLVER)),
@@ -99,7 +99,7 @@ fn read_resolver(node: &Node, report: &mut Report) -> ReadResult<Option<Resolver
     }
 }
 
-/// As in nats-server, the keys are case-sensitive, and unknown ones are ignored.
+/// Reads a full resolver's block. As in nats-server, its keys are case-sensitive, and unknown keys are ignored.
 fn read_full_resolver(keys: &Map, node: &Node, report: &mut Report) -> ReadResult<ResolverConfig> {
     let nanos = |key| match keys.get(key) {
         Some(value) => duration::parse(text(value)?).map_err(|error| error_at(node, error)),

@@ -1,4 +1,4 @@
-//! Turns a draft's users, accounts and operator into an [`AuthConfig`], with nats-server's startup checks.
+//! Turns the parsed users, accounts and operator into an [`AuthConfig`], with nats-server's startup checks.
 
 use std::time::Duration;
 
@@ -48,7 +48,7 @@ pub(super) fn resolve_auth(
     };
     warnings.extend(nats_auth::resolve(&mut auth).map_err(line)?.into_iter().map(line));
     sharing::check(&auth).map_err(|(entry, text)| with_position(draft.entry_positions.get(&entry), &text))?;
-    // The system account exists anyway, and is listed only for what it shares.
+    // The system account always exists, so it stays in the list only if it has mappings, exports or imports.
     auth.accounts
         .retain(|account| account.name != SYSTEM_ACCOUNT || has_entries(account));
     Ok(auth)
@@ -67,7 +67,7 @@ fn resolve_users(
     nats: &NatsConfig,
     warnings: &mut Vec<String>,
 ) -> Result<AuthConfig, String> {
-    // Values from the file were checked when it was read.
+    // This check is for command-line flags. Hashes from the configuration file were checked during parsing.
     for (flag, stored) in [("--pass", &draft.password), ("--auth", &draft.token)] {
         secret::check_hash(stored).map_err(|reason| format!("{flag}: {reason}"))?;
     }

@@ -64,7 +64,7 @@ fn kind_of(keys: &Map) -> Option<(ShareKind, &Node)> {
         })
 }
 
-/// As in nats-server, an entry that is neither a stream nor a service is checked and then ignored.
+/// Reads an export. As in nats-server, an entry that is neither a stream nor a service is checked and then ignored.
 fn read_export(keys: &Map, report: &mut Report) -> Option<(ExportConfig, nats_conf::Position)> {
     let kind = kind_of(keys);
     let is_stream = matches!(kind, Some((ShareKind::Stream, _)));

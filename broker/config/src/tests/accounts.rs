@@ -1,4 +1,4 @@
-//! Mappings, exports, imports, operator mode and the callout in YAML.
+//! Tests of mappings, exports, imports, operator mode and the auth callout in YAML.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The keys of OpenID Connect issuers.
+//! Tests of the configuration keys of OpenID Connect issuers.
 
 use std::time::Duration;
 

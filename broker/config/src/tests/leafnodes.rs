@@ -1,4 +1,4 @@
-//! The `leafnodes` section.
+//! Tests of the `leafnodes` configuration section.
 
 use mainstem_core::config::Credential;
 

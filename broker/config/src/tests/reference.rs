@@ -32,7 +32,7 @@ const HEADINGS: [(&str, &str); 22] = [
     ("Fixtures", "fixtures"),
 ];
 
-/// Stands for a listener's section in the keys and variables of the TLS table.
+/// Placeholder for a listener's section name in the page's table of TLS keys and environment variables.
 const ANY_LISTENER: &str = "<listener>";
 
 const INTRODUCTION: &str = "\
@@ -64,7 +64,7 @@ See [TLS](tls.md) for examples.
 fn page() -> String {
     let entries = default_entries();
     let all = leaves(&entries);
-    // Only a listener's `tls` section has this key.
+    // Find the listeners by `plaintext_port`, which only a listener's `tls` section has.
     let listeners: Vec<&str> = all
         .iter()
         .filter_map(|leaf| leaf.path.strip_suffix(".tls.plaintext_port"))
@@ -126,8 +126,8 @@ fn the_reference_is_current() {
     );
 }
 
-/// Expands the TLS table as the page tells its reader to, and compares whole rows with those of `help config`. It fails for a
-/// section without a heading, and for a listener whose TLS keys differ from the shared table.
+/// Expands the page's shared TLS table for each listener, and compares all rows with the output of `help config`. Fails if a
+/// section has no heading, or if a listener's TLS keys differ from the shared table.
 #[test]
 fn the_reference_covers_every_key_exactly_once() {
     let page = page();

@@ -1,4 +1,4 @@
-//! The `telemetry` section and OpenTelemetry's variables.
+//! Tests of the `telemetry` section and OpenTelemetry's environment variables.
 
 use std::time::Duration;
 

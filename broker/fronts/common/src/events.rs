@@ -10,7 +10,7 @@ use mainstem_core::client_events::{ClientDetails, ClientEvent, ClientEvents};
 use crate::connection_registry::{InspectSession, truncate_name};
 use crate::{CommonClose, Connection, Front as _, Session};
 
-/// nats-server's names for the reasons that all protocols have.
+/// nats-server's names for the disconnect reasons that all protocols share.
 pub mod reason {
     pub const CLIENT_CLOSED: &str = "Client Closed";
     pub const READ_ERROR: &str = "Read Error";
@@ -34,7 +34,7 @@ impl CommonClose {
     }
 }
 
-/// Reports the end of a connection whose start was reported.
+/// Emits the disconnect event of a connection whose connect event was emitted.
 pub(crate) type DisconnectReporter<S> = fn(&Connection<S>, &Conn, &<S as Session>::Close);
 
 /// A login that failed before any credentials were checked.
@@ -74,13 +74,13 @@ pub fn watch_login<T: 'static>(
     }
 }
 
-/// An overloaded broker has not judged the credentials.
+/// Whether a login was rejected. `Busy` does not count, because an overloaded broker has not checked the credentials.
 fn is_refusal<T>(outcome: &Result<T, AuthError>) -> bool {
     outcome.as_ref().is_err_and(|error| *error != AuthError::Busy)
 }
 
 impl<S: InspectSession<Close: PartialEq>> Connection<S> {
-    /// As [`watch_login`]. `name` is the client's ID, if the session does not have it yet.
+    /// Calls [`watch_login`] for this connection. `name` is the client ID, if the session does not have it yet.
     pub fn watch_login<T: 'static>(
         &self,
         conn: &Conn,
@@ -154,7 +154,7 @@ impl<S: InspectSession<Close: PartialEq>> Connection<S> {
 }
 
 impl<S: Session> Connection<S> {
-    /// Reports the end of the client's login, if its start was reported. Closing the connection does so too.
+    /// Emits the client's disconnect event, if its connect event was emitted. Closing the connection also emits it.
     pub fn report_disconnect(&self, conn: &Conn, reason: &S::Close) {
         if let Some(report) = self.disconnect_reporter.take() {
             report(self, conn, reason);

@@ -1,4 +1,4 @@
-//! What an account may not do through an imported JetStream API, however wide the export is.
+//! Restrictions on an account that uses another account's JetStream API through an import, however broad the export is.
 
 use mainstem_core::auth::Principal;
 use mainstem_core::subject::collide;
@@ -8,8 +8,8 @@ use super::guard::{is_managed, parse_op};
 use super::json::{self, request::ConsumerCreate};
 use super::subject::{Op, is_admin_route};
 
-/// Subjects that a stream of an importer must not capture: those that cross only if an export names them, and responses to
-/// other importers.
+/// Subjects that a stream created by an importing account must not capture: subjects that are shared only if an export names them
+/// explicitly, and responses to other importers.
 const PRIVATE_FILTERS: [&[u8]; 4] = [b"$QUEUE.>", b"$EXCHANGE.>", b"$SYS.>", b"_R_.>"];
 
 /// Whether an importer's request may proceed to the checks that apply to every restricted user.

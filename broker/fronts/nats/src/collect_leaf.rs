@@ -11,7 +11,7 @@ use crate::leaf::LinkSnapshot;
 use crate::monitor::snapshot::{LeafCounts, LeafSnapshot};
 use crate::monitor::{Leafz, leafz};
 
-/// How often the links are read before accepting that some closed meanwhile.
+/// Maximum attempts to take a snapshot of the leaf links during which no link closes.
 const MAX_READS: usize = 3;
 
 impl Front {
@@ -32,7 +32,7 @@ pub(crate) async fn links(front: &Front, with_subjects: bool) -> Vec<LinkSnapsho
 pub(crate) async fn snapshot(front: &Front, with_subjects: bool) -> LeafSnapshot {
     let nodes = &front.leaf;
     let mut reads = 0;
-    // A link that closes during the read is in neither part of the total, which would look like a counter reset.
+    // Retry if a link closes during the read: its traffic would be missing from the total, which looks like a counter reset.
     let (mut traffic, links) = loop {
         let closed = nodes.traffic_of_closed();
         let links = links(front, with_subjects).await;

@@ -1,7 +1,7 @@
 //! The `mainstem` binary. Every commit recompiles this crate, so it holds only what concerns linking.
 
 mod checksums;
-// Part of the build script, for which cargo runs no tests.
+// This module belongs to the build script. It is included here because cargo runs no tests for build scripts.
 #[cfg(test)]
 mod commit;
 

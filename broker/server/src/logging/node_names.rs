@@ -4,11 +4,11 @@
 
 use std::borrow::Cow;
 
-/// Node IDs are random 64-bit numbers, so a shorter number is something else.
+/// Minimum digits for a number to be treated as a node ID. Node IDs are random 64-bit numbers.
 const MIN_ID_DIGITS: usize = 12;
-/// The exception is a node that began as a standalone one. Its ID is 1, which is recognized only as the value of these fields.
+/// Log fields whose value is a node ID however short it is. A node that began as a standalone node has the ID 1.
 const NODE_FIELDS: [&str; 4] = [" peer=", " node=", "\"peer\":", "\"node\":"];
-/// Precedes an ID that the reader needs as a number.
+/// A node ID after this prefix is not replaced, because the log's reader needs the number.
 const LITERAL_PREFIX: &str = "ID ";
 
 pub(super) fn replace_ids(line: &str, name_of: impl Fn(u64) -> Option<String>) -> Cow<'_, str> {

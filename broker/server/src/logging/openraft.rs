@@ -1,7 +1,7 @@
-//! Drops the errors of openraft that report no failure.
+//! Filters out openraft's error log lines that do not indicate a failure.
 //!
-//! openraft logs an error for each call that is in flight when its group stops, even on request, and for each caller that stops
-//! waiting. A group that fails logs the cause itself, and a call that this fails names that cause. Those lines are kept.
+//! openraft logs an error for each call that is in flight when its Raft group stops, even deliberately, and for each caller that
+//! stops waiting. Real failures are kept: a failed group logs the cause, and so does each call that fails as a result.
 
 use std::fmt;
 
@@ -10,13 +10,13 @@ use tracing::{Event, Subscriber};
 use tracing_subscriber::Layer;
 use tracing_subscriber::layer::Context;
 
-/// The target of openraft's API, as opposed to its core, storage and replication.
+/// The log target of openraft's API, as opposed to its core, storage and replication.
 const API_TARGET: &str = "openraft::raft";
 
 const HARMLESS_PHRASES: [&str; 7] = [
     // The group was shut down.
     ": raft stopped",
-    // These only repeat that a call got no response. The cause has a line of its own.
+    // These messages only repeat that a call got no response. The cause is logged separately.
     "failed to receive from RaftCore",
     "rx recv error",
     // The caller was cancelled.

@@ -8,7 +8,7 @@ use mainstem_identity::{Callout, Directory, Oidc, PreparedIssuers, Resolver};
 
 use super::{Broker, streams};
 
-/// The subdirectory of the data directory for the issuers' last good keys.
+/// The subdirectory of the data directory that caches each OIDC issuer's last valid signing keys.
 pub(super) const KEY_CACHE_DIRECTORY: &str = "oidc";
 
 pub(super) struct Identity {
@@ -31,7 +31,8 @@ impl Identity {
         }
     }
 
-    /// Call it once the store is open, because that may require an empty data directory.
+    /// Configures the OIDC issuers and their key cache. Call this after opening the store, which may need an
+    /// empty data directory.
     pub(super) fn set_issuers(&self, issuers: PreparedIssuers, options: &Options) {
         let cache = streams::store_dir(options).join(KEY_CACHE_DIRECTORY);
         self.oidc
@@ -40,14 +41,14 @@ impl Identity {
 }
 
 impl Broker {
-    /// Applies a revision of the managed users to open connections and to what users have set up, as a reload does for the
-    /// configured ones.
+    /// Applies a revision of the managed users to open connections and user-created resources, as a reload does
+    /// for configured users.
     pub(super) async fn enforce_directory(&self, revision: u64) {
         self.enforce_access().await;
         self.frontends.identity.directory.mark_enforced(revision);
     }
 
-    /// Serves new accounts, and rechecks connections and what users have set up.
+    /// Starts serving new accounts, and reauthorizes open connections and user-created resources.
     pub(super) async fn enforce_access(&self) {
         if let Some(running) = &self.streams {
             running.tap_accounts(&self.options.streams);

@@ -10,8 +10,8 @@ impl Broker {
         self.leaf.open().await;
     }
 
-    /// A standalone hub has no other node to fail over to, so it advertises only an address that is configured for that. The
-    /// nodes of a cluster exchange theirs with the client URLs.
+    /// A standalone hub has no other node to fail over to, so it advertises an address only if `advertise` is configured. Cluster
+    /// nodes instead exchange their leaf addresses along with their client URLs.
     pub(super) fn advertise_standalone_hub(&self) {
         let front = &self.serving.front;
         if self.cluster.is_none() {

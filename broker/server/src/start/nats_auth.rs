@@ -12,7 +12,7 @@ use mainstem_monitoring::metrics::{Family, MetricSource};
 
 use super::StartError;
 
-/// Installs the client of callout services.
+/// Installs the client that sends login requests to auth callout services.
 pub(super) fn callout(options: &Options, front: &Arc<Front>) -> Arc<Callout> {
     let tags: Vec<_> = options.cluster.all_tags().collect();
     let described = Arc::clone(front);
@@ -45,7 +45,7 @@ pub(super) fn load_resolver(options: &Options, front: &Front) -> Result<Option<L
     load.transpose()
 }
 
-/// Call it once the store is open, so that a second process on the same data directory writes nothing.
+/// Starts the account resolver. Call this after opening the store, so a second process on the same data directory writes nothing.
 pub(super) fn start_resolver(loaded: LoadedResolver, front: &Arc<Front>) -> std::io::Result<Arc<Resolver>> {
     let front = Arc::clone(front);
     loaded.start(move || front.server_json())

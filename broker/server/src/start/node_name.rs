@@ -1,4 +1,4 @@
-//! The names of a node that has no `server_name`.
+//! Chooses the name of a node that has no configured `server_name`.
 
 use mainstem_config::options::{Options, Personality};
 use mainstem_otlp::NodeInfo;
@@ -7,7 +7,7 @@ pub(super) fn host() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
-/// The name that NATS clients and other nodes see. Empty stands for the server ID, as in nats-server.
+/// The node name that NATS clients and other nodes see. If it is empty, the server ID is used, as in nats-server.
 pub(super) fn announced(options: &Options) -> String {
     let is_member = options.cluster.listen.is_some() && options.personality != Personality::NatsServer;
     match &*options.nats.server_name {
@@ -27,7 +27,7 @@ pub(super) fn for_telemetry(options: &Options, announced: &str) -> NodeInfo {
     }
 }
 
-/// The name in the console and the admin API. In a cluster it must be the announced one.
+/// The node name in the console and the admin API. In a cluster it must equal the name announced to other nodes.
 pub(super) fn displayed(options: &Options, announced: String) -> String {
     if options.nats.server_name.is_empty() && options.cluster.listen.is_none() {
         host()

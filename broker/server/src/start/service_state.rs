@@ -1,8 +1,8 @@
 //! Takes a running node out of service when it is removed, in maintenance or full, and returns it to service.
 //!
-//! Out of service, it is not ready, is not advertised, and has no clients. Operators keep the system account, the console and
-//! the monitoring port. A full node also keeps its Kafka clients: they go to the leaders by themselves, and could not fetch its
-//! single-replica partitions anywhere else.
+//! A node that is out of service is not ready, is not advertised, and has no clients. Operators keep the system account, the
+//! console and the monitoring port. A full node also keeps its Kafka clients: they find the partition leaders by themselves, and
+//! could not fetch its single-replica partitions anywhere else.
 
 use front_nats::Front;
 use mainstem_config::options::Options;
@@ -14,7 +14,7 @@ use super::fronts::Frontends;
 use super::streams::{RunningStreams, store_dir};
 use super::{Broker, bridges};
 
-/// Keeps a node that an earlier run found removed from ever admitting a client. Call it before the ports open.
+/// Keeps the node from admitting clients if an earlier run recorded its removal from the cluster. Call this before ports open.
 pub(super) fn restore_removal(
     options: &Options,
     running: &RunningStreams,
@@ -37,7 +37,7 @@ fn set_refusing(front: &Front, frontends: &Frontends, state: ServiceState) {
     frontends.set_refusing(is_refusing, refuses_kafka(state));
 }
 
-/// The service states of a node, beginning with the current one.
+/// Yields the node's current service state (such as in maintenance or removed), and then each change.
 pub(super) struct ServiceStates(Option<watch::Receiver<ServiceState>>);
 
 impl ServiceStates {
@@ -49,7 +49,7 @@ impl ServiceStates {
         }))
     }
 
-    /// Waits for the next state, which a node without streams never has. Cancel safe.
+    /// Waits for the next service state. Never completes on a node without streams. Cancel safe.
     pub(super) async fn next(&mut self) -> ServiceState {
         if let Some(states) = &mut self.0
             && states.changed().await.is_ok()

@@ -1,4 +1,4 @@
-//! Fuzzes the decoder: arbitrary text gives claims or an error, and claims survive encoding.
+//! Fuzzes the JWT decoder: arbitrary text gives claims or an error, and decoded claims round-trip through encoding.
 //!
 //! The input is decoded as it is, and as a correctly signed payload in which `ACCOUNT` and `USER` stand for public keys.
 

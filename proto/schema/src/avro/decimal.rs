@@ -1,14 +1,14 @@
-//! Avro's decimals, between big-endian two's complement and the text of a JSON number.
+//! Converts Avro's decimals between big-endian two's complement and the text of a JSON number.
 
 use num_bigint::{BigInt, Sign};
 
 use crate::budget::{Budget, Outcome, ensure, mismatch};
 use crate::wire::{put_zigzag, take, take_size, take_zigzag};
 
-/// Conversion takes quadratic time, so a longer number is left as bytes.
+/// Maximum size of a decimal to convert. Conversion takes quadratic time, so a longer number is left as bytes.
 const MAX_BYTES: usize = 16 << 10;
 const MAX_DIGITS: i64 = 40_000;
-/// A number that needs more zeros after its point gets an exponent instead.
+/// Maximum leading zeros after the decimal point. A number that needs more is printed with an exponent.
 const MAX_LEADING_ZEROS: i64 = 40;
 
 /// Whether a decimal of this precision is valid for `bytes`, or for a `fixed` of this size.
@@ -44,7 +44,7 @@ pub fn show_with_own_scale(mut bytes: &[u8], budget: &Budget) -> Option<String> 
     show(unscaled, scale.into(), budget).filter(|_| bytes.is_empty())
 }
 
-/// Converts a JSON number to its unscaled bytes, of which a `fixed` has `size`. Fails instead of rounding.
+/// Converts a JSON number to a decimal's unscaled bytes. `size` is the length of a `fixed` type. Fails instead of rounding.
 pub fn read(
     text: &str,
     precision: u32,

@@ -9,7 +9,7 @@ use crate::budget::{Budget, Outcome, STEP_COST};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fit {
     No,
-    /// The right kind of JSON value, which is all that Java's parser checks, but an unknown symbol or impossible bytes.
+    /// The default has the right JSON type, which is all that Java's parser checks, but is an unknown symbol or invalid bytes.
     KindOnly,
     Yes,
 }
@@ -25,7 +25,7 @@ impl Fit {
 }
 
 impl Schema {
-    /// Fails only if the budget is exhausted.
+    /// Checks how well a field's default matches its type. Fails only if the work budget is exhausted.
     pub(super) fn default_fit(&self, field: &Field, budget: &Budget) -> Outcome<Fit> {
         match (&field.default, &self.types[field.type_id]) {
             (None, _) => Ok(Fit::No),
@@ -68,7 +68,7 @@ impl Schema {
                     None => self.default_fit(field, budget),
                 }
             })),
-            // A reader takes the first branch of the right kind.
+            // For a union's default, a reader takes the first branch that has the right JSON type.
             (Type::Union(branches), _) => branches
                 .iter()
                 .map(|branch| self.fit(*branch, value, budget))

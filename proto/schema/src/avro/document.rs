@@ -24,7 +24,7 @@ pub fn read(text: &str) -> Result<Value, Error> {
                 let (comment, rest) = rest[1..]
                     .split_once("*/")
                     .ok_or_else(|| invalid("unterminated comment"))?;
-                // Errors keep their line numbers.
+                // Keep the comment's newlines, so that parse errors have the right line numbers.
                 json.extend(comment.matches('\n').chain([" "]));
                 chars = rest.chars();
             }
@@ -40,7 +40,7 @@ pub fn read(text: &str) -> Result<Value, Error> {
 #[derive(Clone, Copy)]
 pub struct Definition<'a> {
     pub value: &'a Value,
-    /// The namespace of the place where it is written.
+    /// The namespace that encloses the definition.
     pub enclosing: &'a str,
     /// A hash of what two definitions of one name must agree on.
     signature: u64,
@@ -69,7 +69,7 @@ pub fn declared_name<'a>(
     Ok(split_name(name, namespace.unwrap_or(enclosing)))
 }
 
-/// Adds a type to its parent's signature, a named one by its name alone. Anything malformed is left to the parser.
+/// Hashes a type into its parent's signature. A named type contributes only its name. Malformed types are left to the parser.
 fn visit<'a>(
     value: &'a Value,
     enclosing: &'a str,

@@ -1,4 +1,4 @@
-//! Avro's logical types, between the JSON encoding of their underlying type and a readable form.
+//! Converts Avro's logical types between the JSON encoding of their underlying type and a human-readable form.
 //!
 //! A readable form is never valid for the underlying type, so neither can be mistaken for the other: a decimal is a number instead
 //! of a string, and a date a string instead of a number.
@@ -23,12 +23,12 @@ pub enum Logical {
     Decimal {
         precision: u32,
         scale: u32,
-        /// The size of a `fixed`.
+        /// The size in bytes, if the underlying type is `fixed`.
         size: Option<usize>,
     },
     BigDecimal,
     Date,
-    /// A time of day. Like the timestamps, it holds the digits of its fraction of a second.
+    /// A time of day. This variant and the timestamp variants hold the number of fractional-second digits.
     Time(u32),
     Timestamp(u32),
     LocalTimestamp(u32),
@@ -184,7 +184,8 @@ fn parse_exactly<T: std::str::FromStr + Display>(text: &str) -> Option<T> {
 }
 
 fn parse_utc(text: &str) -> Option<DateTime> {
-    // `Timestamp` ends before 9999-12-31, which often stands for "never", and takes a leap second for the second before it.
+    // Parse UTC times without `Timestamp`: its range ends before 9999-12-31, which often stands for "never", and it reads a leap
+    // second as the preceding second.
     text.strip_suffix('Z').and_then(parse_exactly).or_else(|| {
         let time = text.parse::<Timestamp>().ok().filter(|_| !text.contains(":60"))?;
         Some(Offset::UTC.to_datetime(time))

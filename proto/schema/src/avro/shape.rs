@@ -11,7 +11,7 @@ use crate::readable::{self, Shape};
 struct Part<'a> {
     schema: &'a Schema,
     id: TypeId,
-    /// Whether logical types have their readable forms.
+    /// Whether logical types are printed in human-readable form instead of as their underlying type.
     is_readable: bool,
 }
 
@@ -26,8 +26,8 @@ impl Schema {
 }
 
 impl Part<'_> {
-    /// Shows a union's value with underlying types if its readable form would be encoded as something else. For example,
-    /// `{"int": "2026-01-31"}` is also a bare map of strings. Returns `None` if no branch could take it.
+    /// Prints a union's value, using underlying types if the readable form would be encoded as another branch. For example,
+    /// `{"int": "2026-01-31"}` is also a bare map of strings. Returns `None` if no branch could cause such an ambiguity.
     fn show_union(self, branches: &[TypeId], value: &Value, budget: &Budget) -> Option<String> {
         let types = &self.schema.types;
         let (label, inner) = value.as_object()?.iter().next()?;

@@ -7,7 +7,7 @@ use num_bigint::BigUint;
 
 use crate::budget::{Budget, Outcome, STEP_COST};
 
-/// Larger exponents count as this one.
+/// Larger exponents are clamped to this value.
 const MAX_EXPONENT: i64 = 10_i64.pow(18);
 /// The number of decimal digits that always fit in a `u64`.
 const WORD_DIGITS: usize = 19;
@@ -16,7 +16,7 @@ const WORD_DIGITS: usize = 19;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Decimal {
     is_negative: bool,
-    /// Without leading and trailing zeros, so empty for zero.
+    /// The significant digits, without leading and trailing zeros. Empty for the number zero.
     digits: String,
     exponent: i64,
 }
@@ -56,13 +56,13 @@ impl Decimal {
         self.sign() > 0
     }
 
-    /// Whether this is `factor`, which must be positive, times an integer.
+    /// Whether this number is an integer multiple of `factor`, which must be positive.
     pub fn is_multiple_of(&self, factor: &Self, budget: &Budget) -> Outcome<bool> {
         budget.spend(factor.digits.len())?;
         if self.digits.is_empty() || self.exponent < factor.exponent {
             return Ok(self.digits.is_empty());
         }
-        // A zero contributes a 2 and a 5, and the factor has fewer than four of either per digit. More zeros change nothing.
+        // Cap the trailing zeros: each adds the prime factors 2 and 5, and `factor` has fewer than four of either per digit.
         let zeros = (self.exponent - factor.exponent).min(4 * factor.digits.len() as i64) as usize;
         let words = 1 + factor.digits.len() / WORD_DIGITS;
         budget.spend(8 * STEP_COST + (self.digits.len() + zeros + factor.digits.len()) * (8 + words))?;
@@ -118,7 +118,7 @@ impl PartialOrd for Decimal {
     }
 }
 
-/// A JSON number that is the same for equal values. GUIDs depend on it, so it must not change.
+/// Prints a canonical JSON number, the same for equal values. Schema GUIDs depend on this format, so it must not change.
 impl fmt::Display for Decimal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { digits, exponent, .. } = self;

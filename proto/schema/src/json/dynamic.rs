@@ -14,7 +14,7 @@ pub type ScopeId = usize;
 pub struct DynamicScopes<'a> {
     /// For each scope, the outermost schema with each anchor. The first scope is empty.
     targets: Vec<BTreeMap<&'a str, &'a Value>>,
-    /// The scope that results from entering a resource.
+    /// Caches the dynamic scope that results from entering a schema resource from an outer scope.
     entered: HashMap<(ScopeId, Rc<str>), ScopeId>,
 }
 
@@ -26,7 +26,7 @@ impl<'a> DynamicScopes<'a> {
         }
     }
 
-    /// Returns the scope inside `schema`, and the number of anchors that it took to find it.
+    /// Returns the dynamic scope inside `schema`, and the number of anchors processed, as a measure of work.
     pub fn enter(&mut self, outer: ScopeId, schema: &Value, resolver: &Resolver<'a>) -> (ScopeId, usize) {
         let Some((base, anchors)) = resolver.dynamic_anchors(schema) else {
             return (outer, 0);

@@ -85,7 +85,7 @@ static HIERARCHY: Grammar = LazyLock::new(|| {
     ))
 });
 
-/// RFC 6570.
+/// The grammar of a URI template (RFC 6570).
 static URI_TEMPLATE: Grammar = LazyLock::new(|| {
     let escape = "%[0-9A-Fa-f]{2}";
     let name = format!("([0-9A-Za-z_]|{escape})+");
@@ -151,7 +151,7 @@ fn is_date_time(text: &str) -> bool {
         .is_some_and(|(date, time)| is_date(date) && is_time(time))
 }
 
-/// Checks the structure, but not IDNA's rules for characters beyond ASCII, which need Unicode tables.
+/// Checks a host name's structure, but not IDNA's rules for characters beyond ASCII, which need Unicode tables.
 fn is_hostname(text: &str) -> bool {
     let is_allowed = |c: char| {
         c == '-' || c.is_ascii_alphanumeric() || !(c.is_ascii() || c.is_control() || c.is_whitespace())

@@ -11,12 +11,12 @@ use crate::parse_value;
 #[derive(Default)]
 pub struct Numbers<'a> {
     literals: Vec<&'a str>,
-    /// An object had the same key twice, of which the last one counts.
+    /// Whether an object had a duplicate key. The last value wins.
     pub has_duplicate_keys: bool,
 }
 
 impl<'a> Numbers<'a> {
-    /// Parses a document, whose numbers only this table can read. serde_json limits nesting to 128 levels, and sorts keys.
+    /// Parses a document, replacing each number with an index into this table. serde_json limits depth to 128, and sorts keys.
     pub fn parse(&mut self, text: &'a str) -> serde_json::Result<Value> {
         serde_json::from_str::<IgnoredAny>(text)?;
         let mut indexed = Vec::with_capacity(text.len());
@@ -63,17 +63,17 @@ impl<'a> Numbers<'a> {
         }
     }
 
-    /// JSON with the numbers as they were written.
+    /// Prints JSON with the numbers as they were written.
     pub fn print(&self, value: &Value) -> String {
         self.print_with(value, str::to_owned)
     }
 
-    /// JSON that is the same for equal values, such as 1 and 1.0.
+    /// Prints canonical JSON, which is the same for equal values such as 1 and 1.0.
     pub fn canonical(&self, value: &Value) -> String {
         self.print_with(value, |literal| Decimal::new(literal).to_string())
     }
 
-    /// JSON as serde_json prints it, except for the numbers that it would round. GUIDs depend on it, so it must not change.
+    /// Prints JSON as serde_json does, but without rounding numbers. Schema GUIDs depend on this format, so it must not change.
     pub fn normalized(&self, value: &Value) -> String {
         self.print_with(value, |literal| {
             let exact = Decimal::new(literal);

@@ -1,4 +1,4 @@
-//! Linking a file that `protoc` refuses. Confluent's registry does not link, so it can hold such files.
+//! Repairs a Protobuf file that `protoc` rejects. Confluent's registry does not resolve types, so it can hold such files.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -10,10 +10,10 @@ use prost_types::{
 use super::descriptor::visit_options;
 use super::print::MAX_FIELD_NUMBER;
 
-/// What the fields of a file refer to outside it.
+/// The external dependencies of a Protobuf file's fields.
 #[derive(Default)]
 pub struct Needs {
-    /// The files that declare their types.
+    /// The files that declare the fields' types.
     pub imports: BTreeSet<String>,
     /// The simple names of the types that no file declares.
     pub unknown: BTreeSet<String>,
@@ -71,7 +71,7 @@ pub fn qualify_types(file: &mut FileDescriptorProto, pools: [&DescriptorPool; 2]
 
 /// Reduces a file to what a comparison looks at: its messages, and the numbers, types and labels of their fields.
 pub fn reduce_to_outline(file: &mut FileDescriptorProto) {
-    // The rules of proto2 are the weaker ones.
+    // Treat the file as proto2, whose rules are less strict than proto3's.
     file.syntax = None;
     file.service.clear();
     file.extension.clear();

@@ -1,4 +1,4 @@
-//! Where Avro's Java library, which Confluent uses, decides. The expected results are those of its version 1.12.1.
+//! Tests of behavior defined by Avro's Java library, which Confluent uses. The expected results are from its version 1.12.1.
 
 use serde_json::{Value, json};
 

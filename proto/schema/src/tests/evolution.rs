@@ -143,7 +143,7 @@ fn wrap(branch: &Value, value: Value) -> Value {
     }
 }
 
-/// A model of a reader, after the specification. What it returns must be a value of the reader's schema.
+/// A model of schema resolution as the Avro specification defines it. The result must be valid for the reader's schema.
 fn read(reader: &Value, writer: &Value, value: &Value) -> Option<Value> {
     Some(match (kind(reader), kind(writer)) {
         (_, "union") if value.is_null() => read(reader, &json!("null"), value)?,
@@ -192,7 +192,7 @@ fn read(reader: &Value, writer: &Value, value: &Value) -> Option<Value> {
     })
 }
 
-/// Runs `is_compatible` on pairs of choices that differ in one place, and checks that both outcomes are common.
+/// Runs `is_compatible` on pairs of schema generator inputs that differ in one byte, and checks that both outcomes are common.
 fn check_pairs(is_compatible: impl Fn(&[u8], &[u8]) -> bool) {
     let counts = std::cell::Cell::new([0; 2]);
     let pairs = (prop::collection::vec(any::<u8>(), 64), 0..20_usize, any::<u8>());

@@ -124,7 +124,7 @@ fn harmless_changes_and_leniencies_pass() {
         ),
         (json!({"format": "uri"}), json!({"format": "uri-reference"})),
         (tagged(json!(["b"])), tagged(json!(["b", "c"]))),
-        // The leniencies.
+        // Changes that are compatible only under Confluent's two lenient rules.
         (
             json!({"oneOf": [event("a"), event("b")]}),
             json!({"oneOf": [event("a"), event("b"), event("c")]}),
@@ -144,7 +144,7 @@ const TYPES: [&str; 7] = [
     "null", "boolean", "integer", "number", "string", "array", "object",
 ];
 
-/// Generates schemas and data from a vocabulary that is small enough for them to meet.
+/// Generates schemas and data from a vocabulary so small that the data often matches the schemas.
 struct Generator(u64);
 
 impl Generator {
@@ -186,7 +186,7 @@ impl Generator {
         schema.into()
     }
 
-    /// A keyword for objects (themes 0 and 1), arrays (2), scalars (3) or combinations (4). Some stray from the theme.
+    /// Generates a keyword for objects (`theme` 0 or 1), arrays (2), scalars (3) or combinators (4). Sometimes ignores `theme`.
     fn keyword(&mut self, theme: usize, depth: usize) -> (String, Value) {
         let theme = if self.below(5) == 0 {
             3 + self.below(2)
@@ -337,7 +337,7 @@ fn document(root: &Value, is_lenient: bool) -> Schema {
     parse(&json!({"$ref": if is_lenient { "#/$defs/lenient" } else { "#/$defs/root" }, "$defs": definitions}))
 }
 
-/// `PROPTEST_CASES` scales the number of pairs.
+/// `PROPTEST_CASES` scales the number of schema pairs that are tested.
 #[test]
 fn a_compatible_reader_accepts_the_data_of_the_writer() {
     let pairs = 8 * Config::default().cases as usize;

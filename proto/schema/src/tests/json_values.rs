@@ -234,7 +234,7 @@ fn dynamic_references_use_the_outermost_anchor() {
 proptest! {
     #![proptest_config(seeded_config())]
 
-    /// Stored GUIDs depend on it.
+    /// Stored schema GUIDs depend on the normalized text, so it must not change.
     #[test]
     fn normalization_is_unchanged_where_it_loses_nothing(float: f64, integer: i64, key: String, short in "-?[0-9](\\.[0-9]{1,9})?([eE][+-]?[0-9]{1,2})?") {
         let text = format!(r#"{{"default": [{short}, {}]}}"#, json!([float, integer, {key: null}]));

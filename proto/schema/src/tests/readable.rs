@@ -1,4 +1,4 @@
-//! Readable values, and publishing them again.
+//! Tests of printing values in human-readable form, and of encoding that form again.
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
@@ -165,7 +165,7 @@ fn a_shown_union_value_returns_to_its_branch() {
             json!({"map": {"a": 0}}),
             r#"{"map":{"a":"1970-01-01"}}"#,
         ),
-        // The readable form would be a bare value of the other branch.
+        // These values keep their underlying type, because the readable form would be encoded as the union's other branch.
         (
             json!([date, map(json!("string"))]),
             json!({"int": 0}),

@@ -1,4 +1,4 @@
-//! Mappings, exports, imports, operator mode and the callout in nats-server's format.
+//! Tests of mappings, exports, imports, operator mode and the auth callout in nats-server's format.
 
 use std::time::Duration;
 

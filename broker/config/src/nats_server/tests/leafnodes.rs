@@ -1,4 +1,4 @@
-//! The `leafnodes` block.
+//! Tests of the `leafnodes` block in nats-server's format.
 
 use mainstem_core::config::Credential;
 

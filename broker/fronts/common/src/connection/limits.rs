@@ -16,19 +16,19 @@ use crate::session::{Progress, Session};
 
 /// A paused connection checks this often whether its quota has changed.
 const THROTTLE_POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// A timer stays in the worker's heap after its connection has closed, so none is set further ahead.
+/// Maximum delay of a token expiry timer, because a timer stays in the worker's heap after its connection has closed.
 const MAX_EXPIRY_TIMER: Duration = Duration::from_secs(120);
 
 impl<S: Session> Connection<S> {
-    /// `last_inbound`, or the later time until which the connection was not read because of a quota. Keepalives count from it.
+    /// The time from which keepalive timeouts count: `last_inbound`, or the end of a later quota pause in reading.
     pub fn last_heard(&self, conn: &Conn, last_inbound: Instant) -> Instant {
         // A changed quota ends the pause at once, but the connection is read again only when it wakes up.
         let until = conn.throttled_until().max(self.throttle_check_at.get());
         until.map_or(last_inbound, |until| until.min(Instant::now()).max(last_inbound))
     }
 
-    /// Charges a message of `bytes` to the connection's quotas. If this returns false, the session must stop before the message,
-    /// and gets it again when its turn has come.
+    /// Charges a message of `bytes` to the connection's quotas. If this returns false, the session must leave the message
+    /// unconsumed, and is given it again when the quotas allow it.
     #[inline]
     pub fn admit_message(&self, conn: &Conn, bytes: usize) -> bool {
         !conn.has_limits() || self.admit_limited_message(conn, bytes)
@@ -42,7 +42,7 @@ impl<S: Session> Connection<S> {
         is_due
     }
 
-    /// Like [`admit_message`](Self::admit_message), but leaves the charge for a later call of either.
+    /// Like [`admit_message`](Self::admit_message), but keeps the charge reserved, so the next call of either does not repeat it.
     pub fn reserve_message(&self, conn: &Conn, bytes: usize) -> bool {
         // A closing connection cannot wait, and its last messages are not dropped for a quota.
         let is_due = self.pace(conn, |pacer| pacer.reserve(bytes as u64)) != Some(false) || self.is_closing();
@@ -50,7 +50,7 @@ impl<S: Session> Connection<S> {
         is_due
     }
 
-    /// Charges the input that the session has handled.
+    /// Charges the bytes that the session has consumed to the connection's quotas.
     #[inline]
     pub(super) fn charge_input(&self, conn: &Conn, progress: &Progress) {
         self.pace(conn, |pacer| {
@@ -62,7 +62,7 @@ impl<S: Session> Connection<S> {
         });
     }
 
-    /// Logs it if the connection ends before a message that a quota has delayed is handled.
+    /// Logs a warning if the connection ends while a quota is still delaying one of its messages.
     pub(super) fn report_delayed_message(&self, conn: &Conn) {
         if self.pace(conn, |pacer| pacer.has_delayed_message()) == Some(true) {
             let text = "the connection ended while a quota delayed it: unacknowledged messages were lost";
@@ -79,7 +79,7 @@ impl<S: Session> Connection<S> {
         }
     }
 
-    /// Ready once the connection's pause has ended.
+    /// Returns `Ready` once the connection is no longer paused by a quota.
     pub(super) fn poll_throttle(
         &self,
         conn: &Conn,
@@ -97,7 +97,7 @@ impl<S: Session> Connection<S> {
         Poll::Ready(())
     }
 
-    /// Makes sure that a timer fires no later than the token expires. A recheck may have brought that forward.
+    /// Schedules a timer for no later than the token's expiry, which a recheck of the credentials may have moved earlier.
     pub fn schedule_expiry(&self, conn: &Conn) {
         if let Some(expires) = conn.expires()
             && self.expiry_check_at.get().is_none_or(|at| at > expires)
@@ -108,7 +108,7 @@ impl<S: Session> Connection<S> {
         }
     }
 
-    /// Called for each of the connection's timers. Closes it if its token has expired.
+    /// Closes the connection if its token has expired. Called whenever one of the connection's timers fires.
     pub(crate) fn check_expiry(&self, conn: &Conn) {
         let Some(at) = self.expiry_check_at.get() else {
             return;

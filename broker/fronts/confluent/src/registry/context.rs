@@ -1,4 +1,4 @@
-//! The URL prefix `/contexts/NAME`, with which a client that knows no contexts works in one.
+//! The URL prefix `/contexts/NAME`, which lets a client without support for schema contexts work inside a context.
 
 use axum::extract::Request;
 use axum::http::{StatusCode, Uri};
@@ -42,7 +42,7 @@ fn rewrite(context: &str, path: &str, query: &str) -> Option<Uri> {
         .collect();
     let mut qualify_parameter = |key: &str| {
         let given = query.iter().find_map(|pair| pair.strip_prefix(key));
-        // Of repeated parameters, the first counts.
+        // If a query parameter is repeated, the first value wins, so the qualified value goes first.
         let pair = format!("{key}{}", qualify(given.unwrap_or_default()));
         query.insert(0, pair);
     };
@@ -53,7 +53,7 @@ fn rewrite(context: &str, path: &str, query: &str) -> Option<Uri> {
         ["schemas" | "subjects"] => qualify_parameter("subjectPrefix="),
         ["config" | "mode"] if !prefix.is_empty() => {
             path.push(prefix.clone());
-            // To this client these are the global settings, which always exist.
+            // The client sees its context's settings as the global settings, so the lookup must always find a value.
             query.push("defaultToGlobal=true".to_owned());
         }
         _ => {}

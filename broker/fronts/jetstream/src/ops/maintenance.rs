@@ -21,7 +21,7 @@ pub(super) struct Response {
     maintenance: bool,
     /// Number of replicated groups that the node still leads.
     leading: u32,
-    /// What no other node can lead.
+    /// Descriptions of the resources whose leadership cannot move to another node, such as single-replica streams.
     immovable: Vec<String>,
 }
 

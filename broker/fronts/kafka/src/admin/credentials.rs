@@ -17,9 +17,9 @@ use wire_kafka::messages::{
 use super::directory::{Outcome, error_fields};
 use crate::connection::Context;
 
-/// With their codes in Kafka's protocol.
+/// The supported SCRAM mechanisms, with their codes in Kafka's protocol.
 const MECHANISMS: [(i8, Mechanism); 2] = [(1, Mechanism::Sha256), (2, Mechanism::Sha512)];
-/// Kafka's range.
+/// The SCRAM iteration counts that Kafka accepts.
 const ITERATIONS: RangeInclusive<i32> = 4_096..=16_384;
 
 /// A mechanism's code, and its new credential; `None` deletes it.
@@ -55,7 +55,7 @@ impl Context<'_> {
         }
     }
 
-    /// Each user gets all of its alterations or none.
+    /// Sets and deletes SCRAM credentials. The changes to each user are applied atomically.
     pub(crate) async fn alter_credentials(
         &self,
         request: AlterUserScramCredentialsRequest,
@@ -114,7 +114,7 @@ impl Context<'_> {
     }
 }
 
-/// Without `wanted` names, describes all of the account's users that have a SCRAM credential.
+/// Describes the SCRAM credentials of the `wanted` users or, if the set is empty, of all users in the account that have any.
 fn describe(rows: &Rows, account: &str, wanted: &BTreeSet<String>) -> Vec<DescribedUser> {
     let describe_user = |name: &String| {
         let user = rows.users.get(name).filter(|user| user.account == account);
@@ -196,8 +196,8 @@ fn to_verifier(mechanism: Mechanism, upsertion: &CredentialUpsertion) -> Result<
     .ok_or_else(|| "the salt or the salted password has an invalid length".to_owned())
 }
 
-/// A new credential comes first, so that it also checks plain passwords. It replaces a hash of another kind, which would
-/// otherwise become valid again with its deletion.
+/// Sets or deletes a SCRAM credential. A new credential goes first in `hashes`, so that it also verifies plain passwords.
+/// Non-SCRAM hashes are removed, because they would become valid again when the credential is deleted.
 fn set_credential(
     hashes: &mut Vec<String>,
     mechanism: Mechanism,
@@ -225,7 +225,7 @@ fn new_user(account: &str) -> User {
     }
 }
 
-/// Whether the user's row holds nothing. As in Kafka, ACLs and quotas do not depend on it.
+/// Whether the user's record has only default values. As in Kafka, ACLs and quotas exist independently of the record.
 fn is_empty(user: &User) -> bool {
     let mut user = user.clone();
     user.access

@@ -1,4 +1,4 @@
-//! The directory of managed users, as the requests for ACLs, SCRAM credentials and quotas see it.
+//! Access to the directory of managed users for Kafka's ACL, SCRAM credential and quota requests.
 
 use mainstem_core::auth::{Actor, Role};
 use mainstem_identity::{Change, Directory, Error, Rows};
@@ -7,10 +7,10 @@ use wire_kafka::ErrorCode;
 
 use crate::connection::Context;
 
-/// Error messages and audit entries quote names, which can be as long as a whole Kafka string.
+/// Maximum length of error messages and audit targets. They quote names, which can be as long as a whole Kafka string.
 const MAX_TEXT_CHARS: usize = 1_000;
 
-/// The result of a change: on success, a warning about the nodes that missed it.
+/// The result of a change to the user directory. Success carries a warning if some nodes missed the change.
 pub(super) type Outcome = Result<Option<String>, Refused>;
 
 /// A client that has an admin role, in the account whose users it manages.
@@ -20,7 +20,8 @@ pub(super) struct Admin<'a> {
 }
 
 impl Context<'_> {
-    /// The system account has no Kafka applications, so its users manage the global account.
+    /// Returns the client as an administrator. The system account has no Kafka applications, so its users
+    /// manage the global account.
     pub(super) fn admin(&self) -> Result<Admin<'_>, Refused> {
         let front = &self.client.front;
         let directory = front.directory.get();
@@ -60,7 +61,7 @@ impl Admin<'_> {
         Ok(self.directory.read(query))
     }
 
-    /// See [`Directory::change`].
+    /// Applies the changes that `plan` returns to the user directory; see [`Directory::change`].
     pub(super) async fn change(
         &self,
         action: &str,

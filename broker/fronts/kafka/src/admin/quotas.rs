@@ -16,7 +16,7 @@ const USER: &str = "user";
 const PRODUCER_BYTE_RATE: &str = "producer_byte_rate";
 const CONSUMER_BYTE_RATE: &str = "consumer_byte_rate";
 
-/// Match types of a filter.
+/// The match types in a filter of a request to describe client quotas.
 const EXACT: i8 = 0;
 const DEFAULT: i8 = 1;
 const ANY: i8 = 2;

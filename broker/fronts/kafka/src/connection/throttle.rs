@@ -5,8 +5,8 @@ use std::time::Duration;
 use mainstem_core::quota::Throttle;
 use tokio::time::Instant;
 
-/// The longest that a connection's first Produce waits for earlier debt. It keeps a client from escaping its quota by
-/// reconnecting, and is below the clients' request timeouts.
+/// Maximum time that a connection's first Produce waits because the quota was already exceeded. The wait keeps a client from
+/// escaping its quota by reconnecting, and is shorter than clients' request timeouts.
 pub(super) const MAX_INITIAL_PAUSE: Duration = Duration::from_secs(5);
 
 /// The time until which a connection is not read, and the quotas that demand it.
@@ -14,7 +14,7 @@ pub(super) const MAX_INITIAL_PAUSE: Duration = Duration::from_secs(5);
 pub(super) struct Pause(Option<(Instant, Throttle)>);
 
 impl Pause {
-    /// Makes the pause last at least `delay`. Less than a millisecond stays a debt, which a later pause pays.
+    /// Makes the pause last at least `delay`. A delay below one millisecond carries over to a later pause.
     pub(super) fn extend(&mut self, throttle: &Throttle, delay: Duration) {
         if throttle_ms(delay) > 0 {
             let until = Instant::now() + Duration::from_millis(throttle_ms(delay) as u64);
@@ -23,7 +23,7 @@ impl Pause {
         }
     }
 
-    /// `None` if the pause is over, or the connection's quotas have changed since it began.
+    /// Returns when the pause ends, or `None` if it is over or the connection's quotas have changed since it began.
     pub(super) fn end(&mut self, current: &Throttle) -> Option<Instant> {
         self.0
             .take_if(|(until, throttle)| *throttle != *current || *until <= Instant::now());

@@ -10,11 +10,11 @@ use wire_kafka::messages::FetchedPartition;
 
 use super::fetch_session::Wanted;
 
-/// Fetches are sampled, so that the others cost two comparisons.
+/// Interval at which a connection's fetches are recorded. A fetch between samples costs only two comparisons.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
-/// A client leaves out the partitions whose records it still buffers, so one stays listed until this long before the last fetch.
+/// How long a partition stays listed while fetches omit it. Clients omit partitions whose records they still buffer.
 const PARTITION_LIFETIME: Duration = Duration::from_secs(10);
-/// Further partitions are not listed, and a further membership replaces another.
+/// Limits per connection. Excess partitions are not listed, and an excess group membership evicts another.
 const MAX_PARTITIONS: usize = 10_000;
 const MAX_MEMBERSHIPS: usize = 8;
 
@@ -22,7 +22,7 @@ const MAX_MEMBERSHIPS: usize = 8;
 pub(crate) struct Activity {
     /// When each partition was last fetched.
     partitions: BTreeMap<(Arc<str>, i32), Instant>,
-    /// When the next sample is due, and the partition count of the last. A fetch of more partitions is sampled at once.
+    /// When the next sample is due, and the last sample's partition count. A fetch of more partitions is sampled at once.
     next_sample: Option<(Instant, usize)>,
     /// The member ID in each group.
     memberships: BTreeMap<String, String>,
@@ -60,7 +60,7 @@ impl Activity {
         }
     }
 
-    /// Records the connection's member ID in a group, or with `None` that it is no member.
+    /// Records the connection's member ID in a consumer group. `None` removes the membership.
     pub(crate) fn set_member(&mut self, registration: &Registration, group: &str, member: Option<&str>) {
         if self.memberships.get(group).map(String::as_str) == member {
             return;

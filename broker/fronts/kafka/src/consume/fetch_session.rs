@@ -1,7 +1,7 @@
-//! Fetch sessions (KIP-227): a client names only the partitions that changed, and gets only those that have news.
+//! Fetch sessions (KIP-227): requests and responses list only the partitions that have changed.
 //!
-//! A session belongs to its connection, which has at most one. A client whose session is unknown starts another, and one that is
-//! given none continues with full requests.
+//! Each connection owns at most one session. A client whose session is unknown starts a new session, and a client that is denied
+//! a session continues with full fetch requests.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, AtomicUsize, Ordering};
@@ -11,11 +11,11 @@ use mainstem_core::limits::Limit;
 use wire_kafka::ErrorCode;
 use wire_kafka::messages::{FetchPartition, FetchRequest, FetchResponse, FetchedPartition, FetchedTopic};
 
-/// Maximum memory of one session, and of all.
+/// Memory limits for one fetch session, and for all of the node's fetch sessions.
 const MAX_SESSION_BYTES: usize = 4 << 20;
 const MAX_TOTAL_BYTES: usize = 64 << 20;
 
-/// The epochs of a full request that starts a session, and of one that wants none.
+/// Session epochs of full fetch requests: the initial epoch starts a session, and the final epoch fetches without a session.
 const INITIAL_EPOCH: i32 = 0;
 const FINAL_EPOCH: i32 = -1;
 
@@ -28,7 +28,7 @@ pub(crate) struct Wanted {
     sent: Option<[i64; 3]>,
 }
 
-/// What the sessions of a node share.
+/// State shared by all fetch sessions of a node.
 #[derive(Default)]
 pub(crate) struct FetchSessions {
     last_id: AtomicI32,
@@ -38,7 +38,7 @@ pub(crate) struct FetchSessions {
 pub(crate) struct FetchSession {
     id: i32,
     next_epoch: i32,
-    /// In the order in which they are read.
+    /// The session's partitions, in the order in which they are read.
     partitions: Vec<Wanted>,
     _charge: SessionCharge,
 }
@@ -99,7 +99,7 @@ impl FetchSessions {
             }
             if has_records { &mut served } else { &mut idle }.push(wanted);
         }
-        // Served partitions go last, so that they cannot take the whole of every response.
+        // Partitions that returned records move to the end, so that they cannot starve the others.
         let mut partitions = idle;
         partitions.append(&mut served);
         if epoch == FINAL_EPOCH {
@@ -111,7 +111,7 @@ impl FetchSessions {
             INITIAL_EPOCH => self.next_id(),
             _ => request.session_id,
         };
-        // A session ends with its last partition.
+        // A session is dropped when it has no partitions left.
         if let Some(charge) = self.charge(&partitions).filter(|_| !partitions.is_empty()) {
             response.session_id = id;
             *session = Some(FetchSession {
@@ -125,7 +125,7 @@ impl FetchSessions {
     }
 }
 
-/// Returns the partitions to read for a request, each once. It changes nothing, so the request can be restarted.
+/// Returns the distinct partitions to read for a request. Leaves the session unchanged, so the request can be restarted.
 pub(crate) fn wanted(
     session: Option<&FetchSession>,
     request: &FetchRequest,

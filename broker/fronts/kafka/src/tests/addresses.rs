@@ -13,7 +13,7 @@ use crate::listener::Listener;
 fn the_advertised_address_defaults_to_the_bound_one() {
     for (advertise, bound, host, port) in [
         (None, "192.0.2.1:9092", "192.0.2.1", 9092),
-        // Peers fill in the host by which they know the node.
+        // A wildcard address advertises an empty host, which peers replace with the host by which they know the node.
         (None, "0.0.0.0:9092", "", 9092),
         (Some("n1.example"), "0.0.0.0:9092", "n1.example", 9092),
         (Some("n1.example:31092"), "0.0.0.0:9092", "n1.example", 31092),
@@ -81,7 +81,7 @@ fn unreachable_peers_are_listed_only_by_a_minority() {
         advertised.listeners[0] = Some((format!("n{node}.example"), 9092));
         cache.advertised.insert(node, advertised);
     }
-    // The peers that node 1 of 4 lists.
+    // Returns the peers that node 1 of a four-node cluster advertises.
     let listed = |reachable: &[u64], listener| -> Vec<i32> {
         let reachable: Vec<_> = reachable.iter().map(|node| (*node, Box::default())).collect();
         cache

@@ -34,7 +34,7 @@ impl Client {
             .await;
     }
 
-    /// Returns `None` if the broker has closed the connection.
+    /// Reads a response frame, or returns `None` if the broker has closed the connection.
     pub(super) async fn read_frame(&mut self) -> Option<Vec<u8>> {
         let read = async {
             let mut frame = vec![0; self.0.read_u32().await.ok()? as usize];
@@ -95,7 +95,7 @@ impl Client {
         self.call(Api::SASL_HANDSHAKE, version, &request).await
     }
 
-    /// Returns the error code.
+    /// Sends a SASL authentication message, and returns the response's error code.
     pub(super) async fn authenticate(&mut self, message: &str) -> i16 {
         let request = SaslAuthenticateRequest {
             message: message.to_owned().into(),

@@ -50,7 +50,7 @@ async fn before_login_only_api_versions_is_answered() {
 
 #[tokio::test]
 async fn an_oversized_request_is_refused_by_its_length_alone() {
-    // Only the size limit can then close a connection before the client's deadline.
+    // With a long connect timeout, only the request size limit can close a connection before the client's deadline.
     let config = KafkaConfig {
         max_request_bytes: 1 << 20,
         connect_timeout_ms: 600_000,

@@ -14,7 +14,7 @@ const VERSION: i16 = 7;
 /// The error code, the session ID, and each partition with its number of batches.
 type Fetched = (i16, i32, Vec<(i32, usize)>);
 
-/// A request for these partitions and offsets of `orders`, which does not wait.
+/// Builds a Fetch request for these partitions and offsets of `orders`, without long polling.
 fn request((session_id, session_epoch): (i32, i32), offsets: &[(i32, i64)]) -> FetchRequest {
     let partition = |&(partition, offset): &(i32, i64)| FetchPartition {
         partition,
@@ -43,7 +43,7 @@ async fn receive(client: &mut Client) -> Fetched {
     let partition = |reader: &mut Reader<'_>| {
         let partition = i32::read(reader)?;
         assert_eq!(i16::read(reader)?, 0);
-        // Three offsets and an empty list of aborted transactions.
+        // Skip three offsets and an empty list of aborted transactions.
         reader.take(3 * 8 + 4)?;
         let bytes = reader.bytes()?.unwrap_or_default().len();
         Ok((partition, bytes / Produce::default().records.len()))
@@ -73,7 +73,7 @@ async fn produce(client: &mut Client, partition: i32) {
     assert_eq!(produce.call(client).await.0, 0);
 }
 
-/// A broker whose topic `orders` has three empty partitions, a client, and the ID of its session for all of them.
+/// Returns a broker whose topic `orders` has three empty partitions, a client, and the ID of a fetch session for all three.
 async fn with_session() -> (Fixture, Client, i32) {
     let fixture = Fixture::start_with(KafkaConfig::default(), &AuthConfig::default()).await;
     let mut client = fixture.connect().await;
@@ -158,7 +158,7 @@ async fn a_long_poll_returns_the_records_of_all_its_passes() {
     }
     assert_eq!(receive(&mut client).await, (0, id, vec![(0, 2), (1, 1), (2, 1)]));
 
-    // The deadline ends a wait for more.
+    // A fetch that cannot reach `min_bytes` returns after `max_wait_ms`.
     (waiting.session_epoch, waiting.max_wait_ms, waiting.min_bytes) = (2, 10, i32::MAX);
     assert_eq!(
         fetch(&mut client, &waiting).await,

@@ -139,7 +139,7 @@ async fn a_producer_in_debt_pauses_alone_until_its_quota_changes() {
     assert!(response.throttle_ms > 400_000, "{response:?}");
     Produce::default().send(&mut producer).await;
 
-    // Another connection of the user is served, and its record overtakes the paused one.
+    // Another connection of the same user is served, and its record is stored before the paused connection's record.
     let mut other = fixture.log_in("admin").await;
     for _ in 0..3 {
         other.metadata(12, None, false).await;
@@ -192,7 +192,8 @@ macro_rules! error_of {
     }};
 }
 
-/// `writer` may use only the groups and transactional IDs that start with `own`. `admin` has used `own` and `other`.
+/// Starts a broker where `writer` may use only groups and transactional IDs that start with `own`. `admin` has already used the
+/// names `own` and `other`.
 async fn start_with_names() -> Fixture {
     let mut auth = users();
     let mut permissions = Permissions::default();
@@ -277,7 +278,7 @@ async fn every_group_request_needs_permission_for_the_group() {
         ["own"]
     );
     assert_eq!(commit(&mut client, "own-2").await, 0);
-    // A user whose permissions do not mention groups may use all.
+    // A user whose permissions do not mention groups may use any group.
     assert_eq!(commit(&mut fixture.log_in("reader").await, "other").await, 0);
 }
 

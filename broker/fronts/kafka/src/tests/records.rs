@@ -69,7 +69,7 @@ impl Produce {
         sent.await;
     }
 
-    /// Returns the error code and the offset.
+    /// Sends the Produce request, and returns the response's error code and offset.
     pub(super) async fn call(&self, client: &mut Client) -> (i16, i64) {
         self.send(client).await;
         let response: ProduceResponse = client.receive(Api::PRODUCE, self.version).await;
@@ -106,7 +106,7 @@ async fn receive_fetch(client: &mut Client) -> Vec<(i16, usize)> {
     let partition = |reader: &mut Reader<'_>| {
         i32::read(reader)?;
         let error = i16::read(reader)?;
-        // The high watermark, the last stable offset and an empty list of aborted transactions.
+        // Skip the high watermark, the last stable offset and an empty list of aborted transactions.
         reader.take(8 + 8 + 4)?;
         Ok((error, reader.bytes()?.unwrap_or_default().len()))
     };

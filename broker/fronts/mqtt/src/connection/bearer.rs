@@ -14,7 +14,7 @@ use crate::error::CloseReason;
 
 pub(crate) const METHOD: &str = "OAUTHBEARER";
 
-/// Whether CONNECT names this method, and the listener accepts it.
+/// Whether CONNECT asks for token authentication, and the listener accepts that method.
 pub(crate) fn is_selected(connection: &Connection, packet: &Connect<'_>) -> bool {
     let front = &connection.local.front;
     packet.authentication_method == Some(METHOD)

@@ -11,7 +11,7 @@ use crate::connection::{Connection, WithClient};
 use crate::consume::message::DeliveryOptions;
 use crate::consume::shared::SharedDelivery;
 
-/// A worker's sampled deliveries in flight, by connection and packet ID: each one's context and sequence.
+/// The trace context and stream sequence of a worker's unacknowledged sampled deliveries, by connection and packet ID.
 pub(crate) type TracedDeliveries = Unsettled<(u64, u16), (TraceContext, u64)>;
 
 fn stream_of(connection: &Connection) -> Option<StreamRef> {
@@ -43,7 +43,7 @@ pub(crate) fn on_written(
     } else {
         let mut traced = connection.local.state.traced_deliveries.borrow_mut();
         traced.insert((conn.id(), id), (span.context(), seq));
-        // A session does not count its deliveries.
+        // An MQTT session keeps no delivery count, so every redelivery is reported as the second delivery.
         span.number(Number::DeliveryCount, 1 + u64::from(is_resent))
             .finish();
     }
@@ -57,7 +57,7 @@ fn finish_shared(span: SpanBuilder, stream: &StreamRef, sampled: &Sampled, share
         .finish();
 }
 
-/// Makes the span of a shared subscription's delivery that the client does not get, as the parent of its acknowledgement.
+/// Records a span for a skipped delivery of a shared subscription, so that the acknowledgement's span has a parent.
 pub(crate) fn on_skipped(stream: &StreamRef, message: &Message, share: &SharedDelivery) {
     if let Some(sampled) = &message.sampled
         && let Some(span) = stream.delivery_span(sampled.context, share.seq, sampled.stored_ns)
@@ -78,7 +78,7 @@ pub(crate) fn on_undeliverable(connection: &Connection, message: &Message, deliv
     }
 }
 
-/// Makes the span of a PUBACK or PUBREC, if its delivery has one.
+/// Records the span of a PUBACK or PUBREC, if the acknowledged delivery was traced.
 pub(crate) fn on_acknowledged(connection: &Connection, conn: &Conn, id: u16, code: ReasonCode) {
     if !telemetry::is_enabled() {
         return;

@@ -17,15 +17,15 @@ use crate::connection::{Connection, WithClient, spawn_then};
 use crate::publish::storing;
 use crate::session::persistence;
 
-/// Time from the first failure after which no attempt starts. It outlasts an election. If the node is still cut off then, the
-/// client is better served by another.
+/// How long a write is retried after its first failure. This outlasts a leader election. If the node is still cut off after that,
+/// the client is better served by another node.
 const RETRY_PERIOD: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// The record that is being written.
+/// A session record whose write is in progress.
 pub(super) struct PendingRecord {
     row: Vec<u8>,
-    /// Set by the first failure.
+    /// When retries stop. Set when the write first fails.
     deadline: Option<Instant>,
 }
 
@@ -35,9 +35,9 @@ impl PendingRecord {
     }
 }
 
-/// Handles a failed write. Returns false if the failure is final. Otherwise the outcome is reported later.
+/// Handles a failed write of the session record. Returns false if the failure is final, and true if an outcome follows later.
 pub(super) fn on_failure(connection: &Connection, conn: &Rc<Conn>, error: &Error) -> bool {
-    // A client that is still connecting is refused instead, and tries the next node.
+    // Do not retry for a client that is still connecting: it is refused, and tries the next node.
     let is_connected = connection.session.borrow().is_connack_sent;
     let Some(store) = connection.local.front.store().filter(|_| is_connected) else {
         return false;
@@ -72,7 +72,8 @@ pub(super) fn on_failure(connection: &Connection, conn: &Rc<Conn>, error: &Error
     is_retried.flatten().is_some()
 }
 
-/// Submits from the worker and only while the connection is open, so that no attempt follows the writes of its departure.
+/// Retries the write after a delay. The retry runs on the worker and only while the connection is open, so that it cannot follow
+/// the writes made at disconnect.
 fn write_again(store: &Store, connection: &Connection, conn: &Rc<Conn>) {
     let delay = async { tokio::time::sleep(RETRY_DELAY).await };
     spawn_then(store, (connection, conn), delay, |open, ()| {
@@ -88,7 +89,7 @@ fn write_again(store: &Store, connection: &Connection, conn: &Rc<Conn>) {
     });
 }
 
-/// Returns the sequence of the session's row if it is `row`, which names the connection that wrote it.
+/// Returns the sequence of the stored session record if it equals `row`. A record identifies the connection that wrote it.
 async fn find_own_row(
     store: Arc<Store>,
     account: String,

@@ -1,4 +1,4 @@
-//! The handshake of the side that accepts: INFO, the other side's CONNECT, and the INFO that answers it.
+//! The handshake of an inbound leaf connection: send INFO, receive the peer's CONNECT, and answer with another INFO.
 
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -18,7 +18,7 @@ use super::login::{self, Admission};
 use super::session::{Connection, FarSide, LinkFront, Phase, Session, Start, bounded, front};
 use crate::front::Front;
 
-/// The end of the path at which the NATS WebSocket port accepts links.
+/// The URL path suffix at which the NATS WebSocket port accepts leaf links.
 pub(super) const WEBSOCKET_PATH: &str = "/leafnode";
 
 /// Sends INFO in clear text before TLS starts.
@@ -40,7 +40,7 @@ impl Greeter for LinkGreeter {
     }
 }
 
-/// Takes a connection to the NATS WebSocket port if it asks for a link, and otherwise returns it.
+/// Takes over a NATS WebSocket connection if it requests the leaf node path. Returns any other connection to the caller.
 pub(crate) fn take_websocket<S>(front: &Arc<Front>, accepted: Accepted<S>) -> Option<Accepted<S>> {
     let path = accepted.ws.as_ref().and_then(|ws| ws.path.split('?').next());
     if front.leaf.config.load().listen.is_none() || !path.is_some_and(|path| path.ends_with(WEBSOCKET_PATH)) {
@@ -61,7 +61,7 @@ pub(crate) fn take_websocket<S>(front: &Arc<Front>, accepted: Accepted<S>) -> Op
     None
 }
 
-/// The fields of every INFO.
+/// Builds the fields common to every INFO sent on a leaf link.
 pub(super) fn info(front: &Front, id: u64, is_websocket: bool) -> Info {
     let server = front.info(is_websocket);
     let config = front.leaf.config.load();

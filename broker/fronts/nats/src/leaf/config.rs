@@ -19,15 +19,15 @@ pub struct LeafConfig {
     pub tls: Option<TlsConfig>,
     /// The `host` or `host:port` at which leaves reach this node, instead of the bound address.
     pub advertise: Option<String>,
-    /// Keeps this node's address from leaves.
+    /// Stops this node's address from being advertised to leaves.
     pub no_advertise: bool,
     /// Time allowed for sending CONNECT. Default 2,000 ms.
     pub auth_timeout_ms: u64,
-    /// If there are any, only these can link, and the broker's users cannot.
+    /// Users of the leaf port. If the list is not empty, the broker's regular users cannot open leaf links.
     pub users: Vec<LeafUser>,
-    /// The account of links if neither the leaf port nor the broker has users. Default: the global account.
+    /// The account that inbound links join if neither the leaf port nor the broker has users. Default: the global account.
     pub account: String,
-    /// Time that a write may block before the link is closed; `None`: that of NATS clients.
+    /// Time that a write may block before the link is closed. `None` uses the write deadline of NATS clients.
     pub write_deadline_ms: Option<u64>,
     /// Delay before a remote is dialed again. It doubles with each failed round of its URLs. Default 1,000 ms.
     pub reconnect_ms: u64,
@@ -46,23 +46,23 @@ pub struct LeafUser {
 /// A hub that this node links one of its accounts to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RemoteConfig {
-    /// Identifies the remote in logs and metrics. If empty, the host and port of the first URL do.
+    /// Identifies the remote in logs and metrics. If empty, the host and port of the first URL are used.
     pub name: String,
-    /// The nodes of one hub. Not empty, and either all or none of them WebSocket URLs.
+    /// The URLs of the hub's nodes. There must be at least one, and WebSocket URLs cannot be mixed with other kinds.
     pub urls: Vec<RemoteUrl>,
     /// The local account. Default: the global account.
     pub account: String,
-    /// With `password`, used for URLs that have no credentials.
+    /// The user name that is sent with `password` if the URL has no credentials.
     pub user: Option<String>,
     pub password: Option<Secret>,
-    /// A file with the password, read for each attempt.
+    /// A file with the password, read for each connection attempt.
     pub password_file: Option<PathBuf>,
     pub token: Option<Secret>,
-    /// A `.creds` file with a user JWT and its seed, read for each attempt.
+    /// A `.creds` file with a user JWT and its seed, read for each connection attempt.
     pub credentials_file: Option<PathBuf>,
     /// The seed of an nkey user (`SU...`).
     pub nkey_seed: Option<Secret>,
-    /// Requires TLS, as `tls://` and `wss://` do. Without it, TLS is still used if the hub asks for it.
+    /// TLS settings. Setting them requires TLS, as `tls://` and `wss://` do. If unset, TLS is still used if the hub asks for it.
     pub tls: Option<RemoteTls>,
     /// Subjects that are not accepted from the hub.
     pub deny_imports: Vec<String>,
@@ -79,10 +79,10 @@ pub struct RemoteConfig {
     pub connect_timeout_ms: u64,
 }
 
-/// TLS towards a hub. The files are read for each attempt.
+/// TLS settings for connecting to a hub. The files are read for each connection attempt.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RemoteTls {
-    /// `None`: the system's CAs.
+    /// The CA certificates that verify the hub. `None` uses the system's CAs.
     pub ca_file: Option<PathBuf>,
     pub cert_file: Option<PathBuf>,
     pub key_file: Option<PathBuf>,
@@ -103,7 +103,7 @@ impl fmt::Debug for Secret {
 }
 
 impl RemoteConfig {
-    /// `name`, or else the host and port of the first URL.
+    /// The remote's configured name or, if that is empty, the host and port of its first URL.
     pub fn display_name(&self) -> String {
         match self.urls.first() {
             Some(url) if self.name.is_empty() => url.authority(),

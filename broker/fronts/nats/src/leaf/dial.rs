@@ -1,4 +1,4 @@
-//! The handshake of the side that dials. It runs on the caller's runtime up to the first INFO and TLS, and then on a worker.
+//! The handshake of an outbound leaf connection. It runs on the caller's runtime up to the first INFO and TLS, then on a worker.
 
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
@@ -26,11 +26,11 @@ use super::session::{Connection, FarSide, LinkFront, Phase, Session, Start, boun
 use super::url::RemoteUrl;
 use crate::front::Front;
 
-/// A dialed connection's part of its session.
+/// The session state that only outbound leaf connections have.
 pub struct Dial {
     pub(super) remote: Arc<Remote>,
     pub(super) is_tls: bool,
-    /// The cluster's name in CONNECT.
+    /// The cluster name that this node sends in CONNECT.
     pub(super) cluster: Option<String>,
     pub(super) ended: oneshot::Sender<Outcome>,
     principal: Principal,
@@ -188,7 +188,7 @@ pub(super) fn send_connect(connection: &Connection, conn: &Rc<Conn>) {
     connection.local.worker.enqueue(conn, write);
 }
 
-/// Handles an INFO after the greeting. One from a server that has dialed has no effect.
+/// Handles an INFO that follows the initial INFO. On an inbound connection, it is ignored.
 pub(super) fn on_info(connection: &Connection, conn: &Rc<Conn>, json: &[u8]) -> Result<(), End> {
     let info: Info = hello::decode(json)?;
     let mut session = connection.session.borrow_mut();

@@ -1,4 +1,5 @@
-//! Notices sides that share a JetStream domain. Both would answer its requests, so a mirror or source would alternate between them.
+//! Detects linked servers or clusters that use the same JetStream domain. Both would answer the domain's requests, so a mirror or
+//! source would alternate between them.
 
 use std::collections::BTreeSet;
 
@@ -6,10 +7,10 @@ use parking_lot::Mutex;
 
 use super::session::FarSide;
 
-/// A link's account here, the other side's domain and cluster, and the link's ID.
+/// A link's use of a JetStream domain: the local account, the peer's domain, its cluster or server name, and the link ID.
 type Claim = (String, String, String, u64);
 
-/// The domains of the servers that have dialed this node.
+/// The JetStream domains of the servers that have dialed this node.
 #[derive(Default)]
 pub(super) struct Domains(Mutex<BTreeSet<Claim>>);
 
@@ -23,7 +24,7 @@ fn claim(account: &str, far: &FarSide, id: u64) -> Claim {
 }
 
 impl Domains {
-    /// Records a link, and returns another cluster or server that has its domain in the account.
+    /// Records a link's JetStream domain, and returns any other cluster or server that uses the same domain in the account.
     pub(super) fn add(&self, account: &str, far: &FarSide, id: u64) -> Option<String> {
         if far.domain.is_empty() {
             return None;

@@ -1,4 +1,4 @@
-//! Encodes the core's deliveries as LMSG and HMSG frames. The ID of a delivery is its list of queue groups.
+//! Encodes deliveries as LMSG and HMSG frames. A list of queue groups takes the place of a delivery's subscription ID.
 
 use std::borrow::Cow;
 
@@ -9,12 +9,12 @@ use wire_nats::leaf::encode;
 
 /// The longest line that nats-server accepts on a link by default. This node accepts at least as much.
 pub(super) const MAX_LINE_BYTES: usize = 64 << 10;
-/// Room in a line for the verb, the sizes, and a correlation ID in the reply subject.
+/// Bytes reserved in a control line for the verb, the sizes, and a correlation ID in the reply subject.
 const LINE_OVERHEAD_BYTES: usize = 512;
 
 pub(super) struct LinkEncoder {
     headers: bool,
-    /// Whether reply subjects may carry a correlation ID. nats-server would not route the response.
+    /// Whether reply subjects may carry a correlation ID. False for a nats-server peer, which would not route the response.
     correlates: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Why a link, or a connection that was to become one, ends.
+//! The reasons for closing a leaf connection, during or after its handshake.
 
 use std::fmt;
 
@@ -14,22 +14,22 @@ pub(super) const SAME_CLUSTER_ERROR: &str = "remote leafnode has same cluster na
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum End {
-    /// A reason that clients have too.
+    /// A close reason that also applies to client connections.
     Common(CloseReason),
     WrongPort,
     SameCluster,
-    /// The other side's interest includes this node's own, in the named account.
+    /// A routing loop in the named account: the peer's subscription interest includes this node's own interest.
     Loop(String),
     /// A newer link from the same server has replaced this one.
     Duplicate,
-    /// What was agreed when the link started no longer holds, or its remote was removed.
+    /// The settings agreed in the handshake have changed, or the link's remote was removed from the configuration.
     Reconfigured,
     /// The other side has sent `-ERR`.
     Refused,
 }
 
 impl End {
-    /// The name in events, which is nats-server's where it has one.
+    /// The close reason's name in events. It matches nats-server's name where there is an equivalent.
     pub(super) fn name(&self) -> &'static str {
         match self {
             Self::Common(reason) => reason.name(),

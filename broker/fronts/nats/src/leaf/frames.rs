@@ -1,4 +1,4 @@
-//! Handles the frames that the other side sends.
+//! Handles the frames received on a leaf link.
 
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
@@ -23,7 +23,7 @@ use crate::quote::quote;
 
 /// How much of an `-ERR` or a subject is logged.
 const MAX_LOGGED_BYTES: usize = 256;
-/// As in nats-server, the lines of a link may be this many times longer than those of a client.
+/// As in nats-server, the control line limit of a leaf link is this multiple of the limit for clients.
 const LINE_FACTOR: usize = 16;
 
 /// Handles all complete frames in `data`. `shared` is the same buffer, if it is reference-counted.
@@ -120,7 +120,7 @@ fn process_linked(
     Ok(Progress { used, needs: 0 })
 }
 
-/// Adds `more` to the bytes that must be skipped, and returns how many of the `available` ones are.
+/// Adds `more` to the count of input bytes to discard, and returns how many of the `available` bytes to discard now.
 fn skip(connection: &Connection, more: usize, available: usize) -> usize {
     let left = &mut connection.session.borrow_mut().skipped_bytes;
     let skipped = (*left + more).min(available);
@@ -221,7 +221,7 @@ fn handle_common(connection: &Connection, conn: &Rc<Conn>, frame: Frame<'_>) -> 
     Ok(())
 }
 
-/// The other side closes an established link itself if the error is fatal.
+/// Handles `-ERR`. Except for a loop error, an established link stays open: the peer closes it if the error is fatal.
 fn on_error(connection: &Connection, conn: &Conn, text: &[u8]) -> Result<(), End> {
     if text.starts_with(LOOP_ERROR.as_bytes()) {
         return Err(loop_detected(connection, conn));

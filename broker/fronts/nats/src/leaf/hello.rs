@@ -7,10 +7,10 @@ use super::end::End;
 use crate::error::CloseReason;
 use crate::monitor::is_default;
 
-/// Below the level at which nats-server expects a part in message traces.
+/// The protocol version to announce. It is below the version at which nats-server expects support for message tracing.
 pub(super) const PROTOCOL: i64 = 1;
 
-/// What the side that accepts sends: first as a greeting, then as the answer to CONNECT, and when its addresses change.
+/// The INFO that the accepting server sends: first as a greeting, then in answer to CONNECT, and when its addresses change.
 #[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub(super) struct Info {
@@ -34,19 +34,19 @@ pub(super) struct Info {
     #[serde(skip_serializing_if = "is_default")]
     pub domain: String,
     pub info_on_connect: bool,
-    /// Marks the answer to CONNECT.
+    /// Whether this INFO is the answer to CONNECT.
     #[serde(skip_serializing_if = "is_default")]
     pub connect_info: bool,
     #[serde(skip_serializing_if = "is_default")]
     pub remote_account: String,
     #[serde(skip_serializing_if = "is_default")]
     pub acc_is_sys: bool,
-    /// What the side that dialed may receive, and what it may send.
+    /// The subjects that the dialing server may receive (`import`) and send (`export`).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub import: Option<Permission>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub export: Option<Permission>,
-    /// Its presence, even if it is empty, tells a leaf port from a client port.
+    /// The hub's leaf addresses. The field's presence, even if it is empty, distinguishes a leaf port from a client port.
     pub leafnode_urls: Option<Vec<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ws_connect_urls: Option<Vec<String>>,
@@ -61,7 +61,7 @@ pub(super) struct Permission {
     pub deny: Option<Vec<String>>,
 }
 
-/// What the side that dials sends. It has no `Debug`, because it holds secrets.
+/// The CONNECT that the dialing server sends. It has no `Debug`, because it holds secrets.
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default)]
 pub(super) struct Connect {
@@ -78,14 +78,14 @@ pub(super) struct Connect {
     pub jetstream: bool,
     #[serde(skip_serializing_if = "is_default")]
     pub is_hub: bool,
-    /// The subjects that it does not want to receive.
+    /// The subjects that the dialing server does not want to receive.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deny_pub: Option<Vec<String>>,
     pub remote_account: String,
-    /// Only Mainstem sends this.
+    /// The dialing server's payload limit. Mainstem sends this field, but nats-server does not.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_payload: Option<usize>,
-    /// Only clients send this.
+    /// The client library's language. Only clients send this field, so it reveals a client on the leaf port.
     #[serde(skip_serializing)]
     pub lang: String,
 }
@@ -108,7 +108,7 @@ pub(super) struct LoginFields {
 }
 
 /// # Errors
-/// The text is not such an object. The error does not quote it, because it may hold a password.
+/// The JSON is not a valid `T`. The error does not quote the input, which may hold a password.
 pub(super) fn decode<'a, T: Deserialize<'a>>(json: &'a [u8]) -> Result<T, End> {
     mainstem_text::json::from_slice(json)
         .map_err(|error| CloseReason::BadJson(format!("invalid JSON at column {}", error.column())).into())
@@ -136,7 +136,7 @@ impl Connect {
 }
 
 impl Permission {
-    /// `None` if everything is allowed.
+    /// Converts subject permissions to their form in INFO. Returns `None` if everything is allowed.
     pub(super) fn of(rules: &SubjectPermission) -> Option<Self> {
         (!is_default(rules)).then(|| Self {
             allow: rules.allow.clone(),
@@ -144,7 +144,7 @@ impl Permission {
         })
     }
 
-    /// The other side's rules, together with a deny list of this side.
+    /// Combines the permissions that the peer sent with a local deny list.
     pub(super) fn merge(permission: Option<&Self>, deny: &[String]) -> SubjectPermission {
         let permission = permission.cloned().unwrap_or_default();
         SubjectPermission {

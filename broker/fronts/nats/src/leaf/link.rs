@@ -1,4 +1,4 @@
-//! An established link: its start, its recheck after a reload, and its end.
+//! Establishes a leaf link, revalidates it after a configuration reload, and closes it.
 
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,7 +24,7 @@ use super::timers;
 use crate::error::CloseReason;
 use crate::front::Front;
 
-/// An `-ERR` that is older when the other side closes the connection is not the reason.
+/// When the peer closes the connection, its last `-ERR` counts as the reason only if it is more recent than this.
 const FATAL_ERROR_AGE: Duration = Duration::from_secs(5);
 
 pub(super) struct Linked {
@@ -32,7 +32,7 @@ pub(super) struct Linked {
     pub identity: Connected,
     pub terms: Terms,
     pub rules: Rules,
-    /// Larger messages are not sent.
+    /// The peer's payload limit. Larger messages are not sent to it.
     pub far_max_payload: usize,
     /// The other side's user and server ID.
     pub server_key: String,
@@ -40,7 +40,7 @@ pub(super) struct Linked {
     dialer: Option<Dialer>,
 }
 
-/// What the handshake tells the other side. nats-server does not apply a change in full, so a change ends the link.
+/// The payload limit and permissions sent in the handshake. A change closes the link, since nats-server would not fully apply it.
 #[derive(PartialEq, Eq)]
 pub(super) struct Terms {
     pub max_payload: usize,
@@ -59,12 +59,12 @@ impl Terms {
     }
 }
 
-/// A server chooses its own names, so they identify it only among the links of its user.
+/// The user that a link logged in as. A peer chooses its own names, so they identify it only among the links of this user.
 pub(super) fn user_of(principal: &Principal) -> &str {
     principal.user().or(principal.service_name()).unwrap_or_default()
 }
 
-/// The name of this node's cluster on links.
+/// The cluster name that this node announces on leaf links.
 pub(super) fn cluster_name(front: &Front) -> Option<String> {
     let name = front.cluster()?.replace(' ', "_");
     Some(match front.leaf.cluster_id.load(Ordering::Relaxed) {
@@ -170,7 +170,7 @@ fn warn_of_shared_domain(connection: &Connection, conn: &Conn, account: &str) {
 
 fn write_interest(out: &mut Vec<u8>, filter: &[u8], queue: Option<&[u8]>, weight: u32) {
     use wire_nats::leaf::encode;
-    // Other protocols have names that would break the line, and with it the link.
+    // A subject or queue name from another protocol could make the control line invalid, which would close the link.
     let fits = filter.len() + queue.map_or(0, <[u8]>::len) + 32 <= MAX_LINE_BYTES;
     if fits && encode::is_word(filter) && queue.is_none_or(encode::is_word) {
         encode::interest(out, filter, queue, weight);

@@ -1,4 +1,4 @@
-//! Decides who a server that has dialed is.
+//! Authenticates inbound leaf connections.
 
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
@@ -23,14 +23,14 @@ pub(super) struct Admission {
     pub unwanted: Vec<String>,
 }
 
-/// What a link's principal rests on.
+/// How a leaf link was authenticated.
 #[derive(PartialEq, Eq)]
 pub(super) enum Basis {
-    /// This node has dialed.
+    /// The link is outbound: this node dialed a configured remote.
     Remote,
     LeafUser(LeafUser),
     BrokerUser,
-    /// Neither the leaf port nor the broker has users. Links are in this account.
+    /// No login was needed, because neither the leaf port nor the broker has users. Holds the account that the link joins.
     Open(String),
 }
 
@@ -60,7 +60,7 @@ pub(super) fn endpoint<'a>(
         address: facts.peer.ip(),
         config,
         tls: facts.tls.as_deref(),
-        // The `no_auth_user` is for clients.
+        // The `no_auth_user` applies only to clients, not to leaf links.
         refuses_anonymous: true,
         embedded: None,
     }
@@ -69,7 +69,7 @@ pub(super) fn endpoint<'a>(
 pub(super) fn start(connection: &Connection, conn: &Conn, connect: Connect) -> PendingAdmission {
     let front = front(connection);
     let fields = &connect.login;
-    // The user of a URL without a password is sent in both fields, and may be a token.
+    // If a URL has a user but no password, the peer sends it as both `user` and `auth_token`, and it may be a token.
     let is_token = fields.pass.is_empty() && fields.user == fields.auth_token;
     let signature = URL_SAFE_NO_PAD
         .decode(&fields.sig)
@@ -109,7 +109,7 @@ pub(super) fn start(connection: &Connection, conn: &Conn, connect: Connect) -> P
     })
 }
 
-/// Fails if this node cannot have links now.
+/// Fails if this node cannot have leaf links now, for example because it is out of service.
 pub(super) fn check_node(front: &Front) -> Result<(), End> {
     if front.is_out_of_service() {
         Err(CloseReason::OutOfService.into())

@@ -1,4 +1,4 @@
-//! Leaf nodes: links between one account of this node and one of another server, in NATS's leaf protocol.
+//! Leaf nodes: links between an account of this node and an account of another server, using the NATS leaf node protocol.
 //!
 //! This module owns handshakes, logins, frames and reconnection. What crosses a link is decided in `mainstem_core::leaf`.
 //!
@@ -33,5 +33,5 @@ pub use state::LeafNodes;
 pub use status::{LeafCounters, LinkSnapshot, RemoteSnapshot};
 pub use url::{RemoteUrl, UrlError};
 
-/// The protocol of a link in events and spans.
+/// The protocol name of leaf links in events and spans.
 pub(crate) const PROTOCOL: &str = "leafnode";

@@ -1,4 +1,4 @@
-//! A configured remote, and the task that keeps it linked.
+//! A configured remote (a hub to dial), and the task that connects and reconnects to it.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -17,41 +17,41 @@ use super::status::RemoteSnapshot;
 use super::url::RemoteUrl;
 use crate::front::Front;
 
-/// The delay between rounds doubles up to this multiple of the configured delay.
+/// The reconnect delay doubles after each failed pass over the URLs, up to this multiple of the configured delay.
 const MAX_DELAY_FACTOR: u32 = 8;
-/// The delay after a loop or a clash of cluster names, as in nats-server.
+/// The reconnect delay after a routing loop or a clash of cluster names, as in nats-server.
 const MISCONFIGURED_DELAY: Duration = Duration::from_secs(30);
-/// A link that ends sooner counts as a failed attempt, so that a link that is closed at once is not dialed at full speed.
+/// A link that closes before this age counts as a failed attempt, so that reconnecting backs off.
 const STABLE_LINK_AGE: Duration = Duration::from_secs(2);
-/// The same failure is logged once in this time.
+/// Minimum interval between log lines for the same connection failure.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 const MAX_DISCOVERED_URLS: usize = 256;
 
 pub(super) struct Remote {
     pub config: RemoteConfig,
-    /// Names the hub among those of the account, equally on all nodes of a cluster.
+    /// Identifies the hub among the account's remotes. The key is the same on all nodes of a cluster.
     pub key: String,
     state: Mutex<State>,
-    /// Ends the delay before the next round.
+    /// Cuts the reconnect delay short.
     pub wake: Notify,
 }
 
 struct State {
-    /// `None` while the remote is not being dialed.
+    /// The task that keeps the remote connected, or `None` if it is not running.
     task: Option<AbortHandle>,
     discovered: Vec<RemoteUrl>,
     /// The hub has asked for TLS before, so a plaintext INFO cannot turn it off.
     has_used_tls: bool,
-    /// Those of the latest attempt.
+    /// The credentials used in the latest connection attempt.
     secrets: Option<Secrets>,
-    /// Without `urls`.
+    /// The remote's status for monitoring. Its `urls` field is filled in only when a snapshot is taken.
     snapshot: RemoteSnapshot,
 }
 
-/// How an attempt, or the link that it made, has ended.
+/// How a connection attempt, or the link that it established, ended.
 pub(super) struct Outcome {
     pub was_linked: bool,
-    /// Trying again soon would disturb other links, and cannot succeed.
+    /// Whether the cause is a misconfiguration, so that a quick retry would fail and disturb other links.
     pub is_misconfigured: bool,
     pub text: String,
 }
@@ -92,7 +92,7 @@ impl Remote {
         }
     }
 
-    /// Stops dialing. The next recheck closes the link.
+    /// Stops dialing the remote. An established link is closed when links are next revalidated.
     pub(super) fn stop(&self) {
         let mut state = self.state.lock();
         if let Some(task) = state.task.take() {
@@ -128,7 +128,7 @@ impl Remote {
         self.state.lock().secrets = Some(secrets);
     }
 
-    /// Whether the files hold other valid credentials than those of the link.
+    /// Whether the credential files now hold valid credentials that differ from those the current link logged in with.
     pub(super) fn has_new_secrets(&self) -> bool {
         Secrets::load(&self.config).is_ok_and(|now| {
             let state = self.state.lock();
@@ -139,7 +139,7 @@ impl Remote {
     /// Replaces the addresses that the hub has advertised.
     pub(super) fn discover(&self, authorities: &[String]) {
         let configured = &self.config.urls;
-        // What a hub advertises over TLS must not get the credentials in plaintext.
+        // Advertised addresses use TLS if any configured URL does, so that credentials are not sent to them in plaintext.
         let template = configured.iter().find(|url| url.is_tls).or(configured.first());
         let Some(template) = template.filter(|_| !self.config.ignore_discovered_servers) else {
             return;
@@ -158,7 +158,7 @@ impl Remote {
         }
     }
 
-    /// The URLs of one round: the configured ones first, and last of all that of the link which has just ended.
+    /// The URLs to try, in order: configured URLs, then discovered URLs, and last the URL of the link that was just lost.
     fn round(&self, lost: Option<&RemoteUrl>) -> Vec<RemoteUrl> {
         let mut groups = [self.config.urls.clone(), self.state.lock().discovered.clone()];
         if !self.config.no_randomize {
@@ -206,12 +206,12 @@ impl Remote {
             let base = Duration::from_millis(front.leaf.config.load().reconnect_ms);
             let delay = jitter(round_delay(base, failed_rounds));
             failed_rounds = failed_rounds.saturating_add(1);
-            // The jitter also keeps the links of a loop from returning at the same time.
+            // The jitter also keeps links that formed a routing loop from reconnecting at the same time.
             let _ = tokio::time::timeout(min_delay + delay, self.wake.notified()).await;
         }
     }
 
-    /// Makes one attempt, and returns when it or its link has ended.
+    /// Makes one connection attempt, and returns when the attempt fails or the resulting link closes.
     async fn try_url(self: &Arc<Self>, front: &Arc<Front>, url: &RemoteUrl) -> Outcome {
         self.state.lock().snapshot.url = url.to_string();
         let ended = async {

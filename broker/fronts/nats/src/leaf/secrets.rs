@@ -12,7 +12,7 @@ use super::config::{RemoteConfig, RemoteTls, Secret};
 use super::hello::LoginFields;
 use super::url::RemoteUrl;
 
-/// What a remote logs in with, apart from its URLs. Absent parts are empty.
+/// A remote's credentials, other than those in its URLs. Unset fields are empty.
 #[derive(Default, PartialEq, Eq)]
 pub(super) struct Secrets {
     password: String,
@@ -61,7 +61,7 @@ impl Secrets {
             .map_err(|_| "the nkey seed is malformed".to_owned())
     }
 
-    /// The credentials in CONNECT.
+    /// Builds the credential fields of CONNECT.
     pub(super) fn login(
         &self,
         config: &RemoteConfig,
@@ -73,7 +73,7 @@ impl Secrets {
             auth_token: text(config.token.as_ref()),
             ..LoginFields::default()
         };
-        // nats-server's leaves also use the credentials of one URL for the others.
+        // As in nats-server, the credentials in one of a remote's URLs also apply to its other URLs.
         let of_urls = [url]
             .into_iter()
             .chain(&config.urls)
@@ -92,7 +92,7 @@ impl Secrets {
             login.pass.clone_from(&self.password);
         }
         if let Some(key) = self.key()? {
-            // A hub must not obtain a signed JWT or JSON document in this way.
+            // A hub must not get a JWT or JSON document signed by passing it off as a nonce.
             if nonce.starts_with(['{', '"']) || nonce.contains('.') {
                 return Err("the hub's nonce is not a random value".to_owned());
             }
@@ -114,7 +114,7 @@ impl RemoteTls {
 }
 
 impl RemoteConfig {
-    /// Loads the credentials and certificates as an attempt would.
+    /// Checks that the remote's credential and certificate files can be loaded.
     ///
     /// # Errors
     /// A file is unreadable or invalid.

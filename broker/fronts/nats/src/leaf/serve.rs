@@ -28,7 +28,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The leaf port and the remotes of a node.
 pub struct LeafServing {
     front: Arc<Front>,
-    /// Until it accepts connections.
+    /// The bound leaf port, held here until `open` starts accepting connections.
     listener: Option<Listener>,
     security: SharedSecurity,
     accepting: AcceptLoops,
@@ -138,7 +138,8 @@ impl LeafServing {
         *front.leaf.remotes.lock() = remotes;
     }
 
-    /// Stops accepting, and sends the leaves of a cluster's node to the other nodes. Other links serve the remaining clients.
+    /// Stops accepting links. In a cluster, also closes inbound links, so that those leaves reconnect to other nodes. All other
+    /// links stay open for the remaining clients.
     pub async fn drain(&mut self) {
         self.accepting.stop().await;
         if self.front.cluster().is_some() {
@@ -165,8 +166,8 @@ impl LeafServing {
     }
 }
 
-/// The nodes of a cluster must agree on which of their links go to the same hub, although each may dial another of its nodes.
-/// So an unnamed remote is known by its position among those of its account.
+/// Returns a key that identifies a remote's hub on all nodes of a cluster. Each node may dial a different node of the hub, so an
+/// unnamed remote is identified by its position among its account's remotes.
 fn remote_key(is_clustered: bool, earlier: &[RemoteConfig], remote: &RemoteConfig) -> String {
     if is_clustered && remote.name.is_empty() {
         let siblings = earlier.iter().filter(|other| other.account == remote.account);
@@ -210,7 +211,7 @@ impl Front {
         self.node.query_workers(kick).await.contains(&true)
     }
 
-    /// The host and port at which leaves reach this node, unless it has no leaf port or keeps it to itself.
+    /// The host and port at which leaves reach this node, or `None` if it has no leaf port or `no_advertise` is set.
     pub fn advertised_leaf_address(&self) -> Option<(String, u16)> {
         let config = self.leaf.config.load();
         let port = self.leaf.listening().filter(|_| !config.no_advertise)?.port();

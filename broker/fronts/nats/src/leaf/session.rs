@@ -27,10 +27,10 @@ use crate::quote::quote;
 pub(super) type Connection = front_common::Connection<Session>;
 pub(super) type Local = front_common::Local<Session>;
 
-/// The NATS frontend, with the connection count and the write deadline of links.
+/// Wraps the NATS frontend to give leaf links their own connection count and write deadline.
 pub struct LinkFront(pub(super) Arc<Front>);
 
-/// What happened before the connection reached its worker.
+/// The part of the handshake that was completed before the connection was handed to its worker thread.
 pub enum Start {
     /// INFO was sent before the TLS handshake.
     Greeted {
@@ -44,7 +44,7 @@ pub(super) type PendingAdmission = Pin<Box<dyn Future<Output = Result<Admission,
 
 pub(super) enum Phase {
     AwaitingConnect,
-    /// Input waits until the login is decided.
+    /// Authentication is in progress, and input is not processed until it completes.
     LoggingIn(PendingAdmission),
     /// This node has dialed, and sent CONNECT.
     AwaitingInfo,
@@ -60,7 +60,7 @@ pub(super) struct FarSide {
     pub domain: String,
     pub version: String,
     pub account: String,
-    /// Whether it is the hub.
+    /// Whether the peer is the hub of this link.
     pub is_hub: bool,
     pub is_mainstem: bool,
     pub has_headers: bool,
@@ -71,9 +71,9 @@ pub struct Session {
     pub(super) phase: Phase,
     pub(super) far: FarSide,
     pub(super) nonce: String,
-    /// Set if this node has dialed.
+    /// The state of an outbound connection; `None` for an inbound connection.
     pub(super) dial: Option<Box<Dial>>,
-    /// What is left of a message above `max_payload`.
+    /// Bytes still to be discarded from a received message that exceeds `max_payload`.
     pub(super) skipped_bytes: usize,
     pub(super) next_ping: Instant,
     /// When the oldest unanswered PING was sent.
@@ -83,7 +83,7 @@ pub struct Session {
     pub(super) last_error: Option<(Instant, String)>,
 }
 
-/// A name that the other side chose, at a bounded length.
+/// Truncates a name that the peer supplied.
 pub(super) fn bounded(name: &str) -> String {
     truncate_name(name).to_owned()
 }

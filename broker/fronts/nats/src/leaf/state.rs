@@ -17,7 +17,7 @@ use super::domains::Domains;
 use super::remote::Remote;
 use super::status::{LeafCounters, RemoteSnapshot};
 
-/// How long, and for how many servers, a payload limit is remembered that a server did not announce.
+/// How long, and for how many servers, to remember a payload limit inferred from a server's rejection of a message.
 const LEARNED_LIMIT_LIFETIME: Duration = Duration::from_secs(600);
 const MAX_LEARNED_LIMITS: usize = 1024;
 
@@ -31,15 +31,15 @@ pub struct LeafNodes {
     pub(super) urls: ArcSwap<Vec<String>>,
     pub(super) remotes: Mutex<Vec<Arc<Remote>>>,
     pub(super) closed_traffic: Mutex<Traffic>,
-    /// 0 unless the cluster has the default name.
+    /// The suffix that makes the default cluster name unique on leaf links. 0 if the cluster has another name.
     pub(super) cluster_id: AtomicU64,
     pub(super) domains: Domains,
     accounts: Mutex<HashMap<String, AccountLinks>>,
-    /// By account and [server](super::link::Linked::server_key).
+    /// The payload limits inferred for peers, by account and [server](super::link::Linked::server_key).
     learned_limits: Mutex<HashMap<(AccountId, String), (usize, Instant)>>,
 }
 
-/// The user, name, cluster and account of a server that has dialed. It has one link to each account of this node.
+/// Identifies an inbound peer by its user, name, cluster and account. A peer has at most one link to each local account.
 pub(super) type Dialer = [String; 4];
 
 /// A connection's worker and ID.
@@ -59,8 +59,8 @@ impl LeafNodes {
         self.listening.get().copied()
     }
 
-    /// Sets the number that tells this cluster from others of the same name. A recheck then closes the links that were dialed
-    /// with another.
+    /// Sets the ID that distinguishes this cluster from others of the same name. Outbound links that announced a different ID are
+    /// closed when links are next revalidated.
     pub fn set_cluster_id(&self, id: u64) {
         self.cluster_id.store(id, Ordering::Relaxed);
     }
@@ -96,7 +96,7 @@ impl LeafNodes {
         found.map(|(account, _)| account.clone())
     }
 
-    /// Counts a link, and returns the one that it replaces.
+    /// Registers a link in its account, and returns the same peer's earlier link, if the new link replaces one.
     pub(super) fn add_link(
         &self,
         account: &str,
@@ -128,7 +128,7 @@ impl LeafNodes {
         }
     }
 
-    /// Whether the account has `limit` links that are older than this one.
+    /// Whether link `id` exceeds the account's link limit, because at least `limit` links are older.
     pub(super) fn is_beyond(&self, account: &str, id: u64, limit: usize) -> bool {
         let accounts = self.accounts.lock();
         let links = accounts.get(account).filter(|links| links.ids.len() > limit);
@@ -142,8 +142,8 @@ impl LeafNodes {
         (at.elapsed() < LEARNED_LIMIT_LIFETIME).then_some(*limit)
     }
 
-    /// Records that a server refused a message of at most `exceeded` bytes, and returns the limit for its next link. Limits are
-    /// usually powers of two, so that is the next lower one.
+    /// Records that a server refused a message of at most `exceeded` bytes, and returns the payload limit for its next link: the
+    /// next lower power of two, because limits are usually powers of two.
     pub(super) fn learn_limit(&self, account: AccountId, server: &str, exceeded: usize) -> usize {
         let limit = 1 << exceeded.saturating_sub(1).max(1).ilog2();
         let mut limits = self.learned_limits.lock();

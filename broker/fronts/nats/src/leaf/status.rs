@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use mainstem_core::Traffic;
 
-/// An established link. The other side chooses its names and subjects.
+/// A snapshot of an established leaf link. The names and subjects in it are supplied by the peer.
 #[derive(Clone, Debug)]
 pub struct LinkSnapshot {
     /// The connection's ID.
@@ -35,19 +35,19 @@ pub struct LinkSnapshot {
     pub pending_bytes: usize,
     /// The number of filters that the other side has subscribed to.
     pub subscriptions: usize,
-    /// Those filters, if they were asked for.
+    /// The subject filters that the peer has subscribed to, if the caller requested them.
     pub subjects: Vec<String>,
 }
 
 /// A configured remote of this node.
 #[derive(Clone, Debug)]
 pub struct RemoteSnapshot {
-    /// Unique together with `account`.
+    /// The remote's name, which is unique within `account`.
     pub name: String,
     pub account: String,
     /// The configured URLs, then the discovered ones.
     pub urls: Vec<String>,
-    /// The URL of the link, or else of the latest attempt.
+    /// The URL of the current link or, while disconnected, of the latest connection attempt.
     pub url: String,
     pub is_disabled: bool,
     /// The ID of the link, while there is one.
@@ -56,7 +56,7 @@ pub struct RemoteSnapshot {
     pub since: SystemTime,
     /// Why the latest attempt failed or the latest link ended, and when.
     pub last_error: Option<(SystemTime, String)>,
-    /// Links established, and attempts that failed.
+    /// The numbers of links established and of failed connection attempts.
     pub connects: u64,
     pub failures: u64,
 }

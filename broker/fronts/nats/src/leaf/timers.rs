@@ -1,4 +1,4 @@
-//! A connection's deadlines: the handshake, blocked writes, and the silence of a dead link.
+//! A leaf connection's timeouts: for the handshake, for blocked writes, and for detecting a dead peer.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -9,7 +9,7 @@ use wire_nats::encode;
 use super::session::{Connection, Phase, front};
 use crate::error::CloseReason;
 
-/// Links are checked more often than clients, because nobody else notices that one is dead.
+/// Leaf links are pinged more often than clients, because nothing else would detect a dead link.
 const MAX_PING_INTERVAL: Duration = Duration::from_secs(20);
 
 pub(super) fn start(connection: &Connection, conn: &Conn) {
@@ -18,7 +18,7 @@ pub(super) fn start(connection: &Connection, conn: &Conn) {
     }
 }
 
-/// A login that is being decided has its own time limits.
+/// When the handshake times out. `None` once the link is established, and during authentication, which has its own timeouts.
 fn handshake_deadline(connection: &Connection) -> Option<Instant> {
     let session = connection.session.borrow();
     let timeout_ms = match (&session.phase, &session.dial) {
@@ -40,7 +40,7 @@ pub(super) fn on_timer(connection: &Connection, conn: &Rc<Conn>) {
     connection.schedule_write_check(conn.id());
     match handshake_deadline(connection) {
         Some(deadline) if deadline <= now => connection.close(CloseReason::AuthenticationTimeout.into()),
-        // A reload has raised the timeout.
+        // A reload has raised the handshake timeout, so schedule the timer again.
         Some(_) => start(connection, conn),
         None => {
             let session = connection.session.borrow();

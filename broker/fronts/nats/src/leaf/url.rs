@@ -15,14 +15,14 @@ pub struct RemoteUrl {
     /// The user name, or a token if there is no password.
     pub user: Option<Secret>,
     pub password: Option<Secret>,
-    /// Without brackets.
+    /// The host name or IP address, without the brackets of an IPv6 address.
     pub host: String,
     pub port: u16,
     /// What precedes `/leafnode` in a WebSocket request, for a reverse proxy.
     pub path: String,
 }
 
-/// The message does not quote the URL, which may hold a password.
+/// Why a hub's URL is invalid. The message does not quote the URL, which may hold a password.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UrlError {
     #[error("the scheme must be nats-leaf, nats, tls, ws or wss")]
@@ -36,7 +36,7 @@ pub enum UrlError {
 }
 
 impl RemoteUrl {
-    /// `host:port`.
+    /// Returns the URL's `host:port`.
     pub fn authority(&self) -> String {
         if self.host.contains(':') {
             format!("[{}]:{}", self.host, self.port)

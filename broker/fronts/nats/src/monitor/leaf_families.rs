@@ -7,7 +7,7 @@ use mainstem_monitoring::metrics::Family;
 use super::snapshot::LeafSnapshot;
 use crate::leaf::RemoteSnapshot;
 
-/// There are none on a node without a leaf port and remotes.
+/// Returns the leaf node metric families, or none if the node has neither a leaf port nor remotes.
 pub(super) fn families(leaf: &LeafSnapshot) -> Vec<Family> {
     if leaf.config.listen.is_none() && leaf.config.remotes.is_empty() {
         return Vec::new();

@@ -10,7 +10,7 @@ use super::snapshot::LeafSnapshot;
 use super::varz::DEFAULT_TLS_TIMEOUT_MS;
 use crate::leaf::{LinkSnapshot, RemoteConfig, RemoteSnapshot, RemoteUrl};
 
-/// The `/leafz` response. nats-server's has no `remotes`.
+/// The `/leafz` response. The `remotes` field is an extension to nats-server's format.
 #[derive(Clone, Debug, Serialize)]
 pub struct Leafz {
     server_id: String,
@@ -21,7 +21,7 @@ pub struct Leafz {
     remotes: Vec<RemoteInfo>,
 }
 
-/// nats-server's fields end with `compression`.
+/// A link in the `/leafz` response. The fields after `compression` are extensions to nats-server's format.
 #[derive(Clone, Debug, Serialize)]
 struct LeafInfo {
     id: u64,

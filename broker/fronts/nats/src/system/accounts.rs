@@ -1,4 +1,4 @@
-//! Queries about one account. The subject alone selects it, whatever the options say.
+//! `$SYS` queries about one account. The request's subject selects the account, and its options cannot override that.
 
 use std::slice;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::collect::{account_snapshots, convert_traffic, wall_clock};
 use crate::monitor::snapshot::{AccountSnapshot, ClientKind, ConnSnapshot, SubSnapshot};
 use crate::monitor::{self, BadRequest, ConnzOptions, SubszOptions};
 
-/// Maximum connections or subscriptions per response, outside the system account.
+/// Maximum connections or subscriptions per response to a request from outside the system account.
 const MAX_TENANT_PAGE: usize = 1024;
 
 pub(super) fn find(context: &Context, token: &str) -> Option<Arc<Account>> {
@@ -39,7 +39,7 @@ pub(super) async fn answer(
     let refuse = |problem: BadRequest| Answer::Error(400, problem.0);
     match (query, &account) {
         (AccountQuery::Leafs, _) => {
-            // The subjects include the inboxes of other users.
+            // Only the system account sees the subscribed subjects, because they include the inboxes of other users.
             let with_subjects = options::is_set(&options, "subscriptions") && !is_from_tenant;
             Answer::data(&context.front.leafz(Some(name), with_subjects).await)
         }
@@ -54,7 +54,7 @@ pub(super) async fn answer(
             let answer = subscriptions(context, account.as_slice(), &options, is_from_tenant).await;
             answer.unwrap_or_else(refuse)
         }
-        // An importer that is limited to its own name must not get all accounts by being called PING.
+        // `PING` selects all accounts, but an importing account that is itself named PING must not see the others' statistics.
         (AccountQuery::Stats, None) if token == PING && !(is_from_tenant && has_account(context, PING)) => {
             stats(context, &listed_accounts(context, &options), &options).await
         }
@@ -103,7 +103,8 @@ fn listed_accounts(context: &Context, options: &Options) -> Vec<Arc<Account>> {
     all.iter().filter(is_listed).cloned().collect()
 }
 
-/// As in nats-server, a node without clients of the accounts does not respond, unless unused accounts are asked for.
+/// Answers an account `STATZ` query. As in nats-server, a node where the accounts have no connections does not respond, unless
+/// `include_unused` is set.
 async fn stats(context: &Context, accounts: &[Arc<Account>], options: &Options) -> Answer {
     let unused = options::is_set(options, "include_unused");
     let mut accounts = accounts.to_vec();
@@ -158,8 +159,8 @@ async fn connections(
     )))
 }
 
-/// A connection of another protocol than NATS. Up to `limit` subscriptions are listed, because `nats` counts the list. They are
-/// unnamed: [`hide_inboxes`] knows only NATS subjects.
+/// Describes a non-NATS connection. Up to `limit` subscriptions are listed, because the `nats` CLI counts the entries. Their
+/// subjects are placeholders, because [`hide_inboxes`] can mask only NATS subjects.
 fn snapshot(protocol: &'static str, client: &Client<'_>, limit: usize) -> ConnSnapshot {
     let unnamed = SubSnapshot {
         subject: format!("({protocol})"),
@@ -217,7 +218,8 @@ async fn subscriptions(
     )))
 }
 
-/// Only their secrecy keeps other users from reading the responses. Call it before filtering, which would reveal them too.
+/// Masks inbox subjects, because a user who knows an inbox can read its responses. Must run before filtering by subject, which
+/// would also reveal inboxes.
 fn hide_inboxes(subscriptions: &mut [SubSnapshot]) {
     for subscription in subscriptions {
         if subject::is_inbox(subscription.subject.as_bytes()) {

@@ -15,7 +15,7 @@ use super::request::Control;
 use crate::connection::Local;
 use crate::ops;
 
-/// Below the time limit of a request, so that the audit entry is written.
+/// Timeout of a reload. It is shorter than the request's timeout, so that the audit entry is still written.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(9);
 
 pub(super) async fn perform(context: &Context, action: Control, user: &str, options: &Options) -> Answer {
@@ -57,7 +57,7 @@ async fn reload(context: &Context, entry: &mut AuditEntry) -> Result<(), String>
     })
 }
 
-/// Whether a connection of any protocol has the ID. Makes it the target of the audit entry, in the connection's account.
+/// Returns whether a connection of any protocol has the ID `cid`, and records that connection and its account in `entry`.
 async fn identify(context: &Context, cid: u64, entry: &mut AuditEntry) -> bool {
     let node = &context.front.node;
     entry.target = format!("connection {cid} on {}", entry.target);

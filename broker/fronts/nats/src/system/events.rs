@@ -1,6 +1,6 @@
 //! Publishes the events about clients, and those about this server's shutdown, in the order in which they happen.
 //!
-//! An event is described only if its subject has a receiver. It then waits in a bounded queue, so that no worker writes JSON.
+//! An event is built only if its subject has a subscriber. It then waits in a bounded queue, so that no worker serializes JSON.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -36,7 +36,7 @@ enum Item {
     },
     /// An event whose body is the server's description.
     Server(String),
-    /// Answered once the earlier events are published, with whether there has been any.
+    /// A flush request, answered once all earlier events are published. The answer is whether any event was ever published.
     Flush(oneshot::Sender<bool>),
 }
 
@@ -75,7 +75,7 @@ impl EventQueue {
         self.push(server_subject(&self.server_id, event), Item::Server);
     }
 
-    /// Waits until the queued events are published. Returns whether any event has ever been.
+    /// Waits until the queued events are published. Returns whether any event was ever published.
     pub(super) async fn flush(&self) -> bool {
         let (flush, flushed) = oneshot::channel();
         self.queue.send(Item::Flush(flush)).await.is_ok() && flushed.await.unwrap_or_default()
@@ -144,7 +144,7 @@ struct ClientBody<'a> {
 
 #[derive(Serialize)]
 struct End<'a> {
-    /// By the client.
+    /// The traffic that the client sent.
     sent: Count,
     received: Count,
     reason: &'a str,

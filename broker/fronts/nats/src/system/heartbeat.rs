@@ -18,7 +18,7 @@ use crate::collect::account_snapshots;
 const STATSZ_INTERVAL: Duration = Duration::from_secs(10);
 /// `SERVER.CONNS` is repeated with every third `STATSZ`.
 const BEATS_PER_CONNS: u64 = 3;
-/// Changes within this time are handled together, because a count visits all connections.
+/// Connection changes within this time are batched, because counting an account's connections visits all connections.
 const COALESCE_DELAY: Duration = Duration::from_millis(250);
 const CONNS: &str = "SERVER.CONNS";
 
@@ -30,7 +30,7 @@ pub(super) struct ChangedAccounts {
 }
 
 impl ChangedAccounts {
-    /// Records that an account's connections have changed, if anyone wants to know.
+    /// Records that an account's connections have changed, if its `SERVER.CONNS` event has a subscriber or importer.
     pub(super) fn mark(&self, system: &Account, account: &Account) {
         if wants_connections(system, account) && self.ids.lock().insert(account.id) {
             self.marked.notify_one();
@@ -42,7 +42,8 @@ fn wants_connections(system: &Account, account: &Account) -> bool {
     is_wanted(system, &account_subject(account, CONNS))
 }
 
-/// An import counts even without subscribers, because a new one in the importer does not wake the task.
+/// Whether an event's subject has a subscriber or importer. An import counts even without subscribers, because a new subscription
+/// in the importing account does not wake the heartbeat task.
 fn is_wanted(system: &Account, subject: &str) -> bool {
     system.has_receivers(subject.as_bytes()) || !system.stream_hops(subject.as_bytes()).is_empty()
 }

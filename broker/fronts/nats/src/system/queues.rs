@@ -1,7 +1,7 @@
 //! Queues system requests, so that no account can delay the system account or starve another.
 //!
-//! The system account has a queue and permits of its own. Every other account has a short queue, and a task while that holds
-//! anything. The task serves one request at a time, takes turns with those of other accounts, and rests in between.
+//! The system account has its own queue and concurrency limit. Every other account has a short queue, with a task while the queue
+//! is not empty. The task serves one request at a time, takes turns with other accounts' tasks, and pauses in between.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
@@ -19,11 +19,11 @@ use super::{Context, accounts, respond};
 
 const MAX_QUEUED_SYSTEM_REQUESTS: usize = 256;
 const MAX_CONCURRENT_SYSTEM_REQUESTS: usize = 8;
-/// Per account.
+/// Maximum queued requests of each account other than the system account.
 const MAX_QUEUED_TENANT_REQUESTS: usize = 64;
-/// For all accounts together.
+/// Maximum requests served at once, across all accounts other than the system account.
 const MAX_CONCURRENT_TENANT_REQUESTS: usize = 2;
-/// After a request, an account rests this many times as long as the request took, up to [`MAX_REST`].
+/// After a request, an account's queue pauses for this multiple of the request's duration, up to [`MAX_REST`].
 const REST_FACTOR: u32 = 3;
 const MAX_REST: Duration = Duration::from_secs(1);
 
@@ -31,7 +31,7 @@ pub(super) struct RequestQueues {
     context: Arc<Context>,
     runtime: Handle,
     system: mpsc::Sender<Request>,
-    /// The queues of the accounts that have a task, by name.
+    /// The request queues by account name. A queue exists only while a task is serving it.
     tenants: Mutex<HashMap<String, VecDeque<Request>>>,
     tenant_permits: Semaphore,
 }
@@ -70,7 +70,7 @@ impl RequestQueues {
         }
     }
 
-    /// An imported request is charged to the account that it is about. Those about no account share one queue.
+    /// Selects a request's queue. An imported request uses the queue of the account that it asks about, or else a shared queue.
     fn tenant_of(&self, request: &Request) -> String {
         let about = match Service::parse(&request.subject) {
             Some(Service::Account(token, _)) if request.account == self.context.account.name => {
@@ -86,7 +86,7 @@ impl RequestQueues {
             let permit = self.tenant_permits.acquire().await;
             let began = Instant::now();
             let context = Arc::clone(&self.context);
-            // In a task of its own, so that a panic does not leave the queue without one.
+            // Serve the request in a separate task, so that a panic does not kill the task that drains the queue.
             let _ = tokio::spawn(async move { respond::serve(&context, &request).await }).await;
             drop(permit);
             tokio::time::sleep((began.elapsed() * REST_FACTOR).min(MAX_REST)).await;

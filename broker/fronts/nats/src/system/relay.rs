@@ -1,4 +1,4 @@
-//! Carries requests from the requester's node to the others, on internal subjects of the system account.
+//! Forwards `$SYS` requests from the requester's node to the other nodes, on internal subjects of the system account.
 //!
 //! The message has the request's reply subject. Its payload is the [`Request`] as one line of JSON, followed by the request's body.
 //! A node that lacks these services has no interest in the subjects, and gets nothing.
@@ -26,7 +26,7 @@ pub(super) fn install(context: &Context, queues: &Arc<RequestQueues>) {
     }
 }
 
-/// Whether this node or a connected one has the ID.
+/// Whether `server_id` belongs to this node or to a connected node.
 pub(super) fn is_known(system: &Account, server_id: &str) -> bool {
     system.has_receivers(subject_of(server_id).as_bytes())
 }

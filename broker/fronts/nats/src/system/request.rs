@@ -11,13 +11,13 @@ use super::user_info::Caller;
 pub(super) const SERVER_PREFIX: &str = "$SYS.REQ.SERVER.";
 pub(super) const ACCOUNT_PREFIX: &str = "$SYS.REQ.ACCOUNT.";
 pub(super) const USER_INFO: &str = "$SYS.REQ.USER.INFO";
-/// Takes the place of a server ID or an account, and stands for all of them.
+/// The subject token that replaces a server ID or account name to address all servers or accounts.
 pub(super) const PING: &str = "PING";
 
 /// A request on its way to the nodes that answer it.
 #[derive(Deserialize, Serialize)]
 pub(super) struct Request {
-    /// The subject in the system account. A request of another account about itself is renamed to it.
+    /// The request's subject in the system account. Another account's request about itself is rewritten to this form.
     pub(super) subject: String,
     /// The account that gets the response.
     pub(super) account: String,
@@ -27,13 +27,13 @@ pub(super) struct Request {
     pub(super) user: String,
     #[serde(skip)]
     pub(super) reply: Bytes,
-    /// `None` if it was too large.
+    /// The request's body, or `None` if it was too large.
     #[serde(skip)]
     pub(super) body: Option<Bytes>,
     /// Only this node has received the request so far.
     #[serde(skip)]
     pub(super) needs_relay: bool,
-    /// The requesting connection of `USER.INFO`.
+    /// The connection that sent the request. Set only for `USER.INFO`.
     #[serde(skip)]
     pub(super) caller: Option<Box<Caller>>,
 }
@@ -75,7 +75,7 @@ pub(super) enum AccountQuery {
     Leafs,
 }
 
-// The services by the last token of their subjects.
+// These tables map the last token of a request's subject to its service.
 pub(super) const SERVER_QUERIES: &[(&str, ServerQuery)] = &[
     ("IDZ", ServerQuery::Identity),
     ("STATSZ", ServerQuery::Stats),
@@ -135,8 +135,8 @@ fn find<T: Copy>(table: &[(&str, T)], name: &str) -> Option<T> {
     found.map(|(_, value)| *value)
 }
 
-/// An account's name as one subject token. Otherwise account `a` could import the events of account `a.b`, or account `PING` the
-/// statistics of all.
+/// Escapes an account's name as one subject token. Without escaping, account `a` could import the events of account `a.b`, and
+/// account `PING` the statistics of all accounts.
 pub(super) fn account_token(name: &str) -> Cow<'_, str> {
     let needs_escape = |letter: char| letter.is_ascii_control() || " .*>%".contains(letter);
     if name == PING {

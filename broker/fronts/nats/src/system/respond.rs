@@ -78,7 +78,7 @@ async fn answer(context: &Context, service: Service<'_>, request: &Request, body
     }
 }
 
-/// Asks the monitoring endpoint at `path`.
+/// Answers a request with the response of the monitoring endpoint at `path`.
 pub(super) async fn monitor(context: &Context, path: &str, options: &Options) -> Answer {
     let Some(handler) = context.handler(path) else {
         return Answer::None;

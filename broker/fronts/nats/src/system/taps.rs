@@ -1,4 +1,4 @@
-//! The taps that capture system requests from clients.
+//! The taps (internal subscriptions) that capture `$SYS` requests from clients.
 //!
 //! Queries about servers have a shared tap, which nodes of every version have. All other requests are captured only on the
 //! requester's node, which knows the user and its permissions, and are [relayed](super::relay) from there.
@@ -31,9 +31,9 @@ const OWN_STATS: &str = "$SYS.REQ.ACCOUNT.PING.STATZ";
 enum Scope {
     /// Queries about servers, in the system account.
     Servers,
-    /// The system account's other requests.
+    /// All requests in the system account other than queries about servers.
     System,
-    /// Another account's requests about itself.
+    /// Requests that an account other than the system account makes about itself.
     Tenant,
 }
 
@@ -88,7 +88,7 @@ fn add(queues: &Arc<RequestQueues>, account: &Arc<Account>, scope: Scope, filter
 }
 
 impl RequestTap {
-    /// Names the account in a request that is about the requester's own.
+    /// Rewrites the subject of a request about the requester's own account, so that it names the account explicitly.
     fn system_subject(&self, account: &Account, subject: &str, is_from_client: bool) -> String {
         let own = |query| format!("{ACCOUNT_PREFIX}{}.{query}", account_token(&account.name));
         match (self.scope, subject) {
@@ -105,7 +105,7 @@ impl Tap for RequestTap {
         let (Some(account), Ok(subject)) = (self.account.upgrade(), str::from_utf8(run.subject)) else {
             return;
         };
-        // Behind an import, the connection belongs to another account.
+        // Ignore the connection if the request came through an import, because it then belongs to another account.
         let conn = front_common::local_conn(source.conn)
             .filter(|conn| source.node == 0 && conn.account() == account.id);
         let subject = self.system_subject(&account, subject, conn.is_some());

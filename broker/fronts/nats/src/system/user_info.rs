@@ -13,7 +13,7 @@ use super::Context;
 use super::envelope::Answer;
 use crate::front::Front;
 
-/// What the requester's worker knows about it.
+/// The identity and permissions of the requesting connection, captured on its worker thread.
 pub(super) struct Caller {
     account: AccountId,
     user: Option<Box<str>>,
@@ -43,7 +43,7 @@ struct UserInfo<'a> {
     user_name: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     permissions: Option<Permissions>,
-    /// The time left, in nanoseconds.
+    /// The time until the user's credentials expire, in nanoseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     expires: Option<i64>,
 }
@@ -67,7 +67,7 @@ struct Subjects {
 #[derive(Serialize)]
 struct Responses {
     max: i64,
-    /// In nanoseconds.
+    /// How long the permission to respond to a request lasts, in nanoseconds.
     ttl: i64,
 }
 
@@ -85,7 +85,7 @@ impl From<config::Permissions> for Permissions {
     }
 }
 
-/// Without a `caller`, the request did not come directly from a client of its account.
+/// Answers `USER.INFO`. `caller` is `None` if the request did not come directly from a client of the account, which is an error.
 pub(super) fn answer(context: &Context, caller: Option<&Caller>) -> Answer {
     let front = &context.front;
     let found = caller.and_then(|caller| Some((caller, front.node.accounts.get(caller.account)?)));
@@ -118,7 +118,7 @@ pub(super) fn user_of(principal: &Principal) -> Option<&str> {
     of_jwt.or(principal.user())
 }
 
-/// The name in an account's JWT, or else the account's own.
+/// The display name in an account's JWT, falling back to `account` itself.
 pub(super) fn name_tag(front: &Front, account: &str) -> String {
     let users = front.access.users();
     let name = users.account_jwt(account).map(|jwt| &*jwt.name);

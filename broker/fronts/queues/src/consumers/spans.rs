@@ -1,11 +1,11 @@
-//! The spans of a queue's sampled deliveries. The queue's leader makes those of their acknowledgements.
+//! The spans of a queue's sampled deliveries. The queue's leader records the acknowledgement spans.
 
 use mainstem_core::telemetry::{Number, SpanBuilder, Text, TraceContext};
 use mainstem_queues::CONSUMER;
 
 use super::{ConsumerHost, Delivery};
 
-/// Starts the span of a reader's delivery, if it is sampled. A skipped one needs a span too, as the parent of its acknowledgement.
+/// Starts the span of a sampled delivery. A skipped delivery needs a span too, as the parent of its acknowledgement's span.
 #[inline]
 pub(super) fn start<H: ConsumerHost>(
     session: &mut H,

@@ -10,7 +10,7 @@ use crate::connection::Connection;
 use crate::error::Refusal;
 use crate::session::destination::Destination;
 
-/// Call it once the frame can no longer be retried.
+/// Starts the `receive` span of a SEND frame. Call this only once the frame can no longer be retried.
 pub(super) fn receive(connection: &Connection, conn: &Conn, frame: &Frame<'_>, destination: &str) -> Receive {
     if !connection.info.may_be_traced() {
         return Receive::default();

@@ -8,8 +8,8 @@ use std::process::Command;
 
 pub struct Commit {
     pub id: String,
-    /// Files and directories of which one changes whenever `id` does. All exist, because cargo reruns a build script on every
-    /// build if an input is missing.
+    /// The paths for cargo to watch: at least one changes whenever the commit does. All exist, because cargo reruns a build
+    /// script on every build if an input is missing.
     pub inputs: Vec<PathBuf>,
 }
 
@@ -28,7 +28,7 @@ pub fn find(given: Option<&str>, root: &Path) -> Commit {
 
 fn checked_out(root: &Path) -> Option<Commit> {
     let id = git(root, &["rev-parse", "--verify", "HEAD"])?;
-    // These two differ in a linked worktree.
+    // The git directory and the common directory differ in a linked worktree.
     let own = root.join(git(root, &["rev-parse", "--git-dir"])?);
     let common = root.join(git(root, &["rev-parse", "--git-common-dir"])?);
     let mut inputs = vec![own.join("HEAD"), own.join("reftable"), common.join("reftable")];
@@ -37,7 +37,7 @@ fn checked_out(root: &Path) -> Option<Commit> {
         if !file.exists() {
             inputs.push(common.join("packed-refs"));
         }
-        // A packed branch has no file until the next commit creates it, so its directory stands in.
+        // A packed branch has no ref file until the next commit creates it, so watch the nearest existing directory instead.
         inputs.extend(file.ancestors().find(|path| path.exists()).map(Path::to_owned));
     }
     inputs.retain(|path| path.exists());

@@ -38,7 +38,7 @@ fn contents(paths: &[PathBuf]) -> Vec<(PathBuf, Option<Vec<u8>>)> {
     paths.iter().flat_map(read).collect()
 }
 
-/// Asserts that `commands` lead to another commit, and change an input of the previous one.
+/// Asserts that the git `commands` change both the current commit and a path that the build script was watching.
 fn assert_noticed(root: &Path, commands: &[&str]) {
     let old = find(None, root);
     assert!(old.inputs.iter().all(|path| path.exists()), "{:?}", old.inputs);

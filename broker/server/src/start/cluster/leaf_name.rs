@@ -7,7 +7,7 @@ use mainstem_transport::NodeId;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-/// Adds the highest node ID to the name, from now on.
+/// Appends the cluster's highest node ID to its name on leaf links, and spawns a task that keeps the suffix current.
 pub(super) fn follow(front: &Arc<Front>, mut highest_id: watch::Receiver<NodeId>) -> JoinHandle<()> {
     let front = Arc::clone(front);
     apply(&front, *highest_id.borrow_and_update());
@@ -20,7 +20,7 @@ pub(super) fn follow(front: &Arc<Front>, mut highest_id: watch::Receiver<NodeId>
 }
 
 fn apply(front: &Front, id: NodeId) {
-    // All nodes that began as standalone ones have the ID 1. As the highest, it means that this node is alone.
+    // Every node that began standalone has the ID 1, so use a random suffix. If 1 is the highest ID, this node is alone.
     front
         .leaf
         .set_cluster_id(if id > 1 { id } else { rand::random() });

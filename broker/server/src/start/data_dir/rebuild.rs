@@ -1,4 +1,4 @@
-//! Holds back the rebuild of a damaged cluster node until its peers have their quorums without it.
+//! Delays the rebuild of a damaged cluster node until the Raft groups have a quorum without it.
 
 use std::collections::BTreeSet;
 use std::path::Path;

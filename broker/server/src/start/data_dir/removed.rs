@@ -9,7 +9,7 @@ use super::identity;
 
 const FILE: &str = "removed";
 
-/// Records the removal.
+/// Writes the marker file that records this node's removal from the cluster.
 ///
 /// # Errors
 /// The file cannot be written.
@@ -17,12 +17,12 @@ pub(in crate::start) fn record(dir: &Path, node_id: u64) -> io::Result<()> {
     identity::write_atomically(&dir.join(FILE), node_id.to_string().as_bytes())
 }
 
-/// Whether an earlier run has recorded the removal of this ID. Otherwise the node learns of it from its peers.
+/// Whether the marker file records the removal of `node_id`. Without the marker, a node learns of its removal from its peers.
 pub(in crate::start) fn is_recorded(dir: &Path, node_id: u64) -> bool {
     fs::read_to_string(dir.join(FILE)).is_ok_and(|recorded| recorded == node_id.to_string())
 }
 
-/// Forgets the removal. The caller syncs the directory.
+/// Deletes the removal marker file. The caller syncs the directory.
 ///
 /// # Errors
 /// The file cannot be removed.

@@ -1,4 +1,4 @@
-//! The health check and the metric for Raft groups that apply nothing. Neither takes a lock that such a group may hold.
+//! The health check and metric for Raft groups that have stopped applying entries. Neither takes a lock such a group may hold.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ const METADATA_GROUP: u32 = 0;
 
 struct ApplyStalls(CurrentStreams);
 
-/// Must precede the other checks of streams, which a stalled group can block.
+/// Registers the stall check and metric. Must precede the other stream health checks, which a stalled group can block.
 pub(super) fn register(registry: &mut Registry, streams: &CurrentStreams) {
     let stalls = Arc::new(ApplyStalls(streams.clone()));
     registry.add_metric_source(Arc::<ApplyStalls>::clone(&stalls));
@@ -28,7 +28,7 @@ impl ApplyStalls {
 
     fn check(&self, request: &Request) -> Result<(), Unhealthy> {
         let is_set = |switch: &str| request.query.bool(switch).unwrap_or_default();
-        // The probes of the NATS Helm chart set these, and a restart would only replay the same entry.
+        // Ignore stalls for the NATS Helm chart's probes, which set these parameters: a restart would only replay the same entry.
         if ["js-server-only", "js-enabled-only", "js-enabled"]
             .into_iter()
             .any(is_set)

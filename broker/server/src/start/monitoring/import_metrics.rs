@@ -38,7 +38,7 @@ impl MetricSource for ImportMetrics {
                     dropped.add(&[name, ("reason", reason.name())], count);
                 }
                 let imports = account.imports();
-                // An exporter awaits replies too, if its responses are requests.
+                // An exporting account can have pending replies too, if its responses carry reply subjects.
                 let pending_count = account.pending_replies();
                 if imports.is_empty() && pending_count == 0 {
                     continue;
@@ -46,7 +46,7 @@ impl MetricSource for ImportMetrics {
                 let mut inactive_count = imports.len() as u64;
                 for import in imports.iter().filter(|import| import.error.is_none()) {
                     inactive_count -= 1;
-                    // These subjects are unique among an account's imports from one exporter.
+                    // Label each import with a subject that is unique among the account's imports from the same exporter.
                     let (kind, subject) = match import.config.kind {
                         ShareKind::Stream => ("stream", &import.config.subject),
                         ShareKind::Service => ("service", &import.local_subject),

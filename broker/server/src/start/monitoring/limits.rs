@@ -1,4 +1,4 @@
-//! Metrics of the node's and the accounts' limits, and the usage of those that the frontends enforce.
+//! Metrics of node and account limits, including the current usage of the limits that the frontends enforce.
 
 use std::sync::Arc;
 
@@ -68,7 +68,7 @@ pub(in crate::start) fn measure_connections(
     });
 }
 
-/// Holds `owner` weakly, because a frontend holds the node.
+/// Registers a source of limit usage. Holds `owner` weakly to avoid a reference cycle, because a frontend holds the node.
 fn add<T: Send + Sync + 'static>(
     node: &Node,
     owner: &Arc<T>,

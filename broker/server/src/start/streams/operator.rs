@@ -7,13 +7,13 @@ use mainstem_core::auth::{Access, Authenticator};
 use mainstem_streams::{AccountLimits, Streams};
 use nats_jwt::{JetStreamLimits, UNLIMITED};
 
-/// Sets the limits that apply while the streams start.
+/// Sets the account limits that apply while the stream service starts.
 pub(super) fn set_initial_limits(settings: &mut mainstem_streams::Options, users: &Authenticator) {
     settings.default_limits = disabled();
     settings.account_limits = account_limits(users);
 }
 
-/// Applies the current JWTs, and each later one before its users are admitted.
+/// Applies the stream limits of the current account JWTs, and of each later JWT before its users are admitted.
 pub(super) fn follow_accounts(access: &Access, jetstream: &Arc<JetStream>, streams: &Arc<Streams>) {
     let jetstream = Arc::downgrade(jetstream);
     let streams = Arc::downgrade(streams);
@@ -44,7 +44,7 @@ fn disabled() -> AccountLimits {
     }
 }
 
-/// The limits of the accounts that have streams. Those of an account with tiers are the sum of its tiers.
+/// The limits of each account that has streams enabled. Tiered limits are combined into one set per account.
 fn account_limits(users: &Authenticator) -> Vec<(Box<str>, AccountLimits)> {
     let all = users.account_jwts().filter_map(|jwt| {
         let own = &jwt.nats.limits;
@@ -80,7 +80,7 @@ fn convert(limits: &JetStreamLimits) -> AccountLimits {
     }
 }
 
-/// Limits that allow all that either tier does.
+/// Combines the limits of two replication tiers into limits that allow everything that either tier allows.
 fn combine(one: AccountLimits, other: AccountLimits) -> AccountLimits {
     let merge =
         |field: fn(&AccountLimits) -> i64, both: fn(i64, i64) -> i64| match (field(&one), field(&other)) {

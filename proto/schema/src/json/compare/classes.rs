@@ -21,7 +21,7 @@ pub fn classify(schemas: [&Schema; 2], budget: &Budget) -> Outcome<[Vec<usize>; 
             edges.push(Vec::from_iter(children.into_iter().map(|child| offset + child)));
         }
     }
-    // Split the classes by those of the children until nothing changes.
+    // Partition refinement: split each equivalence class by the classes of its nodes' children until nothing changes.
     let round_cost = edges.iter().map(|children| STEP_COST + 4 * children.len()).sum();
     let mut count = known.len();
     loop {
@@ -50,7 +50,7 @@ pub fn intern<K: Eq + Hash>(known: &mut HashMap<K, usize>, key: K) -> usize {
     *known.entry(key).or_insert(next)
 }
 
-/// Returns a text for everything but a node's subschemas, and those.
+/// Returns a text that describes a node without its subschemas, and the IDs of the subschemas.
 fn describe(node: &Node) -> (String, Vec<NodeId>) {
     let (kind, children) = match node {
         Node::Any => ("true", &[][..]),
@@ -67,7 +67,7 @@ fn describe(node: &Node) -> (String, Vec<NodeId>) {
 }
 
 fn describe_type_constraints(typed: &TypeConstraints) -> (String, Vec<NodeId>) {
-    // No `..` here: a new keyword must not be forgotten.
+    // Destructure without `..`, so that a new keyword fails to compile until it is handled here.
     let TypeConstraints {
         types,
         siblings,

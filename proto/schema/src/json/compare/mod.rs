@@ -22,13 +22,13 @@ use super::{Node, NodeId, Numbers, Schema, Types, charge_parsing};
 use crate::Policy;
 use crate::budget::{Budget, Memo, Outcome, STEP_COST, WithPath, ensure, mismatch};
 
-/// One path through a recursive schema can visit most of its definitions, with several levels for each.
+/// Recursion limit. It is high because a path through a recursive schema can visit most definitions, at several levels each.
 const MAX_DEPTH: usize = 2000;
 
 #[derive(Clone, Copy)]
 struct Side<'a> {
     schema: &'a Schema,
-    /// For each node, a number that it shares with the nodes of the same structure on both sides.
+    /// Each node's equivalence class. Nodes with the same structure have the same class, in both the reader and the writer.
     classes: &'a [usize],
 }
 
@@ -38,11 +38,11 @@ struct Comparison<'a> {
     writer: Side<'a>,
     /// Reader and writer are swapped, as they are inside `not`.
     is_reversed: bool,
-    /// No leniency applies, because the result is used to prove something else.
+    /// Disables Confluent's lenient rules, because the result is a step in another proof.
     is_exact: bool,
     policy: Policy,
     budget: &'a Budget,
-    /// How many items and properties deep the compared values are.
+    /// The nesting depth of the compared values, in array items and object properties.
     level: usize,
     answers: &'a Answers,
 }
@@ -54,14 +54,14 @@ struct Question {
     types: Types,
     is_reversed: bool,
     is_exact: bool,
-    /// Asks whether the reader accepts none of the values, instead of all.
+    /// If set, the question is whether the reader rejects all of the writer's values, instead of whether it accepts them all.
     search: Option<Search>,
 }
 
 #[derive(Default)]
 struct Answers {
     numbers: RefCell<HashMap<Question, usize>>,
-    /// The level at which each unanswered question was asked.
+    /// The value nesting depth at which each comparison in progress began, for detecting cycles.
     open: RefCell<HashMap<usize, usize>>,
     memo: Memo<usize>,
 }
@@ -114,8 +114,8 @@ impl<'a> Comparison<'a> {
         self.reader.classes[reader] == self.writer.classes[writer]
     }
 
-    /// Answers each question once. If it recurs meanwhile, it is assumed to hold for a value's members, which are smaller, but not
-    /// for the value itself.
+    /// Runs a comparison, and memoizes the result. If the same comparison recurs while in progress, it is assumed to hold for a
+    /// nested value, which is smaller, but fails for the same value.
     fn ask(
         &self,
         reader: NodeId,

@@ -8,16 +8,16 @@ use crate::Policy;
 use crate::budget::{Budget, Outcome, STEP_COST, WithPath, ensure};
 use crate::json::{ANY_NODE, Node, NodeId, Pattern, STRING, Schema, TypeConstraints};
 
-/// The subschemas beside an `unevaluatedProperties` or `unevaluatedItems`, whose members are exempt from it.
+/// The sibling subschemas of an `unevaluatedProperties` or `unevaluatedItems`. That keyword skips the members they evaluate.
 #[derive(Default)]
 pub struct Evaluators<'a> {
-    /// Those that always apply.
+    /// The subschemas that apply to every value.
     pub certain: Vec<&'a TypeConstraints>,
-    /// Those that apply to some values.
+    /// The subschemas that apply only to some values.
     possible: Vec<&'a TypeConstraints>,
-    /// The unions and conditions that decide which of `possible` apply.
+    /// The unions and conditionals that decide which subschemas in `possible` apply.
     choices: Vec<NodeId>,
-    /// Some of `possible` depend on `dependentSchemas`.
+    /// Whether some subschemas in `possible` are conditional on `dependentSchemas`.
     has_dependents: bool,
 }
 
@@ -74,7 +74,7 @@ impl TypeConstraints {
         Ok(schemas)
     }
 
-    /// The schema of the properties that have no other.
+    /// The schema for properties that no other keyword covers: `additionalProperties`, or else `unevaluatedProperties`.
     fn rest(&self) -> Option<NodeId> {
         self.additional_properties.or(self.unevaluated_properties)
     }
@@ -238,7 +238,8 @@ impl<'a> Comparison<'a> {
             if any_evaluates(others.certain.iter().copied(), name, self.budget) {
                 return Ok(());
             }
-            // With the same choices on both sides, what the reader leaves unevaluated the writer did too.
+            // If both schemas have the same unions and conditionals, a property unevaluated in the reader is so
+            // in the writer too.
             for typed in written
                 .typed()
                 .filter(|typed| typed.additional_properties.is_none() && !declares(typed))
@@ -296,7 +297,7 @@ impl<'a> Comparison<'a> {
                     Ok(())
                 };
             }
-            // A value matches the schema of one of the patterns, or one for the rest.
+            // An undeclared property matches a `patternProperties` schema, or a schema for additional or unevaluated properties.
             let mut sources = vec![old];
             if old.additional_properties.is_none() {
                 sources.extend(Evaluators::of(self.writer.schema, old, self.budget)?.all());

@@ -18,7 +18,8 @@ pub struct Search {
 }
 
 impl Search {
-    /// Only here is `not` examined. That starts a new search, which would never end in the properties of a recursive schema.
+    /// Whether the search has not yet descended into a property. `not` is examined only then, because it starts a new search,
+    /// which would never end in the properties of a recursive schema.
     fn is_at_start(self) -> bool {
         self.levels == PROPERTY_LEVELS
     }

@@ -97,7 +97,7 @@ impl<'a> Comparison<'a> {
             .typed()
             .map(|old| old.prefix_items.len())
             .fold(reader.prefix_items.len(), usize::max);
-        // The last position stands for all later ones.
+        // The last index represents all later array items, which have the same schema.
         for index in 0..=longest {
             self.budget.spend(STEP_COST + written.cost())?;
             let item = |typed: &TypeConstraints| typed.prefix_items.get(index).copied().or(typed.items);

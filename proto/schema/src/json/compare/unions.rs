@@ -12,7 +12,7 @@ const OVERLAP: &str =
 struct Union {
     id: NodeId,
     is_exclusive: bool,
-    /// Branches that look different count as disjoint. Never so for the branches of the writer's `anyOf`, which may well overlap.
+    /// Whether branches that only look different count as disjoint. False within a writer's `anyOf`, whose branches may overlap.
     is_lenient: bool,
 }
 
@@ -32,7 +32,7 @@ impl<'a> Comparison<'a> {
         self.read_branches(union, branches, written)
     }
 
-    /// `branches` are those of the union that the written values might match.
+    /// Checks that the reader's union accepts the writer's values. `branches` are the branches that those values might match.
     fn read_branches(&self, mut union: Union, branches: &[NodeId], written: &Written<'a>) -> Outcome {
         union.is_lenient &= written.unions().all(|(_, is_exclusive)| is_exclusive);
         self.budget.descend(|| {
@@ -58,8 +58,8 @@ impl<'a> Comparison<'a> {
         })
     }
 
-    /// Compares the branches `old` of the writer's union. The values of one branch of a `oneOf` match no other, and so no branch of
-    /// the reader that another one covers.
+    /// Checks each branch in `old`, the writer's union. A value of one `oneOf` branch matches no other writer branch, so it
+    /// cannot match a reader branch that is a subset of another writer branch.
     fn read_old_union(
         &self,
         union: Union,
@@ -79,7 +79,7 @@ impl<'a> Comparison<'a> {
         );
         self.read_each_branch(union, branches, &unchanged, old, written)
             .or_else(|failure| {
-                // Finding the covers of changed branches takes longer. One may hold for a single type.
+                // Slow path: for each JSON type, find a writer branch that is a superset of each changed reader branch.
                 let mut types = written.by_type();
                 let outcome = types.try_for_each(|one| {
                     let search = |at: usize| {
@@ -94,7 +94,7 @@ impl<'a> Comparison<'a> {
             })
     }
 
-    /// `covers` has, for each of `branches`, the index of one in `old` that accepts all of its values.
+    /// Checks each writer branch in `old`. `covers` maps each reader branch to a writer branch that accepts all of its values.
     fn read_each_branch(
         &self,
         union: Union,
@@ -143,7 +143,7 @@ impl<'a> Comparison<'a> {
     }
 }
 
-/// All indexes below `length`, from `first` on. A branch's counterpart is usually at the same position.
+/// All indexes below `length`, wrapping around from `first`. A branch usually has the same index in both schemas.
 fn starting_at(first: usize, length: usize) -> impl Iterator<Item = usize> {
     (0..length).map(move |step| (first + step) % length)
 }

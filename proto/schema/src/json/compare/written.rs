@@ -1,11 +1,11 @@
-//! What is known about the writer's values at one place.
+//! The set of values that the writer's schema allows at one position in a document.
 
 use std::collections::BTreeSet;
 
 use crate::budget::{Budget, Outcome, STEP_COST};
 use crate::json::{ALL_TYPES, Node, NodeId, Schema, TypeConstraints, Types};
 
-/// The values of `types` that match all of `parts`. Leaving out a part only adds values, so it is always safe.
+/// The values of `types` that match all subschemas in `parts`. Omitting a subschema only widens the set, so it is always safe.
 #[derive(Clone)]
 pub struct Written<'a> {
     schema: &'a Schema,
@@ -23,7 +23,7 @@ impl<'a> Written<'a> {
         any.and(ids, budget)
     }
 
-    /// The values that also match `ids`, and so everything in their `allOf` and `$ref`.
+    /// Narrows the set to values that also match the subschemas `ids`, including their `allOf` parts and `$ref` targets.
     pub fn and(mut self, ids: &[NodeId], budget: &Budget) -> Outcome<Self> {
         let mut pending = ids.to_vec();
         while let Some(id) = pending.pop() {
@@ -40,7 +40,7 @@ impl<'a> Written<'a> {
         Ok(self)
     }
 
-    /// The values that match one branch of a union. It forgets the other unions, whose combinations would be too many.
+    /// Narrows the set to one branch of a union. Drops the constraints of other unions, to avoid a combinatorial explosion.
     pub fn branch(&self, id: NodeId, budget: &Budget) -> Outcome<Self> {
         budget.spend(self.cost())?;
         let mut rest = self.clone();
@@ -56,7 +56,7 @@ impl<'a> Written<'a> {
         }
     }
 
-    /// The values of each type.
+    /// Splits the set of values by JSON type.
     pub fn by_type(&self) -> impl Iterator<Item = Self> {
         (0..Types::BITS)
             .map(|bit| 1 << bit)
@@ -64,7 +64,7 @@ impl<'a> Written<'a> {
             .map(|one| self.of_types(one))
     }
 
-    /// The cost of looking at each part.
+    /// The work budget needed to visit every subschema in `parts`.
     pub fn cost(&self) -> usize {
         8 * self.parts.len()
     }
@@ -89,7 +89,7 @@ impl<'a> Written<'a> {
         })
     }
 
-    /// The shortest `enum` or `const`.
+    /// The values of the writer's shortest `enum` or `const`, if it has any.
     pub fn values(&self) -> Option<&'a BTreeSet<String>> {
         let lists = self.nodes().filter_map(|node| match node {
             Node::Values(values) => Some(values),

@@ -21,7 +21,7 @@ const PROPERTY_RANGES: usize = 800;
 enum Item {
     /// A code point, which may be a lone surrogate.
     Code(u32),
-    /// A class in the engines' syntax.
+    /// A character class in the syntax of the `regex` and `fancy-regex` crates.
     Set(String),
 }
 
@@ -69,7 +69,7 @@ impl Translator<'_> {
                     Item::Set(set) => set,
                 })),
             }
-            // The engines sort a class again for each item.
+            // The cost is quadratic, because the regex engines sort a character class again for each item.
             self.ranges += 1;
             self.out.cost += 8 * self.ranges;
         }
@@ -80,7 +80,7 @@ impl Translator<'_> {
         })
     }
 
-    /// The class items for a range, without surrogates. As in Java, only ASCII letters have another case.
+    /// Translates a code point range to class items, omitting surrogates. As in Java, case folding covers only ASCII letters.
     fn range(&self, low: u32, high: u32) -> String {
         let within = |first: u32, last: u32| (low.max(first), high.min(last));
         let mut ranges = vec![within(0, 0xD7FF), within(0xE000, char::MAX.into())];

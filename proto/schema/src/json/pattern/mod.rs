@@ -9,11 +9,11 @@ use std::cell::Cell;
 use self::translate::{Engine, Translation, translate};
 use crate::budget::{Budget, Outcome, STEP_COST};
 
-/// The linear engine does not report a program's size, so it is estimated as the first of these limits that suffices.
+/// Size limits to try in turn. The `regex` crate reports no compiled size, so the first limit that suffices is the estimate.
 const SIZE_LIMITS: [usize; 4] = [4 << 10, 32 << 10, 256 << 10, 2 << 20];
-/// Memory that large linear programs leave to a schema's other patterns, by backtracking instead.
+/// Memory reserved for a schema's other patterns. With less than this left, a large pattern uses the backtracking engine.
 const RESERVED_BYTES: usize = 32 << 20;
-/// A backtracking program keeps the stack of its longest run. Longer runs than this therefore use a temporary program.
+/// A match that needs more steps than this uses a temporary regex, because a backtracking regex retains its largest stack.
 const SHORT_RUN_STEPS: usize = 1024;
 const SHORT_RUN_BYTES: usize = 64 * SHORT_RUN_STEPS;
 const MAX_STEPS: usize = 1 << 20;
@@ -22,7 +22,7 @@ const TOO_LARGE: &str = "it is too large, alone or with the schema's other patte
 #[derive(Debug)]
 pub struct Pattern {
     pub text: String,
-    /// The matcher, or the reason why there is none.
+    /// The compiled pattern, or the reason why compiling failed.
     matcher: Result<Matcher, String>,
     /// Estimated memory use, which also stands for the time that compiling took.
     pub memory_bytes: usize,
@@ -62,7 +62,7 @@ impl Pattern {
         Some(format!("invalid regular expression {:.200}: {reason}", self.text))
     }
 
-    /// A broken pattern matches nothing.
+    /// Whether the pattern matches `text`. A pattern that failed to compile matches nothing.
     pub fn matches(&self, text: &str, budget: &Budget) -> Outcome<bool> {
         match &self.matcher {
             Ok(Matcher::Linear { regex, size }) => {
@@ -117,7 +117,7 @@ fn compile(text: &str, room: usize, used: &mut usize) -> Result<Matcher, String>
             {
                 Ok(regex) => return Ok(Matcher::Linear { regex, size }),
                 Err(regex::Error::CompiledTooBig(_)) => {}
-                // The last line has the reason, and the others show the translation.
+                // Keep only the reason from the error's last line. The other lines quote the translated pattern.
                 Err(error) => return Err(error.to_string().rsplit("error: ").take(1).collect()),
             }
         }
@@ -132,7 +132,7 @@ fn compile(text: &str, room: usize, used: &mut usize) -> Result<Matcher, String>
 }
 
 fn build(source: &Translation, steps: usize) -> fancy_regex::Result<fancy_regex::Regex> {
-    // The optimizer could remove the translation's step markers.
+    // The optimizer could remove the markers that the translation inserts to count matching steps.
     fancy_regex::RegexBuilder::new(&source.text)
         .optimize(false)
         .backtrack_limit(steps)
@@ -162,13 +162,13 @@ fn backtrack(regex: &fancy_regex::Regex, source: &Translation, text: &str, budge
             .and_then(|regex| regex.is_match(&input))
             .ok();
     }
-    // A step reads the input about four times.
+    // Estimate the backtracking steps from the input reads: a step reads the input about four times.
     budget.spend(step_cost.saturating_mul(1 + input.reads.get() / 4))?;
     budget.exhaust_unless(outcome.is_some())?;
     Ok(outcome == Some(true))
 }
 
-/// Measures a run, because the backtracking engine limits its steps but does not report them.
+/// Input that counts its reads to measure a match's work, because the backtracking engine does not report its step count.
 struct CountedInput<'a> {
     text: &'a str,
     reads: Cell<usize>,

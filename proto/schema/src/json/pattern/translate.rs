@@ -7,8 +7,9 @@ use super::class::{ANY, WORD};
 
 const MAX_PATTERN_BYTES: usize = 64 << 10;
 const MAX_GROUP_DEPTH: usize = 100;
-/// Always matches, after reading the input and backtracking once. `fancy-regex` counts only backtracking, so without this after
-/// each atom, `(?:(?=.*).)*` would take quadratic time within any limit. It also keeps repeats from being unrolled.
+/// A step marker, which always matches after reading the input and backtracking once. `fancy-regex` counts only backtracking, so
+/// without a marker after each atom, `(?:(?=.*).)*` would take quadratic time within any limit. The marker also keeps repeats
+/// from being unrolled.
 const STEP: &str = r"(?!\x{0}(*FAIL))";
 
 pub type Syntax<T> = Result<T, &'static str>;
@@ -22,7 +23,7 @@ pub enum Engine {
 #[derive(Debug, Default)]
 pub struct Translation {
     pub text: String,
-    /// Estimated memory and work for compiling it, besides unrolled repeats.
+    /// Estimated memory and work for compiling the pattern, excluding unrolled repeats.
     pub cost: usize,
     /// The linear engine cannot run the pattern.
     pub needs_backtracking: bool,
@@ -49,7 +50,7 @@ pub struct Translator<'a> {
     groups: Vec<&'a str>,
     highest_backreference: usize,
     depth: usize,
-    /// Between `\Q` and `\E`.
+    /// Whether the parser is in literal text between `\Q` and `\E`.
     is_quoted: bool,
 }
 
@@ -98,7 +99,7 @@ impl<'a> Translator<'a> {
         self.rest.starts_with(prefix) && self.take(prefix.len()).is_some()
     }
 
-    /// Reads up to `end`, and skips that.
+    /// Returns the text before the delimiter `end`, and consumes both.
     pub(super) fn until(&mut self, end: &str) -> Option<&'a str> {
         let (taken, rest) = self.rest.split_once(end)?;
         self.rest = rest;
@@ -217,7 +218,8 @@ impl<'a> Translator<'a> {
         Ok(1)
     }
 
-    /// `ahead` has the kind of look-ahead that must hold after a word character, and after any other.
+    /// Translates `\b` or `\B`. `ahead` holds the look-ahead operators to use after a word character and after
+    /// a non-word character.
     fn word_boundary(&mut self, linear: &str, ahead: [char; 2]) -> String {
         if self.engine == Engine::Linear {
             return linear.to_owned();
@@ -227,7 +229,7 @@ impl<'a> Translator<'a> {
         format!("(?:(?<=[{WORD}])(?{after_word}[{WORD}])|(?<![{WORD}])(?{after_other}[{WORD}]))")
     }
 
-    /// A group that has not matched counts as empty.
+    /// Translates a backreference. A reference to a group that has not matched matches the empty string.
     fn backreference(&mut self, number: usize) -> usize {
         self.highest_backreference = self.highest_backreference.max(number);
         self.out.needs_backtracking = true;

@@ -95,7 +95,7 @@ messages! {
     }
 
     DescribeUserScramCredentialsRequest {
-        /// `None` or empty selects all users.
+        /// The users to describe. `None` or an empty list selects all users.
         users: Option<Vec<UserName>> [0..],
     }
 
@@ -154,13 +154,13 @@ messages! {
 
     DescribeClientQuotasRequest {
         components: Vec<EntityFilter> [0..],
-        /// Excludes entities with a type that no component names.
+        /// Whether to exclude quota entities with an entity type that the filter does not name.
         is_strict: bool [0..],
     }
 
     EntityFilter {
         kind: String [0..],
-        /// 0: the entity with `name`, 1: the default entity, 2: any.
+        /// How to match entities. 0: the entity with `name`, 1: the default entity, 2: any.
         match_type: i8 [0..],
         name: Option<String> [0..],
     }
@@ -179,7 +179,7 @@ messages! {
 
     QuotaEntity {
         kind: String [0..],
-        /// `None` is the default entity.
+        /// The quota entity's name, or `None` for the default entity.
         name: Option<String> [0..],
     }
 

@@ -35,7 +35,7 @@ pub fn message_line(
 
 /// Appends `LS+`, or `LS-` if `weight` is 0. Only a queue group's weight is sent.
 pub fn interest(out: &mut Vec<u8>, subject: &[u8], queue: Option<&[u8]>, weight: u32) {
-    /// The parser of either side takes nine digits.
+    /// The largest queue weight to send, because both Mainstem and nats-server parse at most nine digits.
     const MAX_WEIGHT: u32 = 999_999_999;
     out.extend_from_slice(if weight > 0 { b"LS+ " } else { b"LS- " });
     out.extend_from_slice(subject);

@@ -1,7 +1,7 @@
 //! The leaf node protocol. Both sides of a link send the same frames.
 //!
-//! A line is judged only once it is complete. Unlike nats-server, the parser does not fail on a message above `max_payload`:
-//! the sender may have a higher limit, and would send the message again on the next link.
+//! A line is validated only once it is complete. Unlike nats-server, the parser does not fail on a message above `max_payload`:
+//! the sender may have a higher limit, and would send the message again after reconnecting.
 
 pub mod encode;
 mod parse;
@@ -19,7 +19,7 @@ pub struct Limits {
     pub max_payload: usize,
 }
 
-/// The slices borrow from the parsed buffer.
+/// A frame of the leaf node protocol. Its slices borrow from the parsed buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Frame<'a> {
     /// `LMSG` or `HMSG`.
@@ -35,7 +35,7 @@ pub enum Frame<'a> {
         queue: Option<&'a [u8]>,
         weight: u32,
     },
-    /// `LS-`.
+    /// `LS-`, which removes interest in a subject.
     Unsubscribe {
         subject: &'a [u8],
         queue: Option<&'a [u8]>,
@@ -54,7 +54,7 @@ pub enum Frame<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Message<'a> {
     pub subject: &'a [u8],
-    /// Empty if there is no reply subject.
+    /// The reply subject, or empty if there is none.
     pub reply: &'a [u8],
     /// The queue groups that get the message, separated by whitespace.
     pub queues: &'a [u8],

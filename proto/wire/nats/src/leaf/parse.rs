@@ -4,7 +4,7 @@ use super::{Frame, Limits, Message, Parsed};
 use crate::ProtocolError;
 use crate::parse::{message_body, parse_size, trailing_number};
 
-/// An error quotes this much of a line.
+/// Maximum bytes of a control line that an error quotes.
 const MAX_QUOTED_BYTES: usize = 128;
 
 /// Parses the first frame of `buf`. No state is kept between calls, so the caller must pass an incomplete frame again from its
@@ -86,7 +86,7 @@ fn control(line: &[u8]) -> Result<Frame<'_>, ProtocolError> {
             _ => None,
         };
         let (subject, queue, weight) = interest.ok_or_else(|| bad_arguments("LS+", args))?;
-        // Nine digits fit.
+        // The weight has at most nine digits, so it fits in a `u32`.
         let weight = weight as u32;
         Ok(Frame::Subscribe {
             subject,

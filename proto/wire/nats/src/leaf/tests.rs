@@ -80,7 +80,7 @@ fn invalid_frames_are_refused() {
     assert_eq!(parse(&[b'C'; 200], &LIMITS), Err(ProtocolError::ControlLine));
 }
 
-/// Asserts that only the whole of `wire` is a frame, and returns it.
+/// Asserts that `wire` parses as one frame and that no shorter prefix does. Returns the frame.
 fn parse_whole(wire: &[u8]) -> Frame<'_> {
     for cut in 0..wire.len() {
         let parsed = parse(&wire[..cut], &LIMITS);
