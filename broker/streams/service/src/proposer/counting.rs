@@ -100,7 +100,7 @@ impl LocalState {
                 Ok(retried) => retried
                     .into_iter()
                     .map(|outcome| {
-                        if super::redirect::is_moving(&outcome) {
+                        if route.may_have_moved(&outcome) {
                             Outcome::Refused(STALE_TOTAL_ERROR)
                         } else {
                             outcome

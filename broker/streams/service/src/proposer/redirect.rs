@@ -8,7 +8,7 @@ use std::task::Context;
 use super::buffered::Release;
 use super::chunk::{Chunk, ChunkCursor, Waiters};
 use super::responses::Responses;
-use super::route::SentCommands;
+use super::route::{LeaderRoute, SentCommands};
 use super::run::Proposer;
 use super::tickets::Publishers;
 use crate::command::Outcome;
@@ -178,10 +178,10 @@ impl Proposer {
         // Split the publishes into runs that the move either refused or did not affect, and handle the runs in order.
         let mut outcomes = outcomes.into_iter().peekable();
         while let Some(outcome) = outcomes.next() {
-            let is_refused = is_moving(&outcome);
+            let is_refused = self.route.may_have_moved(&outcome);
             let mut run = vec![outcome];
             run.extend(std::iter::from_fn(|| {
-                outcomes.next_if(|next| is_moving(next) == is_refused)
+                outcomes.next_if(|next| self.route.may_have_moved(next) == is_refused)
             }));
             let count = run.len();
             let subset = publishers.take(run.len());
@@ -210,13 +210,21 @@ impl Proposer {
             let indices = first..first + publishers.len();
             first = indices.end;
             let Some(stream) = self.proposals.stream(stream) else {
-                replies.refuse(Waiters::Publishers(publishers), &Error::NotAvailable);
+                replies.refuse(Waiters::Publishers(publishers), &Error::StreamNotFound);
                 continue;
             };
             let (commands, ends) = select(indices, |at| sent.command(at));
             let chunk = Chunk::from_publishers(commands, ends, publishers);
             self.buffered.push_refused(&stream, chunk, self.started_count);
         }
+    }
+}
+
+impl LeaderRoute {
+    /// Whether a stream move can explain an outcome. A group soon forgets a stream that has left it, so in a cluster only the
+    /// metadata can tell whether a stream that was not found has been deleted.
+    pub(super) fn may_have_moved(&self, outcome: &Outcome) -> bool {
+        is_moving(outcome) || (matches!(outcome, Outcome::Refused(Error::StreamNotFound)) && self.has_peers())
     }
 }
 

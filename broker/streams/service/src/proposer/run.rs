@@ -20,7 +20,6 @@ use super::in_flight::NextEntry;
 use super::leader_tracker::{LeaderTerm, LeaderTracker};
 use super::linger::Linger;
 use super::proposal_queue::ProposalQueue;
-use super::redirect::is_moving;
 use super::responses::Responses;
 use super::route::{self, Leader, LeaderRoute, Proposal, ProposalFailure, ProposalResult, SentCommands};
 use super::searches::Searches;
@@ -507,7 +506,7 @@ impl Proposer {
         let events = Arc::clone(&self.events);
         let mut replies = Responses::new(&*events);
         match completed.outcome {
-            Ok(outcomes) if outcomes.iter().any(is_moving) => {
+            Ok(outcomes) if outcomes.iter().any(|outcome| self.route.may_have_moved(outcome)) => {
                 let mut outcomes = outcomes.into_iter();
                 let mut first = 0;
                 for waiters in completed.waiters {
