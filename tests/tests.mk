@@ -53,6 +53,10 @@ test-console: build clients-python ## drive every console page on `make demo` an
 LOOPS ?= 200
 SEED ?= 1
 
+.PHONY: simulate
+simulate: configure nextest ## simulate three nodes' streams under faults, with SEEDS (20) seeds from SEED (1)
+	SEED=$(SEED) SEEDS=$(or $(SEEDS),20) $(RUN_TESTS) $(LONG) $(WORKSPACE) --test simulation
+
 .PHONY: crash
 crash: build nextest ## crash the broker LOOPS (200) times in each way, with SEED (1)
 	CRASH_LOOPS=$(LOOPS) CRASH_SEED=$(SEED) $(RUN_TESTS) $(LONG) $(call module,crash)

@@ -16,6 +16,7 @@ pub enum File {
 #[derive(Clone)]
 pub struct Disk(Arc<Mutex<Inner>>);
 
+#[derive(Clone)]
 struct Inner {
     files: [Content; 3],
     random: u64,
@@ -24,7 +25,7 @@ struct Inner {
     free_bytes: u64,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Content {
     synced: Vec<u8>,
     unsynced: Vec<u8>,
@@ -40,6 +41,11 @@ impl Disk {
             ignores_syncs: false,
             free_bytes: u64::MAX,
         })))
+    }
+
+    /// Returns an independent copy of the disk, unsynced data included.
+    pub fn fork(&self) -> Disk {
+        Disk(Arc::new(Mutex::new(self.lock().clone())))
     }
 
     /// Makes syncs report success without doing anything, until the next crash.

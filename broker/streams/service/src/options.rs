@@ -23,7 +23,7 @@ pub struct Options {
     pub max_request_batch: i64,
     /// Interval between passes of the log cleaner.
     pub clean_interval: Duration,
-    /// Number of disk reader threads; at least 1.
+    /// Number of disk reader threads. Simulations set 0, so that reads run on tokio's blocking pool, which they schedule.
     pub reader_threads: usize,
     /// Groups that a standalone node spreads new fsynced streams over.
     pub standalone_groups: usize,

@@ -11,6 +11,7 @@ use crossbeam::channel::{Sender, bounded};
 use mainstem_core::limits::Limit;
 use mainstem_storage::StorageError;
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::error::Error;
@@ -41,6 +42,8 @@ struct Pool {
     /// The same share for deferred scans, which can take seconds.
     scanning: Arc<Semaphore>,
     repairs: RepairRequests,
+    /// Runs the reads of a pool that has no threads of its own.
+    runtime: Option<Handle>,
 }
 
 /// Counts one read as in flight until it is dropped.
@@ -53,6 +56,8 @@ impl Drop for InFlightGuard {
 }
 
 impl Readers {
+    /// With 0 threads, reads run on the blocking pool of the current runtime.
+    ///
     /// # Errors
     /// A thread cannot be spawned.
     pub(crate) fn start(threads: usize) -> io::Result<Self> {
@@ -74,8 +79,9 @@ impl Readers {
             in_flight: Arc::default(),
             ended: Mutex::new(all_ended),
             repairs: RepairRequests::default(),
-            decompressing: Arc::new(Semaphore::new(threads.div_ceil(4))),
-            scanning: Arc::new(Semaphore::new(threads.div_ceil(4))),
+            runtime: (threads == 0).then(Handle::current),
+            decompressing: Arc::new(Semaphore::new(threads.div_ceil(4).max(1))),
+            scanning: Arc::new(Semaphore::new(threads.div_ceil(4).max(1))),
         })))
     }
 
@@ -114,6 +120,10 @@ impl Readers {
         };
         let reads = self.0.reads.load();
         let Some(reads) = reads.as_ref() else { return false };
+        if let Some(runtime) = &self.0.runtime {
+            runtime.spawn_blocking(job);
+            return true;
+        }
         let queued = reads.try_send(Box::new(job));
         queued
             .inspect_err(|_| Limit::PendingReads.report("refused a read, because too many wait for the disk"))

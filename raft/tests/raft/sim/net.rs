@@ -1,6 +1,6 @@
 //! An in-memory network on tokio's clock.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,6 +17,8 @@ use tokio::time::Instant;
 /// Limits on the chunks in flight in one direction of a connection: their number, and the size of each.
 const MAX_CHUNKS: usize = 1024;
 const CHUNK_BYTES: usize = 64 << 10;
+/// Interval at which data is sent again across a partition.
+const RETRANSMIT_INTERVAL: Duration = Duration::from_millis(50);
 
 /// One node's handle to the simulated network.
 #[derive(Clone, Debug)]
@@ -32,6 +34,8 @@ struct Shared {
     delay: Duration,
     /// Latency overrides for traffic to and from specific nodes.
     delay_overrides: Mutex<BTreeMap<SocketAddr, Duration>>,
+    /// The pairs of nodes that cannot reach each other, in both orders.
+    partitions: Mutex<BTreeSet<[Option<SocketAddr>; 2]>>,
 }
 
 /// The path between two nodes.
@@ -42,6 +46,12 @@ struct NetPath {
 }
 
 impl NetPath {
+    async fn wait_until_reachable(&self) {
+        while self.shared.partitions.lock().contains(&self.ends) {
+            tokio::time::sleep(RETRANSMIT_INTERVAL).await;
+        }
+    }
+
     fn delay(&self) -> Duration {
         let slow = self.shared.delay_overrides.lock();
         let delays = self.ends.iter().flatten().filter_map(|end| slow.get(end));
@@ -55,6 +65,7 @@ impl Net {
             listeners: Mutex::default(),
             delay,
             delay_overrides: Mutex::default(),
+            partitions: Mutex::default(),
         };
         Net {
             own_address: None,
@@ -75,8 +86,17 @@ impl Net {
         self.shared.delay_overrides.lock().insert(node, delay);
     }
 
-    /// Restores the default latency for all nodes.
+    /// Holds back all traffic between two nodes, as dropped packets do. Their connections stay open.
+    pub fn partition(&self, a: SocketAddr, b: SocketAddr) {
+        self.shared
+            .partitions
+            .lock()
+            .extend([[Some(a), Some(b)], [Some(b), Some(a)]]);
+    }
+
+    /// Ends all partitions, and restores the default latency for all nodes.
     pub fn heal(&self) {
+        self.shared.partitions.lock().clear();
         self.shared.delay_overrides.lock().clear();
     }
 
@@ -101,6 +121,7 @@ impl Network for Net {
         };
         Box::pin(async move {
             tokio::time::sleep(2 * path.delay()).await;
+            path.wait_until_reachable().await;
             let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
             let (near, from_near) = tokio::io::duplex(CHUNK_BYTES);
             let (far, from_far) = tokio::io::duplex(CHUNK_BYTES);
@@ -125,9 +146,11 @@ async fn forward(
     path: NetPath,
 ) {
     let (sent, mut in_flight) = mpsc::channel::<(Instant, Vec<u8>)>(MAX_CHUNKS);
+    let delivery_path = path.clone();
     tokio::spawn(async move {
         while let Some((due, chunk)) = in_flight.recv().await {
             tokio::time::sleep_until(due).await;
+            delivery_path.wait_until_reachable().await;
             if to.write_all(&chunk).await.is_err() {
                 return;
             }

@@ -43,7 +43,7 @@ struct RaftGroup {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 struct Unavailable {
     streams: usize,
-    /// The account and name of its first streams.
+    /// The account and name of the group's streams. The list may be truncated.
     stream_names: Vec<(String, String)>,
     /// Includes this node if it has a replica.
     peers: BTreeMap<String, RaftPeer>,
