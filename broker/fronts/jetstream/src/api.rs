@@ -222,7 +222,7 @@ async fn serve_direct_gets(jetstream: Arc<JetStream>, mut waiting: mpsc::Receive
 /// Refuses a request with 429 because the queue is full, and publishes an advisory at most once per second.
 pub(crate) fn refuse_busy(jetstream: &Arc<JetStream>, request: &Request) {
     let api = &jetstream.api;
-    let now_s = super::now_ns() / 1_000_000_000;
+    let now_s = jetstream.front.clock.wall_ns() / 1_000_000_000;
     Limit::ApiRequests.report("refused a JetStream API request");
     api.refused.fetch_add(1, Ordering::Relaxed);
     if api.refusals_announced_s.swap(now_s, Ordering::Relaxed) != now_s {

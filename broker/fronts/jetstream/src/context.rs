@@ -6,6 +6,7 @@ use std::time::SystemTime;
 use arc_swap::ArcSwapOption;
 use mainstem_core::auth::Access;
 use mainstem_core::{Node, Run, Source};
+use mainstem_streams::TrustedClock;
 use send_sync::SendSync;
 
 use super::JetStream;
@@ -14,6 +15,7 @@ use super::JetStream;
 #[derive(SendSync)]
 pub struct FrontContext {
     pub(crate) node: Arc<Node>,
+    pub(crate) clock: Arc<TrustedClock>,
     pub(crate) access: Arc<Access>,
     pub(crate) server_id: String,
     server_name: String,
@@ -42,6 +44,7 @@ impl FrontContext {
     /// Creates the context. The server ID, server name and system account cannot change while the process runs.
     pub fn new(
         node: &Arc<Node>,
+        clock: &Arc<TrustedClock>,
         access: &Arc<Access>,
         server_id: &str,
         server_name: &str,
@@ -49,6 +52,7 @@ impl FrontContext {
     ) -> Arc<Self> {
         Arc::new(Self {
             node: Arc::clone(node),
+            clock: Arc::clone(clock),
             access: Arc::clone(access),
             server_id: server_id.to_owned(),
             server_name: server_name.to_owned(),

@@ -177,8 +177,7 @@ impl StreamEvents for JetStream {
 
     fn publish_advisory(&self, account: &str, advisory: Advisory) {
         let account = self.account(account);
-        let (subject, body) =
-            advisory::encode_advisory(&account.name, &advisory, self.config.domain.as_deref());
+        let (subject, body) = advisory::encode_advisory(&account.name, &advisory, self.advisory_origin());
         self.publish_advisory(&account, &subject, || body);
     }
 

@@ -128,7 +128,7 @@ impl JetStream {
         let storage_limits = [config.max_memory_bytes, config.max_store_bytes].map(AtomicU64::new);
         let jetstream = Arc::new(Self {
             front: Arc::clone(front),
-            batches: batch::Batches::new(&front.node, &config),
+            batches: batch::Batches::new(&front.node, &front.clock, &config),
             storage_limits,
             config,
             streams: ArcSwapOption::empty(),
@@ -307,11 +307,6 @@ fn is_domain_api_subject(subject: &[u8]) -> bool {
     // Rule out ack subjects first: the token after `ACK` or `FC` is a stream name, which may be `API`.
     let is_ack = matches!(tokens.next(), Some(b"ACK" | b"FC"));
     !is_ack && tokens.next() == Some(b"API")
-}
-
-/// Nanoseconds since the Unix epoch.
-fn now_ns() -> u64 {
-    mainstem_streams::trusted_time::now_ns()
 }
 
 #[cfg(test)]

@@ -78,13 +78,18 @@ impl SourceInfo {
     }
 }
 
-fn describe(info: mainstem_streams::StreamInfo, statuses: Vec<Status>, detail: InfoDetail) -> StreamInfo {
+fn describe(
+    info: mainstem_streams::StreamInfo,
+    statuses: Vec<Status>,
+    detail: InfoDetail,
+    now_ns: u64,
+) -> StreamInfo {
     let is_mirror = info.config.mirror.is_some();
     let origins = info.config.origins().zip(statuses);
     let mut sources: Vec<_> = origins
         .map(|(source, status)| SourceInfo::new(source.clone(), status, is_mirror))
         .collect();
-    let mut info = StreamInfo::new(info, detail, super::now_ns());
+    let mut info = StreamInfo::new(info, detail, now_ns);
     info.origins = Origins {
         mirror: sources.pop_if(|_| is_mirror),
         sources,
@@ -116,7 +121,12 @@ impl JetStream {
 
     async fn describe_with_origins(&self, account: &str, info: mainstem_streams::StreamInfo) -> StreamInfo {
         let statuses = self.sources.statuses(account, &[&info.config]).await.pop();
-        describe(info, statuses.unwrap_or_default(), InfoDetail::WithVersions)
+        describe(
+            info,
+            statuses.unwrap_or_default(),
+            InfoDetail::WithVersions,
+            self.front.clock.wall_ns(),
+        )
     }
 
     /// The stream and its mirrors. As in nats-server, empty on a standalone node or if there is no mirror.
@@ -145,7 +155,9 @@ impl JetStream {
         infos
             .into_iter()
             .zip(statuses)
-            .map(|(info, statuses)| describe(info, statuses, InfoDetail::ListEntry))
+            .map(|(info, statuses)| {
+                describe(info, statuses, InfoDetail::ListEntry, self.front.clock.wall_ns())
+            })
             .collect()
     }
 

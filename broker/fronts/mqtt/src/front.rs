@@ -9,6 +9,7 @@ use front_common::ConnectionCount;
 use mainstem_core::Node;
 use mainstem_core::auth::Access;
 use mainstem_mqtt_store::store::Store;
+use mainstem_streams::TrustedClock;
 use send_sync::SendSync;
 
 use crate::admin::startup_check;
@@ -20,6 +21,7 @@ use crate::config::MqttConfig;
 #[derive(SendSync)]
 pub struct Front {
     pub node: Arc<Node>,
+    pub clock: Arc<TrustedClock>,
     pub(crate) open_connections: ConnectionCount,
     pub config: ArcSwap<MqttConfig>,
     pub access: Arc<Access>,
@@ -52,9 +54,10 @@ pub(crate) fn count(counter: &AtomicU64) {
 }
 
 impl Front {
-    pub fn new(node: Arc<Node>, config: MqttConfig, access: Arc<Access>) -> Self {
+    pub fn new(node: Arc<Node>, clock: Arc<TrustedClock>, config: MqttConfig, access: Arc<Access>) -> Self {
         Self {
             node,
+            clock,
             open_connections: ConnectionCount::default(),
             config: ArcSwap::from_pointee(config),
             access,

@@ -12,6 +12,7 @@ use front_jetstream::{API_LEVEL, FrontContext, JetStream, Peers};
 use mainstem_core::auth::Access;
 use mainstem_core::config::SYSTEM_ACCOUNT;
 use mainstem_core::{Node, Run, Source};
+use mainstem_streams::TrustedClock;
 use parking_lot::Mutex;
 use send_sync::SendSync;
 pub use wire_nats::NATS_VERSION;
@@ -29,6 +30,7 @@ const MAX_CLOSED_CONNECTIONS: usize = 10_000;
 #[derive(SendSync)]
 pub struct Front {
     pub node: Arc<Node>,
+    pub clock: Arc<TrustedClock>,
     pub(crate) open_connections: ConnectionCount,
     pub config: ArcSwap<NatsConfig>,
     /// The user database, shared by all frontends.
@@ -72,6 +74,7 @@ pub struct ConnectUrls {
 impl Front {
     pub fn new(
         node: Arc<Node>,
+        clock: Arc<TrustedClock>,
         config: NatsConfig,
         access: Arc<Access>,
         system_account: Option<String>,
@@ -84,9 +87,11 @@ impl Front {
             &config.server_name
         };
         let system_account = system_account.unwrap_or_else(|| SYSTEM_ACCOUNT.to_owned());
-        let jetstream_context = FrontContext::new(&node, &access, &server_id, server_name, &system_account);
+        let jetstream_context =
+            FrontContext::new(&node, &clock, &access, &server_id, server_name, &system_account);
         Self {
             node,
+            clock,
             open_connections: ConnectionCount::default(),
             config: {
                 encoder::set_max_line(config.max_control_line_bytes);

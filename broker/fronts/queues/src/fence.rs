@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use mainstem_streams::{Leadership, trusted_time};
+use mainstem_streams::{Leadership, TrustedClock};
 
 /// How long deliveries from an earlier term are rejected: longer than any message is in flight between nodes. The fence must
 /// expire because terms restart when an in-memory group loses its state.
@@ -17,8 +17,8 @@ pub(crate) struct Fence(Option<(Leadership, Instant)>);
 impl Fence {
     /// Lifts the fence if the Raft group has restarted its terms. A former leader cannot have a message that was published after
     /// its successor appeared, so a lower term that delivers such a message proves a restart.
-    pub(crate) fn detect_restart(&mut self, lead: Leadership, timestamp_ns: u64) {
-        let age = || Duration::from_nanos(trusted_time::now_ns().saturating_sub(timestamp_ns));
+    pub(crate) fn detect_restart(&mut self, lead: Leadership, timestamp_ns: u64, clock: &TrustedClock) {
+        let age = || Duration::from_nanos(clock.wall_ns().saturating_sub(timestamp_ns));
         self.0
             .take_if(|(latest, since)| lead.term < latest.term && age() + CLOCK_SKEW < since.elapsed());
     }
@@ -50,7 +50,7 @@ mod tests {
         let lead = |term| Leadership { group: 16, term };
         assert!(fence.admits(lead(5), || Instant::now() - 5 * CLOCK_SKEW));
         for (timestamp_ns, is_admitted) in [(0, false), (u64::MAX, true)] {
-            fence.detect_restart(lead(1), timestamp_ns);
+            fence.detect_restart(lead(1), timestamp_ns, &TrustedClock::system());
             assert_eq!(fence.admits(lead(1), Instant::now), is_admitted);
         }
     }

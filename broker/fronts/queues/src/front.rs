@@ -12,6 +12,7 @@ use mainstem_core::{Conn, Node};
 use mainstem_net::Pipe;
 use mainstem_queues::Backend;
 use mainstem_routing::Routes;
+use mainstem_streams::TrustedClock;
 
 use crate::serve::Protocol;
 
@@ -20,6 +21,7 @@ pub struct Front<P: Protocol> {
     /// Random ID of this process, new with each start. Used in inbox names.
     pub process_id: u64,
     pub node: Arc<Node>,
+    pub clock: Arc<TrustedClock>,
     pub open_connections: ConnectionCount,
     pub config: ArcSwap<P::Config>,
     pub access: Arc<Access>,
@@ -45,10 +47,11 @@ pub fn count(counter: &AtomicU64) {
 }
 
 impl<P: Protocol> Front<P> {
-    pub fn new(node: Arc<Node>, config: P::Config, access: Arc<Access>) -> Self {
+    pub fn new(node: Arc<Node>, clock: Arc<TrustedClock>, config: P::Config, access: Arc<Access>) -> Self {
         Self {
             process_id: rand::random(),
             node,
+            clock,
             open_connections: ConnectionCount::default(),
             config: ArcSwap::from_pointee(config),
             access,

@@ -332,7 +332,7 @@ async fn queue_counts(
         return Some(stored);
     }
     let consumer = store.streams.local_consumer_info(id, CONSUMER).await?;
-    let counts = Counts::from_consumer_info(&consumer);
+    let counts = Counts::from_consumer_info(&consumer, store.streams.clock());
     let delivered = consumer.delivered;
     Some(QueueCounts {
         ready: counts.ready,

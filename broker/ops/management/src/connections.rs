@@ -2,11 +2,12 @@
 
 use std::cmp::Ordering;
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::{Instant, UNIX_EPOCH};
 
 use front_common::connection_registry::{Client, truncate_name};
 use mainstem_core::auth::{Actor, Denied, Principal, Role, WildcardScope};
-use mainstem_streams::trusted_time;
+use mainstem_streams::TrustedClock;
 use serde::{Deserialize, Serialize};
 
 use crate::calls::{ClusterQuery, NodeCall};
@@ -290,9 +291,10 @@ impl NodeCall for DescribeConnections {
             let node = service.node_name.clone();
             let subscriptions =
                 self.subscriptions && (protocol != Protocol::Kafka || self.filters_kafka_subscriptions);
+            let clock = Arc::clone(&service.clock);
             let show = move |client: &Client<'_>| {
                 is_in_account(client, account.as_deref())
-                    .then(|| describe(client, protocol, (&node, process), subscriptions))
+                    .then(|| describe(client, protocol, (&node, process), subscriptions, &clock))
             };
             found.extend(source.collect(&service.node, Some(numbers.clone()), show).await);
         }
@@ -305,6 +307,7 @@ fn describe(
     protocol: Protocol,
     (node, process): (&str, u32),
     subscriptions: bool,
+    clock: &TrustedClock,
 ) -> Connection {
     let Client {
         profile,
@@ -351,7 +354,7 @@ fn describe(
         user_source: principal.source().map(Into::into),
         expires: principal.expires().map(|expires| {
             let remaining = expires.saturating_duration_since(Instant::now());
-            time(trusted_time::now_ns().saturating_add(remaining.as_nanos() as u64))
+            time(clock.wall_ns().saturating_add(remaining.as_nanos() as u64))
         }),
         throttled: !principal.throttle().debt().is_zero(),
         name: truncate_name(profile.name).to_owned(),

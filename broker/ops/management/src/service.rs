@@ -13,7 +13,7 @@ use mainstem_queues::{Backend, Queues};
 use mainstem_routing::sources::Sources;
 use mainstem_routing::{Republisher, Router};
 use mainstem_storage::Storage;
-use mainstem_streams::{ClientOnlyNode, Streams};
+use mainstem_streams::{ClientOnlyNode, Streams, TrustedClock};
 use mainstem_topics::Topics;
 use send_sync::SendSync;
 use tokio::runtime::Handle;
@@ -30,6 +30,7 @@ pub struct ServiceParts {
     pub node_name: String,
     pub system_account: String,
     pub max_memory_bytes: u64,
+    pub clock: Arc<TrustedClock>,
     pub clients: Arc<Clients>,
     pub directory: Arc<Directory>,
     pub oidc: Arc<Oidc>,
@@ -53,6 +54,7 @@ pub struct Store {
 #[derive(SendSync)]
 pub struct Service {
     pub(crate) node: Arc<Node>,
+    pub(crate) clock: Arc<TrustedClock>,
     pub(crate) access: Arc<Access>,
     pub(crate) directory: Arc<Directory>,
     pub(crate) oidc: Arc<Oidc>,
@@ -82,6 +84,7 @@ impl Service {
     pub fn new(parts: ServiceParts) -> Arc<Self> {
         let service = Arc::new(Self {
             node: Arc::clone(&parts.clients.node),
+            clock: Arc::clone(&parts.clock),
             access: Arc::clone(&parts.clients.access),
             directory: parts.directory,
             oidc: parts.oidc,
@@ -97,7 +100,7 @@ impl Service {
             process_id: rand::random(),
             started: jiff::Timestamp::now(),
             caches: Caches::default(),
-            history: Default::default(),
+            history: Arc::new(crate::history::Recorder::new(parts.clock)),
             captures: Captures::default(),
             large_replies: LargeReplies::default(),
             logins: Logins::default(),

@@ -66,10 +66,11 @@ impl Frontends {
     /// Creates the frontends, which share the NATS frontend's workers and users.
     pub(super) fn new(options: &Options, nats: &Arc<Front>) -> Self {
         let node = || Arc::clone(&nats.node);
+        let clock = || Arc::clone(&nats.clock);
         let access = || Arc::clone(&nats.access);
-        let mqtt = front_mqtt::Front::new(node(), options.mqtt.clone(), access());
-        let stomp = front_stomp::Front::new(node(), options.stomp.clone(), access());
-        let amqp = front_amqp::Front::new(node(), options.amqp.clone(), access());
+        let mqtt = front_mqtt::Front::new(node(), clock(), options.mqtt.clone(), access());
+        let stomp = front_stomp::Front::new(node(), clock(), options.stomp.clone(), access());
+        let amqp = front_amqp::Front::new(node(), clock(), options.amqp.clone(), access());
         let mqtt = Serving::new(mqtt);
         let stomp = Serving::new(stomp);
         let amqp = Serving::new(amqp);
@@ -133,6 +134,7 @@ impl Frontends {
             node_name: super::node_name::displayed(options, nats.server_name()),
             max_memory_bytes: super::process::memory::available(),
             system_account: nats.system_account.clone(),
+            clock: clock(),
             clients: Arc::clone(&clients),
             directory: Arc::clone(&identity.directory),
             oidc: Arc::clone(&identity.oidc),

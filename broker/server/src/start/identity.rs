@@ -21,7 +21,7 @@ pub(super) struct Identity {
 impl Identity {
     pub(super) fn new(options: &Options, front: &Arc<Front>) -> Self {
         let directory = Directory::new(&front.node, &front.access);
-        let oidc = Oidc::new();
+        let oidc = Oidc::new(&front.clock);
         front.access.set_token_verifier(Arc::<Oidc>::clone(&oidc));
         Self {
             directory,

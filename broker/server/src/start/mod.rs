@@ -38,6 +38,7 @@ use mainstem_core::auth::Access;
 use mainstem_identity::PreparedIssuers;
 use mainstem_net::tls::ServerConfig;
 use mainstem_otlp::{Exporter, Plan};
+use mainstem_streams::TrustedClock;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::watch;
 
@@ -259,6 +260,7 @@ impl Broker {
         let mut telemetry = Exporter::start(Plan::load(&options.telemetry)?, node_info, monitor);
         let front = Arc::new(Front::new(
             Arc::clone(&node),
+            TrustedClock::system(),
             nats,
             Arc::clone(&access),
             options.auth.system_account.clone(),

@@ -10,7 +10,6 @@ use mainstem_streams::{GetBatch, LeaderLocation};
 use tokio::task::JoinSet;
 
 use crate::fence;
-use crate::message::now_ms;
 use crate::store::{InternalStream, MESSAGES, RETAINED, SESSIONS, Store};
 
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(5);
@@ -87,7 +86,7 @@ impl Store {
     /// Removes one batch of tombstones (the empty messages that deleted retained ones) and expired fences. Returns whether there
     /// may be more.
     async fn remove_tombstones(self: &Arc<Self>, account: &str, cursor: &mut Cursor) -> Result<bool, Error> {
-        let now_ms = now_ms();
+        let now_ms = self.streams.clock().wall_ms();
         let lifetime_ms = fence::LIFETIME.as_millis() as u64;
         if let Some((seq, _)) = cursor.skipped_fence.take_if(|(_, due_ms)| *due_ms <= now_ms) {
             cursor.next_seq = seq;

@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 
 use mainstem_streams::command::Conditions;
 use mainstem_streams::error::Error;
-use mainstem_streams::trusted_time::has_passed_ms;
 use mainstem_streams::{StoredMessage, StreamRef};
 use tokio::task::JoinSet;
 
@@ -18,7 +17,6 @@ use crate::fence::Fence;
 use crate::index::Index;
 use crate::liveness::Liveness;
 use crate::maintenance::{MAX_CONCURRENT_WRITES, join_tasks};
-use crate::message::now_ms;
 use crate::record::Record;
 use crate::store::{AccountStreams, Store, StoredSession};
 use crate::will::Will;
@@ -63,7 +61,7 @@ impl Store {
         let mut due = living
             .as_ref()
             .map_or_else(Vec::new, |living| index.orphans(living));
-        due.extend(index.due_sessions(now_ms()));
+        due.extend(index.due_sessions(self.streams.clock().wall_ms()));
         let mut result = Ok(());
         for seqs in due.chunks(MAX_CONCURRENT_WRITES) {
             let mut reviews = JoinSet::new();
@@ -119,7 +117,12 @@ impl Store {
         // Heartbeats are a third of the grace period apart, so a process may have outlived its last one by that much.
         let grace = Duration::from_millis(self.grace_ms.load(Ordering::Relaxed) / 3 * 4);
         let age = |row: &StoredMessage| {
-            Duration::from_millis(now_ms().saturating_sub(row.timestamp_ns / 1_000_000))
+            Duration::from_millis(
+                self.streams
+                    .clock()
+                    .wall_ms()
+                    .saturating_sub(row.timestamp_ns / 1_000_000),
+            )
         };
         let ages = liveness.ages(heartbeats.iter().map(|row| (row.seq, age(row))), Instant::now());
         let mut living = HashSet::from([self.process_id]);
@@ -166,13 +169,14 @@ impl Store {
                 .spawn(async move { fence.raise(&store, &account_streams).await });
         }
         if is_orphan {
-            (record.attached_process, record.detached_ms) = (0, now_ms());
+            (record.attached_process, record.detached_ms) = (0, self.streams.clock().wall_ms());
         }
-        let offline_ms = now_ms().saturating_sub(record.detached_ms);
+        let offline_ms = self.streams.clock().wall_ms().saturating_sub(record.detached_ms);
         let until_ms = record
             .detached_ms
             .saturating_add(u64::from(record.expiry_s) * 1_000);
-        let is_expired = record.expiry_s == 0 || (record.expiry_s != u32::MAX && has_passed_ms(until_ms));
+        let is_expired = record.expiry_s == 0
+            || (record.expiry_s != u32::MAX && self.streams.clock().has_passed_ms(until_ms));
         // While writes fail, expired sessions can still be deleted.
         if living.is_none() && !is_expired {
             return;
@@ -266,7 +270,7 @@ impl Store {
             }
         }
         record.attached_process = 0;
-        record.detached_ms = now_ms();
+        record.detached_ms = self.streams.clock().wall_ms();
         session.seq = self
             .rewrite_record(account_streams, (subject, session.seq), record)
             .await?;

@@ -15,7 +15,7 @@ use mainstem_streams::{Error, GetMessage, StoredMessage};
 use wire_mqtt::QoS;
 
 use crate::journal;
-use crate::message::{RETAINED_FLAG, SHARED_FLAG, now_ms};
+use crate::message::{RETAINED_FLAG, SHARED_FLAG};
 use crate::needs::{RetentionNeed, RetentionNeeds};
 use crate::record::Record;
 use crate::store::{MESSAGES, SESSIONS, Store};
@@ -139,7 +139,10 @@ impl Index {
     async fn drop_removed(&mut self, store: &Store, account: &str) -> Result<bool, Error> {
         let before = self.rows.len();
         let mut below = self.position;
-        let mut seqs: Vec<u64> = self.due_sessions(now_ms()).take(REMOVAL_BATCH_SIZE).collect();
+        let mut seqs: Vec<u64> = self
+            .due_sessions(store.streams.clock().wall_ms())
+            .take(REMOVAL_BATCH_SIZE)
+            .collect();
         loop {
             let (removed, count) = store.removed_sessions(account, &seqs, self.position).await?;
             removed.into_iter().for_each(|seq| self.remove(seq));
@@ -268,10 +271,10 @@ impl Index {
 
     /// Whether the row is an offline session that can have a backlog. A due one is excluded: rewriting its row while its will is
     /// being published would publish the will again.
-    pub(super) fn has_limitable_backlog(&self, seq: u64) -> bool {
+    pub(super) fn has_limitable_backlog(&self, seq: u64, now_ms: u64) -> bool {
         self.rows
             .get(&seq)
-            .is_some_and(|row| row.process == 0 && !row.needs.is_empty() && row.due_ms > now_ms())
+            .is_some_and(|row| row.process == 0 && !row.needs.is_empty() && row.due_ms > now_ms)
     }
 
     pub(super) fn rows_from(&self, seq: u64) -> impl Iterator<Item = u64> {

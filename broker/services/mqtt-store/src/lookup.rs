@@ -66,7 +66,9 @@ impl Store {
                     .find(|(seq, _)| *seq == delivery.seq && !delivery.is_released)?;
                 Message::decode_retained(*seq, bytes).ok()
             };
-            let message = message.or_else(copy).filter(|message| !message.is_expired());
+            let message = message
+                .or_else(copy)
+                .filter(|message| !message.is_expired(self.streams.clock()));
             // Without a PUBREL, the client would take the next message with this packet ID for a duplicate.
             if message.is_some() || delivery.qos == QoS::ExactlyOnce {
                 redeliveries.push((
@@ -137,7 +139,9 @@ impl Store {
         let messages = std::mem::take(&mut page.messages);
         let messages = messages.iter().filter(|stored| !stored.payload.is_empty());
         let messages = messages.map(|stored| Message::new(stored, RETAINED.prefix, true));
-        let mut found: Vec<Message> = messages.filter(|message| !message.is_expired()).collect();
+        let mut found: Vec<Message> = messages
+            .filter(|message| !message.is_expired(self.streams.clock()))
+            .collect();
         found.sort_by(|one, other| one.topic.cmp(&other.topic));
         Ok((found, page))
     }

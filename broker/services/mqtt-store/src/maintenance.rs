@@ -78,7 +78,7 @@ impl Store {
 impl Maintenance {
     async fn tick(&mut self, store: &Arc<Store>, account_streams: &Arc<AccountStreams>) -> Result<(), Error> {
         let account = &*account_streams.account.name;
-        let generation = mainstem_streams::trusted_time::generation();
+        let generation = store.streams.clock().generation();
         if std::mem::replace(&mut self.time_generation, generation) != generation {
             self.index.reload();
         }

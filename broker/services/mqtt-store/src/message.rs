@@ -10,7 +10,7 @@ use mainstem_core::telemetry::without_added;
 use mainstem_core::telemetry::{DropReason, TraceContext};
 use mainstem_message::{mqtt, reply};
 use mainstem_record::{Reader, Truncated, Writer};
-use mainstem_streams::{StoredMessage, trusted_time};
+use mainstem_streams::{StoredMessage, TrustedClock};
 use wire_mqtt::QoS;
 
 /// Flag in the sequence of a retained message, which comes from a different stream.
@@ -160,8 +160,8 @@ impl Message {
     }
 
     #[inline]
-    pub fn is_expired(&self) -> bool {
-        self.expires_at_ms.is_some_and(trusted_time::has_passed_ms)
+    pub fn is_expired(&self, clock: &TrustedClock) -> bool {
+        self.expires_at_ms.is_some_and(|at_ms| clock.has_passed_ms(at_ms))
     }
 
     #[inline]
@@ -185,12 +185,6 @@ impl Message {
             .then_some(())
             .ok_or(Undeliverable::Denied)
     }
-}
-
-/// Milliseconds since the Unix epoch.
-#[inline]
-pub fn now_ms() -> u64 {
-    trusted_time::now_ms()
 }
 
 /// Sets `topic` to the subject's topic, or empties it if the subject has no valid one.

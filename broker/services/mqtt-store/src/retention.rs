@@ -223,7 +223,7 @@ impl Sweep {
                 self.sessions_to_limit
                     .extend(index.needs.owners(pattern).map(|(_, seq)| seq));
             } else if let Some(seq) = self.sessions_to_limit.pop_first()
-                && index.has_limitable_backlog(seq)
+                && index.has_limitable_backlog(seq, store.streams.clock().wall_ms())
             {
                 let store = Arc::clone(store);
                 let account_streams = Arc::clone(account_streams);

@@ -21,7 +21,7 @@ use parking_lot::{Mutex, MutexGuard};
 use send_sync::SendSync;
 use tokio::runtime::Handle;
 
-use crate::message::{Message, now_ms};
+use crate::message::Message;
 use crate::outcomes::TicketDispatcher;
 use crate::record::{InFlightDelivery, Record};
 use crate::route::SessionRoute;
@@ -177,6 +177,7 @@ impl Store {
         tickets: Arc<TicketDispatcher>,
         runtime: Handle,
     ) -> Arc<Self> {
+        let started_ms = streams.clock().wall_ms();
         let store = Arc::new(Self {
             node: Arc::clone(&tickets.node),
             access,
@@ -184,7 +185,7 @@ impl Store {
             runtime,
             tickets,
             process_id: rand::random::<u64>() | 1,
-            started_ms: now_ms(),
+            started_ms,
             grace_ms: AtomicU64::new(DEFAULT_RETURN_GRACE_MS),
             max_backlog_messages: AtomicU64::new(0),
             max_backlog_bytes: AtomicU64::new(0),

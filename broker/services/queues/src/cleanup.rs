@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use mainstem_core::account::Account;
 use mainstem_streams::command::StreamId;
-use mainstem_streams::{Error, StreamRef, Streams};
+use mainstem_streams::{Error, StreamRef, Streams, TrustedClock};
 use parking_lot::MutexGuard;
 use tokio::time::{Instant, sleep};
 
@@ -31,8 +31,8 @@ pub fn keepalive_subject(queue: &StreamRef) -> String {
     format!("$AMQP.keeps.{}", queue.id().0)
 }
 
-pub(crate) fn clock_us() -> u64 {
-    mainstem_streams::trusted_time::now_ns() / 1000
+pub(crate) fn clock_us(clock: &TrustedClock) -> u64 {
+    clock.wall_ns() / 1000
 }
 
 impl Backend {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use mainstem_core::auth::Principal;
 use mainstem_record::{Reader, Truncated, Writer};
 use mainstem_streams::error::Error;
-use mainstem_streams::{ConsumerInfo, InfoOptions, PurgeOptions, StreamRef};
+use mainstem_streams::{ConsumerInfo, InfoOptions, PurgeOptions, StreamRef, TrustedClock};
 
 use crate::cleanup::clock_us;
 use crate::commands::QueueCommand;
@@ -32,7 +32,7 @@ pub struct Counts {
 }
 
 impl Counts {
-    pub fn from_consumer_info(info: &ConsumerInfo) -> Self {
+    pub fn from_consumer_info(info: &ConsumerInfo, clock: &TrustedClock) -> Self {
         let readers: HashSet<&Bytes> = info
             .readers
             .iter()
@@ -43,7 +43,7 @@ impl Counts {
             readers: readers.len() as u64,
             unacked: info.num_ack_pending.saturating_sub(info.num_returned) as u64,
             redelivered: info.num_redelivered as u64,
-            clock_us: clock_us(),
+            clock_us: clock_us(clock),
             leader: 0,
         }
     }
@@ -96,9 +96,12 @@ impl Queues {
     pub async fn local_counts(&self, stream: &StreamRef) -> Result<Counts, Error> {
         let account = stream.account();
         let name = stream.name();
-        let consumers = self.streams()?.local_consumer_list(account, name, 0, 1).await?;
+        let streams = self.streams()?;
+        let consumers = streams.local_consumer_list(account, name, 0, 1).await?;
         let consumer = consumers.items.first();
-        Ok(consumer.map_or_else(Counts::default, Counts::from_consumer_info))
+        Ok(consumer.map_or_else(Counts::default, |info| {
+            Counts::from_consumer_info(info, streams.clock())
+        }))
     }
 
     /// Removes all ready messages and returns their number.
@@ -126,22 +129,22 @@ impl Queues {
     }
 
     pub(crate) async fn count_on_leader(&self, account: &str, stream: &str) -> Result<Bytes, Error> {
+        let streams = self.streams()?;
         if self.is_stream_queue_by_name(account, stream) {
-            let info = self
-                .streams()?
+            let info = streams
                 .stream_info(account, stream, &InfoOptions::default())
                 .await?;
             let counts = Counts {
                 ready: info.state.msgs,
-                clock_us: clock_us(),
+                clock_us: clock_us(streams.clock()),
                 ..Counts::default()
             };
             return Ok(counts.encode());
         }
-        let info = self.streams()?.consumer_info(account, stream, CONSUMER).await?;
+        let info = streams.consumer_info(account, stream, CONSUMER).await?;
         let counts = Counts {
-            leader: self.streams()?.node_id(),
-            ..Counts::from_consumer_info(&info)
+            leader: streams.node_id(),
+            ..Counts::from_consumer_info(&info, streams.clock())
         };
         Ok(counts.encode())
     }
@@ -149,7 +152,7 @@ impl Queues {
     pub(crate) async fn purge_on_leader(&self, account: &str, stream: &str) -> Result<Bytes, Error> {
         let streams = self.streams()?;
         let info = streams.consumer_info(account, stream, CONSUMER).await?;
-        let counts = Counts::from_consumer_info(&info);
+        let counts = Counts::from_consumer_info(&info, streams.clock());
         // With no readers and nothing unacknowledged, the whole stream can be purged at once.
         if info.readers.is_empty() && info.num_ack_pending == info.num_returned {
             streams.purge(account, stream, PurgeOptions::default()).await?;

@@ -296,7 +296,7 @@ impl Queues {
         cache: &mut QueueCache,
     ) -> Option<DeadLetterDestinations> {
         let reason = letter.cause.reason();
-        let now_s = mainstem_streams::trusted_time::now_ms() / 1000;
+        let now_s = streams.clock().wall_ms() / 1000;
         let death = Death::new(&letter.headers, reason, &route.queue, now_s);
         let (mut keys, headers): (Vec<Box<str>>, Bytes) = match &route.key {
             Some(key) => (vec![key.clone()], with_cc_keys(&letter.headers, &[], &[]).into()),
@@ -420,7 +420,7 @@ impl Queues {
         letter: &DeadLetter,
         cache: &mut QueueCache,
     ) -> Option<DeadLetterDestinations> {
-        let left = delays::remaining_delay(&route.queue, &letter.headers);
+        let left = delays::remaining_delay(&route.queue, &letter.headers, streams.clock());
         if let Some(left_ms) = delays::next_delay_ms(&route.queue, &letter.headers, left) {
             let to = match self.find_delay_queue(&route.account, left_ms) {
                 Some(known) => known,

@@ -8,9 +8,8 @@ use std::time::Duration;
 
 use mainstem_message::{DELAY, due_ms, with_due};
 use mainstem_record::headers::value;
-use mainstem_streams::StreamRef;
 use mainstem_streams::machine::MAX_LEAD_NS;
-use mainstem_streams::trusted_time::now_ms;
+use mainstem_streams::{StreamRef, TrustedClock};
 
 use crate::arguments::{Arguments, DEAD_LETTER_EXCHANGE, Value};
 use crate::names;
@@ -45,8 +44,8 @@ pub(crate) fn is_delay_queue_name(queue: &str) -> bool {
 }
 
 /// Adds the due time to the headers of a message delayed by `delay_ms`.
-pub fn with_delay(block: &[u8], delay_ms: u64) -> Vec<u8> {
-    with_due(block, now_ms().saturating_add(delay_ms))
+pub fn with_delay(block: &[u8], delay_ms: u64, clock: &TrustedClock) -> Vec<u8> {
+    with_due(block, clock.wall_ms().saturating_add(delay_ms))
 }
 
 fn numeric_header(block: &[u8], name: &str) -> Option<u64> {
@@ -54,8 +53,8 @@ fn numeric_header(block: &[u8], name: &str) -> Option<u64> {
 }
 
 /// The time remaining until a message that leaves `queue` is due.
-pub(crate) fn remaining_delay(queue: &str, block: &[u8]) -> Duration {
-    let left_ms = due_ms(block).unwrap_or(0).saturating_sub(now_ms());
+pub(crate) fn remaining_delay(queue: &str, block: &[u8], clock: &TrustedClock) -> Duration {
+    let left_ms = due_ms(block).unwrap_or(0).saturating_sub(clock.wall_ms());
     // A queue covers most of what remains. If far more is left, the due time is from a clock that was ahead.
     let is_wrong = |waited_ms: &u64| left_ms > (waited_ms / 4).saturating_add(MAX_LEAD_NS / 1_000_000);
     let planned = numeric_header(block, DELAY).zip(ttl_ms(queue).filter(is_wrong));
@@ -166,15 +165,17 @@ mod tests {
 
     #[test]
     fn due_time_from_a_clock_that_was_ahead_is_ignored() {
-        let block = with_delay(b"NATS/1.0\r\nx-delay: 5000\r\n\r\n", 365 * 86_400_000);
-        let left = remaining_delay(&delay_queue_name(5000), &block);
+        let clock = TrustedClock::system();
+        let block = with_delay(b"NATS/1.0\r\nx-delay: 5000\r\n\r\n", 365 * 86_400_000, &clock);
+        let left = remaining_delay(&delay_queue_name(5000), &block, &clock);
         assert_eq!(left, Duration::from_millis(5000 - 4096));
     }
 
     #[test]
     fn elapsed_delay_is_negated_in_the_header() {
-        let block = with_delay(b"NATS/1.0\r\nx-delay: 5000\r\nkind: a\r\n\r\n", 5000);
-        assert!(remaining_delay("", &block) > Duration::from_secs(4));
+        let clock = TrustedClock::system();
+        let block = with_delay(b"NATS/1.0\r\nx-delay: 5000\r\nkind: a\r\n\r\n", 5000, &clock);
+        assert!(remaining_delay("", &block, &clock) > Duration::from_secs(4));
         assert_eq!(
             mainstem_message::with_delay_elapsed(&block),
             b"NATS/1.0\r\nx-delay: -5000\r\nkind: a\r\n\r\n"

@@ -417,7 +417,8 @@ impl Queues {
             QueueCommand::CreateConsumer if request.name.is_some() => {
                 let streams = self.streams()?;
                 let queue = streams.find(account, stream)?;
-                self.declaration_times().insert(queue.id(), clock_us());
+                self.declaration_times()
+                    .insert(queue.id(), clock_us(streams.clock()));
                 self.pending_deletions.wait(account, Some(stream)).await;
                 // Without consumers the queue counts as new, and awaits its first one.
                 let is_consumed = (!self.has_live_consumer(&queue)).then_some(false);

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use mainstem_core::{Injection, Node};
 use mainstem_streams::config::Metadata;
 use mainstem_streams::error::Error;
-use mainstem_streams::{GetMessage, StoredMessage, StreamRef, Streams, Tail};
+use mainstem_streams::{GetMessage, StoredMessage, StreamRef, Streams, Tail, TrustedClock};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::AbortHandle;
@@ -68,7 +68,7 @@ pub enum Offset {
 
 impl Offset {
     /// Parses `first`, `last`, `next`, an age such as `7D`, or STOMP's `offset=5` and `timestamp=1700000000`.
-    pub fn parse(text: &str) -> Option<Self> {
+    pub fn parse(text: &str, clock: &TrustedClock) -> Option<Self> {
         match text {
             "first" => return Some(Self::First),
             "last" => return Some(Self::Last),
@@ -81,7 +81,7 @@ impl Offset {
         if let Some(seconds) = text.strip_prefix("timestamp=") {
             return seconds.parse().ok().map(Self::since_seconds);
         }
-        let now_ns = mainstem_streams::trusted_time::now_ns();
+        let now_ns = clock.wall_ns();
         Some(Self::Since(now_ns.saturating_sub(interval_ns(text)?)))
     }
 
@@ -330,12 +330,16 @@ mod tests {
 
     #[test]
     fn offsets_are_read_as_rabbitmq_does() {
-        assert_eq!(Offset::parse("first"), Some(Offset::First));
-        assert_eq!(Offset::parse("offset=5"), Some(Offset::At(5)));
-        assert_eq!(Offset::parse("timestamp=2"), Some(Offset::Since(2 * SECOND_NS)));
-        assert!(matches!(Offset::parse("7D"), Some(Offset::Since(_))));
+        let clock = TrustedClock::system();
+        assert_eq!(Offset::parse("first", &clock), Some(Offset::First));
+        assert_eq!(Offset::parse("offset=5", &clock), Some(Offset::At(5)));
+        assert_eq!(
+            Offset::parse("timestamp=2", &clock),
+            Some(Offset::Since(2 * SECOND_NS))
+        );
+        assert!(matches!(Offset::parse("7D", &clock), Some(Offset::Since(_))));
         for wrong in ["", "7", "D", "-1D", "+1D", "1d", "é", "offset=x", "99999999999Y"] {
-            assert_eq!(Offset::parse(wrong), None, "{wrong}");
+            assert_eq!(Offset::parse(wrong, &clock), None, "{wrong}");
         }
         assert_eq!(interval_ns("2h"), Some(7_200 * SECOND_NS));
     }

@@ -84,7 +84,7 @@ impl Ingest {
         else {
             return Ok(None);
         };
-        let now_ns = mainstem_streams::trusted_time::now_ns();
+        let now_ns = self.routes.shared.clock.wall_ns();
         timed::prepare(
             &config,
             message.subject,

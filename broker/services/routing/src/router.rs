@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use foldhash::HashMap;
 use mainstem_core::Node;
 use mainstem_streams::config::StreamConfig;
-use mainstem_streams::{Error, Published, ROUTE_LEASE, StreamEvents, StreamRef, Streams};
+use mainstem_streams::{Error, Published, ROUTE_LEASE, StreamEvents, StreamRef, Streams, TrustedClock};
 use parking_lot::Mutex;
 use send_sync::SendSync;
 use tokio::runtime::Handle;
@@ -26,6 +26,7 @@ pub struct Router {
 
 pub(crate) struct Shared {
     pub(crate) node: Arc<Node>,
+    pub(crate) clock: Arc<TrustedClock>,
     pub(crate) router: Weak<Router>,
     pub(crate) runtime: Handle,
     pub(crate) admission: Arc<dyn Admission>,
@@ -54,12 +55,14 @@ impl Shared {
 impl Router {
     pub fn new(
         node: &Arc<Node>,
+        clock: &Arc<TrustedClock>,
         admission: Arc<dyn Admission>,
         is_clustered: bool,
         runtime: Handle,
     ) -> Arc<Self> {
         let shared = |router: &Weak<Self>| Shared {
             node: Arc::clone(node),
+            clock: Arc::clone(clock),
             router: Weak::clone(router),
             runtime,
             admission,

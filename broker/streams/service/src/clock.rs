@@ -2,14 +2,14 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 /// A future that completes at a deadline.
 pub type Sleep = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// The stream service's source of time.
+/// A node's raw source of time. Services read it through a [`TrustedClock`](crate::TrustedClock).
 pub trait Clock: Send + Sync + 'static {
-    /// Nanoseconds since the Unix epoch, for timestamps. May jump.
+    /// The system time, in nanoseconds since the Unix epoch. May jump.
     fn wall_ns(&self) -> u64;
     /// Monotonic nanoseconds since an arbitrary origin, for timers.
     fn steady_ns(&self) -> u64;
@@ -20,7 +20,7 @@ pub trait Clock: Send + Sync + 'static {
     fn precise_sleep_until(&self, steady_ns: u64) -> Sleep;
 }
 
-/// The system's monotonic clock, and the [trusted](crate::trusted_time) wall time. Needs a tokio runtime with timers and I/O.
+/// The operating system's wall clock and monotonic clock. Sleeping needs a tokio runtime with timers and I/O.
 #[derive(Debug)]
 pub struct SystemClock {
     start: Instant,
@@ -44,7 +44,7 @@ impl Default for SystemClock {
 
 impl Clock for SystemClock {
     fn wall_ns(&self) -> u64 {
-        crate::trusted_time::now_ns()
+        UNIX_EPOCH.elapsed().map_or(0, |since| since.as_nanos() as u64)
     }
 
     fn steady_ns(&self) -> u64 {
@@ -156,6 +156,8 @@ mod alarms {
                     return;
                 }
             }
+            // The pool outlives the runtime when a reload restarts streams. A timer of a stopped runtime must not be reused.
+            self.timer = None;
         }
     }
 

@@ -30,7 +30,7 @@ mod replica_manager;
 mod service;
 mod spans;
 pub mod table;
-pub mod trusted_time;
+mod trusted_time;
 mod unpack;
 
 use async_recursion::async_recursion as boxed;
@@ -84,6 +84,7 @@ pub use service::Streams;
 pub use service::loss::accept_loss;
 pub use service::start::{ClusterSetup, MembersChanged, ServiceParts, StartError};
 pub use spans::{commit_parent, error_type};
+pub use trusted_time::{ClockStatus, TrustedClock};
 pub use types::{
     AccountInfo, AccountLimits, Ack, AckKind, Action, ClusterInfo, ConsumerInfo, ConsumerInput, GetBatch,
     GetMessage, InfoOptions, Page, PinnedClient, PullPriority, PullRequest, PurgeOptions, ReplicaInfo,

@@ -27,7 +27,7 @@ pub struct Options {
     pub reader_threads: usize,
     /// Groups that a standalone node spreads new fsynced streams over.
     pub standalone_groups: usize,
-    /// Whether this service guards the [trusted time](crate::trusted_time). At most one in a process may.
+    /// Whether this service guards the [trusted time](crate::TrustedClock). At most one service per clock may.
     pub watches_clock: bool,
     pub raft: mainstem_raft::Options,
 }

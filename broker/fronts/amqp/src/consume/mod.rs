@@ -14,6 +14,7 @@ use front_queues::MAX_PULL_BATCH;
 use front_queues::consumers::{self, ReaderOptions};
 use mainstem_core::Conn;
 use mainstem_queues::{OFFSET, Offset, StreamFilter, permissions};
+use mainstem_streams::TrustedClock;
 use wire_amqp::{
     BasicCancel, BasicCancelOk, BasicConsume, BasicConsumeOk, MethodId, ReplyCode, Table, Value,
 };
@@ -56,7 +57,7 @@ pub(crate) fn consume(
     let offset = consume
         .arguments
         .get(OFFSET)
-        .map(parse_stream_offset)
+        .map(|value| parse_stream_offset(value, &connection.local.front.clock))
         .transpose()?;
     let filter = parse_stream_filter(&consume.arguments)?;
     let priority = match consume.arguments.get("x-priority") {
@@ -171,12 +172,12 @@ fn parse_stream_filter(arguments: &Table<'_>) -> Result<StreamFilter, Refusal> {
 }
 
 /// Parses the start offset of a stream queue's consumer.
-fn parse_stream_offset(value: Value<'_>) -> Result<Offset, Refusal> {
+fn parse_stream_offset(value: Value<'_>, clock: &TrustedClock) -> Result<Offset, Refusal> {
     let offset = match value {
         Value::Timestamp(seconds) => Some(Offset::since_seconds(seconds)),
         value => match value.integer() {
             Some(offset) => u64::try_from(offset).ok().map(Offset::At),
-            None => value.text().and_then(Offset::parse),
+            None => value.text().and_then(|text| Offset::parse(text, clock)),
         },
     };
     let expected = "first, last, next, an offset, a timestamp or an interval such as 7D";

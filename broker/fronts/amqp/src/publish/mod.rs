@@ -356,7 +356,7 @@ pub(crate) fn send(
     };
     let headers = content.receive.extended(&headers).map_or(headers, Rc::from);
     let headers = match content.delay_ms {
-        Some(delay_ms) => with_delay(&headers, delay_ms).into(),
+        Some(delay_ms) => with_delay(&headers, delay_ms, &connection.local.front.clock).into(),
         None => headers,
     };
     let store = connection.local.front.store();

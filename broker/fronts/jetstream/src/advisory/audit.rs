@@ -58,7 +58,7 @@ impl JetStream {
                 request: request_text,
                 response: response_text,
             };
-            encode_body("api_audit", audit, self.config.domain.as_deref())
+            encode_body("api_audit", audit, self.advisory_origin())
         });
     }
 }

@@ -91,7 +91,7 @@ impl JetStream {
     }
 
     fn advise_account(&self, account: &str, subject: &str, kind: &str, fields: impl FnOnce() -> Value) {
-        let body = || encode_body(kind, fields(), self.config.domain.as_deref());
+        let body = || encode_body(kind, fields(), self.advisory_origin());
         self.publish_advisory(&self.account(account), &format!("{PREFIX}.{subject}"), body);
     }
 }

@@ -7,16 +7,23 @@ use std::sync::Arc;
 
 use mainstem_core::Injection;
 use mainstem_core::account::Account;
-use mainstem_streams::{Advisory, ConsumerEvent};
+use mainstem_streams::{Advisory, ConsumerEvent, TrustedClock};
 use rand::RngExt;
 use serde::Serialize;
 use serde_json::json;
 
+use super::JetStream;
 use super::json::time::Time;
-use super::{JetStream, now_ns};
 
 pub(super) const PREFIX: &str = "$JS.EVENT.ADVISORY";
 const ACK_METRIC: &str = "$JS.EVENT.METRIC.CONSUMER.ACK";
+
+/// The source of an advisory's `domain` and `timestamp` fields.
+#[derive(Clone, Copy)]
+pub(crate) struct Origin<'a> {
+    pub(crate) domain: Option<&'a str>,
+    pub(crate) clock: &'a TrustedClock,
+}
 
 #[derive(Serialize)]
 struct Event<'a, Body> {
@@ -67,6 +74,13 @@ struct AckMetric<'a> {
 }
 
 impl JetStream {
+    pub(crate) fn advisory_origin(&self) -> Origin<'_> {
+        Origin {
+            domain: self.config.domain.as_deref(),
+            clock: &self.front.clock,
+        }
+    }
+
     /// Publishes an advisory. Builds the body only if a subscriber or a stream would receive it.
     pub(super) fn publish_advisory(
         &self,
@@ -84,21 +98,21 @@ impl JetStream {
 }
 
 /// Subject and body of an advisory.
-pub(crate) fn encode_advisory(account: &str, advisory: &Advisory, domain: Option<&str>) -> (String, Vec<u8>) {
+pub(crate) fn encode_advisory(account: &str, advisory: &Advisory, origin: Origin<'_>) -> (String, Vec<u8>) {
     match advisory {
         Advisory::Consumer {
             stream,
             consumer,
             event,
-        } => consumer_event(account, stream, consumer, event, domain),
-        Advisory::StreamCreated { stream } => stream_action("CREATED", "create", stream, domain),
-        Advisory::StreamUpdated { stream } => stream_action("UPDATED", "modify", stream, domain),
-        Advisory::StreamDeleted { stream } => stream_action("DELETED", "delete", stream, domain),
+        } => consumer_event(account, stream, consumer, event, origin),
+        Advisory::StreamCreated { stream } => stream_action("CREATED", "create", stream, origin),
+        Advisory::StreamUpdated { stream } => stream_action("UPDATED", "modify", stream, origin),
+        Advisory::StreamDeleted { stream } => stream_action("DELETED", "delete", stream, origin),
         Advisory::ConsumerCreated { stream, consumer } => {
-            consumer_action("CREATED", "create", stream, consumer, domain)
+            consumer_action("CREATED", "create", stream, consumer, origin)
         }
         Advisory::ConsumerDeleted { stream, consumer } => {
-            consumer_action("DELETED", "delete", stream, consumer, domain)
+            consumer_action("DELETED", "delete", stream, consumer, origin)
         }
         Advisory::MaxDeliver {
             stream,
@@ -114,7 +128,7 @@ pub(crate) fn encode_advisory(account: &str, advisory: &Advisory, domain: Option
                 deliveries: *deliveries,
                 reason: "",
             };
-            delivery_event("MAX_DELIVERIES", "max_deliver", &delivery, domain)
+            delivery_event("MAX_DELIVERIES", "max_deliver", &delivery, origin)
         }
         Advisory::Terminated {
             stream,
@@ -132,7 +146,7 @@ pub(crate) fn encode_advisory(account: &str, advisory: &Advisory, domain: Option
                 deliveries: *deliveries,
                 reason,
             };
-            delivery_event("MSG_TERMINATED", "terminated", &delivery, domain)
+            delivery_event("MSG_TERMINATED", "terminated", &delivery, origin)
         }
         Advisory::Acknowledged {
             stream,
@@ -151,7 +165,7 @@ pub(crate) fn encode_advisory(account: &str, advisory: &Advisory, domain: Option
                 deliveries: *deliveries,
             };
             let subject = format!("{ACK_METRIC}.{stream}.{consumer}");
-            (subject, encode_event("metric.v1.consumer_ack", metric, domain))
+            (subject, encode_event("metric.v1.consumer_ack", metric, origin))
         }
         Advisory::Nak {
             stream,
@@ -168,7 +182,7 @@ pub(crate) fn encode_advisory(account: &str, advisory: &Advisory, domain: Option
                 deliveries: *deliveries,
                 reason: "",
             };
-            delivery_event("MSG_NAKED", "nak", &delivery, domain)
+            delivery_event("MSG_NAKED", "nak", &delivery, origin)
         }
     }
 }
@@ -177,7 +191,7 @@ pub(super) fn batch_abandoned(
     stream: &str,
     batch: &str,
     reason: &str,
-    domain: Option<&str>,
+    origin: Origin<'_>,
 ) -> (String, Vec<u8>) {
     #[derive(Serialize)]
     struct Abandoned<'a> {
@@ -194,16 +208,16 @@ pub(super) fn batch_abandoned(
                 batch,
                 reason,
             },
-            domain,
+            origin,
         ),
     )
 }
 
-fn stream_action(event: &str, action: &'static str, stream: &str, domain: Option<&str>) -> (String, Vec<u8>) {
+fn stream_action(event: &str, action: &'static str, stream: &str, origin: Origin<'_>) -> (String, Vec<u8>) {
     let subject = format!("{PREFIX}.STREAM.{event}.{stream}");
     (
         subject,
-        encode_body("stream_action", StreamAction { stream, action }, domain),
+        encode_body("stream_action", StreamAction { stream, action }, origin),
     )
 }
 
@@ -212,7 +226,7 @@ fn consumer_action(
     action: &'static str,
     stream: &str,
     consumer: &str,
-    domain: Option<&str>,
+    origin: Origin<'_>,
 ) -> (String, Vec<u8>) {
     let subject = format!("{PREFIX}.CONSUMER.{event}.{stream}.{consumer}");
     let action = ConsumerAction {
@@ -220,7 +234,7 @@ fn consumer_action(
         consumer,
         action,
     };
-    (subject, encode_body("consumer_action", action, domain))
+    (subject, encode_body("consumer_action", action, origin))
 }
 
 fn consumer_event(
@@ -228,7 +242,7 @@ fn consumer_event(
     stream: &str,
     consumer: &str,
     event: &ConsumerEvent,
-    domain: Option<&str>,
+    origin: Origin<'_>,
 ) -> (String, Vec<u8>) {
     let (token, kind, mut fields) = match event {
         ConsumerEvent::Pause { is_paused, until_ns } => (
@@ -251,34 +265,29 @@ fn consumer_event(
     fields["consumer"] = consumer.into();
     (
         format!("{PREFIX}.CONSUMER.{token}.{stream}.{consumer}"),
-        encode_body(kind, fields, domain),
+        encode_body(kind, fields, origin),
     )
 }
 
-fn delivery_event(
-    event: &str,
-    kind: &str,
-    delivery: &Delivery<'_>,
-    domain: Option<&str>,
-) -> (String, Vec<u8>) {
+fn delivery_event(event: &str, kind: &str, delivery: &Delivery<'_>, origin: Origin<'_>) -> (String, Vec<u8>) {
     let subject = format!(
         "{PREFIX}.CONSUMER.{event}.{}.{}",
         delivery.stream, delivery.consumer
     );
-    (subject, encode_body(kind, delivery, domain))
+    (subject, encode_body(kind, delivery, origin))
 }
 
-pub(super) fn encode_body(kind: &str, body: impl Serialize, domain: Option<&str>) -> Vec<u8> {
-    encode_event(&format!("advisory.v1.{kind}"), body, domain)
+pub(super) fn encode_body(kind: &str, body: impl Serialize, origin: Origin<'_>) -> Vec<u8> {
+    encode_event(&format!("advisory.v1.{kind}"), body, origin)
 }
 
-fn encode_event(kind: &str, body: impl Serialize, domain: Option<&str>) -> Vec<u8> {
+fn encode_event(kind: &str, body: impl Serialize, origin: Origin<'_>) -> Vec<u8> {
     let event = Event {
         kind: format!("io.nats.jetstream.{kind}"),
         id: random_id(),
-        timestamp: Time(now_ns()),
+        timestamp: Time(origin.clock.wall_ns()),
         body,
-        domain,
+        domain: origin.domain,
     };
     // Strings and numbers always serialize.
     serde_json::to_vec(&event).unwrap_or_default()
@@ -296,6 +305,7 @@ mod tests {
 
     #[test]
     fn advisories_have_nats_server_subjects_and_bodies() {
+        let clock = &TrustedClock::system();
         let advisory = Advisory::Terminated {
             stream: "S".into(),
             consumer: "c".into(),
@@ -304,13 +314,24 @@ mod tests {
             deliveries: 1,
             reason: "bad".into(),
         };
-        let (subject, body) = encode_advisory("A", &advisory, Some("hub"));
+        let (subject, body) = encode_advisory(
+            "A",
+            &advisory,
+            Origin {
+                domain: Some("hub"),
+                clock,
+            },
+        );
         assert_eq!(subject, "$JS.EVENT.ADVISORY.CONSUMER.MSG_TERMINATED.S.c");
         let body: serde_json::Value = serde_json::from_slice(&body).unwrap();
         assert_eq!(body["type"], "io.nats.jetstream.advisory.v1.terminated");
         assert_eq!(body["id"].as_str().map(str::len), Some(22));
         assert_eq!((&body["reason"], &body["domain"]), (&"bad".into(), &"hub".into()));
-        let (subject, body) = encode_advisory("A", &Advisory::StreamDeleted { stream: "S".into() }, None);
+        let (subject, body) = encode_advisory(
+            "A",
+            &Advisory::StreamDeleted { stream: "S".into() },
+            Origin { domain: None, clock },
+        );
         assert_eq!(subject, "$JS.EVENT.ADVISORY.STREAM.DELETED.S");
         let body: serde_json::Value = serde_json::from_slice(&body).unwrap();
         assert_eq!(

@@ -25,7 +25,7 @@ use self::access::TransferRequester;
 use super::api::Request;
 use super::error::ApiError;
 use super::json::time::Time;
-use super::{JetStream, advisory, json as api_json, now_ns};
+use super::{JetStream, advisory, json as api_json};
 
 /// The subjects of restore chunks and flow control.
 pub(super) const FILTER: &str = "$JS.SNAPSHOT.>";
@@ -112,7 +112,7 @@ impl TransferSession {
             account: Arc::clone(&request.account),
             stream: transfer.stream.map(str::to_owned),
             requester: TransferRequester::authorize(&jetstream.front, request, transfer)?,
-            start_ns: now_ns(),
+            start_ns: jetstream.front.clock.wall_ns(),
             tap: None,
             _slot: jetstream.transfers.try_acquire(request.account.id)?,
         })
@@ -147,10 +147,10 @@ impl TransferSession {
         }
         if event.ends_with("complete") {
             fields["start"] = json!(Time(self.start_ns));
-            fields["end"] = json!(Time(now_ns()));
+            fields["end"] = json!(Time(self.streams.wall_ns()));
         }
         let subject = format!("{}.STREAM.{}.{stream}", advisory::PREFIX, event.to_uppercase());
-        let body = advisory::encode_body(event, fields, self.jetstream.config.domain.as_deref());
+        let body = advisory::encode_body(event, fields, self.jetstream.advisory_origin());
         let mut injection = Injection::new(&self.account).deliver_to_taps();
         injection.push(subject.as_bytes(), subject.as_bytes(), b"", b"", &body);
         self.jetstream.front.node.inject(injection);

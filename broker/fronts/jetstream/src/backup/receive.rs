@@ -15,7 +15,7 @@ use crate::error::ApiError;
 use crate::json::info::{InfoDetail, StreamInfo};
 use crate::json::stream::StreamConfig;
 use crate::ops::stream_create;
-use crate::{advisory, json as api_json, now_ns};
+use crate::{advisory, json as api_json};
 
 const QUEUED_CHUNKS: usize = 4;
 /// Maximum number of warnings in the final response, to keep it within a client's payload limit.
@@ -167,7 +167,7 @@ impl RestoreReceiver {
         Ok(Completed {
             stream: restored
                 .stream
-                .map(|info| StreamInfo::new(info, InfoDetail::WithVersions, now_ns())),
+                .map(|info| StreamInfo::new(info, InfoDetail::WithVersions, self.session.streams.wall_ns())),
             warnings,
         })
     }

@@ -307,8 +307,11 @@ impl Batches {
 
     fn publish_abandoned_advisory(&self, ingest: &Ingest, id: &[u8], reason: &str) {
         let id = String::from_utf8_lossy(id);
-        let (subject, body) =
-            advisory::batch_abandoned(ingest.stream().name(), &id, reason, self.domain.as_deref());
+        let origin = advisory::Origin {
+            domain: self.domain.as_deref(),
+            clock: &self.clock,
+        };
+        let (subject, body) = advisory::batch_abandoned(ingest.stream().name(), &id, reason, origin);
         let mut injection = Injection::new(ingest.account()).deliver_to_taps();
         injection.push(subject.as_bytes(), subject.as_bytes(), b"", b"", &body);
         self.node.inject(injection);

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use mainstem_core::{Injection, Node};
 use mainstem_routing::{Ingest, Message};
-use mainstem_streams::Stored;
+use mainstem_streams::{Stored, TrustedClock};
 use parking_lot::Mutex;
 use serde::Serialize;
 
@@ -30,6 +30,7 @@ const DEFAULT_TIMEOUT_NS: u64 = 10_000_000_000;
 
 pub(super) struct Batches {
     node: Arc<Node>,
+    clock: Arc<TrustedClock>,
     domain: Option<Box<str>>,
     limits: RequestLimits,
     atomic: Mutex<atomic::Staging>,
@@ -49,9 +50,10 @@ struct PubAck<'a> {
 }
 
 impl Batches {
-    pub(super) fn new(node: &Arc<Node>, config: &JetStreamConfig) -> Arc<Self> {
+    pub(super) fn new(node: &Arc<Node>, clock: &Arc<TrustedClock>, config: &JetStreamConfig) -> Arc<Self> {
         Arc::new(Self {
             node: Arc::clone(node),
+            clock: Arc::clone(clock),
             domain: config.domain.clone(),
             limits: config.limits,
             atomic: Mutex::default(),

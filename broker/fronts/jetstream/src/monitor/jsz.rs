@@ -12,7 +12,6 @@ use crate::FrontContext;
 use crate::json::info::{ApiStats, ClusterInfo, ConsumerInfo, InfoDetail, StreamInfo};
 use crate::json::is_default;
 use crate::json::time::Time;
-use crate::now_ns;
 use crate::{JetStream, RequestLimits};
 
 /// Default number of accounts in a response.
@@ -107,7 +106,7 @@ impl Jsz {
     pub(super) fn disabled(front: &FrontContext) -> Self {
         Self {
             server_id: front.server_id.clone(),
-            now: Time(now_ns()),
+            now: Time(front.clock.wall_ns()),
             disabled: true,
             ..Self::default()
         }
@@ -132,7 +131,7 @@ pub(super) async fn build_jsz(jetstream: &JetStream, options: &Options) -> Jsz {
     let mut response = Jsz {
         stats: jetstream.stats(),
         server_id: jetstream.front.server_id.clone(),
-        now: Time(now_ns()),
+        now: Time(jetstream.front.clock.wall_ns()),
         disabled: jetstream.streams().is_none(),
         config: jetstream.monitor_config(),
         limits: Some(jetstream.config.limits),
@@ -241,7 +240,7 @@ async fn all_consumers(streams: &Streams, account: &str, stream: &str) -> Vec<Co
         if items.is_empty() {
             return details;
         }
-        let now_ns = now_ns();
+        let now_ns = streams.wall_ns();
         let show = |info| ConsumerInfo::new(info, InfoDetail::ListEntry, now_ns);
         details.extend(items.into_iter().map(show));
     }

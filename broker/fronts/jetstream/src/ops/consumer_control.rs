@@ -7,7 +7,6 @@ use crate::error::ApiError;
 use crate::json::info::{ConsumerInfo, InfoDetail, Success};
 use crate::json::time::Time;
 use crate::json::{self, is_default, version};
-use crate::now_ns;
 use crate::subject::ControlVerb;
 
 pub(super) async fn execute(
@@ -49,7 +48,7 @@ async fn pause(context: &Context<'_>, stream: &str, consumer: &str) -> Result<Pa
             version::set_consumer_api_level,
         )
         .await?;
-    let pause_remaining = pause_until.0.saturating_sub(now_ns());
+    let pause_remaining = pause_until.0.saturating_sub(context.streams.wall_ns());
     Ok(PauseResponse {
         paused: pause_remaining > 0,
         pause_until,
@@ -77,7 +76,11 @@ async fn reset(context: &Context<'_>, stream: &str, consumer: &str) -> Result<Re
         .reset_consumer(context.account, stream, consumer, (seq > 0).then_some(seq))
         .await?;
     Ok(ResetResponse {
-        info: Some(ConsumerInfo::new(info, InfoDetail::WithVersions, now_ns())),
+        info: Some(ConsumerInfo::new(
+            info,
+            InfoDetail::WithVersions,
+            context.streams.wall_ns(),
+        )),
         reset_seq,
     })
 }

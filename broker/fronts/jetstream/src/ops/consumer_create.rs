@@ -10,7 +10,6 @@ use crate::json::consumer::ConsumerConfig;
 use crate::json::info::{ConsumerInfo, InfoDetail};
 use crate::json::request::ConsumerCreate;
 use crate::json::version;
-use crate::now_ns;
 use crate::subject::ConsumerSubject;
 
 pub(super) async fn create(
@@ -57,7 +56,11 @@ pub(super) async fn create(
         .streams
         .create_consumer(context.account, stream, config, action, pedantic)
         .await?;
-    Ok(Some(ConsumerInfo::new(info, InfoDetail::WithVersions, now_ns())))
+    Ok(Some(ConsumerInfo::new(
+        info,
+        InfoDetail::WithVersions,
+        context.streams.wall_ns(),
+    )))
 }
 
 /// Another server's mirror or source always asks for the same ephemeral consumer. As in nats-server, an origin that removes

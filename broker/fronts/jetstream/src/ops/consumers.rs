@@ -6,7 +6,6 @@ use super::{Context, LIST_PAGE_SIZE, NAMES_PAGE_SIZE};
 use crate::error::ApiError;
 use crate::json::info::{ConsumerInfo, InfoDetail, Paged, Success};
 use crate::json::request::ListRequest;
-use crate::now_ns;
 
 #[derive(Debug, Default, Serialize)]
 pub(super) struct ConsumerNamesResponse {
@@ -43,7 +42,7 @@ pub(super) async fn list(context: &Context<'_>, stream: &str) -> Result<Consumer
         .streams
         .consumer_list(context.account, stream, list.offset(), LIST_PAGE_SIZE)
         .await?;
-    let now_ns = now_ns();
+    let now_ns = context.streams.wall_ns();
     let to_json = |info| ConsumerInfo::new(info, InfoDetail::ListEntry, now_ns);
     Ok(ConsumerListResponse {
         paged: Paged {
@@ -65,7 +64,7 @@ pub(super) async fn info(
         .streams
         .consumer_info(context.account, stream, consumer)
         .await?;
-    let mut info = ConsumerInfo::new(info, InfoDetail::WithVersions, now_ns());
+    let mut info = ConsumerInfo::new(info, InfoDetail::WithVersions, context.streams.wall_ns());
     info.cluster = info
         .cluster
         .map(|cluster| cluster.with_idle_times(&context.jetstream.peer_idle_times()));

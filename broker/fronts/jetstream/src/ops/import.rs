@@ -10,7 +10,7 @@ use mainstem_record::{Native, Record};
 use mainstem_routing::sources::{filters, hold_name, imported_conditions, source_id};
 use mainstem_streams::command::{Conditions, ForwardingLink, Import, SeqPair, SourceSeq};
 use mainstem_streams::config::{self, DeliverPolicy, Retention, StreamConfig, StreamSource};
-use mainstem_streams::{Error, StoreBatch, StreamRef};
+use mainstem_streams::{Error, StoreBatch, StreamRef, TrustedClock};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -20,7 +20,6 @@ use crate::json::consumer::ConsumerConfig;
 use crate::json::info::Success;
 use crate::json::time::Time;
 use crate::json::version;
-use crate::now_ns;
 
 /// Maximum time by which the origin server's clock may be ahead of this node's. A stream's timestamps must ascend, and moving
 /// the stream would carry a future timestamp over to a whole Raft group.
@@ -111,7 +110,7 @@ pub(super) async fn import(context: &Context<'_>, name: &str) -> Result<Success,
     if !config.is_importing() && !is_for_holder {
         return Err(ApiError::invalid_stream("stream is not being migrated"));
     }
-    let batch = build_batch(&stream, &config, &head, body)?;
+    let batch = build_batch(context.streams.clock(), &stream, &config, &head, body)?;
     if let Some(refusal) = batch.store().await?.into_iter().next() {
         return Err(refusal.into());
     }
@@ -146,6 +145,7 @@ fn read_bytes<'a>(body: &mut &'a [u8], bytes: usize) -> Result<&'a [u8], ApiErro
 }
 
 fn build_batch(
+    clock: &TrustedClock,
     stream: &StreamRef,
     config: &StreamConfig,
     head: &ImportHeader,
@@ -153,7 +153,7 @@ fn build_batch(
 ) -> Result<StoreBatch, ApiError> {
     let mut batch = StoreBatch::new(stream);
     let mut previous = head.previous;
-    let latest_ns = now_ns() + MAX_SKEW_NS;
+    let latest_ns = clock.wall_ns() + MAX_SKEW_NS;
     while !body.is_empty() {
         let MessageHeader {
             seq,
@@ -192,7 +192,7 @@ fn build_batch(
             block = mainstem_message::nats::encode(headers);
             let headers = &block[..];
             import.conditions = imported_conditions(config, headers, timestamp_ns);
-            properties = mainstem_streams::timed::imported_properties(config, headers, now_ns());
+            properties = mainstem_streams::timed::imported_properties(config, headers, clock.wall_ns());
             import.record = Some(Record::Native(Native {
                 subject,
                 headers,

@@ -13,7 +13,7 @@ use mainstem_streams::command::Conditions;
 use mainstem_streams::config::StreamConfig;
 use mainstem_streams::{
     Advisory, ConsumerInput, ConsumerRef, Delivery, DeliveryCapacity, FrontId, Options, Published, Service,
-    ServiceParts, Status, StreamEvents, StreamRef, Streams, SystemClock, Target,
+    ServiceParts, Status, StreamEvents, StreamRef, Streams, Target, TrustedClock,
 };
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
@@ -45,7 +45,8 @@ impl Fixture {
         config.port = Some(0);
         let mut serving = Serving::new(front(config.clone(), auth));
         let front = Arc::clone(&serving.front);
-        let router = Router::new(&front.node, Arc::new(AdmitAll), false, Handle::current());
+        let clock = TrustedClock::system();
+        let router = Router::new(&front.node, &clock, Arc::new(AdmitAll), false, Handle::current());
         let routes = TopicRoutes::new(&router, &front.node, &front.access);
         let disk = Disk::new(1);
         let SimStorage { log, state } = SimStorage::open(&disk).unwrap();
@@ -57,7 +58,7 @@ impl Fixture {
                 front: Arc::clone(&front),
                 routes: Arc::clone(&routes),
             }),
-            clock: Arc::new(SystemClock::new()),
+            clock,
             cluster: None,
         };
         let streams = Streams::start(parts).await.unwrap();

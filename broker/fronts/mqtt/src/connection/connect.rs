@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 use mainstem_core::account::{Account, AccountId};
 use mainstem_core::auth::Principal;
 use mainstem_core::{Conn, Node};
-use mainstem_mqtt_store::message::now_ms;
 use mainstem_mqtt_store::record::Record;
 use mainstem_mqtt_store::resends::RESEND_WINDOW_S;
 use mainstem_mqtt_store::store::{AccountStreams, Redelivery, StoredSession};
+use mainstem_streams::TrustedClock;
 use mainstem_streams::error::Error;
 use wire_mqtt::{Connect, ReasonCode, Version, encode};
 
@@ -296,7 +296,7 @@ fn spawn_lookup(connection: &Connection, mut pending: PendingConnect) {
                             Ok((account_streams, Some(mut stored)))
                                 if !clean_start
                                     && stored.record.belongs_to(user)
-                                    && can_resume(&stored.record) =>
+                                    && can_resume(&stored.record, store.streams.clock()) =>
                             {
                                 let claimed =
                                     claims::resume(&store, &account_streams, &client_id, &mut stored);
@@ -345,8 +345,11 @@ fn attach_session(
     let (account_streams, stored) = opened.map_or((None, None), |(account_streams, stored)| {
         (Some(account_streams), stored)
     });
+    let clock = &connection.local.front.clock;
     if stored.as_ref().is_some_and(|stored| {
-        !is_expired(&stored.record) && !stored.record.extension.has_ended && !stored.record.belongs_to(user)
+        !is_expired(&stored.record, clock)
+            && !stored.record.extension.has_ended
+            && !stored.record.belongs_to(user)
     }) {
         return Err(foreign_session_error());
     }
@@ -359,9 +362,9 @@ fn attach_session(
     let resends = stored
         .as_ref()
         .map(|stored| &stored.record)
-        .filter(|record| record.belongs_to(user) && is_within_resend_window(record))
+        .filter(|record| record.belongs_to(user) && is_within_resend_window(record, clock))
         .map(|record| record.extension.resends.clone());
-    let stored = stored.filter(|stored| !connect_options.clean_start && can_resume(&stored.record));
+    let stored = stored.filter(|stored| !connect_options.clean_start && can_resume(&stored.record, clock));
     if let (Some(stored), Some(embedded)) = (&stored, &connection.info.embedded)
         && embedded.keeps_expiry
     {
@@ -458,21 +461,19 @@ fn is_retryable_conflict(error: &Error) -> bool {
     matches!(error, Error::WrongLastSequence { .. }) || mainstem_routing::is_transient(error)
 }
 
-fn can_resume(record: &Record) -> bool {
-    record.expiry_s > 0 && !is_expired(record) && !record.extension.has_ended
+fn can_resume(record: &Record, clock: &TrustedClock) -> bool {
+    record.expiry_s > 0 && !is_expired(record, clock) && !record.extension.has_ended
 }
 
-fn is_within_resend_window(record: &Record) -> bool {
-    now_ms().saturating_sub(record.detached_ms) < u64::from(RESEND_WINDOW_S) * 1_000
+fn is_within_resend_window(record: &Record, clock: &TrustedClock) -> bool {
+    clock.wall_ms().saturating_sub(record.detached_ms) < u64::from(RESEND_WINDOW_S) * 1_000
 }
 
-fn is_expired(record: &Record) -> bool {
+fn is_expired(record: &Record, clock: &TrustedClock) -> bool {
     let until_ms = record
         .detached_ms
         .saturating_add(u64::from(record.expiry_s) * 1_000);
-    record.attached_process == 0
-        && record.expiry_s != u32::MAX
-        && mainstem_streams::trusted_time::has_passed_ms(until_ms)
+    record.attached_process == 0 && record.expiry_s != u32::MAX && clock.has_passed_ms(until_ms)
 }
 
 /// Sends CONNACK, then resends the unacknowledged deliveries.

@@ -4,7 +4,6 @@ use std::rc::Rc;
 
 use front_common::Close as _;
 use mainstem_core::Conn;
-use mainstem_mqtt_store::message::now_ms;
 use mainstem_mqtt_store::record::Record;
 use mainstem_mqtt_store::resends::{RESEND_WINDOW_S, Resends};
 use mainstem_net::disconnects::{self, Level};
@@ -105,7 +104,7 @@ fn finish_session(connection: &Connection, conn: &Rc<Conn>, client: &Client, rea
     if is_stopping && delayed.is_some() {
         final_record.attached_process = store.process_id;
     } else {
-        final_record.detached_ms = now_ms();
+        final_record.detached_ms = front.clock.wall_ms();
     }
     final_record.will = delayed;
 

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use mainstem_core::auth::Principal;
-use mainstem_mqtt_store::message::{Message, Undeliverable, now_ms};
+use mainstem_mqtt_store::message::{Message, Undeliverable};
+use mainstem_streams::TrustedClock;
 use wire_mqtt::{Property, QoS, Version, encode};
 
 use crate::consume::shared::SharedDelivery;
@@ -25,6 +26,7 @@ pub(crate) trait Encode {
     /// Appends the PUBLISH, if `principal` may receive it. Every delivery of a stored message goes through here.
     fn encode(
         &self,
+        clock: &TrustedClock,
         principal: &Principal,
         out: &mut Vec<u8>,
         format: (Version, Alias),
@@ -36,6 +38,7 @@ pub(crate) trait Encode {
 impl Encode for Message {
     fn encode(
         &self,
+        clock: &TrustedClock,
         principal: &Principal,
         out: &mut Vec<u8>,
         (version, alias): (Version, Alias),
@@ -57,7 +60,7 @@ impl Encode for Message {
                 encode::subscription_id(&mut properties, id);
             }
             if let Some(at_ms) = self.expires_at_ms {
-                let left_s = ((at_ms.saturating_sub(now_ms()) + 500) / 1_000).max(1);
+                let left_s = ((at_ms.saturating_sub(clock.wall_ms()) + 500) / 1_000).max(1);
                 let left_s = u32::try_from(left_s).unwrap_or(u32::MAX);
                 encode::property(&mut properties, &Property::ExpiryS(left_s));
             }

@@ -231,7 +231,7 @@ pub(crate) fn pump(connection: &Connection, conn: &Rc<Conn>) {
         let Some((message, delivery, id, is_saved_first)) = next.flatten() else {
             break;
         };
-        if message.is_expired() {
+        if message.is_expired(&connection.local.front.clock) {
             count(&connection.local.front.counts.expired);
             connection.with_client(|client| {
                 client.outbox.in_flight.pop_back();
@@ -282,6 +282,7 @@ pub(crate) fn write(
             let alias = client.outgoing_aliases.get_mut().assign(&message.topic);
             let encode = |message: &Message, out: &mut Vec<u8>| {
                 message.encode(
+                    &connection.local.front.clock,
                     &client.principal,
                     out,
                     (client.version, alias),

@@ -96,6 +96,7 @@ impl BridgeStore {
                 };
                 if message
                     .encode(
+                        self.store.streams.clock(),
                         &principal,
                         &mut packet,
                         (Version::V5, Alias::None),

@@ -277,7 +277,9 @@ pub fn on_inbox_run<H: ConsumerHost>(
                 remaining,
                 timestamp_ns,
             }) => {
-                reader.fence.detect_restart(delivery_id.leadership, timestamp_ns);
+                reader
+                    .fence
+                    .detect_restart(delivery_id.leadership, timestamp_ns, &local.front.clock);
                 // Each reader is limited, but many together can still overrun the client's buffer.
                 reader.is_overrun |=
                     readers.buffered_bytes > max_buffered && inboxes::is_consumer_inbox(reader.inbox());

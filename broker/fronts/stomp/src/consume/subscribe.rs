@@ -10,8 +10,8 @@ use mainstem_core::limits::Limit;
 use mainstem_queues::{
     Lifetime, MAX_SELECTOR_BYTES, OFFSET, Offset, QueueDeclaration, StreamFilter, permissions, topics,
 };
-use mainstem_streams::StreamRef;
 use mainstem_streams::error::Error;
+use mainstem_streams::{StreamRef, TrustedClock};
 use wire_stomp::selector::Selector;
 use wire_stomp::{AckMode, Frame, Version};
 
@@ -74,7 +74,7 @@ pub(crate) fn subscribe(
     };
     let bind = |route: Route| {
         // Invalid headers must leave neither a binding nor a queue that counts as consumed.
-        parse_options(frame, (&key, has_id), None)?;
+        parse_options(&connection.local.front.clock, frame, (&key, has_id), None)?;
         let declaration = bound_queue(connection, conn, frame, &key, &route)?;
         if exchanges::bind(connection, conn, frame, (&declaration, &route))? {
             read(declaration, None)
@@ -221,6 +221,7 @@ fn exclusive_owner(
 }
 
 fn parse_options(
+    clock: &TrustedClock,
     frame: &Frame<'_>,
     (key, has_id): (&str, bool),
     selection: Option<Selection>,
@@ -231,7 +232,7 @@ fn parse_options(
         mode: frame.ack_mode()?,
         prefetch: numeric_header(frame, "prefetch-count", "a number of messages, or 0 for no limit")?,
         priority: numeric_header(frame, "x-priority", "a number")?,
-        offset: parse_offset(frame)?,
+        offset: parse_offset(frame, clock)?,
         filter: StreamFilter {
             values: frame
                 .headers
@@ -256,7 +257,7 @@ fn start_reader(
     selection: Option<Selection>,
 ) -> Result<Option<u32>, Refusal> {
     let destination = frame.require("destination")?;
-    let options = parse_options(frame, key, selection)?;
+    let options = parse_options(&connection.local.front.clock, frame, key, selection)?;
     let Some(stream) = queue::find_for_subscribe(connection, conn, frame, declaration.clone())? else {
         return Ok(None);
     };
@@ -345,12 +346,12 @@ fn is_durable(frame: &Frame<'_>) -> bool {
 }
 
 /// Parses the start position for a stream queue.
-fn parse_offset(frame: &Frame<'_>) -> Result<Offset, Refusal> {
+fn parse_offset(frame: &Frame<'_>, clock: &TrustedClock) -> Result<Offset, Refusal> {
     let Some(text) = frame.headers.get(OFFSET) else {
         return Ok(Offset::default());
     };
     let expected = "first, last, next, offset=5, timestamp=1700000000 or an interval such as 7D";
-    Offset::parse(text.trim())
+    Offset::parse(text.trim(), clock)
         .ok_or_else(|| Refusal::session(format!("invalid {OFFSET} {text:?}: expected {expected}")))
 }
 

@@ -67,15 +67,14 @@ impl Default for Logins {
 impl Logins {
     /// Merges another node's copy of a session, if any, into this node's, and returns the result. A session that ended on either
     /// stays ended.
-    fn merge(&self, id: &str, other: Option<Session>) -> Option<Session> {
+    fn merge(&self, id: &str, other: Option<Session>, now_ms: i64) -> Option<Session> {
         let mut sessions = self.sessions.lock();
         if let Some((own, _)) = sessions.get_mut(id) {
             own.has_ended |= other.is_some_and(|other| other.has_ended);
             return Some(own.clone());
         }
         let new = other?;
-        let now = now_ms();
-        sessions.retain(|_, (session, _)| session.expires_ms > now);
+        sessions.retain(|_, (session, _)| session.expires_ms > now_ms);
         let of_user = sessions
             .iter()
             .filter(|(_, (session, _))| session.user == new.user);
@@ -102,11 +101,15 @@ impl NodeCall for ReconcileSession {
     type Reply = Option<Session>;
 
     async fn run(self, service: &Service) -> Result<Self::Reply> {
-        Ok(service.logins.merge(&self.id, self.session))
+        Ok(service.logins.merge(&self.id, self.session, service.now_ms()))
     }
 }
 
 impl Service {
+    fn now_ms(&self) -> i64 {
+        self.clock.wall_ms() as i64
+    }
+
     /// Creates a session and returns its token. Returns `None` if the principal has neither a password nor a grant.
     pub(super) async fn open_login(&self, principal: &Principal, lifetime_ms: u64) -> Option<String> {
         let [id, secret] = rand::random::<[u128; 2]>().map(|bits| format!("{bits:032x}"));
@@ -119,8 +122,8 @@ impl Service {
                 Some(grant) => digest(&secret, grant),
                 None => principal.fingerprint(secret.as_bytes())?,
             },
-            opened_ms: now_ms(),
-            expires_ms: now_ms().saturating_add_unsigned(lifetime_ms),
+            opened_ms: self.now_ms(),
+            expires_ms: self.now_ms().saturating_add_unsigned(lifetime_ms),
             has_ended: false,
         };
         self.reconcile_login(&id, Some(session)).await;
@@ -133,7 +136,7 @@ impl Service {
             return Ok(None);
         };
         let principal = self.resume_login(token).await?;
-        if let Some(session) = self.logins.merge(id, None) {
+        if let Some(session) = self.logins.merge(id, None, self.now_ms()) {
             self.reconcile_login(
                 id,
                 Some(Session {
@@ -167,7 +170,7 @@ impl Service {
     }
 
     fn principal_of(&self, session: &Session, secret: &str) -> Option<Principal> {
-        let now = now_ms();
+        let now = self.now_ms();
         let via = Api::Console.section();
         if session.has_ended || !session.is_current(now) {
             return None;
@@ -192,10 +195,10 @@ impl Service {
     async fn reconcile_login(&self, id: &str, session: Option<Session>) -> Option<Session> {
         let call = ReconcileSession {
             id: id.to_owned(),
-            session: self.logins.merge(id, session),
+            session: self.logins.merge(id, session, self.now_ms()),
         };
         for copy in self.cluster_query().ok()?.call_all(&call).await {
-            self.logins.merge(id, copy);
+            self.logins.merge(id, copy, self.now_ms());
         }
         let mut sessions = self.logins.sessions.lock();
         let (session, reconciled) = sessions.get_mut(id)?;
@@ -212,10 +215,6 @@ impl Sessions for Service {
 
 fn split_token(token: &str) -> Option<(&str, &str)> {
     token.split_once('.').filter(|(id, _)| id.len() == ID_CHARS)
-}
-
-fn now_ms() -> i64 {
-    mainstem_streams::trusted_time::now_ms() as i64
 }
 
 #[cfg(test)]
@@ -239,7 +238,7 @@ mod tests {
         for (has_ended, expected) in [(false, false), (true, true), (false, true)] {
             assert_eq!(
                 logins
-                    .merge("id", Some(session("a", has_ended)))
+                    .merge("id", Some(session("a", has_ended)), 0)
                     .map(|merged| merged.has_ended),
                 Some(expected)
             );
@@ -249,11 +248,11 @@ mod tests {
     #[test]
     fn logins_displace_only_the_same_users_sessions() {
         let logins = Logins::default();
-        logins.merge("other", Some(session("b", false)));
+        logins.merge("other", Some(session("b", false)), 0);
         for id in 0..2 * MAX_SESSIONS_PER_USER {
-            logins.merge(&id.to_string(), Some(session("a", false)));
+            logins.merge(&id.to_string(), Some(session("a", false)), 0);
         }
         assert_eq!(logins.sessions.lock().len(), MAX_SESSIONS_PER_USER + 1);
-        assert!(logins.merge("other", None).is_some());
+        assert!(logins.merge("other", None, 0).is_some());
     }
 }

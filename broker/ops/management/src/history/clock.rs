@@ -1,9 +1,10 @@
 //! The history's clock, which divides time into five-second slots. Slots begin together on all nodes, and a wall clock step
 //! does not renumber them.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use mainstem_streams::trusted_time;
+use mainstem_streams::TrustedClock;
 
 pub(super) const SLOT_MS: i64 = 5_000;
 /// The number of time slots in an hour, which is how long the metrics history is kept.
@@ -12,6 +13,7 @@ pub(super) const HOUR: i64 = 3_600_000 / SLOT_MS;
 pub(super) struct Clock {
     started: Instant,
     started_ms: i64,
+    trusted: Arc<TrustedClock>,
 }
 
 #[derive(Clone, Copy)]
@@ -22,19 +24,18 @@ pub(super) struct Now {
     pub(super) wall_offset_ms: i64,
 }
 
-impl Default for Clock {
-    fn default() -> Self {
+impl Clock {
+    pub(super) fn new(trusted: Arc<TrustedClock>) -> Self {
         Self {
             started: Instant::now(),
-            started_ms: trusted_time::now_ms() as i64,
+            started_ms: trusted.wall_ms() as i64,
+            trusted,
         }
     }
-}
 
-impl Clock {
     pub(super) fn now(&self) -> Now {
         let steady_ms = self.started_ms + self.started.elapsed().as_millis() as i64;
-        Now::new(trusted_time::now_ms() as i64, steady_ms)
+        Now::new(self.trusted.wall_ms() as i64, steady_ms)
     }
 
     pub(super) fn first_slot(&self) -> i64 {

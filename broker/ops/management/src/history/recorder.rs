@@ -10,7 +10,7 @@ use front_common::connection_registry::ConnectionSource;
 use mainstem_core::Traffic;
 use mainstem_core::account::AccountId;
 use mainstem_streams::command::StreamId;
-use mainstem_streams::machine;
+use mainstem_streams::{TrustedClock, machine};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
@@ -36,18 +36,16 @@ pub(crate) struct Recorder {
     hasher: RandomState,
 }
 
-impl Default for Recorder {
-    fn default() -> Self {
+impl Recorder {
+    pub(crate) fn new(clock: Arc<TrustedClock>) -> Self {
         Self {
-            clock: Clock::default(),
+            clock: Clock::new(clock),
             traffic: Mutex::new(Ring::new(MAX_TRAFFIC_BYTES)),
             resources: Arc::new(Mutex::new(Ring::new(MAX_RESOURCE_BYTES))),
             hasher: RandomState::new(),
         }
     }
-}
 
-impl Recorder {
     /// Runs `work` with the resource samples on a blocking thread. It may wait for stream groups' locks, which must not stall
     /// the threads that serve clients.
     #[expect(clippy::disallowed_methods, reason = "the lock admits one job at a time")]

@@ -3,7 +3,6 @@
 use mainstem_core::auth::Actor;
 use mainstem_core::config::IssuerConfig;
 use mainstem_identity::{Applied, Change, Rows};
-use mainstem_streams::trusted_time;
 
 use super::{invalid, not_found, page};
 use crate::model::{ListQuery, Page, Revocation, time};
@@ -47,7 +46,7 @@ impl Service {
                     "the issuer of {user:?} has no users in account {account:?}"
                 )));
             }
-            let now = trusted_time::now_ns() / NS_PER_SECOND;
+            let now = self.clock.wall_ns() / NS_PER_SECOND;
             // A node whose clock is behind must not shorten a revocation.
             let until = rows.revocations.get(&key).map_or(now, |before| now.max(*before));
             Ok(vec![Change::Revocation(key.clone(), Some(until))])

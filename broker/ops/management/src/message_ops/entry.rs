@@ -9,7 +9,7 @@ use mainstem_message::deaths::Deaths;
 use mainstem_message::{amqp, kafka};
 use mainstem_mqtt_store::admin::inspect::retained_value;
 use mainstem_queues::topics;
-use mainstem_streams::StoredMessage;
+use mainstem_streams::{StoredMessage, TrustedClock};
 use mainstem_topics::records::Record;
 use wire_amqp::{Properties, Value};
 
@@ -43,11 +43,12 @@ impl Entry {
         name: &str,
         message: &StoredMessage,
         principal: &Principal,
+        clock: &TrustedClock,
     ) -> Option<Self> {
         match kind {
             SourceKind::Queue => Self::from_queue(message, name, principal),
             SourceKind::Bucket => Self::from_bucket(message, principal),
-            SourceKind::Retained => Self::from_retained(message, principal),
+            SourceKind::Retained => Self::from_retained(message, principal, clock),
             SourceKind::Stream | SourceKind::Topic => Self::from_stream(message, principal),
         }
     }
@@ -73,8 +74,12 @@ impl Entry {
         Some(entry)
     }
 
-    pub(super) fn from_retained(message: &StoredMessage, principal: &Principal) -> Option<Self> {
-        let (address, qos) = retained_value(message, principal)?;
+    pub(super) fn from_retained(
+        message: &StoredMessage,
+        principal: &Principal,
+        clock: &TrustedClock,
+    ) -> Option<Self> {
+        let (address, qos) = retained_value(message, principal, clock)?;
         let mut entry = Self {
             address,
             ..Self::new(message)

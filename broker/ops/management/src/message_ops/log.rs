@@ -201,9 +201,15 @@ impl Log<'_> {
             return self.read_records(cursor, limit).await;
         }
         let (messages, next) = self.read_stored(from, limit).await?;
-        let entries = messages
-            .iter()
-            .filter_map(|message| Entry::from_stored(self.kind, &self.name, message, self.principal));
+        let entries = messages.iter().filter_map(|message| {
+            Entry::from_stored(
+                self.kind,
+                &self.name,
+                message,
+                self.principal,
+                &self.service.clock,
+            )
+        });
         Ok((entries.collect(), next))
     }
 

@@ -105,8 +105,10 @@ impl LevelCollector {
                 }
                 let (rows, next) = log.read_stored(unread.start, MAX_READ_ENTRIES).await?;
                 for row in &rows {
-                    if let Some((topic, _)) = retained_value(row, principal) {
-                        self.add(&topic, || Entry::from_retained(row, principal));
+                    if let Some((topic, _)) = retained_value(row, principal, &log.service.clock) {
+                        self.add(&topic, || {
+                            Entry::from_retained(row, principal, &log.service.clock)
+                        });
                     }
                 }
                 unread.start = next;

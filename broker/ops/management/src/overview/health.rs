@@ -172,7 +172,7 @@ pub(super) fn local_alarms(NodeReport { name, stats, .. }: &NodeReport, store: O
                 "has a Raft group that applies no entries: its streams and queues are waiting",
             );
         }
-        if mainstem_streams::trusted_time::status().is_skewed() {
+        if store.streams.clock().status().is_skewed() {
             raise(
                 Warning,
                 "clock_skew",

@@ -32,7 +32,7 @@ use mainstem_streams::command::Conditions;
 use mainstem_streams::config::StreamConfig;
 use mainstem_streams::{
     Advisory, ConsumerInput, ConsumerRef, Delivery, DeliveryCapacity, FrontId, Published, Status,
-    StreamEvents, StreamRef, Streams, SystemClock, Target,
+    StreamEvents, StreamRef, Streams, Target, TrustedClock,
 };
 use mainstem_topics::Topics;
 use mainstem_topics::routes::TopicRoutes;
@@ -92,7 +92,8 @@ impl Fixture {
             system_account: SYSTEM_ACCOUNT.to_owned(),
             max_memory_bytes: 1 << 30,
             clients: Arc::new(clients),
-            oidc: Oidc::new(),
+            clock: Arc::clone(store.streams.clock()),
+            oidc: Oidc::new(store.streams.clock()),
             directory: managed,
             mqtt: Arc::new(Absent),
             connections: Vec::new(),
@@ -238,7 +239,8 @@ fn serve(service: &Service, api: Api, app: App) -> Serving<Front> {
 }
 
 async fn start_store(node: &Arc<Node>, access: &Arc<Access>, disk: &Disk, directory: &TempDir) -> Store {
-    let router = Router::new(node, Arc::new(Absent), false, Handle::current());
+    let clock = TrustedClock::system();
+    let router = Router::new(node, &clock, Arc::new(Absent), false, Handle::current());
     let queues = Arc::new(Queues::new(&router, node, Arc::clone(access)));
     let SimStorage { log, state } = SimStorage::open(disk).unwrap();
     let parts = mainstem_streams::ServiceParts {
@@ -249,7 +251,7 @@ async fn start_store(node: &Arc<Node>, access: &Arc<Access>, disk: &Disk, direct
             router: Arc::clone(&router),
             queues: Arc::clone(&queues),
         }),
-        clock: Arc::new(SystemClock::new()),
+        clock,
         cluster: None,
     };
     let streams = Streams::start(parts).await.unwrap();

@@ -3,7 +3,7 @@
 use mainstem_monitoring::BoxFuture;
 use mainstem_monitoring::metrics::{Family, Histogram, MetricSource};
 use mainstem_storage::metrics::{HistogramSnapshot, Snapshot};
-use mainstem_streams::{IntegrityStatus, Streams};
+use mainstem_streams::{IntegrityStatus, Streams, TrustedClock};
 
 use crate::start::streams::{CurrentStreams, StreamHandles};
 
@@ -37,7 +37,7 @@ impl MetricSource for CurrentStreams {
             families.push(undeliverable);
             families.extend(replication_metrics(&streams));
             families.extend(integrity_metrics(&streams.integrity()));
-            families.extend(clock_metrics());
+            families.extend(clock_metrics(streams.clock()));
             families
         })
     }
@@ -97,8 +97,8 @@ fn integrity_metrics(status: &IntegrityStatus) -> [Family; 10] {
     ]
 }
 
-fn clock_metrics() -> [Family; 3] {
-    let status = mainstem_streams::trusted_time::status();
+fn clock_metrics(clock: &TrustedClock) -> [Family; 3] {
+    let status = clock.status();
     [
         Family::gauge(
             "mainstem_clock_skew_seconds",

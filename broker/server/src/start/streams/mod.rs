@@ -16,7 +16,7 @@ use mainstem_monitoring::{HealthCheck, Unhealthy};
 use mainstem_queues::{Backend, Inboxes, Queues};
 use mainstem_routing::{Republisher, Router};
 use mainstem_storage::{Storage, StorageError};
-use mainstem_streams::{ClientOnlyNode, Service, ServiceParts, Streams, SystemClock};
+use mainstem_streams::{ClientOnlyNode, Service, ServiceParts, Streams};
 use parking_lot::Mutex;
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::Notify;
@@ -189,6 +189,7 @@ pub(super) async fn start(
     let kafka = &frontends.kafka.front;
     let router = Router::new(
         &front.node,
+        &front.clock,
         Arc::<JetStream>::clone(&jetstream),
         cluster.is_some(),
         Handle::current(),
@@ -218,7 +219,7 @@ pub(super) async fn start(
         state: Arc::clone(&store.state),
         options: settings,
         events,
-        clock: Arc::new(SystemClock::new()),
+        clock: Arc::clone(&front.clock),
         cluster: cluster_config,
     });
     let streams = match runtime_guard.handle().spawn(starting).await {

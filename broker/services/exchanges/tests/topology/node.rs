@@ -11,6 +11,7 @@ use mainstem_storage::{LogStore, StateStore};
 use mainstem_streams::{
     Advisory, Clock, ClusterSetup, ConsumerInput, ConsumerRef, Delivery, DeliveryCapacity, FrontId, Options,
     Published, Service, ServiceParts, Sleep, Status, StreamEvents, Streams, SystemClock, Target,
+    TrustedClock,
 };
 use tokio::runtime::Handle;
 use wire_amqp::{Properties, Table, Value};
@@ -112,7 +113,7 @@ impl Node {
             state,
             options,
             events: Arc::new(NoopEvents),
-            clock: Arc::clone(&clock) as Arc<dyn Clock>,
+            clock: TrustedClock::new(Arc::clone(&clock) as Arc<dyn Clock>),
             cluster,
         };
         let streams = Streams::start(parts).await.unwrap();

@@ -16,7 +16,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use mainstem_core::auth::{TokenVerifier, Verification};
 use mainstem_core::config::IssuerConfig;
-use mainstem_streams::trusted_time;
+use mainstem_streams::TrustedClock;
 use parking_lot::Mutex;
 use send_sync::SendSync;
 use tokio::runtime::Handle;
@@ -39,6 +39,7 @@ pub struct Oidc {
     /// The tasks that refresh the providers' keys.
     tasks: Mutex<JoinSet<()>>,
     runtime: Handle,
+    clock: Arc<TrustedClock>,
     waiting: Arc<Semaphore>,
     sign_ons: Semaphore,
 }
@@ -71,11 +72,12 @@ impl PreparedIssuers {
 impl Oidc {
     /// Creates a token verifier that has no issuers until it is [configured](Self::configure). Its HTTP requests run on the
     /// current runtime.
-    pub fn new() -> Arc<Self> {
+    pub fn new(clock: &Arc<TrustedClock>) -> Arc<Self> {
         Arc::new(Self {
             providers: ArcSwap::default(),
             tasks: Mutex::default(),
             runtime: Handle::current(),
+            clock: Arc::clone(clock),
             waiting: Arc::new(Semaphore::new(MAX_WAITING_TOKENS)),
             sign_ons: Semaphore::new(MAX_CONCURRENT_SIGN_ONS),
         })
@@ -130,14 +132,17 @@ impl Oidc {
         let token = Token::parse(token)?;
         let provider = self.provider_of(&token)?;
         let Some(refresh) = provider.check_or_demand(&token)? else {
-            return Ok(Verification::Done(Ok(token.claims(&provider.config, now())?)));
+            return Ok(Verification::Done(Ok(
+                token.claims(&provider.config, now(&self.clock))?
+            )));
         };
         let permit = Arc::clone(&self.waiting).try_acquire_owned();
         let permit = permit.map_err(|_| TokenError::Busy)?;
+        let clock = Arc::clone(&self.clock);
         Ok(Verification::Pending(Box::pin(async move {
             let _permit = permit;
             let verified = provider.check_after(refresh, &token).await;
-            let claims = verified.and_then(|()| token.claims(&provider.config, now()));
+            let claims = verified.and_then(|()| token.claims(&provider.config, now(&clock)));
             claims.map_err(|error| error.to_string())
         })))
     }
@@ -196,6 +201,6 @@ impl Provider {
     }
 }
 
-fn now() -> Duration {
-    Duration::from_nanos(trusted_time::now_ns())
+fn now(clock: &TrustedClock) -> Duration {
+    Duration::from_nanos(clock.wall_ns())
 }

@@ -91,11 +91,11 @@ impl Oidc {
             && provider.is_addressee(&access) == Ok(true)
             && access.text("sub") == Ok(id.text("sub")?)
             && provider.verify_signature(&access).await.is_ok()
-            && let Ok(claims) = access.claims(&provider.config, now())
+            && let Ok(claims) = access.claims(&provider.config, now(&self.clock))
         {
             return Ok(claims);
         }
-        Ok(id.claims(&provider.config, now())?)
+        Ok(id.claims(&provider.config, now(&self.clock))?)
     }
 
     fn sign_on_provider(&self, name: &str) -> Result<(std::sync::Arc<Provider>, String), SignOnError> {

@@ -6,7 +6,7 @@ use std::time::Instant;
 use mainstem_core::account::Account;
 use mainstem_core::auth::Principal;
 use mainstem_streams::matching::matches;
-use mainstem_streams::{Error, StoredMessage};
+use mainstem_streams::{Error, StoredMessage, TrustedClock};
 use wire_mqtt::QoS;
 
 use super::{Frontend, clients, retained};
@@ -31,10 +31,14 @@ pub fn retained_filters(filter: &str) -> Option<Vec<String>> {
 }
 
 /// The topic and QoS of a row of [`RETAINED_STREAM`]; `None` if a subscription of `principal` would not get it.
-pub fn retained_value(row: &StoredMessage, principal: &Principal) -> Option<(String, u8)> {
+pub fn retained_value(
+    row: &StoredMessage,
+    principal: &Principal,
+    clock: &TrustedClock,
+) -> Option<(String, u8)> {
     let message = Message::new(row, RETAINED.prefix, true);
     let is_delivered = !row.payload.is_empty()
-        && !message.is_expired()
+        && !message.is_expired(clock)
         && message.check_deliverable(principal, None).is_ok();
     is_delivered.then(|| {
         (

@@ -82,7 +82,7 @@ pub async fn list(
                 return false;
             }
             let message = Message::new(stored, RETAINED.prefix, true);
-            if message.payload.is_empty() || message.is_expired() {
+            if message.payload.is_empty() || message.is_expired(store.streams.clock()) {
                 return true;
             }
             let truncated = &message.payload[..message.payload.len().min(MAX_PAYLOAD_BYTES)];

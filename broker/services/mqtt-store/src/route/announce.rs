@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mainstem_streams::command::Conditions;
-use mainstem_streams::{Error, StoredMessage};
+use mainstem_streams::{Error, StoredMessage, TrustedClock};
 use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -16,7 +16,6 @@ use tokio::time::Instant;
 use super::SessionRoute;
 use super::levels::{ANNOUNCEMENT_TTL, CATCH_ALL, Levels};
 use super::prune::PASS_INTERVAL;
-use crate::message::now_ms;
 use crate::store::{SESSIONS, Store};
 
 /// Subject prefix of announcements, which have one more token than a session's subject.
@@ -149,7 +148,7 @@ impl SessionRoute {
     }
 
     /// Applies the row if it is an announcement. `is_new` says that it was written while this node was following the stream.
-    pub(super) fn apply_announcement(&self, row: &StoredMessage, is_new: bool) {
+    pub(super) fn apply_announcement(&self, row: &StoredMessage, is_new: bool, clock: &TrustedClock) {
         let Some(key) = row
             .subject
             .strip_prefix(PREFIX)
@@ -157,7 +156,8 @@ impl SessionRoute {
         else {
             return;
         };
-        let is_expired = !is_new && now_ms().saturating_sub(row.timestamp_ns / 1_000_000) > MAX_ROW_AGE_MS;
+        let is_expired =
+            !is_new && clock.wall_ms().saturating_sub(row.timestamp_ns / 1_000_000) > MAX_ROW_AGE_MS;
         let now = Instant::now();
         let expires = if is_expired { now } else { now + ANNOUNCEMENT_TTL };
         let seq = row.seq;

@@ -206,12 +206,13 @@ impl SessionRoute {
     async fn watch(&self) -> Result<std::convert::Infallible, Error> {
         let end = self.extend_load_target().await?;
         let from = self.progress.borrow().next_seq;
+        let clock = Arc::clone(self.store()?.streams.clock());
         let mut rows = SESSIONS
             .schema()
             .watch(&self.store()?.streams, &self.account.name, from)?;
         loop {
             for row in rows.next(READ_BATCH_SIZE).await? {
-                self.apply_announcement(&row, row.seq > end);
+                self.apply_announcement(&row, row.seq > end, &clock);
                 self.apply_subscriptions(&row);
             }
             self.progress.send_modify(|progress| {

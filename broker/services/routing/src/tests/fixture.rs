@@ -12,7 +12,7 @@ use mainstem_streams::command::Conditions;
 use mainstem_streams::config::StreamConfig;
 use mainstem_streams::{
     Advisory, ConsumerInput, ConsumerRef, Delivery, DeliveryCapacity, Error, FrontId, InfoOptions, Options,
-    Published, ServiceParts, Status, StreamEvents, StreamRef, Streams, SystemClock, Target,
+    Published, ServiceParts, Status, StreamEvents, StreamRef, Streams, Target, TrustedClock,
 };
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -37,7 +37,8 @@ pub(super) struct Fixture {
 impl Fixture {
     pub(super) async fn start() -> Self {
         let node = Node::new(CoreLimits::default());
-        let router = Router::new(&node, Arc::new(AdmitAll), false, Handle::current());
+        let clock = TrustedClock::system();
+        let router = Router::new(&node, &clock, Arc::new(AdmitAll), false, Handle::current());
         let events = Arc::new(Events {
             router: Arc::clone(&router),
             responses: Mutex::default(),
@@ -49,7 +50,7 @@ impl Fixture {
             state,
             options: Options::default(),
             events: Arc::<Events>::clone(&events),
-            clock: Arc::new(SystemClock::new()),
+            clock,
             cluster: None,
         };
         let streams = Streams::start(parts).await.unwrap();

@@ -10,6 +10,7 @@ use crate::error::Error;
 use crate::events::Stored;
 use crate::handle::StreamRef;
 use crate::proposer::ProposalQueue;
+use crate::trusted_time::TrustedClock;
 
 /// Identifies one period of leadership of a stream's group. No two periods are equal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -122,6 +123,11 @@ impl Streams {
     /// Signals that the set of streams which this node leads may have changed, by an election or a move.
     pub fn leadership_changes(&self) -> tokio::sync::watch::Receiver<()> {
         self.leadership_changed.subscribe()
+    }
+
+    /// The node's trusted clock.
+    pub fn clock(&self) -> &Arc<TrustedClock> {
+        &self.clock
     }
 
     /// Returns the clock that timestamps messages, in nanoseconds since the Unix epoch.

@@ -36,7 +36,7 @@ impl ConsumerEngine {
             let mut keys = Vec::new();
             let mut expiry_timers = Vec::new();
             let mut queues = Vec::new();
-            crate::trusted_time::record_stored(view.last_timestamp_ns());
+            self.parts.clock.record_stored(view.last_timestamp_ns());
             for stream in view.streams().filter(|stream| stream.is_resident()) {
                 self.time.record_stream(stream.last_ns);
                 if stream.config.has_message_deadlines() {

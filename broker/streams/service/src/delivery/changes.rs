@@ -318,7 +318,7 @@ impl ConsumerEngine {
     /// Proposes the removal of messages older than `max_age`, and schedules the next check.
     pub(super) fn expire(&mut self, stream: StreamId) {
         let wall_ns = self.parts.clock.wall_ns();
-        if !self.parts.expiry.is_open() {
+        if !self.parts.expiry.is_open(&self.parts.clock) {
             return;
         }
         let oldest = self.parts.machine.with(|view| {
@@ -337,7 +337,7 @@ impl ConsumerEngine {
             return;
         };
         let due_ns = first_ns.saturating_add(max_age_ns);
-        let wall_ns = crate::trusted_time::for_deadline(wall_ns, due_ns);
+        let wall_ns = self.parts.clock.for_deadline(wall_ns, due_ns);
         let delay_ns = if due_ns <= wall_ns {
             let before_ns = wall_ns - max_age_ns + 1;
             // The outcome is not awaited: success shows up as a stream change.

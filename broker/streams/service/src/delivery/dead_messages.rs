@@ -13,6 +13,7 @@ use super::consumer::Consumer;
 use super::picks::{Pick, count_undelivered};
 use crate::dead_letters::{DeadLetterCause, QueuePolicy};
 use crate::machine::{Padding, View};
+use crate::trusted_time::TrustedClock;
 use crate::types::{Ack, AckKind};
 
 /// Maximum messages awaiting dead-lettering. At this limit, further dead messages stay in the queue.
@@ -233,13 +234,14 @@ impl Excess {
     }
 }
 
-fn has_outlived(stored_ns: u64, life_ns: u64, wall_ns: u64) -> bool {
-    let now_ns = crate::trusted_time::for_deadline(wall_ns, stored_ns.saturating_add(life_ns));
+fn has_outlived(clock: &TrustedClock, stored_ns: u64, life_ns: u64, wall_ns: u64) -> bool {
+    let now_ns = clock.for_deadline(wall_ns, stored_ns.saturating_add(life_ns));
     now_ns.saturating_sub(stored_ns) >= life_ns
 }
 
 /// Discards expired and excess messages from the head of the queue.
 pub(super) fn scan_head(
+    clock: &TrustedClock,
     view: &mut View,
     consumer: &mut Consumer,
     (now_ns, wall_ns): (u64, u64),
@@ -281,12 +283,12 @@ pub(super) fn scan_head(
         };
         let ttl_ns = message_ttl_ns.into_iter().chain(policy.max_age_ns).min();
         let ttl_ns = ttl_ns.filter(|_| may_expire);
-        let is_expired =
-            ttl_ns.is_some_and(|ttl_ns| has_outlived(position.timestamp_ns, ttl_ns.max(grace_ns), wall_ns));
+        let is_expired = ttl_ns
+            .is_some_and(|ttl_ns| has_outlived(clock, position.timestamp_ns, ttl_ns.max(grace_ns), wall_ns));
         if !is_expired && !excess.is_nonzero() {
             dead.head_expiry_ns = ttl_ns.map(|ttl_ns| {
                 let expiry_ns = position.timestamp_ns.saturating_add(ttl_ns);
-                let wall_ns = crate::trusted_time::for_deadline(wall_ns, expiry_ns);
+                let wall_ns = clock.for_deadline(wall_ns, expiry_ns);
                 now_ns + expiry_ns.checked_sub(wall_ns).unwrap_or(EXPIRY_SLACK_NS).max(1)
             });
             return Ok(HeadScan::Alive);
@@ -352,9 +354,16 @@ impl Consumer {
     }
 
     /// Whether the message has outlived `ttl_ns` and its grace period.
-    pub(super) fn is_expired(&self, pick: &Pick, ttl_ns: Option<u64>, wall_ns: u64) -> bool {
+    pub(super) fn is_expired(
+        &self,
+        clock: &TrustedClock,
+        pick: &Pick,
+        ttl_ns: Option<u64>,
+        wall_ns: u64,
+    ) -> bool {
         ttl_ns.is_some_and(|ttl_ns| {
             has_outlived(
+                clock,
                 pick.position.timestamp_ns,
                 ttl_ns.max(self.grace_ns(pick, wall_ns)),
                 wall_ns,

@@ -46,7 +46,7 @@ impl Default for DeadlineRounds {
 
 impl ConsumerEngine {
     pub(super) fn arm_deadline(&mut self, id: StreamId, due_ns: u64) {
-        let now_ns = crate::trusted_time::for_deadline(self.parts.clock.wall_ns(), due_ns);
+        let now_ns = self.parts.clock.for_deadline(self.parts.clock.wall_ns(), due_ns);
         let wait_ns = due_ns.saturating_sub(now_ns).min(MAX_WAIT_NS);
         self.timers
             .set_no_later(Timer::Deadline(id), self.now_ns + wait_ns);
@@ -63,14 +63,14 @@ impl ConsumerEngine {
         });
         let Some((due_ns, config)) = next else { return };
         let now_ns = self.parts.clock.wall_ns();
-        if !self.parts.expiry.is_open() {
+        if !self.parts.expiry.is_open(&self.parts.clock) {
             return;
         }
         let Some(stream) = self.stream(id) else {
             // The stream is being created, restored or deleted.
             return self.arm_deadline(id, due_ns.max(now_ns + RETRY_NS));
         };
-        let now_ns = crate::trusted_time::for_deadline(now_ns, due_ns);
+        let now_ns = self.parts.clock.for_deadline(now_ns, due_ns);
         if due_ns > now_ns {
             return self.arm_deadline(id, due_ns);
         }

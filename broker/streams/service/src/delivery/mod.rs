@@ -55,7 +55,7 @@ use self::reading::DiskReads;
 pub(crate) use self::subscription_waiters::SubscriptionWaiters;
 pub(crate) use self::time::ExpiryGate;
 use self::timers::Timers;
-use crate::clock::{Clock, Sleep};
+use crate::clock::Sleep;
 use crate::command::StreamId;
 use crate::events::StreamEvents;
 use crate::handle::StreamRef;
@@ -63,6 +63,7 @@ use crate::machine::GroupMachine;
 use crate::proposer::{LeaderRoute, ProposalQueue};
 use crate::readers::Readers;
 use crate::registry::Registry;
+use crate::trusted_time::TrustedClock;
 
 /// Maximum inputs processed in one turn of the event loop.
 const MAX_INPUTS_PER_TURN: usize = 1024;
@@ -84,7 +85,7 @@ pub(crate) struct EngineParts {
     pub(crate) proposals: Arc<ProposalQueue>,
     pub(crate) inbox: EngineInbox,
     pub(crate) events: Arc<dyn StreamEvents>,
-    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) clock: Arc<TrustedClock>,
     pub(crate) registry: Arc<Registry>,
     pub(crate) readers: Readers,
     pub(crate) expiry: ExpiryGate,

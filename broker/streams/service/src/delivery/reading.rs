@@ -10,9 +10,9 @@ use mainstem_storage::{GroupId, LogStore, StorageError};
 use super::ConsumerEngine;
 use super::consumer::Consumer;
 use super::input::ConsumerKey;
-use crate::clock::Clock;
 use crate::machine::{CacheMiss, Position};
 use crate::readers::REPAIR_TIMEOUT;
+use crate::trusted_time::TrustedClock;
 use crate::unpack::Unpacked;
 
 /// Maximum concurrent reads per engine. With more, a single-message get would wait behind all of them.
@@ -130,7 +130,7 @@ impl ConsumerEngine {
         let ahead = ahead.filter(|_| self.reads.in_flight == 0 && parts.readers.are_idle());
         let is_accepted = self.parts.readers.read(move || {
             let read = match request {
-                DiskRead::Entries(indexes) => read_entries(&*log, group, &indexes, &*clock),
+                DiskRead::Entries(indexes) => read_entries(&*log, group, &indexes, &clock),
                 DiskRead::State(missed, ahead_bytes) => {
                     machine.fetch(&missed, ahead_bytes).map(|()| Entries::default())
                 }
@@ -235,7 +235,7 @@ fn read_entries(
     log: &dyn LogStore,
     group: GroupId,
     indexes: &[u64],
-    clock: &dyn Clock,
+    clock: &TrustedClock,
 ) -> Result<Entries, StorageError> {
     let end_ns = clock.steady_ns() + READ_BUDGET_NS;
     let mut entries = Entries::with_capacity(indexes.len());

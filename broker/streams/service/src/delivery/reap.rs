@@ -17,6 +17,7 @@ use super::slice::{FrameLocation, load};
 use crate::dead_letters::{DeadLetter, DeadLetterCause, DeadLetters};
 use crate::events::StreamEvents;
 use crate::machine::{CacheMiss, Padding, View};
+use crate::trusted_time::TrustedClock;
 use crate::types::Ack;
 use crate::unpack::{EntryRecord, Unpacked, find_record};
 
@@ -138,10 +139,12 @@ impl ConsumerEngine {
         if !self.consumers.get(&key).is_some_and(|active| needs_scan(active)) || self.is_leaving(key.0) {
             return true;
         }
-        let may_expire = self.parts.expiry.is_open();
+        let may_expire = self.parts.expiry.is_open(&self.parts.clock);
         let mut is_clear = false;
         for _ in 0..MAX_SCANS_PER_TURN {
-            match self.cached_lookup(key, |view, consumer| scan_head(view, consumer, times, may_expire)) {
+            match self.cached_lookup(key, |view, consumer, clock| {
+                scan_head(clock, view, consumer, times, may_expire)
+            }) {
                 Some(HeadScan::Alive) => {
                     is_clear = true;
                     break;
@@ -167,15 +170,17 @@ impl ConsumerEngine {
     pub(super) fn cached_lookup<R>(
         &mut self,
         key: ConsumerKey,
-        mut lookup: impl FnMut(&mut View, &mut Consumer) -> Result<R, StorageError>,
+        mut lookup: impl FnMut(&mut View, &mut Consumer, &TrustedClock) -> Result<R, StorageError>,
     ) -> Option<R> {
         let consumer = self
             .consumers
             .get_mut(&key)
             .filter(|consumer| !consumer.is_reading)?;
         let machine = Arc::clone(&self.parts.machine);
-        let (found, missed): (_, Option<CacheMiss>) =
-            machine.read_with_misses(!consumer.needs_disk(), |view| lookup(view, consumer));
+        let (found, missed): (_, Option<CacheMiss>) = machine
+            .read_with_misses(!consumer.needs_disk(), |view| {
+                lookup(view, consumer, &self.parts.clock)
+            });
         if let Some(missed) = missed.filter(|_| found.is_err()) {
             match consumer.misses.get_or_insert_default().record(&missed) {
                 Some(ahead_bytes) => {
@@ -238,7 +243,9 @@ impl ConsumerEngine {
         if !dead.can_send_batch(now_ns) || self.is_leaving(key.0) {
             return;
         }
-        let Some((picks, deleted)) = self.cached_lookup(key, next_dead_letters) else {
+        let Some((picks, deleted)) =
+            self.cached_lookup(key, |view, consumer, _| next_dead_letters(view, consumer))
+        else {
             return;
         };
         for seq in deleted {

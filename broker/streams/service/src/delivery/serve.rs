@@ -83,7 +83,7 @@ impl ConsumerEngine {
     /// Selects and delivers one slice, and returns why it ended. `None` if state must be read first, or cannot be read.
     pub(super) fn deliver(&mut self, key: ConsumerKey, read: &Entries) -> Option<StopReason> {
         let now_ns = self.now_ns;
-        let collect = |view: &mut View, consumer: &mut Consumer| {
+        let collect = |view: &mut View, consumer: &mut Consumer, _: &_| {
             let (wanted, max_bytes) = consumer.demand();
             picks::pick_messages(view, consumer, wanted, max_bytes)
         };

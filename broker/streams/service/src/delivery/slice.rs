@@ -243,7 +243,9 @@ impl<'a> Slice<'a> {
                             .filter(|_| consumer.priorities.is_some());
                         let max_age_ns = dead.and_then(|dead| dead.policy.max_age_ns);
                         let ttl_ns = ttl_ns.into_iter().chain(max_age_ns).min();
-                        if consumer.is_expired(pick, ttl_ns, self.wall_ns) && self.parts.expiry.is_open() {
+                        if consumer.is_expired(&self.parts.clock, pick, ttl_ns, self.wall_ns)
+                            && self.parts.expiry.is_open(&self.parts.clock)
+                        {
                             consumer.discard_ready(
                                 pick,
                                 DeadLetterCause::Expired,

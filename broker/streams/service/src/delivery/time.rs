@@ -12,7 +12,7 @@ use crate::command::{Command, TimeChange, UnconfirmedStep};
 use crate::error::Error;
 use crate::machine::MAX_LEAD_NS;
 use crate::timed::SECOND_NS;
-use crate::trusted_time::{self, Change, MAX_SKEW_NS};
+use crate::trusted_time::{Change, LateRange, MAX_SKEW_NS, TrustedClock};
 
 /// How far a stream's last timestamp may be ahead of the clock before it is set back. A migration accepts one minute.
 const MAX_STREAM_LEAD_NS: u64 = 120 * SECOND_NS;
@@ -32,8 +32,8 @@ pub(crate) struct ExpiryGate {
 
 impl ExpiryGate {
     /// Whether messages may expire by a clock reading taken before this call. The timers restart when expiry is allowed again.
-    pub(super) fn is_open(&self) -> bool {
-        self.open_at == Some(trusted_time::change_count())
+    pub(super) fn is_open(&self, clock: &TrustedClock) -> bool {
+        self.open_at == Some(clock.change_count())
     }
 }
 
@@ -52,7 +52,7 @@ enum State {
 #[derive(Clone, Copy, Default)]
 struct Reading {
     wall_ns: u64,
-    /// Whether the system clock has made a step that is not accepted yet. See [`trusted_time::unconfirmed_step`].
+    /// Whether the system clock has made a step that is not accepted yet. See [`TrustedClock::unconfirmed_step`].
     is_unconfirmed: bool,
     group_ns: u64,
     recorded: Option<UnconfirmedStep>,
@@ -104,15 +104,19 @@ impl GroupTime {
     fn record_change(&mut self, count: u64, change: Change, group_ns: u64) -> bool {
         let is_running = self.change_count.replace(count).is_some();
         self.continuous_since_ns = change.to_ns;
-        // If no clock step is recorded, a new leader corrects earlier timestamps only while the group's time is within `late_ns`.
+        // If no clock step is recorded, a new leader corrects earlier timestamps only while the group's time is within `late`.
         // Past that range, the correction has been applied, or another node issued those timestamps and may have been right.
-        self.advance = change
-            .late_ns
-            .filter(|(first_ns, end_ns)| *first_ns <= group_ns && (is_running || group_ns < *end_ns))
-            .map(|late_ns| TimeChange::Advance {
+        self.advance = if let Some(LateRange { first_ns, end_ns }) = change.late
+            && first_ns <= group_ns
+            && (is_running || group_ns < end_ns)
+        {
+            Some(TimeChange::Advance {
                 to_ns: change.to_ns,
-                late_ns,
-            });
+                late_ns: (first_ns, end_ns),
+            })
+        } else {
+            None
+        };
         is_running
     }
 
@@ -165,7 +169,7 @@ impl ConsumerEngine {
             self.parts.expiry.open_at = open_at;
             let was_held = std::mem::replace(&mut self.time.is_holding, correction.is_some());
             if was_held && correction.is_none() {
-                trusted_time::record_correction();
+                self.parts.clock.record_correction();
                 self.restart_timers();
             }
             match &mut self.time.state {
@@ -206,7 +210,7 @@ impl ConsumerEngine {
     fn read_time(&mut self) -> Reading {
         // Read the change count last: a clock jump is counted before it shows in the time or clears the unconfirmed step.
         let wall_ns = self.parts.clock.wall_ns();
-        let is_unconfirmed = trusted_time::unconfirmed_step().is_some();
+        let is_unconfirmed = self.parts.clock.unconfirmed_step().is_some();
         let reading = self.parts.machine.with(|view| Reading {
             wall_ns,
             is_unconfirmed,
@@ -225,11 +229,11 @@ impl ConsumerEngine {
                 "messages that are stored now get the new time if the clock's step is accepted"
             );
         }
-        let change_count = trusted_time::change_count();
+        let change_count = self.parts.clock.change_count();
         if self.time.change_count != Some(change_count)
             && self
                 .time
-                .record_change(change_count, trusted_time::last_change(), reading.group_ns)
+                .record_change(change_count, self.parts.clock.last_change(), reading.group_ns)
         {
             self.time.tick = None;
             self.restart_timers();
@@ -297,7 +301,7 @@ impl ConsumerEngine {
         self.time.state = State::Idle;
         match change {
             TimeChange::Rewind { .. } => {
-                trusted_time::record_correction();
+                self.parts.clock.record_correction();
                 self.restart_timers();
             }
             TimeChange::Advance { .. } => self.time.advance = self.time.advance.filter(|own| *own != change),
@@ -326,7 +330,10 @@ mod tests {
     const STEP_REACH_NS: u64 = 2 * PERSIST_NS;
     const JUMP: Change = Change {
         to_ns: 1000,
-        late_ns: Some((100, 130)),
+        late: Some(LateRange {
+            first_ns: 100,
+            end_ns: 130,
+        }),
     };
     const ADVANCE: TimeChange = TimeChange::Advance {
         to_ns: 1000,
@@ -368,7 +375,7 @@ mod tests {
         ] {
             let mut time = GroupTime::new();
             let reading = reading(NOW + 9 * STEP, Some(UNCONFIRMED_STEP));
-            time.record_change(1, Change { to_ns, late_ns: None }, reading.group_ns);
+            time.record_change(1, Change { to_ns, late: None }, reading.group_ns);
             let expected = expected_ns.map(|to_ns| TimeChange::Advance {
                 to_ns,
                 late_ns: UNCONFIRMED_STEP.late_ns,
@@ -398,10 +405,7 @@ mod tests {
     #[test]
     fn jump_back_cancels_a_pending_correction() {
         let mut time = GroupTime::new();
-        let no_jump = Change {
-            to_ns: 0,
-            late_ns: None,
-        };
+        let no_jump = Change { to_ns: 0, late: None };
         assert!(!time.record_change(0, no_jump, 50));
         assert!(time.record_change(1, JUMP, 1000));
         assert_eq!(time.advance, Some(ADVANCE));

@@ -4,9 +4,8 @@
 use mainstem_record::EntryBuilder;
 
 use super::route::LeaderRoute;
-use crate::clock::Clock;
 use crate::command::{Command, TimeChange, UnconfirmedStep};
-use crate::trusted_time::{self, ForwardStep, PERSIST_NS};
+use crate::trusted_time::{ForwardStep, PERSIST_NS, TrustedClock};
 
 /// How far the timestamp range of a recorded clock step may extend into the past and into the future.
 const STEP_REACH_NS: u64 = 2 * PERSIST_NS;
@@ -19,9 +18,9 @@ pub(super) struct ClockReading {
 }
 
 /// Reads the time for a new entry.
-pub(super) fn read_clock(clock: &dyn Clock) -> ClockReading {
+pub(super) fn read_clock(clock: &TrustedClock) -> ClockReading {
     let mut wall_ns = clock.wall_ns();
-    let unconfirmed_step = trusted_time::unconfirmed_step();
+    let unconfirmed_step = clock.unconfirmed_step();
     if unconfirmed_step.is_none() {
         // Read the time again, because a clock step may have been accepted since the first reading.
         wall_ns = clock.wall_ns();
@@ -34,10 +33,16 @@ pub(super) fn read_clock(clock: &dyn Clock) -> ClockReading {
 
 /// Appends a command that records `step` to an entry whose timestamp is `now_ns`.
 #[cold]
-pub(super) fn record(route: &LeaderRoute, entry: &mut EntryBuilder, step: ForwardStep, now_ns: u64) {
+pub(super) fn record(
+    clock: &TrustedClock,
+    route: &LeaderRoute,
+    entry: &mut EntryBuilder,
+    step: ForwardStep,
+    now_ns: u64,
+) {
     let state = route.state.load_full();
     let recorded = state.and_then(|state| state.machine.with(|view| view.unconfirmed_step()));
-    let renewed = renew(recorded, step, trusted_time::last_change().to_ns, now_ns);
+    let renewed = renew(recorded, step, clock.last_change().to_ns, now_ns);
     entry.push_with(|out| Command::SetTime(TimeChange::UnconfirmedStep(Some(renewed))).encode(out));
 }
 

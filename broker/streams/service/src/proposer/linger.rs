@@ -9,8 +9,9 @@ use std::task::{Context, Poll};
 
 use super::MIN_PIPELINED_BYTES;
 use super::chunk::Chunk;
-use crate::clock::{Clock, Sleep};
+use crate::clock::Sleep;
 use crate::queue::Queue;
+use crate::trusted_time::TrustedClock;
 
 /// Maximum linger time. It is also limited to the last entry's latency.
 const MAX_LINGER_NS: u64 = 2_000_000;
@@ -19,7 +20,7 @@ const MAX_LINGER_NS: u64 = 2_000_000;
 const MAX_BACKOFF_EXPONENT: u32 = 8;
 
 pub(super) struct Linger {
-    clock: Arc<dyn Clock>,
+    clock: Arc<TrustedClock>,
     wait: Option<ActiveLinger>,
     /// Number of consecutive wasted lingers.
     wasted_streak: u32,
@@ -49,7 +50,7 @@ impl ActiveLinger {
 }
 
 impl Linger {
-    pub(super) fn new(clock: Arc<dyn Clock>) -> Self {
+    pub(super) fn new(clock: Arc<TrustedClock>) -> Self {
         Self {
             clock,
             wait: None,
@@ -117,6 +118,7 @@ mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
+    use crate::clock::Clock;
 
     /// A clock that advances only when set, and wakes no task.
     #[derive(Default)]
@@ -169,7 +171,7 @@ mod tests {
     #[test]
     fn lingers_for_returning_publishers() {
         let queue = Queue::default();
-        let mut linger = Linger::new(Arc::new(ManualClock::default()));
+        let mut linger = Linger::new(TrustedClock::new(Arc::new(ManualClock::default())));
         assert!(may_propose(&mut linger, &queue));
         for _ in 0..20 {
             enqueue(&queue, 3);
@@ -186,7 +188,7 @@ mod tests {
     #[test]
     fn single_publisher_is_not_delayed() {
         let queue = Queue::default();
-        let mut linger = Linger::new(Arc::new(ManualClock::default()));
+        let mut linger = Linger::new(TrustedClock::new(Arc::new(ManualClock::default())));
         linger.on_committed(1, 1_000, 0, &queue);
         assert!(may_propose(&mut linger, &queue));
     }
@@ -196,7 +198,7 @@ mod tests {
         let queue = Queue::default();
         let clock = ManualClock::default();
         let now = Arc::clone(&clock.0);
-        let mut linger = Linger::new(Arc::new(clock));
+        let mut linger = Linger::new(TrustedClock::new(Arc::new(clock)));
         let mut waited = 0;
         for _ in 0..1_000 {
             linger.on_committed(2, 1_000, 0, &queue);
@@ -216,7 +218,7 @@ mod tests {
         let queue = Queue::default();
         let clock = ManualClock::default();
         let now = Arc::clone(&clock.0);
-        let mut linger = Linger::new(Arc::new(clock));
+        let mut linger = Linger::new(TrustedClock::new(Arc::new(clock)));
         let mut waited = 0;
         for _ in 0..1_000 {
             // Ten chunks arrive while an entry is in flight, and ten more during an equally long linger.
@@ -239,7 +241,7 @@ mod tests {
         let queue = Queue::default();
         let clock = ManualClock::default();
         let now = Arc::clone(&clock.0);
-        let mut linger = Linger::new(Arc::new(clock));
+        let mut linger = Linger::new(TrustedClock::new(Arc::new(clock)));
         let mut waited = 0;
         for _ in 0..10_000 {
             enqueue(&queue, 1);

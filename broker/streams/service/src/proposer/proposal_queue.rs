@@ -13,13 +13,13 @@ use super::responses::Responses;
 use super::route::LeaderRoute;
 use super::run::Proposer;
 use super::{ENTRY_BYTES, MIN_PIPELINED_BYTES};
-use crate::clock::Clock;
 use crate::command::{Command, StreamId};
 use crate::error::Error;
 use crate::events::StreamEvents;
 use crate::handle::StreamRef;
 use crate::queue::Queue;
 use crate::registry::Registry;
+use crate::trusted_time::TrustedClock;
 
 /// Queue size at which publishers get backpressure.
 const BACKPRESSURE_BYTES: usize = 16 << 20;
@@ -57,7 +57,7 @@ impl ProposalQueue {
     pub(crate) fn proposer(
         self: &Arc<Self>,
         route: Arc<LeaderRoute>,
-        clock: Arc<dyn Clock>,
+        clock: Arc<TrustedClock>,
         on_disk: bool,
     ) -> Proposer {
         Proposer::new(Arc::clone(self), route, clock, on_disk)

@@ -24,11 +24,11 @@ use super::responses::Responses;
 use super::route::{self, Leader, LeaderRoute, Proposal, ProposalFailure, ProposalResult, SentCommands};
 use super::searches::Searches;
 use super::undecided::WaitingPublishes;
-use crate::clock::Clock;
 use crate::error::Error;
 use crate::events::StreamEvents;
 use crate::from_storage;
 use crate::queue::Queue;
+use crate::trusted_time::TrustedClock;
 
 /// Entries completed per poll before the task yields.
 const MAX_COMPLETIONS_PER_POLL: usize = 16;
@@ -63,7 +63,7 @@ pub(crate) struct Proposer {
     pub(super) queue: Arc<Queue<Chunk>>,
     pub(super) route: Arc<LeaderRoute>,
     events: Arc<dyn StreamEvents>,
-    clock: Arc<dyn Clock>,
+    clock: Arc<TrustedClock>,
     /// Whether the group stores messages on disk, so that a full disk refuses its publishes.
     on_disk: bool,
     /// The chunk being packed. Its commands precede those in `ready`.
@@ -94,7 +94,7 @@ impl Proposer {
     pub(super) fn new(
         proposals: Arc<ProposalQueue>,
         route: Arc<LeaderRoute>,
-        clock: Arc<dyn Clock>,
+        clock: Arc<TrustedClock>,
         on_disk: bool,
     ) -> Self {
         Self {
@@ -298,7 +298,7 @@ impl Proposer {
 
     /// Packs queued commands into one entry and proposes it.
     fn propose(&mut self) {
-        let reading = clock_step::read_clock(&*self.clock);
+        let reading = clock_step::read_clock(&self.clock);
         self.advance_timestamp(reading.wall_ns);
         let disk_full = self.route.disk_full_error();
         let term = self.route.term();
@@ -332,7 +332,13 @@ impl Proposer {
                     let mut entry =
                         EntryBuilder::from_pieces(self.last_timestamp_ns, &contents.pieces, &contents.ends);
                     if let Some(step) = reading.unconfirmed_step {
-                        clock_step::record(&self.route, &mut entry, step, self.last_timestamp_ns);
+                        clock_step::record(
+                            &self.clock,
+                            &self.route,
+                            &mut entry,
+                            step,
+                            self.last_timestamp_ns,
+                        );
                     }
                     self.propose_entry(entry.stepped(true).finish(), term)
                 }

@@ -21,7 +21,6 @@ use tokio::time::Instant;
 
 use crate::api::striped_lock::StripedLock;
 use crate::backup;
-use crate::clock::Clock;
 use crate::controller::Controller;
 use crate::error::Error;
 use crate::events::StreamEvents;
@@ -39,6 +38,7 @@ use crate::replica_manager::cleaner::{Cleaner, CleanerWaker};
 use crate::replica_manager::replica::Replica;
 use crate::replica_manager::replica_table::Replicas;
 use crate::replica_manager::standalone::Standalone;
+use crate::trusted_time::TrustedClock;
 use crate::types::{AccountLimits, Ack, ConsumerInput, PullRequest};
 
 /// Delay before retrying a request that failed during a leadership transfer.
@@ -59,7 +59,7 @@ pub struct Streams {
     pub(crate) standalone: Standalone,
     pub(crate) registry: Arc<Registry>,
     pub(crate) events: Arc<dyn StreamEvents>,
-    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) clock: Arc<TrustedClock>,
     pub(crate) readers: Readers,
     pub(crate) log: Arc<dyn LogStore>,
     pub(crate) state: Arc<dyn StateStore>,

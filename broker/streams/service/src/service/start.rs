@@ -18,7 +18,6 @@ use super::rollback_check;
 use crate::Streams;
 use crate::api::striped_lock::StripedLock;
 use crate::backup::Backups;
-use crate::clock::Clock;
 use crate::controller::Controller;
 use crate::delivery::EngineInbox;
 use crate::events::StreamEvents;
@@ -37,6 +36,7 @@ use crate::replica_manager::availability::Alarms;
 use crate::replica_manager::cleaner::{self, Cleaner};
 use crate::replica_manager::replica::{self, GroupIngress, Replica};
 use crate::replica_manager::standalone::Standalone;
+use crate::trusted_time::TrustedClock;
 
 /// Delay between attempts to repair the log of the metadata group.
 const REPAIR_RETRY_DELAY: Duration = Duration::from_secs(2);
@@ -97,7 +97,7 @@ pub struct ServiceParts {
     pub state: Arc<dyn StateStore>,
     pub options: Options,
     pub events: Arc<dyn StreamEvents>,
-    pub clock: Arc<dyn Clock>,
+    pub clock: Arc<TrustedClock>,
     /// `None` on a standalone node.
     pub cluster: Option<ClusterSetup>,
 }
@@ -415,7 +415,8 @@ impl Streams {
             Some(bootstrap) => opening.join(raft_machine, bootstrap).await?,
         };
         machine.with(|view| self.registry.record_usage(view));
-        crate::trusted_time::record_stored(machine.with(|view| view.last_timestamp_ns()));
+        self.clock
+            .record_stored(machine.with(|view| view.last_timestamp_ns()));
         let state = crate::proposer::LocalState {
             machine: Arc::clone(&machine),
             readers: self.readers.clone(),

@@ -9,7 +9,6 @@ use mainstem_storage::{Storage, StorageError};
 
 use super::start::ServiceParts;
 use crate::Streams;
-use crate::clock::SystemClock;
 use crate::command::{Command, ConsumerId, StreamId};
 use crate::config::{AckPolicy, ConsumerConfig, StreamConfig};
 use crate::error::Error;
@@ -17,6 +16,7 @@ use crate::events::{Advisory, Delivery, DeliveryCapacity, FrontId, Published, St
 use crate::handle::ConsumerRef;
 use crate::meta::{MetaCommand, StreamRecord};
 use crate::options::Options;
+use crate::trusted_time::TrustedClock;
 use crate::types::{Action, ConsumerInput, InfoOptions};
 
 const ACCOUNT: &str = "A";
@@ -82,7 +82,7 @@ async fn start(dir: &Path) -> (Storage, Arc<Streams>) {
         state: Arc::clone(&storage.state),
         options: Options::default(),
         events: Arc::new(NoEvents),
-        clock: Arc::new(SystemClock::new()),
+        clock: TrustedClock::system(),
         cluster: None,
     })
     .await

@@ -1,8 +1,10 @@
-//! Decides which time to trust. It reads no clock: each one is given as its offset from this node's monotonic clock.
+//! Decides which time to trust. The selector reads no clock: each clock is given as its offset from this node's monotonic clock.
 
-/// A smaller change of the system clock is followed at once.
+use std::cmp::Reverse;
+
+/// The largest change of the system clock that the trusted time follows at once. A larger change is a step.
 pub(super) const STEP_NS: u64 = 500_000_000;
-/// Clocks that differ by no more than this agree.
+/// The largest difference at which two clocks still agree.
 pub(crate) const MAX_SKEW_NS: u64 = 2_000_000_000;
 /// How long a step must persist, and how long a node's clock counts as unconfirmed after a start.
 pub(crate) const PERSIST_NS: u64 = 30_000_000_000;
@@ -19,18 +21,35 @@ impl Vote {
         self.offset_ns.abs_diff(offset_ns) <= MAX_SKEW_NS
     }
 
-    /// A clock that has run without a step counts more than one that was only read at a start.
+    /// The vote's weight. A clock that has run without a step counts more than one that was only read at a start.
     fn weight(self) -> u32 {
         if self.is_starting { 1 } else { 2 }
     }
+}
+
+/// A step of the system clock that has not persisted yet.
+#[derive(Clone, Copy, Debug)]
+struct PendingStep {
+    /// The system clock's offset after the step.
+    offset_ns: i64,
+    /// The monotonic time at which the step was first seen.
+    since_ns: u64,
+}
+
+/// Orders the candidates for the trusted time. The fields are compared in order, and the greatest rank wins.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    /// The total weight of the votes that agree with the candidate.
+    support: u32,
+    /// The candidate's distance from the trusted time.
+    distance_ns: Reverse<u64>,
 }
 
 #[derive(Debug)]
 pub(super) struct ClockSelector {
     pub(super) trusted_ns: i64,
     pub(super) own: Vote,
-    /// The system clock after a step that has not persisted yet, and the monotonic time at which it was seen.
-    step: Option<(i64, u64)>,
+    step: Option<PendingStep>,
     started_ns: u64,
 }
 
@@ -47,21 +66,28 @@ impl ClockSelector {
         }
     }
 
-    /// The time until the start no longer needs a peer to confirm it.
+    /// The time until a starting node's clock counts as confirmed without a peer.
     pub(super) fn start_remaining_ns(&self, steady_ns: u64) -> u64 {
         (self.started_ns + PERSIST_NS).saturating_sub(steady_ns)
     }
 
-    /// Takes a reading of the system clock, and returns the size of its step since the last one. With `is_ahead_of_store`, the
-    /// clock was suspect from the start, so a step back need not persist.
+    /// Takes a reading of the system clock, and returns the size of its step since the last reading. With
+    /// `is_ahead_of_store`, the clock was suspect from the start, so a step back need not persist.
     pub(super) fn observe(&mut self, steady_ns: u64, system_ns: i64, is_ahead_of_store: bool) -> Option<i64> {
-        let previous_ns = self.step.map_or(self.own.offset_ns, |(offset_ns, _)| offset_ns);
-        let step_ns = Some(system_ns.saturating_sub(previous_ns)).filter(|ns| ns.unsigned_abs() > STEP_NS);
-        let since_ns = self
-            .step
-            .filter(|_| step_ns.is_none())
-            .map_or(steady_ns, |(_, ns)| ns);
-        self.step = Some((system_ns, since_ns));
+        let previous_ns = self.step.map_or(self.own.offset_ns, |step| step.offset_ns);
+        let step_ns = system_ns.saturating_sub(previous_ns);
+        let has_stepped = step_ns.unsigned_abs() > STEP_NS;
+        let since_ns = if let Some(pending) = self.step
+            && !has_stepped
+        {
+            pending.since_ns
+        } else {
+            steady_ns
+        };
+        self.step = Some(PendingStep {
+            offset_ns: system_ns,
+            since_ns,
+        });
         if system_ns.abs_diff(self.own.offset_ns) <= STEP_NS
             || steady_ns - since_ns >= PERSIST_NS
             || (is_ahead_of_store && system_ns < self.own.offset_ns)
@@ -70,11 +96,11 @@ impl ClockSelector {
             self.own.is_starting &= steady_ns - self.started_ns < PERSIST_NS;
             self.step = None;
         }
-        step_ns
+        has_stepped.then_some(step_ns)
     }
 
-    /// Trusts the clock that most nodes agree with, and of equals the one that is closest to the trusted time. `peers` are those
-    /// of the cluster's `members` that responded.
+    /// Trusts the clock that most nodes agree with. In a tie, the clock closest to the trusted time wins. `peers` holds the
+    /// votes of the peers that responded, and `members` is the size of the cluster.
     pub(super) fn decide(&mut self, peers: &[Vote], members: usize) {
         // A node that is cut off cannot tell whether its own clock went wrong.
         if 2 * (peers.len() + 1) <= members && !self.own.is_starting && !self.own.agrees_with(self.trusted_ns)
@@ -84,11 +110,10 @@ impl ClockSelector {
         let votes = || peers.iter().copied().chain([self.own]);
         let rank = |candidate: &Vote| {
             let agreeing = votes().filter(|vote| vote.agrees_with(candidate.offset_ns));
-            let distance_ns = candidate.offset_ns.abs_diff(self.trusted_ns);
-            (
-                agreeing.map(Vote::weight).sum::<u32>(),
-                std::cmp::Reverse(distance_ns),
-            )
+            Rank {
+                support: agreeing.map(Vote::weight).sum(),
+                distance_ns: Reverse(candidate.offset_ns.abs_diff(self.trusted_ns)),
+            }
         };
         let winner = votes().max_by_key(rank).unwrap_or(self.own);
         if winner.agrees_with(self.own.offset_ns) {
@@ -97,7 +122,7 @@ impl ClockSelector {
             let is_confirmed = peers.iter().any(confirms);
             self.own.is_starting &= !is_confirmed;
         } else if winner.offset_ns.abs_diff(self.trusted_ns) > MAX_SKEW_NS / 2 {
-            // A smaller difference may be the network's delay.
+            // The trusted time ignores a smaller difference from the winner, which may be only network delay.
             self.trusted_ns = winner.offset_ns;
         }
     }

@@ -10,10 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::selector::{ClockSelector, MAX_SKEW_NS, PERSIST_NS, STEP_NS, Vote};
-use super::{
-    CHANGES, Change, IS_WATCHED, LAST_CHANGE, OFFSET_NS, PEER_SKEW_NS, STARTED_NS, STEP_DETECTED,
-    STEP_DETECTED_NS, STEPS, STORED_NS, now_ns, status, steady_ns, suspect_gap_ns, system_ns,
-};
+use super::{Change, LateRange, TrustedClock};
 use crate::Streams;
 use crate::machine::MAX_LEAD_NS;
 
@@ -23,45 +20,56 @@ const UNCONFIRMED_INTERVAL: Duration = Duration::from_secs(1);
 const PEER_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval between rounds while all nodes agree, since clocks also drift apart without a step.
 const AGREED_INTERVAL: Duration = Duration::from_secs(60);
-/// A slower response says too little about the peer's clock.
+/// Time limit for a peer's response. A slower response says too little about the peer's clock.
 const PEER_TIMEOUT: Duration = Duration::from_millis(500);
 
-struct Watch {
+/// Simultaneous readings of the monotonic clock and the system clock.
+struct SystemReading {
+    steady_ns: u64,
+    /// The system clock minus `steady_ns`.
+    offset_ns: i64,
+}
+
+/// A peer's response, relative to this node's monotonic clock.
+struct PeerReading {
+    vote: Vote,
+    /// The peer's trusted time minus this node's monotonic time.
+    trusted_offset_ns: i64,
+}
+
+/// The result of asking all peers for their time.
+struct PeerSurvey {
+    /// One reading for each peer that responded in time.
+    peers: Vec<PeerReading>,
+    /// The number of cluster members, including this node.
+    members: usize,
+}
+
+/// While a watch exists, its clock ignores steps of the system clock that the selector has not accepted.
+pub(super) struct Watch {
+    clock: Arc<TrustedClock>,
     selector: Mutex<ClockSelector>,
-    /// Notified by each call from a peer that has not settled on a time.
+    /// Wakes the watch on each call from a peer that has not settled on a time.
     unsettled_peer: Notify,
 }
 
 impl Drop for Watch {
     fn drop(&mut self) {
-        IS_WATCHED.store(false, Ordering::Release);
-        STARTED_NS.store(0, Ordering::Relaxed);
-        PEER_SKEW_NS.store(0, Ordering::Relaxed);
+        let clock = &self.clock;
+        clock.is_watched.store(false, Ordering::Release);
+        clock.started_ns.store(0, Ordering::Relaxed);
+        clock.peer_skew_ns.store(0, Ordering::Relaxed);
     }
 }
 
 impl Streams {
-    /// Starts guarding the trusted time, if the options say so. Peers are asked once before this returns, so that a node that
-    /// starts with a wrong clock never leads with it.
+    /// Starts guarding the trusted time, if `watches_clock` is set. Peers are asked once before this returns, so that a node that
+    /// starts with a wrong clock never leads a group with that time.
     pub(crate) async fn watch_clock(self: &Arc<Self>) {
         if !self.options.watches_clock {
             return;
         }
-        let (steady_ns, offset_ns) = read_system_clock();
-        OFFSET_NS.store(offset_ns, Ordering::Release);
-        STORED_NS.store(0, Ordering::Relaxed);
-        let started_ns = steady_ns.saturating_add_signed(offset_ns);
-        STARTED_NS.store(started_ns, Ordering::Relaxed);
-        *LAST_CHANGE.lock() = Change {
-            to_ns: started_ns,
-            late_ns: None,
-        };
-        CHANGES.fetch_add(1, Ordering::Release);
-        IS_WATCHED.store(true, Ordering::Release);
-        let watch = Arc::new(Watch {
-            selector: Mutex::new(ClockSelector::new(steady_ns, offset_ns)),
-            unsettled_peer: Notify::new(),
-        });
+        let watch = Arc::new(Watch::start(&self.clock));
         self.serve_call(&watch, |watch, request: Request| {
             if request.is_unsettled {
                 watch.unsettled_peer.notify_one();
@@ -72,41 +80,67 @@ impl Streams {
         let streams = Arc::downgrade(self);
         let mut stopping = self.stopping.subscribe();
         tokio::spawn(async move {
+            let clock = &watch.clock;
             loop {
+                let next_round_ns = clock.steady_ns() + pause.unwrap_or_default().as_nanos() as u64;
                 tokio::select! {
-                    () = STEP_DETECTED.notified() => {}
+                    () = clock.step_detected.notified() => {}
                     () = watch.unsettled_peer.notified(), if pause == Some(AGREED_INTERVAL) => {
                         pause = Some(PEER_INTERVAL);
                         continue;
                     }
-                    () = tokio::time::sleep(pause.unwrap_or_default()), if pause.is_some() => {}
+                    () = clock.sleep_until(next_round_ns), if pause.is_some() => {}
                     _ = stopping.wait_for(|is_stopping| *is_stopping) => break,
                 }
                 let Some(streams) = streams.upgrade() else { return };
                 pause = watch.round(&streams).await;
             }
-            // What the node still writes while it stops must not follow a wrong clock.
+            // Keep the watch until the service is dropped, so that writes during shutdown do not follow a wrong system clock.
             while stopping.changed().await.is_ok() {}
         });
     }
 }
 
 impl Watch {
+    /// Sets the trusted time to the system clock, which counts as unconfirmed at first.
+    pub(super) fn start(clock: &Arc<TrustedClock>) -> Self {
+        let SystemReading { steady_ns, offset_ns } = read_system_clock(clock);
+        clock.offset_ns.store(offset_ns, Ordering::Release);
+        clock.stored_ns.store(0, Ordering::Relaxed);
+        let started_ns = steady_ns.saturating_add_signed(offset_ns);
+        clock.started_ns.store(started_ns, Ordering::Relaxed);
+        *clock.last_change.lock() = Change {
+            to_ns: started_ns,
+            late: None,
+        };
+        clock.changes.fetch_add(1, Ordering::Release);
+        clock.is_watched.store(true, Ordering::Release);
+        Self {
+            clock: Arc::clone(clock),
+            selector: Mutex::new(ClockSelector::new(steady_ns, offset_ns)),
+            unsettled_peer: Notify::new(),
+        }
+    }
+
     fn respond(&self) -> Response {
         let own = self.selector.lock().own;
         Response {
-            settled_ns: steady_ns().saturating_add_signed(own.offset_ns),
-            trusted_ns: now_ns(),
+            settled_ns: self.clock.steady_ns().saturating_add_signed(own.offset_ns),
+            trusted_ns: self.clock.wall_ns(),
             is_starting: own.is_starting,
         }
     }
 
-    /// Compares the clocks once. Returns the pause before the next round, or `None` if only a step calls for one.
+    /// Compares the clocks once. Returns the pause before the next round, or `None` if no round is needed until a step.
     async fn round(&self, streams: &Streams) -> Option<Duration> {
-        let (peers, members) = ask_peers(streams).await;
-        let votes: Vec<Vote> = peers.iter().map(|(vote, _)| *vote).collect();
-        let (steady_ns, system_ns) = read_system_clock();
-        let gap_ns = suspect_gap_ns(STARTED_NS.load(Ordering::Relaxed));
+        let clock = &self.clock;
+        let PeerSurvey { peers, members } = ask_peers(streams).await;
+        let votes: Vec<Vote> = peers.iter().map(|peer| peer.vote).collect();
+        let SystemReading {
+            steady_ns,
+            offset_ns: system_ns,
+        } = read_system_clock(clock);
+        let gap_ns = clock.suspect_gap_ns(clock.started_ns.load(Ordering::Relaxed));
         let mut selector = self.selector.lock();
         let before_ns = selector.trusted_ns;
         let step_ns = selector.observe(steady_ns, system_ns, gap_ns > 0);
@@ -118,29 +152,32 @@ impl Watch {
         let skew_ns = system_ns.saturating_sub(trusted_ns);
         let is_unconfirmed = skew_ns.unsigned_abs() > STEP_NS;
         if let Some(step_ns) = step_ns {
-            STEPS.fetch_add(1, Ordering::Relaxed);
+            clock.steps.fetch_add(1, Ordering::Relaxed);
             log_step(step_ns, skew_ns);
         }
         let jump_ns = trusted_ns.saturating_sub(before_ns);
         let has_jumped = jump_ns.unsigned_abs() > STEP_NS;
         let confirms_start = !is_starting && gap_ns > 0;
-        let [from_ns, to_ns] = [before_ns, trusted_ns].map(|ns| steady_ns.saturating_add_signed(ns));
+        let from_ns = steady_ns.saturating_add_signed(before_ns);
+        let to_ns = steady_ns.saturating_add_signed(trusted_ns);
         if has_jumped || confirms_start {
             // Leaders must learn of the change before they can read the new time.
-            *LAST_CHANGE.lock() = Change {
+            *clock.last_change.lock() = Change {
                 to_ns,
-                late_ns: late_range(from_ns, to_ns),
+                late: late_range(clock, from_ns, to_ns),
             };
-            CHANGES.fetch_add(1, Ordering::Release);
+            clock.changes.fetch_add(1, Ordering::Release);
         }
         if !is_starting {
-            STARTED_NS.store(0, Ordering::Relaxed);
+            clock.started_ns.store(0, Ordering::Relaxed);
         } else if has_jumped {
-            STARTED_NS.store(to_ns, Ordering::Relaxed);
+            clock.started_ns.store(to_ns, Ordering::Relaxed);
         }
-        OFFSET_NS.store(trusted_ns, Ordering::Release);
+        clock.offset_ns.store(trusted_ns, Ordering::Release);
         if has_jumped || !is_unconfirmed {
-            STEP_DETECTED_NS.store(if is_unconfirmed { to_ns } else { 0 }, Ordering::Relaxed);
+            clock
+                .step_detected_ns
+                .store(if is_unconfirmed { to_ns } else { 0 }, Ordering::Relaxed);
         }
         if has_jumped {
             log_jump(jump_ns, skew_ns);
@@ -150,16 +187,17 @@ impl Watch {
                 "accepting the clock, which is far ahead of the store's last entry: what expired in between is removed now"
             );
         }
-        // Leaders also record an unconfirmed step in their groups, and withdraw it.
+        // Wake the group leaders, which correct their groups' time, and record or withdraw an unconfirmed step.
         if has_jumped || confirms_start || is_unconfirmed || step_ns.is_some() {
             for replica in streams.replicas.all() {
                 replica.inbox.wake();
             }
         }
         record_peer_skew(
+            clock,
             peers
                 .iter()
-                .map(|(_, peer_ns)| peer_ns.saturating_sub(trusted_ns)),
+                .map(|peer| peer.trusted_offset_ns.saturating_sub(trusted_ns)),
         );
 
         if is_unconfirmed || (is_starting && streams.peers.is_some()) {
@@ -169,13 +207,16 @@ impl Watch {
                 self.selector.lock().start_remaining_ns(steady_ns),
             ))
         } else {
-            let interval = peer_interval(members - 1 - peers.len(), PEER_SKEW_NS.load(Ordering::Relaxed));
+            let interval = peer_interval(
+                members - 1 - peers.len(),
+                clock.peer_skew_ns.load(Ordering::Relaxed),
+            );
             streams.peers.is_some().then_some(interval)
         }
     }
 }
 
-/// The pause of a cluster node whose own clock is confirmed.
+/// The pause between rounds on a cluster node whose own clock is confirmed.
 fn peer_interval(silent_peers: usize, peer_skew_ns: i64) -> Duration {
     if silent_peers == 0 && peer_skew_ns.unsigned_abs() <= MAX_SKEW_NS {
         AGREED_INTERVAL
@@ -186,29 +227,37 @@ fn peer_interval(silent_peers: usize, peer_skew_ns: i64) -> Duration {
 
 /// The timestamps that were issued while a jump forward was unconfirmed, such as after the machine was suspended. Their messages
 /// would otherwise age by the whole jump.
-fn late_range(from_ns: u64, to_ns: u64) -> Option<(u64, u64)> {
-    let detected_ns = STEP_DETECTED_NS.load(Ordering::Relaxed);
-    let first_ns = detected_ns.max(from_ns.saturating_sub(2 * PERSIST_NS));
-    (detected_ns > 0 && to_ns > from_ns.saturating_add(MAX_LEAD_NS))
-        .then_some((first_ns, from_ns + MAX_SKEW_NS))
+fn late_range(clock: &TrustedClock, from_ns: u64, to_ns: u64) -> Option<LateRange> {
+    let detected_ns = clock.step_detected_ns.load(Ordering::Relaxed);
+    if detected_ns == 0 || to_ns <= from_ns.saturating_add(MAX_LEAD_NS) {
+        return None;
+    }
+    Some(LateRange {
+        first_ns: detected_ns.max(from_ns.saturating_sub(2 * PERSIST_NS)),
+        end_ns: from_ns + MAX_SKEW_NS,
+    })
 }
 
-/// The monotonic time, and the system clock's offset from it.
-fn read_system_clock() -> (u64, i64) {
+fn read_system_clock(clock: &TrustedClock) -> SystemReading {
     loop {
-        let before_ns = steady_ns();
-        let system_ns = system_ns();
+        let before_ns = clock.steady_ns();
+        let system_ns = clock.source.wall_ns();
         // A pause of the process between the readings would look like a step.
-        if steady_ns() - before_ns < STEP_NS / 10 {
-            return (before_ns, system_ns.wrapping_sub(before_ns) as i64);
+        if clock.steady_ns() - before_ns < STEP_NS / 10 {
+            return SystemReading {
+                steady_ns: before_ns,
+                offset_ns: system_ns.wrapping_sub(before_ns) as i64,
+            };
         }
     }
 }
 
-/// Returns the vote and the trusted time of each peer that responds, and the number of members that could vote.
-async fn ask_peers(streams: &Streams) -> (Vec<(Vote, i64)>, usize) {
+async fn ask_peers(streams: &Streams) -> PeerSurvey {
     let Some(peers) = &streams.peers else {
-        return (Vec::new(), 1);
+        return PeerSurvey {
+            peers: Vec::new(),
+            members: 1,
+        };
     };
     let mut others: Vec<u64> = streams
         .meta
@@ -217,30 +266,39 @@ async fn ask_peers(streams: &Streams) -> (Vec<(Vote, i64)>, usize) {
     let members = others.len() + 1;
     others.retain(|node| peers.is_connected(*node));
     let responses = join_all(others.into_iter().map(|node| ask(streams, node))).await;
-    (responses.into_iter().flatten().collect(), members)
+    PeerSurvey {
+        peers: responses.into_iter().flatten().collect(),
+        members,
+    }
 }
 
-async fn ask(streams: &Streams, node: u64) -> Option<(Vote, i64)> {
+async fn ask(streams: &Streams, node: u64) -> Option<PeerReading> {
+    let clock = &streams.clock;
     let request = Request {
-        is_unsettled: status().skew_ns != 0 || STARTED_NS.load(Ordering::Relaxed) != 0,
+        is_unsettled: clock.status().skew_ns != 0 || clock.started_ns.load(Ordering::Relaxed) != 0,
     };
-    let sent_ns = steady_ns();
+    let sent_ns = clock.steady_ns();
     let call = streams.call(node, &request);
     let response = tokio::time::timeout(PEER_TIMEOUT, call).await.ok()?.ok()?;
     // The timeout does not fire if this process was paused.
-    let round_trip_ns =
-        Some(steady_ns() - sent_ns).filter(|ns| u128::from(*ns) <= PEER_TIMEOUT.as_nanos())?;
+    let round_trip_ns = clock.steady_ns() - sent_ns;
+    if Duration::from_nanos(round_trip_ns) > PEER_TIMEOUT {
+        return None;
+    }
     let offset = |time_ns: u64| time_ns.wrapping_sub(sent_ns + round_trip_ns / 2) as i64;
     let vote = Vote {
         offset_ns: offset(response.settled_ns),
         is_starting: response.is_starting,
     };
-    Some((vote, offset(response.trusted_ns)))
+    Some(PeerReading {
+        vote,
+        trusted_offset_ns: offset(response.trusted_ns),
+    })
 }
 
-fn record_peer_skew(skews_ns: impl Iterator<Item = i64>) {
+fn record_peer_skew(clock: &TrustedClock, skews_ns: impl Iterator<Item = i64>) {
     let skew_ns = skews_ns.max_by_key(|ns| ns.unsigned_abs()).unwrap_or(0);
-    let before_ns = PEER_SKEW_NS.swap(skew_ns, Ordering::Relaxed);
+    let before_ns = clock.peer_skew_ns.swap(skew_ns, Ordering::Relaxed);
     if skew_ns.unsigned_abs() > MAX_SKEW_NS && before_ns.unsigned_abs() <= MAX_SKEW_NS {
         tracing::warn!(
             skew_s = seconds(skew_ns),
@@ -279,7 +337,7 @@ fn log_jump(jump_ns: i64, skew_ns: i64) {
     }
 }
 
-/// Rounded to milliseconds.
+/// Converts nanoseconds to seconds, truncated to whole milliseconds.
 fn seconds(ns: i64) -> f64 {
     (ns / 1_000_000) as f64 / 1000.0
 }

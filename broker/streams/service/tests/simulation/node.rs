@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use mainstem_storage::sim::{Disk, SimLog, SimStorage};
-use mainstem_streams::{Clock, ClusterSetup, Options, ServiceParts, Sleep, StartId, Streams};
+use mainstem_streams::{Clock, ClusterSetup, Options, ServiceParts, Sleep, StartId, Streams, TrustedClock};
 use mainstem_transport::Transport;
 use rand::RngExt;
 use rand::rngs::SmallRng;
@@ -130,7 +130,7 @@ impl Node {
             state,
             options: self.options(),
             events: clients.clone(),
-            clock: self.clock.clone(),
+            clock: TrustedClock::new(self.clock.clone()),
             cluster: Some(cluster),
         };
         let streams = Arc::new(OnceLock::new());

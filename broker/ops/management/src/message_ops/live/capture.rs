@@ -14,7 +14,7 @@ use front_http_common::Api;
 use mainstem_core::account::Account;
 use mainstem_core::auth::{Actor, Denied, Principal};
 use mainstem_core::{ImportContext, Run, Source, Tap, TapId};
-use mainstem_streams::trusted_time;
+use mainstem_streams::TrustedClock;
 use parking_lot::Mutex;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tokio::time::{Instant, sleep_until};
@@ -57,6 +57,7 @@ struct BufferedMessages {
 }
 
 struct Buffer {
+    clock: Arc<TrustedClock>,
     selection: Selection,
     principal: ArcSwap<Principal>,
     /// The messages captured since the live view was last polled.
@@ -98,7 +99,7 @@ impl Buffer {
     /// Copies messages from `run` until the buffer is full, and returns how many were copied.
     fn copy(&self, run: &Run<'_>) -> usize {
         let BufferedMessages { messages, bytes } = &mut *self.messages.lock();
-        let time_ns = trusted_time::now_ns();
+        let time_ns = self.clock.wall_ns();
         for (index, entry) in run.entries.iter().enumerate() {
             if messages.len() >= MAX_BUFFERED_MESSAGES || *bytes >= MAX_BUFFERED_BYTES {
                 self.is_full.store(true, Relaxed);
@@ -215,6 +216,7 @@ impl NodeCall for CollectLive {
             )));
         }
         let buffer = Arc::new(Buffer {
+            clock: Arc::clone(&service.clock),
             selection: self.selection,
             principal: ArcSwap::new(principal),
             messages: Mutex::default(),

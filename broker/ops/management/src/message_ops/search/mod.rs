@@ -92,7 +92,13 @@ impl Log<'_> {
         };
         let slice = self.call_scan(&call).await?;
         let entries = slice.matches.into_iter().filter_map(|found| match found {
-            Match::Message(message) => Entry::from_stored(self.kind, &self.name, &message.0, self.principal),
+            Match::Message(message) => Entry::from_stored(
+                self.kind,
+                &self.name,
+                &message.0,
+                self.principal,
+                &self.service.clock,
+            ),
             Match::Record(record) => Some(Entry::from_record(record, &self.name, self.partition?)),
         });
         Ok((Window::of_matches(entries.collect(), slice.unread), slice.counts))

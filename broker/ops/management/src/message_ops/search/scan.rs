@@ -136,6 +136,7 @@ impl ScanMessages {
         let compiling = start(move || (Matcher::new(conditions, renderer, topic), permit))?;
         let (matcher, permit) = compiling.await.map_err(failure)?;
         let examiner = Examiner {
+            clock: Arc::clone(&service.clock),
             matcher: matcher?,
             principal: principal.clone(),
             kind: self.kind,

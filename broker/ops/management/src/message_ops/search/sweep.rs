@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
@@ -9,7 +10,7 @@ use bytes::Bytes;
 use mainstem_core::auth::Principal;
 use mainstem_message::kafka;
 use mainstem_rpc::Message as _;
-use mainstem_streams::StoredMessage;
+use mainstem_streams::{StoredMessage, TrustedClock};
 use mainstem_topics::records::{Batches, Record, copy_record};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -131,6 +132,7 @@ impl Sweep {
 
 /// Tests a log's messages against the search conditions, skipping the messages that the user may not read.
 pub(super) struct Examiner {
+    pub(super) clock: Arc<TrustedClock>,
     pub(super) matcher: Matcher,
     pub(super) principal: Principal,
     pub(super) kind: SourceKind,
@@ -191,7 +193,8 @@ impl Examiner {
             };
             return self.matcher.examine(&candidate, counts);
         }
-        let Some(entry) = Entry::from_stored(self.kind, &self.name, message, &self.principal) else {
+        let Some(entry) = Entry::from_stored(self.kind, &self.name, message, &self.principal, &self.clock)
+        else {
             return false;
         };
         let headers = entry.headers.iter();

@@ -22,7 +22,7 @@ use mainstem_streams::{
     Ack, AckKind, Action, Advisory, Clock, ClusterSetup, ConsumerInfo, ConsumerInput, ConsumerRef,
     DeadLetterCause, DeadLetters, Delivery, DeliveryCapacity, Error, FrontId, InfoOptions, Options,
     PublishBatch, Published, PullRequest, QueuePolicy, ServiceParts, Sleep, Status, Stored, StreamEvents,
-    StreamInfo, StreamRef, Streams, Target,
+    StreamInfo, StreamRef, Streams, Target, TrustedClock,
 };
 use parking_lot::Mutex;
 
@@ -797,7 +797,7 @@ async fn start(
         state,
         options: options.clone(),
         events: Arc::clone(&recorder) as Arc<dyn StreamEvents>,
-        clock: Arc::clone(clock) as Arc<dyn Clock>,
+        clock: TrustedClock::new(Arc::clone(clock) as Arc<dyn Clock>),
         cluster,
     };
     (Streams::start(parts).await.unwrap(), recorder)
