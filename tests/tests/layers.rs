@@ -8,12 +8,13 @@ use mainstem_tests::process::Timed as _;
 use serde_json::Value;
 
 /// Directories of the layers, lowest first. A crate may depend on its own layer and on earlier ones.
-const LAYERS: [&str; 16] = [
+const LAYERS: [&str; 17] = [
     "proto",
     "benches/load",
     "storage",
     "raft",
     "broker/core",
+    "broker/auth",
     "broker/net",
     "broker/cluster",
     "broker/streams",

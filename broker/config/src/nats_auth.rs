@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use mainstem_core::auth::{check_account, check_operator, check_sentinel};
+use mainstem_auth::{check_account, check_operator, check_sentinel};
 use mainstem_core::config::{AuthConfig, GLOBAL_ACCOUNT, SYSTEM_ACCOUNT};
 
 use crate::nats_server::files;

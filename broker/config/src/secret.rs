@@ -1,6 +1,6 @@
 //! Checks of the configured passwords and tokens.
 
-use mainstem_core::auth::{BadHash, check_stored};
+use mainstem_auth::{BadHash, check_stored};
 use mainstem_core::config::{AuthConfig, Credential};
 use mainstem_text::secret::is_padded;
 pub use mainstem_text::secret::{ALLOWED_DESCRIPTION, read, read_file};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use front_nats::config::NatsConfig;
-use mainstem_core::auth::is_hashed;
+use mainstem_auth::is_hashed;
 use mainstem_core::config::{
     AccountConfig, AuthConfig, CalloutConfig, Credential, GLOBAL_ACCOUNT, SYSTEM_ACCOUNT, UserConfig,
 };

@@ -6,7 +6,8 @@ use std::io::{self, Read as _};
 use std::path::Path;
 use std::sync::Arc;
 
-use mainstem_core::auth::{Role, check_stored};
+use mainstem_auth::check_stored;
+use mainstem_core::auth::Role;
 use mainstem_core::config::{AuthConfig, Credential, GLOBAL_ACCOUNT, Quota, SYSTEM_ACCOUNT, UserConfig};
 
 use super::line::{ADMINISTRATOR, Line, LineError};

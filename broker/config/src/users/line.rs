@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use mainstem_core::auth::check_stored;
+use mainstem_auth::check_stored;
 
 const BLANKS: [char; 2] = [' ', '\t'];
 

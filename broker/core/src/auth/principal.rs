@@ -4,31 +4,31 @@ use std::ops::Deref;
 use std::sync::{Arc, LazyLock};
 use std::time::Instant;
 
-use hmac::{Hmac, Mac as _};
 use send_sync::SendSync;
-use sha2::Sha256;
 
-use super::{AuthError, JwtUser, ManagedUser, Role, TokenGrant};
+use super::{AuthError, JwtUser, Proof, Role};
 use crate::account::Account;
-use crate::config::{self, UserConfig};
+use crate::config;
 use crate::limits::Limit;
 use crate::permissions::{Permissions, WildcardScope};
 use crate::quota::Throttle;
 use crate::subject;
 
-/// An authenticated party in one account. It is a snapshot: [`Access`](super::Access) renews it after a reload.
+/// An authenticated party in one account. It is a snapshot: `mainstem_auth::Access` renews it after a reload.
+///
+/// The fields are public for `mainstem-auth`, which computes them. Other crates use the methods.
 #[derive(Clone, SendSync)]
 pub struct Principal {
-    pub(crate) proof: Proof,
-    pub(super) account: Arc<Account>,
-    pub(crate) permissions: Option<Arc<Permissions>>,
+    pub proof: Proof,
+    pub account: Arc<Account>,
+    pub permissions: Option<Arc<Permissions>>,
     /// The MQTT client ID, which replaces the `%c` placeholder in permissions.
-    pub(super) client_id: Option<Arc<str>>,
-    pub(super) admin_role: Option<Role>,
-    pub(super) throttle: Throttle,
-    pub(super) expires: Option<Instant>,
+    pub client_id: Option<Arc<str>>,
+    pub admin_role: Option<Role>,
+    pub throttle: Throttle,
+    pub expires: Option<Instant>,
     /// The version of the roles and quotas that the principal was evaluated under; 0 if it must be evaluated again.
-    pub(super) policy_version: u64,
+    pub policy_version: u64,
 }
 
 /// Where a user is defined.
@@ -60,53 +60,6 @@ impl UserSource {
     }
 }
 
-/// The identity that a principal was authenticated as.
-#[derive(Clone)]
-pub(crate) enum Proof {
-    /// Authentication is off.
-    Anonymous,
-    Token(Arc<str>),
-    User(Arc<UserConfig>),
-    Managed(Arc<ManagedUser>),
-    Oidc(Arc<TokenGrant>),
-    Jwt(Arc<JwtUser>),
-    /// An internal component of the broker, such as a bridge. Reloading the users does not affect it.
-    Service(Arc<str>),
-}
-
-impl Proof {
-    pub(crate) fn user(&self) -> Option<&str> {
-        match self {
-            Self::User(user) => Some(&user.name),
-            Self::Managed(user) => Some(&user.name),
-            Self::Oidc(grant) => Some(&grant.user),
-            Self::Jwt(user) => Some(user.user()),
-            Self::Anonymous | Self::Token(_) | Self::Service(_) => None,
-        }
-    }
-
-    pub(crate) fn jwt_user(&self) -> Option<&Arc<JwtUser>> {
-        match self {
-            Self::Jwt(user) => Some(user),
-            _ => None,
-        }
-    }
-
-    pub(crate) fn expiry_error(&self) -> AuthError {
-        self.jwt_user()
-            .map_or(AuthError::Expired, |user| user.expiry_error)
-    }
-
-    pub(crate) fn owner(&self) -> Option<&str> {
-        match self {
-            Self::Oidc(grant) => Some(grant.encoded()),
-            Self::Jwt(user) => Some(user.owner()),
-            Self::Service(grant) if super::importer_of(grant).is_some() => Some(grant),
-            _ => self.user(),
-        }
-    }
-}
-
 /// A payload exceeds the account's limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("message size {bytes} exceeds the account's max_payload of {limit} bytes")]
@@ -116,7 +69,7 @@ pub struct TooLarge {
 }
 
 impl Principal {
-    pub(super) fn new(proof: Proof, account: Arc<Account>, permissions: Option<Arc<Permissions>>) -> Self {
+    pub fn new(proof: Proof, account: Arc<Account>, permissions: Option<Arc<Permissions>>) -> Self {
         Self {
             proof,
             account,
@@ -140,7 +93,7 @@ impl Principal {
         Self::without_permissions(Proof::Anonymous, account)
     }
 
-    pub(super) fn without_permissions(proof: Proof, account: Arc<Account>) -> Self {
+    pub fn without_permissions(proof: Proof, account: Arc<Account>) -> Self {
         static NONE: LazyLock<Arc<Permissions>> =
             LazyLock::new(|| Arc::new(Permissions::compile(&crate::permissions::merge([]))));
         Self::new(proof, account, Some(Arc::clone(&NONE)))
@@ -152,16 +105,16 @@ impl Principal {
         self.proof.user()
     }
 
-    /// The user's grant, from which [`Access::owner_principal`](super::Access::owner_principal) restores its current permissions
+    /// The user's grant, from which `Access::owner_principal` restores its current permissions
     /// on any node. Record it with whatever outlives the connection or leaves the node. It holds no secret; show it to people
-    /// through [`owner_name`](super::owner_name).
+    /// through `mainstem_auth::owner_name`.
     pub fn owner(&self) -> Option<&str> {
         self.proof.owner()
     }
 
     pub fn source(&self) -> Option<UserSource> {
         match &self.proof {
-            Proof::Jwt(user) => Some(user.source()),
+            Proof::Jwt(user) => Some(user.source),
             Proof::User(_) => Some(UserSource::File),
             Proof::Managed(_) => Some(UserSource::Managed),
             Proof::Oidc(_) => Some(UserSource::Oidc),
@@ -185,8 +138,8 @@ impl Principal {
     }
 
     /// The details of a user that a NATS JWT or a callout admitted.
-    pub fn jwt_user(&self) -> Option<&Arc<JwtUser>> {
-        self.proof.jwt_user()
+    pub fn jwt_user(&self) -> Option<&JwtUser> {
+        self.proof.jwt_user().map(Arc::as_ref)
     }
 
     /// The same principal for an in-process client, whose HTTP requests are authenticated and charged one by one.
@@ -209,21 +162,6 @@ impl Principal {
             Proof::Service(name) => name,
             user => user.user().unwrap_or_default(),
         }
-    }
-
-    /// A keyed digest of the configured password or token, if it has one. It reveals nothing without `key`.
-    pub fn fingerprint(&self, key: &[u8]) -> Option<String> {
-        let secret: &str = match &self.proof {
-            Proof::Token(token) => token,
-            Proof::User(user) => match &user.credential {
-                config::Credential::Password(stored) => stored,
-                _ => return None,
-            },
-            Proof::Managed(user) => user.hashes.first()?,
-            _ => return None,
-        };
-        let mac = Hmac::<Sha256>::new_from_slice(key).ok()?.chain_update(secret);
-        Some(format!("{:x}", mac.finalize().into_bytes()))
     }
 
     /// The name of a [service](Self::service).
@@ -265,7 +203,7 @@ impl Principal {
 
     /// The payload limit in bytes: the lower of the account's and that of the user's JWT.
     pub fn max_payload(&self) -> usize {
-        let own = self.jwt_user().and_then(|user| user.max_payload_bytes());
+        let own = self.jwt_user().and_then(|user| user.limits.max_payload_bytes);
         own.into_iter()
             .chain(self.account.max_payload_bytes())
             .min()
@@ -409,9 +347,38 @@ impl Principal {
 
 /// A principal that occupies one of its account's connections.
 pub struct Connected {
-    pub(super) principal: Principal,
-    pub(super) is_counted: bool,
-    pub(super) is_exempt: bool,
+    principal: Principal,
+    is_counted: bool,
+    is_exempt: bool,
+}
+
+impl Connected {
+    /// Replaces the principal with another one of the same account, which takes over the connection's slot.
+    pub fn replace_principal(&mut self, principal: Principal) {
+        self.principal = principal;
+    }
+
+    /// Applies the outcome of renewing the principal after a reload.
+    ///
+    /// # Errors
+    /// The connection must be closed: the renewal failed, or the connection exceeds a lowered limit.
+    pub fn apply_renewal(&mut self, renewed: Result<Principal, AuthError>) -> Result<(), AuthError> {
+        let outcome = renewed.and_then(|principal| {
+            let is_evicted = || principal.service_name().is_none() && principal.account.try_evict();
+            if !self.is_exempt && (!self.is_counted || is_evicted()) {
+                self.is_counted = false;
+                return Err(AuthError::ConnectionLimit);
+            }
+            self.principal = principal;
+            Ok(())
+        });
+        // Release the connection's slot now. Closing takes a moment, during which another connection could be evicted
+        // needlessly.
+        if outcome.is_err() && std::mem::take(&mut self.is_counted) {
+            self.account.disconnect();
+        }
+        outcome
+    }
 }
 
 impl Deref for Connected {

@@ -219,7 +219,7 @@ pub struct RoleConfig {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Credential {
     /// A password in plain text, a bcrypt hash (`$2a$`, `$2b$`, `$2y$`) or a SCRAM credential
-    /// ([`Verifier`](crate::auth::scram::Verifier)).
+    /// (`mainstem_auth::scram::Verifier`).
     Password(String),
     /// A signature by the key whose public part (`U...`) is the user's name.
     Nkey,

@@ -9,7 +9,7 @@ type Side = fn(&Permissions) -> &SubjectPermission;
 ///
 /// `configure`, `groups` and `transactional_ids` only restrict. A part that does not list them leaves the other parts' lists in
 /// force, unless it allows everything.
-pub(crate) fn merge<'a>(parts: impl IntoIterator<Item = &'a Permissions>) -> Permissions {
+pub fn merge<'a>(parts: impl IntoIterator<Item = &'a Permissions>) -> Permissions {
     let parts: Vec<_> = parts.into_iter().collect();
     let has_full_access = parts.iter().any(|part| **part == Permissions::default());
     let deny = |side: Side| parts.iter().flat_map(|part| side(part).deny.clone()).collect();

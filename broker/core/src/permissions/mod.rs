@@ -8,7 +8,7 @@ mod pattern;
 mod subject_set;
 
 pub(crate) use self::conditions::meets_conditions;
-pub(crate) use self::merge::merge;
+pub use self::merge::merge;
 use self::names::NameRules;
 pub use self::pattern::{Pattern, PatternRule, Side};
 use self::subject_set::SubjectSet;
@@ -37,7 +37,7 @@ impl Permissions {
     }
 
     /// An allow pattern has no effect on a side without an allow list, which allows everything already.
-    pub(crate) fn with_patterns(config: &Config, rules: &[PatternRule]) -> Self {
+    pub fn with_patterns(config: &Config, rules: &[PatternRule]) -> Self {
         let allow = |side, entries: Option<&[String]>| {
             entries.map(|entries| SubjectSet::new(entries, pattern::select(rules, side, false)))
         };
@@ -68,7 +68,7 @@ impl Permissions {
     }
 
     /// Whether these permissions allow everything that `other` allows. False if that cannot be proved.
-    pub(crate) fn includes(&self, other: &Self) -> bool {
+    pub fn includes(&self, other: &Self) -> bool {
         let mut sides = self.subject_sides().into_iter().zip(other.subject_sides());
         sides.all(|(own, other)| subject_set::includes(own, other))
             && self.groups.includes(&other.groups)
@@ -104,7 +104,7 @@ impl Permissions {
     }
 
     /// Whether any publish rule exists.
-    pub fn restricts_publish(&self) -> bool {
+    pub(crate) fn restricts_publish(&self) -> bool {
         self.publish_allow.is_some() || self.publish_deny.is_some()
     }
 
@@ -117,7 +117,7 @@ impl Permissions {
     }
 
     /// Whether a publish deny rule matches.
-    pub fn denies_publish(&self, subject: &[u8]) -> bool {
+    pub(crate) fn denies_publish(&self, subject: &[u8]) -> bool {
         self.publish_deny
             .as_ref()
             .is_some_and(|deny| deny.forbids(subject))
@@ -138,7 +138,7 @@ impl Permissions {
     }
 
     /// Whether the user may publish to every subject that `filter` matches.
-    pub fn may_publish_all(&self, filter: &[u8], scope: WildcardScope) -> bool {
+    pub(crate) fn may_publish_all(&self, filter: &[u8], scope: WildcardScope) -> bool {
         self.publish_allow
             .as_ref()
             .is_none_or(|allow| allow.covering(filter).plain)
@@ -164,7 +164,7 @@ impl Permissions {
     }
 
     /// Whether a subscribe deny rule matches any subject that `filter` matches.
-    pub fn denies_any(&self, filter: &[u8], scope: WildcardScope) -> bool {
+    pub(crate) fn denies_any(&self, filter: &[u8], scope: WildcardScope) -> bool {
         self.subscribe_deny
             .as_ref()
             .is_some_and(|deny| deny.overlaps(filter, scope))
@@ -182,7 +182,7 @@ impl Permissions {
     }
 
     /// Whether the `configure` rules allow the subject, or every subject of a filter.
-    pub fn may_configure(&self, filter: &[u8]) -> bool {
+    pub(crate) fn may_configure(&self, filter: &[u8]) -> bool {
         self.configure_allow
             .as_ref()
             .is_none_or(|allow| allow.covering(filter).plain)
@@ -193,7 +193,7 @@ impl Permissions {
     }
 
     /// Whether the user may subscribe to `filter`, optionally in a queue group.
-    pub fn may_subscribe(&self, filter: &[u8], queue: Option<&[u8]>) -> bool {
+    pub(crate) fn may_subscribe(&self, filter: &[u8], queue: Option<&[u8]>) -> bool {
         if let Some(allow) = &self.subscribe_allow {
             let found = allow.covering(filter);
             let allowed = match queue {
@@ -208,12 +208,12 @@ impl Permissions {
     }
 
     /// Whether a message on `subject` must be withheld from a subscription whose filter was allowed.
-    pub fn denies_delivery(&self, subject: &[u8], queue: Option<&[u8]>) -> bool {
+    pub(crate) fn denies_delivery(&self, subject: &[u8], queue: Option<&[u8]>) -> bool {
         self.subscription_denied(subject, queue)
     }
 
     /// Whether each delivery to this subscription must be checked, because its filter can match a denied subject.
-    pub fn needs_delivery_check(&self, filter: &[u8], queue: Option<&[u8]>) -> bool {
+    pub(crate) fn needs_delivery_check(&self, filter: &[u8], queue: Option<&[u8]>) -> bool {
         (queue.is_some() || !subject::is_literal(filter))
             && (self.denies_any(filter, WildcardScope::All)
                 || self
@@ -223,7 +223,7 @@ impl Permissions {
     }
 
     /// Returns the limits of `allow_responses`, if the user has it.
-    pub fn responses(&self) -> Option<ResponsePermission> {
+    pub(crate) fn responses(&self) -> Option<ResponsePermission> {
         self.responses
     }
 

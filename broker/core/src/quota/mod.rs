@@ -71,7 +71,7 @@ struct Debt {
 }
 
 /// Tracks the usage of one user's or account's quota.
-pub(crate) struct Meter {
+pub struct Meter {
     key: MeterKey,
     quota: Quota,
     messages: Bucket,
@@ -173,7 +173,7 @@ impl PartialEq for Throttle {
 }
 
 impl Throttle {
-    pub(crate) fn new(user: Option<Arc<Meter>>, account: Option<Arc<Meter>>) -> Self {
+    pub fn new(user: Option<Arc<Meter>>, account: Option<Arc<Meter>>) -> Self {
         Self { user, account }
     }
 
@@ -246,7 +246,7 @@ pub struct QuotaUsage {
 
 /// The usage of all quotas on a node. It outlives connections, so that a client cannot escape throttling by reconnecting.
 #[derive(Default)]
-pub(crate) struct Meters(Mutex<MeterTable>);
+pub struct Meters(Mutex<MeterTable>);
 
 #[derive(Default)]
 struct MeterTable {
@@ -258,7 +258,7 @@ struct MeterTable {
 impl Meters {
     /// Returns the meter of a user or account, and creates it if needed. A changed quota gets a new meter, without the old
     /// debt.
-    pub(crate) fn get(&self, account: &str, user: Option<&str>, quota: Quota) -> Arc<Meter> {
+    pub fn get(&self, account: &str, user: Option<&str>, quota: Quota) -> Arc<Meter> {
         let key = MeterKey {
             account: account.to_owned(),
             user: user.map(str::to_owned),
@@ -295,7 +295,7 @@ impl Meters {
         meter
     }
 
-    pub(crate) fn usage(&self) -> Vec<QuotaUsage> {
+    pub fn usage(&self) -> Vec<QuotaUsage> {
         let now = now_ns();
         let usage = |meter: &Arc<Meter>| QuotaUsage {
             account: meter.key.account.clone(),
@@ -312,7 +312,7 @@ impl Meters {
         self.0.lock().meters.values().map(usage).collect()
     }
 
-    pub(crate) fn throttled_time(&self) -> Vec<(String, Duration)> {
+    pub fn throttled_time(&self) -> Vec<(String, Duration)> {
         let table = self.0.lock();
         let now = now_ns();
         let totals = table.throttled_ns.iter();

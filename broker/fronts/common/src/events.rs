@@ -3,8 +3,9 @@
 
 use std::sync::Arc;
 
+use mainstem_auth::{Login, is_jwt};
 use mainstem_core::Conn;
-use mainstem_core::auth::{AuthError, Login, is_jwt};
+use mainstem_core::auth::AuthError;
 use mainstem_core::client_events::{ClientDetails, ClientEvent, ClientEvents};
 
 use crate::connection_registry::{InspectSession, truncate_name};

@@ -3,9 +3,8 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use mainstem_core::auth::{
-    Access, AuthError, Authenticator, Certificate, Connected, Credentials, Login, Principal, TlsDetails,
-};
+use mainstem_auth::{Access, Authenticator, Certificate, Credentials, Login, TlsDetails};
+use mainstem_core::auth::{AuthError, Connected, Principal};
 use mainstem_net::config::TlsConfig;
 use mainstem_net::tls::TlsInfo;
 

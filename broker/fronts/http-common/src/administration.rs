@@ -10,7 +10,8 @@ use axum::http::header::{AUTHORIZATION, CONTENT_SECURITY_POLICY, COOKIE, REFERRE
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, request};
 use axum::response::{IntoResponse, Redirect, Response};
 use futures_util::future::BoxFuture;
-use mainstem_core::auth::{Actor, AuditEntry, Denied, Outcome, Principal};
+use mainstem_auth::{Actor, AuditEntry, Denied, Outcome};
+use mainstem_core::auth::Principal;
 
 use crate::app::{App, Rejection};
 use crate::caller::Caller;

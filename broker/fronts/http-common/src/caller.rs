@@ -27,7 +27,7 @@ const THROTTLE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Clone)]
 pub struct Caller {
     pub principal: Principal,
-    /// [`Access::generation`](mainstem_core::auth::Access::generation) before the principal was obtained.
+    /// [`Access::generation`](mainstem_auth::Access::generation) before the principal was obtained.
     pub(crate) generation: u64,
     pub(crate) front: Arc<Front>,
     pub(crate) lifecycle: Lifecycle,

@@ -5,8 +5,9 @@
 
 use std::sync::Arc;
 
+use mainstem_auth::owner_name;
 use mainstem_core::account::Account;
-use mainstem_core::auth::{Reader, WildcardScope, owner_name};
+use mainstem_core::auth::{Reader, WildcardScope};
 use mainstem_core::{Entry, ImportContext, Run, Source, Span, address, subject};
 use mainstem_streams::config::ConsumerConfig;
 use mainstem_streams::{ConsumerRef, Target, timed};

@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::SystemTime;
 
 use arc_swap::ArcSwapOption;
-use mainstem_core::auth::Access;
+use mainstem_auth::Access;
 use mainstem_core::{Node, Run, Source};
 use mainstem_streams::TrustedClock;
 use send_sync::SendSync;

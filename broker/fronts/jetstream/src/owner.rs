@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use mainstem_core::auth::{Reader, owner_name};
+use mainstem_auth::owner_name;
+use mainstem_core::auth::Reader;
 use mainstem_core::subject::is_inbox;
 use mainstem_streams::config::{ConsumerConfig, StreamConfig};
 use mainstem_streams::{ConsumerRef, Target};

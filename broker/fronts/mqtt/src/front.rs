@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use front_common::ConnectionCount;
+use mainstem_auth::Access;
 use mainstem_core::Node;
-use mainstem_core::auth::Access;
 use mainstem_mqtt_store::store::Store;
 use mainstem_streams::TrustedClock;
 use send_sync::SendSync;

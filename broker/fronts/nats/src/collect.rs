@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Instant, SystemTime};
 
+use mainstem_auth::{AccountJwt, unix_now};
 use mainstem_core::account::Account;
-use mainstem_core::auth::{AccountJwt, unix_now};
 use mainstem_core::{Conn, Subscription};
 use mainstem_monitoring::BoxFuture;
 use mainstem_monitoring::process::{CpuPercent, usage};

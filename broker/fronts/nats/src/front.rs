@@ -9,7 +9,7 @@ use arc_swap::ArcSwap;
 use front_common::ConnectionCount;
 pub use front_common::ports::ListenAddrs;
 use front_jetstream::{API_LEVEL, FrontContext, JetStream, Peers};
-use mainstem_core::auth::Access;
+use mainstem_auth::Access;
 use mainstem_core::config::SYSTEM_ACCOUNT;
 use mainstem_core::{Node, Run, Source};
 use mainstem_streams::TrustedClock;

@@ -8,7 +8,7 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use front_common::ConnectionInfo;
 use front_common::login::Endpoint;
-use mainstem_core::auth::{CalloutDetails, Credentials, Login};
+use mainstem_auth::{CalloutDetails, Credentials, Login};
 use mainstem_core::limits::Limit;
 use mainstem_net::Greeter;
 use wire_nats::encode;

@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use front_common::Progress;
-use mainstem_core::auth::{Connected, MAX_TOKEN_BYTES, PendingLogin};
+use mainstem_auth::{MAX_TOKEN_BYTES, PendingLogin};
+use mainstem_core::auth::Connected;
 use mainstem_core::limits::Limit;
 use mainstem_core::telemetry::{Arrival, Receive};
 use mainstem_core::{Conn, Publisher, subject};
@@ -107,7 +108,7 @@ impl Session {
         self.identity
             .as_ref()
             .and_then(|identity| {
-                let of_jwt = identity.jwt_user().and_then(|user| user.max_subscriptions());
+                let of_jwt = identity.jwt_user().and_then(|user| user.limits.max_subscriptions);
                 of_jwt.or_else(|| identity.account().max_subscriptions_per_connection())
             })
             .map_or(usize::MAX, |limit| limit as usize)

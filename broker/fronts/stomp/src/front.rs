@@ -38,7 +38,7 @@ pub(crate) fn limits(front: &Front, is_authenticated: bool) -> Limits {
     };
     let may_have_token = !is_authenticated && front.access.users().accepts_tokens();
     let token_bytes = if may_have_token {
-        mainstem_core::auth::MAX_TOKEN_BYTES
+        mainstem_auth::MAX_TOKEN_BYTES
     } else {
         0
     };

@@ -2,7 +2,7 @@
 
 use std::io::{self, IsTerminal as _, Read as _};
 
-use mainstem_core::auth::MAX_PASSWORD_BYTES;
+use mainstem_auth::MAX_PASSWORD_BYTES;
 use mainstem_text::secret;
 
 use crate::exit::{Exit, Failure};

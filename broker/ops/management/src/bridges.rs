@@ -1,6 +1,6 @@
 //! Lists MQTT bridges. Every node knows every bridge, but only the node that runs a bridge knows its state.
 
-use mainstem_core::auth::Actor;
+use mainstem_auth::Actor;
 use serde::{Deserialize, Serialize};
 
 use crate::calls::NodeCall;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use foldhash::HashMap;
 use futures_util::future::join_all;
-use mainstem_core::auth::Actor;
+use mainstem_auth::Actor;
 use mainstem_queues::{CONSUMER, Counts};
 use mainstem_streams::command::StreamId;
 use mainstem_streams::config::StreamConfig;

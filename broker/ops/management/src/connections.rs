@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::{Instant, UNIX_EPOCH};
 
 use front_common::connection_registry::{Client, truncate_name};
-use mainstem_core::auth::{Actor, Denied, Principal, Role, WildcardScope};
+use mainstem_auth::{Actor, Denied};
+use mainstem_core::auth::{Principal, Role, WildcardScope};
 use mainstem_streams::TrustedClock;
 use serde::{Deserialize, Serialize};
 

@@ -4,7 +4,8 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use mainstem_core::auth::{Actor, Role};
+use mainstem_auth::Actor;
+use mainstem_core::auth::Role;
 use mainstem_streams::ConsumerInfo;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

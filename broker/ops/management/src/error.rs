@@ -2,7 +2,7 @@
 
 use axum::http::StatusCode;
 use front_http_common::Rejection;
-use mainstem_core::auth::{ChangeError, Outcome};
+use mainstem_auth::{ChangeError, Outcome};
 use mainstem_core::budget::ChargeError;
 use mainstem_exchanges::Refusal;
 use mainstem_queues::QueueError;
@@ -87,8 +87,8 @@ impl From<ChargeError> for Error {
     }
 }
 
-impl From<mainstem_core::auth::Denied> for Error {
-    fn from(denied: mainstem_core::auth::Denied) -> Self {
+impl From<mainstem_auth::Denied> for Error {
+    fn from(denied: mainstem_auth::Denied) -> Self {
         Kind::Forbidden.with(denied)
     }
 }

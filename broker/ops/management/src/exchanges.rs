@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use mainstem_core::auth::{Actor, Role};
+use mainstem_auth::Actor;
+use mainstem_core::auth::Role;
 use mainstem_exchanges::{self as topology, Destination, Link, RowRef, Topology};
 use mainstem_queues::operations::{self, QueueRequester};
 use mainstem_queues::permissions;

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddr;
 
 use front_common::connection_registry::{Client, truncate_name};
-use mainstem_core::auth::Actor;
+use mainstem_auth::Actor;
 use mainstem_topics::Scope;
 use mainstem_topics::groups::member_list;
 use serde::{Deserialize, Serialize};

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mainstem_core::auth::{Actor, Principal, Role};
+use mainstem_auth::Actor;
+use mainstem_core::auth::{Principal, Role};
 use mainstem_core::reserved;
 use mainstem_streams::LeaderLocation;
 use mainstem_topics::groups::lag::{self, GroupLag};

@@ -3,7 +3,8 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use mainstem_core::auth::{Actor, Role};
+use mainstem_auth::Actor;
+use mainstem_core::auth::Role;
 use mainstem_streams::IntegrityStatus;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;

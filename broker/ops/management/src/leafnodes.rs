@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use futures_util::future::BoxFuture;
-use mainstem_core::auth::Actor;
+use mainstem_auth::Actor;
 use mainstem_text::duration;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use foldhash::HashMap;
-use mainstem_core::auth::{Actor, Role};
+use mainstem_auth::Actor;
+use mainstem_core::auth::Role;
 use mainstem_queues::{Policy, PolicyError, applied_policy};
 
 use crate::catalog::EntryClass;

@@ -1,6 +1,7 @@
 //! Queues and virtual hosts.
 
-use mainstem_core::auth::{Actor, Role};
+use mainstem_auth::Actor;
+use mainstem_core::auth::Role;
 use mainstem_queues::operations::{self, QueueRequester};
 use mainstem_queues::{Arguments, Lifetime, QueueDeclaration, Value as Argument, VhostError, permissions};
 use mainstem_streams::config::StreamConfig;

@@ -5,7 +5,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mainstem_core::auth::{Actor, Role};
+use mainstem_auth::Actor;
+use mainstem_core::auth::Role;
 use mainstem_core::reserved;
 use mainstem_mqtt_store::admin::client_info::{ClientInfo, State};
 use mainstem_mqtt_store::admin::{directory, kick};

@@ -1,7 +1,8 @@
 //! Streams and buckets. Changes go through the JetStream API, under the actor's permissions.
 
 use front_clients::nats::Client;
-use mainstem_core::auth::{Actor, Role};
+use mainstem_auth::Actor;
+use mainstem_core::auth::Role;
 use mainstem_streams::config::{Discard, Retention, Storage, StreamConfig};
 use serde_json::{Value, json};
 

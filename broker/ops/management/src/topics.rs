@@ -1,7 +1,8 @@
 //! Kafka topics.
 
 use futures_util::future::join_all;
-use mainstem_core::auth::{Actor, Role};
+use mainstem_auth::Actor;
+use mainstem_core::auth::Role;
 use mainstem_streams::config::StreamConfig;
 use mainstem_topics::{Operation, TopicSpec, settings, stream_of};
 use serde_json::Value;

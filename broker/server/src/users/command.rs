@@ -4,8 +4,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
+use mainstem_auth::scram::{MAX_ITERATIONS, MIN_ITERATIONS, Mechanism, Verifier};
 use mainstem_config::users::line::{ADMINISTRATOR, Line, is_field, name_of};
-use mainstem_core::auth::scram::{MAX_ITERATIONS, MIN_ITERATIONS, Mechanism, Verifier};
 
 use super::edit::edit;
 use super::import::{self, ImportArgs};

@@ -73,7 +73,7 @@ impl Owners {
     pub fn log_change(&self, account: &str, what: &dyn fmt::Display, is_suspended: bool) {
         let owners: Vec<String> = self
             .names()
-            .map(|owner| mainstem_core::auth::owner_name(&owner).into_owned())
+            .map(|owner| mainstem_auth::owner_name(&owner).into_owned())
             .collect();
         if is_suspended {
             tracing::warn!("suspended {what} in account {account:?}: no longer permitted for {owners:?}")

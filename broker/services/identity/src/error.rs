@@ -1,6 +1,6 @@
 //! The errors of a change to the directory.
 
-use mainstem_core::auth::{ChangeError, Denied, Outcome};
+use mainstem_auth::{ChangeError, Denied, Outcome};
 
 use crate::acl::AclError;
 use crate::rabbitmq::PermissionError;

@@ -1,7 +1,7 @@
 //! Identity beyond the configuration file: the replicated [`Directory`] of managed users, roles, accounts and quotas, the
 //! verification of [OIDC](Oidc) tokens, and NATS's auth [`Callout`] and account [`Resolver`].
 //!
-//! All feed `mainstem_core::auth::Access`, which evaluates every login. The admin API, RabbitMQ's routes and Kafka's calls are
+//! All feed `mainstem_auth::Access`, which evaluates every login. The admin API, RabbitMQ's routes and Kafka's calls are
 //! adapters: validation, authorization, auditing and replication of a change all happen in [`Directory::change`].
 
 pub mod acl;

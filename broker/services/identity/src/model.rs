@@ -3,8 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use mainstem_core::auth::scram::{MIN_ITERATIONS, Mechanism, Verifier};
-use mainstem_core::auth::{self, MAX_PASSWORD_BYTES};
+use mainstem_auth::MAX_PASSWORD_BYTES;
+use mainstem_auth::scram::{MIN_ITERATIONS, Mechanism, Verifier};
+use mainstem_core::auth::{self};
 use mainstem_core::config;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -150,7 +151,7 @@ pub struct Quota {
 /// # Errors
 /// The password is empty or too long, or the hash threads are overloaded.
 pub async fn hash_password(
-    access: &auth::Access,
+    access: &mainstem_auth::Access,
     password: String,
     current: Vec<String>,
 ) -> Result<Vec<String>> {

@@ -112,7 +112,7 @@ impl Extension {
 impl Record {
     /// Whether the session is this user's, whatever roles its token had.
     pub fn belongs_to(&self, user: &str) -> bool {
-        mainstem_core::auth::owner_name(&self.user) == user
+        mainstem_auth::owner_name(&self.user) == user
     }
 
     /// The subject filters of the unshared QoS 1 and 2 subscriptions.

@@ -6,10 +6,10 @@ use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use aws_lc_rs::digest::{SHA256, digest};
+use mainstem_auth::Access;
 use mainstem_core::Node;
 use mainstem_core::account::Account;
 use mainstem_core::address;
-use mainstem_core::auth::Access;
 use mainstem_core::reserved;
 use mainstem_record::{Native, Origin};
 use mainstem_routing::Routes;

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use mainstem_auth::Access;
 use mainstem_core::account::Account;
 use mainstem_core::address;
-use mainstem_core::auth::{Access, Principal};
+use mainstem_core::auth::Principal;
 use mainstem_core::imports::{Mapped, seed_of};
 use mainstem_core::{Forbidden, Node};
 use mainstem_message::mqtt::{self, Envelope};
@@ -135,7 +136,7 @@ impl Will {
         tracing::info!(
             "MQTT will to {:?} discarded: user {:?} may no longer publish it",
             self.topic,
-            mainstem_core::auth::owner_name(user)
+            mainstem_auth::owner_name(user)
         );
         None
     }

@@ -5,8 +5,8 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use mainstem_auth::Access;
 use mainstem_core::Node;
-use mainstem_core::auth::Access;
 use mainstem_exchanges::{Owners, Topologies};
 use mainstem_routing::Router;
 use mainstem_streams::command::StreamId;

@@ -5,8 +5,9 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use mainstem_auth::Access;
 use mainstem_core::Node;
-use mainstem_core::auth::{Access, Principal};
+use mainstem_core::auth::Principal;
 use mainstem_exchanges::{Authorizer, Destination, Link, Owners};
 use mainstem_streams::StreamRef;
 use mainstem_streams::command::StreamId;

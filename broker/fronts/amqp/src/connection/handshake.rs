@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use front_common::connection_registry::truncate_name;
 use front_queues::count;
+use mainstem_auth::JwtClaims;
 use mainstem_core::Conn;
 use mainstem_core::limits::Limit;
 use wire_amqp::{
@@ -196,8 +197,8 @@ pub(crate) fn open(
     let vhost = open.virtual_host;
     let front = &connection.local.front;
     let refuse = |text: String| Refusal::new(ReplyCode::NOT_ALLOWED, text).close_connection(OPEN);
-    let jwt_user = tuned.principal.jwt_user();
-    let account = if vhost == "/" || jwt_user.is_some_and(|user| user.is_account_named(vhost)) {
+    let claims = tuned.principal.jwt_user().and_then(JwtClaims::of);
+    let account = if vhost == "/" || claims.is_some_and(|claims| claims.is_account_named(vhost)) {
         &tuned.principal.account().name
     } else {
         vhost

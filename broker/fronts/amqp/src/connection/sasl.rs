@@ -3,8 +3,9 @@
 use std::rc::Rc;
 
 use front_queues::Protocol;
+use mainstem_auth::{Certificate, Credentials};
 use mainstem_core::Conn;
-use mainstem_core::auth::{self, AuthError, Certificate, Credentials, Principal};
+use mainstem_core::auth::{AuthError, Principal};
 use wire_amqp::{ReplyCode, Table};
 
 use crate::connection::Connection;
@@ -96,8 +97,8 @@ pub(crate) fn authenticate(
     let endpoint = Session::endpoint(&config, &connection.info);
     let outcome = endpoint.authenticate(&front.access, &connection.label(conn), credentials);
     match connection.watch_login(conn, (&login.user, None), outcome) {
-        auth::Login::Done(outcome) => conclude(connection, conn, outcome),
-        auth::Login::PendingLogin(pending) => {
+        mainstem_auth::Login::Done(outcome) => conclude(connection, conn, outcome),
+        mainstem_auth::Login::PendingLogin(pending) => {
             connection.session.borrow_mut().step = Some(Step::new(async move {
                 let outcome = pending.await;
                 let then: Continuation =

@@ -5,8 +5,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use mainstem_auth::Login;
 use mainstem_core::account::AccountId;
-use mainstem_core::auth::{Login, Principal};
+use mainstem_core::auth::Principal;
 use mainstem_core::client_events::{ClientDetails, ClientEvent, ClientEvents};
 use mainstem_core::{Node, Traffic};
 use parking_lot::{Mutex, MutexGuard};

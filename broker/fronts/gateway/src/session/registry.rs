@@ -4,6 +4,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use axum::http::StatusCode;
+use mainstem_auth::JwtClaims;
 use mainstem_core::account::AccountId;
 use mainstem_core::auth::Principal;
 use parking_lot::Mutex;
@@ -19,7 +20,10 @@ type Owner = (AccountId, Option<String>);
 
 /// A token with other roles is another owner, because a subscription keeps the permissions that it was created with.
 fn owner(principal: &Principal) -> Owner {
-    let of_jwt = principal.jwt_user().map(|user| user.identity());
+    let of_jwt = principal
+        .jwt_user()
+        .and_then(JwtClaims::of)
+        .map(JwtClaims::identity);
     let owner = of_jwt.or_else(|| principal.owner().map(str::to_owned));
     (principal.account().id, owner)
 }

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mainstem_core::auth::{Actor, AuditEntry, Guard as _, Outcome, Principal, Reader, Role};
+use mainstem_auth::{Actor, AuditEntry, Outcome};
+use mainstem_core::auth::{Guard as _, Principal, Reader, Role};
 use mainstem_core::config::GLOBAL_ACCOUNT;
 use mainstem_core::subject::{is_inbox, is_reserved};
 use mainstem_streams::backup::{BackupError, RestorePermissions};

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use mainstem_core::auth::scram::{Mechanism, Verifier};
+use mainstem_auth::scram::{Mechanism, Verifier};
 use mainstem_identity::model::{Access, User};
 use mainstem_identity::{Change, Error, Rows};
 use mainstem_topics::error::Refused;

@@ -1,6 +1,7 @@
 //! Access to the directory of managed users for Kafka's ACL, SCRAM credential and quota requests.
 
-use mainstem_core::auth::{Actor, Role};
+use mainstem_auth::Actor;
+use mainstem_core::auth::Role;
 use mainstem_identity::{Change, Directory, Error, Rows};
 use mainstem_topics::error::Refused;
 use wire_kafka::ErrorCode;

@@ -1,6 +1,6 @@
 //! Client quotas: the byte rates of a user, or of each user by default.
 
-use mainstem_core::auth::QuotaKey;
+use mainstem_auth::QuotaKey;
 use mainstem_identity::model::Quota;
 use mainstem_identity::{Change, Error, Rows};
 use wire_kafka::Float64;

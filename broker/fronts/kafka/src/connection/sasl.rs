@@ -5,8 +5,9 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use front_common::login::Endpoint;
-use mainstem_core::auth::scram::Mechanism as Scram;
-use mainstem_core::auth::{AuthError, Connected, Credentials, Principal, ScramLogin};
+use mainstem_auth::scram::Mechanism as Scram;
+use mainstem_auth::{Credentials, ScramLogin};
+use mainstem_core::auth::{AuthError, Connected, Principal};
 use mainstem_topics::count;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};

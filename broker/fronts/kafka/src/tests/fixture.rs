@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use front_common::serving::Serving;
-use mainstem_core::auth::Access;
+use mainstem_auth::Access;
 use mainstem_core::config::{AuthConfig, CoreLimits, Credential, Permissions, Quota, UserConfig};
 use mainstem_core::{Node, Source};
 use mainstem_routing::{Admission, Ingest, Message, Router};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use mainstem_core::auth::{MAX_TOKEN_BYTES, TokenClaims, TokenVerifier, Verification};
+use mainstem_auth::{MAX_TOKEN_BYTES, TokenClaims, TokenVerifier, Verification};
 use mainstem_core::config::{AuthConfig, IssuerConfig, Permissions, Quota, RoleConfig};
 use wire_kafka::messages::*;
 use wire_kafka::{Api, Value as _};

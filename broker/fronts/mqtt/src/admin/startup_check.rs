@@ -3,8 +3,9 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use mainstem_auth::Access;
 use mainstem_core::account::Account;
-use mainstem_core::auth::{Access, Principal};
+use mainstem_core::auth::Principal;
 use mainstem_core::subject::MAX_TOKENS;
 use mainstem_mqtt_store::admin::scan::{ScanPosition, StreamScan};
 use mainstem_mqtt_store::record::Record;

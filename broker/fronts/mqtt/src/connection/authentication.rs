@@ -1,10 +1,11 @@
-//! Authentication through [`Access`](mainstem_core::auth::Access), and the re-check after a reload.
+//! Authentication through [`Access`](mainstem_auth::Access), and the re-check after a reload.
 
 use std::rc::Rc;
 
 use front_common::login::Endpoint;
+use mainstem_auth::{Credentials, Login};
 use mainstem_core::Conn;
-use mainstem_core::auth::{AuthError, Credentials, Login, Principal};
+use mainstem_core::auth::{AuthError, Principal};
 use wire_mqtt::{Connect, ReasonCode};
 
 use crate::config::MqttConfig;

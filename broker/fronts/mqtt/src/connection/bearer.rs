@@ -2,8 +2,9 @@
 
 use std::rc::Rc;
 
+use mainstem_auth::{Credentials, Login, is_jwt};
 use mainstem_core::Conn;
-use mainstem_core::auth::{AuthError, Credentials, Login, Principal, is_jwt};
+use mainstem_core::auth::{AuthError, Principal};
 use wire_mqtt::{Auth, Connect, ReasonCode, encode};
 
 use crate::connection::Connection;

@@ -2,9 +2,10 @@
 
 use std::rc::Rc;
 
+use mainstem_auth::ScramLogin;
+use mainstem_auth::scram::Mechanism;
 use mainstem_core::Conn;
-use mainstem_core::auth::scram::Mechanism;
-use mainstem_core::auth::{Principal, ScramLogin};
+use mainstem_core::auth::Principal;
 use wire_mqtt::{Auth, Connect, ReasonCode, encode};
 
 use crate::connection::authentication::{complete, count_refusal, endpoint};

@@ -4,7 +4,8 @@ use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use front_common::ConnectionInfo;
 use front_common::login::Endpoint;
-use mainstem_core::auth::{CalloutDetails, Certificate, Credentials, Login, Principal};
+use mainstem_auth::{CalloutDetails, Certificate, Credentials, Login};
+use mainstem_core::auth::Principal;
 use mainstem_core::{Conn, config};
 
 use super::config::{LeafConfig, LeafUser};

@@ -2,8 +2,9 @@
 
 use std::rc::Rc;
 
+use mainstem_auth::{Credentials, Login, is_jwt};
 use mainstem_core::Conn;
-use mainstem_core::auth::{AuthError, Credentials, Login, Principal, UserSource, is_jwt};
+use mainstem_core::auth::{AuthError, Principal, UserSource};
 use wire_nats::encode;
 
 use crate::connect::ConnectOptions;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use front_common::connection_registry::Client;
-use mainstem_core::auth::{AuditEntry, Outcome};
+use mainstem_auth::{AuditEntry, Outcome};
 use serde_json::Value;
 use tokio::sync::oneshot;
 

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use mainstem_auth::JwtClaims;
 use mainstem_core::account::Account;
 use mainstem_core::client_events::{ClientDetails, ClientEvent, ClientObserver};
 use mainstem_core::config::GLOBAL_ACCOUNT;
@@ -185,7 +186,7 @@ struct ClientInfo<'a> {
 fn client_event(front: &Front, account: &str, at: SystemTime, client: &ClientDetails) -> String {
     let has_ended = !client.reason.is_empty();
     let principal = client.principal.as_ref();
-    let jwt = principal.and_then(|principal| principal.jwt_user());
+    let jwt = principal.and_then(|principal| JwtClaims::of(principal.jwt_user()?));
     let (name, client_id) = match client.protocol {
         "mqtt" => ("", &*client.name),
         _ => (&*client.name, ""),
@@ -204,9 +205,9 @@ fn client_event(front: &Front, account: &str, at: SystemTime, client: &ClientDet
             ver: &client.software[1],
             rtt: client.rtt.map(nanoseconds),
             stop: has_ended.then(|| timestamp(at)),
-            issuer_key: jwt.map_or("", |user| user.issuer_key()),
+            issuer_key: jwt.map_or("", JwtClaims::issuer_key),
             name_tag: name_tag(front, account),
-            tags: jwt.map(|user| user.tags()).unwrap_or_default(),
+            tags: jwt.map(JwtClaims::tags).unwrap_or_default(),
             kind: if is_leaf { "Leafnode" } else { "Client" },
             client_type: match client.protocol {
                 _ if is_leaf => "",

@@ -6,8 +6,8 @@
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use mainstem_auth::owner_name;
 use mainstem_core::account::Account;
-use mainstem_core::auth::owner_name;
 use mainstem_core::{ImportContext, Run, Source, Tap};
 
 use super::queues::RequestQueues;

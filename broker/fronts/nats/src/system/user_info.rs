@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use mainstem_auth::JwtClaims;
 use mainstem_core::Conn;
 use mainstem_core::account::AccountId;
 use mainstem_core::auth::{JwtUser, Principal};
@@ -102,7 +103,7 @@ pub(super) fn answer(context: &Context, caller: Option<&Caller>) -> Answer {
         user: user.unwrap_or_default(),
         account: &account.name,
         account_name: name_tag(front, &account.name),
-        user_name: jwt.map_or("", JwtUser::name_tag),
+        user_name: jwt.and_then(JwtClaims::of).map_or("", JwtClaims::name_tag),
         permissions: rules.map(Into::into),
         expires: (caller.expires).map(|at| nanoseconds(at.saturating_duration_since(Instant::now()))),
     })

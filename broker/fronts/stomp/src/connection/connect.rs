@@ -4,8 +4,9 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use front_queues::{Protocol, count};
+use mainstem_auth::{Credentials, Login};
 use mainstem_core::Conn;
-use mainstem_core::auth::{AuthError, Credentials, Login, Principal};
+use mainstem_core::auth::{AuthError, Principal};
 use wire_stomp::{Frame, HeartBeat, Version, encode};
 
 use crate::connection::Connection;

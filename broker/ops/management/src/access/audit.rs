@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use arc_swap::ArcSwapOption;
-use mainstem_core::auth::{Actor, AuditEntry, Role};
+use mainstem_auth::{Actor, AuditEntry};
+use mainstem_core::auth::Role;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 use utoipa::{IntoParams, ToSchema};

@@ -120,7 +120,7 @@ impl Service {
             grant: grant.map(str::to_owned),
             fingerprint: match grant {
                 Some(grant) => digest(&secret, grant),
-                None => principal.fingerprint(secret.as_bytes())?,
+                None => mainstem_auth::fingerprint(principal, secret.as_bytes())?,
             },
             opened_ms: self.now_ms(),
             expires_ms: self.now_ms().saturating_add_unsigned(lifetime_ms),

@@ -19,7 +19,8 @@ use front_common::events;
 use front_http_common::{
     Api, App, Caller, LoggedIn, PublicRequest, Rejection, RequestActor, SESSION_COOKIE, cookie,
 };
-use mainstem_core::auth::{self, Actor, AuditEntry, AuthError, Credentials, Outcome, Principal};
+use mainstem_auth::{Actor, AuditEntry, Credentials, Outcome};
+use mainstem_core::auth::{AuthError, Principal};
 use mainstem_core::client_events::ClientDetails;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -141,8 +142,8 @@ fn watch_login<T: 'static>(
     service: &Service,
     request: &PublicRequest,
     user: &str,
-    login: auth::Login<T>,
-) -> auth::Login<T> {
+    login: mainstem_auth::Login<T>,
+) -> mainstem_auth::Login<T> {
     events::watch_login(&service.node.client_events, user, login, || {
         ClientDetails::new("http", request.peer.ip(), std::time::SystemTime::now())
     })

@@ -13,7 +13,7 @@ mod timeline;
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 
-use mainstem_core::auth::Actor;
+use mainstem_auth::Actor;
 use tokio::task::coop::consume_budget;
 
 use self::calls::{Changes, Gap, GroupOffsets, ResourceHistory, Window};

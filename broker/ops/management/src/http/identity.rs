@@ -8,7 +8,7 @@ use std::sync::Arc;
 use axum::extract::{FromRequestParts, Path, Query};
 use axum::http::request;
 use front_http_common::{Rejection, RequestActor};
-use mainstem_core::auth::Actor;
+use mainstem_auth::Actor;
 use mainstem_identity::Applied;
 use mainstem_identity::model::Quota;
 use serde::Deserialize;

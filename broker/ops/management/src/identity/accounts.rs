@@ -1,7 +1,8 @@
 //! Administers accounts, which are either defined in the configuration or managed through the API.
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use mainstem_core::auth::{Actor, Authenticator, QuotaKey, Role};
+use mainstem_auth::{Actor, Authenticator, QuotaKey};
+use mainstem_core::auth::Role;
 use mainstem_core::reserved;
 use mainstem_identity::model::Account;
 use mainstem_identity::{Applied, Change, Error as DirectoryError, Rows};

@@ -2,7 +2,8 @@
 //!
 //! The decision comes from the functions that the frontends use. The user's rules are then searched only to explain it.
 
-use mainstem_core::auth::{Actor, Authenticator, Principal, Role, Side, WildcardScope};
+use mainstem_auth::{Actor, Authenticator};
+use mainstem_core::auth::{Principal, Role, Side, WildcardScope};
 use mainstem_core::{address, subject};
 use mainstem_exchanges::{Destination, Link};
 use mainstem_identity::Rows;

@@ -12,7 +12,8 @@ mod users;
 
 use std::collections::BTreeSet;
 
-use mainstem_core::auth::{Actor, Role};
+use mainstem_auth::Actor;
+use mainstem_core::auth::Role;
 use mainstem_identity::Error as DirectoryError;
 
 pub(crate) use self::accounts::DeleteStream;

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use mainstem_core::auth::{Actor, Authenticator, QuotaKey, Role};
+use mainstem_auth::{Actor, Authenticator, QuotaKey};
+use mainstem_core::auth::Role;
 use mainstem_identity::model::Quota;
 use mainstem_identity::{Applied, Change, Error as DirectoryError, Rows};
 use serde::{Deserialize, Serialize};

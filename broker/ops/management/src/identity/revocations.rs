@@ -1,6 +1,6 @@
 //! Revokes the tokens of OIDC users, and lists and removes those revocations.
 
-use mainstem_core::auth::Actor;
+use mainstem_auth::Actor;
 use mainstem_core::config::IssuerConfig;
 use mainstem_identity::{Applied, Change, Rows};
 

@@ -1,6 +1,7 @@
 //! Configured roles, which exist in every account, and the managed roles of each account.
 
-use mainstem_core::auth::{self, Actor, Authenticator};
+use mainstem_auth::{Actor, Authenticator};
+use mainstem_core::auth::{self};
 use mainstem_core::config::RoleConfig;
 use mainstem_identity::model::Role;
 use mainstem_identity::{Applied, Change, Rows};

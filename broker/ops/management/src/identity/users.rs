@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeSet, HashSet};
 
-use mainstem_core::auth::{Actor, Authenticator, QuotaKey, Role};
+use mainstem_auth::{Actor, Authenticator, QuotaKey};
+use mainstem_core::auth::Role;
 use mainstem_core::config::{self, Credential, UserConfig};
 use mainstem_identity::model::{User, hash_password};
 use mainstem_identity::{Applied, Change, Error as DirectoryError, Rows};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::TryStreamExt as _;
 use futures_util::future::try_join_all;
-use mainstem_core::auth::Actor;
+use mainstem_auth::Actor;
 use mainstem_core::budget::Charge;
 use tokio::time::Instant;
 

@@ -1,7 +1,8 @@
 //! Stores an exported message again, under the importing user's permissions.
 
 use front_clients::nats;
-use mainstem_core::auth::{Actor, Principal};
+use mainstem_auth::Actor;
+use mainstem_core::auth::Principal;
 use mainstem_core::subject;
 use mainstem_message::amqp;
 use mainstem_message::import::sanitize;

@@ -2,7 +2,8 @@
 
 use front_clients::nats;
 use futures_util::future::try_join_all;
-use mainstem_core::auth::{Actor, Principal, Role};
+use mainstem_auth::Actor;
+use mainstem_core::auth::{Principal, Role};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use wire_kafka::ErrorCode;

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use mainstem_core::auth::Actor;
+use mainstem_auth::Actor;
 use mainstem_core::telemetry::{self, TRACEPARENT, TraceContext};
 use mainstem_schema_registry::{Code, Error, Format, Schema, SchemaId, View, compute};
 use serde::de::IgnoredAny;

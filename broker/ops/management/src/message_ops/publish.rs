@@ -2,7 +2,8 @@
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use front_clients::{Headers, amqp, mqtt, nats};
-use mainstem_core::auth::{Actor, Principal};
+use mainstem_auth::Actor;
+use mainstem_core::auth::Principal;
 use mainstem_core::{address, subject};
 use mainstem_streams::config::is_republish_target;
 use wire_amqp::{Properties, ShortBytes, Table};

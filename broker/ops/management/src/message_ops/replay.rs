@@ -8,7 +8,8 @@ use std::slice;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use mainstem_core::auth::{Actor, Principal, Role};
+use mainstem_auth::Actor;
+use mainstem_core::auth::{Principal, Role};
 use mainstem_message::deaths::Deaths;
 use mainstem_queues::{name_of, permissions, stream_name_of, subject_by_priority};
 use mainstem_record::{Origin, headers};

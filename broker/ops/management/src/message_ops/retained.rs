@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, HashSet};
 use std::hash::BuildHasher as _;
 use std::time::Duration;
 
-use mainstem_core::auth::{Actor, Principal};
+use mainstem_auth::Actor;
+use mainstem_core::auth::Principal;
 use mainstem_mqtt_store::admin::inspect::retained_value;
 use tokio::time::Instant;
 

@@ -1,6 +1,7 @@
 //! Reads and changes the schema registry, under the actor's permissions.
 
-use mainstem_core::auth::{Actor, Role};
+use mainstem_auth::Actor;
+use mainstem_core::auth::Role;
 use mainstem_schema_registry::{
     self as registry, Code, Config, Definition, Deleted, Submission, Version, VersionId, View,
 };

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use front_common::admin_endpoint::{self, AdminEndpoint, AdminRequest};
-use mainstem_core::auth::{Actor, Principal};
+use mainstem_auth::Actor;
+use mainstem_core::auth::Principal;
 use mainstem_exchanges::RowRef;
 use mainstem_queues::operations::OperationError;
 use mainstem_queues::{QueueDeclaration, permissions};

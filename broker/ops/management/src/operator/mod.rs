@@ -14,8 +14,9 @@ mod topics;
 use std::sync::Arc;
 
 use front_common::admin_endpoint::{self, AdminEndpoint, AdminRequest, AdminSettings};
+use mainstem_auth::Actor;
 use mainstem_core::account::Account;
-use mainstem_core::auth::{Actor, Principal};
+use mainstem_core::auth::Principal;
 
 use crate::{Error, Kind, Result, Service};
 

@@ -8,7 +8,7 @@ mod unreadable;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use mainstem_core::auth::Actor;
+use mainstem_auth::Actor;
 use mainstem_streams::NodeState;
 
 pub(crate) use self::report::GetNodeReport;

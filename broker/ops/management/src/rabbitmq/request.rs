@@ -6,7 +6,7 @@ use std::sync::Arc;
 use axum::extract::{FromRequestParts, Path, Query};
 use axum::http::{StatusCode, request};
 use front_http_common::{Rejection, RequestActor};
-use mainstem_core::auth::Actor;
+use mainstem_auth::Actor;
 use mainstem_core::config::GLOBAL_ACCOUNT;
 use serde_json::{Map, Value};
 

@@ -1,7 +1,7 @@
 //! Tests the HTTP statuses of errors, and the JSON encoding of numbers.
 
 use axum::response::IntoResponse;
-use mainstem_core::auth::{ChangeError, Outcome};
+use mainstem_auth::{ChangeError, Outcome};
 use mainstem_streams::Error as StreamError;
 use wire_kafka::ErrorCode;
 

@@ -12,8 +12,9 @@ use front_clients::Clients;
 use front_common::serving::Serving;
 use front_http_common::{Api, App, Front, HttpConfig};
 use futures_util::future::BoxFuture;
+use mainstem_auth::Access;
 use mainstem_core::account::AccountId;
-use mainstem_core::auth::{Access, Role};
+use mainstem_core::auth::Role;
 use mainstem_core::config::{
     AccountConfig, AuthConfig, CoreLimits, Credential, Permissions, Quota, SYSTEM_ACCOUNT, UserConfig,
 };

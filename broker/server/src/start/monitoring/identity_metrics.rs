@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use mainstem_core::auth::Access;
+use mainstem_auth::Access;
 use mainstem_identity::Oidc;
 use mainstem_monitoring::BoxFuture;
 use mainstem_monitoring::metrics::{Family, MetricSource};

@@ -111,7 +111,7 @@ pub(super) struct RunningStreams {
     management: Arc<mainstem_management::Service>,
     directory: Arc<mainstem_identity::Directory>,
     /// Set in operator mode, where the account JWTs replace the accounts' options.
-    jwt_accounts: Option<Arc<mainstem_core::auth::Access>>,
+    jwt_accounts: Option<Arc<mainstem_auth::Access>>,
     /// A dedicated runtime, so that streams neither delay nor are delayed by handshakes and monitoring.
     runtime: Option<Runtime>,
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use front_jetstream::{EnabledAccounts, JetStream};
-use mainstem_core::auth::{Access, Authenticator};
+use mainstem_auth::{Access, Authenticator};
 use mainstem_streams::{AccountLimits, Streams};
 use nats_jwt::{JetStreamLimits, UNLIMITED};
 

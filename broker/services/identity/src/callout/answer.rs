@@ -1,6 +1,6 @@
 //! Verifies a callout service's answer.
 
-use mainstem_core::auth::{Delegation, unix_now};
+use mainstem_auth::{Delegation, unix_now};
 use nats_jwt::{Body, Claims, KeyKind, User};
 use nkeys::XKey;
 use serde::{Deserialize, Serialize};

@@ -22,7 +22,7 @@ pub(super) struct Cache(Mutex<HashMap<Vec<u8>, Entry>>);
 
 struct Entry {
     asked: Instant,
-    /// The [generation](mainstem_core::auth::Access::generation) of the users when the entry was created. Any change to the
+    /// The [generation](mainstem_auth::Access::generation) of the users when the entry was created. Any change to the
     /// users invalidates the entry.
     generation: u64,
     outcome: Outcome,

@@ -11,9 +11,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use mainstem_core::auth::{
-    Access, AuthError, CalloutClient, Credentials, Delegation, Login, Principal, unix_now,
-};
+use mainstem_auth::{Access, CalloutClient, Credentials, Delegation, Login, unix_now};
+use mainstem_core::auth::{AuthError, Principal};
 use mainstem_core::limits::Limit;
 use mainstem_core::subject::AUTH_CALLOUT;
 use mainstem_core::{Injection, Node};

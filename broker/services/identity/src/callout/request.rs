@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use mainstem_core::auth::{Credentials, Delegation, TlsDetails, is_jwt};
+use mainstem_auth::{Credentials, Delegation, TlsDetails, is_jwt};
 use nats_jwt::{Body, KeyKind, User};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use mainstem_auth::{Actor, Authenticator, Denied, QuotaKey};
 use mainstem_core::account::Accounts;
-use mainstem_core::auth::{self, AccountAccess, Actor, Authenticator, Denied, QuotaKey};
+use mainstem_core::auth::AccountAccess;
 use mainstem_core::config::CONNECTION_TYPES;
 use mainstem_core::subject;
 
@@ -194,14 +195,14 @@ impl Checker<'_> {
 
     fn validate_user(&self, rows: &Rows, name: &str, user: &User) -> Result<()> {
         self.check_user_name(name)?;
-        if user.hashes.len() > MAX_HASHES || !user.hashes.iter().all(|hash| auth::is_hashed(hash)) {
+        if user.hashes.len() > MAX_HASHES || !user.hashes.iter().all(|hash| mainstem_auth::is_hashed(hash)) {
             return Err(invalid(
                 "a password hash must be bcrypt, SCRAM, mosquitto's or RabbitMQ's",
             ));
         }
         for hash in &user.hashes {
-            auth::check_stored(hash).map_err(|error| invalid(error.to_string()))?;
-            if auth::is_too_slow(hash) {
+            mainstem_auth::check_stored(hash).map_err(|error| invalid(error.to_string()))?;
+            if mainstem_auth::is_too_slow(hash) {
                 return Err(invalid(
                     "the password hash is too slow: the limit is bcrypt's cost 14, or 1,000,000 iterations",
                 ));

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use mainstem_core::auth::{AccountAccess, Managed, ManagedUser};
+use mainstem_auth::Managed;
+use mainstem_core::auth::{AccountAccess, ManagedUser};
 use mainstem_core::config::{self, AccountConfig, RoleConfig};
 
 use super::{Change, Rows};

@@ -13,8 +13,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use mainstem_auth::{Access, Actor, Denied};
 use mainstem_core::Node;
-use mainstem_core::auth::{Access, Actor, Denied, Role};
+use mainstem_core::auth::Role;
 use mainstem_rpc::directory::{ConfirmRequest, Row};
 use mainstem_streams::{NodeState, Streams};
 use parking_lot::{Mutex, RwLock};

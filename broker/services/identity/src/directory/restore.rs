@@ -1,7 +1,8 @@
 //! Restores the rows of a backup. They are not validated against the configuration, which can also change after rows are stored.
 
 use futures_util::future::BoxFuture;
-use mainstem_core::auth::{Actor, Role};
+use mainstem_auth::Actor;
+use mainstem_core::auth::Role;
 use mainstem_rpc::directory::Row;
 use mainstem_streams::backup::{self, BackupError, DirectoryOwner, row_bytes};
 

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use mainstem_core::auth::QuotaKey;
+use mainstem_auth::QuotaKey;
 use mainstem_rpc::directory::Row;
 use serde::Serialize;
 use serde::de::DeserializeOwned;

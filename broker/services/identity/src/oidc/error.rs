@@ -4,7 +4,7 @@ use std::io;
 use std::path::PathBuf;
 
 use hyper::StatusCode;
-use mainstem_core::auth::MAX_TOKEN_BYTES;
+use mainstem_auth::MAX_TOKEN_BYTES;
 use mainstem_net::tls::TlsError;
 
 use super::http::HttpError;

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use mainstem_core::auth::{TokenVerifier, Verification};
+use mainstem_auth::{TokenVerifier, Verification};
 use mainstem_core::config::IssuerConfig;
 use mainstem_streams::TrustedClock;
 use parking_lot::Mutex;

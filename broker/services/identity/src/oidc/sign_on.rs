@@ -6,7 +6,7 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use form_urlencoded::{Serializer, byte_serialize};
 use hyper::Request;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
-use mainstem_core::auth::{MAX_TOKEN_BYTES, TokenClaims};
+use mainstem_auth::{MAX_TOKEN_BYTES, TokenClaims};
 use serde::Deserialize;
 
 use super::token::Token;

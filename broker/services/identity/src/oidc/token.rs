@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use mainstem_core::auth::TokenClaims;
+use mainstem_auth::TokenClaims;
 use mainstem_core::config::IssuerConfig;
 use serde_json::{Map, Value};
 

@@ -2,8 +2,9 @@
 
 use std::path::PathBuf;
 
+use mainstem_auth::Access;
 use mainstem_core::account::Accounts;
-use mainstem_core::auth::{Access, ManagedUser, Principal, WildcardScope};
+use mainstem_core::auth::{ManagedUser, Principal, WildcardScope};
 use mainstem_exchanges::{Destination, Link};
 use mainstem_queues::{QueueDeclaration, permissions};
 use proptest::prelude::*;

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use mainstem_core::auth::AccountJwtError;
+use mainstem_auth::AccountJwtError;
 
 /// Why a pushed JWT or a deletion is refused. The text is sent to the requester.
 #[derive(Debug, thiserror::Error)]

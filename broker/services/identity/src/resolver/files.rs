@@ -7,7 +7,7 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
-use mainstem_core::auth::Authenticator;
+use mainstem_auth::Authenticator;
 use nats_jwt::{KeyKind, MAX_JWT_BYTES};
 
 use super::error::FileError;

@@ -16,8 +16,8 @@ use std::sync::atomic::AtomicU64;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::{Duration, Instant, SystemTime};
 
+use mainstem_auth::Access;
 use mainstem_core::account::Account;
-use mainstem_core::auth::Access;
 use mainstem_core::config::ResolverConfig;
 use mainstem_core::limits::Limit;
 use mainstem_core::{ImportContext, Injection, Node, Run, Source, Tap};

@@ -2,7 +2,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use mainstem_core::auth::AccountJwt;
+use mainstem_auth::AccountJwt;
 
 /// An account's JWT, or the tombstone of its deletion.
 #[derive(Clone)]

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use aws_lc_rs::digest::{SHA256, digest};
-use mainstem_core::auth::unix_now;
+use mainstem_auth::unix_now;
 use nats_jwt::{Generic, KeyKind};
 use serde_json::{Value, json};
 

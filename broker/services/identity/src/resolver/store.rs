@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::SystemTime;
 
+use mainstem_auth::Access;
 use mainstem_core::Node;
-use mainstem_core::auth::Access;
 use mainstem_core::config::ResolverConfig;
 use mainstem_core::limits::Limit;
 

@@ -1,6 +1,6 @@
 use std::path::Path;
 
-use mainstem_core::auth::unix_now;
+use mainstem_auth::unix_now;
 use mainstem_core::config::{AuthConfig, CoreLimits, OperatorConfig};
 use nats_jwt::{Claims, KeyPair};
 use rand::seq::IndexedRandom as _;

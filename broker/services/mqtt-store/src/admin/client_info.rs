@@ -149,8 +149,7 @@ pub(super) fn describe_session(
             client_id: client_id_from_subject(&stored.subject),
             state,
             account: account.name.clone(),
-            user: Some(mainstem_core::auth::owner_name(&record.user).into_owned())
-                .filter(|user| !user.is_empty()),
+            user: Some(mainstem_auth::owner_name(&record.user).into_owned()).filter(|user| !user.is_empty()),
             connection: None,
             address: None,
             protocol: None,

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use foldhash::HashMap;
-use mainstem_core::auth::{Access, Principal, WildcardScope};
+use mainstem_auth::Access;
+use mainstem_core::auth::{Principal, WildcardScope};
 use mainstem_core::subject::is_valid_literal;
 use mainstem_record::headers;
 use mainstem_streams::command::{SourceSeq, StreamId};
@@ -125,7 +126,7 @@ impl Republisher {
         if !stream.suspend_transform(is_denied) && is_denied {
             tracing::warn!(
                 ?stream,
-                owner = config.owner().map(mainstem_core::auth::owner_name).as_deref(),
+                owner = config.owner().map(mainstem_auth::owner_name).as_deref(),
                 "subject transform is suspended: its owner lacks permission"
             );
         }

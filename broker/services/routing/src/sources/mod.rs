@@ -14,8 +14,8 @@ mod supervisor;
 use std::sync::Arc;
 
 use foldhash::HashMap;
+use mainstem_auth::Access;
 use mainstem_core::Node;
-use mainstem_core::auth::Access;
 pub use mainstem_rpc::sources::{Problem, Status};
 use mainstem_streams::command::StreamId;
 use mainstem_streams::config::{Retention, StreamConfig, StreamSource};

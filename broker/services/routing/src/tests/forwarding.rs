@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mainstem_core::auth::Access;
+use mainstem_auth::Access;
 use mainstem_core::config::AuthConfig;
 use mainstem_record::{Native, Origin, Record};
 use mainstem_streams::command::{Conditions, ForwardingLink, Publish, SourceSeq, StreamId};

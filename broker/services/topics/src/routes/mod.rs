@@ -16,8 +16,9 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock, Weak};
 
 use foldhash::{HashMap, HashSet};
+use mainstem_auth::Access;
 use mainstem_core::Node;
-use mainstem_core::auth::{Access, Principal};
+use mainstem_core::auth::Principal;
 use mainstem_core::imports::{Mapped, seed_of};
 use mainstem_routing::Router;
 use mainstem_rpc::http::Identity;
@@ -275,7 +276,7 @@ impl TopicRoutes {
         let [capturer, sender] = [FROM, TO].map(|setting| {
             route.topic.config.metadata.get(setting)?;
             let authorized = self.authorize(account, route, setting, relays);
-            let owner = rules::owner(&route.topic.config, setting).map(mainstem_core::auth::owner_name);
+            let owner = rules::owner(&route.topic.config, setting).map(mainstem_auth::owner_name);
             let owner = owner.as_deref();
             match (&authorized, was_suspended.contains(&setting)) {
                 (Err(reason), false) => {

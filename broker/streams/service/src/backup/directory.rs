@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::sync::{Arc, Weak};
 
 use futures_util::future::BoxFuture;
-use mainstem_core::auth::Actor;
+use mainstem_auth::Actor;
 use mainstem_rpc::directory::Row;
 
 use super::{BackupError, Backups};

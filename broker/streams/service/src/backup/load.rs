@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use mainstem_core::auth::Actor;
+use mainstem_auth::Actor;
 use mainstem_core::limits::Limit;
 use mainstem_record::Record;
 

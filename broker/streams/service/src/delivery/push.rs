@@ -137,7 +137,7 @@ impl Push {
     fn member_denial(&mut self) -> Option<String> {
         let subject = self.denied_subject.take()?;
         let reader = self.readers.iter().find(|reader| !reader.may_read(&subject))?;
-        let user = mainstem_core::auth::owner_name(reader.restricted_name()?);
+        let user = mainstem_auth::owner_name(reader.restricted_name()?);
         self.denied_subject = Some(subject);
         Some(format!(
             "group member {user:?} is denied its next message, which would be lost"

@@ -33,7 +33,7 @@ pub(crate) struct Definition {
 
 impl Definition {
     pub(crate) fn user(&self) -> Option<std::borrow::Cow<'_, str>> {
-        self.owner.as_deref().map(mainstem_core::auth::owner_name)
+        self.owner.as_deref().map(mainstem_auth::owner_name)
     }
 }
 

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use front_clients::mqtt;
 use futures_util::future::BoxFuture;
-use mainstem_core::auth::{Access, Principal};
+use mainstem_auth::Access;
+use mainstem_core::auth::Principal;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 

@@ -5,7 +5,7 @@ mod acl;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hasher as _};
 
-use mainstem_core::auth::{check_stored, is_hashed};
+use mainstem_auth::{check_stored, is_hashed};
 
 use self::acl::Acl;
 use super::{is_word, permissions_yaml, quoted};

@@ -6,7 +6,8 @@ mod permissions;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mainstem_core::auth::{Role, check_stored};
+use mainstem_auth::check_stored;
+use mainstem_core::auth::Role;
 use mainstem_core::config::GLOBAL_ACCOUNT;
 use serde_json::Value;
 

@@ -12,7 +12,7 @@ mod trace;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use futures_util::future::join_all;
-use mainstem_core::auth::Actor;
+use mainstem_auth::Actor;
 use mainstem_streams::command::StreamId;
 use mainstem_topics::records::backlog::{Backlog, Position};
 

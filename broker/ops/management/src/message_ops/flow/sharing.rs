@@ -1,6 +1,7 @@
 //! Adds subject mappings, exports and imports to the message flow graph. The graph stops at the account's boundary.
 
-use mainstem_core::auth::{Actor, Role};
+use mainstem_auth::Actor;
+use mainstem_core::auth::Role;
 use mainstem_core::config::{ExportConfig, MappingConfig, MappingDestination, ShareKind};
 use mainstem_core::imports::{ImportStatus, Mapped, MappedShare};
 use mainstem_core::subject;

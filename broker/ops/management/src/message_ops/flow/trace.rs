@@ -4,7 +4,8 @@ use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mainstem_core::auth::{Actor, Principal};
+use mainstem_auth::Actor;
+use mainstem_core::auth::Principal;
 use mainstem_core::{address, subject};
 use mainstem_queues::{
     QueueDeclaration, is_queue, name_of, permissions, stream_name_of, subject_of_exchange, topics,

@@ -6,7 +6,8 @@ mod http;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mainstem_core::auth::{Actor, Principal, WildcardScope};
+use mainstem_auth::Actor;
+use mainstem_core::auth::{Principal, WildcardScope};
 use mainstem_core::{address, subject};
 use mainstem_mqtt_store::admin::retained;
 use mainstem_streams::StoredMessage;

@@ -1,0 +1,655 @@
+//! Authentication: maps passwords, tokens, nkeys and certificates to a user and its account.
+//!
+//! [`Access`] turns credentials into the core's [`Principal`], and renews principals after a reload. This crate also has the
+//! administration APIs' [`Actor`] and audit log. It must not depend on a protocol, the network or the disk.
+
+mod access;
+mod actor;
+mod audit;
+mod callout;
+mod evaluate;
+mod hash_pool;
+mod jwt;
+mod leaf;
+mod managed;
+mod password;
+mod placeholders;
+pub mod scram;
+mod scram_login;
+mod token;
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use hmac::{Hmac, Mac as _};
+use mainstem_core::account::{Account, Accounts};
+use mainstem_core::auth::{ManagedUser, Permissions, Principal, Proof, Role};
+use mainstem_core::config::{
+    AccountConfig, AuthConfig, Credential, IssuerConfig, RoleConfig, SYSTEM_ACCOUNT, UserConfig,
+};
+use mainstem_core::quota::{Meters, QuotaUsage};
+use send_sync::SendSync;
+use sha2::Sha256;
+
+use self::password::{VerifiedPassword, constant_time_eq};
+use self::scram_login::ScramUsers;
+
+use self::evaluate::CompiledRole;
+use self::hash_pool::HashPool;
+use self::jwt::{JwtGrant, Trust};
+use self::password::HashCheck;
+pub use access::{Access, Login, PendingLogin};
+pub use actor::{Actor, ChangeError, Denied};
+pub use audit::{Audit, AuditEntry, Outcome};
+pub use callout::{CalloutClient, CalloutDetails, Delegation, TlsDetails};
+pub use jwt::{
+    AccountJwt, AccountJwtError, JwtClaims, check_account, check_operator, check_sentinel, unix_now,
+};
+pub use managed::{Managed, QuotaKey};
+pub use password::{BadHash, MAX_PASSWORD_BYTES, check_stored, is_hashed, is_too_slow};
+pub use scram_login::ScramLogin;
+pub use token::{MAX_TOKEN_BYTES, TokenClaims, TokenVerifier, Verification, is_jwt, owner_name};
+
+/// The credentials that a connection presents. Absent fields are empty.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Credentials<'a> {
+    pub user: &'a str,
+    pub password: &'a str,
+    pub token: &'a str,
+    /// Public key of an nkey user.
+    pub nkey: &'a str,
+    /// A NATS user JWT. In operator mode, `password` or `token` may be one too.
+    pub jwt: &'a str,
+    /// The raw signature of `nonce` by that key, or by the JWT's.
+    pub signature: &'a [u8],
+    pub nonce: &'a [u8],
+    pub certificate: Certificate<'a>,
+    /// The connection type, as named in `allowed_connection_types`.
+    pub connection_type: &'a str,
+    /// The client's address, for the `src` of a JWT.
+    pub address: Option<IpAddr>,
+    /// Overrides the configured `no_auth_user`, for a WebSocket listener with its own.
+    pub no_auth_user: Option<&'a str>,
+    /// The protocol has no field for a token, so the password may be one.
+    pub password_may_be_token: bool,
+    /// The client is on another machine, and the listener admits anonymous clients only from this one.
+    pub refuses_anonymous: bool,
+    pub client: CalloutDetails<'a>,
+}
+
+impl<'a> Credentials<'a> {
+    /// Credentials of a user name and password, or of any name and the shared token.
+    pub fn password(user: &'a str, password: &'a str) -> Self {
+        Self {
+            user,
+            password,
+            password_may_be_token: true,
+            ..Self::default()
+        }
+    }
+
+    fn logged_name(&self) -> &'a str {
+        match (self.nkey, self.user, self.token) {
+            ("", "", "") => "",
+            ("", "", _) => "[REDACTED]",
+            ("", name, _) if is_jwt(name) => "[REDACTED]",
+            ("", name, _) | (name, ..) => name,
+        }
+    }
+}
+
+/// The user that a client's verified certificate maps to.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Certificate<'a> {
+    /// This listener does not map certificates to users.
+    #[default]
+    NotMapped,
+    /// The certificate matches no known user.
+    UnknownUser,
+    User(&'a str),
+}
+
+/// The result of checking credentials.
+enum Verdict<'a> {
+    Accepted(Principal),
+    Refused,
+    /// Refused in operator mode, for a reason that can be logged.
+    Denied(String),
+    /// A valid user JWT, of an account whose auth callout decides on the login.
+    Delegated {
+        account: AccountJwt,
+        user: Box<nats_jwt::Claims<nats_jwt::User>>,
+        /// The presented JWT, or the `default_sentinel`.
+        jwt: String,
+    },
+    /// The credentials are an OIDC token.
+    NeedsVerification(&'a str),
+    /// Accepted if `check` succeeds. It is slow, so run it on the [`HashPool`], never on a worker.
+    NeedsHash {
+        check: HashCheck,
+        identity: Principal,
+    },
+}
+
+/// Checks credentials against one configuration and the managed users. Immutable; a reload or a managed change creates a new one.
+#[derive(Clone, SendSync)]
+pub struct Authenticator {
+    file: Arc<Configured>,
+    managed: Managed,
+    trust: Arc<Trust>,
+    /// The accounts that users can have, by name.
+    accounts: Arc<HashMap<String, Arc<Account>>>,
+    meters: Arc<Meters>,
+    /// Changes with everything that principals are evaluated from, except for the managed users themselves.
+    policy_version: u64,
+}
+
+/// The part of an [`Authenticator`] that comes from the configuration.
+struct Configured {
+    users: HashMap<Arc<str>, User>,
+    roles: HashMap<String, CompiledRole>,
+    accounts: Vec<AccountConfig>,
+    issuers: Vec<IssuerConfig>,
+    callout: Option<Arc<mainstem_core::config::CalloutConfig>>,
+    /// User names that may be certificate distinguished names.
+    distinguished_names: Vec<Arc<str>>,
+    scram: ScramUsers,
+    /// Also true with an issuer, a callout or an operator, or if a users file is configured but still empty.
+    has_users: bool,
+    token: Option<(String, Option<VerifiedPassword>)>,
+    no_auth_user: Option<String>,
+    always_requests_auth: bool,
+    global: Arc<Account>,
+    system_account: String,
+    has_nkeys: bool,
+}
+
+struct User {
+    config: Arc<UserConfig>,
+    /// The principal in the user's default account; `virtual_hosts` has those for the others. Placeholders are not expanded yet.
+    identity: Principal,
+    virtual_hosts: Vec<Principal>,
+    /// Caches the verified password, if the stored one is a hash.
+    verified: Option<VerifiedPassword>,
+}
+
+/// Whether `now` still allows every connection type that `before` did. `None` allows all.
+fn keeps_connection_types(before: Option<&[String]>, now: Option<&[String]>) -> bool {
+    now.is_none_or(|now| before.is_some_and(|before| before.iter().all(|kind| now.contains(kind))))
+}
+
+fn allows_connection_type(allowed: Option<&[String]>, connection_type: &str) -> bool {
+    allowed.is_none_or(|types| {
+        types
+            .iter()
+            .any(|kind| kind.eq_ignore_ascii_case(connection_type))
+    })
+}
+
+fn next_policy_version() -> u64 {
+    static LAST: AtomicU64 = AtomicU64::new(0);
+    LAST.fetch_add(1, Ordering::Relaxed) + 1
+}
+
+fn accounts_by_name(accounts: &Accounts) -> Arc<HashMap<String, Arc<Account>>> {
+    let all = accounts.all();
+    Arc::new(
+        all.iter()
+            .map(|account| (account.name.clone(), Arc::clone(account)))
+            .collect(),
+    )
+}
+
+impl Authenticator {
+    /// Creates any accounts that the configuration names and that do not exist yet.
+    fn new(config: &AuthConfig, accounts: &Accounts) -> Self {
+        let trust = Trust::new(config);
+        let of_issuers = config
+            .issuers
+            .iter()
+            .flat_map(|issuer| issuer.accounts.iter().chain([&issuer.account]));
+        let system_account = config.system_account.as_deref().unwrap_or(SYSTEM_ACCOUNT);
+        for name in trust
+            .configs()
+            .iter()
+            .map(|account| &account.name)
+            .chain(of_issuers)
+        {
+            accounts.get_or_create(name);
+        }
+        let own = config.users.iter().cloned().map(Arc::new);
+        let all: Vec<Arc<UserConfig>> = own.chain(config.file_users.iter().cloned()).collect();
+        // Users of one role share its compiled permissions.
+        let mut compiled = HashMap::new();
+        let user = |config: &Arc<UserConfig>| {
+            let name: Arc<str> = Arc::from(config.name.as_str());
+            let mut grant = |account: &str, permissions: &Option<Arc<mainstem_core::config::Permissions>>| {
+                let permissions = permissions.as_ref().map(|permissions| {
+                    let compiled = compiled.entry(Arc::as_ptr(permissions));
+                    Arc::clone(compiled.or_insert_with(|| Arc::new(Permissions::compile(permissions))))
+                });
+                Principal::new(
+                    Proof::User(Arc::clone(config)),
+                    accounts.get_or_create(account),
+                    permissions,
+                )
+            };
+            let identity = grant(&config.account, &config.permissions);
+            let virtual_hosts = config
+                .virtual_hosts
+                .iter()
+                .map(|host| grant(&host.account, &host.permissions))
+                .collect();
+            let verified = match &config.credential {
+                Credential::Password(stored) => cache_for(stored),
+                _ => None,
+            };
+            let user = User {
+                config: Arc::clone(config),
+                identity,
+                virtual_hosts,
+                verified,
+            };
+            (name, user)
+        };
+        let users: HashMap<_, _> = all.iter().map(user).collect();
+        let in_order = all.iter().filter_map(|user| users.get_key_value(&*user.name));
+        let role = |role: &RoleConfig| (role.name.clone(), CompiledRole::new(role.clone()));
+        let file = Configured {
+            roles: config.roles.iter().map(role).collect(),
+            accounts: config.accounts.clone(),
+            issuers: config.issuers.clone(),
+            callout: config.callout.clone().map(Arc::new),
+            scram: ScramUsers::new(in_order),
+            has_users: !users.is_empty()
+                || config.users_file.is_some()
+                || !config.issuers.is_empty()
+                || config.callout.is_some()
+                || config.operator.is_some(),
+            token: config.token.clone().map(|token| {
+                let verified = cache_for(&token);
+                (token, verified)
+            }),
+            no_auth_user: config.no_auth_user.clone(),
+            always_requests_auth: config.always_requests_auth,
+            global: accounts.global(),
+            system_account: system_account.to_owned(),
+            has_nkeys: all.iter().any(|user| user.credential == Credential::Nkey),
+            distinguished_names: users.keys().filter(|name| name.contains('=')).cloned().collect(),
+            users,
+        };
+        Self {
+            file: Arc::new(file),
+            managed: Managed::default(),
+            trust: Arc::new(trust),
+            accounts: accounts_by_name(accounts),
+            meters: Arc::default(),
+            policy_version: next_policy_version(),
+        }
+    }
+
+    /// Carries over `old`'s managed users and quota meters, and its verified passwords where the stored hash is unchanged.
+    #[must_use]
+    fn inheriting(mut self, old: &Self) -> Self {
+        let users = Arc::get_mut(&mut self.file)
+            .into_iter()
+            .flat_map(|file| &mut file.users);
+        for (name, user) in users.filter(|(_, user)| user.verified.is_some()) {
+            if let Some(before) = old.file.users.get(name)
+                && before.config.credential == user.config.credential
+            {
+                user.verified.clone_from(&before.verified);
+            }
+        }
+        self.managed = old.managed.clone();
+        Arc::make_mut(&mut self.trust).inherit(&old.trust);
+        self.meters = Arc::clone(&old.meters);
+        self
+    }
+
+    fn with_managed(&self, accounts: &Accounts, change: impl FnOnce(&mut Managed)) -> Self {
+        let mut next = self.clone();
+        change(&mut next.managed);
+        if !next.managed.has_same_policy(&self.managed) {
+            next.policy_version = next_policy_version();
+        }
+        for name in next.managed.account_names() {
+            accounts.get_or_create(name);
+        }
+        if accounts.all().len() != next.accounts.len() {
+            next.accounts = accounts_by_name(accounts);
+        }
+        next
+    }
+
+    /// The limits of all accounts that have any.
+    fn account_configs(&self) -> Vec<AccountConfig> {
+        let managed = self
+            .managed
+            .accounts()
+            .filter(|account| !self.is_configured_account(&account.name));
+        managed.chain(self.configured_accounts()).cloned().collect()
+    }
+
+    /// Whether connections must authenticate.
+    pub fn is_required(&self) -> bool {
+        self.file.token.is_some() || self.file.has_users
+    }
+
+    pub fn has_shared_token(&self) -> bool {
+        self.file.token.is_some()
+    }
+
+    /// Whether users, a users file or an issuer are configured. Managed users can log in only then.
+    pub fn has_users(&self) -> bool {
+        self.file.has_users
+    }
+
+    /// Iterates over the configured users, in no particular order.
+    pub fn all(&self) -> impl Iterator<Item = &UserConfig> {
+        self.file.users.values().map(|user| &*user.config)
+    }
+
+    /// The user of this name in the configuration or its users file.
+    pub fn configured_user(&self, name: &str) -> Option<&UserConfig> {
+        self.file.users.get(name).map(|user| &*user.config)
+    }
+
+    /// Iterates over the configured roles, in no particular order.
+    pub fn configured_roles(&self) -> impl Iterator<Item = &RoleConfig> {
+        self.file.roles.values().map(|role| &role.config)
+    }
+
+    /// The accounts of the configuration and of account JWTs. The global and system accounts exist without being listed.
+    pub fn configured_accounts(&self) -> &[AccountConfig] {
+        self.trust.configs()
+    }
+
+    pub fn is_configured_account(&self, name: &str) -> bool {
+        name == self.file.global.name
+            || name == self.file.system_account
+            || self.account_jwt(name).is_some()
+            || self.file.accounts.iter().any(|account| account.name == name)
+    }
+
+    pub fn issuers(&self) -> &[IssuerConfig] {
+        &self.file.issuers
+    }
+
+    /// The issuer whose users have names like this one.
+    pub fn issuer_of(&self, user: &str) -> Option<&IssuerConfig> {
+        let (name, _) = user.split_once(':')?;
+        self.file.issuers.iter().find(|issuer| issuer.name == name)
+    }
+
+    /// The quotas that clients have used on this node.
+    pub fn quota_usage(&self) -> Vec<QuotaUsage> {
+        self.meters.usage()
+    }
+
+    /// The total time for which each account's clients were throttled on this node.
+    pub fn throttled_time(&self) -> Vec<(String, std::time::Duration)> {
+        self.meters.throttled_time()
+    }
+
+    /// An unrestricted user of the system account is an administrator by default.
+    pub fn role_of(&self, user: &UserConfig) -> Option<Role> {
+        let is_default = user.account == self.file.system_account && user.permissions.is_none();
+        user.admin_role.or(is_default.then_some(Role::Administrator))
+    }
+
+    pub fn system_account(&self) -> &str {
+        &self.file.system_account
+    }
+
+    /// Whether the principal's user could also log in with this entry of `allowed_connection_types`.
+    pub fn allows_connection_type(&self, principal: &Principal, connection_type: &str) -> bool {
+        let allowed = match &principal.proof {
+            Proof::User(user) => &user.allowed_connection_types,
+            Proof::Managed(user) => &user.allowed_connection_types,
+            Proof::Oidc(grant) => match self.issuer_of(&grant.user) {
+                Some(issuer) => &issuer.allowed_connection_types,
+                None => return false,
+            },
+            Proof::Jwt(user) => {
+                return JwtClaims::of(user)
+                    .is_some_and(|claims| claims.allows_connection_type(connection_type));
+            }
+            Proof::Anonymous | Proof::Token(_) | Proof::Service(_) => &None,
+        };
+        allows_connection_type(allowed.as_deref(), connection_type)
+    }
+
+    /// Restores the principal of a login session, if the credentials still have the [`fingerprint`] that
+    /// they had at login. Without a user, the session belongs to the shared token.
+    pub fn resume_session(
+        &self,
+        user: Option<&str>,
+        connection_type: &str,
+        key: &[u8],
+        fingerprint: &str,
+    ) -> Option<Principal> {
+        let principal = match user {
+            Some(name) => match self.allowed_user(name, connection_type) {
+                Some(user) => user.identity.clone(),
+                None => self.managed_identity(self.allowed_managed_user(name, connection_type)?),
+            },
+            None => Principal::new(
+                Proof::Token(self.file.token.as_ref()?.0.as_str().into()),
+                Arc::clone(&self.file.global),
+                None,
+            ),
+        };
+        let is_same = constant_time_eq(&crate::fingerprint(&principal, key)?, fingerprint);
+        self.renew(&principal).ok().filter(|_| is_same)
+    }
+
+    /// Whether clients may present OIDC tokens or bearer JWTs, which need room for [`MAX_TOKEN_BYTES`] before the login.
+    pub fn accepts_tokens(&self) -> bool {
+        self.may_call_out() || !self.file.issuers.is_empty()
+    }
+
+    /// Whether clients need a nonce to sign, because some user has an nkey or a JWT.
+    pub fn needs_nonce(&self) -> bool {
+        self.may_call_out() || self.file.has_nkeys
+    }
+
+    /// Returns the configured user name that equals `name`, for mapping a certificate to a user.
+    pub fn find<'a>(&'a self, name: &str) -> Option<&'a str> {
+        self.file.users.get_key_value(name).map(|(name, _)| &**name)
+    }
+
+    /// Iterates over the user names that may be certificate distinguished names.
+    pub fn distinguished_names(&self) -> impl Iterator<Item = &str> + Clone {
+        self.file.distinguished_names.iter().map(|name| &**name)
+    }
+
+    /// Whether to advertise that credentials are optional. A client without any becomes the `no_auth_user`.
+    pub fn advertises_optional_auth(&self) -> bool {
+        self.file.no_auth_user.is_some() && !self.file.always_requests_auth
+    }
+
+    /// Whether clients can connect without credentials.
+    pub fn admits_anonymous(&self) -> bool {
+        !self.is_required() || self.file.no_auth_user.is_some()
+    }
+
+    fn check<'a>(&self, presented: &Credentials<'a>) -> Verdict<'a> {
+        let global = |proof| Principal::new(proof, Arc::clone(&self.file.global), None);
+        if !self.is_required() {
+            return if presented.refuses_anonymous {
+                Verdict::Refused
+            } else {
+                Verdict::Accepted(global(Proof::Anonymous))
+            };
+        }
+        if self.is_operator_mode() {
+            return self.check_jwt(presented);
+        }
+        match presented.certificate {
+            Certificate::NotMapped => {}
+            Certificate::UnknownUser => return Verdict::Refused,
+            Certificate::User(name) => {
+                return match self.allowed_user(name, presented.connection_type) {
+                    Some(user) => Verdict::Accepted(user.identity.clone()),
+                    None => Verdict::Refused,
+                };
+            }
+        }
+        if !presented.nkey.is_empty() {
+            return self.check_nkey(presented);
+        }
+        let anonymous =
+            presented.user.is_empty() && presented.password.is_empty() && presented.token.is_empty();
+        if anonymous {
+            let name = presented
+                .no_auth_user
+                .or(self.file.no_auth_user.as_deref())
+                .filter(|_| !presented.refuses_anonymous);
+            return match name.and_then(|name| self.allowed_user(name, presented.connection_type)) {
+                Some(user) => Verdict::Accepted(user.identity.clone()),
+                None => Verdict::Refused,
+            };
+        }
+        if !self.file.issuers.is_empty()
+            && let Some(token) = [presented.token, presented.password]
+                .into_iter()
+                .find(|secret| is_jwt(secret))
+        {
+            return Verdict::NeedsVerification(token);
+        }
+        let secret = if presented.password_may_be_token {
+            presented.password
+        } else {
+            presented.token
+        };
+        match (self.check_password(presented), &self.file.token) {
+            (Verdict::Refused, Some((token, verified)))
+                if presented.user.is_empty() || presented.password_may_be_token =>
+            {
+                check_secret(
+                    (token, verified.as_ref()),
+                    secret,
+                    global(Proof::Token(token.as_str().into())),
+                )
+            }
+            (verdict, _) => verdict,
+        }
+    }
+
+    fn allowed_user(&self, name: &str, connection_type: &str) -> Option<&User> {
+        let user = self.file.users.get(name)?;
+        allows_connection_type(user.config.allowed_connection_types.as_deref(), connection_type)
+            .then_some(user)
+    }
+
+    /// A configured user hides a managed one of the same name, and so does an issuer.
+    fn managed_user(&self, name: &str) -> Option<&Arc<ManagedUser>> {
+        let is_visible =
+            self.has_managed_users() && !self.file.users.contains_key(name) && self.issuer_of(name).is_none();
+        self.managed.user(name).filter(|_| is_visible)
+    }
+
+    fn allowed_managed_user(&self, name: &str, connection_type: &str) -> Option<&Arc<ManagedUser>> {
+        self.managed_user(name)
+            .filter(|user| allows_connection_type(user.allowed_connection_types.as_deref(), connection_type))
+    }
+
+    fn has_managed_users(&self) -> bool {
+        self.file.has_users && !self.is_operator_mode() && self.managed.has_users()
+    }
+
+    /// A principal that has no permissions until it is renewed.
+    fn managed_identity(&self, user: &Arc<ManagedUser>) -> Principal {
+        let account = self.accounts.get(&user.account).unwrap_or(&self.file.global);
+        Principal::without_permissions(Proof::Managed(Arc::clone(user)), Arc::clone(account))
+    }
+
+    fn check_password(&self, presented: &Credentials<'_>) -> Verdict<'static> {
+        if let Some(user) = self.allowed_managed_user(presented.user, presented.connection_type)
+            && let Some(stored) = user.hashes.first().filter(|stored| is_hashed(stored))
+            && let Some(verified) = self.managed.verified_password(&user.name)
+        {
+            return check_secret(
+                (stored, Some(verified)),
+                presented.password,
+                self.managed_identity(user),
+            );
+        }
+        let Some(user) = self.allowed_user(presented.user, presented.connection_type) else {
+            return Verdict::Refused;
+        };
+        match &user.config.credential {
+            Credential::Password(stored) => check_secret(
+                (stored, user.verified.as_ref()),
+                presented.password,
+                user.identity.clone(),
+            ),
+            _ => Verdict::Refused,
+        }
+    }
+
+    fn check_nkey(&self, presented: &Credentials<'_>) -> Verdict<'static> {
+        match self.allowed_user(presented.nkey, presented.connection_type) {
+            Some(user) if user.config.credential == Credential::Nkey && is_signed(presented) => {
+                Verdict::Accepted(user.identity.clone())
+            }
+            _ => Verdict::Refused,
+        }
+    }
+}
+
+/// A keyed digest of the principal's configured password or token, if it has one. It reveals nothing without `key`.
+pub fn fingerprint(principal: &Principal, key: &[u8]) -> Option<String> {
+    let secret: &str = match &principal.proof {
+        Proof::Token(token) => token,
+        Proof::User(user) => match &user.credential {
+            Credential::Password(stored) => stored,
+            _ => return None,
+        },
+        Proof::Managed(user) => user.hashes.first()?,
+        _ => return None,
+    };
+    let mac = Hmac::<Sha256>::new_from_slice(key).ok()?.chain_update(secret);
+    Some(format!("{:x}", mac.finalize().into_bytes()))
+}
+
+/// Whether the presented nkey has signed the nonce.
+fn is_signed(presented: &Credentials<'_>) -> bool {
+    !presented.nonce.is_empty()
+        && nkeys::KeyPair::from_public_key(presented.nkey)
+            .is_ok_and(|key| key.verify(presented.nonce, presented.signature).is_ok())
+}
+
+fn cache_for(stored: &str) -> Option<VerifiedPassword> {
+    is_hashed(stored).then(VerifiedPassword::default)
+}
+
+fn check_secret(
+    (stored, verified): (&str, Option<&VerifiedPassword>),
+    presented: &str,
+    identity: Principal,
+) -> Verdict<'static> {
+    let is_correct = match verified {
+        None => constant_time_eq(stored, presented),
+        Some(verified) if verified.matches(presented) => true,
+        Some(verified) => {
+            return match HashCheck::new(stored, presented, verified) {
+                Some(check) => Verdict::NeedsHash { check, identity },
+                None => Verdict::Refused,
+            };
+        }
+    };
+    if is_correct {
+        Verdict::Accepted(identity)
+    } else {
+        Verdict::Refused
+    }
+}
+
+#[cfg(test)]
+mod grant_tests;
+#[cfg(test)]
+mod tests;

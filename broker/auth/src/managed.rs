@@ -1,0 +1,176 @@
+//! Users, roles, accounts, quotas and revocations that are managed at run time, in the form that logins use.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
+
+use mainstem_core::auth::ManagedUser;
+use mainstem_core::config::{AccountConfig, Quota, RoleConfig};
+
+use super::evaluate::CompiledRole;
+use super::password::VerifiedPassword;
+use super::scram::{Mechanism, Verifier};
+
+pub(super) fn verifier(user: &ManagedUser, mechanism: Mechanism) -> Option<Verifier> {
+    let mut verifiers = user
+        .hashes
+        .iter()
+        .filter_map(|hash| hash.parse::<Verifier>().ok());
+    verifiers.find(|verifier| verifier.mechanism == mechanism)
+}
+
+/// The account or user that a managed quota applies to.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum QuotaKey {
+    /// A quota that all users of the account share.
+    Account {
+        account: String,
+    },
+    /// The default quota for each user of the account that has no other quota.
+    DefaultUser {
+        account: String,
+    },
+    User {
+        account: String,
+        user: String,
+    },
+}
+
+impl QuotaKey {
+    pub fn account(&self) -> &str {
+        match self {
+            Self::Account { account } | Self::DefaultUser { account } | Self::User { account, .. } => account,
+        }
+    }
+}
+
+/// All users, roles, accounts, quotas and revocations that are managed at run time. Cloning is cheap: the
+/// parts are copy-on-write.
+#[derive(Clone, Default)]
+pub struct Managed {
+    users: Arc<HashMap<Arc<str>, UserEntry>>,
+    /// The names of all managed accounts and of managed users' accounts. Like the node's list of accounts, the set only grows.
+    account_names: Arc<HashSet<String>>,
+    policy: Arc<Policy>,
+}
+
+#[derive(Clone)]
+struct UserEntry {
+    user: Arc<ManagedUser>,
+    verified: VerifiedPassword,
+}
+
+/// The managed accounts, roles, quotas and revocations. A change to them can affect any user.
+#[derive(Clone, Default)]
+struct Policy {
+    accounts: BTreeMap<String, AccountConfig>,
+    /// The managed roles, keyed by account and role name.
+    roles: HashMap<(String, String), CompiledRole>,
+    quotas: HashMap<QuotaKey, Quota>,
+    /// Revocation times in Unix seconds, by account and user. The user's tokens issued up to that time are revoked.
+    revocations: HashMap<(String, String), u64>,
+}
+
+impl Managed {
+    /// Adds or replaces a user. Its verified password stays cached while its first hash is unchanged.
+    pub fn put_user(&mut self, user: ManagedUser) {
+        let verified = match self.users.get(user.name.as_str()) {
+            Some(before) if before.user.hashes.first() == user.hashes.first() => before.verified.clone(),
+            _ => VerifiedPassword::default(),
+        };
+        for account in user
+            .access
+            .iter()
+            .map(|access| &access.account)
+            .chain([&user.account])
+        {
+            self.note_account(account);
+        }
+        let user = Arc::new(user);
+        Arc::make_mut(&mut self.users).insert(user.name.as_str().into(), UserEntry { user, verified });
+    }
+
+    pub fn remove_user(&mut self, name: &str) {
+        Arc::make_mut(&mut self.users).remove(name);
+    }
+
+    pub fn set_account(&mut self, name: &str, config: Option<AccountConfig>) {
+        self.note_account(name);
+        let accounts = &mut Arc::make_mut(&mut self.policy).accounts;
+        match config {
+            Some(config) => accounts.insert(name.to_owned(), config),
+            None => accounts.remove(name),
+        };
+    }
+
+    pub fn set_role(&mut self, account: &str, name: &str, config: Option<RoleConfig>) {
+        let roles = &mut Arc::make_mut(&mut self.policy).roles;
+        set(
+            roles,
+            (account.to_owned(), name.to_owned()),
+            config.map(CompiledRole::new),
+        );
+    }
+
+    pub fn set_quota(&mut self, key: QuotaKey, quota: Option<Quota>) {
+        set(&mut Arc::make_mut(&mut self.policy).quotas, key, quota);
+    }
+
+    /// Revokes the tokens of `user` that were issued until the Unix time `until`, in seconds.
+    pub fn set_revocation(&mut self, account: &str, user: &str, until: Option<u64>) {
+        let revocations = &mut Arc::make_mut(&mut self.policy).revocations;
+        set(revocations, (account.to_owned(), user.to_owned()), until);
+    }
+
+    fn note_account(&mut self, name: &str) {
+        if !self.account_names.contains(name) {
+            Arc::make_mut(&mut self.account_names).insert(name.to_owned());
+        }
+    }
+
+    pub(super) fn user(&self, name: &str) -> Option<&Arc<ManagedUser>> {
+        Some(&self.users.get(name)?.user)
+    }
+
+    pub(super) fn verified_password(&self, name: &str) -> Option<&VerifiedPassword> {
+        Some(&self.users.get(name)?.verified)
+    }
+
+    pub(super) fn has_users(&self) -> bool {
+        !self.users.is_empty()
+    }
+
+    pub(super) fn account_names(&self) -> impl Iterator<Item = &String> {
+        self.account_names.iter()
+    }
+
+    pub(super) fn accounts(&self) -> impl Iterator<Item = &AccountConfig> {
+        self.policy.accounts.values()
+    }
+
+    pub(super) fn role(&self, account: &str, name: &str) -> Option<&CompiledRole> {
+        self.policy.roles.get(&(account.to_owned(), name.to_owned()))
+    }
+
+    /// Looks up a managed quota. `key` is not called if there are no quotas.
+    pub(super) fn quota(&self, key: impl FnOnce() -> QuotaKey) -> Option<Quota> {
+        let quotas = Some(&self.policy.quotas).filter(|quotas| !quotas.is_empty())?;
+        quotas.get(&key()).copied()
+    }
+
+    /// The Unix time, in seconds, up to which the user's tokens are revoked, or 0 if none is revoked.
+    pub(super) fn revoked_until(&self, account: &str, user: &str) -> u64 {
+        let key = (account.to_owned(), user.to_owned());
+        self.policy.revocations.get(&key).copied().unwrap_or(0)
+    }
+
+    pub(super) fn has_same_policy(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.policy, &other.policy)
+    }
+}
+
+fn set<K: Eq + std::hash::Hash, V>(map: &mut HashMap<K, V>, key: K, value: Option<V>) {
+    match value {
+        Some(value) => map.insert(key, value),
+        None => map.remove(&key),
+    };
+}
