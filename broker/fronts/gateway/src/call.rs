@@ -160,7 +160,7 @@ impl Call {
                 .streams
                 .load()
                 .as_ref()
-                .is_some_and(|streams| streams.node_ids().contains(&node))
+                .is_some_and(|streams| streams.cluster().node_ids().contains(&node))
     }
 
     /// Forwards this request to `node` and returns its response.

@@ -36,7 +36,7 @@ impl Gateway {
             .streams
             .load()
             .as_ref()
-            .map_or(0, |streams| streams.node_id())
+            .map_or(0, |streams| streams.cluster().node_id())
     }
 }
 

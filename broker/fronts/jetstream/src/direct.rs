@@ -83,7 +83,7 @@ async fn run_read_barriers<'a>(
         let streams = Arc::clone(&streams);
         let account = (*account).to_owned();
         let stream = (*stream).to_owned();
-        barriers.spawn(async move { (index, streams.catch_up(&account, &stream).await) });
+        barriers.spawn(async move { (index, streams.reads().catch_up(&account, &stream).await) });
     }
     while let Some(joined) = barriers.join_next().await {
         if let Ok((index, Err(Error::NotAvailable))) = joined {
@@ -281,6 +281,7 @@ async fn get_one(
 ) -> Result<(), Refusal> {
     let account = &responder.request.account.name;
     let message = streams
+        .reads()
         .get_message_local(account, stream, &get.to_single_query())
         .await?;
     responder.authorize(&message)?;
@@ -321,7 +322,7 @@ async fn get_many(
         max_bytes: clamp_limit(get.max_bytes, MAX_BATCH_BYTES),
     };
     let account = &responder.request.account.name;
-    let mut batch = streams.get_batch(account, stream, &query).await?;
+    let mut batch = streams.reads().get_batch(account, stream, &query).await?;
     let mut messages = batch.read().await?;
     if messages.is_empty() {
         return Err(if multi {

@@ -32,6 +32,7 @@ pub(crate) async fn dispatch(jetstream: &Arc<JetStream>, request: &Request) -> A
         return ops::execute(jetstream, request).await;
     };
     streams
+        .publishing()
         .await_prior_publishes(&request.account.name, request.stream())
         .await;
     let deadline = Instant::now() + RETRY_TIMEOUT;
@@ -45,18 +46,19 @@ pub(crate) async fn dispatch(jetstream: &Arc<JetStream>, request: &Request) -> A
 }
 
 async fn dispatch_once(jetstream: &Arc<JetStream>, streams: &Streams, request: &Request) -> ApiResponse {
+    let cluster = streams.cluster();
     let node = match remote_leader(streams, request).await {
         Ok(Some(node)) => node,
         Ok(None) => return ops::execute(jetstream, request).await,
         Err(error) => return ops::refuse(&error.into()),
     };
-    match streams.call_frontend(node, encode_request(request)).await {
+    match cluster.call_frontend(node, encode_request(request)).await {
         Ok(Some(encoded)) => decode_response(&encoded),
         // The node is no longer the leader, and the request had no effect.
         Ok(None) => {
-            streams.forget_leader(&request.account.name, request.stream(), node);
+            cluster.forget_leader(&request.account.name, request.stream(), node);
             // The stream may have moved to another group.
-            let refreshed = streams.refresh().await;
+            let refreshed = cluster.refresh().await;
             ops::refuse(&refreshed.err().unwrap_or(Error::NotAvailable).into())
         }
         Err(error) => ops::refuse(&error.into()),
@@ -68,6 +70,7 @@ async fn dispatch_once(jetstream: &Arc<JetStream>, streams: &Streams, request: &
 /// # Errors
 /// [`Error::NotAvailable`]: the metadata is unavailable, or the group has no leader.
 async fn remote_leader(streams: &Streams, request: &Request) -> Result<Option<u64>, Error> {
+    let cluster = streams.cluster();
     let Some(op) = Op::parse(&request.subject).filter(|_| streams.is_clustered()) else {
         return Ok(None);
     };
@@ -78,15 +81,15 @@ async fn remote_leader(streams: &Streams, request: &Request) -> Result<Option<u6
     let location = match (op, op.stream()) {
         // Any node handles it, so that maintenance can be ended without a quorum.
         (Op::Nodes(NodeVerb::Maintenance), _) => return Ok(None),
-        (Op::MetaStepDown | Op::ServerRemove | Op::Nodes(_), _) => streams.metadata_leader_location(),
+        (Op::MetaStepDown | Op::ServerRemove | Op::Nodes(_), _) => cluster.metadata_leader_location(),
         (_, None) => return Ok(None),
         (_, Some(stream)) => match streams.look_up(&request.account.name, stream).await {
             // A leaderless stream is deleted in the metadata. Its data is removed once its group has a leader again.
-            Ok(stream) if matches!(op, Op::StreamDelete { .. }) => match streams.leader_location(&stream) {
+            Ok(stream) if matches!(op, Op::StreamDelete { .. }) => match cluster.leader_location(&stream) {
                 LeaderLocation::Unknown => LeaderLocation::Local,
                 location => location,
             },
-            Ok(stream) => streams.await_leader_location(&stream).await,
+            Ok(stream) => cluster.await_leader_location(&stream).await,
             // Any node can report that the stream does not exist, or create it.
             Err(Error::StreamNotFound) => return Ok(None),
             Err(error) => return Err(error),

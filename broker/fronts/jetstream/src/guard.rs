@@ -58,7 +58,7 @@ impl ConfigCatalog for ApiGuard {
     }
 
     fn consumer(&self, account: &str, stream: &str, name: &str) -> Option<Arc<ConsumerConfig>> {
-        self.streams()?.consumer_config(account, stream, name)
+        self.streams()?.consumers().config(account, stream, name)
     }
 }
 

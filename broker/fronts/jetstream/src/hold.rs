@@ -84,7 +84,7 @@ impl JetStream {
         let deadline = Instant::now() + LEADER_TIMEOUT;
         while Instant::now() < deadline {
             tokio::time::sleep(POLL_INTERVAL).await;
-            match streams.await_leader_location(stream).await {
+            match streams.cluster().await_leader_location(stream).await {
                 LeaderLocation::Local => return true,
                 LeaderLocation::Remote(node) if self.front.node.is_connected(node) => return true,
                 LeaderLocation::Remote(_) | LeaderLocation::Unknown => {}

@@ -152,7 +152,9 @@ impl JetStream {
     /// Starts serving `streams`, with API requests handled by tasks on `runtime`.
     pub fn open(self: &Arc<Self>, streams: Arc<Streams>, runtime: &Handle) {
         self.hold_buffer.runtime.get_or_init(|| runtime.clone());
-        streams.serve(Service::JetStream, self, forward::handle_forwarded);
+        streams
+            .cluster()
+            .serve(Service::JetStream, self, forward::handle_forwarded);
         self.sources.open(&streams, runtime);
         self.streams.store(Some(streams));
         api::start(self, runtime);
@@ -258,18 +260,21 @@ impl JetStream {
         self.streams
             .load()
             .as_ref()
-            .is_some_and(|streams| streams.is_full())
+            .is_some_and(|streams| streams.consumers().is_full())
     }
 
     /// Notifies the stream service of a new subscription, which push consumers may be waiting for.
     #[inline]
     pub fn on_subscribe(&self, account: AccountId, filter: &[u8]) {
         let streams = self.streams.load();
-        let Some(streams) = streams.as_ref().filter(|streams| streams.awaits_subscribers()) else {
+        let Some(streams) = streams
+            .as_ref()
+            .filter(|streams| streams.consumers().awaits_subscribers())
+        else {
             return;
         };
         if let Some(account) = self.front.node.accounts.get(account) {
-            streams.on_subscribed(&account.name, filter);
+            streams.consumers().on_subscribed(&account.name, filter);
         }
     }
 

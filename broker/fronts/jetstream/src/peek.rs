@@ -69,6 +69,7 @@ pub(super) fn try_start(
         let (rank, seq) = batch.from;
         let from = PeekCursor { rank, seq };
         let page = streams
+            .reads()
             .peek(&account.name, &stream, &consumer, from, batch.peek)
             .await;
         respond(&jetstream, &account, &reply, page);

@@ -187,11 +187,12 @@ impl JetStream {
 }
 
 fn has_quorum(streams: &Streams, stream: &StreamRef) -> bool {
-    match streams.leader_location(stream) {
+    let cluster = streams.cluster();
+    match cluster.leader_location(stream) {
         LeaderLocation::Local => true,
-        LeaderLocation::Remote(_) if streams.has_replica(stream.account(), stream.name()) => true,
+        LeaderLocation::Remote(_) if cluster.has_replica(stream.account(), stream.name()) => true,
         _ => {
-            let (all, reachable) = streams.replicas_of(stream);
+            let (all, reachable) = cluster.replicas_of(stream);
             2 * reachable.len() > all.len()
         }
     }

@@ -304,10 +304,12 @@ impl ApiTap {
         let streams = self.streams()?;
         let stream = op.stream()?;
         let is_pull = matches!(op, Op::Next { .. });
-        if !is_pull && streams.has_replica(&self.account.name, stream) {
+        if !is_pull && streams.cluster().has_replica(&self.account.name, stream) {
             return Some(LeaderLocation::Local);
         }
-        streams.leader_location_by_name(&self.account.name, stream)
+        streams
+            .cluster()
+            .leader_location_by_name(&self.account.name, stream)
     }
 
     fn pull(&self, stream: &str, consumer: &str, incoming: &IncomingRequest<'_>) {
@@ -342,6 +344,7 @@ impl ApiTap {
         let streams = self.streams();
         streams.is_some_and(|streams| {
             streams
+                .consumers()
                 .pull(&self.account.name, stream, consumer, request)
                 .is_ok()
         })
@@ -446,7 +449,9 @@ impl Tap for AckTap {
         let subject = AckSubject::parse(run.subject);
         let stream = subject.map(|subject| subject.stream);
         let stream = stream.or_else(|| stream_of(run.subject)).unwrap_or_default();
-        let location = streams.leader_location_by_name(&self.account.name, stream);
+        let location = streams
+            .cluster()
+            .leader_location_by_name(&self.account.name, stream);
         let attributed = location
             .filter(|location| *location != LeaderLocation::Local)
             .and_then(|_| AttributedRun::new(source, import, run));
@@ -455,7 +460,7 @@ impl Tap for AckTap {
             return;
         }
         let is_remote = location.is_some_and(|location| location != LeaderLocation::Local)
-            && !streams.has_replica(&self.account.name, stream);
+            && !streams.cluster().has_replica(&self.account.name, stream);
         if is_remote && self.jetstream.hold_until_leader(&self.account, stream, run) {
             return;
         }
@@ -533,6 +538,7 @@ impl AckTap {
         };
         let account = &self.account.name;
         streams
+            .consumers()
             .ack(account, subject.stream, subject.consumer, ack)
             .is_ok()
     }
@@ -544,7 +550,9 @@ impl AckTap {
         for entry in run.entries {
             let block = &run.body(entry)[..entry.header_len as usize];
             let stored_seq = headers::value(block, "Nats-Last-Stream").map_or(0, headers::number);
-            streams.flow_control(&self.account.name, stream, consumer, id, stored_seq);
+            streams
+                .consumers()
+                .flow_control(&self.account.name, stream, consumer, id, stored_seq);
         }
     }
 }

@@ -89,7 +89,7 @@ impl Reader {
             _presence: is_consumer_inbox(&inbox).then(|| backend.queues.presence(&stream)),
             declaration,
             auto_ack: options.auto_ack,
-            leader: backend.streams.leader_location(&stream),
+            leader: backend.streams.cluster().leader_location(&stream),
             stream,
             inbox,
             prefetch: options.prefetch,
@@ -285,7 +285,9 @@ impl Reader {
             window: Some(Window { seen, credit: 0 }),
             ..PullRequest::default()
         };
-        streams.send_to_consumer(&self.stream, CONSUMER, ConsumerInput::Pull(request));
+        streams
+            .consumers()
+            .send(&self.stream, CONSUMER, ConsumerInput::Pull(request));
     }
 
     /// Closes a reader whose inbox is already unsubscribed. `is_flushed`: all deliveries were written to the client's socket.
@@ -358,7 +360,9 @@ impl Reader {
             ..PullRequest::default()
         };
         (self.requested, self.requested_at) = (capacity, Instant::now());
-        streams.send_to_consumer(&self.stream, CONSUMER, ConsumerInput::Pull(request));
+        streams
+            .consumers()
+            .send(&self.stream, CONSUMER, ConsumerInput::Pull(request));
     }
 
     /// Requests a single message without waiting.
@@ -370,7 +374,9 @@ impl Reader {
             ..PullRequest::default()
         };
         (self.requested, self.requested_at) = (1, Instant::now());
-        streams.send_to_consumer(&self.stream, CONSUMER, ConsumerInput::Pull(request));
+        streams
+            .consumers()
+            .send(&self.stream, CONSUMER, ConsumerInput::Pull(request));
     }
 
     /// Whether the pull request is due to be repeated.
@@ -384,7 +390,7 @@ impl Reader {
         if self.is_stream_queue() {
             return false;
         }
-        let leader = streams.leader_location(&self.stream);
+        let leader = streams.cluster().leader_location(&self.stream);
         let before = std::mem::replace(&mut self.leader, leader);
         let has_new_leader = leader != before && leader != LeaderLocation::Unknown;
         let claims_all = has_new_leader || self.claims_renewed_at.elapsed() >= CLAIM_RENEWAL_INTERVAL;

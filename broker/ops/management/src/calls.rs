@@ -93,7 +93,7 @@ pub(crate) async fn serve(service: Arc<Service>, request: Request) -> Option<Res
 impl Service {
     pub(crate) async fn call_node<C: NodeCall>(&self, node: u64, call: &C) -> Result<C::Reply> {
         let store = self.store()?;
-        if node == store.streams.node_id() {
+        if node == store.streams.cluster().node_id() {
             return call.clone().run(self).await;
         }
         let malformed = |error| Kind::Unavailable.with(format!("malformed call between nodes: {error}"));
@@ -108,11 +108,14 @@ impl Service {
     /// Runs a call on the stream's leader, waiting for an election in progress.
     pub(crate) async fn call_leader<C: NodeCall>(&self, stream: &StreamRef, call: &C) -> Result<C::Reply> {
         let store = self.store()?;
-        match store.streams.await_leader_location(stream).await {
+        match store.streams.cluster().await_leader_location(stream).await {
             LeaderLocation::Local => call.clone().run(self).await,
             LeaderLocation::Remote(node) => self.call_node(node, call).await.inspect_err(|error| {
                 if error.kind == Kind::Unavailable {
-                    store.streams.forget_leader(stream.account(), stream.name(), node);
+                    store
+                        .streams
+                        .cluster()
+                        .forget_leader(stream.account(), stream.name(), node);
                 }
             }),
             LeaderLocation::Unknown => {
@@ -129,7 +132,8 @@ impl Service {
         read: impl Future<Output = Result<T>>,
     ) -> Result<T> {
         let streams = &self.store()?.streams;
-        let leads = || streams.leader_location_by_name(account, stream) == Some(LeaderLocation::Local);
+        let leads =
+            || streams.cluster().leader_location_by_name(account, stream) == Some(LeaderLocation::Local);
         if leads()
             && let result = read.await
             && leads()
@@ -141,8 +145,8 @@ impl Service {
 
     pub(crate) fn cluster_query(&self) -> Result<ClusterQuery<'_>> {
         let store = self.store()?;
-        let own = store.streams.node_id();
-        let mut nodes = store.streams.known_nodes();
+        let own = store.streams.cluster().node_id();
+        let mut nodes = store.streams.cluster().known_nodes();
         if let Some(node) = nodes.iter_mut().find(|node| node.id == own) {
             node.name.clone_from(&self.node_name);
         }

@@ -109,7 +109,7 @@ impl Store {
 
     /// Catches up with metadata changes made through other nodes. Returns `false` if that fails or exceeds `REFRESH_TIMEOUT`.
     pub(crate) async fn refresh(&self) -> bool {
-        timeout(REFRESH_TIMEOUT, self.streams.refresh()).await == Ok(Ok(()))
+        timeout(REFRESH_TIMEOUT, self.streams.cluster().refresh()).await == Ok(Ok(()))
     }
 
     /// Looks up the entry for `stream`. `noun` and `name` describe it in the not-found error.
@@ -121,7 +121,7 @@ impl Store {
     ) -> Result<CatalogEntry> {
         let account = &actor.account().name;
         if !self.refresh().await && self.streams.definition(account, stream).is_none() {
-            self.streams.refresh().await?;
+            self.streams.cluster().refresh().await?;
         }
         let entry = self
             .streams
@@ -331,7 +331,7 @@ async fn queue_counts(
     if state.consumers == 0 || mainstem_queues::is_stream_queue(&config.metadata) {
         return Some(stored);
     }
-    let consumer = store.streams.local_consumer_info(id, CONSUMER).await?;
+    let consumer = store.streams.consumers().local_info(id, CONSUMER).await?;
     let counts = Counts::from_consumer_info(&consumer, store.streams.clock());
     let delivered = consumer.delivered;
     Some(QueueCounts {

@@ -199,7 +199,7 @@ impl NodeCall for ListConsumers {
         for batch in names.chunks(DESCRIBE_BATCH) {
             let requests: Vec<_> = batch
                 .iter()
-                .map(|(name, _, id)| store.streams.local_consumer_info(*id, name))
+                .map(|(name, _, id)| store.streams.consumers().local_info(*id, name))
                 .collect();
             let infos = join_all(requests).await;
             found.extend(

@@ -42,6 +42,7 @@ impl Service {
             copy,
             store
                 .streams
+                .cluster()
                 .known_nodes()
                 .into_iter()
                 .filter(|node| !node.is_connected)

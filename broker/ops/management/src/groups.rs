@@ -191,7 +191,7 @@ impl ClusterQuery<'_> {
         positions.retain(|(stream, _)| {
             match streams
                 .by_id(*stream)
-                .map(|stream| streams.leader_location(&stream))
+                .map(|stream| streams.cluster().leader_location(&stream))
             {
                 Some(LeaderLocation::Local) => true,
                 Some(LeaderLocation::Remote(leader)) => self.nodes.iter().any(|node| node.id == leader),

@@ -86,7 +86,7 @@ impl Service {
                 // Skip nodes that are not members of the stream cluster, because they store nothing.
                 None => {}
                 Some(_) if !node.is_connected => cluster.missing.push(node.name),
-                Some(_) if streams.format_version_of(node.id) < MIN_FORMAT_VERSION => {
+                Some(_) if streams.cluster().format_version_of(node.id) < MIN_FORMAT_VERSION => {
                     unsupported.push(node.name)
                 }
                 Some(_) => cluster.nodes.push(node),
@@ -131,7 +131,7 @@ impl NodeCall for Scrub {
                 lost: messages.is_lost,
             });
         Ok(NodeScrub {
-            id: U64(store.streams.node_id()),
+            id: U64(store.streams.cluster().node_id()),
             name: service.node_name.clone(),
             read_only: store.storage.read_only().is_some(),
             integrity,

@@ -57,7 +57,7 @@ impl LargeReplies {
 
 /// Calls another node, and reassembles its reply if it is chunked.
 pub(crate) async fn fetch(streams: &Streams, node: u64, request: &Request) -> Result<Bytes, Error> {
-    let first = streams.call(node, request).await?.json;
+    let first = streams.cluster().call(node, request).await?.json;
     let Ok((id, length)) = serde_json::from_slice::<(u64, usize)>(&first) else {
         return Ok(first);
     };
@@ -67,7 +67,7 @@ pub(crate) async fn fetch(streams: &Streams, node: u64, request: &Request) -> Re
             name: CHUNK_CALL.to_owned(),
             json: format!("[{id},{}]", reply.len()).into(),
         };
-        reply.extend_from_slice(&streams.call(node, &request).await?.json);
+        reply.extend_from_slice(&streams.cluster().call(node, &request).await?.json);
     }
     Ok(reply.into())
 }

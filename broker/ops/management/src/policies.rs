@@ -70,7 +70,7 @@ impl Service {
         let work = async {
             let store = self.store()?;
             if mode == WriteMode::Create {
-                store.streams.refresh().await?;
+                store.streams.cluster().refresh().await?;
                 let exists = self.policies(actor)?.iter().any(|other| other.name == name);
                 mode.check(exists, "policy", &name)?;
             }

@@ -120,7 +120,7 @@ impl Service {
         // Wakes the recorder, which then also waits for this store's changes.
         self.node.traffic_began.notify_one();
         if let Ok(store) = self.store() {
-            store.streams.serve_call(self, calls::serve);
+            store.streams.cluster().serve_call(self, calls::serve);
         }
     }
 

@@ -200,8 +200,9 @@ impl Service {
         mut config: Value,
     ) -> Result<()> {
         let store = self.store()?;
-        let default_replicas = Some(store.streams.default_replicas())
-            .filter(|default_replicas| *default_replicas as usize <= store.streams.node_ids().len());
+        let default_replicas = Some(store.streams.default_replicas()).filter(|default_replicas| {
+            *default_replicas as usize <= store.streams.cluster().node_ids().len()
+        });
         config["name"] = name.into();
         config["num_replicas"] = replicas.or(default_replicas).into();
         config

@@ -118,7 +118,7 @@ impl Broker {
             (Some(running), false) => {
                 self.stop_fixtures().await;
                 // Pending pull requests that are not ended within the timeout get no notification.
-                let _ = timeout(NOTIFY_TIMEOUT, running.streams.end_requests()).await;
+                let _ = timeout(NOTIFY_TIMEOUT, running.streams.consumers().end_requests()).await;
                 self.current_streams.set(None);
                 running.shut_down().await;
                 tracing::info!("Streams are disabled; stored data is retained");

@@ -21,7 +21,7 @@ pub(super) fn restore_removal(
     (front, frontends): (&Front, &Frontends),
 ) {
     let streams = &running.streams;
-    if streams.is_clustered() && removed::is_recorded(&store_dir(options), streams.node_id()) {
+    if streams.is_clustered() && removed::is_recorded(&store_dir(options), streams.cluster().node_id()) {
         streams.controller().mark_removed();
         set_refusing(front, frontends, ServiceState::Removed);
     }

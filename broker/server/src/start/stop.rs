@@ -145,7 +145,7 @@ impl Broker {
         self.frontends.drain(NOTIFY_TIMEOUT).await;
         if let Some(streams) = &self.streams {
             // Pending pull requests that are not ended within the timeout only see their connection close.
-            let _ = tokio::time::timeout(NOTIFY_TIMEOUT, streams.streams.end_requests()).await;
+            let _ = tokio::time::timeout(NOTIFY_TIMEOUT, streams.streams.consumers().end_requests()).await;
         }
         self.telemetry.stop_metrics().await;
         self.leaf.stop().await;

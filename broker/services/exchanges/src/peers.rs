@@ -17,8 +17,8 @@ pub(crate) async fn wait_for_peers(topology: &Topology, seq: u64) {
     if !topology.shared.streams.is_clustered() {
         return;
     }
-    let own = topology.shared.streams.node_id();
-    let nodes = topology.shared.streams.nodes();
+    let own = topology.shared.streams.cluster().node_id();
+    let nodes = topology.shared.streams.cluster().nodes();
     let others = nodes.into_keys().filter(|node| *node != own);
     let all = join_all(others.map(|node| wait_for_peer(topology, node, seq)));
     // After the timeout, any valid lease was granted after the row was stored, and so includes it.
@@ -30,7 +30,7 @@ async fn wait_for_peer(topology: &Topology, node: u64, seq: u64) {
     let account = &topology.account;
     loop {
         let request = TopologyRequest::WaitApplied { seq }.encode(account);
-        let response = shared.streams.call_frontend(node, request);
+        let response = shared.streams.cluster().call_frontend(node, request);
         match tokio::time::timeout(POLL_INTERVAL, response).await {
             Ok(Ok(Some(_))) => return,
             // The node is unreachable.

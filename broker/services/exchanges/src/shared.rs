@@ -101,9 +101,9 @@ impl SharedState {
 
     /// Requests the stream's position from its leader, which grants this node a lease.
     pub(crate) async fn request_lease(&self, account: &str) -> Result<StreamPosition, Error> {
-        let node = self.streams.node_id();
+        let node = self.streams.cluster().node_id();
         let stream = self.streams.look_up(account, STREAM).await?;
-        if self.streams.await_leader_location(&stream).await == LeaderLocation::Local {
+        if self.streams.cluster().await_leader_location(&stream).await == LeaderLocation::Local {
             return self.grant_lease(account, node).await;
         }
         let response = self
@@ -115,15 +115,15 @@ impl SharedState {
     /// On the leader: returns the stream's position and records a lease for `node`.
     pub(crate) async fn grant_lease(&self, account: &str, node: u64) -> Result<StreamPosition, Error> {
         let stream = self.streams.find(account, STREAM)?;
-        let lead = self.streams.leadership_of(&stream);
-        self.streams.catch_up(account, STREAM).await?;
+        let lead = self.streams.cluster().leadership_of(&stream);
+        self.streams.reads().catch_up(account, STREAM).await?;
         let position = StreamPosition {
             stream: stream.id().0,
-            last_seq: self.streams.tail(account, STREAM, 1)?.last_seq(),
+            last_seq: self.streams.reads().tail(account, STREAM, 1)?.last_seq(),
             now_ns: self.streams.wall_ns(),
         };
         match lead {
-            Some(lead) if self.streams.leadership_of(&stream) == Some(lead) => {
+            Some(lead) if self.streams.cluster().leadership_of(&stream) == Some(lead) => {
                 self.granted_leases.record(account, lead, node);
                 Ok(position)
             }
@@ -134,7 +134,7 @@ impl SharedState {
     /// Requests the remaining time of `node`'s lease from the leader.
     pub(crate) async fn lease_remaining(&self, account: &str, node: u64) -> Result<Duration, Error> {
         let stream = self.streams.find(account, STREAM)?;
-        if self.streams.leader_location(&stream) == LeaderLocation::Local {
+        if self.streams.cluster().leader_location(&stream) == LeaderLocation::Local {
             return self.lease_remaining_on_leader(account, node);
         }
         let response = self
@@ -146,14 +146,22 @@ impl SharedState {
 
     pub(crate) fn lease_remaining_on_leader(&self, account: &str, node: u64) -> Result<Duration, Error> {
         let stream = self.streams.find(account, STREAM)?;
-        let lead = self.streams.leadership_of(&stream).ok_or(Error::NotAvailable)?;
+        let lead = self
+            .streams
+            .cluster()
+            .leadership_of(&stream)
+            .ok_or(Error::NotAvailable)?;
         Ok(self.granted_leases.remaining(account, lead, node))
     }
 
     /// Sends a request to the leader of the account's stream.
     pub(crate) async fn call_leader(&self, account: &str, request: TopologyRequest) -> Result<Bytes, Error> {
         let stream = self.streams.find(account, STREAM)?;
-        let response = self.streams.call_leader(&stream, request.encode(account)).await?;
+        let response = self
+            .streams
+            .cluster()
+            .call_leader(&stream, request.encode(account))
+            .await?;
         response.ok_or(Error::NotAvailable)
     }
 }

@@ -81,6 +81,7 @@ impl Topology {
         let streams = &self.shared.streams;
         let now_ns = streams.wall_ns();
         if streams
+            .cluster()
             .leadership_of(&streams.find(&self.account, STREAM)?)
             .is_none()
         {

@@ -52,7 +52,14 @@ impl Topology {
             // Publishers skip queues that this node does not know, so refresh the account's metadata before adding bindings. If
             // that fails, wait until this node's routing lease has expired.
             let expiry = Instant::now() + ROUTE_LEASE;
-            if self.shared.streams.refresh_account(&self.account).await.is_err() {
+            if self
+                .shared
+                .streams
+                .cluster()
+                .refresh_account(&self.account)
+                .await
+                .is_err()
+            {
                 sleep_until(expiry).await;
             }
         }

@@ -280,7 +280,11 @@ impl Topology {
         // A node that does not know of the stream yet assumes that there are no bindings, so wait until all nodes know of it.
         if let Ok(stream) = self.shared.streams.find(&self.account, STREAM) {
             let stream_known_at = *self.stream_known_at.borrow();
-            self.shared.streams.enforce(stream.id(), stream_known_at).await;
+            self.shared
+                .streams
+                .cluster()
+                .enforce(stream.id(), stream_known_at)
+                .await;
         }
         peers::wait_for_peers(self, seq).await;
         self.cluster_applied_seq.fetch_max(seq, Ordering::Release);

@@ -48,6 +48,7 @@ impl Store {
         );
         let (cursor, lost) = self
             .streams
+            .reads()
             .find_skip_position(account, MESSAGES.name, &filters, record.cursor, max)
             .await?;
         record.cursor = cursor;

@@ -39,7 +39,8 @@ pub(crate) async fn run(store: Weak<Store>) {
             let mut any_has_more = false;
             for account_streams in store.all_account_streams() {
                 let account = &*account_streams.account.name;
-                if store.streams.leader_location(&account_streams.retained) != LeaderLocation::Local {
+                if store.streams.cluster().leader_location(&account_streams.retained) != LeaderLocation::Local
+                {
                     cursors.remove(account);
                     continue;
                 }
@@ -69,7 +70,9 @@ impl Store {
     async fn open_led_accounts(self: &Arc<Self>) {
         for account in self.node.accounts.all().iter() {
             let leads = |stream: &InternalStream| {
-                self.streams.leader_location_by_name(&account.name, stream.name)
+                self.streams
+                    .cluster()
+                    .leader_location_by_name(&account.name, stream.name)
                     == Some(LeaderLocation::Local)
             };
             if (leads(&SESSIONS) || leads(&MESSAGES))
@@ -96,7 +99,11 @@ impl Store {
             batch: SCAN_BATCH_SIZE,
             ..GetBatch::default()
         };
-        let mut batch = self.streams.get_batch(account, RETAINED.name, &get).await?;
+        let mut batch = self
+            .streams
+            .reads()
+            .get_batch(account, RETAINED.name, &get)
+            .await?;
         let messages = batch.read().await?;
         let Some(last) = messages.last().map(|last| last.seq) else {
             return Ok(false);

@@ -232,6 +232,7 @@ impl Index {
             for &seq in &unacked[..count] {
                 match store
                     .streams
+                    .reads()
                     .get_message_local(account, MESSAGES.name, &GetMessage::Seq(seq))
                     .await
                 {
@@ -341,6 +342,7 @@ impl Store {
         let table = self.table(account, &SESSIONS);
         let row = match self
             .streams
+            .reads()
             .get_message_local(account, SESSIONS.name, &GetMessage::Seq(seq))
             .await
         {

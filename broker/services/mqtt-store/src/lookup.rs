@@ -40,7 +40,10 @@ impl Store {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         // Wait for this node's pending writes of the session.
-        self.streams.await_prior_publishes(account, SESSIONS.name).await;
+        self.streams
+            .publishing()
+            .await_prior_publishes(account, SESSIONS.name)
+            .await;
         let filter = String::from_utf8_lossy(&subject);
         let Some(stored) = journal::get(self.table(account, &SESSIONS), &filter).await? else {
             return Ok(None);
@@ -122,7 +125,10 @@ impl Store {
         let account = &*account_streams.account.name;
         if previous_page.is_none() {
             // Include the QoS 0 retained messages that this node has already submitted.
-            self.streams.await_prior_publishes(account, RETAINED.name).await;
+            self.streams
+                .publishing()
+                .await_prior_publishes(account, RETAINED.name)
+                .await;
         }
         let query = Query {
             mode: Mode::Last,
@@ -217,7 +223,7 @@ impl Store {
             stream_index: internal_stream_index(stream.name),
             seq,
         };
-        if self.streams.has_replica(account, stream.name) {
+        if self.streams.cluster().has_replica(account, stream.name) {
             self.table(account, stream).remove(seq).await.map(drop)
         } else {
             self.request_leader(account, stream, &request).await.map(drop)

@@ -83,9 +83,9 @@ impl Maintenance {
             self.index.reload();
         }
         let leads_sessions =
-            store.streams.leader_location(&account_streams.sessions) == LeaderLocation::Local;
+            store.streams.cluster().leader_location(&account_streams.sessions) == LeaderLocation::Local;
         let leads_messages =
-            store.streams.leader_location(&account_streams.messages) == LeaderLocation::Local;
+            store.streams.cluster().leader_location(&account_streams.messages) == LeaderLocation::Local;
         if leads_sessions {
             log_failure(account, self.maintain_sessions(store, account_streams).await);
         } else {

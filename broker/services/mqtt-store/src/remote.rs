@@ -141,7 +141,7 @@ impl Store {
         seqs: &[u64],
         end: u64,
     ) -> Result<(Vec<u64>, u64), Error> {
-        if !self.streams.has_replica(account, SESSIONS.name) {
+        if !self.streams.cluster().has_replica(account, SESSIONS.name) {
             let request = MqttPeerRequest::FindRemoved {
                 account: account.into(),
                 end,
@@ -154,6 +154,7 @@ impl Store {
             }
         }
         self.streams
+            .reads()
             .removed_among(account, SESSIONS.name, seqs, end)
             .await
     }
@@ -194,7 +195,10 @@ impl Store {
                 created.ok().map(|()| Bytes::new())
             }
             MqttPeerRequest::FindRemoved { account, end, seqs } => {
-                let found = self.streams.removed_among(&account, SESSIONS.name, &seqs, end);
+                let found = self
+                    .streams
+                    .reads()
+                    .removed_among(&account, SESSIONS.name, &seqs, end);
                 let (removed, count) = found.await.ok()?;
                 let mut out = Vec::new();
                 put_seqs(&mut out, &removed);

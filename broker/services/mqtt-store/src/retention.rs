@@ -121,6 +121,7 @@ impl Retention {
             } else if !sweep.is_last_page {
                 (sweep.page, sweep.cursor) = store
                     .streams
+                    .reads()
                     .subject_page(
                         &account_streams.account.name,
                         MESSAGES.name,

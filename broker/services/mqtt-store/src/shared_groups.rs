@@ -48,7 +48,10 @@ pub(crate) async fn run(store: Weak<Store>) {
         // A leader drops the pull requests of a node that it cannot reach, and all pull requests when its term ends.
         let mut reset_requests = std::mem::replace(&mut links, store.node.links_opened()) != links;
         for account_streams in store.all_account_streams() {
-            let leader = store.streams.leader_and_epoch(&account_streams.messages);
+            let leader = store
+                .streams
+                .cluster()
+                .leader_and_epoch(&account_streams.messages);
             reset_requests |=
                 leaders.insert(account_streams.account.name.as_str().into(), leader) != Some(leader);
         }
@@ -120,7 +123,8 @@ impl Store {
         };
         let result = self
             .streams
-            .create_consumer(account, MESSAGES.name, config, Action::CreateOrUpdate, false)
+            .consumers()
+            .create(account, MESSAGES.name, config, Action::CreateOrUpdate, false)
             .await;
         result.map(drop)
     }
@@ -151,7 +155,8 @@ impl Store {
             }
             if was_empty.contains(&group.name) {
                 self.streams
-                    .delete_consumer(account, MESSAGES.name, &group.name)
+                    .consumers()
+                    .delete(account, MESSAGES.name, &group.name)
                     .await?;
             } else {
                 empty.insert(group.name.clone());
@@ -164,7 +169,8 @@ impl Store {
     pub(crate) async fn local_groups(&self, account: &str) -> Result<Vec<SharedGroup>, Error> {
         let page = self
             .streams
-            .local_consumer_list(account, MESSAGES.name, 0, usize::MAX)
+            .consumers()
+            .local_list(account, MESSAGES.name, 0, usize::MAX)
             .await?;
         let groups = page
             .items

@@ -54,7 +54,10 @@ impl Store {
         request: &MqttPeerRequest,
     ) -> Result<Option<Bytes>, Error> {
         let stream = self.streams.look_up(account, internal_stream.name).await?;
-        self.streams.call_leader(&stream, request.encode()).await
+        self.streams
+            .cluster()
+            .call_leader(&stream, request.encode())
+            .await
     }
 }
 

@@ -114,7 +114,9 @@ impl Queues {
 
     /// When an auto-delete queue was last declared, under this leader or an earlier one.
     pub(crate) fn last_declared(&self, streams: &Streams, queue: &StreamRef) -> Option<u64> {
-        let consumer = streams.consumer_config(queue.account(), queue.name(), CONSUMER);
+        let consumer = streams
+            .consumers()
+            .config(queue.account(), queue.name(), CONSUMER);
         let stored = consumer.and_then(|config| config.metadata.get(DECLARED_KEY)?.parse().ok());
         self.declaration_times().get(&queue.id()).copied().max(stored)
     }
@@ -153,7 +155,7 @@ impl Queues {
             return Ok(());
         }
         self.expire(&queue).await?;
-        streams.refresh().await
+        streams.cluster().refresh().await
     }
 
     /// Executes [`QueueCommand::Delete`](crate::commands::QueueCommand::Delete). Returns false if the queue is kept.
@@ -180,7 +182,7 @@ impl Queues {
         if is_conditional && streams.is_clustered() {
             // A new leader may accept a declaration before the deletion commits.
             let intent = streams.prepare_deletion(&current).await?;
-            streams.catch_up(account, stream).await?;
+            streams.reads().catch_up(account, stream).await?;
             if is_declared() {
                 return Ok(false);
             }

@@ -97,7 +97,7 @@ impl Queues {
         let account = stream.account();
         let name = stream.name();
         let streams = self.streams()?;
-        let consumers = streams.local_consumer_list(account, name, 0, 1).await?;
+        let consumers = streams.consumers().local_list(account, name, 0, 1).await?;
         let consumer = consumers.items.first();
         Ok(consumer.map_or_else(Counts::default, |info| {
             Counts::from_consumer_info(info, streams.clock())
@@ -141,9 +141,9 @@ impl Queues {
             };
             return Ok(counts.encode());
         }
-        let info = streams.consumer_info(account, stream, CONSUMER).await?;
+        let info = streams.consumers().info(account, stream, CONSUMER).await?;
         let counts = Counts {
-            leader: streams.node_id(),
+            leader: streams.cluster().node_id(),
             ..Counts::from_consumer_info(&info, streams.clock())
         };
         Ok(counts.encode())
@@ -151,13 +151,14 @@ impl Queues {
 
     pub(crate) async fn purge_on_leader(&self, account: &str, stream: &str) -> Result<Bytes, Error> {
         let streams = self.streams()?;
-        let info = streams.consumer_info(account, stream, CONSUMER).await?;
+        let info = streams.consumers().info(account, stream, CONSUMER).await?;
         let counts = Counts::from_consumer_info(&info, streams.clock());
         // With no readers and nothing unacknowledged, the whole stream can be purged at once.
         if info.readers.is_empty() && info.num_ack_pending == info.num_returned {
             streams.purge(account, stream, PurgeOptions::default()).await?;
         } else {
             streams
+                .consumers()
                 .purge_ready(account, stream, CONSUMER, counts.ready)
                 .await?;
         }

@@ -27,7 +27,9 @@ impl DeliveryId {
             reply,
             requester: Bytes::new(),
         };
-        streams.send_to_consumer(stream, CONSUMER, ConsumerInput::Ack(ack));
+        streams
+            .consumers()
+            .send(stream, CONSUMER, ConsumerInput::Ack(ack));
     }
 }
 

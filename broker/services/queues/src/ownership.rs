@@ -21,7 +21,9 @@ pub(crate) fn is_owner_connected(account: &Account, owner: &str) -> bool {
 
 /// Whether [`CONSUMED_KEY`] is set, according to this node's replica.
 pub(crate) fn is_marked_consumed(streams: &Streams, queue: &StreamRef) -> bool {
-    let consumer = streams.consumer_config(queue.account(), queue.name(), CONSUMER);
+    let consumer = streams
+        .consumers()
+        .config(queue.account(), queue.name(), CONSUMER);
     consumer.is_some_and(|config| config.metadata.contains_key(CONSUMED_KEY))
 }
 

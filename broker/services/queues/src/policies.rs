@@ -352,12 +352,12 @@ impl Queues {
         let streams = self.streams()?;
         let account = policies.account();
         // Every node routes by the exchange policies, so wait for all of them. This node also learns of all existing queues.
-        streams.enforce(policies.id(), Instant::now()).await;
+        streams.cluster().enforce(policies.id(), Instant::now()).await;
         let is_fresh = {
             // Waits for a local update that may still be applying the previous policies.
             let _guard = self.config_update_lock.lock().await;
             // Without a quorum, no queue is skipped: the commands below are retried.
-            streams.refresh().await.is_ok()
+            streams.cluster().refresh().await.is_ok()
         };
         let stored = self.stored_policies(account);
         let rules = compile(&stored);
@@ -370,7 +370,7 @@ impl Queues {
                 let queue = streams.find(account, &name)?;
                 // A remote leader may have an update in flight, so it always gets the command.
                 let is_current = is_fresh
-                    && streams.leads_since(&queue).is_some()
+                    && streams.cluster().leads_since(&queue).is_some()
                     && streams.config(account, &name).is_some_and(|config| {
                         !apply_rules(&rules, &names::name_of(&queue), &mut (*config).clone())
                     });
@@ -392,7 +392,7 @@ impl Queues {
         let _guard = self.config_update_lock.lock().await;
         let streams = self.streams()?;
         // Another node may have just changed the policy.
-        streams.refresh().await?;
+        streams.cluster().refresh().await?;
         let found = streams.find(account, stream)?;
         let config = streams.config(account, stream).ok_or(Error::StreamNotFound)?;
         let mut config = (*config).clone();
@@ -401,7 +401,7 @@ impl Queues {
             &names::name_of(&found),
             &mut config,
         ) {
-            let next_seq = streams.tail(account, stream, 1)?.last_seq() + 1;
+            let next_seq = streams.reads().tail(account, stream, 1)?.last_seq() + 1;
             refine_limits(&mut config, next_seq);
             streams.update_stream(account, config, false).await?;
         }
@@ -417,7 +417,7 @@ impl Queues {
     ) -> Result<(), Error> {
         let _guard = self.config_update_lock.lock().await;
         let streams = self.streams()?;
-        streams.refresh().await?;
+        streams.cluster().refresh().await?;
         let config = streams.config(account, stream).ok_or(Error::StreamNotFound)?;
         let mut config = (*config).clone();
         match text {

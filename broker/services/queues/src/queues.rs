@@ -395,7 +395,7 @@ impl Queues {
         stream: &StreamRef,
         encoded: Bytes,
     ) -> Result<Bytes, Error> {
-        match streams.call_leader(stream, encoded.clone()).await? {
+        match streams.cluster().call_leader(stream, encoded.clone()).await? {
             Some(response) => Ok(response),
             None => {
                 self.execute(commands::decode_request(&encoded).map_err(|_| Error::BadRequest)?)
@@ -488,7 +488,8 @@ impl Queues {
                 .insert(DECLARED_KEY.into(), declared_us.to_string().into());
         }
         let created = streams
-            .create_consumer(account, stream, config, Action::CreateOrUpdate, false)
+            .consumers()
+            .create(account, stream, config, Action::CreateOrUpdate, false)
             .await;
         created.map(drop)
     }

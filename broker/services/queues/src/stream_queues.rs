@@ -143,6 +143,7 @@ impl StreamCursor {
     ) -> Self {
         // Resolve the offset before spawning the task: the client may publish as soon as its subscription is confirmed.
         let end = streams
+            .reads()
             .tail(stream.account(), stream.name(), 1)
             .map(|tail| tail.last_seq());
         let offset = match (offset, end) {
@@ -188,8 +189,12 @@ impl Queues {
         for _ in 0..MAX_REPLICA_CHECKS {
             let streams = self.streams().ok();
             if let Some(streams) =
-                streams.filter(|streams| streams.has_replica(queue.account(), queue.name()))
-                && streams.catch_up(queue.account(), queue.name()).await.is_ok()
+                streams.filter(|streams| streams.cluster().has_replica(queue.account(), queue.name()))
+                && streams
+                    .reads()
+                    .catch_up(queue.account(), queue.name())
+                    .await
+                    .is_ok()
             {
                 return true;
             }
@@ -237,16 +242,17 @@ impl CursorTask {
         offset: Offset,
         next_seq: Option<u64>,
     ) -> Result<Tail, Error> {
+        let reads = streams.reads();
         let account = self.stream.account();
         let name = self.stream.name();
         if streams.look_up(account, name).await?.id() != self.stream.id() {
             return Err(Error::StreamNotFound);
         }
         if let Some(next_seq) = next_seq {
-            return streams.tail(account, name, next_seq);
+            return reads.tail(account, name, next_seq);
         }
-        streams.catch_up(account, name).await?;
-        let last_seq = streams.tail(account, name, 1)?.last_seq();
+        reads.catch_up(account, name).await?;
+        let last_seq = reads.tail(account, name, 1)?.last_seq();
         let seq = match offset {
             Offset::First => 1,
             Offset::Last => last_seq,
@@ -257,14 +263,14 @@ impl CursorTask {
                     subject: None,
                     start_ns,
                 };
-                match streams.get_message_local(account, name, &since).await {
+                match reads.get_message_local(account, name, &since).await {
                     Ok(message) => message.seq,
                     Err(Error::NoMessageFound) => last_seq + 1,
                     Err(error) => return Err(error),
                 }
             }
         };
-        streams.tail(account, name, seq)
+        reads.tail(account, name, seq)
     }
 
     /// Delivers messages until an error occurs, and returns that error.

@@ -304,7 +304,7 @@ impl Queues {
         if owners_of(&metadata).after_redeclaration(user).is_some() {
             self.call_with(queue, QueueCommand::AddOwner, user.map(str::as_bytes).as_slice())
                 .await?;
-            streams.refresh().await?;
+            streams.cluster().refresh().await?;
             self.reauthorize_queue(queue);
         }
         Ok(())
@@ -318,7 +318,7 @@ impl Queues {
     ) -> Result<(), Error> {
         let _guard = self.config_update_lock.lock().await;
         let streams = self.streams()?;
-        streams.refresh().await?;
+        streams.cluster().refresh().await?;
         let mut config = (*streams.config(account, stream).ok_or(Error::StreamNotFound)?).clone();
         if let Some(owners) = owners_of(&config.metadata).after_redeclaration(user) {
             set_owners(&mut config.metadata, &owners);

@@ -100,7 +100,7 @@ impl Sweep {
         let earlier = std::mem::take(&mut self.orphans);
         for queue in queues {
             tokio::task::coop::consume_budget().await;
-            if store.streams.leader_location(queue) != LeaderLocation::Local {
+            if store.streams.cluster().leader_location(queue) != LeaderLocation::Local {
                 continue;
             }
             let declared_us = store.queues.last_declared(&store.streams, queue);
@@ -190,7 +190,7 @@ fn has_leftover_bindings(store: &Backend, account: &str, queue: &str) -> bool {
 
 /// Adds to `missing` the queues that have bindings, but do not exist in this node's metadata.
 async fn find_missing_queues(store: &Backend, missing: &mut QueueNames) -> Result<(), QueueError> {
-    store.streams.refresh().await?;
+    store.streams.cluster().refresh().await?;
     for account in store.streams.accounts() {
         if !has_exchanges(&store.streams, &account) {
             continue;
@@ -228,7 +228,7 @@ impl Queues {
         }
         let last_seq = topology.last_seq();
         // A binding may reach this node before the new queue that it belongs to.
-        streams.refresh_account(account).await?;
+        streams.cluster().refresh_account(account).await?;
         if is_missing(&streams, account, queue) {
             topology.unbind_queue(queue, last_seq).await?;
         }

@@ -62,10 +62,11 @@ impl BufferedMessage {
         let streams = self.routes.shared.streams()?;
         let account = stream.account();
         let name = stream.name();
-        if streams.bounds(account, name).ok()?.last_seq < seq {
-            streams.catch_up(account, name).await.ok()?;
+        if streams.reads().bounds(account, name).ok()?.last_seq < seq {
+            streams.reads().catch_up(account, name).await.ok()?;
         }
         let stored = streams
+            .reads()
             .get_message_local(account, name, &GetMessage::Seq(seq))
             .await
             .ok()?;

@@ -85,6 +85,7 @@ impl Checkpoint {
     async fn store(&self, position: SourceSeq, is_first: bool) -> Result<(), Error> {
         let streams = &*self.streams;
         streams
+            .publishing()
             .set_source_position(&self.origin, self.key, position)
             .await?;
         if let Some((destination, key)) = self.destination.as_ref().filter(|_| is_first) {
@@ -92,7 +93,10 @@ impl Checkpoint {
                 seq: self.origin.id().0,
                 stored_ns: 1,
             };
-            streams.set_source_position(destination, *key, origin).await?;
+            streams
+                .publishing()
+                .set_source_position(destination, *key, origin)
+                .await?;
         }
         Ok(())
     }
@@ -107,15 +111,16 @@ impl Checkpoint {
         let streams = &*self.streams;
         let origin = &self.origin;
         let next_seq = position.seq.saturating_add(1);
-        let start_seq = streams.bounds(origin.account(), origin.name())?.start_seq;
+        let start_seq = streams.reads().bounds(origin.account(), origin.name())?.start_seq;
         if next_seq <= start_seq {
             return Ok(next_seq);
         }
-        let trace = streams.trace(origin, position).await?;
+        let trace = streams.reads().trace(origin, position).await?;
         if trace == Trace::Found {
             return Ok(next_seq);
         }
         let later_seq = streams
+            .reads()
             .seq_at(
                 origin.account(),
                 origin.name(),
@@ -126,11 +131,11 @@ impl Checkpoint {
         if trace == Trace::Earlier {
             return Ok(later_seq);
         }
-        let checkpoint = streams.source_position(origin, Some(self.key)).await?;
+        let checkpoint = streams.reads().source_position(origin, Some(self.key)).await?;
         if let Some((destination, key)) = self.destination.as_ref().filter(|_| trace != Trace::Lost) {
             let known = sources::position(streams, destination, Some(*key)).await?;
             let has_checkpoint = checkpoint.seq > 0;
-            if has_checkpoint && known.seq == origin.id().0 && !streams.may_lose_tail(origin) {
+            if has_checkpoint && known.seq == origin.id().0 && !streams.reads().may_lose_tail(origin) {
                 return Ok(next_seq);
             }
             // A position from a migration or from before format 6 has no checkpoint. Resume by timestamp, or such positions would

@@ -227,7 +227,7 @@ impl Forwarder {
         self
     }
 
-    /// Sets the source's [upstream](Streams::upstream) streams. Copies to them form a cycle, so their full outboxes must not
+    /// Sets the source's [upstream](Streams::upstream_streams) streams. Copies to them form a cycle, so their full outboxes must not
     /// block them.
     pub(crate) fn set_cycle(&mut self, upstream: Vec<StreamId>) {
         self.chains.cycle = upstream;

@@ -128,7 +128,7 @@ impl Routes {
 
     async fn catch_up(&self) -> Result<(), Error> {
         let streams = self.shared.streams().ok_or(Error::NotAvailable)?;
-        streams.refresh_account(&self.account.name).await?;
+        streams.cluster().refresh_account(&self.account.name).await?;
         for (_, source) in &self.table.load_full().sources {
             source.catch_up().await?;
         }

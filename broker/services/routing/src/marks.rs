@@ -48,8 +48,8 @@ impl Marks {
         let origin = &self.origin;
         let mark = sources::position(streams, destination, Some(origin.id())).await?;
         if messages.iter().any(|message| mark.covers(message.seq)) {
-            streams.catch_up(origin.account(), origin.name()).await?;
-            if streams.trace(origin, mark).await? != Trace::Found {
+            streams.reads().catch_up(origin.account(), origin.name()).await?;
+            if streams.reads().trace(origin, mark).await? != Trace::Found {
                 clear(streams, origin, destination, origin.id(), mark).await?;
             }
         } else if messages.first().is_some_and(|first| first.seq.seq <= mark.seq) {
@@ -78,7 +78,10 @@ pub(crate) async fn clear(
     mark: SourceSeq,
 ) -> Result<SourceSeq, Error> {
     let cleared = SourceSeq { stored_ns: 0, ..mark };
-    streams.set_source_position(destination, source, cleared).await?;
+    streams
+        .publishing()
+        .set_source_position(destination, source, cleared)
+        .await?;
     tracing::warn!(
         ?origin,
         ?destination,

@@ -49,7 +49,7 @@ impl Registry {
     /// Connects the registry to the stream service. Until then, every operation fails as unavailable.
     pub fn open(&self, streams: &Arc<Streams>) {
         self.streams.get_or_init(|| Arc::downgrade(streams));
-        streams.serve_call(streams, store::serve_read_request);
+        streams.cluster().serve_call(streams, store::serve_read_request);
     }
 
     /// The operations available to a principal, in its account.

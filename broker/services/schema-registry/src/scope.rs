@@ -117,7 +117,7 @@ impl Scope {
     /// The cluster ID that Kafka clients see.
     pub fn cluster_id(&self) -> Result<String, Error> {
         let streams = self.store.streams()?;
-        Ok(Some(streams.cluster_name())
+        Ok(Some(streams.cluster().name())
             .filter(|name| !name.is_empty())
             .unwrap_or("mainstem")
             .to_owned())
@@ -127,7 +127,10 @@ impl Scope {
     /// leader's writes always win.
     pub fn remote_leader(&self) -> Option<u64> {
         let streams = self.store.streams().ok()?;
-        match streams.leader_location(&streams.find(&self.store.account, STREAM).ok()?) {
+        match streams
+            .cluster()
+            .leader_location(&streams.find(&self.store.account, STREAM).ok()?)
+        {
             LeaderLocation::Remote(node) => Some(node),
             _ => None,
         }

@@ -255,6 +255,7 @@ impl Store {
         }
         for row in rows {
             match streams
+                .publishing()
                 .store(
                     &stream,
                     &TABLE.row(&row.key(), &row.encode()?, WriteCondition::Table(last_seq)),
@@ -281,7 +282,7 @@ impl Store {
             && self.followers.load(Ordering::SeqCst) > 0
             && *self.enforced.lock() != Some((stream, seq))
         {
-            self.streams()?.enforce(stream, Instant::now()).await;
+            self.streams()?.cluster().enforce(stream, Instant::now()).await;
             *self.enforced.lock() = Some((stream, seq));
         }
         Ok(())

@@ -95,7 +95,7 @@ impl Validator {
 }
 
 /// A validator for callers that cannot wait. While one exists, registry writes wait for all nodes through
-/// [`enforce`](mainstem_streams::Streams::enforce), as route changes do. Its owner must make the routing table call
+/// [`enforce`](mainstem_streams::Cluster::enforce), as route changes do. Its owner must make the routing table call
 /// [`Validator::catch_up`].
 pub struct Follower(Validator);
 

@@ -115,7 +115,11 @@ impl Scope<'_> {
             let _ = timeout(LEADER_TIMEOUT, self.finish_creation(&topic)).await;
         }
         if let Some(stream) = self.partition_stream(&topic, 0) {
-            let _ = timeout(LEADER_TIMEOUT, self.store.streams.await_leader_location(&stream)).await;
+            let _ = timeout(
+                LEADER_TIMEOUT,
+                self.store.streams.cluster().await_leader_location(&stream),
+            )
+            .await;
         }
         Ok(topic)
     }
@@ -260,7 +264,7 @@ impl Scope<'_> {
             .ok_or_else(|| refused(Error::StreamNotFound))?;
         if let Err(refused) = self.create_partitions(&topic, 1..partitions).await {
             // A concurrent request may have raised the count.
-            if self.store.streams.refresh().await.is_ok()
+            if self.store.streams.cluster().refresh().await.is_ok()
                 && let Some(now) = self.topic(name)
             {
                 self.roll_back(&topic, now.partitions, refused.0).await;
@@ -271,7 +275,7 @@ impl Scope<'_> {
             .send(self.store, &first, topic.mark())
             .await?;
         self.await_config_on_all_nodes(&topic, &topic.config).await;
-        self.store.streams.refresh().await.map_err(refused)
+        self.store.streams.cluster().refresh().await.map_err(refused)
     }
 
     /// Deletes a topic, or the partitions that an interrupted deletion left.
@@ -300,6 +304,7 @@ impl Scope<'_> {
         {
             self.store
                 .streams
+                .cluster()
                 .enforce(topic::first_stream_id(&before.id), Instant::now())
                 .await;
         }
@@ -337,7 +342,7 @@ impl Scope<'_> {
         let num_replicas = match spec.replicas {
             None => streams.default_replicas(),
             // Two replicas survive a failure in Kafka, but a majority of two does not.
-            Some(2) if streams.node_ids().len() > 2 => 3,
+            Some(2) if streams.cluster().node_ids().len() > 2 => 3,
             Some(count @ 1..=MAX_REPLICAS) => count.into(),
             Some(_) => {
                 let reason = format!("replication factor must be between 1 and {MAX_REPLICAS}");
@@ -515,7 +520,7 @@ impl Scope<'_> {
             }
         }
         // The caller may recreate the topic immediately.
-        self.store.streams.refresh().await.map_err(refused)
+        self.store.streams.cluster().refresh().await.map_err(refused)
     }
 }
 

@@ -63,6 +63,7 @@ impl PartitionCommand {
         let account = stream.account();
         let name = stream.name();
         match streams
+            .cluster()
             .call_leader(stream, calls::command_request(account, name, mark, self))
             .await
         {
@@ -70,7 +71,8 @@ impl PartitionCommand {
             Ok(None) => self.execute(store, (account, name), mark).await,
             // Deleting needs only the metadata group.
             Err(Error::NotAvailable)
-                if streams.leader_location(stream) == LeaderLocation::Unknown && *self == Self::Delete =>
+                if streams.cluster().leader_location(stream) == LeaderLocation::Unknown
+                    && *self == Self::Delete =>
             {
                 self.execute(store, (account, name), mark).await
             }
@@ -87,7 +89,7 @@ impl PartitionCommand {
     ) -> Result<(), Refused> {
         let streams = &store.streams;
         let _guard = store.config_locks.lock_for(stream).lock().await;
-        streams.refresh().await.map_err(refused)?;
+        streams.cluster().refresh().await.map_err(refused)?;
         let (account, name) = stream;
         let config = streams.config(account, name);
         let config = config.filter(|config| topic::mark(config) == mark);

@@ -125,10 +125,10 @@ impl Scope<'_> {
         partition: i32,
     ) -> Result<(StreamRef, StreamBounds), ErrorCode> {
         let stream = self.partition(topic, partition, Topic::may_read)?;
-        if self.store.streams.leader_location(&stream) != LeaderLocation::Local {
+        if self.store.streams.cluster().leader_location(&stream) != LeaderLocation::Local {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
-        let ends = self.store.streams.bounds(stream.account(), stream.name());
+        let ends = self.store.streams.reads().bounds(stream.account(), stream.name());
         Ok((stream, ends.map_err(|error| kafka_code(&error))?))
     }
 
@@ -142,6 +142,7 @@ impl Scope<'_> {
         let (stream, _) = self.led_partition(topic, partition)?;
         self.store
             .streams
+            .reads()
             .catch_up(stream.account(), stream.name())
             .await
             .map_err(|error| kafka_code(&error))?;

@@ -69,7 +69,7 @@ pub fn broker_id(node: u64) -> i32 {
 }
 
 pub fn cluster_id(streams: &Streams) -> String {
-    match streams.cluster_name() {
+    match streams.cluster().name() {
         "" => "mainstem".to_owned(),
         name => name.to_owned(),
     }
@@ -154,11 +154,13 @@ impl Topics {
                 start_unless_running(&mut jobs[2], groups::expiry::maintain(Arc::clone(&other)));
             }
         });
-        self.streams.serve_call(self, position::serve_position);
-        self.streams.serve_call(self, reader::serve_read);
-        self.streams.serve_call(self, reader::serve_offset);
-        self.streams.serve_call(self, backlog::serve);
-        self.streams.serve_call(self, crate::groups::fetch::serve);
+        self.streams.cluster().serve_call(self, position::serve_position);
+        self.streams.cluster().serve_call(self, reader::serve_read);
+        self.streams.cluster().serve_call(self, reader::serve_offset);
+        self.streams.cluster().serve_call(self, backlog::serve);
+        self.streams
+            .cluster()
+            .serve_call(self, crate::groups::fetch::serve);
         tasks.spawn(forwarder::supervise(Arc::clone(self)));
         tasks
     }

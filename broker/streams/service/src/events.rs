@@ -107,7 +107,7 @@ pub trait StreamEvents: Send + Sync + 'static {
     /// A stream was created or reconfigured, or deleted (`None`). Also called for each stream during the start, and may repeat.
     fn stream_changed(&self, _stream: &StreamRef, _config: Option<&Arc<StreamConfig>>) {}
 
-    /// Called when another node [enforces](crate::Streams::enforce) a change to the routes stored in this stream. Completes once
+    /// Called when another node [enforces](crate::Cluster::enforce) a change to the routes stored in this stream. Completes once
     /// this node has applied the change.
     fn catch_up(&self, _stream: &StreamRef) -> BoxFuture<'static, Result<(), Error>> {
         Box::pin(std::future::ready(Ok(())))
@@ -276,7 +276,7 @@ pub enum Status {
         last_stream_seq: u64,
         stalled: Option<u64>,
     },
-    /// 100: flow control request. The client's response passes `id` to [`Streams::flow_control`](crate::Streams::flow_control).
+    /// 100: flow control request. The client's response passes `id` to [`Consumers::flow_control`](crate::Consumers::flow_control).
     FlowControl { id: u64 },
     /// 400, with the reason.
     BadRequest(&'static str),

@@ -62,7 +62,7 @@ impl Streams {
                 add(Limit::AccountStreams, streams as u64, limits.max_streams);
             }
             // Skip the consumer count while a Raft group is stalled, because the group may hold the lock on its streams.
-            if limits.max_consumers > 0 && self.apply_stalled_groups().is_empty() {
+            if limits.max_consumers > 0 && self.cluster().apply_stalled_groups().is_empty() {
                 let mut most = 0;
                 self.visit_led_streams(&name, |stream| {
                     most = (stream.consumers().len() - stream.hold_count).max(most);
@@ -111,7 +111,7 @@ impl Streams {
 
     /// Reports the node or account limit, if any, that caused a consumer's configuration to be refused with `error`.
     pub(crate) fn report_consumer_limit(&self, account: &str, error: &Error) {
-        let limits = self.consumer_limits(account);
+        let limits = self.consumers().consumer_limits(account);
         let limit = match *error {
             Error::ConsumerMaxBatchExceeded { .. } => Limit::RequestBatch,
             Error::ConsumerMaxAckPendingExceeded { limit } if limit == limits.max_ack_pending => {

@@ -103,7 +103,7 @@ async fn collect_totals(store: &Backend) -> Totals {
                 let Ok(stream) = store.streams.find(&account, name) else {
                     continue;
                 };
-                if store.streams.leader_location(&stream) != LeaderLocation::Local {
+                if store.streams.cluster().leader_location(&stream) != LeaderLocation::Local {
                     continue;
                 }
                 totals.queues += 1;

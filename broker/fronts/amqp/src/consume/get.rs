@@ -36,7 +36,7 @@ impl RecentRequeues {
     /// Records that a reader of the queue has ended.
     pub(crate) fn record(&self, store: &Backend, queue: &StreamRef) {
         // A local leader requeues the messages before it handles any later request.
-        if store.streams.leader_location(queue) == LeaderLocation::Local {
+        if store.streams.cluster().leader_location(queue) == LeaderLocation::Local {
             return;
         }
         let mut ended = self.0.lock();
@@ -54,6 +54,7 @@ impl RecentRequeues {
         // A publish that is still committing may yet be delivered to the reader that has ended.
         store
             .streams
+            .publishing()
             .await_prior_publishes(queue.account(), queue.name())
             .await;
         let deadline = Instant::now() + RESPONSE_TIMEOUT;
@@ -105,6 +106,7 @@ pub(crate) fn get(
         }
         store
             .streams
+            .publishing()
             .await_prior_publishes(stream.account(), stream.name())
             .await;
         Ok(stream)

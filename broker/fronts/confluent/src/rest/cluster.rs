@@ -24,7 +24,7 @@ pub(crate) struct Replica {
 
 impl Context {
     pub(crate) fn broker_id(&self) -> i32 {
-        broker_id(self.proxy.topics.streams().node_id())
+        broker_id(self.proxy.topics.streams().cluster().node_id())
     }
 
     /// Returns the placement of the partition named in the path, or else of all partitions.
@@ -35,13 +35,16 @@ impl Context {
                 .scope()
                 .partition(Some(topic), partition, Topic::may_see)
                 .ok();
-            let leader = match stream.as_ref().map(|stream| streams.leader_location(stream)) {
+            let leader = match stream
+                .as_ref()
+                .map(|stream| streams.cluster().leader_location(stream))
+            {
                 Some(LeaderLocation::Local) => self.broker_id(),
                 Some(LeaderLocation::Remote(node)) => broker_id(node),
                 _ => -1,
             };
             let (all, in_sync) = stream
-                .map(|stream| streams.replicas_of(&stream))
+                .map(|stream| streams.cluster().replicas_of(&stream))
                 .unwrap_or_default();
             let replica = |node| Replica {
                 broker: broker_id(node),
@@ -70,7 +73,7 @@ impl Context {
     pub(crate) async fn refresh_metadata(&self) {
         let _ = tokio::time::timeout(
             std::time::Duration::from_secs(1),
-            self.proxy.topics.streams().refresh(),
+            self.proxy.topics.streams().cluster().refresh(),
         )
         .await;
     }

@@ -40,10 +40,10 @@ pub(crate) async fn route_to_coordinator(
     loop {
         let request = Request::from_parts(head.clone(), body.clone().into());
         let (node, outcome) = match scope.coordinator().await {
-            Ok(node) if node == topics.streams().node_id() && is_read => {
+            Ok(node) if node == topics.streams().cluster().node_id() && is_read => {
                 (node, Ok(next.clone().run(request).await))
             }
-            Ok(node) if node == topics.streams().node_id() => {
+            Ok(node) if node == topics.streams().cluster().node_id() => {
                 (node, Ok(run_detached(next.clone().run(request)).await?))
             }
             Ok(node) => (node, context.caller.forward(node, request).await),

@@ -95,13 +95,14 @@ pub(crate) async fn publish_once<F: Future<Output = Result<Published>>>(
 
 /// Returns the recorded result of an earlier publish with this message ID. Retries while the table is moving or has no leader.
 async fn look_up(call: &Call, streams: &Streams, id: &str) -> Option<Published> {
+    let cluster = streams.cluster();
     let account = &call.principal().account().name;
     let row = loop {
-        let node = match streams.leader_location_by_name(account, TABLE.stream) {
-            Some(LeaderLocation::Remote(leader)) if !streams.has_replica(account, TABLE.stream) => {
+        let node = match cluster.leader_location_by_name(account, TABLE.stream) {
+            Some(LeaderLocation::Remote(leader)) if !cluster.has_replica(account, TABLE.stream) => {
                 (!call.caller.is_forwarded()).then_some(leader)?
             }
-            _ => streams.node_id(),
+            _ => cluster.node_id(),
         };
         match Operation::Completed(id.to_owned())
             .run::<Option<String>>(call, node)

@@ -103,6 +103,7 @@ pub(crate) async fn session_owner(call: &Call, name: &str) -> Option<u64> {
         .clients()
         .streams
         .load_full()?
+        .cluster()
         .connected_peers()
         .into_iter()
         .map(|(node, _)| query(node))

@@ -118,7 +118,7 @@ impl ForwardedExchange {
             request,
             cancel: false,
         };
-        match self.relay.streams.call(self.node, &call).await {
+        match self.relay.streams.cluster().call(self.node, &call).await {
             Ok(part) => {
                 self.has_ended = part.end;
                 Ok(part)
@@ -141,7 +141,7 @@ impl Drop for ForwardedExchange {
             };
             self.relay
                 .runtime
-                .spawn(async move { streams.call(node, &call).await });
+                .spawn(async move { streams.cluster().call(node, &call).await });
         }
     }
 }

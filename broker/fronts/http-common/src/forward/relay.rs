@@ -60,13 +60,15 @@ impl Relay {
             fronts: Mutex::default(),
             exchanges: Mutex::default(),
         });
-        streams.serve_call(&relay, |relay: Arc<Self>, call: ForwardRequest| {
-            // Call `pull` outside the future, so that a cancellation cannot overtake its request.
-            let part = relay.pull(call);
-            // Returning no response would tell the caller that the request had no effect. Return an empty part instead; the next
-            // pull then fails.
-            async move { Some(part?.await.unwrap_or_default()) }
-        });
+        streams
+            .cluster()
+            .serve_call(&relay, |relay: Arc<Self>, call: ForwardRequest| {
+                // Call `pull` outside the future, so that a cancellation cannot overtake its request.
+                let part = relay.pull(call);
+                // Returning no response would tell the caller that the request had no effect. Return an empty part instead; the next
+                // pull then fails.
+                async move { Some(part?.await.unwrap_or_default()) }
+            });
         relay
     }
 

@@ -64,7 +64,7 @@ pub(super) async fn start(mut session: TransferSession, request: &Request) -> Re
     let account = &request.account.name;
     if let Some(stream) = &session.stream {
         streams.look_up(account, stream).await?;
-        streams.await_prior_publishes(account, stream).await;
+        streams.publishing().await_prior_publishes(account, stream).await;
     }
     let options: SnapshotRequest = api_json::parse_body(&request.body, session.jetstream.config.strict)?;
     if !is_valid_literal(options.deliver_subject.as_bytes())
@@ -91,7 +91,7 @@ pub(super) async fn start(mut session: TransferSession, request: &Request) -> Re
                 .backup_cluster(options.skip_unavailable, session.requester.is_private())
                 .await
                 .map_err(snapshot_error)?;
-            if streams.directory_bytes() > 0 {
+            if streams.cluster().directory_bytes() > 0 {
                 warnings.extend(omission.map(|reason| {
                     format!(
                         "managed users, roles, accounts, ACLs, quotas and revocations were omitted; {reason}"

@@ -31,7 +31,7 @@ pub(super) struct MetaCluster {
 /// Describes the metadata group. Returns `None` on a standalone node.
 pub(super) fn meta_cluster(jetstream: &JetStream) -> Option<MetaCluster> {
     let streams = jetstream.streams().filter(|streams| streams.is_clustered())?;
-    let group = streams.metadata_group_info();
+    let group = streams.cluster().metadata_group_info();
     let leader = group
         .members
         .iter()
@@ -41,7 +41,7 @@ pub(super) fn meta_cluster(jetstream: &JetStream) -> Option<MetaCluster> {
         leader: leader.map(|member| member.name.clone()).unwrap_or_default(),
         peer: leader.map(|member| member.node.to_string()).unwrap_or_default(),
         replicas: if group.is_leader {
-            replicas(jetstream, &group, streams.node())
+            replicas(jetstream, &group, streams.cluster().node_id())
         } else {
             Vec::new()
         },
@@ -53,7 +53,8 @@ pub(super) fn meta_cluster(jetstream: &JetStream) -> Option<MetaCluster> {
 /// Whether this node leads the metadata group or is standalone.
 pub(super) fn is_metadata_leader(jetstream: &JetStream) -> bool {
     let streams = jetstream.streams();
-    streams.is_some_and(|streams| !streams.is_clustered() || streams.metadata_group_info().is_leader)
+    streams
+        .is_some_and(|streams| !streams.is_clustered() || streams.cluster().metadata_group_info().is_leader)
 }
 
 fn replicas(jetstream: &JetStream, group: &GroupInfo, local_node: u64) -> Vec<Replica> {
@@ -94,7 +95,7 @@ impl JetStream {
 
 /// Counts this node's groups that have more than one member.
 pub(super) fn replicated_group_count(streams: &Streams) -> usize {
-    let groups = streams.groups();
+    let groups = streams.cluster().groups();
     groups.iter().filter(|group| group.members.len() > 1).count()
 }
 
@@ -132,16 +133,16 @@ fn find_problem(jetstream: &JetStream, request: &Request) -> Option<String> {
     if streams.controller().is_removed() {
         return Some("this node was removed from the cluster".to_owned());
     }
-    if streams.metadata_group_info().leader.is_none() {
+    if streams.cluster().metadata_group_info().leader.is_none() {
         return Some("JetStream has not established contact with a meta leader".to_owned());
     }
-    if !streams.is_member() {
+    if !streams.cluster().is_member() {
         return Some("JetStream is not current with the meta leader".to_owned());
     }
     if is_set("js-meta-only") {
         return None;
     }
-    let groups = streams.groups();
+    let groups = streams.cluster().groups();
     // Report a stalled group first: the cause of the stall can also keep other groups' new leaders from taking over.
     if let Some(stalled) = groups
         .iter()

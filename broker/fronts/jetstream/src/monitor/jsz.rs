@@ -234,7 +234,8 @@ async fn all_consumers(streams: &Streams, account: &str, stream: &str) -> Vec<Co
     let mut details = Vec::new();
     loop {
         let page = streams
-            .local_consumer_list(account, stream, details.len(), PAGE_SIZE)
+            .consumers()
+            .local_list(account, stream, details.len(), PAGE_SIZE)
             .await;
         let items = page.map(|page| page.items).unwrap_or_default();
         if items.is_empty() {

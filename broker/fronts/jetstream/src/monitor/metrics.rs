@@ -125,7 +125,8 @@ async fn collect_consumers(
     while collected.consumers.len() < MAX_SERIES && offset < stream.state.consumers {
         let limit = PAGE_SIZE.min(MAX_SERIES - collected.consumers.len());
         let page = streams
-            .local_consumer_list(account, &stream.config.name, offset, limit)
+            .consumers()
+            .local_list(account, &stream.config.name, offset, limit)
             .await;
         let items = page.map(|page| page.items).unwrap_or_default();
         if items.is_empty() {

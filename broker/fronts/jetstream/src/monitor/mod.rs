@@ -211,7 +211,7 @@ async fn check(jetstream: &JetStream, request: &Request) -> Result<(), Unhealthy
     let Some(consumer) = query.get("consumer") else {
         return Ok(());
     };
-    match streams.consumer_info(account, stream, consumer).await {
+    match streams.consumers().info(account, stream, consumer).await {
         Ok(_) => Ok(()),
         Err(_) => {
             let error = format!(

@@ -64,23 +64,27 @@ pub(super) async fn serve(jetstream: Arc<JetStream>, request: Request) -> Reply 
     let Some(streams) = jetstream.streams().filter(|streams| streams.is_clustered()) else {
         return Reply::error(404, "No Raft nodes registered");
     };
-    let usage = streams.group_usage();
+    let usage = streams.cluster().group_usage();
     let account = request.query.get("acc");
     let name = request.query.get("group");
-    let groups = streams.groups();
+    let groups = streams.cluster().groups();
     let shown = groups
         .iter()
         .filter(|group| account.is_none_or(|account| has_account(usage.get(&group.id), account)));
     let mut named: BTreeMap<_, _> = shown
         .map(|group| {
             let stream_count = usage.get(&group.id).map_or(0, |usage| usage.streams);
-            (display_name(group), describe(group, streams.node(), stream_count))
+            (
+                display_name(group),
+                describe(group, streams.cluster().node_id(), stream_count),
+            )
         })
         .filter(|(shown, _)| name.is_none_or(|name| shown == name))
         .collect();
     if let Some(metadata) = named.get_mut(METADATA_GROUP_NAME) {
         metadata.disk = Some(streams.disk_usage());
         metadata.unavailable = streams
+            .cluster()
             .unavailable_groups()
             .into_iter()
             .map(describe_unavailable)

@@ -5,7 +5,7 @@ use crate::error::ApiError;
 use crate::json::info::AccountInfo;
 
 pub(super) async fn info(context: &Context<'_>) -> Result<Option<AccountInfo>, ApiError> {
-    context.streams.refresh().await?;
+    context.streams.cluster().refresh().await?;
     let info = context.streams.cluster_account_info(context.account).await;
     let api = context.request.counts.stats(0);
     let mut info = AccountInfo::new(&info, Some(api));

@@ -40,7 +40,8 @@ async fn pause(context: &Context<'_>, stream: &str, consumer: &str) -> Result<Pa
     let PauseRequest { pause_until } = context.parse_optional_body()?;
     context
         .streams
-        .pause_consumer(
+        .consumers()
+        .pause(
             context.account,
             stream,
             consumer,
@@ -73,7 +74,8 @@ async fn reset(context: &Context<'_>, stream: &str, consumer: &str) -> Result<Re
     let ResetRequest { seq } = json::parse_body(context.body(), false)?;
     let (reset_seq, info) = context
         .streams
-        .reset_consumer(context.account, stream, consumer, (seq > 0).then_some(seq))
+        .consumers()
+        .reset(context.account, stream, consumer, (seq > 0).then_some(seq))
         .await?;
     Ok(ResetResponse {
         info: Some(ConsumerInfo::new(
@@ -98,7 +100,8 @@ async fn unpin(context: &Context<'_>, stream: &str, consumer: &str) -> Result<Su
     }
     context
         .streams
-        .unpin_consumer(context.account, stream, consumer, group)
+        .consumers()
+        .unpin(context.account, stream, consumer, group)
         .await?;
     // This response has no `success` field.
     Ok(Success::default())

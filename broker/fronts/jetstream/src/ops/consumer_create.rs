@@ -41,7 +41,8 @@ pub(super) async fn create(
     // An update keeps an existing pause. Copy it now, because a pause raises the required API level that is recorded next.
     if let Some(existing) = context
         .streams
-        .consumer_config(context.account, stream, &config.name)
+        .consumers()
+        .config(context.account, stream, &config.name)
     {
         config.pause_until_ns = existing.pause_until_ns;
         // A mirror or source names its current position, but its durable consumer has its own.
@@ -54,7 +55,8 @@ pub(super) async fn create(
     version::set_consumer_api_level(&mut config);
     let info = context
         .streams
-        .create_consumer(context.account, stream, config, action, pedantic)
+        .consumers()
+        .create(context.account, stream, config, action, pedantic)
         .await?;
     Ok(Some(ConsumerInfo::new(
         info,

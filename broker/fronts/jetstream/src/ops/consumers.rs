@@ -18,7 +18,8 @@ pub(super) async fn names(context: &Context<'_>, stream: &str) -> Result<Consume
     let list: ListRequest = context.parse_optional_body()?;
     let page = context
         .streams
-        .consumer_names(context.account, stream, list.offset(), NAMES_PAGE_SIZE)?;
+        .consumers()
+        .names(context.account, stream, list.offset(), NAMES_PAGE_SIZE)?;
     Ok(ConsumerNamesResponse {
         paged: Paged {
             total: page.total,
@@ -40,7 +41,8 @@ pub(super) async fn list(context: &Context<'_>, stream: &str) -> Result<Consumer
     let list: ListRequest = context.parse_optional_body()?;
     let page = context
         .streams
-        .consumer_list(context.account, stream, list.offset(), LIST_PAGE_SIZE)
+        .consumers()
+        .list(context.account, stream, list.offset(), LIST_PAGE_SIZE)
         .await?;
     let now_ns = context.streams.wall_ns();
     let to_json = |info| ConsumerInfo::new(info, InfoDetail::ListEntry, now_ns);
@@ -62,7 +64,8 @@ pub(super) async fn info(
     context.expect_empty()?;
     let info = context
         .streams
-        .consumer_info(context.account, stream, consumer)
+        .consumers()
+        .info(context.account, stream, consumer)
         .await?;
     let mut info = ConsumerInfo::new(info, InfoDetail::WithVersions, context.streams.wall_ns());
     info.cluster = info
@@ -75,7 +78,8 @@ pub(super) async fn delete(context: &Context<'_>, stream: &str, consumer: &str) 
     context.expect_empty()?;
     if let Some(holder) = context
         .streams
-        .consumer_config(context.account, stream, consumer)
+        .consumers()
+        .config(context.account, stream, consumer)
         .as_deref()
         .and_then(|config| config.holder())
         // This account cannot remove another one's mirror or source.
@@ -89,7 +93,8 @@ pub(super) async fn delete(context: &Context<'_>, stream: &str, consumer: &str) 
     }
     context
         .streams
-        .delete_consumer(context.account, stream, consumer)
+        .consumers()
+        .delete(context.account, stream, consumer)
         .await?;
     Ok(Success::DONE)
 }

@@ -125,7 +125,10 @@ pub(super) async fn import(context: &Context<'_>, name: &str) -> Result<Success,
             .into_iter()
             .map(|(seq, time)| (seq, time.map(|time| time.0)))
             .collect();
-        streams.resume_schedules(&stream, &next, fired_until.0).await?;
+        streams
+            .publishing()
+            .resume_schedules(&stream, &next, fired_until.0)
+            .await?;
     }
     if let Some(hold) = head.hold.filter(|_| config.retention != Retention::Limits) {
         let holder = holder.ok_or(Error::StreamNotFound)?;
@@ -259,7 +262,8 @@ async fn import_consumer(
     };
     Ok(context
         .streams
-        .import_consumer(stream, config, consumer.created.0, position)
+        .consumers()
+        .import(stream, config, consumer.created.0, position)
         .await?)
 }
 
@@ -286,7 +290,13 @@ async fn import_holding_consumers(
     }
     let start_seq =
         first_unacked_seq(context, stream, &config, consumer.created, consumer.stream_seq).await?;
-    if consumer.stream_seq > context.streams.bounds(context.account, stream.name())?.last_seq {
+    if consumer.stream_seq
+        > context
+            .streams
+            .reads()
+            .bounds(context.account, stream.name())?
+            .last_seq
+    {
         return Err(ApiError::invalid_stream(
             "the consumer's position is beyond the stream's last sequence",
         ));
@@ -298,7 +308,11 @@ async fn import_holding_consumers(
             &holder.name,
             filters,
         );
-        context.streams.create_hold(stream, hold, start_seq).await?;
+        context
+            .streams
+            .consumers()
+            .create_hold(stream, hold, start_seq)
+            .await?;
     }
     Ok(())
 }
@@ -311,7 +325,7 @@ async fn first_unacked_seq(
     created: Time,
     floor: u64,
 ) -> Result<u64, Error> {
-    let seq_at = |ns: u64| context.streams.seq_at(context.account, stream.name(), ns);
+    let seq_at = |ns: u64| context.streams.reads().seq_at(context.account, stream.name(), ns);
     // nats-server reports no ack floor for a replicated consumer before its first acknowledgement.
     Ok(match (floor, config.deliver_policy) {
         (0, DeliverPolicy::New) => seq_at(created.0).await?,

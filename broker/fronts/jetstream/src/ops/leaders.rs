@@ -23,7 +23,8 @@ pub(super) async fn step_down_consumer(
     require_cluster(context)?;
     context
         .streams
-        .consumer_info(context.account, stream, consumer)
+        .consumers()
+        .info(context.account, stream, consumer)
         .await?;
     step_down(context, stream).await
 }

@@ -26,6 +26,7 @@ pub(super) async fn get(context: &Context<'_>, stream: &str) -> Result<MessageGe
     }
     let message = context
         .streams
+        .reads()
         .get_message(context.account, stream, get.to_single_query())
         .await?;
     if !context.request.reader.may_read(&message.subject) {

@@ -128,7 +128,7 @@ async fn list(context: &Context<'_>) -> Result<NodeListResponse, ApiError> {
     };
     Ok(NodeListResponse {
         nodes: nodes.into_iter().map(describe).collect(),
-        replication: context.streams.replication(),
+        replication: context.streams.cluster().replication(),
     })
 }
 

@@ -59,7 +59,10 @@ pub(super) async fn update(context: &Context<'_>, stream: &str) -> Result<Option
     check_name(stream, &json)?;
     let pedantic = json.pedantic;
     let mut config = validate_config(json)?.with_owner(context.request.owner.as_deref());
-    context.streams.keep_wanted_replicas(context.account, &mut config);
+    context
+        .streams
+        .cluster()
+        .keep_wanted_replicas(context.account, &mut config);
     let rewind = rewind_added_sources(context.streams, context.account, &config);
     let info = context
         .streams

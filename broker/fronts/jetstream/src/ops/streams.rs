@@ -22,7 +22,7 @@ pub(super) struct StreamNamesResponse {
 }
 
 pub(super) async fn names(context: &Context<'_>) -> Result<StreamNamesResponse, ApiError> {
-    context.streams.refresh().await?;
+    context.streams.cluster().refresh().await?;
     let list: ListRequest = context.parse_optional_body()?;
     let mut all = context
         .streams
@@ -64,7 +64,7 @@ pub(super) struct StreamListResponse {
 }
 
 pub(super) async fn list(context: &Context<'_>) -> Result<StreamListResponse, ApiError> {
-    context.streams.refresh().await?;
+    context.streams.cluster().refresh().await?;
     let list: ListRequest = context.parse_optional_body()?;
     let page = context
         .streams

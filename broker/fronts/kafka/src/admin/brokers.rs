@@ -74,7 +74,7 @@ impl Context<'_> {
         let front = &self.client.front;
         let (host, port) = client.listener.address(front, client.local);
         let mut all = vec![Broker {
-            id: id_of(self.streams.node_id()),
+            id: id_of(self.streams.cluster().node_id()),
             host,
             port,
             rack: front.rack.clone(),
@@ -89,8 +89,8 @@ impl Context<'_> {
 
 impl Brokers {
     async fn peer_brokers(&self, streams: &Streams, listener: usize) -> Vec<Broker> {
-        let reachable = streams.connected_peers();
-        let nodes = streams.node_ids();
+        let reachable = streams.cluster().connected_peers();
+        let nodes = streams.cluster().node_ids();
         let is_fresh =
             |(at, queried): &(Instant, Vec<ReachablePeer>)| at.elapsed() < CACHE_TTL && *queried == reachable;
         if !self.lock().last_refresh.as_ref().is_some_and(is_fresh) {
@@ -122,7 +122,7 @@ async fn fetch_advertised(
 ) -> Result<Option<AdvertisedListeners>, Error> {
     let result = timeout(
         REQUEST_TIMEOUT,
-        streams.call_frontend(*node, calls::address_request()),
+        streams.cluster().call_frontend(*node, calls::address_request()),
     )
     .await;
     let response = result.map_err(|_| Error::OutcomeUnknown)??;

@@ -29,7 +29,7 @@ impl Context<'_> {
         });
         DescribeClusterResponse {
             cluster_id: self.cluster_id(),
-            controller_id: id_of(self.streams.node_id()),
+            controller_id: id_of(self.streams.cluster().node_id()),
             brokers: brokers.collect(),
             operations: acls::if_requested(request.with_operations, || acls::CLUSTER_OPERATIONS),
             ..DescribeClusterResponse::default()
@@ -55,7 +55,12 @@ impl Context<'_> {
             };
             let partitions = wanted.into_iter().filter_map(|partition| {
                 let stream = self.partition(Some(&topic), partition, Topic::may_see).ok()?;
-                let bytes = self.streams.bounds(stream.account(), stream.name()).ok()?.bytes as i64;
+                let bytes = self
+                    .streams
+                    .reads()
+                    .bounds(stream.account(), stream.name())
+                    .ok()?
+                    .bytes as i64;
                 Some(LogDirPartition {
                     partition,
                     bytes,
@@ -80,7 +85,7 @@ impl Context<'_> {
     }
 
     pub(crate) fn elect_leaders(&self, request: ElectLeadersRequest) -> ElectLeadersResponse {
-        let check = |stream: StreamRef| match self.streams.leader_location(&stream) {
+        let check = |stream: StreamRef| match self.streams.cluster().leader_location(&stream) {
             LeaderLocation::Unknown => ErrorCode::ELIGIBLE_LEADERS_NOT_AVAILABLE,
             LeaderLocation::Local | LeaderLocation::Remote(_) => ErrorCode::ELECTION_NOT_NEEDED,
         };
@@ -107,6 +112,7 @@ impl Context<'_> {
             self.partition_outcome(topic, partition, |stream| {
                 let current: BTreeSet<i32> = self
                     .streams
+                    .cluster()
                     .replicas_of(&stream)
                     .0
                     .into_iter()

@@ -63,7 +63,7 @@ impl Context<'_> {
             brokers: brokers.collect(),
             cluster_id: Some(self.cluster_id()),
             // Any node can create and delete topics, so each reports itself as the controller.
-            controller_id: id_of(streams.node_id()),
+            controller_id: id_of(streams.cluster().node_id()),
             topics,
             cluster_operations: if_requested(request.with_cluster_operations, || CLUSTER_OPERATIONS),
         }
@@ -174,9 +174,10 @@ fn leaderless() -> MetadataPartition {
 
 /// Returns a partition's leader and replicas. Reachable replicas are reported as in sync, the others as offline.
 fn partition_metadata(streams: &Streams, stream: &StreamRef, brokers: &[Broker]) -> MetadataPartition {
-    let (location, epoch) = streams.leader_and_epoch(stream);
+    let cluster = streams.cluster();
+    let (location, epoch) = cluster.leader_and_epoch(stream);
     let leader = match location {
-        LeaderLocation::Local => Some(id_of(streams.node_id())),
+        LeaderLocation::Local => Some(id_of(cluster.node_id())),
         LeaderLocation::Remote(node) => Some(id_of(node)),
         LeaderLocation::Unknown => None,
     };
@@ -186,7 +187,7 @@ fn partition_metadata(streams: &Streams, stream: &StreamRef, brokers: &[Broker])
         leader_epoch: epoch.and_then(|epoch| epoch.try_into().ok()).unwrap_or(-1),
         ..MetadataPartition::default()
     });
-    let (all, reachable) = streams.replicas_of(stream);
+    let (all, reachable) = cluster.replicas_of(stream);
     let ids = |nodes: &[u64]| nodes.iter().copied().map(id_of).collect();
     let offline = all.iter().filter(|node| !reachable.contains(node));
     MetadataPartition {

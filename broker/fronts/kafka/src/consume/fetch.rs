@@ -153,8 +153,9 @@ async fn long_poll(
 /// Waits until a stream has grown beyond `last_seq`, or is no longer here, which the next read reports.
 async fn wait_for_growth(streams: &Streams, stream: StreamRef, last_seq: u64) {
     let (account, name) = (stream.account(), stream.name());
-    if let Ok(mut watch) = streams.watch_growth(account, name)
+    if let Ok(mut watch) = streams.reads().watch_growth(account, name)
         && streams
+            .reads()
             .bounds(account, name)
             .is_ok_and(|bounds| bounds.last_seq == last_seq)
     {

@@ -63,7 +63,7 @@ impl Fixture {
         };
         let streams = Streams::start(parts).await.unwrap();
         router.open(&streams);
-        streams.serve(Service::Kafka, &front, |front, request| {
+        streams.cluster().serve(Service::Kafka, &front, |front, request| {
             front.handle_peer_request(request)
         });
         front.set_streams(Some((streams, routes)));

@@ -49,8 +49,12 @@ pub(crate) async fn check(front: Weak<Front>, store: Weak<Store>) {
         let Some(store) = store.upgrade() else { return };
         let is_leaderless = |account: &Arc<str>| {
             let streams = [&SESSIONS, &MESSAGES, &RETAINED];
-            let locate =
-                |stream: &&InternalStream| store.streams.leader_location_by_name(account, stream.name);
+            let locate = |stream: &&InternalStream| {
+                store
+                    .streams
+                    .cluster()
+                    .leader_location_by_name(account, stream.name)
+            };
             streams
                 .iter()
                 .any(|stream| locate(stream) == Some(LeaderLocation::Unknown))
@@ -120,7 +124,12 @@ impl Conflicts {
         account: &Account,
         stream: &InternalStream,
     ) -> Result<(), Error> {
-        if store.streams.leader_location_by_name(&account.name, stream.name) != Some(LeaderLocation::Local) {
+        if store
+            .streams
+            .cluster()
+            .leader_location_by_name(&account.name, stream.name)
+            != Some(LeaderLocation::Local)
+        {
             return Ok(());
         }
         let info = store

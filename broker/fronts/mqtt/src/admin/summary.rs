@@ -140,7 +140,12 @@ async fn stream_state_if_leader(
     account: &str,
     stream: &InternalStream,
 ) -> Option<StreamSummary> {
-    if store.streams.leader_location_by_name(account, stream.name) != Some(LeaderLocation::Local) {
+    if store
+        .streams
+        .cluster()
+        .leader_location_by_name(account, stream.name)
+        != Some(LeaderLocation::Local)
+    {
         return None;
     }
     let options = InfoOptions::default();

@@ -72,6 +72,7 @@ impl Front {
         }
         if store
             .streams
+            .cluster()
             .leader_location_by_name(account, SESSIONS.name)
             .is_none()
         {
@@ -83,7 +84,11 @@ impl Front {
                 );
             }
         }
-        match store.streams.leader_location_by_name(account, SESSIONS.name) {
+        match store
+            .streams
+            .cluster()
+            .leader_location_by_name(account, SESSIONS.name)
+        {
             Some(LeaderLocation::Local) => SessionLeader::ThisNode,
             Some(LeaderLocation::Remote(_)) => SessionLeader::OtherNode,
             Some(LeaderLocation::Unknown) | None => SessionLeader::Leaderless,

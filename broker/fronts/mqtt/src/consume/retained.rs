@@ -175,6 +175,7 @@ pub(crate) fn request(connection: &Connection, subscriptions: Vec<ReplaySubscrip
     connection.with_client(|client| {
         let last = store
             .streams
+            .reads()
             .bounds(&client.principal.account().name, RETAINED.name)
             .map_or(0, |ends| ends.last_seq);
         if !client.replays.is_active() && client.replays.postponed.is_empty() {

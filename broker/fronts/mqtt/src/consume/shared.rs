@@ -185,7 +185,7 @@ pub(crate) fn pull(connection: &Connection) {
                 .into(),
                 ..PullRequest::default()
             };
-            store.streams.send_to_consumer(
+            store.streams.consumers().send(
                 &account_streams.messages,
                 &share.consumer,
                 ConsumerInput::Pull(request),
@@ -514,7 +514,8 @@ pub(super) fn send_ack(
     };
     store
         .streams
-        .send_to_consumer(messages, &shared_delivery.consumer, ConsumerInput::Ack(ack));
+        .consumers()
+        .send(messages, &shared_delivery.consumer, ConsumerInput::Ack(ack));
 }
 
 /// Whether a delivery belongs to the group rather than the session. A QoS 2 message passes to the session once recorded there.

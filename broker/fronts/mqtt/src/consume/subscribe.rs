@@ -357,6 +357,7 @@ fn register(
         Some(_) => None,
         None => store
             .streams
+            .reads()
             .tail(&account_streams.account.name, MESSAGES.name, 1)
             .ok(),
     };

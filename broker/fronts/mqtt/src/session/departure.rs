@@ -151,7 +151,11 @@ impl Departure {
         let account = &self.account_streams.account.name;
         let subject = &self.key.1;
         if self.seq.is_none() {
-            store.streams.await_prior_publishes(account, SESSIONS.name).await;
+            store
+                .streams
+                .publishing()
+                .await_prior_publishes(account, SESSIONS.name)
+                .await;
             let row =
                 journal::get(store.table(account, &SESSIONS), &String::from_utf8_lossy(subject)).await?;
             let is_own = |record: Record| (record.attached_process, record.conn) == self.owner;

@@ -80,7 +80,7 @@ pub(crate) fn route(
     // Another node may have just created the missing queue.
     let needs_refresh = has_missing_queue && store.streams.is_clustered();
     if !take_prepared(connection) && needs_refresh {
-        let work = async move { Ok(store.streams.refresh().await?) };
+        let work = async move { Ok(store.streams.cluster().refresh().await?) };
         spawn_pending(connection, frame, work, |cache, ()| cache.is_prepared = true)?;
         return Ok(None);
     }

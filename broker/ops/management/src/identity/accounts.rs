@@ -98,7 +98,7 @@ impl Service {
             };
             // Remove the account's users first, which disconnects them, so that they create no more streams.
             self.directory.commit(actor, &clear).await?;
-            store.streams.refresh().await?;
+            store.streams.cluster().refresh().await?;
             // Delete the account's streams. Without `force`, delete only the internal stream that stores its AMQP exchanges.
             let doomed = streams()
                 .into_iter()
@@ -176,7 +176,7 @@ impl DeleteStream {
         let store = service.store()?;
         let deleted = async {
             let stream = store.streams.find(&self.account, &self.stream)?;
-            match store.streams.await_leader_location(&stream).await {
+            match store.streams.cluster().await_leader_location(&stream).await {
                 LeaderLocation::Remote(node) => service.call_node(node, &self).await,
                 // A stream without a leader is deleted from this node, which needs only the metadata group's quorum.
                 LeaderLocation::Local | LeaderLocation::Unknown => self.clone().run(service).await,
@@ -198,7 +198,7 @@ impl NodeCall for DeleteStream {
 
     async fn run(self, service: &Service) -> Result<()> {
         let streams = &service.store()?.streams;
-        streams.refresh().await?;
+        streams.cluster().refresh().await?;
         match streams.delete_stream(&self.account, &self.stream).await {
             Err(StreamError::StreamNotFound) => Ok(()),
             deleted => Ok(deleted?),

@@ -105,7 +105,7 @@ impl Service {
         let streams = &self.store()?.streams;
         let subject = subject_by_priority(Some(streams), &queue, properties.priority.unwrap_or(0));
         let record = mainstem_queues::build_publish(Origin::AMQP, subject.as_bytes(), &block, payload);
-        streams.store(&queue, &record).await?;
+        streams.publishing().store(&queue, &record).await?;
         Ok(Imported {
             duplicate: false,
             omitted,

@@ -148,7 +148,12 @@ impl Service {
         let mut copy =
             mainstem_queues::build_publish(Origin::AMQP, subject.as_bytes(), &block, &letter.payload);
         copy.conditions.msg_id = id.as_bytes();
-        let stored = store.streams.store(&queue, &copy).await.map_err(Error::from);
+        let stored = store
+            .streams
+            .publishing()
+            .store(&queue, &copy)
+            .await
+            .map_err(Error::from);
         stored
             .map(drop)
             .map_err(|error| error.kind.with(format!("queue {:?}: {error}", death.queue)))

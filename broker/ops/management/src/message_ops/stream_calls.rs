@@ -19,7 +19,12 @@ use crate::{Kind, Result, Service};
 impl Service {
     /// Runs a call on this node's replica if it has one and it is available, otherwise on the leader.
     pub(super) async fn call_replica<C: NodeCall>(&self, stream: &StreamRef, call: &C) -> Result<C::Reply> {
-        if self.store()?.streams.has_replica(stream.account(), stream.name()) {
+        if self
+            .store()?
+            .streams
+            .cluster()
+            .has_replica(stream.account(), stream.name())
+        {
             match call.clone().run(self).await {
                 Err(error) if error.kind == Kind::Unavailable => {}
                 result => return result,
@@ -51,9 +56,12 @@ impl NodeCall for GetBounds {
         let (streams, stream) = stream_by_id(service, self.stream)?;
         let account = stream.account();
         let name = stream.name();
-        streams.catch_up(account, name).await?;
-        let start = streams.seq_at(account, name, self.since_ns.unwrap_or(0)).await?;
-        let end = streams.bounds(account, name)?.stable_seq + 1;
+        streams.reads().catch_up(account, name).await?;
+        let start = streams
+            .reads()
+            .seq_at(account, name, self.since_ns.unwrap_or(0))
+            .await?;
+        let end = streams.reads().bounds(account, name)?.stable_seq + 1;
         Ok(start.min(end)..end)
     }
 }
@@ -69,7 +77,7 @@ pub(crate) struct ReadMessages {
 impl ReadMessages {
     fn tail(&self, service: &Service) -> Result<Tail> {
         let (streams, stream) = stream_by_id(service, self.stream)?;
-        let tail = streams.tail(stream.account(), stream.name(), self.from)?;
+        let tail = streams.reads().tail(stream.account(), stream.name(), self.from)?;
         Ok(tail.matching(Arc::new(Filters::new(&self.filters))))
     }
 }

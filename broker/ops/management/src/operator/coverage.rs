@@ -31,9 +31,10 @@ impl Coverage {
         let leaders = Vec::from_iter(
             accounts
                 .iter()
-                .filter_map(|account| streams.leader_location_by_name(account, stream)),
+                .filter_map(|account| streams.cluster().leader_location_by_name(account, stream)),
         );
         let unreachable = streams
+            .cluster()
             .known_nodes()
             .into_iter()
             .filter(|node| !node.is_connected);

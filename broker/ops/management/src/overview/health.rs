@@ -165,7 +165,7 @@ pub(super) fn local_alarms(NodeReport { name, stats, .. }: &NodeReport, store: O
                 "has less than 2 GiB of disk space left for messages",
             );
         }
-        if !store.streams.apply_stalled_groups().is_empty() {
+        if !store.streams.cluster().apply_stalled_groups().is_empty() {
             raise(
                 Critical,
                 "apply_stalled",

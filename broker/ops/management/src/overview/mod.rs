@@ -54,7 +54,7 @@ impl Service {
         }
         let mut replies: HashMap<_, _> = cluster.nodes.iter().map(|node| node.id).zip(replies).collect();
         let mut nodes = Vec::new();
-        let leader = store.streams.metadata_group_info().leader;
+        let leader = store.streams.cluster().metadata_group_info().leader;
         for node in all_nodes {
             let (name, stats) = match replies.remove(&node.id) {
                 Some(reply) => {
@@ -89,7 +89,7 @@ impl Service {
         nodes.sort_by(|one, other| (&one.name, one.id).cmp(&(&other.name, other.id)));
         alarms.sort_by_key(|alarm| alarm.severity);
         Ok(Overview {
-            cluster: store.streams.cluster_name().to_owned(),
+            cluster: store.streams.cluster().name().to_owned(),
             node: self.node_name.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             build_warning: mainstem_core::profile::BUILD_WARNING.map(str::to_owned),
@@ -117,6 +117,7 @@ impl Service {
         }
         let groups: BTreeMap<_, _> = store
             .streams
+            .cluster()
             .group_usage()
             .into_iter()
             .map(|(id, used)| (id, used.streams))
@@ -127,7 +128,7 @@ impl Service {
             Inventory {
                 totals,
                 groups,
-                replication: store.streams.replication(),
+                replication: store.streams.cluster().replication(),
             },
         )
     }

@@ -65,7 +65,7 @@ impl NodeCall for GetNodeReport {
         let mut limit_usage = service.node.limit_usage();
         if let Some(store) = &store {
             limit_usage.extend(store.streams.limit_usage());
-            let groups = store.streams.groups();
+            let groups = store.streams.cluster().groups();
             reply.stats.disk_free_bytes = store.storage.metrics().free_bytes;
             (reply.stats.groups, reply.stats.groups_led) = (
                 groups.len(),
@@ -73,7 +73,7 @@ impl NodeCall for GetNodeReport {
             );
             reply.groups = groups.iter().map(GroupView::of).collect();
             // A stalled group may hold the lock on its streams, and the report must still deliver the alarm.
-            if store.streams.apply_stalled_groups().is_empty() {
+            if store.streams.cluster().apply_stalled_groups().is_empty() {
                 reply.stored = stored_totals(service, store, &self.account);
             }
         }

@@ -109,9 +109,11 @@ impl NodeCall for CollectActivity {
 async fn head_timestamp(streams: &Arc<Streams>, account: &str, queue: &str) -> Option<u64> {
     let stream = stream_name_of(queue);
     streams
+        .cluster()
         .leader_location_by_name(account, &stream)
         .filter(|location| *location == LeaderLocation::Local)?;
     let head = streams
+        .reads()
         .tail(account, &stream, 1)
         .ok()?
         .try_next(1)

@@ -259,14 +259,16 @@ async fn start_store(node: &Arc<Node>, access: &Arc<Access>, disk: &Disk, direct
     router.open(&streams);
     let topologies = Topologies::new(Arc::clone(&streams), Handle::current());
     queues.open(&streams, &topologies);
-    streams.serve(
+    streams.cluster().serve(
         mainstem_streams::Service::Topology,
         &topologies,
         Topologies::handle_peer_request,
     );
-    streams.serve(mainstem_streams::Service::Queues, &queues, |queues, request| {
-        queues.on_peer_request(request)
-    });
+    streams
+        .cluster()
+        .serve(mainstem_streams::Service::Queues, &queues, |queues, request| {
+            queues.on_peer_request(request)
+        });
     let backend = Backend {
         node: Arc::clone(node),
         streams: Arc::clone(&streams),

@@ -217,7 +217,7 @@ impl ClusterNode {
         }
         self.advertise_urls(front);
         let initialised = match &streams {
-            Some(streams) => streams.is_bootstrapped().await,
+            Some(streams) => streams.cluster().is_bootstrapped().await,
             None => false,
         };
         let own = Hello {
@@ -366,7 +366,7 @@ pub(super) fn node_id_error(source: std::io::Error) -> StartError {
 
 /// Removes the rejoin marker once the cluster has added this node again.
 async fn clear_marker_after_rejoin(dir: PathBuf, streams: Arc<Streams>) {
-    while !streams.is_member() {
+    while !streams.cluster().is_member() {
         tokio::time::sleep(RETRY_DELAY).await;
     }
     match quarantine::clear_rejoin_marker(&dir) {
@@ -387,7 +387,7 @@ async fn discover(mut discovery: Discovery, streams: Option<Arc<Streams>>) {
         && discovery.decide().await == Decision::Bootstrap
     {
         tracing::info!("bootstrapping the cluster");
-        while let Err(error) = streams.bootstrap_cluster(discovery.voters()).await {
+        while let Err(error) = streams.cluster().bootstrap(discovery.voters()).await {
             tracing::warn!("cluster bootstrap failed: {error}");
             tokio::time::sleep(RETRY_DELAY).await;
         }

@@ -23,7 +23,7 @@ pub(super) fn register(registry: &mut Registry, streams: &CurrentStreams) {
 
 impl ApplyStalls {
     fn groups(&self) -> Option<Vec<u32>> {
-        Some(self.0.get()?.streams.apply_stalled_groups())
+        Some(self.0.get()?.streams.cluster().apply_stalled_groups())
     }
 
     fn check(&self, request: &Request) -> Result<(), Unhealthy> {

@@ -119,7 +119,7 @@ fn clock_metrics(clock: &TrustedClock) -> [Family; 3] {
 }
 
 fn replication_metrics(streams: &Streams) -> [Family; 3] {
-    let report = streams.replication();
+    let report = streams.cluster().replication();
     [
         Family::gauge(
             "mainstem_streams_under_replicated",
@@ -162,7 +162,7 @@ fn group_metrics(streams: &Streams) -> Vec<Family> {
     );
     let mut led = 0_u64;
     let mut without_leader = 0_u64;
-    for group in streams.groups() {
+    for group in streams.cluster().groups() {
         let number = group.id.to_string();
         let labels = [("group", number.as_str())];
         lag.add(&labels, group.committed.saturating_sub(group.applied));

@@ -256,15 +256,17 @@ pub(super) async fn start(
     if is_operator_mode {
         operator::follow_accounts(&front.access, &jetstream, &streams);
     }
-    streams.serve(Service::Mqtt, &tickets, |mqtt, request| {
+    streams.cluster().serve(Service::Mqtt, &tickets, |mqtt, request| {
         mqtt.on_peer_request(request)
     });
-    streams.serve(Service::Kafka, kafka, |kafka, request| {
+    streams.cluster().serve(Service::Kafka, kafka, |kafka, request| {
         kafka.handle_peer_request(request)
     });
-    streams.serve(Service::Queues, &queues, |queues, request| {
-        queues.on_peer_request(request)
-    });
+    streams
+        .cluster()
+        .serve(Service::Queues, &queues, |queues, request| {
+            queues.on_peer_request(request)
+        });
     let mqtt_store = mainstem_mqtt_store::store::Store::new(
         Arc::clone(&mqtt.access),
         Arc::clone(&streams),
@@ -274,7 +276,9 @@ pub(super) async fn start(
     mqtt.set_store(Some(mqtt_store));
     let topologies = Topologies::new(Arc::clone(&streams), Handle::current());
     queues.open(&streams, &topologies);
-    streams.serve(Service::Topology, &topologies, Topologies::handle_peer_request);
+    streams
+        .cluster()
+        .serve(Service::Topology, &topologies, Topologies::handle_peer_request);
     let backend = Backend {
         node: Arc::clone(&front.node),
         streams: Arc::clone(&streams),

@@ -132,7 +132,13 @@ async fn confirmed_changes_survive_leadership_transfers() {
 async fn a_node_without_a_replica_routes_as_well() {
     let nodes = TestCluster::start(4).await;
     let all = topologies(&nodes).await;
-    let has_replica = |at: usize| nodes.members[at].node.streams.has_replica(ACCOUNT, "$EXCHANGES");
+    let has_replica = |at: usize| {
+        nodes.members[at]
+            .node
+            .streams
+            .cluster()
+            .has_replica(ACCOUNT, "$EXCHANGES")
+    };
     let without: Vec<_> = (0..4).filter(|at| !has_replica(*at)).collect();
     assert!(!without.is_empty());
     for at in 0..4 {

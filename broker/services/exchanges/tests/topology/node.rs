@@ -118,7 +118,9 @@ impl Node {
         };
         let streams = Streams::start(parts).await.unwrap();
         let topologies = Topologies::new(Arc::clone(&streams), Handle::current());
-        streams.serve(Service::Topology, &topologies, Topologies::handle_peer_request);
+        streams
+            .cluster()
+            .serve(Service::Topology, &topologies, Topologies::handle_peer_request);
         Self {
             streams,
             topologies,

@@ -45,7 +45,7 @@ impl TestCluster {
         for (id, listener) in listeners {
             let member = nodes.member(id, listener, Disk::new(id)).await;
             if id == 1 {
-                let begun = member.node.streams.bootstrap_cluster(BTreeMap::new());
+                let begun = member.node.streams.cluster().bootstrap(BTreeMap::new());
                 begun.await.unwrap();
             }
             nodes.members.push(member);
@@ -53,7 +53,7 @@ impl TestCluster {
         for member in &nodes.members {
             let streams = &member.node.streams;
             wait_until("all nodes are known", async || {
-                streams.nodes().len() == count as usize
+                streams.cluster().nodes().len() == count as usize
             })
             .await;
         }
@@ -112,7 +112,12 @@ impl TestCluster {
     /// The node that reports itself as the leader of `$EXCHANGES`.
     pub async fn leader(&self) -> &Node {
         let leads = |member: &&Member| {
-            member.node.streams.leader_location_by_name(ACCOUNT, "$EXCHANGES") == Some(LeaderLocation::Local)
+            member
+                .node
+                .streams
+                .cluster()
+                .leader_location_by_name(ACCOUNT, "$EXCHANGES")
+                == Some(LeaderLocation::Local)
         };
         wait_until("somebody leads", async || {
             self.members.iter().any(|member| leads(&member))

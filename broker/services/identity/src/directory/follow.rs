@@ -20,13 +20,13 @@ impl Directory {
     /// Loads the directory from the local replica, and spawns a task that loads each later change.
     pub async fn attach(self: &Arc<Self>, streams: &Arc<Streams>) {
         *self.streams.lock() = Arc::downgrade(streams);
-        streams.serve_call(self, Self::serve_confirm);
-        streams.serve_call(self, Self::serve_read);
+        streams.cluster().serve_call(self, Self::serve_confirm);
+        streams.cluster().serve_call(self, Self::serve_read);
         streams
             .backups()
             .set_directory_owner(Arc::<Self>::downgrade(self));
-        let mut changes = streams.directory_changes();
-        self.load_from(|request| std::future::ready(Some(streams.read_directory(&request))))
+        let mut changes = streams.cluster().directory_changes();
+        self.load_from(|request| std::future::ready(Some(streams.cluster().read_directory(&request))))
             .await;
         let directory = Arc::clone(self);
         let streams = Arc::downgrade(streams);
@@ -104,8 +104,11 @@ impl Directory {
         let streams = self.streams.lock().upgrade()?;
         // The caller may know of a change that this replica has not applied, so catch up first. Without a quorum, answer only
         // if this replica is at least as new as the caller's copy.
-        let is_current = matches!(timeout(POLL_INTERVAL, streams.refresh()).await, Ok(Ok(())));
-        let page = streams.read_directory(&request);
+        let is_current = matches!(
+            timeout(POLL_INTERVAL, streams.cluster().refresh()).await,
+            Ok(Ok(()))
+        );
+        let page = streams.cluster().read_directory(&request);
         (is_current || page.revision >= request.revision).then_some(page)
     }
 
@@ -162,11 +165,11 @@ impl Directory {
 
 /// Reads the user directory from the local replica and persists it, so that a restart without a quorum cannot roll it back.
 async fn read_durably(streams: &Streams, request: ReadRequest) -> Option<Page> {
-    let page = streams.read_directory(&request);
+    let page = streams.cluster().read_directory(&request);
     // A full or slow disk must not hold up a revocation.
     if page.revision != request.revision
         && !matches!(
-            timeout(PERSIST_TIMEOUT, streams.persist_directory()).await,
+            timeout(PERSIST_TIMEOUT, streams.cluster().persist_directory()).await,
             Ok(Ok(()))
         )
     {

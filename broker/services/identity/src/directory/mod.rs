@@ -144,8 +144,8 @@ impl Directory {
             .map_err(|_| busy())?;
         // Catch up, plan against the loaded revision, and write only if that revision is still the latest.
         let revision = loop {
-            streams.refresh().await?;
-            let latest = streams.directory_revision();
+            streams.cluster().refresh().await?;
+            let latest = streams.cluster().directory_revision();
             let is_loaded = self.reaches(|progress| progress.loaded >= latest).await;
             if !is_loaded || Instant::now() > deadline {
                 return Err(busy());
@@ -154,8 +154,8 @@ impl Directory {
             if rows.is_empty() {
                 break revision;
             }
-            check_size(&rows, streams.directory_bytes())?;
-            match streams.change_directory(revision, rows).await {
+            check_size(&rows, streams.cluster().directory_bytes())?;
+            match streams.cluster().change_directory(revision, rows).await {
                 Ok(()) => break revision + 1,
                 // Another node committed a change first, so plan again.
                 Err(mainstem_streams::Error::WrongLastSequence { .. }) => {}
@@ -190,15 +190,16 @@ impl Directory {
     /// Waits until every node that can be reached enforces `revision`.
     async fn confirm(&self, streams: &Streams, revision: u64) -> Applied {
         let nodes = streams
+            .cluster()
             .known_nodes()
             .into_iter()
             .filter(|node| node.state != Some(NodeState::Gone));
         let confirmations = nodes.map(|node| async move {
-            let is_confirmed = if node.id == streams.node_id() {
+            let is_confirmed = if node.id == streams.cluster().node_id() {
                 self.reaches(|progress| progress.enforced >= revision).await
             } else {
                 let request = ConfirmRequest { revision };
-                let call = streams.call(node.id, &request);
+                let call = streams.cluster().call(node.id, &request);
                 node.is_connected && matches!(timeout(CONFIRM_TIMEOUT, call).await, Ok(Ok(_)))
             };
             (!is_confirmed).then_some(node.name)

@@ -52,7 +52,7 @@ impl Directory {
         let streams = self.streams.lock().upgrade();
         let streams = streams.ok_or_else(|| unavailable("this node is stopping"))?;
         loop {
-            streams.refresh().await?;
+            streams.cluster().refresh().await?;
             let missing = streams.backups().missing_rows(rows);
             let (revision, missing) = missing.map_err(|error| Error::Conflict(error.to_string()))?;
             if missing.is_empty() {
@@ -64,7 +64,7 @@ impl Directory {
                 bytes <= MAX_CHANGE_BYTES
             });
             let batch = batch.cloned().collect();
-            match streams.change_directory(revision, batch).await {
+            match streams.cluster().change_directory(revision, batch).await {
                 Ok(()) | Err(mainstem_streams::Error::WrongLastSequence { .. }) => {}
                 Err(error) => return Err(error.into()),
             }

@@ -204,7 +204,11 @@ pub async fn count_backlog(
         seq: from,
         ..GetBatch::default()
     };
-    let batch = store.streams.get_batch(account, MESSAGES.name, &get).await?;
+    let batch = store
+        .streams
+        .reads()
+        .get_batch(account, MESSAGES.name, &get)
+        .await?;
     Ok(batch.end().await?.pending)
 }
 

@@ -52,7 +52,11 @@ pub(super) async fn resolve_session_subject(
 
 fn store_if_leader(front: &dyn Frontend, account: &str) -> Option<Arc<Store>> {
     front.store().filter(|store| {
-        store.streams.leader_location_by_name(account, SESSIONS.name) == Some(LeaderLocation::Local)
+        store
+            .streams
+            .cluster()
+            .leader_location_by_name(account, SESSIONS.name)
+            == Some(LeaderLocation::Local)
     })
 }
 
@@ -63,6 +67,7 @@ pub async fn stored_session_names(front: &dyn Frontend, account: &str) -> Result
         let filter = format!("{}*", SESSIONS.prefix);
         store
             .streams
+            .reads()
             .visit_subjects(account, SESSIONS.name, &filter, |subject| {
                 names.push(name_from_subject(subject))
             })

@@ -30,6 +30,7 @@ pub async fn delete_session(
 ) -> Result<bool, Error> {
     if store
         .streams
+        .cluster()
         .leader_location_by_name(&account.name, SESSIONS.name)
         != Some(LeaderLocation::Local)
     {
@@ -42,6 +43,7 @@ pub async fn delete_session(
     loop {
         store
             .streams
+            .publishing()
             .await_prior_publishes(&account.name, SESSIONS.name)
             .await;
         let Some(stored) = journal::get(sessions, &subject).await? else {

@@ -129,6 +129,7 @@ pub async fn remove(store: &Store, account: Option<&Arc<Account>>, filters: &[St
         if !is_selected
             || store
                 .streams
+                .cluster()
                 .leader_location_by_name(&candidate.name, RETAINED.name)
                 != Some(LeaderLocation::Local)
         {

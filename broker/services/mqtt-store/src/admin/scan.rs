@@ -70,6 +70,7 @@ impl StreamScan<'_> {
                 let mut batch = match self
                     .store
                     .streams
+                    .reads()
                     .get_batch(&account.name, self.stream.name, &get)
                     .await
                 {
@@ -109,9 +110,9 @@ impl StreamScan<'_> {
         let streams = &self.store.streams;
         let name = self.stream.name;
         if self.leader_only {
-            streams.leader_location_by_name(&account.name, name) == Some(LeaderLocation::Local)
+            streams.cluster().leader_location_by_name(&account.name, name) == Some(LeaderLocation::Local)
         } else {
-            streams.has_replica(&account.name, name)
+            streams.cluster().has_replica(&account.name, name)
         }
     }
 

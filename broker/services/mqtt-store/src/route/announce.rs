@@ -68,7 +68,8 @@ impl SessionRoute {
             if announcements.len() >= MAX_SLOW_LEVELS
                 && !announcements.contains_key(key)
                 && !key.starts_with(b"$")
-                && store.streams.connected_peers().len() + 1 < store.streams.node_ids().len()
+                && store.streams.cluster().connected_peers().len() + 1
+                    < store.streams.cluster().node_ids().len()
             {
                 key = CATCH_ALL;
             }
@@ -142,6 +143,7 @@ impl SessionRoute {
         }
         store
             .streams
+            .cluster()
             .enforce(sessions.id(), earlier.unwrap_or_else(Instant::now))
             .await;
         Ok(())

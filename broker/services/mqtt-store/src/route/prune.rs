@@ -156,6 +156,6 @@ impl Pruner {
 }
 
 fn is_linked_to_all(store: &Store) -> bool {
-    let is_linked = |id: u64| id == store.streams.node_id() || store.node.is_connected(id);
-    !store.streams.is_clustered() || store.streams.node_ids().into_iter().all(is_linked)
+    let is_linked = |id: u64| id == store.streams.cluster().node_id() || store.node.is_connected(id);
+    !store.streams.is_clustered() || store.streams.cluster().node_ids().into_iter().all(is_linked)
 }

@@ -114,6 +114,7 @@ pub async fn topology(store: &Backend, account: &str) -> Result<Arc<Topology>, O
 pub async fn counts(store: &Backend, stream: &StreamRef) -> Result<Counts, Error> {
     store
         .streams
+        .publishing()
         .await_prior_publishes(stream.account(), stream.name())
         .await;
     store.queues.counts(stream).await
@@ -207,6 +208,7 @@ pub async fn purge_queue(
     }
     store
         .streams
+        .publishing()
         .await_prior_publishes(stream.account(), stream.name())
         .await;
     let purged = store.queues.purge(&requester.principal, &stream).await;

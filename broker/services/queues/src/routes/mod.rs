@@ -116,6 +116,7 @@ impl Queues {
     pub(crate) async fn enforce_subscription(&self, queue: &StreamRef) -> Result<(), Error> {
         let since = self.routes.subscriptions.lock().get(&queue.id()).copied();
         self.streams()?
+            .cluster()
             .enforce(queue.id(), since.unwrap_or_else(Instant::now))
             .await;
         Ok(())

@@ -79,13 +79,13 @@ impl Republisher {
 
     /// Runs one pump per republishing stream that this node leads, until the future is dropped.
     pub async fn run(self: Arc<Self>, streams: Arc<Streams>) {
-        let mut leader_changes = streams.leadership_changes();
+        let mut leader_changes = streams.cluster().leadership_changes();
         let mut reloads = self.access.reloads();
         let mut pumps = Supervisor::<StreamId>::default();
         loop {
             self.reauthorize();
             let mut led = self.republishing_streams();
-            led.retain(|_, stream| streams.leadership_of(stream).is_some());
+            led.retain(|_, stream| streams.cluster().leadership_of(stream).is_some());
             pumps.retain(|id, ()| led.contains_key(id));
             for (id, stream) in led {
                 if !pumps.contains(id) {

@@ -132,6 +132,7 @@ impl Pump {
         let mut forwarder = self.forwarder().with_mark_timeout(MARK_TIMEOUT);
         let saved = self
             .streams
+            .reads()
             .source_position(&self.stream, Some(LIVE_MARK))
             .await?;
         // Start before the first unconfirmed message, so that the new forwarder links every copy that a destination may lack to
@@ -243,7 +244,7 @@ impl Pump {
     /// others.
     async fn read(&self, after: u64, retry: &mut Retry) -> Result<Batch, Error> {
         let stream = &self.stream;
-        let (waiting, through) = self.streams.read_outbox(stream, after).await?;
+        let (waiting, through) = self.streams.reads().read_outbox(stream, after).await?;
         let config = self
             .streams
             .config(stream.account(), stream.name())
@@ -292,11 +293,13 @@ impl Pump {
         let progress = self.progress();
         if progress.completed() > recorded.completed() {
             self.streams
+                .publishing()
                 .trim_outbox(&self.stream, progress.completed())
                 .await?;
         }
         if progress.live != recorded.live && progress.live.seq > progress.completed() {
             self.streams
+                .publishing()
                 .set_source_position(&self.stream, LIVE_MARK, progress.live)
                 .await?;
         }

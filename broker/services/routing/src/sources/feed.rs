@@ -173,6 +173,7 @@ impl Feed {
         let origin = &self.origin;
         let mut session = self.start_session(service, checkpoint).await?;
         let mut tail = streams
+            .reads()
             .tail(origin.account(), origin.name(), session.start_seq)?
             .matching(Arc::clone(&session.filters));
         self.check_current(streams)?;
@@ -305,13 +306,13 @@ impl Feed {
             .is_none()
             .then(|| rules::source_id(&self.source));
         let previous = position(streams, &self.destination, source).await?;
-        streams.catch_up(origin.account(), origin.name()).await?;
+        streams.reads().catch_up(origin.account(), origin.name()).await?;
         let mut start_seq = self.start_seq(streams, checkpoint, previous).await?;
         let mut consumer = None;
         let mut filters = Filters::new(rules::filters(&self.source));
         self.check_current(streams)?;
         if let Some(named) = &self.source.consumer {
-            let (config, floor) = streams.ack_floor(origin, &named.name)?;
+            let (config, floor) = streams.consumers().ack_floor(origin, &named.name)?;
             if config.ack_policy != AckPolicy::FlowControl {
                 return Err(FeedError::AckPolicy);
             }
@@ -331,15 +332,16 @@ impl Feed {
                 &holder,
                 rules::filters(&self.source).into_iter().map(Box::from).collect(),
             );
-            streams.create_hold(origin, hold, start_seq).await?;
+            streams.consumers().create_hold(origin, hold, start_seq).await?;
         }
         if let Some(consumer) = &consumer {
             streams
+                .consumers()
                 .ack_up_to(origin, consumer, &filters, previous.seq.min(start_seq - 1))
                 .await?;
         }
         if source.is_none()
-            && (previous.seq + 1..=streams.bounds(origin.account(), origin.name())?.last_seq)
+            && (previous.seq + 1..=streams.reads().bounds(origin.account(), origin.name())?.last_seq)
                 .contains(&(start_seq - 1))
         {
             let mut gap = StoreBatch::new(&self.destination);
@@ -386,11 +388,11 @@ impl Feed {
     /// acknowledgement would delete them.
     async fn would_skip(&self, streams: &Streams, previous: SourceSeq, floor: u64) -> Result<bool, Error> {
         let origin = &self.origin;
-        let first = (floor + 1).max(streams.bounds(origin.account(), origin.name())?.start_seq);
+        let first = (floor + 1).max(streams.reads().bounds(origin.account(), origin.name())?.start_seq);
         Ok(previous.stored_ns > 0
             && first <= previous.seq
             && !matches!(
-                streams.trace(origin, previous).await?,
+                streams.reads().trace(origin, previous).await?,
                 Trace::Found | Trace::Earlier
             ))
     }
@@ -403,7 +405,7 @@ impl Feed {
     ) -> Result<u64, Error> {
         let account = self.origin.account();
         let name = self.origin.name();
-        let at = |ns: u64| streams.seq_at(account, name, ns);
+        let at = |ns: u64| streams.reads().seq_at(account, name, ns);
         let start_seq = match self.source.opt_start_time_ns {
             _ if previous.seq == 0 && self.source.opt_start_seq > 0 => self.source.opt_start_seq,
             Some(ns) if previous.seq == 0 => at(ns.max(0).unsigned_abs()).await?,
@@ -418,7 +420,9 @@ impl Feed {
                 start_seq
             }
         };
-        Ok(start_seq.max(streams.bounds(account, name)?.start_seq).max(1))
+        Ok(start_seq
+            .max(streams.reads().bounds(account, name)?.start_seq)
+            .max(1))
     }
 
     async fn complete_batch(
@@ -437,6 +441,7 @@ impl Feed {
             Some(consumer) => {
                 service
                     .streams
+                    .consumers()
                     .ack_up_to(&self.origin, consumer, &session.filters, last.seq)
                     .await
             }

@@ -97,8 +97,12 @@ impl Sources {
             sources: Arc::clone(self),
             streams: Arc::clone(streams),
         });
-        streams.serve_call(&service, Service::handle_position_request);
-        streams.serve_call(&service, Service::handle_status_request);
+        streams
+            .cluster()
+            .serve_call(&service, Service::handle_position_request);
+        streams
+            .cluster()
+            .serve_call(&service, Service::handle_status_request);
         let task = runtime.spawn(Arc::clone(&service).run());
         *self.running.lock() = Some((service, task.abort_handle()));
     }

@@ -31,7 +31,7 @@ pub async fn rewind_added_sources(
             continue;
         }
         let stream = streams.find(account, &config.name)?;
-        let mark = streams.source_position(&stream, Some(id)).await?;
+        let mark = streams.reads().source_position(&stream, Some(id)).await?;
         if mark.seq == 0 {
             continue;
         }
@@ -48,7 +48,10 @@ pub async fn rewind_added_sources(
             .filter(|position| !starts_after(source, *position))
             .unwrap_or_default();
         if position != mark {
-            streams.set_source_position(&stream, id, position).await?;
+            streams
+                .publishing()
+                .set_source_position(&stream, id, position)
+                .await?;
         }
     }
     Ok(())
@@ -68,13 +71,15 @@ async fn last_copied_seq(
     config: &StreamConfig,
     source: StreamId,
 ) -> Result<Option<u64>, Error> {
-    let ends = streams.bounds(stream.account(), stream.name())?;
+    let ends = streams.reads().bounds(stream.account(), stream.name())?;
     let mut last = ends.last_seq;
     let mut window = FIRST_WINDOW;
     let mut found = None;
     while found.is_none() && last >= ends.start_seq.max(1) {
         let before = last.saturating_sub(window);
-        let mut tail = streams.tail(stream.account(), stream.name(), before + 1)?;
+        let mut tail = streams
+            .reads()
+            .tail(stream.account(), stream.name(), before + 1)?;
         while tail.position() <= last {
             let messages = tail.try_next(FIRST_WINDOW as usize).await?;
             if messages.is_empty() {

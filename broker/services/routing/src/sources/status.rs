@@ -98,19 +98,20 @@ async fn call_leader<C: Call>(
     stream: &StreamRef,
     request: &C,
 ) -> Result<Option<C::Response>, Error> {
-    match streams.await_leader_location(stream).await {
+    let cluster = streams.cluster();
+    match cluster.await_leader_location(stream).await {
         LeaderLocation::Local => Ok(None),
         LeaderLocation::Unknown => Err(Error::NotAvailable),
         LeaderLocation::Remote(node) => {
-            let response = streams.call(node, request).await;
+            let response = cluster.call(node, request).await;
             response
                 .map(Some)
-                .inspect_err(|_| streams.forget_leader(stream.account(), stream.name(), node))
+                .inspect_err(|_| cluster.forget_leader(stream.account(), stream.name(), node))
         }
     }
 }
 
-/// Like [`Streams::source_position`], from any node.
+/// Like [`Reads::source_position`](mainstem_streams::Reads::source_position), from any node.
 pub(crate) async fn position(
     streams: &Streams,
     destination: &StreamRef,
@@ -122,7 +123,7 @@ pub(crate) async fn position(
     };
     match call_leader(streams, destination, &request).await? {
         Some(PositionResponse { seq, stored_ns }) => Ok(SourceSeq { seq, stored_ns }),
-        None => streams.source_position(destination, source).await,
+        None => streams.reads().source_position(destination, source).await,
     }
 }
 
@@ -134,6 +135,7 @@ impl Service {
         let stream = self.streams.by_id(StreamId(request.destination))?;
         let SourceSeq { seq, stored_ns } = self
             .streams
+            .reads()
             .source_position(&stream, request.source.map(StreamId))
             .await
             .ok()?;
@@ -217,6 +219,7 @@ impl Service {
         };
         let last_seq = self
             .streams
+            .reads()
             .bounds(feed.origin.account(), feed.origin.name())
             .ok()?
             .last_seq;
@@ -227,6 +230,7 @@ impl Service {
         }
         status.lag = self
             .streams
+            .reads()
             .count_from(&feed.origin, filters, *next_seq)
             .await
             .ok()?;

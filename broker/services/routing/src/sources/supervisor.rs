@@ -25,7 +25,7 @@ impl Service {
     }
 
     async fn supervise(self: &Arc<Self>) {
-        let mut leads = self.streams.leadership_changes();
+        let mut leads = self.streams.cluster().leadership_changes();
         let mut imports = self.sources.node.accounts.table_changes();
         let mut feeds = Supervisor::<FeedKey, Arc<Feed>>::default();
         let mut volatile = HashMap::default();
@@ -40,6 +40,7 @@ impl Service {
                     config.storage == Storage::Memory || config.persist_mode == PersistMode::Async;
                 let lead = self
                     .streams
+                    .cluster()
                     .leadership_of(stream)
                     .filter(|_| is_volatile && self.streams.is_clustered());
                 volatile.extend(lead.map(|lead| (stream.id(), lead)));
@@ -94,8 +95,8 @@ impl Service {
 
     fn is_current(&self, feed: &Feed) -> bool {
         let streams = &self.streams;
-        streams.leader_location(&feed.origin) == LeaderLocation::Local
-            && streams.leadership_of(&feed.origin) == feed.leadership
+        streams.cluster().leader_location(&feed.origin) == LeaderLocation::Local
+            && streams.cluster().leadership_of(&feed.origin) == feed.leadership
             && feed.check_current(streams).is_ok()
             && self
                 .find_origin(&feed.destination, &feed.config, &feed.source)
@@ -124,14 +125,14 @@ impl Service {
         let origin = self
             .find_origin(stream, config, source)
             .ok()
-            .filter(|origin| self.streams.leader_location(origin) == LeaderLocation::Local)?;
+            .filter(|origin| self.streams.cluster().leader_location(origin) == LeaderLocation::Local)?;
         Some(Arc::new(Feed {
             account: self.sources.node.accounts.get_or_create(stream.account()),
             destination: stream.clone(),
             config: Arc::clone(config),
             source: source.clone(),
             origin_config: self.streams.config(origin.account(), &source.name)?,
-            leadership: self.streams.leadership_of(&origin),
+            leadership: self.streams.cluster().leadership_of(&origin),
             origin,
             state: watch::Sender::default(),
             restart: Notify::new(),
@@ -146,7 +147,7 @@ impl Service {
                 .streams
                 .by_id(stream.id())
                 .and(self.streams.config(stream.account(), stream.name()));
-            self.streams.leadership_of(&stream).is_some()
+            self.streams.cluster().leadership_of(&stream).is_some()
                 && config.is_some_and(|config| config.origins().any(|now| *now == source))
         };
         while is_needed()
@@ -176,11 +177,11 @@ impl Service {
     }
 
     async fn delete_unused_holds(&self) -> Result<(), Error> {
-        for (origin, hold) in self.streams.holds() {
+        for (origin, hold) in self.streams.consumers().holds() {
             if self.is_hold_in_use(origin, &hold) {
                 continue;
             }
-            self.streams.refresh().await?;
+            self.streams.cluster().refresh().await?;
             if let Some(origin) = self
                 .streams
                 .by_id(origin)
@@ -188,7 +189,8 @@ impl Service {
             {
                 match self
                     .streams
-                    .delete_consumer(origin.account(), origin.name(), &hold.name)
+                    .consumers()
+                    .delete(origin.account(), origin.name(), &hold.name)
                     .await
                 {
                     Err(error) if crate::is_transient(&error) => return Err(error),

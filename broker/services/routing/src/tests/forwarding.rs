@@ -25,7 +25,14 @@ async fn origin(fixture: &Fixture) -> (StreamRef, Vec<SourceSeq>) {
     let mut positions = Vec::new();
     for _ in 0..3 {
         fixture.send(&message("in")).await.unwrap();
-        positions.push(fixture.streams.source_position(&origin, None).await.unwrap());
+        positions.push(
+            fixture
+                .streams
+                .reads()
+                .source_position(&origin, None)
+                .await
+                .unwrap(),
+        );
     }
     (origin, positions)
 }
@@ -115,7 +122,7 @@ async fn source_copies_a_recreated_origin_whatever_the_time_of_its_mark() {
         let access = Access::start(&AuthConfig::default(), &node.accounts, 1).unwrap();
         let sources = Sources::new(node, &access);
         sources.stream_changed(&copy, fixture.streams.config(ACCOUNT, "copy").as_ref());
-        let mut growth = fixture.streams.watch_growth(ACCOUNT, "copy").unwrap();
+        let mut growth = fixture.streams.reads().watch_growth(ACCOUNT, "copy").unwrap();
         sources.open(&fixture.streams, &Handle::current());
         timeout(DEADLINE, growth.wait_for_seq(1 + 3)).await.unwrap();
         assert_eq!(fixture.stored("copy").await, 1 + 3);

@@ -37,7 +37,7 @@ async fn maintain_account(store: &Topics, account: &str) -> Result<(), Error> {
     let retention = Some(store.options.load().offsets_retention_ms)
         .filter(|ms| *ms > 0)
         .map(Duration::from_millis);
-    let last_seq = store.streams.bounds(account, offsets::STREAM)?.last_seq;
+    let last_seq = store.streams.reads().bounds(account, offsets::STREAM)?.last_seq;
     let has_deletions = store.routes.deletions.lock().remove(account);
     let (entries, is_due) = {
         let mut accounts = store.groups.lock();
@@ -145,7 +145,7 @@ impl GroupEntry {
         }
         if !unknown.is_empty() {
             // This node may not have learned of a new partition yet.
-            streams.refresh_account(account).await?;
+            streams.cluster().refresh_account(account).await?;
             unknown.retain(|(_, partition)| streams.by_id(*partition).is_none());
             expired.extend(unknown.into_iter().map(|(seq, _)| seq));
         }

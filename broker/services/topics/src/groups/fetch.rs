@@ -86,14 +86,16 @@ async fn forward(store: &Topics, request: &CommittedRequest) -> Option<Committed
     let stream = streams.find(&request.account, offsets::STREAM).ok()?;
     // Try twice, because the cached leader may be stale.
     for _ in 0..2 {
-        let node = match streams.await_leader_location(&stream).await {
+        let node = match streams.cluster().await_leader_location(&stream).await {
             LeaderLocation::Local => return read_local(store, request).await.ok(),
             LeaderLocation::Remote(node) => node,
             LeaderLocation::Unknown => return None,
         };
-        match streams.call(node, request).await {
+        match streams.cluster().call(node, request).await {
             Ok(response) => return decode(response),
-            Err(_) => streams.forget_leader(&request.account, offsets::STREAM, node),
+            Err(_) => streams
+                .cluster()
+                .forget_leader(&request.account, offsets::STREAM, node),
         }
     }
     None

@@ -52,9 +52,11 @@ impl InstanceTable {
         let mut row = TABLE.row(&key, value, WriteCondition::Row(0));
         // The write chain of this leadership term fences earlier coordinators, so the row needs no condition.
         row.conditions = Conditions::default();
-        let stored = store
-            .streams
-            .store_next(&WriteChain::for_leadership(self.leadership), &stream, &row);
+        let stored = store.streams.publishing().store_next(
+            &WriteChain::for_leadership(self.leadership),
+            &stream,
+            &row,
+        );
         stored.await.map(drop).map_err(|error| coordinator_code(&error))
     }
 
@@ -71,7 +73,7 @@ impl InstanceTable {
 impl Topics {
     /// Invalidates the cached coordinator after `node` failed to respond as such.
     pub fn forget_coordinator(&self, account: &str, node: u64) {
-        self.streams.forget_leader(account, STREAM, node);
+        self.streams.cluster().forget_leader(account, STREAM, node);
     }
 }
 

@@ -92,6 +92,7 @@ impl Topics {
             .map_err(|_| ErrorCode::NOT_COORDINATOR)?;
         let lead = self
             .streams
+            .cluster()
             .leadership_of(&stream)
             .ok_or(ErrorCode::NOT_COORDINATOR)?;
         Ok((stream, lead))
@@ -100,6 +101,7 @@ impl Topics {
     /// Confirms with a quorum that this node has been the coordinator throughout `lead`.
     pub(crate) async fn confirm_leadership(&self, account: &str, lead: Leadership) -> Result<(), ErrorCode> {
         self.streams
+            .reads()
             .catch_up(account, offsets::STREAM)
             .await
             .map_err(|error| coordinator_code(&error))?;

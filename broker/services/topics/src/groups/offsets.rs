@@ -161,6 +161,7 @@ impl GroupEntry {
         let mut offsets = Offsets::default();
         store
             .streams
+            .publishing()
             .await_prior_publishes(self.stream.account(), STREAM)
             .await;
         let read = for_each(
@@ -196,7 +197,7 @@ impl GroupEntry {
             let before = offsets.0.get(&key).map_or(0, |(seq, _)| *seq);
             if before < decided_seq {
                 let subject = format!("{}.{}.{}", name_token(&self.name), name_token(&key.0), key.1);
-                let stored = store.streams.store_next(
+                let stored = store.streams.publishing().store_next(
                     &chain,
                     &self.stream,
                     &TABLE.row(&subject, &committed.encode(), WriteCondition::Row(before)),

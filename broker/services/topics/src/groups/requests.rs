@@ -56,8 +56,8 @@ impl Scope<'_> {
         let unavailable = |reason: &str| (ErrorCode::COORDINATOR_NOT_AVAILABLE, reason.to_owned());
         let stream = offsets::get_or_create_stream(streams, self.account()).await;
         let stream = stream.map_err(|error| unavailable(&error.to_string()))?;
-        match streams.await_leader_location(&stream).await {
-            LeaderLocation::Local => Ok(streams.node_id()),
+        match streams.cluster().await_leader_location(&stream).await {
+            LeaderLocation::Local => Ok(streams.cluster().node_id()),
             LeaderLocation::Remote(node) => Ok(node),
             LeaderLocation::Unknown => Err(unavailable("the offsets stream has no leader")),
         }

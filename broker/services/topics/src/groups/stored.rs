@@ -107,7 +107,7 @@ impl GroupEntry {
         if self.is_stored.fetch_or(has_members, Ordering::Relaxed) || has_members {
             let key = membership_subject(&self.name);
             let chain = WriteChain::for_leadership(self.leadership);
-            if !store.streams.is_chain_valid(&chain, &self.stream) {
+            if !store.streams.publishing().is_chain_valid(&chain, &self.stream) {
                 return Err(Error::NotAvailable);
             }
             // The chain fences a deposed coordinator, so the row needs no condition.
@@ -115,7 +115,7 @@ impl GroupEntry {
                 conditions: Conditions::default(),
                 ..offsets::TABLE.row(&key, &value, WriteCondition::Row(0))
             };
-            let stored = store.streams.store_next(&chain, &self.stream, &row);
+            let stored = store.streams.publishing().store_next(&chain, &self.stream, &row);
             stored.await?;
             self.is_stored.store(has_members, Ordering::Relaxed);
         }

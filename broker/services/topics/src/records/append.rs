@@ -131,7 +131,13 @@ impl Scope<'_> {
                     }) = Batch::read(produce_partition.records)
                         .ok()
                         .and_then(|(batch, _)| numbering(&batch))
-                    && self.store.streams.is_in_transaction(&stream, writer).await != Ok(true)
+                    && self
+                        .store
+                        .streams
+                        .reads()
+                        .is_in_transaction(&stream, writer)
+                        .await
+                        != Ok(true)
                 {
                     enlistment
                         .get_or_insert_with(|| self.enlistment(id.to_owned(), writer))
@@ -233,7 +239,7 @@ async fn validate_and_submit(
     let write = Write {
         produced_ms: appended_ms.unwrap_or(max_timestamp_ms),
         numbering: numbering(&batch),
-        leader_epoch: Some(streams.leader_and_epoch(&stream).1.unwrap_or(0)),
+        leader_epoch: Some(streams.cluster().leader_and_epoch(&stream).1.unwrap_or(0)),
         publish: Publish {
             conditions: Conditions {
                 msg_id: id.as_deref().unwrap_or(batch_id),
@@ -252,7 +258,11 @@ async fn validate_and_submit(
         .map(|sequence_key| sequences.next(streams, &stream, sequence_key))
         .transpose()?;
     let outcome: Outcome = match &sequenced {
-        Some(sequenced) => Box::pin(streams.store_next(sequenced.chain(), &stream, &write)),
+        Some(sequenced) => Box::pin(
+            streams
+                .publishing()
+                .store_next(sequenced.chain(), &stream, &write),
+        ),
         None => {
             let mut publishes = PublishBatch::for_front(FrontId::KAFKA);
             let mut publishing = publishes

@@ -47,8 +47,11 @@ pub async fn measure(
             stream: stream.id().0,
             offsets: positions.iter().map(|(_, offset)| *offset).collect(),
         };
-        match streams.leader_location(&stream) {
-            LeaderLocation::Local => by_leader.entry(streams.node_id()).or_default().push(partition),
+        match streams.cluster().leader_location(&stream) {
+            LeaderLocation::Local => by_leader
+                .entry(streams.cluster().node_id())
+                .or_default()
+                .push(partition),
             LeaderLocation::Remote(node) => by_leader.entry(node).or_default().push(partition),
             // A partition with no known leader gets its own request, so that its wait does not delay the other partitions.
             LeaderLocation::Unknown => requests.push(vec![partition]),
@@ -77,19 +80,20 @@ pub async fn measure(
 
 /// Sends a request to the leader of its first partition.
 async fn ask_leader(streams: &Streams, request: BacklogRequest) -> Option<BacklogResponse> {
+    let cluster = streams.cluster();
     let stream = streams.by_id(StreamId(request.partitions.first()?.stream))?;
-    let node = match streams.await_leader_location(&stream).await {
+    let node = match cluster.await_leader_location(&stream).await {
         LeaderLocation::Local => return Some(count(streams, request).await),
         LeaderLocation::Remote(node) => node,
         LeaderLocation::Unknown => return None,
     };
-    let response = streams.call(node, &request).await.ok()?;
+    let response = cluster.call(node, &request).await.ok()?;
     let answered: BTreeSet<u64> = response.backlogs.iter().map(|found| found.stream).collect();
     for partition in &request.partitions {
         if !answered.contains(&partition.stream)
             && let Some(stream) = streams.by_id(StreamId(partition.stream))
         {
-            streams.forget_leader(stream.account(), stream.name(), node);
+            cluster.forget_leader(stream.account(), stream.name(), node);
         }
     }
     Some(response)
@@ -104,12 +108,14 @@ async fn count(streams: &Streams, request: BacklogRequest) -> BacklogResponse {
     let mut backlogs = Vec::new();
     for PartitionOffsets { stream: id, offsets } in request.partitions {
         let stream = streams.by_id(StreamId(id));
-        let Some(stream) = stream.filter(|stream| streams.leader_location(stream) == LeaderLocation::Local)
+        let Some(stream) =
+            stream.filter(|stream| streams.cluster().leader_location(stream) == LeaderLocation::Local)
         else {
             continue;
         };
         let starts = offsets.iter().map(|offset| offset.saturating_add(1)).collect();
         if let Ok((end, counts)) = streams
+            .reads()
             .count_from_each(stream.account(), stream.name(), &starts)
             .await
         {

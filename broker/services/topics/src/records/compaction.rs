@@ -97,7 +97,7 @@ struct CompactionRound<'a> {
 impl CompactionRound<'_> {
     /// Returns `None` if this node does not lead the partition, or it is not compacted.
     fn settings(&self) -> Option<Compaction> {
-        self.store.streams.leadership_of(self.stream)?;
+        self.store.streams.cluster().leadership_of(self.stream)?;
         Compaction::from_config(
             &*self
                 .store
@@ -112,6 +112,7 @@ impl CompactionRound<'_> {
         Ok(self
             .store
             .streams
+            .reads()
             .seq_at(self.stream.account(), self.stream.name(), at_ns)
             .await?
             - 1)
@@ -122,8 +123,11 @@ impl CompactionRound<'_> {
         let Some(settings) = self.settings() else {
             return Ok(());
         };
-        let ends = streams.bounds(self.stream.account(), self.stream.name())?;
-        let checkpoint = Checkpoint::decode(&streams.compaction_note(self.stream)?).unwrap_or_default();
+        let ends = streams
+            .reads()
+            .bounds(self.stream.account(), self.stream.name())?;
+        let checkpoint =
+            Checkpoint::decode(&streams.reads().compaction_note(self.stream)?).unwrap_or_default();
         let age_ms = self.store.now_ms() - checkpoint.tombstones_since_ms;
         let retention_ms = settings.tombstone_retention_ms;
         // If the clock was set back since the checkpoint, the records' own age counts.

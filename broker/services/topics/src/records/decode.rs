@@ -37,7 +37,10 @@ pub(crate) async fn decode_bounded<T: Send + 'static>(
         decoded => return Ok(decoded),
     }
     let data = data.to_vec();
-    streams.decompress(move || decode(&data, MAX_STORED_BYTES)).await
+    streams
+        .reads()
+        .decompress(move || decode(&data, MAX_STORED_BYTES))
+        .await
 }
 
 /// Whether clients can read a stored batch as it is. An error from [`decode_bounded`] also means that they cannot.

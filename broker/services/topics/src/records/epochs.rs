@@ -18,12 +18,13 @@ pub struct Epochs {
 }
 
 pub(crate) fn current_epoch(streams: &Streams, stream: &StreamRef) -> Option<i32> {
-    streams.leader_and_epoch(stream).1?.try_into().ok()
+    streams.cluster().leader_and_epoch(stream).1?.try_into().ok()
 }
 
 impl Epochs {
     pub(super) fn read(streams: &Streams, stream: &StreamRef, last_seq: u64) -> Result<Self, ErrorCode> {
         let starts = streams
+            .reads()
             .leader_epochs(stream)
             .map_err(|error| kafka_code(&error))?
             .into_iter();

@@ -54,6 +54,7 @@ impl ReadAhead {
     pub async fn read_ahead(self, streams: &Streams) {
         let Self { stream, from, bytes } = self;
         streams
+            .reads()
             .read_ahead(stream.account(), stream.name(), from, bytes)
             .await;
     }
@@ -199,6 +200,7 @@ impl RecordCollector {
         while !self.is_full && next <= last && (self.budget > 0 || self.is_first) {
             let budget = self.budget.saturating_sub(self.bytes) as u64;
             let mut found = streams
+                .reads()
                 .fetch(stream.account(), stream.name(), next, budget)
                 .await?;
             found.retain(|record| record.last_seq <= last);
@@ -210,7 +212,7 @@ impl RecordCollector {
                 !scope.principal.denies_any(subject, WildcardScope::All)
             });
             if found.is_empty() {
-                self.skip_gap(from, end, streams.has_transactions(stream).await?);
+                self.skip_gap(from, end, streams.reads().has_transactions(stream).await?);
                 return Ok(());
             }
             for record in found {

@@ -62,7 +62,7 @@ impl Scope<'_> {
         let purged = streams.purge(stream.account(), stream.name(), purge).await;
         purged.map_err(|error| kafka_code(&error))?;
         // If leadership has just moved, this replica may not have applied the purge yet.
-        let ends = streams.bounds(stream.account(), stream.name());
+        let ends = streams.reads().bounds(stream.account(), stream.name());
         ends.map(|ends| offset_of(ends.start_seq.max(up_to + 1)))
             .map_err(|error| kafka_code(&error))
     }

@@ -115,7 +115,7 @@ impl Scope<'_> {
             partition,
             timestamp_ms,
         };
-        let response = match self.store.streams.await_leader_location(&stream).await {
+        let response = match self.store.streams.cluster().await_leader_location(&stream).await {
             LeaderLocation::Remote(node) => self
                 .call(node, &request)
                 .await
@@ -144,8 +144,8 @@ impl Scope<'_> {
                 cursor.partition,
                 Topic::may_read,
             )?;
-            let node = match streams.leader_location(&stream) {
-                LeaderLocation::Local => streams.node_id(),
+            let node = match streams.cluster().leader_location(&stream) {
+                LeaderLocation::Local => streams.cluster().node_id(),
                 LeaderLocation::Remote(node) => node,
                 LeaderLocation::Unknown => return Err(ErrorCode::LEADER_NOT_AVAILABLE),
             };
@@ -180,12 +180,13 @@ impl Scope<'_> {
     fn forget_leader(&self, stream: &StreamRef, node: u64) {
         self.store
             .streams
+            .cluster()
             .forget_leader(stream.account(), stream.name(), node);
     }
 
     async fn call<C: Call>(&self, node: u64, request: &C) -> Result<C::Response, ErrorCode> {
         let streams = &self.store.streams;
-        timeout(CALL_TIMEOUT, streams.call(node, request))
+        timeout(CALL_TIMEOUT, streams.cluster().call(node, request))
             .await
             .ok()
             .and_then(Result::ok)
@@ -193,7 +194,7 @@ impl Scope<'_> {
     }
 
     async fn read_at(&self, node: u64, leader_read: &LeaderRead) -> Result<ReadResponse, ErrorCode> {
-        if node == self.store.streams.node_id() {
+        if node == self.store.streams.cluster().node_id() {
             return Ok(self.read_local(&leader_read.request).await);
         }
         let response = self.call(node, &leader_read.request).await?;
@@ -276,6 +277,7 @@ impl Scope<'_> {
         let mut growth = self
             .store
             .streams
+            .reads()
             .watch_growth(stream.account(), stream.name())
             .ok()?;
         let (_, ends) = self.led_partition(topic.as_ref(), cursor.partition).ok()?;

@@ -37,6 +37,7 @@ async fn trim(store: &Topics, stream: &StreamRef) -> Result<(), Refused> {
     let account = &**stream.account();
     let name = &**stream.name();
     let config = streams
+        .cluster()
         .leadership_of(stream)
         .and_then(|_| streams.config(account, name));
     let Some(config) = config.filter(|config| is_limited(config)) else {
@@ -52,13 +53,17 @@ async fn trim(store: &Topics, stream: &StreamRef) -> Result<(), Refused> {
             .execute(store, (account, name), topic::mark(&config))
             .await;
     }
-    let ends = streams.bounds(account, name).map_err(refused)?;
+    let ends = streams.reads().bounds(account, name).map_err(refused)?;
     let keep_bytes = config.max_bytes as u64;
     if ends.bytes <= keep_bytes {
         return Ok(());
     }
     let recent_ns = streams.wall_ns().saturating_sub(GRACE_NS);
-    let recent_seq = streams.seq_at(account, name, recent_ns).await.map_err(refused)?;
+    let recent_seq = streams
+        .reads()
+        .seq_at(account, name, recent_ns)
+        .await
+        .map_err(refused)?;
     streams
         .trim(stream, keep_bytes, recent_seq.min(ends.stable_seq + 1))
         .await

@@ -44,6 +44,7 @@ impl<'a> Scan<'a> {
     ) -> Result<bool, Error> {
         let found = self
             .streams
+            .reads()
             .fetch(
                 self.stream.account(),
                 self.stream.name(),

@@ -117,14 +117,14 @@ impl ProducerSequences {
         let open_chain = state
             .chain
             .as_ref()
-            .filter(|chain| state.failed.is_none() && streams.is_chain_valid(chain, stream));
+            .filter(|chain| state.failed.is_none() && streams.publishing().is_chain_valid(chain, stream));
         let chain = match open_chain {
             Some(chain) => chain.clone(),
             None if state.is_too_early(base_sequence) || (state.failed.is_none() && state.in_flight > 0) => {
                 return Err(retry_later("an earlier batch failed and must be retried first"));
             }
             None => {
-                let chain = streams.start_chain(stream);
+                let chain = streams.publishing().start_chain(stream);
                 let chain = chain.ok_or_else(|| retry_later("another node leads the partition"))?;
                 *state = SequenceState {
                     chain: Some(chain.clone()),

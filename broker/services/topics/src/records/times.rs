@@ -34,6 +34,7 @@ impl<'a> TimestampSearch<'a> {
         };
         let mut periods = vec![(untracked, last_seq)];
         for period in streams
+            .reads()
             .timestamp_periods(stream)?
             .into_iter()
             .filter(|period| period.first_seq <= last_seq)
@@ -120,6 +121,7 @@ impl<'a> TimestampSearch<'a> {
             (since_ms.saturating_sub(period.max_ahead_ms).max(0) as u64).saturating_mul(1_000_000);
         let from = self
             .streams
+            .reads()
             .seq_at(self.stream.account(), self.stream.name(), stored_ns)
             .await?;
         Ok(Scan::new(

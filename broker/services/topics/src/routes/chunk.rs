@@ -43,10 +43,11 @@ impl Chunk {
     ) -> Result<Self, Error> {
         let (first, last) = seqs.into_inner();
         let mut found = streams
+            .reads()
             .fetch(stream.account(), stream.name(), first, CHUNK_BYTES as u64)
             .await?;
         // Checked after the fetch, so that a concurrent removal or recreation is noticed.
-        let start = streams.bounds(stream.account(), stream.name())?.start_seq;
+        let start = streams.reads().bounds(stream.account(), stream.name())?.start_seq;
         streams
             .find(stream.account(), stream.name())
             .ok()

@@ -28,14 +28,14 @@ const FINAL_COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Keeps a forwarder running for each partition that this node leads.
 pub(crate) async fn supervise(store: Arc<Topics>) {
     let mut changes = store.routes.changes.subscribe();
-    let mut leads = store.streams.leadership_changes();
+    let mut leads = store.streams.cluster().leadership_changes();
     let mut forwarders = Supervisor::<StreamId>::default();
     loop {
         let mut led = HashMap::default();
         for (account, route) in store.routes.forwarded_topics() {
             for number in 0..route.topic.partitions {
                 if let Some(stream) = route.topic.partition(&store.streams, &account, number as i32)
-                    && store.streams.leader_location(&stream) == LeaderLocation::Local
+                    && store.streams.cluster().leader_location(&stream) == LeaderLocation::Local
                 {
                     led.insert(stream.id(), (stream, Arc::clone(&route)));
                 }
@@ -110,7 +110,7 @@ impl PartitionForwarder {
         let mut backoff = BACKOFF;
         let mut state = AttemptState::default();
         let mut throttle = LogThrottle::default();
-        while self.store.streams.leader_location(&self.stream) == LeaderLocation::Local {
+        while self.store.streams.cluster().leader_location(&self.stream) == LeaderLocation::Local {
             match self.forward_chunk(max_records, &mut state).await {
                 Ok(()) => {
                     max_records = MAX_CHUNK_RECORDS.min(2 * max_records);
@@ -139,13 +139,13 @@ impl PartitionForwarder {
         self.check_enabled()?;
         let Position { offset, stored_ns } = self.load_position().await?;
         let mut changes = routes.changes.subscribe();
-        let mut growth = streams.watch_growth(account, name)?;
-        let ends = streams.bounds(account, name)?;
+        let mut growth = streams.reads().watch_growth(account, name)?;
+        let ends = streams.reads().bounds(account, name)?;
         if ends.stable_seq <= offset {
             state.stall = None;
             // Waiting for the next sequence also covers an open transaction, since its end marker takes a sequence too.
             growth.wait_for_seq(ends.last_seq + 1).await;
-            let has_grown = streams.bounds(account, name)?.last_seq > ends.last_seq;
+            let has_grown = streams.reads().bounds(account, name)?.last_seq > ends.last_seq;
             return if has_grown {
                 Ok(())
             } else {
@@ -226,11 +226,11 @@ impl PartitionForwarder {
         let streams = &self.store.streams;
         let stream = &self.stream;
         // After a restore, destinations may still be registering.
-        streams.refresh_account(stream.account()).await?;
+        streams.cluster().refresh_account(stream.account()).await?;
         self.check_enabled()?;
         let committed = position::commit_or_load(&self.store, stream, None).await?;
-        streams.catch_up(stream.account(), stream.name()).await?;
-        let ends = streams.bounds(stream.account(), stream.name())?;
+        streams.reads().catch_up(stream.account(), stream.name()).await?;
+        let ends = streams.reads().bounds(stream.account(), stream.name())?;
         let earliest = ends.start_seq.saturating_sub(1);
         let mut position = committed.unwrap_or(Position {
             offset: earliest,

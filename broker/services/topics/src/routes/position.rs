@@ -33,11 +33,12 @@ pub(super) async fn commit_or_load(
         stream: partition.id().0,
         position,
     };
-    let response = match streams.await_leader_location(&table).await {
+    let response = match streams.cluster().await_leader_location(&table).await {
         LeaderLocation::Remote(node) => streams
+            .cluster()
             .call(node, &request)
             .await
-            .inspect_err(|_| streams.forget_leader(account, offsets::STREAM, node))?,
+            .inspect_err(|_| streams.cluster().forget_leader(account, offsets::STREAM, node))?,
         LeaderLocation::Local | LeaderLocation::Unknown => serve_position(Arc::clone(store), request)
             .await
             .ok_or(Error::NotAvailable)?,

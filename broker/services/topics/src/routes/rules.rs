@@ -171,7 +171,7 @@ impl Scope<'_> {
             }
         }
         let streams = &self.store.streams;
-        streams.refresh().await.map_err(refused)?;
+        streams.cluster().refresh().await.map_err(refused)?;
         if let Some(last) = route.find_cycle(&self.store.routes.relays(self.account())) {
             return Err(invalid(format!(
                 "routing cycle: the topic would capture its own records from {TO} of topic {last}"

@@ -138,6 +138,7 @@ impl Scope<'_> {
                     Ok((stream, _)) => self
                         .store
                         .streams
+                        .reads()
                         .writers(&stream, 0, remaining)
                         .await
                         .map_err(|error| kafka_code(&error)),
@@ -198,6 +199,7 @@ impl Scope<'_> {
         }
         let writer = writer(marker.producer_id, marker.producer_epoch);
         let known = streams
+            .reads()
             .writers(&stream, writer.id, 1)
             .await
             .map_err(|error| kafka_code(&error))?;
@@ -206,7 +208,7 @@ impl Scope<'_> {
             .find(|known| known.writer == writer)
             .ok_or(ErrorCode::INVALID_PRODUCER_EPOCH)?;
         let (number, _) = known.open_transaction.ok_or(ErrorCode::INVALID_TXN_STATE)?;
-        let marked = streams.write_marker(
+        let marked = streams.publishing().write_marker(
             stream.id(),
             Marker {
                 writer,

@@ -52,6 +52,7 @@ impl<'a> TransactionGuard<'a> {
         if guard.cached().is_uncertain {
             store
                 .streams
+                .publishing()
                 .await_prior_publishes(account, offsets::STREAM)
                 .await;
             guard.table.load(store, &offsets::name_token(id)).await?;
@@ -104,7 +105,11 @@ impl<'a> TransactionGuard<'a> {
             chain = chain.ignoring_limits();
         }
         let stream = &self.table.stream;
-        let stored = self.store.streams.store_next(&chain, stream, &message);
+        let stored = self
+            .store
+            .streams
+            .publishing()
+            .store_next(&chain, stream, &message);
         let seq = stored
             .await
             .map_err(|error| match coordinator_code(&error) {
@@ -127,7 +132,7 @@ impl<'a> TransactionGuard<'a> {
         let marker = self.cached().transaction.marker();
         let marks: Vec<_> = partitions
             .iter()
-            .map(|stream| self.store.streams.write_marker(*stream, marker))
+            .map(|stream| self.store.streams.publishing().write_marker(*stream, marker))
             .collect();
         let marked = timeout(MARKER_TIMEOUT, join_all(marks)).await;
         let marked = marked.map_err(|_| ErrorCode::CONCURRENT_TRANSACTIONS)?;

@@ -43,12 +43,14 @@ impl Enlistment {
     pub(crate) async fn send(&self, store: &Topics) -> Result<(), ErrorCode> {
         let Some(LeaderLocation::Remote(node)) = store
             .streams
+            .cluster()
             .leader_location_by_name(&self.account, offsets::STREAM)
         else {
             return self.execute(store).await;
         };
         let result = match store
             .streams
+            .cluster()
             .call_frontend(node, calls::enlistment_request(self))
             .await
         {
@@ -56,7 +58,10 @@ impl Enlistment {
             _ => Err(ErrorCode::NOT_COORDINATOR),
         };
         if result == Err(ErrorCode::NOT_COORDINATOR) {
-            store.streams.forget_leader(&self.account, offsets::STREAM, node);
+            store
+                .streams
+                .cluster()
+                .forget_leader(&self.account, offsets::STREAM, node);
         }
         result
     }

@@ -13,24 +13,24 @@ use crate::handle::ConsumerRef;
 use crate::metadata::reconcile::into_result;
 use crate::replica_manager::replica::Replica;
 use crate::types::ConsumerInfo;
-use crate::{Streams, from_storage};
+use crate::{Consumers, from_storage};
 
 type AnnotateConfig = fn(&mut ConsumerConfig);
 
-impl Streams {
+impl<'a> Consumers<'a> {
     /// Stops deliveries until a time; 0 resumes them. `annotate` may update the metadata of the new configuration.
     #[crate::boxed]
-    pub async fn pause_consumer(
-        &self,
-        account: &str,
+    pub async fn pause(
+        self,
+        account: &'a str,
         stream: &str,
         name: &str,
         until_ns: u64,
         annotate: AnnotateConfig,
     ) -> Result<(), Error> {
-        let _guard = self.stream_locks.lock(account, stream).await;
-        let (record, replica) = self.locate_arrived(account, stream).await?;
-        self.replica_barrier(&replica).await?;
+        let _guard = self.streams.stream_locks.lock(account, stream).await;
+        let (record, replica) = self.streams.locate_arrived(account, stream).await?;
+        self.streams.cluster().replica_barrier(&replica).await?;
         let (consumer, before) = self
             .find_consumer(&replica, record.id, name)
             .ok_or(Error::ConsumerNotFound)?;
@@ -45,15 +45,16 @@ impl Streams {
         annotate(&mut config);
         let stream = record.id;
         into_result(
-            self.propose_to_stream(
-                stream,
-                &Command::UpdateConsumer {
+            self.streams
+                .propose_to_stream(
                     stream,
-                    consumer,
-                    config,
-                },
-            )
-            .await?,
+                    &Command::UpdateConsumer {
+                        stream,
+                        consumer,
+                        config,
+                    },
+                )
+                .await?,
         )?;
         // No delivery may follow the response. If leadership has moved, the new leader starts with the new configuration.
         let _ = query_engine(&replica, move |engine| engine.reconfigure((stream, consumer))).await;
@@ -61,28 +62,28 @@ impl Streams {
         Ok(())
     }
 
-    pub(super) fn announce_pause(&self, stream: StreamId, name: &str, until_ns: u64) {
-        if let Some(stream) = self.registry.by_id(stream) {
+    pub(super) fn announce_pause(self, stream: StreamId, name: &str, until_ns: u64) {
+        if let Some(stream) = self.streams.registry.by_id(stream) {
             let event = ConsumerEvent::Pause {
-                is_paused: until_ns > self.clock.wall_ns(),
+                is_paused: until_ns > self.streams.clock.wall_ns(),
                 until_ns,
             };
-            event.announce(&*self.events, &ConsumerRef::new(stream, name.into()));
+            event.announce(&*self.streams.events, &ConsumerRef::new(stream, name.into()));
         }
     }
 
     /// Discards the delivery state, and restarts at `seq` or after the acknowledgement floor. Returns the new start sequence.
     #[crate::boxed]
-    pub async fn reset_consumer(
-        &self,
-        account: &str,
+    pub async fn reset(
+        self,
+        account: &'a str,
         stream: &str,
         name: &str,
         seq: Option<u64>,
     ) -> Result<(u64, ConsumerInfo), Error> {
         self.finish_consumer_jobs(account, stream).await?;
-        let guard = self.stream_locks.lock(account, stream).await;
-        let (record, replica) = self.locate_arrived(account, stream).await?;
+        let guard = self.streams.stream_locks.lock(account, stream).await;
+        let (record, replica) = self.streams.locate_arrived(account, stream).await?;
         let (id, config) = self
             .find_consumer(&replica, record.id, name)
             .ok_or(Error::ConsumerNotFound)?;
@@ -97,7 +98,7 @@ impl Streams {
 
     /// Resets a consumer, and releases the stream's lock, which `guard` holds.
     pub(super) async fn reset_at(
-        &self,
+        self,
         replica: &Replica,
         key: ConsumerKey,
         seq: Option<u64>,
@@ -119,15 +120,9 @@ impl Streams {
 
     /// Releases a priority group's pinned client, so that the next delivery pins one of the waiting clients.
     #[crate::boxed]
-    pub async fn unpin_consumer(
-        &self,
-        account: &str,
-        stream: &str,
-        name: &str,
-        group: String,
-    ) -> Result<(), Error> {
+    pub async fn unpin(self, account: &'a str, stream: &str, name: &str, group: String) -> Result<(), Error> {
         check_group_name(&group)?;
-        let (record, replica) = self.locate_arrived(account, stream).await?;
+        let (record, replica) = self.streams.locate_arrived(account, stream).await?;
         let (id, config) = self
             .find_consumer(&replica, record.id, name)
             .ok_or(Error::ConsumerNotFound)?;

@@ -6,7 +6,7 @@ use futures_util::future::try_join_all;
 use tokio::sync::oneshot;
 
 use super::streams::page;
-use crate::Streams;
+use crate::Consumers;
 use crate::command::{ConsumerId, StreamId};
 use crate::delivery::{ConsumerEngine, ConsumerKey};
 use crate::error::Error;
@@ -16,17 +16,12 @@ use crate::types::{ConsumerInfo, Page};
 /// Maximum messages purged per log entry, since the group applies nothing else meanwhile.
 const PURGE_BATCH_SIZE: u64 = 2_048;
 
-impl Streams {
+impl<'a> Consumers<'a> {
     /// Returns a consumer's state. It counts only committed acknowledgements, so no later response from any leader reports less
     /// progress.
     #[crate::boxed]
-    pub async fn consumer_info(
-        &self,
-        account: &str,
-        stream: &str,
-        name: &str,
-    ) -> Result<ConsumerInfo, Error> {
-        let (record, replica) = self.locate_arrived(account, stream).await?;
+    pub async fn info(self, account: &'a str, stream: &str, name: &str) -> Result<ConsumerInfo, Error> {
+        let (record, replica) = self.streams.locate_arrived(account, stream).await?;
         let (id, _) = self
             .find_consumer(&replica, record.id, name)
             .ok_or(Error::ConsumerNotFound)?;
@@ -38,14 +33,8 @@ impl Streams {
     }
 
     /// Removes the first `count` ready messages of a queue. Delivered but unacknowledged messages stay.
-    pub async fn purge_ready(
-        &self,
-        account: &str,
-        stream: &str,
-        name: &str,
-        count: u64,
-    ) -> Result<(), Error> {
-        let (record, replica) = self.locate_arrived(account, stream).await?;
+    pub async fn purge_ready(self, account: &str, stream: &str, name: &str, count: u64) -> Result<(), Error> {
+        let (record, replica) = self.streams.locate_arrived(account, stream).await?;
         let (id, _) = self
             .find_consumer(&replica, record.id, name)
             .ok_or(Error::ConsumerNotFound)?;
@@ -60,14 +49,14 @@ impl Streams {
     }
 
     /// Returns a page of a stream's consumer names, sorted.
-    pub fn consumer_names(
-        &self,
+    pub fn names(
+        self,
         account: &str,
         stream: &str,
         offset: usize,
         limit: usize,
     ) -> Result<Page<Arc<str>>, Error> {
-        let (record, replica) = self.locate_complete(account, stream)?;
+        let (record, replica) = self.streams.locate_complete(account, stream)?;
         Ok(page(
             consumers_of(&replica, record.id),
             offset,
@@ -76,16 +65,16 @@ impl Streams {
         ))
     }
 
-    /// Returns a page of [consumer infos](Self::consumer_info), sorted by name.
+    /// Returns a page of [consumer infos](Self::info), sorted by name.
     #[crate::boxed]
-    pub async fn consumer_list(
-        &self,
-        account: &str,
+    pub async fn list(
+        self,
+        account: &'a str,
         stream: &str,
         offset: usize,
         limit: usize,
     ) -> Result<Page<ConsumerInfo>, Error> {
-        let (record, replica) = self.locate_arrived(account, stream).await?;
+        let (record, replica) = self.streams.locate_arrived(account, stream).await?;
         let keys = consumer_key_page(&replica, record.id, offset, limit);
         let term = replica.route.term();
         let replies = query_each(&replica, &keys, ConsumerEngine::describe).await?;
@@ -96,15 +85,15 @@ impl Streams {
         Ok(self.page_with_cluster_info(&replica, &keys, items.into_iter().flatten().collect()))
     }
 
-    /// Like [`consumer_list`](Self::consumer_list), but from local state without confirming leadership. For monitoring.
-    pub async fn local_consumer_list(
-        &self,
+    /// Like [`list`](Self::list), but from local state without confirming leadership. For monitoring.
+    pub async fn local_list(
+        self,
         account: &str,
         stream: &str,
         offset: usize,
         limit: usize,
     ) -> Result<Page<ConsumerInfo>, Error> {
-        let (record, replica) = self.locate(account, stream)?;
+        let (record, replica) = self.streams.locate(account, stream)?;
         let keys = consumer_key_page(&replica, record.id, offset, limit);
         let replies = query_each(&replica, &keys, ConsumerEngine::inspect).await?;
         let items = try_join_all(replies.into_iter().map(await_reply)).await?;
@@ -112,12 +101,12 @@ impl Streams {
     }
 
     fn page_with_cluster_info(
-        &self,
+        self,
         replica: &Replica,
         keys: &Page<ConsumerKey>,
         items: Vec<ConsumerInfo>,
     ) -> Page<ConsumerInfo> {
-        let cluster = self.cluster_info(replica.number());
+        let cluster = self.streams.cluster().cluster_info(replica.number());
         let add_cluster = |info| ConsumerInfo {
             cluster: cluster.clone(),
             ..info
@@ -130,9 +119,9 @@ impl Streams {
     }
 
     /// Confirms with a quorum that this node is still the leader in `term`.
-    async fn confirm_leadership(&self, replica: &Replica, term: u64) -> Result<(), Error> {
-        self.replica_barrier(replica).await?;
-        if self.peers.is_none() || (replica.is_leader() && replica.route.term() == term) {
+    async fn confirm_leadership(self, replica: &Replica, term: u64) -> Result<(), Error> {
+        self.streams.cluster().replica_barrier(replica).await?;
+        if self.streams.peers.is_none() || (replica.is_leader() && replica.route.term() == term) {
             Ok(())
         } else {
             Err(Error::NotAvailable)
@@ -141,13 +130,23 @@ impl Streams {
 
     /// Adds the group's cluster info to a consumer's info.
     pub(super) fn with_cluster_info(
-        &self,
+        self,
         replica: &Replica,
         info: Option<ConsumerInfo>,
     ) -> Result<ConsumerInfo, Error> {
         let info = info.ok_or(Error::ConsumerNotFound)?;
-        let cluster = self.cluster_info(replica.number());
+        let cluster = self.streams.cluster().cluster_info(replica.number());
         Ok(ConsumerInfo { cluster, ..info })
+    }
+
+    /// Like [`local_list`](Self::local_list), for one consumer.
+    #[crate::boxed]
+    pub async fn local_info(self, stream: StreamId, name: &'a str) -> Option<ConsumerInfo> {
+        let replica = self.streams.replicas.get(self.streams.by_id(stream)?.group())?;
+        let (consumer, _) = self.find_consumer(&replica, stream, name)?;
+        query_deferred(&replica, move |engine| engine.inspect((stream, consumer)))
+            .await
+            .ok()?
     }
 }
 

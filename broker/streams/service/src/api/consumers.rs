@@ -7,28 +7,30 @@ use foldhash::fast::FixedState;
 use mainstem_core::limits::Limit;
 
 use super::consumer_queries::{await_reply, query_engine};
-use crate::command::{Command, ConsumerId, StreamId};
+use crate::command::{Command, ConsumerId, SeqPair, StreamId};
 use crate::config::{ConsumerConfig, ConsumerLimits, DeliverPolicy, Retention, StreamConfig};
 use crate::delivery::ConsumerEngine;
 use crate::error::Error;
 use crate::events::Advisory;
+use crate::handle::StreamRef;
+use crate::keys::consumer::ConsumerRow;
 use crate::machine::{Scan, StreamState, View};
 use crate::matching::Filters;
 use crate::meta::StreamRecord;
 use crate::metadata::reconcile::into_result;
 use crate::replica_manager::replica::Replica;
 use crate::types::{Action, ConsumerInfo};
-use crate::{Streams, from_storage};
+use crate::{Consumers, from_storage};
 
 /// Length of a generated consumer name.
 const GENERATED_NAME_LEN: usize = 8;
 
-impl Streams {
+impl<'a> Consumers<'a> {
     /// Creates a consumer, or updates the existing one of that name.
     #[crate::boxed]
-    pub async fn create_consumer(
-        &self,
-        account: &str,
+    pub async fn create(
+        self,
+        account: &'a str,
         stream: &str,
         config: ConsumerConfig,
         action: Action,
@@ -44,18 +46,20 @@ impl Streams {
     }
 
     /// Waits for the stream's jobs if its consumers decide which messages it retains.
-    pub(super) async fn finish_consumer_jobs(&self, account: &str, stream: &str) -> Result<(), Error> {
-        if let Ok((record, replica)) = self.locate(account, stream)
+    pub(super) async fn finish_consumer_jobs(self, account: &str, stream: &str) -> Result<(), Error> {
+        if let Ok((record, replica)) = self.streams.locate(account, stream)
             && record.config.retention != Retention::Limits
-            && self.finish_jobs(&replica, record.id).await?
+            && self.streams.finish_jobs(&replica, record.id).await?
         {
-            replica.machine.with(|view| self.registry.record_usage(view));
+            replica
+                .machine
+                .with(|view| self.streams.registry.record_usage(view));
         }
         Ok(())
     }
 
     async fn put_consumer(
-        &self,
+        self,
         account: &str,
         stream: &str,
         mut config: ConsumerConfig,
@@ -63,12 +67,12 @@ impl Streams {
         pedantic: bool,
     ) -> Result<ConsumerInfo, Error> {
         let scanned = self.scan_before_lock(account, stream, &config, pedantic).await?;
-        let guard = self.stream_locks.lock(account, stream).await;
-        let (record, replica) = self.locate_arrived(account, stream).await?;
+        let guard = self.streams.stream_locks.lock(account, stream).await;
+        let (record, replica) = self.streams.locate_arrived(account, stream).await?;
         let can_match = self.can_match_existing(&config, &record.config);
         config
             .validate(&record.config, &self.consumer_limits(account), pedantic)
-            .inspect_err(|error| self.report_consumer_limit(account, error))?;
+            .inspect_err(|error| self.streams.report_consumer_limit(account, error))?;
         if !config.durable.is_empty() {
             config.name = config.durable.clone();
         }
@@ -90,7 +94,7 @@ impl Streams {
             Some((id, before)) => {
                 self.update_consumer(&replica, &record, (id, &before), config, action)
                     .await?;
-                if before.pause_until_ns > self.clock.wall_ns() {
+                if before.pause_until_ns > self.streams.clock.wall_ns() {
                     self.announce_pause(record.id, &name, before.pause_until_ns);
                 }
                 if before.sourcing {
@@ -106,7 +110,7 @@ impl Streams {
             }
         };
         // Locate the stream again: it may have moved meanwhile.
-        if let Ok((_, replica)) = self.locate(account, stream)
+        if let Ok((_, replica)) = self.streams.locate(account, stream)
             && let Ok(reply) = query_engine(&replica, move |engine| engine.activate_and_describe(key)).await
         {
             // Counting the pending messages may take a long scan.
@@ -123,7 +127,8 @@ impl Streams {
             let (stream, consumer) = key;
             let command = Command::DeleteConsumer { stream, consumer };
             let deleted = self
-                .retry_across_leaders(|| self.propose_to_stream(stream, &command))
+                .streams
+                .retry_across_leaders(|| self.streams.propose_to_stream(stream, &command))
                 .await;
             deleted.map_err(|_| Error::OutcomeUnknown)?;
             self.announce_consumer_deleted(account, &record.config.name, &name);
@@ -134,19 +139,20 @@ impl Streams {
     /// Does a new consumer's scans in advance if they can be long, because other streams share the API lock. Returns the stream
     /// and the start sequence.
     async fn scan_before_lock(
-        &self,
+        self,
         account: &str,
         stream: &str,
         config: &ConsumerConfig,
         pedantic: bool,
     ) -> Result<Option<(StreamId, u64)>, Error> {
         let is_large = self
+            .streams
             .locate(account, stream)
             .is_ok_and(|(record, replica)| has_many_subjects(&replica, record.id));
         if !is_large {
             return Ok(None);
         }
-        let (record, replica) = self.locate_arrived(account, stream).await?;
+        let (record, replica) = self.streams.locate_arrived(account, stream).await?;
         let mut config = config.clone();
         let limits = self.consumer_limits(account);
         // The request reports an invalid configuration when it has the lock.
@@ -181,14 +187,14 @@ impl Streams {
 
     /// Whether repeating a create request can match the existing consumer. As in nats-server, it cannot for an ephemeral
     /// consumer on a standalone node without an explicit inactive threshold.
-    fn can_match_existing(&self, config: &ConsumerConfig, stream: &StreamConfig) -> bool {
+    fn can_match_existing(self, config: &ConsumerConfig, stream: &StreamConfig) -> bool {
         let has_threshold =
             config.inactive_threshold_ns > 0 || stream.consumer_limits.inactive_threshold_ns > 0;
-        self.peers.is_some() || !config.durable.is_empty() || has_threshold
+        self.streams.peers.is_some() || !config.durable.is_empty() || has_threshold
     }
 
     async fn new_consumer(
-        &self,
+        self,
         account: &str,
         replica: &Replica,
         record: &StreamRecord,
@@ -199,7 +205,11 @@ impl Streams {
             return Err(crate::config::HOLD_IS_RESERVED);
         }
         self.check_consumer_count(account, replica, record)?;
-        let handle = self.registry.by_id(record.id).ok_or(Error::StreamNotFound)?;
+        let handle = self
+            .streams
+            .registry
+            .by_id(record.id)
+            .ok_or(Error::StreamNotFound)?;
         // A work queue takes only consumers of all its messages, but another server's mirror or source may start anywhere.
         let requested =
             (config.sourcing && record.config.retention == Retention::WorkQueue).then(|| config.clone());
@@ -224,7 +234,7 @@ impl Streams {
         let start_seq = replica.readers.finish(start).await?;
         // Derive the ID from the clock too: earlier leaders may have assigned IDs to consumers that are deleted or not yet known
         // here.
-        let consumer = handle.new_consumer_id(highest.max(self.clock.wall_ns() / 1000));
+        let consumer = handle.new_consumer_id(highest.max(self.streams.clock.wall_ns() / 1000));
         let name: Arc<str> = Arc::from(&*config.name);
         let pause_until_ns = config.pause_until_ns;
         let command = Command::CreateConsumer {
@@ -233,24 +243,25 @@ impl Streams {
             start_seq,
             config,
         };
-        into_result(self.propose_to_stream(record.id, &command).await?)?;
+        into_result(self.streams.propose_to_stream(record.id, &command).await?)?;
         let stream = Arc::clone(handle.name());
-        self.events.publish_advisory(
+        self.streams.events.publish_advisory(
             account,
             Advisory::ConsumerCreated {
                 stream,
                 consumer: Arc::clone(&name),
             },
         );
-        self.announce_first_leader(account, handle.name(), Some(&name));
-        if pause_until_ns > self.clock.wall_ns() {
+        self.streams
+            .announce_first_leader(account, handle.name(), Some(&name));
+        if pause_until_ns > self.streams.clock.wall_ns() {
             self.announce_pause(record.id, &name, pause_until_ns);
         }
         Ok((record.id, consumer))
     }
 
     async fn update_consumer(
-        &self,
+        self,
         replica: &Replica,
         record: &StreamRecord,
         (id, before): (ConsumerId, &ConsumerConfig),
@@ -280,15 +291,15 @@ impl Streams {
             consumer: id,
             config,
         };
-        into_result(self.propose_to_stream(record.id, &command).await?)?;
+        into_result(self.streams.propose_to_stream(record.id, &command).await?)?;
         replica.inbox.run(move |engine| engine.reconfigure(key));
         Ok(())
     }
 
     #[crate::boxed]
-    pub async fn delete_consumer(&self, account: &str, stream: &str, name: &str) -> Result<(), Error> {
-        let guard = self.stream_locks.lock(account, stream).await;
-        let (record, replica) = self.locate_arrived(account, stream).await?;
+    pub async fn delete(self, account: &'a str, stream: &str, name: &str) -> Result<(), Error> {
+        let guard = self.streams.stream_locks.lock(account, stream).await;
+        let (record, replica) = self.streams.locate_arrived(account, stream).await?;
         let (consumer, _) = self
             .find_consumer(&replica, record.id, name)
             .ok_or(Error::ConsumerNotFound)?;
@@ -296,7 +307,7 @@ impl Streams {
             stream: record.id,
             consumer,
         };
-        into_result(self.propose_to_stream(record.id, &command).await?)?;
+        into_result(self.streams.propose_to_stream(record.id, &command).await?)?;
         // Stop the consumer before responding. If leadership has moved, the new leader's engine starts without it.
         let _ = query_engine(&replica, ConsumerEngine::process_changes).await;
         self.announce_consumer_deleted(account, stream, name);
@@ -304,22 +315,23 @@ impl Streams {
         self.finish_consumer_jobs(account, stream).await
     }
 
-    pub(super) fn announce_consumer_deleted(&self, account: &str, stream: &str, consumer: &str) {
+    pub(super) fn announce_consumer_deleted(self, account: &str, stream: &str, consumer: &str) {
         let stream = stream.into();
         let consumer = consumer.into();
-        self.events
+        self.streams
+            .events
             .publish_advisory(account, Advisory::ConsumerDeleted { stream, consumer });
     }
 
     /// A consumer's configuration, if this node has a replica of the stream.
-    pub fn consumer_config(&self, account: &str, stream: &str, name: &str) -> Option<Arc<ConsumerConfig>> {
-        let (record, replica) = self.locate(account, stream).ok()?;
+    pub fn config(self, account: &str, stream: &str, name: &str) -> Option<Arc<ConsumerConfig>> {
+        let (record, replica) = self.streams.locate(account, stream).ok()?;
         self.find_consumer(&replica, record.id, name)
             .map(|(_, config)| config)
     }
 
     pub(crate) fn find_consumer(
-        &self,
+        self,
         replica: &Replica,
         stream: StreamId,
         name: &str,
@@ -330,22 +342,22 @@ impl Streams {
         })
     }
 
-    pub(crate) fn consumer_limits(&self, account: &str) -> ConsumerLimits {
+    pub(crate) fn consumer_limits(self, account: &str) -> ConsumerLimits {
         ConsumerLimits {
-            max_request_batch: self.options.max_request_batch,
-            max_ack_pending: self.options.max_ack_pending,
-            account_max_ack_pending: self.registry.usage(account).limits().max_ack_pending,
+            max_request_batch: self.streams.options.max_request_batch,
+            max_ack_pending: self.streams.options.max_ack_pending,
+            account_max_ack_pending: self.streams.registry.usage(account).limits().max_ack_pending,
         }
     }
 
     pub(super) fn check_consumer_count(
-        &self,
+        self,
         account: &str,
         replica: &Replica,
         record: &StreamRecord,
     ) -> Result<(), Error> {
         let stream_limit = record.config.max_consumers;
-        let account_limit = self.limits_for(account, &record.config).max_consumers;
+        let account_limit = self.streams.limits_for(account, &record.config).max_consumers;
         let limit = match (stream_limit > 0, account_limit > 0) {
             (true, true) => stream_limit.min(account_limit),
             (true, false) => stream_limit,
@@ -369,12 +381,48 @@ impl Streams {
     }
 
     /// Generates a name that no consumer of the stream has.
-    fn generate_consumer_name(&self, replica: &Replica, stream: StreamId) -> Box<str> {
-        let hasher = FixedState::with_seed(self.clock.wall_ns());
+    fn generate_consumer_name(self, replica: &Replica, stream: StreamId) -> Box<str> {
+        let hasher = FixedState::with_seed(self.streams.clock.wall_ns());
         let mut names = (0_u64..).map(|attempt| base62(hasher.hash_one(attempt)));
         names
             .find(|name| self.find_consumer(replica, stream, name).is_none())
             .unwrap_or_default()
+    }
+
+    /// Creates or replaces a consumer of an importing stream, with everything up to `position` acknowledged.
+    #[crate::boxed]
+    pub async fn import(
+        self,
+        stream: &'a StreamRef,
+        config: ConsumerConfig,
+        created_ns: u64,
+        position: SeqPair,
+    ) -> Result<(), Error> {
+        let account = stream.account();
+        let mut config = config;
+        let _guard = self.streams.stream_locks.lock(account, stream.name()).await;
+        let (record, replica) = self.streams.locate_arrived(account, stream.name()).await?;
+        config
+            .validate(&record.config, &self.consumer_limits(account), false)
+            .inspect_err(|error| self.streams.report_consumer_limit(account, error))?;
+        if self.find_consumer(&replica, record.id, &config.name).is_none() {
+            self.check_consumer_count(account, &replica, &record)?;
+        }
+        let now_ns = self.streams.clock.wall_ns();
+        let row = ConsumerRow {
+            created_ns: created_ns.min(now_ns),
+            delivered: position,
+            ack_floor: position,
+            reserved: position.stream,
+            config,
+            ..ConsumerRow::default()
+        };
+        let command = Command::ImportConsumer {
+            stream: record.id,
+            consumer: stream.new_consumer_id(now_ns / 1000),
+            row: row.encode().into(),
+        };
+        into_result(self.streams.propose_to_stream(record.id, &command).await?)
     }
 }
 

@@ -59,7 +59,7 @@ impl Streams {
                     self.ensure_data(&record).await?;
                     drop(guard);
                     let is_new = self.wall_ns().abs_diff(record.created_ns) < MAX_CREATION_NS;
-                    self.propagate_subjects(&record, is_new).await;
+                    self.cluster().propagate_subjects(&record, is_new).await;
                 }
                 self.describe_at_leader(&record).await
             }
@@ -73,7 +73,7 @@ impl Streams {
                     .publish_advisory(account, Advisory::StreamCreated { stream });
                 self.announce_first_leader(account, &record.config.name, None);
                 drop(guard);
-                self.propagate_subjects(&record, true).await;
+                self.cluster().propagate_subjects(&record, true).await;
                 self.describe_new(&record).await
             }
         }
@@ -249,7 +249,11 @@ impl Streams {
         // The response can arrive before the local metadata replica has applied the record.
         match self.meta.with(|catalog| catalog.get(record.id)) {
             Some(_) => self.sync_registry(),
-            None => self.barrier().await.map_err(|_| Error::OutcomeUnknown)?,
+            None => self
+                .cluster()
+                .barrier()
+                .await
+                .map_err(|_| Error::OutcomeUnknown)?,
         }
         Ok(())
     }

@@ -20,7 +20,7 @@ pub struct DeletionIntent(pub(crate) Arc<StreamRecord>);
 impl Streams {
     /// Records the intent to delete a stream, which stays usable.
     pub async fn prepare_deletion(&self, stream: &StreamRef) -> Result<DeletionIntent, Error> {
-        let token = format!("{}.{}", self.node_id(), self.clock.wall_ns());
+        let token = format!("{}.{}", self.cluster().node_id(), self.clock.wall_ns());
         self.set_intent(stream, Some(token)).await.map(DeletionIntent)
     }
 
@@ -32,7 +32,7 @@ impl Streams {
 
     /// Cancels the deletions prepared so far, or fails with [`Error::StreamNotFound`] if one has committed.
     pub async fn cancel_deletion(&self, stream: &StreamRef) -> Result<(), Error> {
-        self.barrier().await?;
+        self.cluster().barrier().await?;
         self.set_intent(stream, None).await.map(drop)
     }
 

@@ -1,21 +1,21 @@
-//! A stream's leader epoch. It rises with each new leader, even after a move to a group with lower terms.
+//! A stream's leadership and leader epoch. The epoch rises with each new leader, even after a move to a group with lower terms.
 
 use crate::config::Storage;
 use crate::handle::StreamRef;
-use crate::{LeaderLocation, Streams};
+use crate::{Cluster, LeaderLocation, Leadership};
 
 /// Low bits of the 31-bit epoch that hold the group's Raft term. The higher bits hold the ID of the stream's last move.
 const TERM_BITS: u32 = 20;
 const MAX_EPOCH: u64 = i32::MAX as u64;
 
-impl Streams {
+impl Cluster<'_> {
     /// Returns the location of a stream's leader, and its epoch. The epoch is `None` if it is unknown here, and for memory
     /// streams, whose groups do not persist their terms.
-    pub fn leader_and_epoch(&self, stream: &StreamRef) -> (LeaderLocation, Option<u32>) {
-        let record = self.meta.with(|catalog| catalog.get(stream.id()));
+    pub fn leader_and_epoch(self, stream: &StreamRef) -> (LeaderLocation, Option<u32>) {
+        let record = self.streams.meta.with(|catalog| catalog.get(stream.id()));
         let record = record.filter(|record| record.config.storage == Storage::File);
         let known = record.and_then(|record| {
-            let route = &self.replicas.ingress(record.group)?.route;
+            let route = &self.streams.replicas.ingress(record.group)?.route;
             let leader = route.leader();
             Some((
                 leader.into(),
@@ -23,6 +23,20 @@ impl Streams {
             ))
         });
         known.unwrap_or_else(|| (self.leader_location(stream), None))
+    }
+
+    /// Returns the current leadership, or `None` unless this node leads the stream.
+    pub fn leadership_of(self, stream: &StreamRef) -> Option<Leadership> {
+        let replica = self.leading_replica(stream.group())?;
+        let role = *replica.group.role().borrow();
+        let group = replica.number();
+        let term = role.term;
+        role.leads.then_some(Leadership { group, term })
+    }
+
+    /// Signals that the set of streams which this node leads may have changed, by an election or a move.
+    pub fn leadership_changes(self) -> tokio::sync::watch::Receiver<()> {
+        self.streams.leadership_changed.subscribe()
     }
 }
 

@@ -3,14 +3,18 @@
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
-use crate::Streams;
-use crate::command::{Outcome, Publish, Storable};
+use crate::Publishing;
+use crate::command::{Command, Marker, Outcome, Publish, Storable, StreamId};
 use crate::error::Error;
 use crate::events::Stored;
 use crate::handle::StreamRef;
 use crate::proposer::ProposalQueue;
-use crate::trusted_time::TrustedClock;
+use crate::service::TRANSFER_RETRY_DELAY;
+
+/// Maximum time that a request waits for its client's earlier publishes.
+const PUBLISH_BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Identifies one period of leadership of a stream's group. No two periods are equal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -53,23 +57,27 @@ impl WriteChain {
     }
 }
 
-impl Streams {
+impl<'a> Publishing<'a> {
     /// Starts a write chain. Returns `None` unless this node leads the stream.
-    pub fn start_chain(&self, stream: &StreamRef) -> Option<WriteChain> {
-        self.leadership_of(stream).map(WriteChain::for_leadership)
+    pub fn start_chain(self, stream: &StreamRef) -> Option<WriteChain> {
+        self.streams
+            .cluster()
+            .leadership_of(stream)
+            .map(WriteChain::for_leadership)
     }
 
     /// Whether no write of the chain has been refused, and this node still leads the stream in the same term.
-    pub fn is_chain_valid(&self, chain: &WriteChain, stream: &StreamRef) -> bool {
-        !chain.is_broken.load(Ordering::Relaxed) && self.leadership_of(stream) == Some(chain.leadership)
+    pub fn is_chain_valid(self, chain: &WriteChain, stream: &StreamRef) -> bool {
+        !chain.is_broken.load(Ordering::Relaxed)
+            && self.streams.cluster().leadership_of(stream) == Some(chain.leadership)
     }
 
     /// Submits the next message of a chain. The returned future yields its outcome.
     ///
     /// # Errors
-    /// As [`store`](Streams::store). Also [`Error::NotAvailable`] if an earlier write of the chain was refused.
+    /// As [`store`](Self::store). Also [`Error::NotAvailable`] if an earlier write of the chain was refused.
     pub fn store_next(
-        &self,
+        self,
         chain: &WriteChain,
         stream: &StreamRef,
         message: &dyn Storable,
@@ -98,41 +106,50 @@ impl Streams {
     ///
     /// # Errors
     /// The message was not stored, except that with [`Error::OutcomeUnknown`] it may have been.
-    pub async fn store(&self, stream: &StreamRef, message: &Publish<'_>) -> Result<Stored, Error> {
+    pub async fn store(self, stream: &StreamRef, message: &Publish<'_>) -> Result<Stored, Error> {
         let mut command = Vec::new();
         stream.encode(message, &mut command);
         if let Some(error) = stream.limit_error(command.len()) {
             return Err(error);
         }
         let end = command.len() as u32;
-        let outcome = self.submit(stream.id(), |proposals| {
+        let outcome = self.streams.submit(stream.id(), |proposals| {
             proposals.submit_as_publishes(command.clone(), vec![end])
         });
         outcome_to_stored(outcome.await?)
     }
 
-    /// Returns the current leadership, or `None` unless this node leads the stream.
-    pub fn leadership_of(&self, stream: &StreamRef) -> Option<Leadership> {
-        let replica = self.leading_replica(stream.group())?;
-        let role = *replica.group.role().borrow();
-        let group = replica.number();
-        let term = role.term;
-        role.leads.then_some(Leadership { group, term })
+    /// Begins or ends a transaction in a stream, from any node. Idempotent.
+    ///
+    /// # Errors
+    /// [`Error::Writer`] if the transaction cannot begin. Otherwise as [`store`](Self::store).
+    pub async fn write_marker(self, stream: StreamId, marker: Marker) -> Result<(), Error> {
+        if self.streams.meta.with(|catalog| catalog.get(stream).is_none()) {
+            // The caller treats "not found" as final, so the metadata must be current.
+            self.streams.cluster().refresh().await?;
+        }
+        self.streams
+            .repeat_until_done(stream, &Command::TransactionMarker { stream, marker })
+            .await
+            .map(drop)
     }
 
-    /// Signals that the set of streams which this node leads may have changed, by an election or a move.
-    pub fn leadership_changes(&self) -> tokio::sync::watch::Receiver<()> {
-        self.leadership_changed.subscribe()
-    }
-
-    /// The node's trusted clock.
-    pub fn clock(&self) -> &Arc<TrustedClock> {
-        &self.clock
-    }
-
-    /// Returns the clock that timestamps messages, in nanoseconds since the Unix epoch.
-    pub fn wall_ns(&self) -> u64 {
-        self.clock.wall_ns()
+    /// Waits until the commands already submitted here for a stream have completed, for at most [`PUBLISH_BARRIER_TIMEOUT`].
+    /// This lets a request see its client's earlier asynchronous publishes.
+    #[crate::boxed]
+    pub async fn await_prior_publishes(self, account: &'a str, stream: &str) {
+        let Some(stream) = self.streams.registry.find(account, stream) else {
+            return;
+        };
+        let barrier = async {
+            // The barrier fails while publishes rejected by a former leader wait for the next one.
+            while !matches!(stream.with_proposals(ProposalQueue::barrier).await, Ok(Ok(_)))
+                && self.streams.peers.is_some()
+            {
+                tokio::time::sleep(TRANSFER_RETRY_DELAY).await;
+            }
+        };
+        let _ = tokio::time::timeout(PUBLISH_BARRIER_TIMEOUT, barrier).await;
     }
 }
 

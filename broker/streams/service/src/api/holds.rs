@@ -10,40 +10,40 @@ use crate::handle::StreamRef;
 use crate::machine::View;
 use crate::matching::Filters;
 use crate::metadata::reconcile::into_result;
-use crate::{Streams, from_storage};
+use crate::{Consumers, from_storage};
 
 /// Maximum messages acknowledged by one command.
 const MAX_ACKS_PER_COMMAND: usize = 2048;
 
-impl Streams {
+impl<'a> Consumers<'a> {
     /// Creates a [hold consumer](ConsumerConfig::for_holder), which retains messages until a mirror or source has copied them,
     /// unless it exists.
     #[crate::boxed]
     pub async fn create_hold(
-        &self,
-        stream: &StreamRef,
+        self,
+        stream: &'a StreamRef,
         config: ConsumerConfig,
         start_seq: u64,
     ) -> Result<(), Error> {
         if self
-            .consumer_config(stream.account(), stream.name(), &config.name)
+            .config(stream.account(), stream.name(), &config.name)
             .is_some()
         {
             return Ok(());
         }
-        let consumer = stream.new_consumer_id(self.clock.wall_ns() / 1000);
+        let consumer = stream.new_consumer_id(self.streams.clock.wall_ns() / 1000);
         let command = Command::CreateConsumer {
             stream: stream.id(),
             consumer,
             start_seq,
             config,
         };
-        into_result(self.propose_to_stream(stream.id(), &command).await?)
+        into_result(self.streams.propose_to_stream(stream.id(), &command).await?)
     }
 
     /// Returns a consumer's configuration and acknowledgement floor from the local replica.
-    pub fn ack_floor(&self, stream: &StreamRef, consumer: &str) -> Result<(Arc<ConsumerConfig>, u64), Error> {
-        let (_, replica) = self.locate_complete(stream.account(), stream.name())?;
+    pub fn ack_floor(self, stream: &StreamRef, consumer: &str) -> Result<(Arc<ConsumerConfig>, u64), Error> {
+        let (_, replica) = self.streams.locate_complete(stream.account(), stream.name())?;
         let floor = |view: &mut View| {
             let consumer = view.stream(stream.id())?.consumer_named(consumer)?;
             Some((Arc::clone(&consumer.config), consumer.ack_floor.stream))
@@ -54,14 +54,14 @@ impl Streams {
     /// Acknowledges a consumer's messages up to a sequence, provided that it still has these filters.
     #[crate::boxed]
     pub async fn ack_up_to(
-        &self,
-        stream: &StreamRef,
+        self,
+        stream: &'a StreamRef,
         consumer: &str,
         filters: &Filters,
         up_to: u64,
     ) -> Result<(), Error> {
         let id = stream.id();
-        let (_, replica) = self.locate_complete(stream.account(), stream.name())?;
+        let (_, replica) = self.streams.locate_complete(stream.account(), stream.name())?;
         let mut released = 0;
         while let Some(progress) = replica
             .lookup(|view| next_ack_progress(view, (id, consumer), filters, released, up_to))
@@ -69,7 +69,11 @@ impl Streams {
         {
             let key = (id, progress.consumer);
             released = progress.delivered.stream;
-            into_result(self.propose_to_stream(id, &Command::Progress(progress)).await?)?;
+            into_result(
+                self.streams
+                    .propose_to_stream(id, &Command::Progress(progress))
+                    .await?,
+            )?;
             // Deactivate the consumer: the engine's in-memory copy of its position is stale now.
             replica.inbox.run(move |engine| engine.deactivate(key));
         }
@@ -77,9 +81,15 @@ impl Streams {
     }
 
     /// Returns the hold consumers of the streams that this node leads.
-    pub fn holds(&self) -> Vec<(StreamId, Arc<ConsumerConfig>)> {
+    pub fn holds(self) -> Vec<(StreamId, Arc<ConsumerConfig>)> {
         let mut holds = Vec::new();
-        for replica in self.replicas.all().iter().filter(|replica| replica.is_leader()) {
+        for replica in self
+            .streams
+            .replicas
+            .all()
+            .iter()
+            .filter(|replica| replica.is_leader())
+        {
             replica.machine.with(|view| {
                 for stream in view.streams().filter(|stream| stream.hold_count > 0) {
                     let held = stream
@@ -90,16 +100,6 @@ impl Streams {
             });
         }
         holds
-    }
-
-    /// Counts the matching messages from `seq` on in the local replica.
-    #[crate::boxed]
-    pub async fn count_from(&self, stream: &StreamRef, filters: &Filters, seq: u64) -> Result<u64, Error> {
-        let (_, replica) = self.locate_complete(stream.account(), stream.name())?;
-        let scan = replica
-            .lookup(|view| view.scan_count(stream.id(), filters, seq).map_err(from_storage))
-            .await?;
-        replica.readers.finish(scan).await
     }
 }
 

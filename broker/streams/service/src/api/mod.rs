@@ -1,6 +1,8 @@
 //! Requests of frontends that create, change, delete or describe streams and consumers.
 
+pub(crate) mod compaction;
 mod consumer_control;
+mod consumer_input;
 pub(crate) mod consumer_queries;
 mod consumers;
 mod create;
@@ -17,5 +19,4 @@ pub(crate) mod streams;
 pub(crate) mod striped_lock;
 pub(crate) mod survey;
 mod tiers;
-mod transactions;
 pub(crate) mod turnover;

@@ -41,7 +41,7 @@ impl Streams {
                 }
                 Err(_) => return applied,
             }
-            self.barrier().await?;
+            self.cluster().barrier().await?;
             let is_due = |latest: &Arc<StreamRecord>| {
                 applied.is_err() || (latest.config != record.config && Instant::now() < deadline)
             };

@@ -6,21 +6,21 @@ use crate::handle::StreamRef;
 use crate::machine::View;
 use crate::timed::{NEVER, Pattern, invalid_pattern};
 use crate::types::GetMessage;
-use crate::{StoreBatch, Streams, from_storage};
+use crate::{Publishing, StoreBatch, from_storage};
 
-impl Streams {
+impl<'a> Publishing<'a> {
     /// Sets the next firing of schedules in an importing stream, without firing them. Each is given by its sequence and the time that
     /// its latest stored copy names. Firings up to `fired_until_ns` have happened on the other server.
     #[crate::boxed]
     pub async fn resume_schedules(
-        &self,
-        stream: &StreamRef,
+        self,
+        stream: &'a StreamRef,
         schedules: &[(u64, Option<u64>)],
         fired_until_ns: u64,
     ) -> Result<(), Error> {
         let account = stream.account();
         let name = stream.name();
-        let (_, replica) = self.locate_after_barrier(account, name).await?;
+        let (_, replica) = self.streams.locate_after_barrier(account, name).await?;
         let mut batch = StoreBatch::new(stream);
         for &(seq, announced_ns) in schedules {
             let due_ns = replica
@@ -31,6 +31,8 @@ impl Streams {
                 continue;
             }
             let message = self
+                .streams
+                .reads()
                 .get_message_local(account, name, &GetMessage::Seq(seq))
                 .await?;
             let pattern = match Pattern::from_headers(&message.headers) {

@@ -102,7 +102,8 @@ impl Streams {
         }
         let described = self.describe_updated(&record).await;
         drop(guard);
-        self.propagate_subjects(&record, record.config.subjects != before.config.subjects)
+        self.cluster()
+            .propagate_subjects(&record, record.config.subjects != before.config.subjects)
             .await;
         if described.is_ok() && self.finish_jobs(&replica, record.id).await? {
             return self.describe_updated(&record).await;
@@ -210,7 +211,8 @@ impl Streams {
             self.registry.remove(&stream);
             let name = Arc::clone(stream.name());
             for (consumer, _) in consumers.into_iter().flatten() {
-                self.announce_consumer_deleted(account, &name, &consumer);
+                self.consumers()
+                    .announce_consumer_deleted(account, &name, &consumer);
             }
             self.events
                 .publish_advisory(account, Advisory::StreamDeleted { stream: name });
@@ -244,7 +246,7 @@ impl Streams {
         let mut removed = self.repeat_until_done(id, &command).await?;
         if self.finish_jobs(&replica, id).await? && !replica.is_leader() {
             // Only the count depends on this, so the purge has succeeded even if it fails.
-            let _ = self.replica_barrier(&replica).await;
+            let _ = self.cluster().replica_barrier(&replica).await;
         }
         removed += take_count();
         self.on_removed(&replica, move |engine| engine.on_purged(id));
@@ -263,7 +265,7 @@ impl Streams {
         let (record, replica) = self.locate_arrived(account, name).await?;
         let id = record.id;
         let needs_erasure = erase && record.config.storage == crate::config::Storage::File;
-        if needs_erasure && self.require_format_7().await?.is_some() {
+        if needs_erasure && self.cluster().require_format_7().await?.is_some() {
             self.repeat_until_done(id, &Command::EraseMessage { stream: id, seq })
                 .await?;
         } else {
@@ -306,7 +308,7 @@ impl Streams {
         options: &InfoOptions,
     ) -> Result<StreamInfo, Error> {
         let (record, replica) = self.locate_arrived(account, name).await?;
-        let cluster = self.cluster_info(replica.number());
+        let cluster = self.cluster().cluster_info(replica.number());
         let describe = |view: &mut View| {
             let info = build_info(view, record.id, options)?;
             subjects(view, record.id, options).map(|scan| (info, scan))
@@ -444,7 +446,7 @@ impl Streams {
     ) -> Result<StreamInfo, Error> {
         let info = replica.machine.with(|view| build_info(view, id, options))?;
         Ok(StreamInfo {
-            cluster: self.cluster_info(replica.number()),
+            cluster: self.cluster().cluster_info(replica.number()),
             ..info
         })
     }

@@ -31,7 +31,7 @@ impl Streams {
     /// Takes each changed stream's counts of messages stored and delivered since the last call.
     pub fn take_turnover(&self) -> Vec<Turnover> {
         let mut all = Vec::new();
-        let stalled = self.apply_stalled_groups();
+        let stalled = self.cluster().apply_stalled_groups();
         for replica in self.replicas.all() {
             let is_stalled = stalled.contains(&replica.number());
             let timeout = if is_stalled { Duration::ZERO } else { LOCK_TIMEOUT };
@@ -51,7 +51,7 @@ impl Streams {
             .try_with(LOCK_TIMEOUT, |view| view.metered_level(id))?
     }
 
-    /// Counts messages that a client has [fetched](Self::fetch).
+    /// Counts messages that a client has [fetched](crate::Reads::fetch).
     pub fn count_read(&self, id: StreamId, messages: u64) {
         let mut reads = self.metering.reads.lock();
         if reads.is_empty() {

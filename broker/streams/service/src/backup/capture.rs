@@ -64,7 +64,7 @@ impl Backups {
             let drained = timeout(MAX_PAUSE, export_drained(&replica)).await;
             Some(drained.map_err(|_| Error::NotAvailable)??)
         } else {
-            service.replica_barrier(&replica).await?;
+            service.cluster().replica_barrier(&replica).await?;
             Some(replica.group.export().await?)
         };
         let capture = GroupCapture {
@@ -134,7 +134,7 @@ impl GroupCapture {
     pub(super) async fn confirm(&self, streams: &Streams) -> Result<(), Error> {
         let _pause = self.pause.lock().take();
         let Some(export) = &self.export else { return Ok(()) };
-        streams.replica_barrier(&self.replica).await?;
+        streams.cluster().replica_barrier(&self.replica).await?;
         (self.replica.group.metrics().last_index == export.applied)
             .then_some(())
             .ok_or(Error::NotAvailable)

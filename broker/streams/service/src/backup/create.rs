@@ -64,7 +64,7 @@ impl Backups {
             let mut backup = Backup::new(&service, with_consumers);
             let group = find()?.group;
             backup.holders.insert(group, backup.capture(group, false).await?);
-            service.barrier().await?;
+            service.cluster().barrier().await?;
             let record = Some(find()?)
                 .filter(|record| record.group == group)
                 .ok_or(Error::NotAvailable)?;
@@ -97,12 +97,12 @@ impl Backups {
     ) -> Result<(Backup, Vec<String>), BackupError> {
         let service = self.service()?;
         let mut backup = Backup::new(&service, true);
-        backup.omits_damaged = skips_unavailable && !service.has_peer_below(7);
+        backup.omits_damaged = skips_unavailable && !service.cluster().has_peer_below(7);
         let mut groups = BTreeSet::new();
         let mut skipped = BTreeSet::new();
         let mut deadline = None;
         let streams = loop {
-            retry(|| service.barrier()).await?;
+            retry(|| service.cluster().barrier()).await?;
             groups.retain(|group| self.replicas.knows(*group));
             self.meta
                 .with(|catalog| groups.extend(catalog.all().map(|record| record.group)));
@@ -197,7 +197,7 @@ impl Backup {
             let _ = tokio::time::timeout(RETRY_DELAY * 10, streams.replicas.wait_for_leader(group)).await;
         }
         let node = match streams.replicas.leader(group) {
-            Leader::Local => streams.node_id(),
+            Leader::Local => streams.cluster().node_id(),
             Leader::Remote(node) => node,
             Leader::Unknown => sole_member.ok_or(Error::NotAvailable)?,
         };
@@ -227,7 +227,7 @@ impl Backup {
             .filter_map(|(group, node)| Some((*group, node.ok()?)))
             .collect();
         let streams = &self.operation.streams;
-        let is_current = self.holders.len() == groups.len() && streams.barrier().await.is_ok();
+        let is_current = self.holders.len() == groups.len() && streams.cluster().barrier().await.is_ok();
         let (all, rows) = streams.meta.backup_contents(with_rows);
         self.rows = rows.into();
         let confirmations: Vec<_> = self

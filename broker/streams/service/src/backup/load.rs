@@ -302,7 +302,7 @@ impl StreamLoader {
                 return Err(Error::MaximumConsumers.into());
             }
             row.config
-                .validate(config, &self.streams.consumer_limits(account), false)
+                .validate(config, &self.streams.consumers().consumer_limits(account), false)
                 .inspect_err(|error| self.streams.report_consumer_limit(account, error))?;
             if row.config.holder().is_some() {
                 // A mirror's or source's hold consumer has no client, so the stream's default inactive threshold would delete

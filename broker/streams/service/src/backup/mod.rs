@@ -68,16 +68,18 @@ impl Backups {
     }
 
     pub(crate) fn serve_backups(service: &Arc<Streams>) {
-        service.serve_call(service, |streams, request: Request| async move {
-            match streams.backups.handle_backup_request(request).await {
-                Ok(response) => Some(response),
-                Err(BackupError::Streams(Error::NotAvailable | Error::TooManyRequests)) => None,
-                Err(error) => Some(Response {
-                    error: error.to_string(),
-                    ..Response::default()
-                }),
-            }
-        });
+        service
+            .cluster()
+            .serve_call(service, |streams, request: Request| async move {
+                match streams.backups.handle_backup_request(request).await {
+                    Ok(response) => Some(response),
+                    Err(BackupError::Streams(Error::NotAvailable | Error::TooManyRequests)) => None,
+                    Err(error) => Some(Response {
+                        error: error.to_string(),
+                        ..Response::default()
+                    }),
+                }
+            });
     }
 
     pub(crate) fn note_served(&self, config: &StreamConfig) {
@@ -96,7 +98,7 @@ struct Operation {
 impl Operation {
     fn start(streams: &Arc<Streams>) -> Self {
         let id = OperationId {
-            node: streams.node_id(),
+            node: streams.cluster().node_id(),
             token: RandomState::new().hash_one(streams.wall_ns()),
         };
         streams.backups.running.lock().insert(id.token);
@@ -151,7 +153,7 @@ impl Backups {
             group,
             action: Some(action),
         };
-        if node == self.service()?.node_id() {
+        if node == self.service()?.cluster().node_id() {
             self.handle_backup_request(request).await
         } else {
             self.call_backup_peer(node, &request).await
@@ -159,7 +161,7 @@ impl Backups {
     }
 
     async fn call_backup_peer(&self, node: u64, request: &Request) -> Result<Response, BackupError> {
-        let response = self.service()?.call(node, request).await?;
+        let response = self.service()?.cluster().call(node, request).await?;
         if response.error.is_empty() {
             Ok(response)
         } else {
@@ -198,7 +200,7 @@ impl Backups {
 
     async fn is_running(&self, id: OperationId) -> bool {
         let Ok(service) = self.service() else { return false };
-        if id.node == service.node_id() || !service.is_clustered() {
+        if id.node == service.cluster().node_id() || !service.is_clustered() {
             return self.running.lock().contains(&id.token);
         }
         let request = Request {

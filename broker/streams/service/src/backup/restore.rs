@@ -62,7 +62,7 @@ impl Backups {
         let service = self.service()?;
         service.prepare_config(account, &mut config, false)?;
         service.controller.await_nodes(&config).await;
-        service.barrier().await?;
+        service.cluster().barrier().await?;
         self.meta
             .with(|catalog| catalog.check_new(account, &config, -1))?;
         service.controller.check_placement(&config)?;
@@ -112,7 +112,7 @@ impl Backups {
 
     /// Removes the data of streams that are no longer staged, unless they were published.
     async fn remove_unpublished(&self, streams: &[Arc<StreamRecord>]) -> Result<(), Error> {
-        self.service()?.barrier().await?;
+        self.service()?.cluster().barrier().await?;
         for record in streams {
             if !self.is_published(record)
                 && let Some(ingress) = self.replicas.ingress(record.group)
@@ -202,7 +202,7 @@ impl Restore {
                 },
             );
             if enforced.is_empty() || ROUTE_STREAMS.contains(&&*record.config.name) {
-                enforced.push(streams.enforce(record.id, Instant::now()));
+                enforced.push(streams.cluster().enforce(record.id, Instant::now()));
             }
         }
         join_all(enforced).await;
@@ -247,7 +247,7 @@ impl Staging {
             self.directory = Some(streams.backups.expect_rows(actor, header.directory_rows)?);
         }
         self.move_id = retry(|| async {
-            streams.barrier().await?;
+            streams.cluster().barrier().await?;
             let earlier: Vec<_> = streams.meta.with(|catalog| {
                 catalog
                     .staged()
@@ -271,10 +271,11 @@ impl Staging {
         })
         .await?;
         let nodes: Vec<_> = streams
+            .cluster()
             .connected_peers()
             .iter()
             .map(|(node, _)| *node)
-            .chain([streams.node_id()])
+            .chain([streams.cluster().node_id()])
             .collect();
         for node in nodes {
             retry(|| self.operation.send(node, 0, Action::CheckEmpty(Empty {}))).await?;
@@ -423,7 +424,7 @@ impl Staging {
             max_streams,
         };
         let outcome = retry(|| streams.backups.change_restore(command.clone())).await;
-        retry(|| streams.barrier()).await.map_err(|_| {
+        retry(|| streams.cluster().barrier()).await.map_err(|_| {
             BackupError::failed("the cluster lost its quorum: check whether the streams exist")
         })?;
         // A retried command is refused if its first attempt succeeded, so check the metadata before reporting the error.

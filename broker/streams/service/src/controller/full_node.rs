@@ -44,7 +44,7 @@ impl Controller {
 
 /// Waits until this node has space, and its replicas have caught up.
 async fn until_recovered(service: &Streams) {
-    let is_full = || service.controller.is_full(service.node_id());
+    let is_full = || service.controller.is_full(service.cluster().node_id());
     while is_full() {
         sleep(CONTROL_INTERVAL).await;
         if !is_full() {

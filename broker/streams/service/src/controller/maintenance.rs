@@ -65,7 +65,7 @@ impl Controller {
         let response = if is_local {
             self.handle_maintenance(&service, request)
         } else {
-            let response = service.call(id, &request).await;
+            let response = service.cluster().call(id, &request).await;
             response.map_err(|error| match error {
                 Error::OutcomeUnknown => MaintenanceError::NoResponse(node.into()),
                 error => NodeError::from(error).into(),
@@ -100,9 +100,11 @@ impl Controller {
     }
 
     pub(super) fn serve_maintenance(service: &Arc<Streams>) {
-        service.serve_call(service, |service, request: Request| async move {
-            Some(service.controller.handle_maintenance(&service, request))
-        });
+        service
+            .cluster()
+            .serve_call(service, |service, request: Request| async move {
+                Some(service.controller.handle_maintenance(&service, request))
+            });
     }
 
     fn handle_maintenance(&self, service: &Streams, request: Request) -> Response {

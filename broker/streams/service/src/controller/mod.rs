@@ -129,7 +129,7 @@ impl Controller {
             tokio::spawn(leadership::hand_over_while_ineligible(weak())),
             tokio::spawn(full_node::release_clients_while_full(weak())),
         ];
-        if service.node_id() == grow::STANDALONE_NODE_ID {
+        if service.cluster().node_id() == grow::STANDALONE_NODE_ID {
             tasks.push(tokio::spawn(grow::adopt_groups(
                 weak(),
                 service.standalone_groups(),
@@ -158,7 +158,7 @@ impl Controller {
     }
 
     async fn refresh(&self) -> Result<(), Error> {
-        self.service()?.refresh().await
+        self.service()?.cluster().refresh().await
     }
 
     fn node_id(&self) -> u64 {

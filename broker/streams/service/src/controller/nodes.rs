@@ -128,7 +128,7 @@ impl Controller {
                 leaderless_groups: 0,
                 bytes_left: None,
                 is_voter: voters.contains(&node.id),
-                format_version: service.format_version_of(node.id),
+                format_version: service.cluster().format_version_of(node.id),
             });
             known.collect()
         });

@@ -17,10 +17,12 @@ const PROGRESS_TIMEOUT: Duration = Duration::from_secs(1);
 impl Controller {
     /// Answers other nodes' requests for the bytes that a drain has yet to copy.
     pub(crate) fn serve_progress(service: &Arc<Streams>) {
-        service.serve_call(service, |streams, request: ProgressRequest| async move {
-            let bytes_left = streams.controller.bytes_left_in_led_groups(request.node);
-            Some(ProgressResponse { bytes_left })
-        });
+        service
+            .cluster()
+            .serve_call(service, |streams, request: ProgressRequest| async move {
+                let bytes_left = streams.controller.bytes_left_in_led_groups(request.node);
+                Some(ProgressResponse { bytes_left })
+            });
     }
 
     /// Estimates the bytes left to copy before `node` is drained; `None` if a connected node does not respond.
@@ -28,7 +30,7 @@ impl Controller {
         let service = self.service().ok()?;
         let request = ProgressRequest { node };
         let others = survey.connected.iter().filter(|id| **id != self.node_id());
-        let calls = join_all(others.map(|id| service.call(*id, &request)));
+        let calls = join_all(others.map(|id| service.cluster().call(*id, &request)));
         let responses = tokio::time::timeout(PROGRESS_TIMEOUT, calls).await.ok()?;
         let mut bytes = self.bytes_left_in_led_groups(node);
         for response in responses {

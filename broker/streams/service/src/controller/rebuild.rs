@@ -14,23 +14,25 @@ use crate::replica_manager::replica::META;
 
 impl Controller {
     pub(super) fn serve_rebuild_check(service: &Arc<Streams>) {
-        service.serve_call(service, |streams, request: Request| async move {
-            let controller = &streams.controller;
-            controller.refresh().await.ok()?;
-            let survey = controller.survey_cluster().await;
-            let metadata = controller.meta_group.members();
-            let mut groups = vec![Group {
-                id: META,
-                voters: metadata.voters.into_iter().collect(),
-                is_unsettled: metadata.is_changing,
-            }];
-            controller.meta.with_members(|members| {
-                let all = members.groups();
-                groups.extend(all.filter_map(|group| dependent_group(group, request.node, &survey)));
+        service
+            .cluster()
+            .serve_call(service, |streams, request: Request| async move {
+                let controller = &streams.controller;
+                controller.refresh().await.ok()?;
+                let survey = controller.survey_cluster().await;
+                let metadata = controller.meta_group.members();
+                let mut groups = vec![Group {
+                    id: META,
+                    voters: metadata.voters.into_iter().collect(),
+                    is_unsettled: metadata.is_changing,
+                }];
+                controller.meta.with_members(|members| {
+                    let all = members.groups();
+                    groups.extend(all.filter_map(|group| dependent_group(group, request.node, &survey)));
+                });
+                let is_read_only = matches!(streams.log.is_full(), Some(StorageError::ReadOnly(_)));
+                (!is_read_only && !controller.is_rolled_back()).then_some(Response { groups })
             });
-            let is_read_only = matches!(streams.log.is_full(), Some(StorageError::ReadOnly(_)));
-            (!is_read_only && !controller.is_rolled_back()).then_some(Response { groups })
-        });
     }
 }
 

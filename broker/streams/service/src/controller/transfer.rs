@@ -93,7 +93,7 @@ impl Controller {
         let Some(peers) = &self.peers else {
             return Err(Error::NotAvailable.into());
         };
-        let members = self.service()?.members_of(group);
+        let members = self.service()?.cluster().members_of(group);
         if members.len() == 1 {
             return Ok(());
         }

@@ -114,7 +114,7 @@ impl Streams {
     ) -> Result<Vec<RangeInclusive<u64>>, Error> {
         let refusal = |reason: &'static str| Error::DeleteFailed(reason.into());
         let (record, _) = self.locate(account, stream)?;
-        self.require_format_7().await?.ok_or(refusal(
+        self.cluster().require_format_7().await?.ok_or(refusal(
             "older nodes may have a good copy: finish the upgrade first",
         ))?;
         let requests = self.readers.repairs();
@@ -204,7 +204,7 @@ impl Streams {
             .members()
             .addresses
             .into_keys()
-            .filter(|id| self.is_clustered() && *id != self.node_id())
+            .filter(|id| self.is_clustered() && *id != self.cluster().node_id())
             .collect();
         let repair = Repair {
             groups: &self.groups,

@@ -1,31 +1,28 @@
-//! Cluster-aware lookups: locating streams and their leaders, read barriers, and fetching stream info from peers.
+//! The cluster's nodes, the locations of streams and their leaders, and read barriers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::Streams;
-use crate::command::StreamId;
+use futures_util::future::BoxFuture;
+use mainstem_storage::Durability;
+
+use crate::Cluster;
 use crate::config::{PersistMode, Storage, StreamConfig};
 use crate::error::Error;
 use crate::handle::StreamRef;
-use crate::meta::{Members, StreamRecord};
-use crate::peers::{PeerRequest, PeerResponse};
+use crate::meta::Members;
 use crate::proposer::Leader;
 use crate::replica_manager::groups;
 use crate::replica_manager::replica::Replica;
-use crate::types::{ClusterInfo, InfoOptions, ReplicaInfo, StreamInfo, StreamSummary};
-use mainstem_storage::Durability;
+use crate::types::{ClusterInfo, ReplicaInfo};
 
 /// Time that a request waits for its group to have a leader. An election takes one to two seconds.
 pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Interval between checks for a newly added group.
 const GROUP_POLL_INTERVAL: Duration = Duration::from_millis(20);
-
-/// Maximum streams per describe request to a peer.
-const DESCRIBE_BATCH_SIZE: usize = 1024;
 
 /// The location of a stream's leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,96 +44,95 @@ impl From<Leader> for LeaderLocation {
     }
 }
 
-impl Streams {
+impl<'a> Cluster<'a> {
     /// Whether this node is or was part of a cluster. If so, it must never bootstrap one.
-    pub async fn is_bootstrapped(&self) -> bool {
-        self.meta_group.is_initialized().await
+    pub async fn is_bootstrapped(self) -> bool {
+        self.streams.meta_group.is_initialized().await
     }
 
     /// Bootstraps a cluster of this node and `others`. Call it only when it is certain that none exists yet.
     ///
     /// # Errors
     /// The metadata group cannot be initialized.
-    pub async fn bootstrap_cluster(
-        &self,
-        others: BTreeMap<u64, String>,
-    ) -> Result<(), mainstem_raft::MemberError> {
+    pub async fn bootstrap(self, others: BTreeMap<u64, String>) -> Result<(), mainstem_raft::MemberError> {
         let mut founders = others;
-        founders.insert(self.node_id(), self.own_address.to_string());
-        self.meta_group.initialize(founders).await?;
+        founders.insert(self.node_id(), self.streams.own_address.to_string());
+        self.streams.meta_group.initialize(founders).await?;
         Ok(())
     }
 
     /// Returns the address of each cluster node.
-    pub fn nodes(&self) -> BTreeMap<u64, String> {
-        self.controller.nodes()
+    pub fn nodes(self) -> BTreeMap<u64, String> {
+        self.streams.controller.nodes()
     }
 
-    pub fn leader_location(&self, stream: &StreamRef) -> LeaderLocation {
-        match &self.peers {
+    pub fn leader_location(self, stream: &StreamRef) -> LeaderLocation {
+        match &self.streams.peers {
             None => LeaderLocation::Local,
-            Some(_) => self.replicas.leader(stream.group()).into(),
+            Some(_) => self.streams.replicas.leader(stream.group()).into(),
         }
     }
 
     /// Returns the nodes with a replica of the stream, and the subset that is reachable, which includes this node.
-    pub fn replicas_of(&self, stream: &StreamRef) -> (Vec<u64>, Vec<u64>) {
-        let Some(peers) = &self.peers else {
+    pub fn replicas_of(self, stream: &StreamRef) -> (Vec<u64>, Vec<u64>) {
+        let Some(peers) = &self.streams.peers else {
             return (vec![self.node_id()], vec![self.node_id()]);
         };
         let group = stream.group();
         let all = |members: &Members| members.group(group).map(|group| group.members.clone());
-        let all: Vec<u64> = self.meta.with_members(all).into_iter().flatten().collect();
+        let all: Vec<u64> = self
+            .streams
+            .meta
+            .with_members(all)
+            .into_iter()
+            .flatten()
+            .collect();
         let is_reachable = |node: &u64| *node == peers.node_id() || peers.is_connected(*node);
         let reachable = all.iter().copied().filter(is_reachable).collect();
         (all, reachable)
     }
 
     /// Returns the ID and address of each connected peer.
-    pub fn connected_peers(&self) -> Vec<(u64, Box<str>)> {
-        let Some(peers) = &self.peers else {
+    pub fn connected_peers(self) -> Vec<(u64, Box<str>)> {
+        let Some(peers) = &self.streams.peers else {
             return Vec::new();
         };
-        self.meta.with_members(|members| {
+        self.streams.meta.with_members(|members| {
             let reachable = members.nodes().filter(|node| peers.is_connected(node.id));
             reachable.map(|node| (node.id, node.address.clone())).collect()
         })
     }
 
     /// Returns the IDs of all cluster nodes, reachable or not.
-    pub fn node_ids(&self) -> Vec<u64> {
-        self.meta
+    pub fn node_ids(self) -> Vec<u64> {
+        self.streams
+            .meta
             .with_members(|members| members.nodes().map(|node| node.id).collect())
     }
 
     /// Returns the cluster name, which is empty on a standalone node.
-    pub fn cluster_name(&self) -> &str {
-        self.peers.as_ref().map_or("", |peers| peers.cluster())
+    pub fn name(self) -> &'a str {
+        self.streams.peers.as_ref().map_or("", |peers| peers.cluster())
     }
 
     /// Returns when this node became the stream's leader, in nanoseconds since the Unix epoch, or `None` if it is not the
     /// leader.
-    pub fn leads_since(&self, stream: &StreamRef) -> Option<u64> {
+    pub fn leads_since(self, stream: &StreamRef) -> Option<u64> {
         let replica = self.leading_replica(stream.group())?;
         Some(replica.leader_since_ns.load(Ordering::Relaxed))
     }
 
-    /// Whether this node runs in cluster mode, even if it has no peers yet.
-    pub fn is_clustered(&self) -> bool {
-        self.peers.is_some()
-    }
-
     /// Locates the leader of the named stream. Returns `None` if this node does not know the stream.
-    pub fn leader_location_by_name(&self, account: &str, stream: &str) -> Option<LeaderLocation> {
-        let stream = self.registry.find(account, stream)?;
+    pub fn leader_location_by_name(self, account: &str, stream: &str) -> Option<LeaderLocation> {
+        let stream = self.streams.registry.find(account, stream)?;
         Some(self.leader_location(&stream))
     }
 
     /// Locates a stream's leader, waiting up to [`LEADER_TIMEOUT`] if there is none.
-    pub async fn await_leader_location(&self, stream: &StreamRef) -> LeaderLocation {
+    pub async fn await_leader_location(self, stream: &StreamRef) -> LeaderLocation {
         match self.leader_location(stream) {
             LeaderLocation::Unknown => {
-                let elected = self.replicas.wait_for_leader(stream.group());
+                let elected = self.streams.replicas.wait_for_leader(stream.group());
                 // After a timeout, the caller gets `Unknown`.
                 let _ = tokio::time::timeout(LEADER_TIMEOUT, elected).await;
                 self.leader_location(stream)
@@ -149,49 +145,38 @@ impl Streams {
     ///
     /// # Errors
     /// [`Error::NotAvailable`]: the metadata group has no quorum.
-    pub async fn refresh(&self) -> Result<(), Error> {
+    pub async fn refresh(self) -> Result<(), Error> {
         self.barrier().await
     }
 
-    /// Finds a stream by name, even if another node has only just created it.
-    ///
-    /// # Errors
-    /// [`Error::StreamNotFound`], or [`Error::NotAvailable`] if the metadata group has no quorum.
-    pub async fn look_up(&self, account: &str, stream: &str) -> Result<StreamRef, Error> {
-        match self.find(account, stream) {
-            Err(Error::StreamNotFound) => {
-                self.barrier().await?;
-                self.find(account, stream)
-            }
-            found => found,
-        }
-    }
-
     /// Drops `node` as the cached leader of the stream's group.
-    pub fn forget_leader(&self, account: &str, stream: &str, node: u64) {
-        if let (Some(peers), Some(stream)) = (&self.peers, self.registry.find(account, stream)) {
+    pub fn forget_leader(self, account: &str, stream: &str, node: u64) {
+        if let (Some(peers), Some(stream)) =
+            (&self.streams.peers, self.streams.registry.find(account, stream))
+        {
             peers.forget_leader(stream.group(), node);
         }
     }
 
     /// Metadata read barrier: on return, all changes committed before the call are in the local registry.
-    #[crate::boxed]
-    pub(crate) async fn barrier(&self) -> Result<(), Error> {
-        if self.peers.is_some() {
-            let read = self.meta_group.read_barrier().await;
-            read.map_err(|_| Error::NotAvailable)?;
-            self.sync_registry();
-        } else {
-            // A restore may be registering its streams.
-            self.sync_streams(Default::default);
-        }
-        Ok(())
+    pub(crate) fn barrier(self) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            if self.streams.peers.is_some() {
+                let read = self.streams.meta_group.read_barrier().await;
+                read.map_err(|_| Error::NotAvailable)?;
+                self.streams.sync_registry();
+            } else {
+                // A restore may be registering its streams.
+                self.streams.sync_streams(Default::default);
+            }
+            Ok(())
+        })
     }
 
     /// Waits up to [`LEADER_TIMEOUT`] for this node to learn of a newly added group.
-    pub(super) async fn await_group(&self, group: u32) {
+    pub(super) async fn await_group(self, group: u32) {
         let known = async {
-            while !self.replicas.knows(group) {
+            while !self.streams.replicas.knows(group) {
                 tokio::time::sleep(GROUP_POLL_INTERVAL).await;
             }
         };
@@ -200,9 +185,9 @@ impl Streams {
     }
 
     /// Describes a group's leader and replicas. Returns `None` on a standalone node.
-    pub(crate) fn cluster_info(&self, group: u32) -> Option<ClusterInfo> {
-        let peers = self.peers.as_ref()?;
-        let leader = match self.replicas.leader(group) {
+    pub(crate) fn cluster_info(self, group: u32) -> Option<ClusterInfo> {
+        let peers = self.streams.peers.as_ref()?;
+        let leader = match self.streams.replicas.leader(group) {
             Leader::Local => peers.node_id(),
             Leader::Remote(node) => node,
             Leader::Unknown => 0,
@@ -212,7 +197,7 @@ impl Streams {
             .as_ref()
             .map(|replica| groups::replica_lags(&replica.group));
         let since_ns = |replica: &Arc<Replica>| replica.leader_since_ns.load(Ordering::Relaxed);
-        self.meta.with_members(|members| {
+        self.streams.meta.with_members(|members| {
             let name = |id: u64| members.node(id).map(|node| node.name.clone());
             let others = members.group(group).into_iter().flat_map(|group| &group.members);
             let replica_info = |id: &u64| {
@@ -240,22 +225,13 @@ impl Streams {
     }
 
     /// Whether this node has a replica of the stream, up to date or not.
-    pub fn has_replica(&self, account: &str, stream: &str) -> bool {
-        let stream = self.registry.find(account, stream);
-        stream.is_some_and(|stream| self.replicas.get(stream.group()).is_some())
+    pub fn has_replica(self, account: &str, stream: &str) -> bool {
+        let stream = self.streams.registry.find(account, stream);
+        stream.is_some_and(|stream| self.streams.replicas.get(stream.group()).is_some())
     }
 
-    /// Read barrier for a stream: afterwards the local replica has everything that any node acknowledged before the call.
-    /// Concurrent calls share one round trip.
-    ///
-    /// # Errors
-    /// [`Error::NotAvailable`] if the group has no quorum, or [`Error::StreamNotFound`].
-    pub async fn catch_up(&self, account: &str, stream: &str) -> Result<(), Error> {
-        self.locate_after_barrier(account, stream).await.map(drop)
-    }
-
-    pub(crate) async fn replica_barrier(&self, replica: &Replica) -> Result<(), Error> {
-        match self.peers {
+    pub(crate) async fn replica_barrier(self, replica: &Replica) -> Result<(), Error> {
+        match self.streams.peers {
             Some(_) => replica
                 .group
                 .read_barrier()
@@ -265,121 +241,21 @@ impl Streams {
         }
     }
 
-    pub fn events(&self) -> &Arc<dyn crate::StreamEvents> {
-        &self.events
-    }
-
     /// Returns this node's ID, or 0 if it is standalone.
-    pub fn node_id(&self) -> u64 {
-        self.peers.as_ref().map_or(0, |peers| peers.node_id())
+    pub fn node_id(self) -> u64 {
+        self.streams.peers.as_ref().map_or(0, |peers| peers.node_id())
     }
 
-    /// Returns the error if storing `bytes` more in the stream would exceed its account's or this node's limit.
-    pub(crate) fn quota_error(&self, stream: StreamId, bytes: usize) -> Option<Error> {
-        self.registry.by_id(stream)?.limit_error(bytes)
-    }
-
-    pub(crate) fn leader_of_group(&self, group: u32) -> Leader {
-        self.replicas.leader(group)
+    pub(crate) fn leader_of_group(self, group: u32) -> Leader {
+        self.streams.replicas.leader(group)
     }
 
     /// Returns the local replica of a group, if it is the leader.
-    pub(crate) fn leading_replica(&self, group: u32) -> Option<Arc<Replica>> {
-        self.replicas.get(group).filter(|replica| replica.is_leader())
-    }
-
-    /// Fetches a stream's info from its leader.
-    #[crate::boxed]
-    pub(crate) async fn describe_at_leader(&self, record: &Arc<StreamRecord>) -> Result<StreamInfo, Error> {
-        let (Leader::Remote(node), Some(peers)) = (self.replicas.leader(record.group), &self.peers) else {
-            return self.describe(record, &InfoOptions::default());
-        };
-        let response =
-            peers.request::<Vec<(StreamId, StreamInfo)>>(node, &PeerRequest::Describe(vec![record.id]));
-        match response.await {
-            PeerResponse::Done(found) => {
-                let found = found.into_iter().find(|(id, _)| *id == record.id);
-                let (_, info) = found.ok_or(Error::StreamNotFound)?;
-                let cluster = self.cluster_info(record.group);
-                Ok(StreamInfo { cluster, ..info })
-            }
-            _ => Err(Error::NotAvailable),
-        }
-    }
-
-    /// Fetches the info of many streams from their leaders, omitting those whose leader is unavailable.
-    pub(crate) async fn describe_all(&self, all: &[Arc<StreamRecord>]) -> Vec<StreamInfo> {
-        let mut found: BTreeMap<StreamId, StreamInfo> = BTreeMap::new();
-        let mut elsewhere: BTreeMap<u64, Vec<StreamId>> = BTreeMap::new();
-        for record in all {
-            match (self.replicas.leader(record.group), &self.peers) {
-                (Leader::Remote(node), Some(_)) => elsewhere.entry(node).or_default().push(record.id),
-                _ => {
-                    if let Ok(info) = self.describe(record, &InfoOptions::default()) {
-                        found.insert(record.id, info);
-                    }
-                }
-            }
-        }
-        for (node, ids) in elsewhere {
-            let Some(peers) = &self.peers else { break };
-            for ids in ids.chunks(DESCRIBE_BATCH_SIZE) {
-                let request = PeerRequest::Describe(ids.to_vec());
-                if let PeerResponse::Done(described) = peers.request::<Vec<_>>(node, &request).await {
-                    found.extend(described);
-                }
-            }
-        }
-        let with_cluster_info = |record: &Arc<StreamRecord>| {
-            let cluster = self.cluster_info(record.group);
-            let info = found.remove(&record.id)?;
-            Some(StreamInfo { cluster, ..info })
-        };
-        all.iter().filter_map(with_cluster_info).collect()
-    }
-
-    /// Like [`describe_all`](Self::describe_all), but falls back to metadata for streams whose leader is unavailable.
-    pub(crate) async fn describe_all_with_fallback(&self, all: &[Arc<StreamRecord>]) -> Vec<StreamInfo> {
-        let mut described = self.describe_all(all).await.into_iter().peekable();
-        let describe_one = |record: &Arc<StreamRecord>| {
-            let is_same = |info: &StreamInfo| info.config.name == record.config.name;
-            let is_missing = || self.peers.is_some().then(|| self.describe_from_metadata(record));
-            described.next_if(is_same).or_else(is_missing)
-        };
-        all.iter().filter_map(describe_one).collect()
-    }
-
-    /// Builds a stream's info from its metadata record alone, with an empty state and no leader.
-    fn describe_from_metadata(&self, record: &StreamRecord) -> StreamInfo {
-        let cluster = self.cluster_info(record.group);
-        StreamInfo {
-            config: StreamConfig::clone(&record.config),
-            created_ns: record.created_ns,
-            state: StreamSummary::default(),
-            subjects: None,
-            deleted: None,
-            cluster: cluster.map(|cluster| ClusterInfo {
-                leader: None,
-                ..cluster
-            }),
-        }
-    }
-
-    /// Describes streams from this node's replicas.
-    pub(crate) fn describe_local(&self, ids: &[StreamId]) -> Vec<(StreamId, StreamInfo)> {
-        let replicas = self.replicas.all();
-        let holds = |replica: &&Arc<Replica>, id| replica.machine.with(|view| view.stream(id).is_some());
-        let describe_one = |id: &StreamId| {
-            // The data can reach this node before the metadata record does.
-            let known = self.meta.with(|catalog| catalog.get(*id));
-            let replica = match known {
-                Some(record) => self.replica_for(&record)?,
-                None => Arc::clone(replicas.iter().find(|replica| holds(replica, *id))?),
-            };
-            let info = self.describe_in(&replica, *id, &InfoOptions::default()).ok()?;
-            Some((*id, info))
-        };
-        ids.iter().filter_map(describe_one).collect()
+    pub(crate) fn leading_replica(self, group: u32) -> Option<Arc<Replica>> {
+        self.streams
+            .replicas
+            .get(group)
+            .filter(|replica| replica.is_leader())
     }
 }
 

@@ -10,12 +10,13 @@ use std::sync::Weak;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use mainstem_transport::MIN_FORMAT_VERSION;
 
-use crate::Streams;
 use crate::error::Error;
 use crate::format_version::{FORMAT_VERSION, Format7, assume_active};
 use crate::meta::{Members, MetaCommand};
+use crate::{Cluster, Streams};
 
 /// Delay between attempts to activate a version just after startup, when clients may be waiting for it.
 const STARTUP_RETRY_DELAY: Duration = Duration::from_millis(20);
@@ -39,11 +40,11 @@ pub(crate) async fn upgrade_cluster_format(streams: Weak<Streams>) {
     while role.wait_for(|role| role.leader.is_some()).await.is_ok() {
         let Some(service) = streams.upgrade() else { return };
         // A new cluster has no members until its first leader has activated a format. A node that joins activates none.
-        let may_activate = service.is_member() || service.meta_group.is_leader();
-        if may_activate && let Err(error) = service.activate_supported_format().await {
+        let may_activate = service.cluster().is_member() || service.meta_group.is_leader();
+        if may_activate && let Err(error) = service.cluster().activate_supported_format().await {
             tracing::debug!(%error, "cannot activate a newer format version; will retry");
         }
-        if service.load_format_version() >= FORMAT_VERSION {
+        if service.cluster().load_format_version() >= FORMAT_VERSION {
             return;
         }
         let delay = if service.controller.started_recently() {
@@ -56,11 +57,11 @@ pub(crate) async fn upgrade_cluster_format(streams: Weak<Streams>) {
     }
 }
 
-impl Streams {
+impl<'a> Cluster<'a> {
     /// Activates format version 7 if necessary, and returns proof that it is active. `None`: some node is not known to support
     /// it.
-    pub async fn require_format_7(&self) -> Result<Option<Format7>, Error> {
-        if self.format_state.active.load(Ordering::Relaxed) < 7 && !self.has_peer_below(7) {
+    pub(crate) async fn require_format_7(self) -> Result<Option<Format7>, Error> {
+        if self.streams.format_state.active.load(Ordering::Relaxed) < 7 && !self.has_peer_below(7) {
             // Another node may have activated the version.
             self.refresh().await?;
             self.activate_supported_format().await?;
@@ -69,11 +70,14 @@ impl Streams {
     }
 
     /// Moves a standalone node to the newest format. A store that cannot be written keeps its format, and serves reads.
-    pub(crate) async fn upgrade_standalone_format(&self) {
+    pub(crate) async fn upgrade_standalone_format(self) {
         let version = self.load_format_version();
-        let is_new_store = version == 1 && self.meta.next_id() == 1;
+        let is_new_store = version == 1 && self.streams.meta.next_id() == 1;
         if is_new_store {
-            self.format_state.logged.store(FORMAT_VERSION, Ordering::Relaxed);
+            self.streams
+                .format_state
+                .logged
+                .store(FORMAT_VERSION, Ordering::Relaxed);
         }
         if let Err(error) = self.activate_supported_format().await {
             tracing::warn!(%error, "the store keeps format version {version}, because it cannot be written");
@@ -81,57 +85,66 @@ impl Streams {
     }
 
     /// Activates the newest version that all nodes support, unless it is active.
-    #[crate::boxed]
-    async fn activate_supported_format(&self) -> Result<(), Error> {
-        if self.load_format_version() >= self.supported_format_version() {
-            return Ok(());
-        }
-        if self.is_clustered() {
-            // Another node may have activated the version, or a new node may have joined.
-            self.refresh().await?;
-        }
-        let version = self.supported_format_version();
-        if self.load_format_version() >= version {
-            return Ok(());
-        }
-        self.change_metadata(&MetaCommand::ActivateFormat(version))
-            .await?;
-        self.note_format(version);
-        if self.format_state.logged.fetch_max(version, Ordering::Relaxed) < version {
-            tracing::info!(
-                "format version {version} is now in use: releases that do not support it can no longer join"
-            );
-        }
-        Ok(())
+    fn activate_supported_format(self) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            if self.load_format_version() >= self.supported_format_version() {
+                return Ok(());
+            }
+            if self.streams.is_clustered() {
+                // Another node may have activated the version, or a new node may have joined.
+                self.refresh().await?;
+            }
+            let version = self.supported_format_version();
+            if self.load_format_version() >= version {
+                return Ok(());
+            }
+            self.streams
+                .change_metadata(&MetaCommand::ActivateFormat(version))
+                .await?;
+            self.note_format(version);
+            if self
+                .streams
+                .format_state
+                .logged
+                .fetch_max(version, Ordering::Relaxed)
+                < version
+            {
+                tracing::info!(
+                    "format version {version} is now in use: releases that do not support it can no longer join"
+                );
+            }
+            Ok(())
+        })
     }
 
     /// Whether this node's cluster has yet to commit [`MIN_FORMAT_VERSION`], as far as the node knows.
-    pub(crate) fn awaits_min_format(&self) -> bool {
-        self.is_clustered() && self.load_format_version() < MIN_FORMAT_VERSION
+    pub(crate) fn awaits_min_format(self) -> bool {
+        self.streams.is_clustered() && self.load_format_version() < MIN_FORMAT_VERSION
     }
 
     /// Reads the active version from the local metadata.
-    pub fn load_format_version(&self) -> u32 {
-        self.note_format(self.meta.with_members(|members| members.format_version))
+    pub fn load_format_version(self) -> u32 {
+        self.note_format(self.streams.meta.with_members(|members| members.format_version))
     }
 
     /// Notes that a version is active, and returns the newest one that is.
-    fn note_format(&self, version: u32) -> u32 {
+    fn note_format(self, version: u32) -> u32 {
         if version >= MIN_FORMAT_VERSION
-            && let Some(peers) = &self.peers
+            && let Some(peers) = &self.streams.peers
         {
             // Only the first call sets it.
             let _ = peers.min_format_active.set(());
         }
-        self.format_state
+        self.streams
+            .format_state
             .active
             .fetch_max(version, Ordering::Relaxed)
             .max(version)
     }
 
     /// Whether a connected peer does not support `version`. Includes client-only nodes, which are not members.
-    pub(crate) fn has_peer_below(&self, version: u32) -> bool {
-        self.peers.as_ref().is_some_and(|peers| {
+    pub(crate) fn has_peer_below(self, version: u32) -> bool {
+        self.streams.peers.as_ref().is_some_and(|peers| {
             let others = peers.transport().peers();
             others
                 .iter()
@@ -141,9 +154,10 @@ impl Streams {
 
     /// Returns the newest version that every member and every connected node supports. Nodes announce theirs when they connect.
     /// A member that has not connected since this node started counts as [`MIN_FORMAT_VERSION`], because older ones are rejected.
-    fn supported_format_version(&self) -> u32 {
+    fn supported_format_version(self) -> u32 {
         let version_of = |node| self.format_version_of(node);
         let of_members = self
+            .streams
             .meta
             .with_members(|members| lowest_format_version(members, version_of));
         let newest = of_members.min(version_of(self.node_id()));
@@ -153,8 +167,8 @@ impl Streams {
     }
 
     /// Returns the newest version that a node is known to support.
-    pub fn format_version_of(&self, node: u64) -> u32 {
-        match &self.peers {
+    pub fn format_version_of(self, node: u64) -> u32 {
+        match &self.streams.peers {
             Some(peers) => peers.transport().format_version(node),
             None => FORMAT_VERSION,
         }

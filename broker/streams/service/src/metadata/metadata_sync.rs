@@ -63,7 +63,7 @@ impl Streams {
         after: StreamId,
         limit: u64,
     ) -> PeerResponse<CapturePage> {
-        if let Err(error) = self.barrier().await {
+        if let Err(error) = self.cluster().barrier().await {
             return PeerResponse::Refused(error);
         }
         let applied = self.meta_group.metrics().applied;

@@ -1,6 +1,7 @@
 //! This node's use of the metadata group: locating streams, applying remote changes, and activating format versions.
 
 pub(crate) mod cluster;
+mod describe;
 mod directory;
 pub(crate) mod enforce;
 pub(crate) mod format_version;

@@ -35,7 +35,7 @@ impl Streams {
     pub(crate) async fn reconcile_group(&self, replica: &Replica) -> Result<(), Error> {
         // List the data first: a record precedes its data, so a listed stream with no record after the barrier was deleted.
         let stored = streams_of(replica);
-        self.barrier().await?;
+        self.cluster().barrier().await?;
         let is_in_group = |record: &&Arc<StreamRecord>| record.group == replica.number();
         let all: Vec<Arc<StreamRecord>> = self
             .meta
@@ -57,7 +57,7 @@ impl Streams {
             self.reconcile_data(replica, &record).await?;
             match self.meta.with(|catalog| catalog.get(record.id)) {
                 Some(latest) if latest.group == replica.number() && latest.moves.target_group.is_none() => {
-                    self.grow_replicas(&latest).await
+                    self.cluster().grow_replicas(&latest).await
                 }
                 _ => Ok(()),
             }
@@ -75,7 +75,7 @@ impl Streams {
             Some(config) if config == record.config => Ok(()),
             Some(_) => {
                 // The data may be ahead of the local metadata, and applying stale limits could remove messages that should stay.
-                self.barrier().await?;
+                self.cluster().barrier().await?;
                 match self.meta.with(|catalog| catalog.get(record.id)) {
                     Some(latest) => self.apply_newest_config(latest).await,
                     None => Ok(()),
@@ -107,7 +107,7 @@ impl Streams {
             })
         };
         self.remove_misplaced_streams(replica, &stored).await;
-        if orphans().is_empty() || self.barrier().await.is_err() {
+        if orphans().is_empty() || self.cluster().barrier().await.is_err() {
             return;
         }
         for stream in self.confirm_orphans(orphans()).await {
@@ -136,7 +136,7 @@ impl Streams {
         });
         strays.retain(|(id, _)| is_elsewhere(*id));
         // A stream that moved here can arrive before the local metadata reflects the move.
-        if strays.is_empty() || self.barrier().await.is_err() {
+        if strays.is_empty() || self.cluster().barrier().await.is_err() {
             return;
         }
         strays.retain(|(id, _)| is_elsewhere(*id));
@@ -155,7 +155,7 @@ impl Streams {
         let Some(peers) = self.peers.as_ref().filter(|_| !orphans.is_empty()) else {
             return orphans;
         };
-        let nodes: Vec<u64> = self.nodes().into_keys().collect();
+        let nodes: Vec<u64> = self.cluster().nodes().into_keys().collect();
         let others = nodes.iter().copied().filter(|id| *id != peers.node_id());
         let requests = others
             .map(|id| peers.request::<Vec<StreamId>>(id, &PeerRequest::ConfirmStreams(orphans.clone())));
@@ -185,7 +185,7 @@ impl Streams {
     /// Returns those of the streams that have a metadata record, after a read barrier and once the frontends have caught up with
     /// them.
     pub(crate) async fn confirm_recorded(&self, ids: &[StreamId]) -> PeerResponse<Vec<StreamId>> {
-        if let Err(error) = self.barrier().await {
+        if let Err(error) = self.cluster().barrier().await {
             return PeerResponse::Refused(error);
         }
         let recorded: Vec<Arc<StreamRecord>> = self
@@ -194,7 +194,7 @@ impl Streams {
         for record in &recorded {
             // The stream's group may be new too.
             if self.registry.by_id(record.id).is_none() {
-                self.await_group(record.group).await;
+                self.cluster().await_group(record.group).await;
                 self.sync_stream_now(record.id);
             }
             if let Some(stream) = self.registry.by_id(record.id)
@@ -202,7 +202,7 @@ impl Streams {
                     .events
                     .catch_up(&stream)
                     .await
-                    .and(self.check_registered(&record.account))
+                    .and(self.cluster().check_registered(&record.account))
             {
                 return PeerResponse::Refused(error);
             }
@@ -212,7 +212,7 @@ impl Streams {
 
     /// Creates the stream in its data group.
     pub(crate) async fn create_data(&self, record: &StreamRecord) -> Result<(), Error> {
-        self.await_group(record.group).await;
+        self.cluster().await_group(record.group).await;
         let ingress = self.replicas.ingress(record.group).ok_or(Error::NotAvailable)?;
         let command = Command::CreateStream {
             stream: record.id,
@@ -238,7 +238,7 @@ impl Streams {
         }
         let leading = replica.filter(|replica| replica.is_leader());
         let leading = leading.map(|replica| (replica.route.term(), replica));
-        self.barrier().await?;
+        self.cluster().barrier().await?;
         let latest = self.meta.with(|catalog| catalog.get(record.id));
         let latest = latest.ok_or(Error::StreamNotFound)?;
         if latest.group != record.group {

@@ -6,7 +6,7 @@ use mainstem_core::reserved;
 use serde::Serialize;
 
 use super::enforce::ROUTE_STREAMS;
-use crate::Streams;
+use crate::Cluster;
 use crate::config::StreamConfig;
 use crate::error::Error;
 use crate::kind::TOPIC_KEY;
@@ -113,11 +113,12 @@ pub(crate) fn fit_replicas(config: &mut StreamConfig, nodes: i32) {
     }
 }
 
-impl Streams {
+impl<'a> Cluster<'a> {
     /// Prepares an operator's update: a changed replica count becomes the wanted one, and any other update keeps the wanted count.
-    pub fn keep_wanted_replicas(&self, account: &str, config: &mut StreamConfig) {
+    pub fn keep_wanted_replicas(self, account: &str, config: &mut StreamConfig) {
         let count = config.num_replicas.max(1);
         let unchanged = self
+            .streams
             .config(account, &config.name)
             .filter(|old| old.num_replicas == count);
         set_wanted_replicas(config, unchanged.map_or(count, |old| wanted_replicas(&old)));
@@ -126,12 +127,12 @@ impl Streams {
     /// Raises a stream's replica count to the wanted one if there are enough active nodes, or lowers that of a route stream if
     /// there are too few. The controller then moves it. The caller leads the stream and holds its lock.
     #[crate::boxed]
-    pub(super) async fn grow_replicas(&self, record: &StreamRecord) -> Result<(), Error> {
+    pub(super) async fn grow_replicas(self, record: &'a StreamRecord) -> Result<(), Error> {
         let mut replicas = wanted_replicas(&record.config);
-        let nodes = self.meta.with_members(|members| members.active().count()) as i32;
+        let nodes = self.streams.meta.with_members(|members| members.active().count()) as i32;
         if replicas >= DEFAULT_REPLICAS && ROUTE_STREAMS.contains(&&*record.config.name) {
             if nodes >= MAX_REPLICAS && record.config.num_replicas >= DEFAULT_REPLICAS {
-                let three_are_safer = self.meta.with_members(|members| {
+                let three_are_safer = self.streams.meta.with_members(|members| {
                     members.are_three_replicas_safer(&members.active_by_zone(), MAX_REPLICAS as usize)
                 });
                 replicas = if three_are_safer {
@@ -143,14 +144,16 @@ impl Streams {
                 replicas = DEFAULT_REPLICAS;
             }
         }
-        if !self.is_clustered() || replicas == record.config.num_replicas.max(1) || nodes < replicas {
+        if !self.streams.is_clustered() || replicas == record.config.num_replicas.max(1) || nodes < replicas {
             return Ok(());
         }
         let mut config = StreamConfig::clone(&record.config);
         config.num_replicas = replicas;
         set_wanted_replicas(&mut config, replicas);
-        let limits = self.stream_limits(&record.account, &config);
-        if config.validate(&limits, false).is_err() || self.controller.check_placement(&config).is_err() {
+        let limits = self.streams.stream_limits(&record.account, &config);
+        if config.validate(&limits, false).is_err()
+            || self.streams.controller.check_placement(&config).is_err()
+        {
             return Ok(());
         }
         tracing::info!(
@@ -163,21 +166,21 @@ impl Streams {
         let id = record.id;
         let expected = Box::new(StreamConfig::clone(&record.config));
         let update = MetaCommand::UpdateIf { id, expected, config };
-        let grown = self.change_stream(&update).await?;
-        self.apply_newest_config(grown).await
+        let grown = self.streams.change_stream(&update).await?;
+        self.streams.apply_newest_config(grown).await
     }
 
     /// Counts the groups that one zone's failure could leave without a quorum. Checks both the recorded members and the actual
     /// voters of local replicas, which differ during a move.
-    fn zone_dependent_groups(&self) -> u64 {
-        if !self.meta.with_members(Members::has_several_zones) {
+    fn zone_dependent_groups(self) -> u64 {
+        if !self.streams.meta.with_members(Members::has_several_zones) {
             return 0;
         }
-        let local = self.local_groups().into_iter();
+        let local = self.streams.local_groups().into_iter();
         let local: Vec<_> = local
             .map(|group| (group.id().0, group.members().voters))
             .collect();
-        self.meta.with_all(|catalog, members| {
+        self.streams.meta.with_all(|catalog, members| {
             let recorded = members.groups().map(|group| (group.id, &group.members));
             let dependent = recorded
                 .chain(local.iter().map(|(id, voters)| (*id, voters)))
@@ -189,13 +192,13 @@ impl Streams {
         })
     }
 
-    pub fn replication(&self) -> Replication {
+    pub fn replication(self) -> Replication {
         let mut report = Replication::default();
-        if !self.is_clustered() {
+        if !self.streams.is_clustered() {
             return report;
         }
         report.zone_dependent_groups = self.zone_dependent_groups();
-        self.meta.with_all(|catalog, members| {
+        self.streams.meta.with_all(|catalog, members| {
             let mut sizes = HashMap::new();
             for group in members.groups() {
                 sizes.insert(

@@ -73,7 +73,7 @@ impl Streams {
         if in_transit.is_empty() && leaving().is_empty() {
             return true;
         }
-        if self.barrier().await.is_err() {
+        if self.cluster().barrier().await.is_err() {
             return false;
         }
         let mut is_done = true;
@@ -132,7 +132,7 @@ impl Streams {
                 Outcome::Refused(Error::StreamNotFound)
                     if self.peers.is_some() && Instant::now() < deadline =>
                 {
-                    self.barrier().await?;
+                    self.cluster().barrier().await?;
                     let latest = self.meta.with(|catalog| catalog.get(stream));
                     if latest.is_none_or(|latest| latest.group == record.group) {
                         return Err(Error::StreamNotFound);
@@ -164,13 +164,13 @@ impl Streams {
         let deadline = Instant::now() + LEADER_TIMEOUT;
         loop {
             let (record, replica) = self.locate(account, stream)?;
-            self.replica_barrier(&replica).await?;
+            self.cluster().replica_barrier(&replica).await?;
             let move_state = |view: &mut View| view.stream(record.id).map(|stream| stream.move_state);
             match replica.machine.with(move_state) {
                 Some(MoveState::Resident) => return Ok((record, replica)),
                 Some(MoveState::Frozen(_)) => {
                     // The frozen copy is current until the metadata names the target, which acknowledges nothing before that.
-                    self.barrier().await?;
+                    self.cluster().barrier().await?;
                     let latest = self.meta.with(|catalog| catalog.get(record.id));
                     if latest.is_some_and(|latest| latest.group == record.group) {
                         return Ok((record, replica));
@@ -179,7 +179,7 @@ impl Streams {
                 None if self.peers.is_none() => return Err(Error::StreamNotFound),
                 _ if Instant::now() >= deadline => return Err(Error::NotAvailable),
                 _ => {
-                    self.barrier().await?;
+                    self.cluster().barrier().await?;
                     self.await_move().await;
                 }
             }

@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use futures_util::future::OptionFuture;
+use futures_util::future::{BoxFuture, OptionFuture};
 use mainstem_rpc::{Call, Message};
 
 use crate::error::Error;
 use crate::events::CallResponse;
 use crate::handle::StreamRef;
 use crate::peers::{PeerRequest, PeerResponse};
-use crate::{LeaderLocation, Streams};
+use crate::{Cluster, LeaderLocation};
 
 /// The services that predate format 4 and have their own encodings, by the first byte of their requests. New calls implement
 /// [`Call`] instead.
@@ -58,34 +58,38 @@ pub(crate) fn set_handler(handlers: &Handlers, number: u8, handler: Handler) {
     });
 }
 
-impl Streams {
+impl<'a> Cluster<'a> {
     /// Handles a service's requests for as long as `owner` lives. The handler gets the whole request. It returns `None` if this node
     /// cannot answer and nothing took effect.
-    pub fn serve<T, F>(&self, service: Service, owner: &Arc<T>, handler: fn(Arc<T>, Bytes) -> F)
+    pub fn serve<T, F>(self, service: Service, owner: &Arc<T>, handler: fn(Arc<T>, Bytes) -> F)
     where
         T: Send + Sync + 'static,
         F: Future<Output = Option<Bytes>> + Send + 'static,
     {
         let owner = Arc::downgrade(owner);
         set_handler(
-            &self.handlers,
+            &self.streams.handlers,
             service as u8,
             Arc::new(move |request| Some(Box::pin(handler(owner.upgrade()?, request)) as CallResponse)),
         );
     }
 
-    /// Like [`serve`](Streams::serve), for a protobuf call.
-    pub fn serve_call<C, T, F>(&self, owner: &Arc<T>, handler: fn(Arc<T>, C) -> F)
+    /// Like [`serve`](Self::serve), for a protobuf call.
+    pub fn serve_call<C, T, F>(self, owner: &Arc<T>, handler: fn(Arc<T>, C) -> F)
     where
         C: Call,
         T: Send + Sync + 'static,
         F: Future<Output = Option<C::Response>> + Send + 'static,
     {
-        set_handler(&self.handlers, C::NUMBER, protobuf_handler(owner, handler));
+        set_handler(
+            &self.streams.handlers,
+            C::NUMBER,
+            protobuf_handler(owner, handler),
+        );
     }
 
-    pub(crate) fn dispatch(&self, request: Bytes) -> OptionFuture<CallResponse> {
-        let handlers = self.handlers.load();
+    pub(crate) fn dispatch(self, request: Bytes) -> OptionFuture<CallResponse> {
+        let handlers = self.streams.handlers.load();
         let handler = request.first().and_then(|number| handlers.get(number));
         handler.and_then(|handler| handler(request)).into()
     }
@@ -94,7 +98,7 @@ impl Streams {
     ///
     /// # Errors
     /// [`Error::NotAvailable`]: nothing took effect. [`Error::OutcomeUnknown`]: no valid response arrived in time.
-    pub async fn call<C: Call>(&self, node: u64, request: &C) -> Result<C::Response, Error> {
+    pub async fn call<C: Call>(self, node: u64, request: &C) -> Result<C::Response, Error> {
         let mut bytes = vec![C::NUMBER];
         request.encode(&mut bytes).map_err(|_| Error::BadRequest)?;
         let response = self
@@ -105,23 +109,24 @@ impl Streams {
     }
 
     /// Sends an encoded request to a [`Service`] of another node. `None`: it was not handled, and nothing took effect.
-    #[crate::boxed]
-    pub async fn call_frontend(&self, node: u64, request: Bytes) -> Result<Option<Bytes>, Error> {
-        let peers = self.peers.as_ref().ok_or(Error::NotAvailable)?;
-        match peers.request(node, &PeerRequest::Front(request)).await {
-            PeerResponse::Done(response) => Ok(Some(response)),
-            PeerResponse::Refused(error) => Err(error),
-            PeerResponse::NotLeader => Ok(None),
-            PeerResponse::Unknown => Err(Error::OutcomeUnknown),
-        }
+    pub fn call_frontend(self, node: u64, request: Bytes) -> BoxFuture<'a, Result<Option<Bytes>, Error>> {
+        Box::pin(async move {
+            let peers = self.streams.peers.as_ref().ok_or(Error::NotAvailable)?;
+            match peers.request(node, &PeerRequest::Front(request)).await {
+                PeerResponse::Done(response) => Ok(Some(response)),
+                PeerResponse::Refused(error) => Err(error),
+                PeerResponse::NotLeader => Ok(None),
+                PeerResponse::Unknown => Err(Error::OutcomeUnknown),
+            }
+        })
     }
 
     /// Sends an encoded request to a stream's leader. `None`: this node is the leader.
     ///
     /// # Errors
-    /// As [`call`](Streams::call).
+    /// As [`call`](Self::call).
     #[crate::boxed]
-    pub async fn call_leader(&self, stream: &StreamRef, request: Bytes) -> Result<Option<Bytes>, Error> {
+    pub async fn call_leader(self, stream: &'a StreamRef, request: Bytes) -> Result<Option<Bytes>, Error> {
         match self.await_leader_location(stream).await {
             LeaderLocation::Local => return Ok(None),
             LeaderLocation::Remote(node) => match self.call_frontend(node, request).await? {

@@ -122,7 +122,7 @@ impl ClientOnlyNode {
         (host != 0 && self.transport.is_connected(host, Service::Ask)).then_some(host)
     }
 
-    /// Like [`Streams::serve_call`](crate::Streams::serve_call).
+    /// Like [`Cluster::serve_call`](crate::Cluster::serve_call).
     pub fn serve_call<C, T, F>(&self, owner: &Arc<T>, handler: fn(Arc<T>, C) -> F)
     where
         C: Call,

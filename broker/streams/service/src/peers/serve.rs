@@ -55,7 +55,7 @@ impl Handler for PeerService {
                 });
             }
             Ok(PeerRequest::Front(call)) => {
-                let pending = streams.dispatch(call);
+                let pending = streams.cluster().dispatch(call);
                 tokio::spawn(async move {
                     match pending.await.flatten() {
                         Some(response) => send::<Bytes>(responder, &PeerResponse::Done(response)),
@@ -64,8 +64,8 @@ impl Handler for PeerService {
                 });
             }
             Ok(PeerRequest::Leader { group }) => {
-                let leader = match streams.leader_of_group(group) {
-                    Leader::Local => streams.node_id(),
+                let leader = match streams.cluster().leader_of_group(group) {
+                    Leader::Local => streams.cluster().node_id(),
                     Leader::Remote(node) => node,
                     Leader::Unknown => 0,
                 };
@@ -119,7 +119,7 @@ fn propose(
     (commands, ends): (Vec<u8>, Vec<u32>),
     responder: Responder,
 ) {
-    let replica = streams.leading_replica(group);
+    let replica = streams.cluster().leading_replica(group);
     let Some(replica) = replica.filter(|replica| term == 0 || replica.route.term() == term) else {
         return send::<Vec<Outcome>>(responder, &PeerResponse::NotLeader);
     };

@@ -4,8 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use crate::error::Error;
+use crate::handle::StreamRef;
 use crate::machine::View;
-use crate::{Streams, from_storage};
+use crate::matching::Filters;
+use crate::{Reads, from_storage};
 
 /// Sequences counted per acquisition of the group's lock. Their deletion bitmap has at most 128 KiB.
 const STEP_SEQS: u64 = 1 << 20;
@@ -16,20 +18,20 @@ struct Extent {
     msgs: u64,
 }
 
-impl Streams {
+impl<'a> Reads<'a> {
     /// Returns the last sequence in the local replica, and the number of messages at or after each of `starts`. Writes continue
     /// meanwhile, so a message that is removed during the call may or may not count.
     ///
     /// # Errors
-    /// As [`fetch`](Streams::fetch).
+    /// As [`fetch`](Self::fetch).
     #[crate::boxed]
     pub async fn count_from_each(
-        &self,
-        account: &str,
+        self,
+        account: &'a str,
         stream: &str,
         starts: &BTreeSet<u64>,
     ) -> Result<(u64, BTreeMap<u64, u64>), Error> {
-        let (record, replica) = self.locate_complete(account, stream)?;
+        let (record, replica) = self.streams.locate_complete(account, stream)?;
         let id = record.id;
         let extent = replica.machine.with(|view| {
             view.stream(id).map(|stream| Extent {
@@ -50,6 +52,16 @@ impl Streams {
             extent.seqs.end - 1,
             extent.count_from_each(starts, count_step).await?,
         ))
+    }
+
+    /// Counts the matching messages from `seq` on in the local replica.
+    #[crate::boxed]
+    pub async fn count_from(self, stream: &'a StreamRef, filters: &Filters, seq: u64) -> Result<u64, Error> {
+        let (_, replica) = self.streams.locate_complete(stream.account(), stream.name())?;
+        let scan = replica
+            .lookup(|view| view.scan_count(stream.id(), filters, seq).map_err(from_storage))
+            .await?;
+        replica.readers.finish(scan).await
     }
 }
 

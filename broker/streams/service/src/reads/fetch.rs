@@ -10,7 +10,7 @@ use crate::error::Error;
 use crate::machine::{RecordSpan, View, is_ahead};
 use crate::replica_manager::replica::ReadEntry;
 use crate::unpack::{EntryRecord, find_record};
-use crate::{Streams, from_storage};
+use crate::{Reads, from_storage};
 
 /// Maximum records per fetch.
 const MAX_RECORDS: usize = 1024;
@@ -63,7 +63,7 @@ pub struct StreamBounds {
 /// Waits for new messages in the local replica of a stream.
 pub struct GrowthWatch(watch::Receiver<HighWatermark>);
 
-impl Streams {
+impl<'a> Reads<'a> {
     /// Reads records from the local replica without a barrier, starting with the one that contains or follows `from`. Returns at
     /// least one if any exists, and stops at the latest once they total `bytes`.
     ///
@@ -71,13 +71,13 @@ impl Streams {
     /// [`Error::StreamNotFound`], or [`Error::NotAvailable`] if this node has no complete replica.
     #[crate::boxed]
     pub async fn fetch(
-        &self,
-        account: &str,
+        self,
+        account: &'a str,
         stream: &str,
         from: u64,
         bytes: u64,
     ) -> Result<Vec<FetchedRecord>, Error> {
-        let (record, replica) = self.locate_complete(account, stream)?;
+        let (record, replica) = self.streams.locate_complete(account, stream)?;
         for _ in 0..LOOKUP_ATTEMPTS {
             let query = |view: &mut View| {
                 view.records(record.id, from, (MAX_RECORDS, bytes.max(1)))
@@ -99,10 +99,10 @@ impl Streams {
         Err(Error::NotAvailable)
     }
 
-    /// Loads the log entries that a [`fetch`](Streams::fetch) with these arguments would read into the log cache. Does nothing
+    /// Loads the log entries that a [`fetch`](Self::fetch) with these arguments would read into the log cache. Does nothing
     /// during other disk reads, which would evict them.
-    pub async fn read_ahead(&self, account: &str, stream: &str, from: u64, bytes: u64) {
-        let located = self.locate_complete(account, stream);
+    pub async fn read_ahead(self, account: &str, stream: &str, from: u64, bytes: u64) {
+        let located = self.streams.locate_complete(account, stream);
         if located.is_ok_and(|(_, replica)| replica.readers.are_idle()) {
             // The actual fetch reports any error.
             let _ = self
@@ -116,18 +116,18 @@ impl Streams {
     /// # Errors
     /// The node is stopping or overloaded.
     pub async fn decompress<R: Send + 'static>(
-        &self,
+        self,
         work: impl FnOnce() -> R + Send + 'static,
     ) -> Result<R, Error> {
-        self.readers.decompress(work).await
+        self.streams.readers.decompress(work).await
     }
 
     /// Returns a stream's bounds in the local replica.
     ///
     /// # Errors
-    /// As [`fetch`](Streams::fetch).
-    pub fn bounds(&self, account: &str, stream: &str) -> Result<StreamBounds, Error> {
-        let (record, replica) = self.locate_complete(account, stream)?;
+    /// As [`fetch`](Self::fetch).
+    pub fn bounds(self, account: &str, stream: &str) -> Result<StreamBounds, Error> {
+        let (record, replica) = self.streams.locate_complete(account, stream)?;
         let bounds = |view: &mut View| {
             let stream = view.stream(record.id)?;
             Some(StreamBounds {
@@ -145,9 +145,9 @@ impl Streams {
     /// Returns the first sequence stored at or after `at_ns`, or the next one to be assigned if there is none.
     ///
     /// # Errors
-    /// As [`fetch`](Streams::fetch).
-    pub async fn seq_at(&self, account: &str, stream: &str, at_ns: u64) -> Result<u64, Error> {
-        let (record, replica) = self.locate_complete(account, stream)?;
+    /// As [`fetch`](Self::fetch).
+    pub async fn seq_at(self, account: &str, stream: &str, at_ns: u64) -> Result<u64, Error> {
+        let (record, replica) = self.streams.locate_complete(account, stream)?;
         replica
             .lookup(|view| view.seq_at_time(record.id, at_ns).map_err(from_storage))
             .await
@@ -155,12 +155,12 @@ impl Streams {
 
     /// Fails while the stream's group is about to set its time back. Until then, new messages share a time from the future,
     /// which does not identify them.
-    pub(crate) fn check_rewound(&self, account: &str, stream: &str) -> Result<(), Error> {
+    pub(crate) fn check_rewound(self, account: &str, stream: &str) -> Result<(), Error> {
         let group_ns = {
-            let (_, replica) = self.locate_complete(account, stream)?;
+            let (_, replica) = self.streams.locate_complete(account, stream)?;
             replica.machine.with(|view| view.last_timestamp_ns())
         };
-        if is_ahead(group_ns, self.wall_ns()) {
+        if is_ahead(group_ns, self.streams.wall_ns()) {
             return Err(Error::NotAvailable);
         }
         Ok(())
@@ -169,9 +169,9 @@ impl Streams {
     /// Starts watching a stream for new messages. Check for existing messages only after this call, or one may be missed.
     ///
     /// # Errors
-    /// As [`fetch`](Streams::fetch).
-    pub fn watch_growth(&self, account: &str, stream: &str) -> Result<GrowthWatch, Error> {
-        let (record, replica) = self.locate_complete(account, stream)?;
+    /// As [`fetch`](Self::fetch).
+    pub fn watch_growth(self, account: &str, stream: &str) -> Result<GrowthWatch, Error> {
+        let (record, replica) = self.streams.locate_complete(account, stream)?;
         replica
             .watermarks
             .watch(record.id)

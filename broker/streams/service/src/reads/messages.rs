@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use crate::command::StreamId;
 use crate::error::Error;
-use crate::machine::{Position, Scan, StreamState, SubjectSet, View};
+use crate::machine::{Position, Scan, SubjectSet, View};
 use crate::matching::{Filters, has_wildcard};
 use crate::meta::StreamRecord;
 use crate::replica_manager::replica::{Loaded, Replica};
 use crate::types::{GetBatch, GetMessage, StoredMessage};
-use crate::{Streams, from_storage};
+use crate::{Reads, from_storage};
 
 /// A batch get is read in pieces. Each ends at this many messages, or at `PIECE_BYTES` of stored size.
 const PIECE_MESSAGES: usize = 256;
@@ -21,49 +21,33 @@ const SUBJECTS_PER_STEP: usize = 2048;
 /// Lookup attempts for a message that is removed between lookup and read.
 pub(crate) const LOOKUP_ATTEMPTS: usize = 3;
 
-impl Streams {
+impl<'a> Reads<'a> {
     #[crate::boxed]
     pub async fn get_message(
-        &self,
-        account: &str,
+        self,
+        account: &'a str,
         stream: &str,
         get: GetMessage,
     ) -> Result<StoredMessage, Error> {
-        let (record, replica) = self.locate_after_barrier(account, stream).await?;
+        let (record, replica) = self.streams.locate_after_barrier(account, stream).await?;
         read_message(&record, &replica, &get).await
     }
 
-    /// Reads a message from the local replica without a barrier. Call [`catch_up`](Streams::catch_up) first.
+    /// Reads a message from the local replica without a barrier. Call [`catch_up`](Self::catch_up) first.
     pub async fn get_message_local(
-        &self,
+        self,
         account: &str,
         stream: &str,
         get: &GetMessage,
     ) -> Result<StoredMessage, Error> {
-        let (record, replica) = self.locate_complete(account, stream)?;
+        let (record, replica) = self.streams.locate_complete(account, stream)?;
         read_message(&record, &replica, get).await
-    }
-
-    /// Like [`locate`](Self::locate), but fails unless the local replica has the complete stream, which it may lack during a
-    /// move.
-    pub(crate) fn locate_complete(
-        &self,
-        account: &str,
-        stream: &str,
-    ) -> Result<(Arc<StreamRecord>, Arc<Replica>), Error> {
-        let (record, replica) = self.locate(account, stream)?;
-        let is_complete = |view: &mut View| view.stream(record.id).is_some_and(StreamState::is_complete);
-        if self.peers.is_none() || replica.machine.with(is_complete) {
-            Ok((record, replica))
-        } else {
-            Err(Error::NotAvailable)
-        }
     }
 
     /// Starts a batch get, whose messages are read on demand.
     #[crate::boxed]
-    pub async fn get_batch(&self, account: &str, stream: &str, get: &GetBatch) -> Result<Batch, Error> {
-        let (record, replica) = self.locate_complete(account, stream)?;
+    pub async fn get_batch(self, account: &'a str, stream: &str, get: &GetBatch) -> Result<Batch, Error> {
+        let (record, replica) = self.streams.locate_complete(account, stream)?;
         let begin = |view: &mut View| Batch::begin(Arc::clone(&replica), view, record.id, get);
         let (mut batch, scan) = replica.lookup(begin).await?;
         match scan {
@@ -77,6 +61,15 @@ impl Streams {
             batch.find_last_incrementally(get.seq).await?;
         }
         Ok(batch)
+    }
+
+    /// Read barrier for a stream: afterwards the local replica has everything that any node acknowledged before the call.
+    /// Concurrent calls share one round trip.
+    ///
+    /// # Errors
+    /// [`Error::NotAvailable`] if the group has no quorum, or [`Error::StreamNotFound`].
+    pub async fn catch_up(self, account: &str, stream: &str) -> Result<(), Error> {
+        self.streams.locate_after_barrier(account, stream).await.map(drop)
     }
 }
 

@@ -7,7 +7,7 @@ use crate::machine::{Position, View};
 use crate::matching::Filters;
 use crate::replica_manager::replica::Replica;
 use crate::types::StoredMessage;
-use crate::{Streams, from_storage};
+use crate::{Reads, from_storage};
 
 /// Stored messages that one page examines.
 const CANDIDATES_PER_PAGE: usize = 256;
@@ -28,23 +28,25 @@ pub struct PeekPage {
     pub next: Option<PeekCursor>,
 }
 
-impl Streams {
+impl<'a> Reads<'a> {
     /// Returns up to `limit` ready messages, or about 512 KiB, starting at `from`. Only the queue's leader can answer.
     #[crate::boxed]
     pub async fn peek(
-        &self,
-        account: &str,
+        self,
+        account: &'a str,
         stream: &str,
         consumer: &str,
         from: PeekCursor,
         limit: usize,
     ) -> Result<PeekPage, Error> {
-        let (record, replica) = self.locate_arrived(account, stream).await?;
-        self.replica_barrier(&replica).await?;
+        let (record, replica) = self.streams.locate_arrived(account, stream).await?;
+        self.streams.cluster().replica_barrier(&replica).await?;
         let (consumer, _) = self
+            .streams
+            .consumers()
             .find_consumer(&replica, record.id, consumer)
             .ok_or(Error::ConsumerNotFound)?;
-        let priority_subjects = self.events.priority_subjects(&record.config);
+        let priority_subjects = self.streams.events.priority_subjects(&record.config);
         let Some((rank, candidates)) = next_candidates(&replica, record.id, &priority_subjects, from).await?
         else {
             return Ok(PeekPage::default());
@@ -58,11 +60,12 @@ impl Streams {
             last_seq = unread.seq - 1;
         }
 
-        let max_age_ns = self.events.queue_policy(&record.config).max_age_ns;
-        let now_ns = self.clock.wall_ns();
+        let max_age_ns = self.streams.events.queue_policy(&record.config).max_age_ns;
+        let now_ns = self.streams.clock.wall_ns();
         // An expired message is removed only when it reaches the head.
         let is_expired = |message: &StoredMessage| {
             let mut limits = self
+                .streams
                 .events
                 .message_ttl_ns(&message.headers)
                 .into_iter()

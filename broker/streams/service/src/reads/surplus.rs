@@ -5,26 +5,26 @@ use crate::error::Error;
 use crate::machine::{Position, View};
 use crate::matching::Filters;
 use crate::replica_manager::replica::Replica;
-use crate::{Streams, from_storage};
+use crate::{Reads, from_storage};
 
 /// Messages looked up per step.
 const LOOKUP_BATCH: usize = 1024;
 
-impl Streams {
+impl Reads<'_> {
     /// Finds the newest matching messages from `from` on that total at most `max_bytes`. Returns the sequence at which they
     /// start, and the number of older matches. No payloads are read.
     ///
     /// # Errors
-    /// As [`fetch`](Streams::fetch).
+    /// As [`fetch`](Self::fetch).
     pub async fn find_skip_position(
-        &self,
+        self,
         account: &str,
         stream: &str,
         filters: &Filters,
         from: u64,
         max_bytes: u64,
     ) -> Result<(u64, u64), Error> {
-        let (record, replica) = self.locate_complete(account, stream)?;
+        let (record, replica) = self.streams.locate_complete(account, stream)?;
         let bounds = self.bounds(account, stream)?;
         let mut bytes = 0;
         let mut next = from;

@@ -13,7 +13,7 @@ use crate::matching::Filters;
 use crate::meta::MetaMachine;
 use crate::replica_manager::replica::{Loaded, Replica};
 use crate::types::StoredMessage;
-use crate::{Streams, from_storage};
+use crate::{Reads, from_storage};
 
 /// Maximum messages per lookup: about one full entry's worth.
 const LOOKUP_BATCH: usize = 1024;
@@ -22,7 +22,7 @@ const LOOKUP_BATCH: usize = 1024;
 ///
 /// On the leader, a message is readable when its publisher is acknowledged. Followers learn of a commit with the next entry or
 /// after 2 ms, which puts them 3 to 4 ms behind on one host. To read an acknowledged write on a follower at once, call
-/// [`catch_up`](Streams::catch_up) first.
+/// [`catch_up`](crate::Reads::catch_up) first.
 pub struct Tail {
     /// Weak, so that a forgotten tail does not keep a retired replica or its store open.
     replica: Weak<Replica>,
@@ -35,17 +35,17 @@ pub struct Tail {
     last_seen_seq: u64,
 }
 
-impl Streams {
+impl Reads<'_> {
     /// Starts following the local replica of a stream at `seq`.
     ///
     /// # Errors
     /// [`Error::StreamNotFound`], or [`Error::NotAvailable`] if this node has no complete replica.
-    pub fn tail(&self, account: &str, stream: &str, seq: u64) -> Result<Tail, Error> {
-        let (record, replica) = self.locate_complete(account, stream)?;
+    pub fn tail(self, account: &str, stream: &str, seq: u64) -> Result<Tail, Error> {
+        let (record, replica) = self.streams.locate_complete(account, stream)?;
         let watermark = replica.watermarks.watch(record.id).ok_or(Error::NotAvailable)?;
         Ok(Tail {
             replica: Arc::downgrade(&replica),
-            meta: Arc::downgrade(&self.meta),
+            meta: Arc::downgrade(&self.streams.meta),
             stream: record.id,
             watermark,
             filters: Arc::default(),

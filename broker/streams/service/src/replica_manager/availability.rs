@@ -38,12 +38,6 @@ impl Alarms {
 }
 
 impl Streams {
-    /// Returns the local groups that have committed entries and have applied none for seconds. It never waits for them, unlike
-    /// calls that read their state.
-    pub fn apply_stalled_groups(&self) -> Vec<u32> {
-        self.groups.apply_stalled().iter().map(|group| group.0).collect()
-    }
-
     /// Announces each term in which this node leads. The task ends with its replica.
     pub(crate) fn watch_elections(self: &Arc<Self>, group: &Group) {
         if !self.is_clustered() {
@@ -114,6 +108,7 @@ impl Streams {
 
     fn replicated_group(&self, number: u32, has_quorum: bool) -> Option<ClusterInfo> {
         let group = self
+            .cluster()
             .cluster_info(number)
             .filter(|group| !group.replicas.is_empty())?;
         if has_quorum {

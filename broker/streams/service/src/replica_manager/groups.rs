@@ -6,9 +6,21 @@ use std::sync::Arc;
 use mainstem_raft::Group;
 use mainstem_storage::Durability;
 
-use crate::meta::StreamRecord;
-use crate::types::{InfoOptions, StreamInfo};
-use crate::{LeaderLocation, Streams};
+use crate::meta::NodeState;
+use crate::{Cluster, LeaderLocation};
+
+/// A node that this node knows of: itself, a cluster member, or another connected node.
+#[derive(Clone, Debug, Default)]
+pub struct KnownNode {
+    pub id: u64,
+    /// For a node that is not a member, this is its address.
+    pub name: String,
+    pub address: String,
+    pub zone: Option<String>,
+    /// `None` if the node is not a member, because it has no streams or is still joining.
+    pub state: Option<NodeState>,
+    pub is_connected: bool,
+}
 
 /// The status of a group with a replica on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,36 +63,31 @@ pub struct GroupUsage {
     pub accounts: BTreeSet<Arc<str>>,
 }
 
-impl Streams {
-    /// Returns this node's ID, or 0 if it is standalone.
-    pub fn node(&self) -> u64 {
-        self.node_id()
-    }
-
+impl Cluster<'_> {
     /// Whether the metadata lists this node as a member.
-    pub fn is_member(&self) -> bool {
+    pub fn is_member(self) -> bool {
         let own = self.node_id();
-        self.meta.with_members(|members| members.is_member(own))
+        self.streams.meta.with_members(|members| members.is_member(own))
     }
 
     /// Returns the status of each group with a local replica, ordered by number.
-    pub fn groups(&self) -> Vec<GroupInfo> {
-        let data = self.replicas.all();
+    pub fn groups(self) -> Vec<GroupInfo> {
+        let data = self.streams.replicas.all();
         let data = data
             .iter()
             .map(|replica| self.group_info(&replica.group, replica.durability));
         std::iter::once(self.metadata_group_info()).chain(data).collect()
     }
 
-    pub fn metadata_group_info(&self) -> GroupInfo {
-        self.group_info(&self.meta_group, Durability::Synced)
+    pub fn metadata_group_info(self) -> GroupInfo {
+        self.group_info(&self.streams.meta_group, Durability::Synced)
     }
 
-    pub fn metadata_leader_location(&self) -> LeaderLocation {
-        self.meta_route.leader().into()
+    pub fn metadata_leader_location(self) -> LeaderLocation {
+        self.streams.meta_route.leader().into()
     }
 
-    fn group_info(&self, group: &Group, durability: Durability) -> GroupInfo {
+    fn group_info(self, group: &Group, durability: Durability) -> GroupInfo {
         let role = *group.role().borrow();
         let metrics = group.metrics();
         let members = self.members_of(group);
@@ -99,7 +106,7 @@ impl Streams {
             name: format_group_name(group.id().0, durability, voters),
             leader: role
                 .leader
-                .filter(|leader| self.peers.is_none() || is_reachable(leader)),
+                .filter(|leader| self.streams.peers.is_none() || is_reachable(leader)),
             term: role.term,
             is_leader: role.leads,
             last_index: metrics.last_index,
@@ -110,13 +117,13 @@ impl Streams {
         }
     }
 
-    pub(crate) fn members_of(&self, group: &Group) -> Vec<Member> {
-        let Some(peers) = &self.peers else {
+    pub(crate) fn members_of(self, group: &Group) -> Vec<Member> {
+        let Some(peers) = &self.streams.peers else {
             return Vec::new();
         };
         let membership = group.members();
         let lags = replica_lags(group);
-        self.meta.with_members(|nodes| {
+        self.streams.meta.with_members(|nodes| {
             let member = |id: &u64| Member {
                 node: *id,
                 name: nodes.node(*id).map(|node| node.name.clone()).unwrap_or_default(),
@@ -129,9 +136,9 @@ impl Streams {
     }
 
     /// Returns the usage of each group that holds streams, by group number.
-    pub fn group_usage(&self) -> BTreeMap<u32, GroupUsage> {
+    pub fn group_usage(self) -> BTreeMap<u32, GroupUsage> {
         let mut all: BTreeMap<u32, GroupUsage> = BTreeMap::new();
-        self.meta.with(|catalog| {
+        self.streams.meta.with(|catalog| {
             for record in catalog.all() {
                 let group = all.entry(record.group).or_default();
                 group.streams += 1;
@@ -143,15 +150,47 @@ impl Streams {
         all
     }
 
-    /// Describes the account's streams that have a local replica, from local state and sorted by name.
-    pub fn local_streams(&self, account: &str) -> Vec<StreamInfo> {
-        let record: Vec<Arc<StreamRecord>> = self
-            .meta
-            .with(|catalog| catalog.in_account(account).cloned().collect());
-        let local = record.iter().filter(|record| self.replica_for(record).is_some());
-        local
-            .filter_map(|record| self.describe(record, &InfoOptions::default()).ok())
-            .collect()
+    /// Lists this node, all members, and the other connected nodes.
+    pub fn known_nodes(self) -> Vec<KnownNode> {
+        let own = KnownNode {
+            id: self.node_id(),
+            address: self.streams.own_address.to_string(),
+            state: Some(NodeState::Active),
+            is_connected: true,
+            ..KnownNode::default()
+        };
+        let Some(peers) = &self.streams.peers else {
+            return vec![own];
+        };
+        let mut nodes: Vec<_> = self.streams.meta.with_members(|members| {
+            let nodes = members.nodes().map(|node| KnownNode {
+                id: node.id,
+                name: node.name.to_string(),
+                address: node.address.to_string(),
+                zone: node.zone().map(str::to_owned),
+                state: Some(members.state(node.id)),
+                is_connected: node.id == own.id || peers.is_connected(node.id),
+            });
+            nodes.collect()
+        });
+        let connected = peers
+            .transport()
+            .peers()
+            .into_iter()
+            .filter(|peer| peers.is_connected(peer.id));
+        let others = connected.map(|peer| KnownNode {
+            id: peer.id,
+            name: peer.address.clone(),
+            address: peer.address,
+            is_connected: true,
+            ..KnownNode::default()
+        });
+        for other in others.chain([own]) {
+            if nodes.iter().all(|node| node.id != other.id) {
+                nodes.push(other);
+            }
+        }
+        nodes
     }
 }
 

@@ -62,7 +62,7 @@ impl Streams {
                 .set_removed(self.meta.with_members(Members::removed_nodes));
             peers
                 .transport()
-                .require_format_version(self.load_format_version());
+                .require_format_version(self.cluster().load_format_version());
         }
     }
 
@@ -150,12 +150,12 @@ impl Streams {
 
     async fn open_if_assigned(self: &Arc<Self>, record: &GroupRecord) -> Result<(), StartError> {
         let is_new = !self.replicas.knows(record.id);
-        let is_member = record.members.contains(&self.node_id());
+        let is_member = record.members.contains(&self.cluster().node_id());
         // A memory replica leaves nothing on disk. A founder still reopens it, because the others may need its response during a
         // membership change.
         let is_memory_founder = record.durability == Durability::Memory
             && record.initial_voters.len() > 1
-            && record.initial_voters.contains(&self.node_id());
+            && record.initial_voters.contains(&self.cluster().node_id());
         // An unassigned replica stays open until the group confirms that it is no longer a member.
         if is_member || (is_new && (is_memory_founder || self.has_stored_replica(record)?)) {
             self.open_group(record).await?;
@@ -178,7 +178,7 @@ impl Streams {
             // All initial voters have left, and this node is rejoining. The other members have the log, and this node must not
             // vote without it.
             founders = self.addresses(&record.members);
-            founders.remove(&self.node_id());
+            founders.remove(&self.cluster().node_id());
         }
         let bootstrap = RejoinPeers {
             initial_voters: founders,
@@ -214,7 +214,8 @@ impl Streams {
                 .with_members(|members| members.group(replica.number()).cloned());
             match record {
                 None => self.retire_deleted_group(&replica).await,
-                Some(record) if record.members.contains(&self.node_id()) || replica.is_leader() => {}
+                Some(record) if record.members.contains(&self.cluster().node_id()) || replica.is_leader() => {
+                }
                 Some(record) if self.is_removed_from(&record).await => {
                     if let Err(error) = self.retire_replica(&replica, &record).await {
                         tracing::error!(group = record.id, "failed to remove replica: {error}");
@@ -312,11 +313,11 @@ impl Streams {
 
     /// Answers whether `node` is or may become a member of a group that this node leads: 1 if so, 0 if not.
     pub(crate) async fn handle_membership_query(&self, group: u32, node: u64) -> PeerResponse<u64> {
-        let Some(replica) = self.leading_replica(group) else {
+        let Some(replica) = self.cluster().leading_replica(group) else {
             return PeerResponse::NotLeader;
         };
         // Confirm leadership first: a newer leader may have changed the membership.
-        if self.replica_barrier(&replica).await.is_err() {
+        if self.cluster().replica_barrier(&replica).await.is_err() {
             return PeerResponse::NotLeader;
         }
         let members = replica.group.members();
@@ -336,7 +337,7 @@ pub(crate) async fn manage_replicas(streams: Weak<Streams>, members_changed: Mem
     let mut failed = FailedGroups::new();
     while let Some(service) = streams.upgrade().filter(|service| !*service.stopping.borrow()) {
         // Update addresses and streams first, since groups can take long to open.
-        members_changed(&service.nodes());
+        members_changed(&service.cluster().nodes());
         service.update_rejected_peers();
         service.sync_registry();
         service.open_assigned_groups(&mut failed).await;

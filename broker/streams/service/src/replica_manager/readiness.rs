@@ -25,7 +25,7 @@ impl Streams {
             return;
         }
         // The metadata must be current first: it lists the groups and their members.
-        while self.meta_group.read_barrier().await.is_err() || !self.is_member() {
+        while self.meta_group.read_barrier().await.is_err() || !self.cluster().is_member() {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         let mut current = BTreeSet::new();
@@ -62,7 +62,7 @@ impl Streams {
 
     /// Returns the groups that have a replica assigned to this node.
     fn assigned_groups(&self) -> Vec<u32> {
-        let own = self.node_id();
+        let own = self.cluster().node_id();
         let records = self.group_records().into_iter();
         records
             .filter(|record| record.members.contains(&own))

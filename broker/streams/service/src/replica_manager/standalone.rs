@@ -78,7 +78,7 @@ impl Streams {
         for (number, durability) in self.standalone_groups() {
             replicas.push(self.open_replica(number, durability, None).await?);
         }
-        self.upgrade_standalone_format().await;
+        self.cluster().upgrade_standalone_format().await;
         // Reconciliation is proposed before any consumer gets a message.
         for replica in replicas {
             let engine = self.supervise(&replica);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::groups::{Member, format_group_name};
-use crate::Streams;
+use crate::Cluster;
 
 /// Maximum stream names listed across all unavailable groups.
 const MAX_LISTED_STREAMS: usize = 100;
@@ -18,17 +18,17 @@ pub struct UnavailableGroup {
     pub streams: Vec<(String, String)>,
 }
 
-impl Streams {
+impl Cluster<'_> {
     /// Returns the groups with streams whose local replica has no leader or cannot commit. A group with no local replica is
     /// included if no majority of its members is connected. Reads only local state, so it works without a quorum.
-    pub fn unavailable_groups(&self) -> Vec<UnavailableGroup> {
-        let Some(peers) = &self.peers else {
+    pub fn unavailable_groups(self) -> Vec<UnavailableGroup> {
+        let Some(peers) = &self.streams.peers else {
             return Vec::new();
         };
         let local: BTreeMap<_, _> = self.groups().into_iter().map(|group| (group.id, group)).collect();
         let usage = self.group_usage();
         let mut unavailable = BTreeMap::new();
-        self.meta.with_members(|nodes| {
+        self.streams.meta.with_members(|nodes| {
             for (id, used) in usage {
                 let Some(record) = nodes.group(id) else { continue };
                 let member = |node: &u64| Member {
@@ -64,7 +64,7 @@ impl Streams {
             }
         });
         let mut listed = 0;
-        self.meta.with(|catalog| {
+        self.streams.meta.with(|catalog| {
             for record in catalog.all() {
                 if listed < MAX_LISTED_STREAMS
                     && let Some(group) = unavailable.get_mut(&record.group)
@@ -77,5 +77,16 @@ impl Streams {
             }
         });
         unavailable.into_values().collect()
+    }
+
+    /// Returns the local groups that have committed entries and have applied none for seconds. It never waits for them, unlike
+    /// calls that read their state.
+    pub fn apply_stalled_groups(self) -> Vec<u32> {
+        self.streams
+            .groups
+            .apply_stalled()
+            .iter()
+            .map(|group| group.0)
+            .collect()
     }
 }

@@ -1,5 +1,6 @@
 //! The stream service: the API that frontends call.
 
+pub(crate) mod handles;
 pub(crate) mod loss;
 mod recover;
 mod rollback_check;
@@ -11,27 +12,29 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use mainstem_raft::{Group, GroupMetrics, Groups, ProposeError};
+use mainstem_raft::{Group, Groups, ProposeError};
 use mainstem_storage::{LogStore, StateStore};
 use parking_lot::Mutex;
 use send_sync::SendSync;
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use crate::api::striped_lock::StripedLock;
 use crate::backup;
+use crate::command::StreamId;
 use crate::controller::Controller;
 use crate::error::Error;
 use crate::events::StreamEvents;
-use crate::handle::{ConsumerRef, StreamRef};
+use crate::handle::StreamRef;
+use crate::machine::{StreamState, View};
 use crate::meta::{MetaChange, MetaCommand, MetaMachine, MetaOutcome, StreamRecord};
-use crate::metadata::cluster::{LEADER_TIMEOUT, LeaderLocation};
+use crate::metadata::cluster::LEADER_TIMEOUT;
 use crate::metadata::format_version::FormatState;
 use crate::options::Options;
 use crate::peers::calls::Handlers;
 use crate::peers::{PeerRequest, PeerResponse, Peers};
-use crate::proposer::{Leader, LeaderRoute, ProposalQueue};
+use crate::proposer::{Leader, LeaderRoute};
 use crate::readers::Readers;
 use crate::registry::Registry;
 use crate::replica_manager::cleaner::{Cleaner, CleanerWaker};
@@ -39,15 +42,14 @@ use crate::replica_manager::replica::Replica;
 use crate::replica_manager::replica_table::Replicas;
 use crate::replica_manager::standalone::Standalone;
 use crate::trusted_time::TrustedClock;
-use crate::types::{AccountLimits, Ack, ConsumerInput, PullRequest};
+use crate::types::AccountLimits;
 
 /// Delay before retrying a request that failed during a leadership transfer.
 pub(crate) const TRANSFER_RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// Maximum time that a request waits for its client's earlier publishes.
-const PUBLISH_BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// A node's stream service, which manages its streams and consumers.
+/// A node's stream service. Its own methods start and stop it, and define, look up and maintain streams. The other operations
+/// are on the handles [`Publishing`](crate::Publishing), [`Reads`](crate::Reads), [`Consumers`](crate::Consumers) and
+/// [`Cluster`](crate::Cluster).
 #[derive(SendSync)]
 pub struct Streams {
     pub(crate) options: Options,
@@ -75,7 +77,7 @@ pub struct Streams {
     /// Serializes changes to a stream and its consumers, by stream name.
     pub(crate) stream_locks: StripedLock,
     /// Streams that have compression enabled.
-    pub(crate) compressed_streams: Mutex<foldhash::HashSet<crate::command::StreamId>>,
+    pub(crate) compressed_streams: Mutex<foldhash::HashSet<StreamId>>,
     /// Serializes the application of metadata changes to the registry.
     pub(crate) metadata_sync_lock: Mutex<()>,
     pub(crate) format_state: FormatState,
@@ -112,86 +114,8 @@ impl Streams {
             .is_some_and(|stream| stream.allows_direct())
     }
 
-    /// Waits until the commands already submitted here for a stream have completed, for at most [`PUBLISH_BARRIER_TIMEOUT`].
-    /// This lets a request see its client's earlier asynchronous publishes.
-    #[crate::boxed]
-    pub async fn await_prior_publishes(&self, account: &str, stream: &str) {
-        let Some(stream) = self.registry.find(account, stream) else {
-            return;
-        };
-        let barrier = async {
-            // The barrier fails while publishes rejected by a former leader wait for the next one.
-            while !matches!(stream.with_proposals(ProposalQueue::barrier).await, Ok(Ok(_)))
-                && self.peers.is_some()
-            {
-                tokio::time::sleep(TRANSFER_RETRY_DELAY).await;
-            }
-        };
-        let _ = tokio::time::timeout(PUBLISH_BARRIER_TIMEOUT, barrier).await;
-    }
-
-    /// Whether a consumer engine's inbox is so full that clients that pull or acknowledge should get backpressure.
-    pub fn is_full(&self) -> bool {
-        self.replicas.any(|replica| replica.inbox.is_full())
-    }
-
     pub fn is_disk_full(&self) -> bool {
         self.meta_group.is_full().is_some()
-    }
-
-    /// Whether any push consumer waits for a subscriber.
-    pub fn awaits_subscribers(&self) -> bool {
-        !self.registry.subscription_waiters().is_empty()
-    }
-
-    /// Reports a new subscription, so that push consumers waiting for it start at once.
-    pub fn on_subscribed(&self, account: &str, filter: &[u8]) {
-        self.registry.subscription_waiters().subscribed(account, filter);
-    }
-
-    /// Submits a pull request. If the consumer does not exist, that is reported to the request's reply subject.
-    pub fn pull(
-        &self,
-        account: &str,
-        stream: &str,
-        consumer: &str,
-        request: PullRequest,
-    ) -> Result<(), Error> {
-        let stream = self.find(account, stream)?;
-        stream.inbox().pull(&stream, consumer, request);
-        Ok(())
-    }
-
-    /// Submits an acknowledgement of a delivered message.
-    pub fn ack(&self, account: &str, stream: &str, consumer: &str, ack: Ack) -> Result<(), Error> {
-        let stream = self.find(account, stream)?;
-        let inbox = stream.inbox();
-        if inbox.is_closed() {
-            return Err(Error::NotAvailable);
-        }
-        inbox.ack(stream.id(), consumer, ack);
-        Ok(())
-    }
-
-    /// Sends a pull request or acknowledgement to a consumer, on whichever node leads its group. Without a leader, it is queued
-    /// or lost.
-    pub fn send_to_consumer(&self, stream: &StreamRef, consumer: &str, input: ConsumerInput) {
-        match (self.leader_location(stream), input) {
-            (LeaderLocation::Remote(_), input) => {
-                let consumer = ConsumerRef::new(stream.clone(), consumer.into());
-                self.events.forward_to_leader(&consumer, input);
-            }
-            (_, ConsumerInput::Pull(request)) => stream.inbox().pull(stream, consumer, request),
-            (_, ConsumerInput::Ack(ack)) => stream.inbox().ack(stream.id(), consumer, ack),
-        }
-    }
-
-    /// Handles a client's response to flow control request `id`. With the flow-control ack policy, it also acknowledges all
-    /// messages up to `stored_seq`.
-    pub fn flow_control(&self, account: &str, stream: &str, consumer: &str, id: u64, stored_seq: u64) {
-        if let Some(stream) = self.registry.find(account, stream) {
-            stream.inbox().flow_control(stream.id(), consumer, id, stored_seq);
-        }
     }
 
     /// Replaces the account limits. Accounts that are not listed get `default`.
@@ -207,30 +131,6 @@ impl Streams {
     /// Replaces the limits on the streams of all accounts together; -1 means unlimited. Stored messages are kept.
     pub fn set_limits(&self, max_memory_bytes: i64, max_store_bytes: i64) {
         self.registry.set_node_limits(max_memory_bytes, max_store_bytes);
-    }
-
-    /// Returns the number and Raft metrics of each local group.
-    pub fn group_metrics(&self) -> Vec<(u32, GroupMetrics)> {
-        let groups = self.local_groups();
-        groups
-            .iter()
-            .map(|group| (group.id().0, group.metrics()))
-            .collect()
-    }
-
-    /// Ends all waiting pull requests because the node is shutting down. Returns once the frontends have the status messages, so
-    /// call it while clients are still connected.
-    pub async fn end_requests(&self) {
-        for replica in self.replicas.all() {
-            let (done_tx, done) = oneshot::channel();
-            replica.inbox.run(move |engine| {
-                engine.end_all_requests();
-                // The caller may have stopped waiting.
-                let _ = done_tx.send(());
-            });
-            // An engine that has exited has already ended its requests.
-            let _ = done.await;
-        }
     }
 
     /// Shuts the service down: completes accepted commands, stores each consumer's exact position, and flushes the state to
@@ -262,7 +162,7 @@ impl Streams {
     }
 
     /// Looks up a stream by ID in this node's registry.
-    pub fn by_id(&self, id: crate::command::StreamId) -> Option<StreamRef> {
+    pub fn by_id(&self, id: StreamId) -> Option<StreamRef> {
         self.registry.by_id(id)
     }
 
@@ -273,6 +173,39 @@ impl Streams {
             .meta
             .with(|catalog| catalog.all().filter_map(wanted).collect());
         ids.into_iter().filter_map(|id| self.by_id(id)).collect()
+    }
+
+    /// The node's trusted clock.
+    pub fn clock(&self) -> &Arc<TrustedClock> {
+        &self.clock
+    }
+
+    /// Returns the clock that timestamps messages, in nanoseconds since the Unix epoch.
+    pub fn wall_ns(&self) -> u64 {
+        self.clock.wall_ns()
+    }
+
+    /// Whether this node runs in cluster mode, even if it has no peers yet.
+    pub fn is_clustered(&self) -> bool {
+        self.peers.is_some()
+    }
+
+    /// Finds a stream by name, even if another node has only just created it.
+    ///
+    /// # Errors
+    /// [`Error::StreamNotFound`], or [`Error::NotAvailable`] if the metadata group has no quorum.
+    pub async fn look_up(&self, account: &str, stream: &str) -> Result<StreamRef, Error> {
+        match self.find(account, stream) {
+            Err(Error::StreamNotFound) => {
+                self.cluster().barrier().await?;
+                self.find(account, stream)
+            }
+            found => found,
+        }
+    }
+
+    pub fn events(&self) -> &Arc<dyn crate::StreamEvents> {
+        &self.events
     }
 
     pub(crate) async fn wait_for_shutdown(&self) {
@@ -359,7 +292,7 @@ impl Streams {
         &self,
         command: Bytes,
     ) -> impl Future<Output = PeerResponse<MetaChange>> + Send + use<> {
-        let may_propose = !self.awaits_min_format() || MetaCommand::is_format_activation(&command);
+        let may_propose = !self.cluster().awaits_min_format() || MetaCommand::is_format_activation(&command);
         let proposal = may_propose.then(|| self.meta_group.propose(command));
         async move {
             let Some(proposal) = proposal else {
@@ -376,6 +309,27 @@ impl Streams {
                     crate::proposer::refusal(&error).map_or(PeerResponse::Unknown, PeerResponse::Refused)
                 }
             }
+        }
+    }
+
+    /// Returns the error if storing `bytes` more in the stream would exceed its account's or this node's limit.
+    pub(crate) fn quota_error(&self, stream: StreamId, bytes: usize) -> Option<Error> {
+        self.registry.by_id(stream)?.limit_error(bytes)
+    }
+
+    /// Like [`locate`](Self::locate), but fails unless the local replica has the complete stream, which it may lack during a
+    /// move.
+    pub(crate) fn locate_complete(
+        &self,
+        account: &str,
+        stream: &str,
+    ) -> Result<(Arc<StreamRecord>, Arc<Replica>), Error> {
+        let (record, replica) = self.locate(account, stream)?;
+        let is_complete = |view: &mut View| view.stream(record.id).is_some_and(StreamState::is_complete);
+        if self.peers.is_none() || replica.machine.with(is_complete) {
+            Ok((record, replica))
+        } else {
+            Err(Error::NotAvailable)
         }
     }
 }

@@ -25,7 +25,7 @@ impl Streams {
                 "this node is not the leader of the metadata group".into(),
             ));
         }
-        let own = self.node_id();
+        let own = self.cluster().node_id();
         let others = |members: &Members| -> BTreeSet<u64> {
             let all = members.nodes().map(|node| node.id);
             all.filter(|id| *id != own).collect()

@@ -241,7 +241,7 @@ impl Streams {
         });
         Backups::serve_backups(&streams);
         Controller::serve_progress(&streams);
-        let format_version = streams.load_format_version();
+        let format_version = streams.cluster().load_format_version();
         if format_version > crate::FORMAT_VERSION {
             streams.meta_group.shutdown().await;
             return Err(StartError::NewerFormat(format_version));
@@ -264,11 +264,11 @@ impl Streams {
     /// Opens the groups known from the last run, and starts the controller tasks. `is_announced` is true if the cluster has
     /// already recorded this start.
     async fn start_clustered(self: &Arc<Self>, cluster: ClusterSetup, is_announced: bool) {
-        if self.awaits_min_format() && self.is_member() {
+        if self.cluster().awaits_min_format() && self.cluster().is_member() {
             tracing::warn!(
                 "the cluster has format version {}: this node serves no streams until a majority runs this release. \
                  If the others still run the old one, restart this node with it, and see docs/upgrading.md",
-                self.load_format_version()
+                self.cluster().load_format_version()
             );
         }
         let service = peers::PeerService::new(Arc::downgrade(self));
@@ -376,7 +376,7 @@ impl Streams {
         let opening = self.groups.open(GroupId(number), durability)?;
         let record = self.meta.with_members(|members| members.group(number).cloned());
         let mut peers = record.map(|record| record.members.clone()).unwrap_or_default();
-        peers.retain(|id| *id != self.node_id() && !self.is_recovering_alone);
+        peers.retain(|id| *id != self.cluster().node_id() && !self.is_recovering_alone);
         let repair = Repair {
             groups: &self.groups,
             log: &self.log,
@@ -388,7 +388,13 @@ impl Streams {
             .await
             .map_err(StartError::Repair)?;
         if self.is_recovering_alone && bootstrap.is_some() {
-            mainstem_raft::force_single_voter(&self.log, GroupId(number), durability, self.node_id()).await?;
+            mainstem_raft::force_single_voter(
+                &self.log,
+                GroupId(number),
+                durability,
+                self.cluster().node_id(),
+            )
+            .await?;
         }
         let inbox = ingress.inbox.clone();
         let (watermarks, notifier) = HighWatermarks::new();

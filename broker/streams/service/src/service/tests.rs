@@ -184,7 +184,9 @@ async fn create_consumer(
         ack_policy: AckPolicy::Explicit,
         ..ConsumerConfig::default()
     };
-    let created = streams.create_consumer(ACCOUNT, &stream.config.name, config, Action::Create, false);
+    let created = streams
+        .consumers()
+        .create(ACCOUNT, &stream.config.name, config, Action::Create, false);
     created.await.unwrap();
     streams.replica_for(stream).unwrap().machine.with(|view| {
         let consumer = view.stream(stream.id).unwrap().consumer_named(name).unwrap();
@@ -201,7 +203,7 @@ async fn consumer_ids_are_not_reused_after_a_restart() {
         let (storage, streams) = start(dir.path()).await;
         let stream = create(&streams, "S").await;
         ids.push(create_consumer(&streams, &stream, "c").await.0);
-        streams.delete_consumer(ACCOUNT, "S", "c").await.unwrap();
+        streams.consumers().delete(ACCOUNT, "S", "c").await.unwrap();
         streams.shutdown().await;
         drop(streams);
         storage.close().unwrap();
@@ -228,7 +230,7 @@ async fn active_consumer_picks_up_an_update_that_bypassed_the_engine() {
     replica.proposals.call(&changed).await.unwrap();
     let follows = async {
         loop {
-            let info = streams.consumer_info(ACCOUNT, "S", "c").await.unwrap();
+            let info = streams.consumers().info(ACCOUNT, "S", "c").await.unwrap();
             if &*info.config.description == "changed" {
                 return;
             }

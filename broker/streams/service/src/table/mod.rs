@@ -80,7 +80,7 @@ impl Table<'_> {
     /// Writes a row, with an optional header block, and returns its version.
     ///
     /// # Errors
-    /// [`Error::WrongLastSequence`] on a conflict; otherwise as [`Streams::store`].
+    /// [`Error::WrongLastSequence`] on a conflict; otherwise as [`Publishing::store`](crate::Publishing::store).
     #[crate::boxed]
     pub async fn compare_and_set(
         &self,
@@ -94,7 +94,7 @@ impl Table<'_> {
         if let Record::Native(native) = &mut row.record {
             native.headers = headers;
         }
-        Ok(self.streams.store(&stream, &row).await?.seq)
+        Ok(self.streams.publishing().store(&stream, &row).await?.seq)
     }
 
     /// Removes the row with this version; `false`: it was already replaced or removed. Needs a local replica.
@@ -114,6 +114,8 @@ impl Table<'_> {
     }
 
     fn is_local(self) -> bool {
-        self.streams.has_replica(self.account, self.schema.stream)
+        self.streams
+            .cluster()
+            .has_replica(self.account, self.schema.stream)
     }
 }

@@ -79,7 +79,7 @@ impl<'a> Table<'a> {
         {
             let stream = self.streams.look_up(self.account, self.schema.stream).await?;
             let request = (remote.request)(self.account, self.schema.stream, query);
-            if let Some(response) = self.streams.call_leader(&stream, request).await? {
+            if let Some(response) = self.streams.cluster().call_leader(&stream, request).await? {
                 return (remote.response)(&response).map_err(|_| Error::NotAvailable);
             }
         }
@@ -94,9 +94,9 @@ impl<'a> Table<'a> {
             schema,
         } = *self;
         if query.is_fresh {
-            streams.catch_up(account, schema.stream).await?;
+            streams.reads().catch_up(account, schema.stream).await?;
         }
-        let mut tail = streams.tail(account, schema.stream, query.from)?;
+        let mut tail = streams.reads().tail(account, schema.stream, query.from)?;
         let mut page = Page {
             next: query.from,
             last_seq: tail.last_seq(),
@@ -128,6 +128,7 @@ impl<'a> Table<'a> {
         };
         let mut batch = self
             .streams
+            .reads()
             .get_batch(self.account, self.schema.stream, &get)
             .await?;
         let size = |row: &StoredMessage| row.subject.len() + row.headers.len() + row.payload.len();

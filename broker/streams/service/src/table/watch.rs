@@ -19,7 +19,7 @@ enum Source {
 impl Schema {
     /// Follows an account's table from the sequence `from`. From 0, the first read returns at once even if the table is empty.
     pub fn watch(self, streams: &Arc<Streams>, account: &str, from: u64) -> Result<Watch, Error> {
-        let source = match streams.tail(account, self.stream, from) {
+        let source = match streams.reads().tail(account, self.stream, from) {
             Err(Error::NotAvailable) if !self.table(streams, account).is_local() => {
                 Source::Leader(Arc::downgrade(streams), account.into(), self)
             }

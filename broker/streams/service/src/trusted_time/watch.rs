@@ -70,7 +70,7 @@ impl Streams {
             return;
         }
         let watch = Arc::new(Watch::start(&self.clock));
-        self.serve_call(&watch, |watch, request: Request| {
+        self.cluster().serve_call(&watch, |watch, request: Request| {
             if request.is_unsettled {
                 watch.unsettled_peer.notify_one();
             }
@@ -278,7 +278,7 @@ async fn ask(streams: &Streams, node: u64) -> Option<PeerReading> {
         is_unsettled: clock.status().skew_ns != 0 || clock.started_ns.load(Ordering::Relaxed) != 0,
     };
     let sent_ns = clock.steady_ns();
-    let call = streams.call(node, &request);
+    let call = streams.cluster().call(node, &request);
     let response = tokio::time::timeout(PEER_TIMEOUT, call).await.ok()?.ok()?;
     // The timeout does not fire if this process was paused.
     let round_trip_ns = clock.steady_ns() - sent_ns;

@@ -53,7 +53,7 @@ pub fn consumer_config() -> ConsumerConfig {
 }
 
 pub fn leads(streams: &Streams, stream: &str) -> bool {
-    streams.leader_location_by_name(ACCOUNT, stream) == Some(LeaderLocation::Local)
+    streams.cluster().leader_location_by_name(ACCOUNT, stream) == Some(LeaderLocation::Local)
 }
 
 fn parse_id(text: &[u8]) -> MessageId {
@@ -111,7 +111,10 @@ impl Clients {
 
     /// Reads a sequence that a client has seen. A node may be unavailable, but must not deny that the message exists.
     pub async fn read(self: Arc<Self>, streams: Arc<Streams>, stream: &str, seq: u64) -> Result<(), Error> {
-        let read = streams.get_message(ACCOUNT, stream, GetMessage::Seq(seq)).await;
+        let read = streams
+            .reads()
+            .get_message(ACCOUNT, stream, GetMessage::Seq(seq))
+            .await;
         assert!(
             !matches!(read, Err(Error::NoMessageFound)),
             "data loss: {stream} has no sequence {seq}"
@@ -142,7 +145,8 @@ impl Clients {
             }
             server
                 .streams
-                .send_to_consumer(&source, CONSUMER, ConsumerInput::Ack(ack));
+                .consumers()
+                .send(&source, CONSUMER, ConsumerInput::Ack(ack));
         }
         let pull = PullRequest {
             batch: random.random_range(1..10),
@@ -152,7 +156,8 @@ impl Clients {
         };
         server
             .streams
-            .send_to_consumer(&source, CONSUMER, ConsumerInput::Pull(pull));
+            .consumers()
+            .send(&source, CONSUMER, ConsumerInput::Pull(pull));
     }
 }
 

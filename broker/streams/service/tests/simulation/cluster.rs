@@ -79,7 +79,8 @@ impl Cluster {
             });
             cluster.request("create a consumer", |streams| async move {
                 streams
-                    .create_consumer(ACCOUNT, stream, consumer_config(), Action::CreateOrUpdate, false)
+                    .consumers()
+                    .create(ACCOUNT, stream, consumer_config(), Action::CreateOrUpdate, false)
                     .await
             });
         }
@@ -278,7 +279,7 @@ impl Cluster {
                     .await?;
                 Ok((
                     info.state,
-                    streams.consumer_info(ACCOUNT, stream, CONSUMER).await?,
+                    streams.consumers().info(ACCOUNT, stream, CONSUMER).await?,
                 ))
             });
             last_seq = stored.last_seq;
@@ -293,7 +294,7 @@ impl Cluster {
             self.request("read a whole replica", |streams| {
                 let clients = Arc::clone(&clients);
                 async move {
-                    if streams.node_id() != node {
+                    if streams.cluster().node_id() != node {
                         return Err(Error::NotAvailable);
                     }
                     for first in (1..=last_seq).step_by(200) {

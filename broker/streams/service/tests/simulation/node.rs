@@ -139,7 +139,7 @@ impl Node {
         tokio::spawn(async move {
             let streams = Streams::start(parts).await.unwrap();
             if is_founder {
-                streams.bootstrap_cluster(BTreeMap::new()).await.unwrap();
+                streams.cluster().bootstrap(BTreeMap::new()).await.unwrap();
             }
             started.get_or_init(|| streams);
         });

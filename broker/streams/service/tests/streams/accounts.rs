@@ -24,6 +24,7 @@ async fn a_disabled_account_stores_nothing_and_keeps_its_data() {
             refused
         );
         streams
+            .reads()
             .get_message(ACCOUNT, "S", GetMessage::Seq(1))
             .await
             .unwrap();

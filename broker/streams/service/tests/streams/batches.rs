@@ -7,7 +7,12 @@ use mainstem_streams::{BatchEnd, Clock, Error, GetBatch, StoredMessage};
 
 /// Reads a whole batch. Returns its messages, its trailer, and the payload size of its largest piece.
 async fn read(harness: &Harness, get: &GetBatch) -> (Vec<StoredMessage>, BatchEnd, usize) {
-    let mut batch = harness.streams.get_batch(ACCOUNT, "S", get).await.unwrap();
+    let mut batch = harness
+        .streams
+        .reads()
+        .get_batch(ACCOUNT, "S", get)
+        .await
+        .unwrap();
     let mut all = Vec::new();
     let mut largest = 0;
     loop {
@@ -89,7 +94,12 @@ async fn batch_excludes_messages_published_while_it_is_read() {
         batch: 1000,
         ..GetBatch::default()
     };
-    let mut batch = harness.streams.get_batch(ACCOUNT, "S", &get).await.unwrap();
+    let mut batch = harness
+        .streams
+        .reads()
+        .get_batch(ACCOUNT, "S", &get)
+        .await
+        .unwrap();
     let mut count = batch.read().await.unwrap().len();
     harness
         .streams
@@ -155,7 +165,7 @@ async fn multi_last_refuses_too_many_subjects() {
     let (messages, end, _) = read(&harness, &get).await;
     assert_eq!((messages.len(), end.up_to_seq), (1024, 1025));
     harness.publish("S", "S.more", "x").await.unwrap();
-    let refused = harness.streams.get_batch(ACCOUNT, "S", &get).await;
+    let refused = harness.streams.reads().get_batch(ACCOUNT, "S", &get).await;
     assert_eq!(refused.err(), Some(Error::TooManySubjects));
 }
 
@@ -210,7 +220,12 @@ async fn the_last_messages_of_any_number_of_subjects_are_read_piece_by_piece() {
         multi_last: true,
         ..GetBatch::default()
     };
-    let mut batch = harness.streams.get_batch(ACCOUNT, "S", &get).await.unwrap();
+    let mut batch = harness
+        .streams
+        .reads()
+        .get_batch(ACCOUNT, "S", &get)
+        .await
+        .unwrap();
     // A subject that is overwritten meanwhile is skipped: its new message is past the end, and the old one is removed.
     harness.publish("S", "S.50000", "y").await.unwrap();
     let mut all = Vec::new();

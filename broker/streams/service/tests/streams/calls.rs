@@ -28,18 +28,19 @@ async fn a_node_that_restarts_while_a_peer_is_down_makes_calls() {
     let owner = Arc::new(40_u64);
     callee
         .streams()
+        .cluster()
         .serve_call(&owner, |base, add: Add| async move { Some(*base + add.value) });
     let add = Add { value: 2 };
     until("the call is answered", async || {
-        caller.call(1, &add).await == Ok(42)
+        caller.cluster().call(1, &add).await == Ok(42)
     })
     .await;
     for unknown in ["", "?"] {
-        assert_eq!(caller.call_frontend(1, unknown.into()).await, Ok(None));
+        assert_eq!(caller.cluster().call_frontend(1, unknown.into()).await, Ok(None));
     }
-    assert_eq!(caller.call(3, &add).await, Err(Error::NotAvailable));
+    assert_eq!(caller.cluster().call(3, &add).await, Err(Error::NotAvailable));
     drop(owner);
-    assert_eq!(caller.call(1, &add).await, Err(Error::NotAvailable));
+    assert_eq!(caller.cluster().call(1, &add).await, Err(Error::NotAvailable));
     restarted.shut_down().await;
     callee.shut_down().await;
 }

@@ -34,7 +34,7 @@ async fn a_stream_with_three_replicas_takes_publishes_through_any_node() {
     for node in &nodes {
         until("the replica has all", async || {
             let get = GetMessage::Seq(30);
-            let last = node.streams().get_message(ACCOUNT, "S", get).await;
+            let last = node.streams().reads().get_message(ACCOUNT, "S", get).await;
             last.is_ok_and(|message| &*message.payload == b"9 2")
         })
         .await;
@@ -108,7 +108,15 @@ async fn a_stream_with_one_replica_takes_publishes_through_any_node() {
     }
     // The streams are on different nodes, and a list includes all of them.
     let locations: std::collections::BTreeSet<_> = ["A", "B", "C"]
-        .map(|name| format!("{:?}", nodes[0].streams().leader_location_by_name(ACCOUNT, name)))
+        .map(|name| {
+            format!(
+                "{:?}",
+                nodes[0]
+                    .streams()
+                    .cluster()
+                    .leader_location_by_name(ACCOUNT, name)
+            )
+        })
         .into();
     assert_eq!(locations.len(), 3, "{locations:?}");
     let list = nodes[1]
@@ -155,7 +163,7 @@ async fn consumer_resumes_after_its_leader_stops() {
     }
     let leader = |nodes: &[Node]| {
         nodes.iter().position(|node| {
-            node.streams().leader_location_by_name(ACCOUNT, "S") == Some(LeaderLocation::Local)
+            node.streams().cluster().leader_location_by_name(ACCOUNT, "S") == Some(LeaderLocation::Local)
         })
     };
     until("somebody leads", async || leader(&nodes).is_some()).await;
@@ -172,6 +180,7 @@ async fn consumer_resumes_after_its_leader_stops() {
     };
     nodes[first]
         .streams()
+        .consumers()
         .pull(ACCOUNT, "S", "c", pull("one"))
         .unwrap();
     let got = nodes[first].harness.recorder.take(10).await;
@@ -184,7 +193,11 @@ async fn consumer_resumes_after_its_leader_stops() {
             reply: Some(format!("confirm {}", message.seq).into()),
             requester: "".into(),
         };
-        nodes[first].streams().ack(ACCOUNT, "S", "c", ack).unwrap();
+        nodes[first]
+            .streams()
+            .consumers()
+            .ack(ACCOUNT, "S", "c", ack)
+            .unwrap();
         nodes[first].harness.recorder.confirmation().await;
     }
     let id = first as u64 + 1;
@@ -195,7 +208,10 @@ async fn consumer_resumes_after_its_leader_stops() {
         let Some(second) = leader(&nodes) else { continue };
         let streams = nodes[second].streams();
         let events = &nodes[second].harness.recorder;
-        streams.pull(ACCOUNT, "S", "c", request.clone()).unwrap();
+        streams
+            .consumers()
+            .pull(ACCOUNT, "S", "c", request.clone())
+            .unwrap();
         tokio::select! {
             got = events.take(10) => break got,
             // Leadership moved on to the preferred node. Resubmit the request, as a frontend would.
@@ -218,6 +234,7 @@ async fn consumer_resumes_after_its_leader_stops() {
     until("it has caught up", async || {
         let last = back
             .streams()
+            .reads()
             .get_message(ACCOUNT, "S", GetMessage::Seq(22))
             .await;
         last.is_ok()
@@ -266,8 +283,9 @@ async fn consumer_info_reports_only_committed_acks() {
     create_stream(&nodes[0], "S", 3).await;
     wait_until_known(&nodes, "S").await;
     nodes[0].harness.publish("S", "S.a", "x").await.unwrap();
-    let leads =
-        |node: &Node| node.streams().leader_location_by_name(ACCOUNT, "S") == Some(LeaderLocation::Local);
+    let leads = |node: &Node| {
+        node.streams().cluster().leader_location_by_name(ACCOUNT, "S") == Some(LeaderLocation::Local)
+    };
     leader(&nodes, "S").await;
     let at = nodes.iter().position(leads);
     let node = nodes.remove(at.unwrap());
@@ -278,7 +296,7 @@ async fn consumer_info_reports_only_committed_acks() {
     futures_util::future::join_all(others).await;
     // Without a quorum, this acknowledgement cannot commit.
     node.harness.ack("S", "c", &got[0], AckKind::Ack);
-    let info = node.streams().consumer_info(ACCOUNT, "S", "c").await;
+    let info = node.streams().consumers().info(ACCOUNT, "S", "c").await;
     assert_eq!(info.map(|info| info.ack_floor.stream), Err(Error::NotAvailable));
     node.shut_down().await;
 }
@@ -343,7 +361,10 @@ async fn publishes_stay_ordered_across_leadership_transfers() {
         let acknowledged = publisher.await.unwrap();
         assert!(!acknowledged.is_empty());
         for (seq, payload) in acknowledged {
-            let got = node.streams().get_message(ACCOUNT, "S", GetMessage::Seq(seq));
+            let got = node
+                .streams()
+                .reads()
+                .get_message(ACCOUNT, "S", GetMessage::Seq(seq));
             let got = got.await.unwrap();
             assert_eq!(
                 (&*got.subject, &*got.payload),
@@ -358,6 +379,7 @@ async fn publishes_stay_ordered_across_leadership_transfers() {
     for seq in 1..=last_seq {
         let got = node
             .streams()
+            .reads()
             .get_message(ACCOUNT, "S", GetMessage::Seq(seq))
             .await
             .unwrap();
@@ -425,7 +447,7 @@ async fn consumer_keeps_its_position_across_leadership_transfers() {
         // The former leader forwards new acknowledgements to its successor, and also those that it could not commit.
         before.harness.ack("S", "c", &got[4], AckKind::Ack);
         let floor = async || {
-            let info = node.streams().consumer_info(ACCOUNT, "S", "c").await;
+            let info = node.streams().consumers().info(ACCOUNT, "S", "c").await;
             info.unwrap().ack_floor.stream
         };
         while floor().await != got[4].seq {
@@ -439,7 +461,7 @@ async fn consumer_keeps_its_position_across_leadership_transfers() {
         }
     }
     let node = leader(&nodes, "S").await;
-    let info = node.streams().consumer_info(ACCOUNT, "S", "c").await.unwrap();
+    let info = node.streams().consumers().info(ACCOUNT, "S", "c").await.unwrap();
     assert_eq!((info.ack_floor.stream, info.num_redelivered), (40, 0));
     for node in nodes {
         node.shut_down().await;
@@ -483,7 +505,7 @@ async fn idle_node_without_a_replica_tracks_the_leader() {
     let (_plan, nodes) = start_nodes(4).await;
     create_stream(&nodes[0], "S", 3).await;
     wait_until_known(&nodes, "S").await;
-    let has_replica = |node: &&Node| node.streams().has_replica(ACCOUNT, "S");
+    let has_replica = |node: &&Node| node.streams().cluster().has_replica(ACCOUNT, "S");
     until("three nodes have replicas", async || {
         nodes.iter().filter(has_replica).count() == 3
     })
@@ -502,7 +524,7 @@ async fn idle_node_without_a_replica_tracks_the_leader() {
         })
         .await;
         until("it is known who leads", async || {
-            let place = |node: &Node| node.streams().leader_location_by_name(ACCOUNT, "S");
+            let place = |node: &Node| node.streams().cluster().leader_location_by_name(ACCOUNT, "S");
             let leads = nodes
                 .iter()
                 .position(|node| place(node) == Some(LeaderLocation::Local));
@@ -525,7 +547,12 @@ async fn push_consumer_created_through_a_follower_delivers() {
     // Use a follower, as if it had just lost leadership: its commands are forwarded to the leader.
     let other = nodes.iter().find(|node| !std::ptr::eq(*node, leads)).unwrap();
     let get = GetMessage::Seq(1);
-    other.streams().get_message(ACCOUNT, "S", get).await.unwrap();
+    other
+        .streams()
+        .reads()
+        .get_message(ACCOUNT, "S", get)
+        .await
+        .unwrap();
     let created = other
         .harness
         .try_create_consumer("S", "c", |config| config.deliver_subject = "d".into());

@@ -137,7 +137,8 @@ async fn num_pending_tracks_publishes_and_removals() {
             assert_eq!(info.num_pending, recounted.num_pending, "{name} in round {round}");
             harness
                 .streams
-                .delete_consumer(ACCOUNT, "S", &fresh)
+                .consumers()
+                .delete(ACCOUNT, "S", &fresh)
                 .await
                 .unwrap();
         }

@@ -223,6 +223,7 @@ async fn run(
                 let count = model.ready.len() as u64;
                 harness
                     .streams
+                    .consumers()
                     .purge_ready(ACCOUNT, "Q", "c", count)
                     .await
                     .unwrap();

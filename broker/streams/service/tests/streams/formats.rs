@@ -29,19 +29,19 @@ async fn timers_run_in_an_upgraded_store_whose_time_is_ahead_while_a_node_is_abs
     .await;
     wait_until_known(&nodes, "S").await;
     until("all nodes vote in the metadata group", async || {
-        let groups = nodes[0].streams().groups();
+        let groups = nodes[0].streams().cluster().groups();
         groups[0].members.iter().filter(|member| member.is_voter).count() == 3
     })
     .await;
     for node in &nodes {
-        assert!(node.streams().load_format_version() < FORMAT_VERSION);
+        assert!(node.streams().cluster().load_format_version() < FORMAT_VERSION);
     }
 
     let directory = nodes.remove(0).shut_down().await;
     nodes.insert(0, plan.restart(1, directory).await);
     for node in &nodes {
         until("the format is active", async || {
-            node.streams().load_format_version() == FORMAT_VERSION
+            node.streams().cluster().load_format_version() == FORMAT_VERSION
         })
         .await;
         node.harness.clock.advance(YEAR);

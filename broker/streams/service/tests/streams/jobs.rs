@@ -49,7 +49,7 @@ async fn an_operation_is_confirmed_after_its_last_step() {
     }
     let streams = &harness.streams;
 
-    streams.delete_consumer(ACCOUNT, "S", "a").await.unwrap();
+    streams.consumers().delete(ACCOUNT, "S", "a").await.unwrap();
     assert_eq!(messages(&harness).await, 3 * MESSAGES);
 
     harness

@@ -86,6 +86,7 @@ async fn check(harness: &Harness, kept: &BTreeMap<u64, String>) -> u64 {
     for (seq, payload) in kept {
         match harness
             .streams
+            .reads()
             .get_message(ACCOUNT, "kept", GetMessage::Seq(*seq))
             .await
         {
@@ -93,7 +94,12 @@ async fn check(harness: &Harness, kept: &BTreeMap<u64, String>) -> u64 {
                 assert_eq!(&message.payload[..], payload.as_bytes());
                 let subject = String::from_utf8(message.subject.to_vec()).unwrap();
                 let last = GetMessage::LastBySubject(subject.into());
-                let last = harness.streams.get_message(ACCOUNT, "kept", last).await.unwrap();
+                let last = harness
+                    .streams
+                    .reads()
+                    .get_message(ACCOUNT, "kept", last)
+                    .await
+                    .unwrap();
                 assert_eq!(last.seq, *seq);
                 found += 1;
             }

@@ -64,6 +64,7 @@ async fn observe(nodes: &[Node], stream: &str) -> Observed {
     for seq in info.state.first_seq..=info.state.last_seq {
         let got = node
             .streams()
+            .reads()
             .get_message(ACCOUNT, stream, GetMessage::Seq(seq))
             .await;
         if let Ok(message) = got {
@@ -79,7 +80,7 @@ async fn observe(nodes: &[Node], stream: &str) -> Observed {
     let mut listed = Vec::new();
     until("a leader lists the consumers", async || {
         let node = leader(nodes, stream).await;
-        let list = node.streams().consumer_list(ACCOUNT, stream, 0, 100).await;
+        let list = node.streams().consumers().list(ACCOUNT, stream, 0, 100).await;
         list.map(|list| listed = list.items).is_ok()
     })
     .await;
@@ -258,6 +259,7 @@ async fn move_only_pauses_publishers() {
     for (seq, payload) in seen.into_iter().step_by(61) {
         let got = node
             .streams()
+            .reads()
             .get_message(ACCOUNT, "S", GetMessage::Seq(seq))
             .await
             .unwrap();
@@ -286,7 +288,7 @@ async fn tail_ends_on_a_move_and_can_restart_in_the_new_group() {
     wait_until_known(&nodes, "S").await;
     let first = leader(&nodes, "S").await;
     first.harness.fill("S", "S.a", 50).await;
-    let mut tail = first.streams().tail(ACCOUNT, "S", 1).unwrap();
+    let mut tail = first.streams().reads().tail(ACCOUNT, "S", 1).unwrap();
     let mut next = 1;
     while next <= 50 {
         for message in tail.next(20).await.unwrap() {
@@ -303,7 +305,7 @@ async fn tail_ends_on_a_move_and_can_restart_in_the_new_group() {
     for node in &nodes {
         let mut tail = None;
         until("the replica is whole", async || {
-            tail = node.streams().tail(ACCOUNT, "S", 50).ok();
+            tail = node.streams().reads().tail(ACCOUNT, "S", 50).ok();
             tail.is_some()
         })
         .await;

@@ -77,10 +77,10 @@ async fn direct_get_disk_reads_do_not_block_publishes() {
             seq: 5,
         },
     ] {
-        let read = streams.get_message(ACCOUNT, "S", get.clone());
+        let read = streams.reads().get_message(ACCOUNT, "S", get.clone());
         let message = read_and_publish(&harness, &gate, read).await.unwrap();
         assert_eq!((message.seq, &message.payload[..]), (8, &b"8"[..]));
-        let read = streams.get_message_local(ACCOUNT, "S", &get);
+        let read = streams.reads().get_message_local(ACCOUNT, "S", &get);
         let message = read_and_publish(&harness, &gate, read).await.unwrap();
         assert_eq!((message.seq, &message.payload[..]), (8, &b"8"[..]));
     }
@@ -90,7 +90,7 @@ async fn direct_get_disk_reads_do_not_block_publishes() {
         ..GetBatch::default()
     };
     let read = async {
-        let mut batch = streams.get_batch(ACCOUNT, "S", &get).await.unwrap();
+        let mut batch = streams.reads().get_batch(ACCOUNT, "S", &get).await.unwrap();
         batch.read().await.unwrap()
     };
     let messages = read_and_publish(&harness, &gate, read).await;
@@ -140,13 +140,17 @@ async fn wildcard_reads_of_many_subjects_are_exact() {
         ..GetBatch::default()
     };
     let streams = &harness.streams;
-    let mut batch = streams.get_batch(ACCOUNT, "S", &get("S.*.b")).await.unwrap();
+    let mut batch = streams
+        .reads()
+        .get_batch(ACCOUNT, "S", &get("S.*.b"))
+        .await
+        .unwrap();
     let messages = batch.read().await.unwrap();
     let seqs: Vec<u64> = messages.iter().map(|message| message.seq).collect();
     assert_eq!(seqs, [MANY + 2, MANY + 3]);
     // It would keep the store open during the restart.
     drop(batch);
-    let refused = streams.get_batch(ACCOUNT, "S", &get("S.*.a")).await;
+    let refused = streams.reads().get_batch(ACCOUNT, "S", &get("S.*.a")).await;
     assert!(matches!(refused, Err(Error::TooManySubjects)));
 
     let sparse = |config: &mut ConsumerConfig| config.filter_subject = "S.*.b".into();
@@ -172,7 +176,7 @@ async fn wildcard_reads_of_many_subjects_are_exact() {
         take_seqs_and_pending(&harness, 2).await,
         [(MANY + 2, 1), (MANY + 3, 0)]
     );
-    let listed = harness.streams.local_consumer_list(ACCOUNT, "S", 0, 10).await;
+    let listed = harness.streams.consumers().local_list(ACCOUNT, "S", 0, 10).await;
     let pending: Vec<u64> = listed
         .unwrap()
         .items

@@ -15,7 +15,12 @@ use crate::common::{ACCOUNT, Harness};
 const LARGE_FETCH_BYTES: u64 = 1 << 20;
 
 async fn fetch(harness: &Harness, from: u64, bytes: u64) -> Vec<FetchedRecord> {
-    harness.streams.fetch(ACCOUNT, "S", from, bytes).await.unwrap()
+    harness
+        .streams
+        .reads()
+        .fetch(ACCOUNT, "S", from, bytes)
+        .await
+        .unwrap()
 }
 
 /// Returns each record's first and last sequence, content and deleted sequences.
@@ -51,9 +56,13 @@ async fn records_are_read_whole_from_any_sequence_in_them() {
     assert_eq!(summarize(&fetch(&harness, 3, 1).await), all[..1]);
     assert_eq!(summarize(&fetch(&harness, 6, LARGE_FETCH_BYTES).await), all[2..]);
     assert_eq!(fetch(&harness, 7, LARGE_FETCH_BYTES).await, []);
-    let bounds = harness.streams.bounds(ACCOUNT, "S").unwrap();
+    let bounds = harness.streams.reads().bounds(ACCOUNT, "S").unwrap();
     assert_eq!((bounds.start_seq, bounds.stable_seq, bounds.last_seq), (1, 6, 6));
-    let missing = harness.streams.fetch(ACCOUNT, "T", 1, LARGE_FETCH_BYTES).await;
+    let missing = harness
+        .streams
+        .reads()
+        .fetch(ACCOUNT, "T", 1, LARGE_FETCH_BYTES)
+        .await;
     assert_eq!(missing, Err(Error::StreamNotFound));
     // Reading from disk gives the same result.
     let harness = harness.restart().await;
@@ -82,7 +91,7 @@ async fn fetch_lists_deleted_sequences() {
 async fn growth_watch_wakes_on_new_messages_and_deletion() {
     let harness = Harness::new().await;
     harness.create_stream("S", |_| {}).await;
-    let mut growth = harness.streams.watch_growth(ACCOUNT, "S").unwrap();
+    let mut growth = harness.streams.reads().watch_growth(ACCOUNT, "S").unwrap();
     let waited = tokio::time::timeout(Duration::from_millis(5), growth.wait_for_seq(1)).await;
     assert!(waited.is_err());
     join(growth.wait_for_seq(2), harness.publish_batch("S", "S.a", "a b")).await;
@@ -140,11 +149,11 @@ async fn gets_and_tails_unpack_batch_records() {
         (GetMessage::Seq(3), Some("c")),
         (GetMessage::LastBySubject("S.a".into()), Some("c")),
     ] {
-        let got = harness.streams.get_message(ACCOUNT, "S", get).await.ok();
+        let got = harness.streams.reads().get_message(ACCOUNT, "S", get).await.ok();
         let payload = got.as_ref().map(|message| &*message.payload);
         assert_eq!(payload, expected.map(str::as_bytes));
     }
-    let mut tail = harness.streams.tail(ACCOUNT, "S", 1).unwrap();
+    let mut tail = harness.streams.reads().tail(ACCOUNT, "S", 1).unwrap();
     let mut read = Vec::new();
     while tail.position() <= 4 {
         let messages = tail.next(9).await.unwrap();
@@ -209,12 +218,17 @@ async fn write_chain_refuses_everything_after_a_refusal() {
             duplicate: false,
         })
     };
-    let chain = harness.streams.start_chain(&stream).unwrap();
-    let next = |payload| harness.streams.store_next(&chain, &stream, &publish(payload));
+    let chain = harness.streams.publishing().start_chain(&stream).unwrap();
+    let next = |payload| {
+        harness
+            .streams
+            .publishing()
+            .store_next(&chain, &stream, &publish(payload))
+    };
     let one = next(b"1");
     let two = next(b"2");
     assert_eq!((two.await, one.await), (stored(2), stored(1)));
-    assert!(harness.streams.is_chain_valid(&chain, &stream));
+    assert!(harness.streams.publishing().is_chain_valid(&chain, &stream));
     harness
         .streams
         .set_account_limits(AccountLimits::default(), &[(ACCOUNT.into(), limit(500))]);
@@ -222,9 +236,12 @@ async fn write_chain_refuses_everything_after_a_refusal() {
     let short = next(b"3");
     assert_eq!(short.await, Err(Error::NotAvailable));
     assert_eq!(long.await, Err(Error::AccountResourcesExceeded));
-    assert!(!harness.streams.is_chain_valid(&chain, &stream));
-    let chain = harness.streams.start_chain(&stream).unwrap();
-    let next = harness.streams.store_next(&chain, &stream, &publish(b"4"));
+    assert!(!harness.streams.publishing().is_chain_valid(&chain, &stream));
+    let chain = harness.streams.publishing().start_chain(&stream).unwrap();
+    let next = harness
+        .streams
+        .publishing()
+        .store_next(&chain, &stream, &publish(b"4"));
     assert_eq!(next.await, stored(3));
     harness.stop().await;
 }

@@ -14,7 +14,10 @@ async fn streams_grow_when_the_third_node_joins() {
         nodes.push(plan.start(id, listeners.remove(0)).await);
     }
     let streams = nodes[0].streams().clone();
-    until("two nodes are known", async || streams.nodes().len() == 2).await;
+    until("two nodes are known", async || {
+        streams.cluster().nodes().len() == 2
+    })
+    .await;
     // Create streams as an earlier release did, without a recorded wanted replica count.
     create_stream(&nodes[0], "$QUEUE_old", 1).await;
     let topic = |name: &str| StreamConfig {
@@ -35,11 +38,11 @@ async fn streams_grow_when_the_third_node_joins() {
         let mut config = StreamConfig::clone(&leader.config(ACCOUNT, name).unwrap());
         config.num_replicas = 1;
         config.metadata.clear();
-        leader.keep_wanted_replicas(ACCOUNT, &mut config);
+        leader.cluster().keep_wanted_replicas(ACCOUNT, &mut config);
         leader.update_stream(ACCOUNT, config, false).await.unwrap();
     }
-    streams.refresh().await.unwrap();
-    let report = streams.replication();
+    streams.cluster().refresh().await.unwrap();
+    let report = streams.cluster().replication();
     let short: Vec<_> = report
         .streams
         .iter()
@@ -49,7 +52,7 @@ async fn streams_grow_when_the_third_node_joins() {
 
     nodes.push(plan.start(3, listeners.remove(0)).await);
     until("the streams have grown", async || {
-        streams.replication().under_replicated == 0
+        streams.cluster().replication().under_replicated == 0
     })
     .await;
     for (name, replicas) in [("$QUEUE_old", 3), ("new", 3), ("old", 1), ("$QUEUE_reduced", 1)] {
@@ -59,10 +62,11 @@ async fn streams_grow_when_the_third_node_joins() {
             "{name}"
         );
     }
-    assert_eq!(streams.replication().single_replica_partitions, 1);
+    assert_eq!(streams.cluster().replication().single_replica_partitions, 1);
     until("the third node has the message", async || {
         let message = nodes[2]
             .streams()
+            .reads()
             .get_message(ACCOUNT, "new", GetMessage::Seq(1))
             .await;
         message.is_ok_and(|message| message.payload == "kept")

@@ -23,6 +23,7 @@ async fn published_messages_survive_a_restart() {
     assert_eq!((after.state, after.created_ns), (before.state, before.created_ns));
     let message = harness
         .streams
+        .reads()
         .get_message(ACCOUNT, "S", GetMessage::Seq(2))
         .await
         .unwrap();
@@ -320,7 +321,8 @@ async fn an_unused_ephemeral_consumer_is_removed() {
             harness.clock.advance(Duration::from_millis(10));
             harness
                 .streams
-                .consumer_names(ACCOUNT, "S", 0, 10)
+                .consumers()
+                .names(ACCOUNT, "S", 0, 10)
                 .unwrap()
                 .items
                 .is_empty()

@@ -47,7 +47,7 @@ async fn tail_reads_stored_messages_then_new_ones() {
             .await
             .unwrap();
     }
-    let mut tail = harness.streams.tail(ACCOUNT, "S", 2).unwrap();
+    let mut tail = harness.streams.reads().tail(ACCOUNT, "S", 2).unwrap();
     assert_eq!((tail.position(), tail.last_seq()), (2, 10));
     let first = next(&mut tail, 3).await.unwrap();
     assert_eq!(seqs(&first), [2, 3, 6]);
@@ -61,7 +61,7 @@ async fn tail_reads_stored_messages_then_new_ones() {
     let (got, stored) = join(next(&mut tail, 9), harness.publish("S", "S.b", "new")).await;
     assert_eq!((seqs(&got.unwrap()), stored.unwrap().seq), (vec![11], 11));
     // A tail that starts past the end waits for exactly that sequence.
-    let mut ahead = harness.streams.tail(ACCOUNT, "S", 14).unwrap();
+    let mut ahead = harness.streams.reads().tail(ACCOUNT, "S", 14).unwrap();
     let (got, ()) = join(next(&mut ahead, 9), harness.fill("S", "S.a", 3)).await;
     assert_eq!(seqs(&got.unwrap()), [14]);
     harness.stop().await;
@@ -75,7 +75,7 @@ async fn each_message_wakes_all_tails() {
     harness.create_stream("T", |_| {}).await;
     let mut tails = Vec::new();
     for _ in 0..3 {
-        tails.push(harness.streams.tail(ACCOUNT, "S", 1).unwrap());
+        tails.push(harness.streams.reads().tail(ACCOUNT, "S", 1).unwrap());
     }
     for seq in 1..=1000 {
         harness.send("T", "T.a", "x", Default::default());
@@ -87,7 +87,7 @@ async fn each_message_wakes_all_tails() {
         if seq % 10 == 0 {
             tails.clear();
             harness.publish("T", "T.a", "x").await.unwrap();
-            tails.push(harness.streams.tail(ACCOUNT, "S", seq + 1).unwrap());
+            tails.push(harness.streams.reads().tail(ACCOUNT, "S", seq + 1).unwrap());
         }
     }
     harness.stop().await;
@@ -100,11 +100,11 @@ async fn tail_distinguishes_deletion_from_shutdown() {
         harness.create_stream(name, |_| {}).await;
     }
     assert_eq!(
-        harness.streams.tail(ACCOUNT, "U", 1).err(),
+        harness.streams.reads().tail(ACCOUNT, "U", 1).err(),
         Some(Error::StreamNotFound)
     );
-    let mut deleted = harness.streams.tail(ACCOUNT, "S", 1).unwrap();
-    let mut stopped = harness.streams.tail(ACCOUNT, "T", 1).unwrap();
+    let mut deleted = harness.streams.reads().tail(ACCOUNT, "S", 1).unwrap();
+    let mut stopped = harness.streams.reads().tail(ACCOUNT, "T", 1).unwrap();
     let (ended, done) = join(next(&mut deleted, 1), harness.streams.delete_stream(ACCOUNT, "S")).await;
     assert_eq!((ended, done), (Err(Error::StreamNotFound), Ok(())));
     assert_eq!(next(&mut deleted, 1).await, Err(Error::StreamNotFound));
@@ -112,7 +112,10 @@ async fn tail_distinguishes_deletion_from_shutdown() {
     let (ended, ()) = join(next(&mut stopped, 1), harness.stop()).await;
     assert_eq!(ended, Err(Error::NotAvailable));
     assert_eq!(next(&mut stopped, 1).await, Err(Error::NotAvailable));
-    assert_eq!(streams.tail(ACCOUNT, "T", 1).err(), Some(Error::NotAvailable));
+    assert_eq!(
+        streams.reads().tail(ACCOUNT, "T", 1).err(),
+        Some(Error::NotAvailable)
+    );
 }
 
 #[tokio::test]
@@ -127,7 +130,7 @@ async fn tail_disk_reads_do_not_block_publishes() {
     for _ in 0..20 {
         harness.publish("S", "S.a", &"x".repeat(60_000)).await.unwrap();
     }
-    let mut tail = harness.streams.tail(ACCOUNT, "S", 1).unwrap();
+    let mut tail = harness.streams.reads().tail(ACCOUNT, "S", 1).unwrap();
     gate.close(GROUP);
     let publish = async {
         gate.wait_for_read().await;
@@ -150,12 +153,12 @@ async fn tails_on_all_replicas_read_messages_in_order() {
     until("all have whole replicas", async || {
         nodes
             .iter()
-            .all(|node| node.streams().tail(ACCOUNT, "S", 1).is_ok())
+            .all(|node| node.streams().reads().tail(ACCOUNT, "S", 1).is_ok())
     })
     .await;
     let mut tails: Vec<_> = nodes
         .iter()
-        .map(|node| node.streams().tail(ACCOUNT, "S", 1).unwrap())
+        .map(|node| node.streams().reads().tail(ACCOUNT, "S", 1).unwrap())
         .collect();
     let leads = leader(&nodes, "S").await;
     let mut took = [const { Vec::new() }; 3];
@@ -180,7 +183,8 @@ async fn tails_on_all_replicas_read_messages_in_order() {
     }
     for (node, mut took) in nodes.iter().zip(took) {
         took.sort();
-        let leads = node.streams().leader_location_by_name(ACCOUNT, "S") == Some(LeaderLocation::Local);
+        let leads =
+            node.streams().cluster().leader_location_by_name(ACCOUNT, "S") == Some(LeaderLocation::Local);
         println!("leads: {leads}, median {:?}, 90% {:?}", took[50], took[90]);
     }
     for node in nodes {

@@ -15,7 +15,7 @@ async fn update_response_reflects_the_update_on_any_node() {
     create_stream(&nodes[0], "S", 3).await;
     wait_until_known(&nodes, "S").await;
     nodes[0].harness.fill("S", "S.a", UPDATES).await;
-    nodes[0].streams().catch_up(ACCOUNT, "S").await.unwrap();
+    nodes[0].streams().reads().catch_up(ACCOUNT, "S").await.unwrap();
     let config = nodes[0].harness.info("S").await.config;
     for (left, node) in (1..UPDATES).rev().zip(nodes.iter().cycle()) {
         let config = StreamConfig {

@@ -16,6 +16,7 @@ pub(super) async fn brokers(context: Context) -> Json<Value> {
         .proxy
         .topics
         .streams()
+        .cluster()
         .connected_peers()
         .into_iter()
         .map(|(node, _)| broker_id(node));

@@ -44,12 +44,13 @@ pub(super) async fn brokers(context: Context) -> Reply {
     let streams = context.proxy.topics.streams();
     let cluster = Resource::cluster(&context);
     let others = streams
+        .cluster()
         .connected_peers()
         .into_iter()
         .map(|(node, reached_at)| async move {
             let response = timeout(
                 ADDRESS_TIMEOUT,
-                streams.call_frontend(node, calls::address_request()),
+                streams.cluster().call_frontend(node, calls::address_request()),
             )
             .await;
             let response = response.ok().and_then(Result::ok).flatten().unwrap_or_default();

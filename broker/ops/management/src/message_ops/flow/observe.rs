@@ -120,6 +120,7 @@ impl NodeCall for ObserveFlow {
             parts.push(("consumer groups", self.observe_groups(store).boxed()));
             if store
                 .streams
+                .cluster()
                 .leader_location_by_name(&self.account, MESSAGE_STREAM)
                 == Some(LeaderLocation::Local)
             {
@@ -151,12 +152,12 @@ impl ObserveFlow {
     async fn observe_streams(&self, store: &Store, leader: &str) -> Result<Observation> {
         let streams = &store.streams;
         let mut found = Observation::default();
-        let is_led = |stream: &StreamRef| streams.leader_location(stream) == LeaderLocation::Local;
+        let is_led = |stream: &StreamRef| streams.cluster().leader_location(stream) == LeaderLocation::Local;
         for (id, target) in &self.streams {
             let Some(stream) = streams.by_id(StreamId(*id)).filter(is_led) else {
                 continue;
             };
-            let Ok(ends) = streams.bounds(&self.account, stream.name()) else {
+            let Ok(ends) = streams.reads().bounds(&self.account, stream.name()) else {
                 continue;
             };
             let is_queue = mainstem_queues::is_queue(&stream) && !store.queues.is_stream_queue(&stream);
@@ -173,7 +174,8 @@ impl ObserveFlow {
                 continue;
             }
             let mut consumers = streams
-                .local_consumer_list(&self.account, stream.name(), 0, usize::MAX)
+                .consumers()
+                .local_list(&self.account, stream.name(), 0, usize::MAX)
                 .await?
                 .items;
             consumers.retain(|info| {
@@ -283,7 +285,8 @@ impl ObserveFlow {
         let mut found = Observation::default();
         let consumers = store
             .streams
-            .local_consumer_list(&self.account, MESSAGE_STREAM, 0, usize::MAX)
+            .consumers()
+            .local_list(&self.account, MESSAGE_STREAM, 0, usize::MAX)
             .await?
             .items;
         for subject in &self.subjects {

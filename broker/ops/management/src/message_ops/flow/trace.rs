@@ -103,7 +103,7 @@ impl<'a> Trace<'a> {
             partitions: HashMap::new(),
             copies: Vec::new(),
         };
-        if store.streams.refresh().await.is_err() || trace.routes.ready().await.is_err() {
+        if store.streams.cluster().refresh().await.is_err() || trace.routes.ready().await.is_err() {
             trace
                 .graph
                 .warn("there is no quorum, so routes may be outdated".into());

@@ -108,9 +108,13 @@ impl Log<'_> {
     async fn call_scan(&self, call: &ScanMessages) -> Result<Slice> {
         let store = self.service.store()?;
         let stream = &self.stream;
-        let is_leader = store.streams.leader_location(stream) == LeaderLocation::Local;
+        let is_leader = store.streams.cluster().leader_location(stream) == LeaderLocation::Local;
         if is_leader
-            || (self.partition.is_none() && store.streams.has_replica(stream.account(), stream.name()))
+            || (self.partition.is_none()
+                && store
+                    .streams
+                    .cluster()
+                    .has_replica(stream.account(), stream.name()))
         {
             match call.scan(self.service, self.principal).await {
                 Err(error) if error.kind == Kind::Unavailable && !is_leader => {}

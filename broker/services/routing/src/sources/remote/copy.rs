@@ -175,6 +175,7 @@ impl RemoteFeed {
             };
             let source = rules::source_id(&self.source);
             streams
+                .publishing()
                 .set_source_position(&self.destination, source, copier.previous)
                 .await?;
         }

@@ -78,7 +78,7 @@ impl Service {
         for (stream, config) in destinations {
             for source in config.origins().filter(|source| source.external.is_some()) {
                 let key = (stream.id(), rules::source_id(source));
-                if feeds.contains(key) || streams.leader_location(stream) != LeaderLocation::Local {
+                if feeds.contains(key) || streams.cluster().leader_location(stream) != LeaderLocation::Local {
                     continue;
                 }
                 let account = node.accounts.get_or_create(stream.account());
@@ -93,7 +93,7 @@ impl Service {
                     destination: stream.clone(),
                     config: Arc::clone(config),
                     source: source.clone(),
-                    leadership: streams.leadership_of(stream),
+                    leadership: streams.cluster().leadership_of(stream),
                     state: watch::Sender::default(),
                 });
                 feeds.start(key, Arc::clone(&feed), feed.run(Arc::clone(self)));
@@ -181,8 +181,8 @@ impl RemoteFeed {
         let stream = &self.destination;
         streams.by_id(stream.id()).is_some()
             && streams.config(stream.account(), stream.name()).as_ref() == Some(&self.config)
-            && streams.leader_location(stream) == LeaderLocation::Local
-            && streams.leadership_of(stream) == self.leadership
+            && streams.cluster().leader_location(stream) == LeaderLocation::Local
+            && streams.cluster().leadership_of(stream) == self.leadership
     }
 
     /// Deletes the durable consumer that a work-queue or interest origin has for a source that no longer exists.

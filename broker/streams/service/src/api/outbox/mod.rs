@@ -16,7 +16,7 @@ use crate::machine::View;
 use crate::metadata::reconcile::into_result;
 use crate::types::StoredMessage;
 use crate::unpack::{EntryRecord, Unpacked, find_record};
-use crate::{Streams, from_storage};
+use crate::{Publishing, Reads, from_storage};
 
 /// A committed message that is to be republished.
 pub struct OutboxMessage {
@@ -46,15 +46,15 @@ impl OutboxMessage {
     }
 }
 
-impl Streams {
+impl<'a> Reads<'a> {
     /// Waits for messages after `seq` in this node's replica of the outbox. Also returns the sequence to continue after.
     ///
     /// # Errors
     /// The stream was deleted or has left this replica, or its group's time is about to be set back.
     #[crate::boxed]
     pub async fn read_outbox(
-        &self,
-        stream: &StreamRef,
+        self,
+        stream: &'a StreamRef,
         seq: u64,
     ) -> Result<(Vec<OutboxMessage>, u64), Error> {
         let id = stream.id();
@@ -62,7 +62,7 @@ impl Streams {
         let mut growth = self.watch_growth(stream.account(), stream.name())?;
         loop {
             self.check_rewound(stream.account(), stream.name())?;
-            let (_, replica) = self.locate_complete(stream.account(), stream.name())?;
+            let (_, replica) = self.streams.locate_complete(stream.account(), stream.name())?;
             let query = |view: &mut View| {
                 Ok((
                     view.outbox(id, seq).map_err(from_storage)?,
@@ -83,7 +83,7 @@ impl Streams {
 
     /// Decodes outbox rows into messages. Stops after the first batch record, which may expand to any size.
     async fn expand_outbox(
-        &self,
+        self,
         rows: Vec<(u64, Bytes)>,
         mut through: u64,
     ) -> Result<(Vec<OutboxMessage>, u64), Error> {
@@ -100,8 +100,9 @@ impl Streams {
                 through = seq;
                 continue;
             }
-            let events = Arc::clone(&self.events);
+            let events = Arc::clone(&self.streams.events);
             let unpacked = self
+                .streams
                 .readers
                 .decompress(move || unpack(&*events, &value, seq, through))
                 .await?;
@@ -111,16 +112,19 @@ impl Streams {
         }
         Ok((messages, through))
     }
+}
 
+impl<'a> Publishing<'a> {
     /// Records that everything up to `seq` has been republished.
     ///
     /// # Errors
     /// The stream's group is unavailable.
     #[crate::boxed]
-    pub async fn trim_outbox(&self, stream: &StreamRef, seq: u64) -> Result<(), Error> {
+    pub async fn trim_outbox(self, stream: &'a StreamRef, seq: u64) -> Result<(), Error> {
         let stream = stream.id();
         into_result(
-            self.propose_to_stream(stream, &Command::Republished { stream, seq })
+            self.streams
+                .propose_to_stream(stream, &Command::Republished { stream, seq })
                 .await?,
         )
     }

@@ -608,7 +608,8 @@ impl Harness {
         };
         change(&mut config);
         self.streams
-            .create_consumer(ACCOUNT, create_stream, config, Action::CreateOrUpdate, false)
+            .consumers()
+            .create(ACCOUNT, create_stream, config, Action::CreateOrUpdate, false)
             .await
     }
 
@@ -715,6 +716,7 @@ impl Harness {
         };
         change(&mut request);
         self.streams
+            .consumers()
             .pull(ACCOUNT, create_stream, create_consumer, request)
             .unwrap();
     }
@@ -753,6 +755,7 @@ impl Harness {
             requester: Bytes::new(),
         };
         self.streams
+            .consumers()
             .ack(ACCOUNT, create_stream, create_consumer, ack)
             .unwrap();
     }
@@ -766,7 +769,8 @@ impl Harness {
 
     pub async fn consumer_info(&self, create_stream: &str, name: &str) -> ConsumerInfo {
         self.streams
-            .consumer_info(ACCOUNT, create_stream, name)
+            .consumers()
+            .info(ACCOUNT, create_stream, name)
             .await
             .unwrap()
     }

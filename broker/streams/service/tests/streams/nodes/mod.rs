@@ -85,7 +85,7 @@ impl ClusterLayout {
         let harness = Harness::in_cluster(self.cluster(id, &transport)).await;
         let node = self.connect(harness, transport, listener);
         if id == self.first {
-            node.streams().bootstrap_cluster(BTreeMap::new()).await.unwrap();
+            node.streams().cluster().bootstrap(BTreeMap::new()).await.unwrap();
         }
         node
     }
@@ -138,11 +138,14 @@ pub async fn start_nodes(count: u64) -> (ClusterLayout, Vec<Node>) {
 pub async fn three_nodes() -> (ClusterLayout, Vec<Node>) {
     let (plan, nodes) = start_nodes(3).await;
     for node in &nodes {
-        until("all nodes are known", async || node.streams().nodes().len() == 3).await;
+        until("all nodes are known", async || {
+            node.streams().cluster().nodes().len() == 3
+        })
+        .await;
     }
     for node in &nodes {
         until("each group is led by the one whose turn it is", async || {
-            have_preferred_leaders(&node.streams().groups())
+            have_preferred_leaders(&node.streams().cluster().groups())
         })
         .await;
     }
@@ -207,7 +210,7 @@ pub async fn wait_until_known(nodes: &[Node], name: &str) {
 /// Waits for the stream to have a leader, and returns it.
 pub async fn leader<'a>(nodes: &'a [Node], stream: &str) -> &'a Node {
     let leads = |node: &&Node| {
-        node.streams().leader_location_by_name(ACCOUNT, stream)
+        node.streams().cluster().leader_location_by_name(ACCOUNT, stream)
             == Some(mainstem_streams::LeaderLocation::Local)
     };
     until("somebody leads", async || nodes.iter().any(|node| leads(&node))).await;
