@@ -205,7 +205,9 @@ impl Link {
         let is_granted = |table: &Table| {
             let mut links = table.imports.iter().flatten();
             links.any(|link| {
-                link.exporter.id == self.exporter.id && link.config.subject == self.config.subject
+                link.exporter.id == self.exporter.id
+                    && link.config.kind == self.config.kind
+                    && link.config.subject == self.config.subject
             })
         };
         self.importer.imports.with_table(is_granted) == Some(true)

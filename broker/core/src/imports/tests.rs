@@ -84,6 +84,23 @@ fn stream_hops(account: &Account, subject: &str) -> Vec<String> {
 }
 
 #[test]
+fn stream_import_does_not_keep_a_removed_service_import_active() {
+    let exporter = account("B", &[export(Service, "feed"), export(Stream, "feed")], &[]);
+    let imports = [
+        import(Service, "B", "feed", "ask"),
+        import(Stream, "B", "feed", "news"),
+    ];
+    let (accounts, importer) = configured(&[account("A", &[], &imports), exporter.clone()]);
+    let links = importer
+        .imports
+        .with_table(|table| table.links(Service, b"ask"))
+        .unwrap();
+    assert!(links[0].is_active());
+    accounts.configure(&[account("A", &[], &imports[1..]), exporter]);
+    assert!(!links[0].is_active());
+}
+
+#[test]
 fn the_first_matching_mapping_applies_once() {
     let (_accounts, account) = configured(&[mapper(&[
         ("a.*", &[("b.$1", 100, "")]),
