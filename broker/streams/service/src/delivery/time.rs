@@ -71,6 +71,8 @@ pub(super) struct GroupTime {
     /// Whether this node has seen an unconfirmed clock step since it became the leader.
     has_seen_step: bool,
     has_logged_step: bool,
+    /// The wall time at the previous reading.
+    previous_wall_ns: u64,
     /// Whether message expiry is suspended until a timestamp correction is applied.
     is_holding: bool,
     /// When an idle group next needs a log entry to advance its time, and the timer for that.
@@ -89,6 +91,7 @@ impl GroupTime {
             advance: None,
             has_seen_step: false,
             has_logged_step: false,
+            previous_wall_ns: 0,
             is_holding: false,
             tick: None,
             latest_ns: 0,
@@ -164,6 +167,7 @@ impl ConsumerEngine {
     pub(super) fn poll_group_time(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         loop {
             let reading = self.read_time();
+            self.rewind_unproposed_deliveries(reading.wall_ns);
             let correction = self.time.correction(&reading);
             let open_at = self.time.change_count.filter(|_| correction.is_none());
             self.parts.expiry.open_at = open_at;
@@ -202,6 +206,22 @@ impl ConsumerEngine {
                         return Poll::Ready(());
                     }
                     self.time.state = State::Idle;
+                }
+            }
+        }
+    }
+
+    /// After the clock has jumped back, sets back the times of the deliveries that are not in the log yet. They would miss the
+    /// group's correction, so the next leader would delay their redelivery by the whole jump.
+    fn rewind_unproposed_deliveries(&mut self, wall_ns: u64) {
+        let jump_ns = std::mem::replace(&mut self.time.previous_wall_ns, wall_ns).saturating_sub(wall_ns);
+        if jump_ns <= MAX_SKEW_NS {
+            return;
+        }
+        for consumer in self.consumers.values_mut() {
+            for pending in consumer.delta.pending.values_mut() {
+                if pending.delivered_ns > wall_ns {
+                    pending.delivered_ns = pending.delivered_ns.saturating_sub(jump_ns).max(wall_ns);
                 }
             }
         }

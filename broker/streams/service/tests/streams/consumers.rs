@@ -614,3 +614,25 @@ async fn removing_an_unacked_message_sends_a_terminated_advisory() {
     assert_eq!(harness.consumer_info("S", "c").await.num_ack_pending, 0);
     assert!(!harness.recorder.advisories().iter().any(lost(2)));
 }
+
+#[tokio::test]
+async fn delivery_just_before_a_clock_correction_keeps_its_ack_wait_across_a_restart() {
+    let harness = Harness::new().await;
+    harness.create_stream("S", |_| ()).await;
+    harness
+        .create_consumer("S", "C", |config| config.ack_wait_ns = 30_000_000_000)
+        .await;
+    harness.clock.set_wall_lead(Duration::from_secs(3600));
+    harness.fill("S", "S.a", 1).await;
+    harness.pull("S", "C", "inbox", 1);
+    harness.recorder.take(1).await;
+    harness.clock.set_wall_lead(Duration::ZERO);
+    harness.consumer_info("S", "C").await;
+
+    let harness = harness.restart().await;
+    assert_eq!(harness.consumer_info("S", "C").await.num_ack_pending, 1);
+    harness.clock.advance(Duration::from_secs(31));
+    harness.pull("S", "C", "inbox", 1);
+    assert_eq!(harness.recorder.take(1).await[0].delivered, 2);
+    harness.stop().await;
+}

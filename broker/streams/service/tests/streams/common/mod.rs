@@ -324,6 +324,7 @@ pub struct ManualClock {
 
 struct ClockState {
     steady_ns: u64,
+    wall_lead_ns: u64,
     sleepers: Vec<(u64, Waker)>,
 }
 
@@ -333,11 +334,17 @@ impl ManualClock {
     fn new() -> Arc<Self> {
         let time = ClockState {
             steady_ns: 1,
+            wall_lead_ns: 0,
             sleepers: Vec::new(),
         };
         Arc::new(Self {
             state: Arc::new(Mutex::new(time)),
         })
+    }
+
+    /// Sets how far the wall clock is ahead of the true time.
+    pub fn set_wall_lead(&self, lead: Duration) {
+        self.state.lock().wall_lead_ns = lead.as_nanos() as u64;
     }
 
     pub fn advance(&self, by: Duration) {
@@ -351,7 +358,8 @@ impl ManualClock {
 
 impl Clock for ManualClock {
     fn wall_ns(&self) -> u64 {
-        EPOCH_NS + self.steady_ns()
+        let time = self.state.lock();
+        EPOCH_NS + time.steady_ns + time.wall_lead_ns
     }
 
     fn steady_ns(&self) -> u64 {
