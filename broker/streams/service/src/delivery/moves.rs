@@ -114,13 +114,16 @@ impl ConsumerEngine {
         });
     }
 
-    /// Whether the stream is moving into or out of this group.
+    /// Whether the stream is moving into or out of this group, or has left it without this node's metadata showing that yet.
     pub(super) fn is_moving(&self, stream: StreamId) -> bool {
-        let is_away = self
+        let is_resident = self
             .parts
             .machine
-            .with(|view| view.stream(stream).is_some_and(|state| !state.is_resident()));
-        is_away || self.is_leaving(stream)
+            .with(|view| view.stream(stream).map(|state| state.is_resident()));
+        match is_resident {
+            Some(is_resident) => !is_resident || self.is_leaving(stream),
+            None => self.parts.route.has_peers() && self.stream(stream).is_some(),
+        }
     }
 
     fn active_consumer_keys(&self, stream: StreamId) -> Vec<ConsumerKey> {

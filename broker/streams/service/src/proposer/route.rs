@@ -136,7 +136,7 @@ impl LeaderRoute {
         self.group_number
     }
 
-    pub(super) fn has_peers(&self) -> bool {
+    pub(crate) fn has_peers(&self) -> bool {
         self.peers.is_some()
     }
 

@@ -159,6 +159,7 @@ impl Node {
     fn options(&self) -> Options {
         let mut options = Options {
             reader_threads: 0,
+            watches_clock: true,
             ..Options::default()
         };
         options.raft.node_id = self.id;

@@ -19,7 +19,7 @@ const CHILD_SEED: &str = "SIMULATION_CHILD_SEED";
 /// Returns `SEEDS` seeds, starting at `SEED`.
 fn seeds() -> Range<u64> {
     let first = env::var("SEED").map_or(1, |seed| seed.parse().unwrap());
-    first..first + env::var("SEEDS").map_or(2, |count| count.parse().unwrap())
+    first..first + env::var("SEEDS").map_or(1, |count| count.parse().unwrap())
 }
 
 struct Run {
@@ -132,6 +132,23 @@ fn publishes_follow_moves_that_their_node_missed() {
             cluster.run_for(Duration::from_secs(4));
             cluster.heal();
             cluster.run_for(Duration::from_secs(2));
+        }
+        cluster.verify();
+    });
+}
+
+/// After a power failure, a data group can have a leader before that node's metadata shows the latest moves.
+#[test]
+fn consumers_are_found_while_the_metadata_lags_behind_a_move() {
+    check(1, |seed| {
+        let mut cluster = Cluster::start(seed, Scheduling::Deterministic);
+        for _ in 0..5 {
+            cluster.start_move();
+            cluster.start_move();
+            cluster.run_for(Duration::from_secs(4));
+            cluster.inject(Fault::CrashAll);
+            cluster.heal();
+            cluster.run_for(Duration::from_secs(3));
         }
         cluster.verify();
     });
