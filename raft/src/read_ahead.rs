@@ -36,7 +36,7 @@ impl ReadAhead {
                 return None;
             }
             let mut bytes = self.0.lock();
-            // Saturate, because the entries that are replayed at startup were never counted.
+            // The byte count must not underflow: it never included the entries that are replayed at startup.
             *bytes = bytes.saturating_sub(data.bytes.len());
         }
         Some(entry)

@@ -15,7 +15,7 @@ pub struct StringFormat {
 }
 
 impl StringFormat {
-    /// Whether this format accepts every string that `other` does.
+    /// Whether this JSON Schema string format accepts every string that `other` does.
     pub fn includes(&self, other: &Self) -> bool {
         self.name == other.name
             || matches!(

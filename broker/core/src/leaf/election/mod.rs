@@ -151,8 +151,8 @@ impl Node {
             .notify_interest(account.id, filter, Some((&name, &Arc::default())));
     }
 
-    /// Records whether a peer's interest is known in full, and reruns the elections. Must also be called when a peer is added or
-    /// removed.
+    /// Records whether a peer's interest is known in full, and reruns the elections of active leaf links, whose votes travel as
+    /// interest. Must also be called when a peer is added or removed.
     pub(crate) fn set_peer_known(&self, destination: usize, is_known: bool) {
         let liveness = &self.peers.election.liveness;
         if is_known {

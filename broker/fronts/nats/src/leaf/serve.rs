@@ -40,7 +40,7 @@ pub struct PreparedLeafConfig {
     security: Security,
 }
 
-/// Installs the state of links on the calling worker thread.
+/// Prepares the calling worker thread to serve leaf links.
 pub fn install(worker: &Rc<Worker>, front: &Arc<Front>) {
     Local::install(worker, &Arc::new(LinkFront(Arc::clone(front))));
 }

@@ -166,7 +166,7 @@ impl Directory {
         Ok(self.confirm(&streams, revision).await)
     }
 
-    /// Runs `plan` on the loaded rows, and authorizes, validates and encodes its changes.
+    /// Asks `plan` for changes to the user directory, and authorizes, validates and encodes them.
     fn plan(&self, actor: &Actor, plan: &dyn Fn(&Rows) -> Result<Vec<Change>>) -> Result<PlannedChange> {
         let mut rows = self.rows.write();
         // Reload the actor, because an earlier change may have revoked its permissions.

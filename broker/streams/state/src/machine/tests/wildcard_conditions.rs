@@ -1,4 +1,4 @@
-//! A publish that expects the last sequence of a wildcard does bounded work, and is decided correctly or not at all.
+//! Checking a publish's expected last sequence against a wildcard takes bounded work. It is correct, or asks for a retry.
 
 use mainstem_record::{EntryBuilder, Native, Record};
 
