@@ -153,6 +153,8 @@ impl ConsumerEngine {
     ) {
         match info {
             Some(info) => self.respond_when_committed(key, InfoRequest { reply, info }),
+            // The consumers of a moving stream still exist. Dropping `reply` fails the request with an error that can be retried.
+            None if self.is_moving(key.0) => {}
             None => drop(reply.send(None)),
         }
     }

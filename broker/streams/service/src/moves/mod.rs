@@ -187,7 +187,8 @@ impl Streams {
     }
 
     /// Like `locate`, but waits for the local replica to apply the end of the stream's last move. The metadata may name the new group
-    /// before that, while this node still routes requests to itself as the leader of the old one.
+    /// before that, while this node still routes requests to itself as the leader of the old one. Likewise, waits for the metadata
+    /// if the stream has already left the group that it names.
     #[crate::boxed]
     pub(crate) async fn locate_arrived(
         &self,
@@ -201,7 +202,7 @@ impl Streams {
             Some(MoveState::Frozen(number)) => number > arrival_move_id,
             _ => false,
         };
-        if arrival_move_id == 0 || replica.machine.with(has_arrived) {
+        if self.peers.is_none() || replica.machine.with(has_arrived) {
             return Ok((record, replica));
         }
         self.locate_after_barrier(account, stream).await

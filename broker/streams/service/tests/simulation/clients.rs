@@ -56,6 +56,15 @@ pub fn leads(streams: &Streams, stream: &str) -> bool {
     streams.cluster().leader_location_by_name(ACCOUNT, stream) == Some(LeaderLocation::Local)
 }
 
+/// Asks for the state of a stream's consumer. A node may be unavailable, but must not deny that the consumer exists.
+pub async fn describe_consumer(streams: Arc<Streams>, stream: &str) {
+    let info = streams.consumers().info(ACCOUNT, stream, CONSUMER).await;
+    assert!(
+        !matches!(info, Err(Error::ConsumerNotFound)),
+        "the consumer of {stream} is not found"
+    );
+}
+
 fn parse_id(text: &[u8]) -> MessageId {
     str::from_utf8(text).unwrap().parse().unwrap()
 }

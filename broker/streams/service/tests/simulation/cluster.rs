@@ -12,7 +12,7 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
 use crate::clients::{
-    ACCOUNT, CONSUMER, Clients, STREAMS, WORK_QUEUE, consumer_config, leads, stream_config,
+    ACCOUNT, CONSUMER, Clients, STREAMS, WORK_QUEUE, consumer_config, describe_consumer, leads, stream_config,
 };
 use crate::executor::Scheduling;
 use crate::ledger::Outcome;
@@ -110,6 +110,11 @@ impl Cluster {
                     stream,
                     last_seq,
                 ));
+            }
+            7..10 if last_seq > 0 && leads(server.streams, stream) => {
+                server
+                    .runtime
+                    .spawn(describe_consumer(Arc::clone(server.streams), stream));
             }
             10..25 if leads(server.streams, stream) => {
                 self.clients.consume(&server, stream, &mut self.random)
