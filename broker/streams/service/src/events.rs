@@ -333,6 +333,20 @@ pub struct Published<'a> {
     pub total: &'a str,
 }
 
+/// Tells the sender of a pull request or an acknowledgement that the consumer does not exist.
+pub(crate) fn reply_no_consumer(
+    events: &dyn StreamEvents,
+    consumer: &ConsumerRef,
+    reply: Bytes,
+    requester: Bytes,
+) {
+    let to = Target {
+        account: consumer.stream().account().clone(),
+        subject: reply,
+    };
+    events.send_status(&to, consumer, &Status::NoConsumer { requester });
+}
+
 /// The result of a successful publish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stored {

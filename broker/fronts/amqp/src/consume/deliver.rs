@@ -289,6 +289,7 @@ pub(crate) fn write_message(
 
 /// Ends a reader, and requeues its unacknowledged messages.
 pub(crate) fn stop_queue_reader(connection: &Connection, conn: &Rc<Conn>, number: u32) {
+    get::end_pending(connection, number);
     unsubscribe(connection, conn, SubscriptionId::ExclusiveConsumer(number));
     let reader = consumers::stop_reader(connection, conn, number);
     if let (Some(reader), Some(store)) = (reader, connection.local.front.store()) {

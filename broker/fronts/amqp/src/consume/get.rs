@@ -212,3 +212,13 @@ pub(crate) fn on_empty(connection: &Connection, conn: &Rc<Conn>, number: u32) {
         None => {}
     }
 }
+
+/// Ends a reader's pending get, and resumes the connection's frames. Returns the get's channel, or `None` if none was pending.
+pub(crate) fn end_pending(connection: &Connection, reader: u32) -> Option<u16> {
+    let channel = connection.with_client(|client| {
+        client.pending_get.take_if(|pending| pending.reader == reader)?;
+        Some(client.readers.get(&reader)?.channel)
+    })??;
+    connection.wake();
+    Some(channel)
+}

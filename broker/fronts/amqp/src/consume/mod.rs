@@ -16,7 +16,8 @@ use mainstem_core::Conn;
 use mainstem_queues::{OFFSET, Offset, StreamFilter, permissions};
 use mainstem_streams::TrustedClock;
 use wire_amqp::{
-    BasicCancel, BasicCancelOk, BasicConsume, BasicConsumeOk, MethodId, ReplyCode, Table, Value,
+    BasicCancel, BasicCancelOk, BasicConsume, BasicConsumeOk, BasicGetEmpty, MethodId, ReplyCode, Table,
+    Value,
 };
 
 use crate::connection::{Connection, WithClient, send_method};
@@ -227,8 +228,11 @@ pub(crate) fn cancel(connection: &Connection, conn: &Rc<Conn>, number: u16, canc
     }
 }
 
-/// Ends the reader of a deleted queue, and sends `basic.cancel` if the client supports it.
+/// Ends the reader of a deleted queue, and sends `basic.cancel` if the client supports it. A pending get finds no message.
 pub(crate) fn on_queue_deleted(connection: &Connection, conn: &Rc<Conn>, number: u32) {
+    if let Some(channel) = get::end_pending(connection, number) {
+        send_method(connection, conn, channel, BasicGetEmpty { cluster_id: "" });
+    }
     let to_notify = connection.with_client(|client| {
         let reader = client.readers.get(&number)?;
         let channel_number = reader.channel;

@@ -4,6 +4,7 @@ use tokio::sync::oneshot;
 
 use crate::Consumers;
 use crate::error::Error;
+use crate::events::reply_no_consumer;
 use crate::handle::{ConsumerRef, StreamRef};
 use crate::metadata::cluster::LeaderLocation;
 use crate::types::{Ack, ConsumerInput, PullRequest};
@@ -55,6 +56,13 @@ impl Consumers<'_> {
     /// or lost.
     pub fn send(self, stream: &StreamRef, consumer: &str, input: ConsumerInput) {
         match (self.streams.cluster().leader_location(stream), input) {
+            // No other node responds for a deleted stream.
+            (LeaderLocation::Remote(_), ConsumerInput::Pull(request))
+                if self.streams.by_id(stream.id()).is_none() =>
+            {
+                let consumer = ConsumerRef::new(stream.clone(), consumer.into());
+                reply_no_consumer(&*self.streams.events, &consumer, request.reply, request.requester);
+            }
             (LeaderLocation::Remote(_), input) => {
                 let consumer = ConsumerRef::new(stream.clone(), consumer.into());
                 self.streams.events.forward_to_leader(&consumer, input);

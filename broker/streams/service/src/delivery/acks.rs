@@ -11,7 +11,7 @@ use super::consumer::Consumer;
 use super::input::ConsumerKey;
 use crate::command::StreamId;
 use crate::config::AckPolicy;
-use crate::events::{Advisory, Status, Target};
+use crate::events::{Advisory, reply_no_consumer};
 use crate::handle::{ConsumerRef, StreamRef};
 use crate::types::{Ack, AckKind};
 
@@ -275,13 +275,8 @@ impl ConsumerEngine {
 
     /// Replies that the consumer does not exist.
     pub(super) fn reply_no_consumer(&self, stream: &StreamRef, name: &str, reply: Bytes, requester: Bytes) {
-        let to = Target {
-            account: stream.account().clone(),
-            subject: reply,
-        };
         let consumer = ConsumerRef::new(stream.clone(), name.into());
-        let status = Status::NoConsumer { requester };
-        self.parts.events.send_status(&to, &consumer, &status);
+        reply_no_consumer(&*self.parts.events, &consumer, reply, requester);
     }
 
     pub(super) fn flow_control(&mut self, stream: StreamId, name: &str, id: u64, stored_seq: u64) {

@@ -7,6 +7,7 @@ use super::activation::must_be_active;
 use super::input::ConsumerKey;
 use super::{ConsumerEngine, Timer};
 use crate::command::{ConsumerId, StreamId};
+use crate::events::reply_no_consumer;
 use crate::handle::{ConsumerRef, StreamRef};
 use crate::types::{ConsumerInput, PullRequest};
 
@@ -101,6 +102,7 @@ impl ConsumerEngine {
 
     fn retry_pull_later(&self, consumer: ConsumerRef, request: PullRequest) {
         let events = Arc::clone(&self.parts.events);
+        let registry = Arc::clone(&self.parts.registry);
         let request = PullRequest {
             expires_ns: match request.expires_ns {
                 0 => 0,
@@ -110,7 +112,11 @@ impl ConsumerEngine {
         };
         tokio::spawn(async move {
             tokio::time::sleep(RETRY_DELAY).await;
-            events.forward_to_leader(&consumer, ConsumerInput::Pull(request));
+            if registry.by_id(consumer.stream().id()).is_some() {
+                events.forward_to_leader(&consumer, ConsumerInput::Pull(request));
+            } else {
+                reply_no_consumer(&*events, &consumer, request.reply, request.requester);
+            }
         });
     }
 

@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 use mainstem_streams::command::Conditions;
 use mainstem_streams::config::StreamConfig;
 use mainstem_streams::{
-    Ack, AckKind, ConsumerInput, Error, GetMessage, InfoOptions, LeaderLocation, LeaderPlacement, PullRequest,
+    Ack, AckKind, ConsumerInput, Error, GetMessage, InfoOptions, LeaderLocation, LeaderPlacement,
+    PullRequest, Status,
 };
 
 use crate::common::ACCOUNT;
@@ -559,6 +560,36 @@ async fn push_consumer_created_through_a_follower_delivers() {
     // A frontend would retry at the leader, which has the consumer.
     assert_eq!(created.await.err(), Some(Error::NotAvailable));
     assert_eq!(leads.harness.recorder.take(1).await[0].to, "d");
+    for node in nodes {
+        node.shut_down().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_node_responds_to_a_pull_for_a_deleted_stream() {
+    let (_plan, nodes) = three_nodes().await;
+    create_stream(&nodes[0], "S", 3).await;
+    wait_until_known(&nodes, "S").await;
+    let handles: Vec<_> = nodes
+        .iter()
+        .map(|node| node.streams().find(ACCOUNT, "S").unwrap())
+        .collect();
+    leader(&nodes, "S")
+        .await
+        .streams()
+        .delete_stream(ACCOUNT, "S")
+        .await
+        .unwrap();
+    for (node, stream) in nodes.iter().zip(handles) {
+        until("the stream is gone", async || {
+            node.streams().find(ACCOUNT, "S").is_err()
+        })
+        .await;
+        let pull = ConsumerInput::Pull(PullRequest::default());
+        node.streams().consumers().send(&stream, "C", pull);
+        let (_, status) = node.harness.recorder.status().await;
+        assert!(matches!(status, Status::NoConsumer { .. }), "{status:?}");
+    }
     for node in nodes {
         node.shut_down().await;
     }
