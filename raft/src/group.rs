@@ -7,13 +7,14 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use mainstem_storage::{GroupId, LogStore, StorageError};
-use openraft::LogIdOptionExt;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::error::{ClientWriteError, Fatal};
 use openraft::impls::ProgressResponder;
 use openraft::metrics::WaitError;
 use openraft::raft::ClientWriteResult;
+use openraft::{LogIdOptionExt, ReadPolicy};
 use send_sync::SendSync;
 use tokio::sync::{oneshot, watch};
 
@@ -329,6 +330,16 @@ impl Group {
                 && (running.is_standalone || role::current(&running.raft, &self.shared).0.leads)
         });
         leads && self.failure().is_none()
+    }
+
+    /// Whether this node holds the leader lease, during which no other node can be elected. A leader loses it some time before
+    /// [`is_leader`](Self::is_leader) turns false: when its quorum is late, or as soon as it starts a leadership transfer.
+    pub fn has_lease(&self) -> bool {
+        self.raft().is_some_and(|raft| {
+            // Openraft confirms a valid lease without waiting.
+            let lease = raft.get_local_read_linearizer(ReadPolicy::LeaseRead);
+            matches!(lease.now_or_never(), Some(Ok(_)))
+        })
     }
 
     /// Whether this is the group's only voter and was opened read-only. It then has all committed entries, and nobody can add any.

@@ -423,6 +423,7 @@ fn raft_config(id: GroupId, is_standalone: bool, can_campaign: bool) -> Result<A
         election_timeout_min: ELECTION_TIMEOUT_MS.0,
         election_timeout_max: ELECTION_TIMEOUT_MS.1,
         enable_pre_vote: Some(true),
+        enable_local_lease_read: Some(true),
         max_payload_entries: MAX_BATCH_ENTRIES,
         max_append_entries: Some(MAX_BATCH_ENTRIES),
         snapshot_policy: SnapshotPolicy::Never,

@@ -61,7 +61,8 @@ impl VoteRequest {
     /// Converts the request for a voter whose latest vote is `voted`.
     ///
     /// Openraft ignores a lease only if the request names its holder, which the encoding does not carry. So any transfer counts
-    /// as authorized by the voter's own leader. That is safe because no read relies on a lease.
+    /// as authorized by the voter's own leader. A delayed request cannot break a later leader's lease: that leader serves only after
+    /// a majority has its first entry, which the request's log lacks.
     pub fn for_voter(self, voted: Option<Vote>) -> openraft::raft::VoteRequest<Types> {
         openraft::raft::VoteRequest {
             vote: self.vote,

@@ -45,6 +45,7 @@ mod waiting;
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use mainstem_storage::LogStore;
 
@@ -73,6 +74,9 @@ const MAX_SLICES_PER_TURN: usize = 16;
 
 /// Time budget for deliveries in one turn. No slice starts after it, because other tasks share the thread.
 const TURN_BUDGET_NS: u64 = 2_000_000;
+
+/// Interval between checks of an expired leader lease. Within about a second, it is renewed or the leadership ends.
+const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The engine's dependencies.
 pub(crate) struct EngineParts {
@@ -136,6 +140,8 @@ pub(crate) struct ConsumerEngine {
     /// Earliest monotonic time for the next proposal; delays the retry after a failed one.
     progress_not_before_ns: u64,
     sleep: Option<(u64, Sleep)>,
+    /// Wakes the engine while it waits for the leader lease.
+    lease_timer: Option<Sleep>,
     /// Monotonic time at the start of the current turn.
     now_ns: u64,
 }
@@ -159,6 +165,7 @@ impl ConsumerEngine {
             proposal: None,
             progress_not_before_ns: 0,
             sleep: None,
+            lease_timer: None,
             now_ns: 0,
         }
     }
@@ -189,6 +196,11 @@ impl ConsumerEngine {
             self.poll_quiesce(cx);
             return Poll::Pending;
         }
+        // Without the lease, a successor may already have confirmed the acks of messages that this engine would deliver.
+        if !self.parts.route.has_lease() {
+            self.schedule_lease_check(cx);
+            return Poll::Pending;
+        }
         if self.poll_group_time(cx).is_pending() && !self.parts.inbox.is_closed() {
             return Poll::Pending;
         }
@@ -209,6 +221,15 @@ impl ConsumerEngine {
             cx.waker().wake_by_ref();
         }
         Poll::Pending
+    }
+
+    fn schedule_lease_check(&mut self, cx: &mut Context<'_>) {
+        let timer = self
+            .lease_timer
+            .insert(Box::pin(tokio::time::sleep(LEASE_POLL_INTERVAL)));
+        if timer.as_mut().poll(cx).is_ready() {
+            cx.waker().wake_by_ref();
+        }
     }
 
     /// Processes up to `count` inputs. Returns whether more are queued.

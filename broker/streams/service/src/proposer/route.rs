@@ -227,6 +227,11 @@ impl LeaderRoute {
         self.peers.is_none() || self.replica().is_some_and(|replica| replica.is_leader())
     }
 
+    /// Whether no other node can be the leader at this instant.
+    pub(crate) fn has_lease(&self) -> bool {
+        self.peers.is_none() || self.replica().is_some_and(|replica| replica.has_lease())
+    }
+
     /// Waits until the group has a reachable leader.
     #[crate::boxed]
     pub(crate) async fn wait_for_leader(&self) {

@@ -193,6 +193,17 @@ impl Cluster {
     /// Injects a fault at a random node. It lasts until [`heal`](Self::heal).
     pub fn inject(&mut self, fault: Fault) {
         let index = self.random.random_range(0..self.nodes.len());
+        self.inject_at(index, fault);
+    }
+
+    /// Injects a fault at the node that leads a stream, as soon as one does.
+    pub fn inject_at_leader(&mut self, stream: &str, fault: Fault) {
+        let is_leader = |node: &Node| node.server().is_some_and(|server| leads(server.streams, stream));
+        self.run_until("elect a leader", |cluster| cluster.nodes.iter().any(is_leader));
+        self.inject_at(self.nodes.iter().position(is_leader).unwrap(), fault);
+    }
+
+    fn inject_at(&mut self, index: usize, fault: Fault) {
         let node = &mut self.nodes[index];
         history!("fault {fault:?} at node {}", node.id);
         match fault {

@@ -9,6 +9,7 @@ use rand::RngExt;
 use rand::seq::SliceRandom;
 use tracing_subscriber::EnvFilter;
 
+use crate::clients::WORK_QUEUE;
 use crate::cluster::{Cluster, Fault};
 use crate::executor::Scheduling;
 use crate::system;
@@ -149,6 +150,22 @@ fn consumers_are_found_while_the_metadata_lags_behind_a_move() {
             cluster.inject(Fault::CrashAll);
             cluster.heal();
             cluster.run_for(Duration::from_secs(3));
+        }
+        cluster.verify();
+    });
+}
+
+/// A leader that cannot store its vote still reports that it leads, while its successor already confirms acknowledgements.
+#[test]
+fn a_leader_with_a_stalled_disk_delivers_nothing_after_a_leadership_transfer() {
+    check(1, |seed| {
+        let mut cluster = Cluster::start(seed, Scheduling::Deterministic);
+        for _ in 0..6 {
+            cluster.run_for(Duration::from_secs(2));
+            cluster.inject_at_leader(WORK_QUEUE, Fault::StallDisk);
+            cluster.inject(Fault::StepDown);
+            cluster.run_for(Duration::from_secs(2));
+            cluster.heal();
         }
         cluster.verify();
     });
