@@ -5,7 +5,8 @@ use std::sync::Arc;
 use mainstem_core::auth::Principal;
 use mainstem_core::config::Credential;
 
-use super::{Access, Certificate, Credentials, Login, Verdict, cache_for, check_secret, is_signed};
+use super::credentials::{check_secret, is_signed};
+use super::{Access, Certificate, Credentials, Login, Verdict, cache_for};
 
 impl Access {
     /// Like [`authenticate`](Self::authenticate), for a user that the caller has looked up by the presented name, key or
