@@ -134,7 +134,7 @@ impl Streams {
                 {
                     self.cluster().barrier().await?;
                     let latest = self.meta.with(|catalog| catalog.get(stream));
-                    if latest.is_none_or(|latest| latest.group == record.group) {
+                    if latest.is_none_or(|latest| !latest.has_moved_since(&record)) {
                         return Err(Error::StreamNotFound);
                     }
                 }
@@ -172,7 +172,7 @@ impl Streams {
                     // The frozen copy is current until the metadata names the target, which acknowledges nothing before that.
                     self.cluster().barrier().await?;
                     let latest = self.meta.with(|catalog| catalog.get(record.id));
-                    if latest.is_some_and(|latest| latest.group == record.group) {
+                    if latest.is_some_and(|latest| !latest.has_moved_since(&record)) {
                         return Ok((record, replica));
                     }
                 }

@@ -24,6 +24,13 @@ pub struct StreamRecord {
     pub moves: Moves,
 }
 
+impl StreamRecord {
+    /// Whether a move has completed since an `earlier` record of the stream. It may be back in the same group.
+    pub fn has_moved_since(&self, earlier: &Self) -> bool {
+        self.group != earlier.group || self.moves.arrival_move_id != earlier.moves.arrival_move_id
+    }
+}
+
 /// The state of a stream's moves between groups.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Moves {
@@ -268,6 +275,16 @@ mod tests {
 
     fn overlaps(catalog: &StreamCatalog, subject: &str, except: Option<u64>) -> bool {
         catalog.overlaps("A", &[subject.into()], except.map(StreamId))
+    }
+
+    #[test]
+    fn a_stream_that_returned_to_its_group_has_moved() {
+        let earlier = record(1, "S", &[]);
+        let mut latest = StreamRecord::clone(&earlier);
+        latest.moves.last_move_id = 2;
+        assert!(!latest.has_moved_since(&earlier), "aborted moves do not count");
+        latest.moves.arrival_move_id = 2;
+        assert!(latest.has_moved_since(&earlier));
     }
 
     #[test]
