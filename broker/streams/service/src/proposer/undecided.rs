@@ -171,12 +171,18 @@ impl Undecided {
                 Err(Error::NotAvailable) if !is_closed => Vec::new(),
                 outcomes => outcomes?,
             };
+            // A group soon forgets a stream that has left it, so only the metadata can tell that a stream was deleted.
+            let exists = stream.with_proposals(|proposals| proposals.stream(stream.id()).is_some());
+            let needs_retry = |outcome: &Outcome| match outcome {
+                Outcome::Refused(Error::StreamNotFound) => exists,
+                _ => is_undecided(outcome) || is_moving(outcome),
+            };
             // Skip the outcome of the batch header, and respond up to the first publish that needs another attempt.
             let mut decided: Vec<Outcome> = outcomes
                 .into_iter()
                 .skip(usize::from(self.group.is_some()))
                 .take(self.commands.len())
-                .take_while(|outcome| !is_undecided(outcome) && !is_moving(outcome))
+                .take_while(|outcome| !needs_retry(outcome))
                 .collect();
             for outcome in &mut decided {
                 if let Outcome::RollingUp { seq } = *outcome {

@@ -20,18 +20,19 @@ use crate::node::Server;
 
 pub const ACCOUNT: &str = "A";
 pub const CONSUMER: &str = "worker";
+pub const PLAIN: &str = "plain";
 /// The stream whose publishers set a message ID, and retry after an unknown outcome.
 const DEDUPLICATED: &str = "deduplicated";
 /// The stream that deletes each message when its consumer has acknowledged it.
 pub const WORK_QUEUE: &str = "queue";
-pub const STREAMS: [&str; 3] = ["plain", DEDUPLICATED, WORK_QUEUE];
+pub const STREAMS: [&str; 3] = [PLAIN, DEDUPLICATED, WORK_QUEUE];
 
 const SECOND_NS: i64 = 1_000_000_000;
 
 pub fn stream_config(stream: &str, replicas: i32) -> StreamConfig {
     StreamConfig {
         name: stream.into(),
-        subjects: vec![stream.into()],
+        subjects: vec![format!("{stream}.*").into()],
         num_replicas: replicas,
         retention: if stream == WORK_QUEUE {
             Retention::WorkQueue
@@ -84,6 +85,11 @@ impl Clients {
     }
 
     pub fn publish(&self, server: &Server, stream: &str) {
+        self.publish_if(server, stream, Conditions::default());
+    }
+
+    /// Publishes a message with conditions, on a subject of its own.
+    pub fn publish_if(&self, server: &Server, stream: &str, conditions: Conditions) {
         let _context = server.runtime.enter();
         let Ok(destination) = server.streams.find(ACCOUNT, stream) else {
             return;
@@ -99,12 +105,13 @@ impl Clients {
             .to_string();
         drop(ledger);
         history!("{stream}: publish {id} on node {}", server.id);
-        let mut conditions = Conditions::default();
+        let mut conditions = conditions;
         if stream == DEDUPLICATED {
             conditions.msg_id = id.as_bytes();
         }
+        let subject = format!("{stream}.{id}");
         let record = Record::Native(Native {
-            subject: stream.as_bytes(),
+            subject: subject.as_bytes(),
             payload: id.as_bytes(),
             origin: Origin::NATS,
             ..Native::default()

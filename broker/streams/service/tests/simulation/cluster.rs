@@ -55,7 +55,7 @@ pub struct Cluster {
     pub nodes: [Node; 3],
     pub random: SmallRng,
     net: Net,
-    clients: Arc<Clients>,
+    pub clients: Arc<Clients>,
     is_publishing: bool,
 }
 
@@ -130,7 +130,7 @@ impl Cluster {
         }
     }
 
-    fn run_until(&mut self, what: &str, mut is_done: impl FnMut(&mut Self) -> bool) {
+    pub fn run_until(&mut self, what: &str, mut is_done: impl FnMut(&mut Self) -> bool) {
         let deadline = system::elapsed() + TIMEOUT;
         while !is_done(self) {
             assert!(system::elapsed() < deadline, "timed out: {what}");
@@ -175,6 +175,10 @@ impl Cluster {
     /// Starts moving a random stream to another group, by switching it between one replica and three.
     pub fn start_move(&mut self) {
         let stream = *STREAMS.choose(&mut self.random).unwrap();
+        self.start_move_of(stream);
+    }
+
+    pub fn start_move_of(&self, stream: &'static str) {
         self.spawn_on_leader(stream, |streams| async move {
             let Ok(info) = streams
                 .stream_info(ACCOUNT, stream, &InfoOptions::default())
@@ -196,14 +200,14 @@ impl Cluster {
         self.inject_at(index, fault);
     }
 
-    /// Injects a fault at the node that leads a stream, as soon as one does.
-    pub fn inject_at_leader(&mut self, stream: &str, fault: Fault) {
+    /// Waits until a node leads the stream, and returns its index.
+    pub fn leader_index(&mut self, stream: &str) -> usize {
         let is_leader = |node: &Node| node.server().is_some_and(|server| leads(server.streams, stream));
         self.run_until("elect a leader", |cluster| cluster.nodes.iter().any(is_leader));
-        self.inject_at(self.nodes.iter().position(is_leader).unwrap(), fault);
+        self.nodes.iter().position(is_leader).unwrap()
     }
 
-    fn inject_at(&mut self, index: usize, fault: Fault) {
+    pub fn inject_at(&mut self, index: usize, fault: Fault) {
         let node = &mut self.nodes[index];
         history!("fault {fault:?} at node {}", node.id);
         match fault {

@@ -5,13 +5,15 @@ use std::process::Command;
 use std::time::Duration;
 use std::{env, thread};
 
+use mainstem_streams::command::Conditions;
 use rand::RngExt;
 use rand::seq::SliceRandom;
 use tracing_subscriber::EnvFilter;
 
-use crate::clients::WORK_QUEUE;
+use crate::clients::{PLAIN, WORK_QUEUE};
 use crate::cluster::{Cluster, Fault};
 use crate::executor::Scheduling;
+use crate::ledger::Outcome;
 use crate::system;
 
 /// The variable that passes a child process its seed.
@@ -138,6 +140,38 @@ fn publishes_follow_moves_that_their_node_missed() {
     });
 }
 
+/// One log entry can afford only a few searches through many subjects, so the publisher's node retries the other publishes.
+#[test]
+fn publishes_with_a_wildcard_condition_follow_a_move_that_their_node_missed() {
+    check(1, |seed| {
+        let mut cluster = Cluster::start(seed, Scheduling::Deterministic);
+        let follower = (cluster.leader_index(PLAIN) + 1) % 3;
+        let server = cluster.nodes[follower].server().unwrap();
+        let pending = Outcome::Pending { node: server.id };
+        for _ in 0..600 {
+            cluster.clients.publish(&server, PLAIN);
+        }
+        for number in 0..200 {
+            let filter = format!("{PLAIN}.*.{number}");
+            let conditions = Conditions {
+                expected_subject: Some(filter.as_bytes()),
+                expected_last_subject_seq: Some(0),
+                ..Conditions::default()
+            };
+            cluster.clients.publish_if(&server, PLAIN, conditions);
+        }
+        cluster.start_move_of(PLAIN);
+        cluster.run_for(Duration::from_millis(100));
+        cluster.inject_at(follower, Fault::Isolate);
+        cluster.run_for(Duration::from_secs(4));
+        cluster.heal();
+        // The ledger rejects a permanent error.
+        cluster.run_until("respond to every publish", |cluster| {
+            cluster.clients.ledger(PLAIN).count(pending) == 0
+        });
+    });
+}
+
 /// After a power failure, a data group can have a leader before that node's metadata shows the latest moves.
 #[test]
 fn consumers_are_found_while_the_metadata_lags_behind_a_move() {
@@ -162,7 +196,8 @@ fn a_leader_with_a_stalled_disk_delivers_nothing_after_a_leadership_transfer() {
         let mut cluster = Cluster::start(seed, Scheduling::Deterministic);
         for _ in 0..6 {
             cluster.run_for(Duration::from_secs(2));
-            cluster.inject_at_leader(WORK_QUEUE, Fault::StallDisk);
+            let leader = cluster.leader_index(WORK_QUEUE);
+            cluster.inject_at(leader, Fault::StallDisk);
             cluster.inject(Fault::StepDown);
             cluster.run_for(Duration::from_secs(2));
             cluster.heal();
