@@ -77,6 +77,13 @@ fn a_delay_queue_whose_creation_was_interrupted_is_completed() -> Result<()> {
 }
 
 #[test]
+fn gets_on_every_node_are_answered_when_their_queue_is_deleted() -> Result<()> {
+    let nodes = start_cluster()?;
+    let urls = nodes.iter().map(amqp_url).collect::<Result<Vec<_>>>()?;
+    clients::Client::Python.run_checks("amqp_deleted_queue", &urls, &["gets"])
+}
+
+#[test]
 fn each_node_of_three_serves_pika() -> Result<()> {
     let nodes = start_cluster()?;
     check_amqp(&amqp_url(&nodes[0])?, "store")?;
