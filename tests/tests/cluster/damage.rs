@@ -210,6 +210,15 @@ async fn deleted_node_id_file_loses_no_data() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_without_its_id_and_start_counter_rejoins() -> Result<()> {
+    check_recovery_from_damage(|dir| {
+        std::fs::remove_file(dir.join("starts"))?;
+        Ok(std::fs::remove_file(dir.join("node"))?)
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn seed_node_is_rebuilt_from_its_peers() -> Result<()> {
     let mut cluster = Cluster::start_from_seed(3, CONFIG)?;
     let test = async |cluster: &mut Cluster| {

@@ -110,8 +110,7 @@ fn read_or_create(dir: &Path, cluster: &str) -> io::Result<NodeIdentity> {
                 "file is damaged: restore it from a backup of the data directory; stream data is unaffected",
             )),
         },
-        // Only cluster nodes have a start counter, so the ID file was lost.
-        Err(error) if error.kind() == io::ErrorKind::NotFound && dir.join(STARTS_FILE).exists() => {
+        Err(error) if error.kind() == io::ErrorKind::NotFound && has_had_id(dir) => {
             Err(io::Error::new(io::ErrorKind::InvalidData, "file is missing"))
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound && dir.join(FORMAT_FILE).exists() => {
@@ -140,6 +139,12 @@ fn read_or_create(dir: &Path, cluster: &str) -> io::Result<NodeIdentity> {
         }
         Err(error) => Err(error),
     }
+}
+
+/// Whether `dir` has files that are written only after a node ID. Saved peers without a store do not count, because a node
+/// keeps them when it quarantines its data.
+fn has_had_id(dir: &Path) -> bool {
+    dir.join(STARTS_FILE).exists() || (peer_file::has_any(dir) && mainstem_storage::has_store(dir))
 }
 
 /// Removes the node ID and the start counter.
