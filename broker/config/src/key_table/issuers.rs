@@ -91,7 +91,14 @@ static ISSUER: &[Key<IssuerDraft>] = &[
         "roles_claim",
         Kind::Text(TEXT),
         at!(IssuerDraft, config.roles_claim),
-        "Claim with the user's roles, as an array or separated by spaces. Dots select a nested claim, as in realm_access.roles.",
+        "Claim with the user's roles, as an array or a string. Dots select a nested claim, as in realm_access.roles.",
+    ),
+    Key::optional(
+        "roles_separator",
+        Kind::Text(TEXT),
+        at!(IssuerDraft, config.roles_separator),
+        "a space for scope and scp, otherwise none",
+        "Separator of the values in a roles claim that is one string, such as a space or a comma.",
     ),
     Key::tree(
         "role_mappings",

@@ -120,6 +120,8 @@ pub struct IssuerConfig {
     /// This and the other claims are names, or paths such as `realm_access.roles`.
     pub user_claim: String,
     pub roles_claim: String,
+    /// Splits a roles claim that is one string. Without it, only the claims `scope` and `scp` are split, on spaces.
+    pub roles_separator: Option<String>,
     /// If empty, the values of `roles_claim` are role names.
     pub role_mappings: Vec<RoleMapping>,
     /// The account of all users, unless there is an `account_claim`.
@@ -149,6 +151,7 @@ impl Default for IssuerConfig {
             ca_file: None,
             user_claim: "sub".to_owned(),
             roles_claim: "roles".to_owned(),
+            roles_separator: None,
             role_mappings: Vec::new(),
             account: GLOBAL_ACCOUNT.to_owned(),
             account_claim: None,

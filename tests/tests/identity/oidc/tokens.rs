@@ -121,3 +121,24 @@ async fn each_issuer_has_its_own_keys_users_roles_and_accounts() -> Result<()> {
     server.await_log("is not in allowed_connection_types")?;
     Ok(())
 }
+
+#[tokio::test]
+async fn a_string_of_roles_is_split_only_for_scopes_or_with_a_separator() -> Result<()> {
+    let issuer = Issuer::start()?;
+    for (claim, keys, admitted, refused) in [
+        ("group", "", "app", "printer app"),
+        ("scope", "", "openid app", "openid,app"),
+        ("group", "roles_separator: ' '", "staff app", "staff,app"),
+        ("group", "roles_separator: ','", "staff, app", "printer app"),
+    ] {
+        let server = start(&issuer.config_with("corp", &format!("roles_claim: {claim}, {keys}")))?;
+        Connection::login(&server, "nats", &token_with(&issuer, claim, admitted.into())).await?;
+        expect_refusal(
+            &server,
+            &token_with(&issuer, claim, refused.into()),
+            "names no role",
+        )
+        .await?;
+    }
+    Ok(())
+}

@@ -107,7 +107,7 @@ impl Token {
             });
         }
         let roles = match find(&self.claims, &issuer.roles_claim) {
-            Some(Value::String(roles)) => roles.split_ascii_whitespace().collect(),
+            Some(Value::String(roles)) => split_roles(roles, issuer),
             Some(Value::Array(roles)) => texts(roles, &issuer.roles_claim)?,
             Some(_) => return Err(wrong_type(&issuer.roles_claim, "a string or an array of strings")),
             None => return Err(missing(&issuer.roles_claim)),
@@ -137,6 +137,15 @@ impl Token {
             .get(claim)
             .map(|value| parse(value).ok_or_else(|| wrong_type(claim, "a time in seconds")));
         time.transpose()
+    }
+}
+
+/// Splits a roles claim that is one string. Some providers send a user's only group that way, and its name may contain spaces.
+fn split_roles<'a>(roles: &'a str, issuer: &IssuerConfig) -> Vec<&'a str> {
+    match issuer.roles_separator.as_deref() {
+        Some(separator) => roles.split(separator).map(str::trim_ascii).collect(),
+        None if matches!(&*issuer.roles_claim, "scope" | "scp") => roles.split_ascii_whitespace().collect(),
+        None => vec![roles],
     }
 }
 
@@ -242,7 +251,7 @@ mod tests {
         assert_eq!(claims_with("exp", json!(999_971)).unwrap().roles, ["r"]);
         assert_eq!(
             claims_with("a.b", json!({"roles": "r  s"})).unwrap().roles,
-            ["r", "s"]
+            ["r  s"]
         );
         assert!(claims_with("exp", json!(1e18)).is_ok());
         for (name, value, reason) in [
