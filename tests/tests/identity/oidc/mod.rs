@@ -29,7 +29,7 @@ reload_interval: 100ms
 auth:
   issuers: [{issuers}]
   accounts: [{{name: shop}}, {{name: bank}}]
-  users: [{{name: ann, password: secret}}]
+  users: [{{name: ann, password: secret, admin_role: administrator}}]
   roles:
     - {{name: app, admin_role: viewer}}
     - {{name: reader, permissions: {{publish: {{allow: []}}}}}}

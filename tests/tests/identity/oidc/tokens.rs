@@ -1,6 +1,7 @@
 //! Valid and invalid tokens, and the meaning of their claims.
 
 use anyhow::{Context, Result, ensure};
+use mainstem_tests::http::Client;
 use mainstem_tests::issuer::Issuer;
 use mainstem_tests::protocols::retry;
 use mainstem_tests::server::WAIT_TIMEOUT;
@@ -141,4 +142,19 @@ async fn a_string_of_roles_is_split_only_for_scopes_or_with_a_separator() -> Res
         .await?;
     }
     Ok(())
+}
+
+#[tokio::test]
+async fn a_revocation_covers_a_token_from_a_clock_that_is_ahead() -> Result<()> {
+    let issuer = Issuer::start()?;
+    let server = start(&issuer.config("corp").replace("clock_skew: 0s", "clock_skew: 1h"))?;
+    let ahead = issuer.claims("ann", APP, HOUR / 2)["exp"].take();
+    let token = token_with(&issuer, "iat", ahead);
+    let connection = Connection::login(&server, "nats", &token).await?;
+    let admin = Client::for_api(&server, "console")?.login("ann", "secret");
+    admin
+        .json("PUT", "/api/v1/revocations/corp:ann", &json!({}))?
+        .ok()?;
+    connection.await_close().await?;
+    expect_refusal(&server, &token, "it is revoked").await
 }

@@ -1,5 +1,7 @@
 //! Revokes the tokens of OIDC users, and lists and removes those revocations.
 
+use std::time::Duration;
+
 use mainstem_auth::Actor;
 use mainstem_core::config::IssuerConfig;
 use mainstem_identity::{Applied, Change, Rows};
@@ -36,19 +38,21 @@ impl Service {
         let account = &actor.account().name;
         let key = (account.clone(), user.to_owned());
         let plan = |rows: &Rows| {
-            if self
-                .access
-                .users()
-                .issuer_of(user)
-                .is_some_and(|issuer| !grants_account(issuer, account))
-            {
+            let users = self.access.users();
+            let issuer = users.issuer_of(user);
+            if issuer.is_some_and(|issuer| !grants_account(issuer, account)) {
                 return Err(invalid(format!(
                     "the issuer of {user:?} has no users in account {account:?}"
                 )));
             }
-            let now = self.clock.wall_ns() / NS_PER_SECOND;
+            // The provider's clock may be ahead, so a token that is valid now can have an issue time in the future.
+            let skew = issuer.map_or(Duration::ZERO, |issuer| issuer.clock_skew);
+            let latest = (Duration::from_nanos(self.clock.wall_ns()) + skew).as_secs();
             // A node whose clock is behind must not shorten a revocation.
-            let until = rows.revocations.get(&key).map_or(now, |before| now.max(*before));
+            let until = rows
+                .revocations
+                .get(&key)
+                .map_or(latest, |before| latest.max(*before));
             Ok(vec![Change::Revocation(key.clone(), Some(until))])
         };
         Ok(self.directory.change(actor, "revocation.put", user, plan).await?)
