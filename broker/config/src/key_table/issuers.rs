@@ -56,7 +56,13 @@ static ISSUER: &[Key<IssuerDraft>] = &[
         "audiences",
         Kind::Texts(TEXT),
         at!(IssuerDraft, config.audiences),
-        "A token's aud claim must contain one of these. Required.",
+        "A token's audience_claim must contain one of these. Required.",
+    ),
+    Key::value(
+        "audience_claim",
+        Kind::Text(TEXT),
+        at!(IssuerDraft, config.audience_claim),
+        "Claim that is matched against audiences. Use client_id for tokens without aud, such as those of Amazon Cognito.",
     ),
     Key::optional(
         "jwks_url",

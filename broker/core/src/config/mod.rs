@@ -109,8 +109,10 @@ pub struct IssuerConfig {
     pub name: String,
     /// The `iss` claim, and the base URL for discovery.
     pub url: String,
-    /// A token's `aud` claim must contain one of these.
+    /// A token's `audience_claim` must contain one of these.
     pub audiences: Vec<String>,
+    /// The claim that is matched against `audiences`.
+    pub audience_claim: String,
     /// Replaces discovery of the keys.
     pub jwks_url: Option<String>,
     /// A file with the keys, which are then not fetched.
@@ -146,6 +148,7 @@ impl Default for IssuerConfig {
             name: String::new(),
             url: String::new(),
             audiences: Vec::new(),
+            audience_claim: "aud".to_owned(),
             jwks_url: None,
             jwks_file: None,
             ca_file: None,

@@ -158,3 +158,22 @@ async fn a_revocation_covers_a_token_from_a_clock_that_is_ahead() -> Result<()> 
     connection.await_close().await?;
     expect_refusal(&server, &token, "it is revoked").await
 }
+
+#[tokio::test]
+async fn another_claim_can_name_the_audience() -> Result<()> {
+    let issuer = Issuer::start()?;
+    let services = issuer.config_with("services", "audience_claim: client_id");
+    let server = start(&format!("{}, {services}", issuer.config("people")))?;
+    let mut claims = issuer.claims("shop", APP, HOUR);
+    claims.as_object_mut().context("no claims")?.remove("aud");
+    for (client, status) in [
+        (json!("mainstem"), 200),
+        (json!("other"), 401),
+        (Value::Null, 401),
+    ] {
+        claims["client_id"] = client;
+        let session = bearer(&server, "console", &issuer.sign(&claims))?.get("/api/v1/session")?;
+        assert_eq!(session.status, status, "{claims}");
+    }
+    Ok(())
+}

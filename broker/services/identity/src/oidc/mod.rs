@@ -114,18 +114,15 @@ impl Oidc {
     /// The first issuer with the token's `iss` and one of its audiences.
     fn provider_of(&self, token: &Token) -> Result<Arc<Provider>, TokenError> {
         let providers = self.providers.load();
-        for provider in providers.iter() {
-            if provider.is_addressee(token)? {
-                return Ok(Arc::clone(provider));
+        let issuer = token.text("iss")?;
+        let mut first_error = None;
+        for provider in providers.iter().filter(|provider| provider.config.url == issuer) {
+            match provider.check_audience(token) {
+                Ok(()) => return Ok(Arc::clone(provider)),
+                Err(error) => first_error = first_error.or(Some(error)),
             }
         }
-        let issuer = token.text("iss")?;
-        Err(
-            match providers.iter().find(|provider| provider.config.url == issuer) {
-                Some(provider) => TokenError::WrongAudience(provider.config.audiences.clone()),
-                None => TokenError::UnknownIssuer(issuer.to_owned()),
-            },
-        )
+        Err(first_error.unwrap_or_else(|| TokenError::UnknownIssuer(issuer.to_owned())))
     }
 
     fn try_verify(&self, token: &str) -> Result<Verification, TokenError> {
@@ -156,9 +153,11 @@ impl TokenVerifier for Oidc {
 }
 
 impl Provider {
-    /// Whether the token's `iss` is this issuer, and its `aud` includes a configured audience.
-    fn is_addressee(&self, token: &Token) -> Result<bool, TokenError> {
-        Ok(token.text("iss")? == self.config.url && token.has_audience(&self.config.audiences)?)
+    fn check_audience(&self, token: &Token) -> Result<(), TokenError> {
+        if !token.has_audience(&self.config.audience_claim, &self.config.audiences)? {
+            return Err(TokenError::WrongAudience(self.config.audiences.clone()));
+        }
+        Ok(())
     }
 
     /// Verifies the token's signature with the current keys. If newer keys might verify it, requests a refresh and returns that

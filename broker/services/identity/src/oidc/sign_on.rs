@@ -80,7 +80,7 @@ impl Oidc {
         let id = Token::parse(&tokens.id_token)?;
         provider.verify_signature(&id).await?;
         let is_for_others = id.text("azp").is_ok_and(|party| party != client_id);
-        if id.text("iss")? != provider.config.url || !id.has_audience(&[client_id])? || is_for_others {
+        if id.text("iss")? != provider.config.url || !id.has_audience("aud", &[client_id])? || is_for_others {
             return Err(SignOnError::WrongIssuerOrClient);
         }
         if id.text("nonce")? != request.nonce {
@@ -88,7 +88,8 @@ impl Oidc {
         }
         // Prefer the access token if it is valid for the broker and names the same user.
         if let Ok(access) = Token::parse(&tokens.access_token)
-            && provider.is_addressee(&access) == Ok(true)
+            && access.text("iss") == id.text("iss")
+            && provider.check_audience(&access).is_ok()
             && access.text("sub") == Ok(id.text("sub")?)
             && provider.verify_signature(&access).await.is_ok()
             && let Ok(claims) = access.claims(&provider.config, now(&self.clock))

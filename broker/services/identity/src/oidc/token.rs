@@ -54,12 +54,12 @@ impl Token {
         required_text(&self.claims, claim)
     }
 
-    pub(super) fn has_audience(&self, audiences: &[String]) -> Result<bool, TokenError> {
-        let own = match self.claims.get("aud") {
+    pub(super) fn has_audience(&self, claim: &str, audiences: &[String]) -> Result<bool, TokenError> {
+        let own = match find(&self.claims, claim) {
             Some(Value::String(audience)) => vec![audience.as_str()],
-            Some(Value::Array(all)) => texts(all, "aud")?,
-            Some(_) => return Err(wrong_type("aud", "a string or an array of strings")),
-            None => return Err(missing("aud")),
+            Some(Value::Array(all)) => texts(all, claim)?,
+            Some(_) => return Err(wrong_type(claim, "a string or an array of strings")),
+            None => return Err(missing(claim)),
         };
         Ok(audiences.iter().any(|audience| own.contains(&audience.as_str())))
     }
