@@ -1,6 +1,6 @@
 //! An OpenID Connect provider in the test's process: it serves discovery and its keys, and signs any claims with ES256.
 
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -24,6 +24,8 @@ struct State {
     rotations: usize,
     key_requests: usize,
     is_stopped: bool,
+    last_request: String,
+    token_response: Value,
 }
 
 impl Issuer {
@@ -38,6 +40,8 @@ impl Issuer {
                 rotations: 0,
                 key_requests: 0,
                 is_stopped: false,
+                last_request: String::new(),
+                token_response: Value::Null,
             })),
         };
         let url = issuer.url.clone();
@@ -119,6 +123,16 @@ impl Issuer {
         self.state.lock().key_requests
     }
 
+    /// Returns the head and body of the latest HTTP request.
+    pub fn last_request(&self) -> String {
+        self.state.lock().last_request.clone()
+    }
+
+    /// Sets the token endpoint's response to any authorization code.
+    pub fn set_token_response(&self, response: Value) {
+        self.state.lock().token_response = response;
+    }
+
     /// Starts an outage: connections are closed without a response. The port stays bound, so that no other test gets it, and
     /// tokens can still be signed.
     pub fn stop(&self) {
@@ -151,15 +165,27 @@ fn generate_key() -> EcdsaKeyPair {
 
 fn respond(mut stream: &TcpStream, url: &str, state: &Mutex<State>) -> std::io::Result<()> {
     stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
-    let lines = BufReader::new(stream).lines().map_while(Result::ok);
+    let mut reader = BufReader::new(stream);
+    let lines = reader.by_ref().lines().map_while(Result::ok);
     let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
+    let length = head
+        .iter()
+        .find_map(|line| line.strip_prefix("content-length: ")?.parse::<u64>().ok());
+    let form = std::io::read_to_string(reader.take(length.unwrap_or(0)))?;
     let mut state = state.lock();
+    state.last_request = format!("{}\n\n{form}", head.join("\n"));
     let (status, body) = match head.first().and_then(|line| line.split(' ').nth(1)) {
         _ if state.is_stopped => return Ok(()),
         Some("/.well-known/openid-configuration") => (
             "200 OK",
-            json!({"issuer": url, "jwks_uri": format!("{url}/keys")}),
+            json!({
+                "issuer": url,
+                "jwks_uri": format!("{url}/keys"),
+                "authorization_endpoint": format!("{url}/authorize"),
+                "token_endpoint": format!("{url}/token"),
+            }),
         ),
+        Some("/token") => ("200 OK", state.token_response.clone()),
         Some("/keys") => {
             state.key_requests += 1;
             ("200 OK", state.keys())

@@ -3,6 +3,7 @@
 mod expiry;
 mod keys;
 pub mod ports;
+mod sign_on;
 mod tokens;
 
 use std::collections::BTreeMap;

@@ -86,17 +86,22 @@ impl Oidc {
         if id.text("nonce")? != request.nonce {
             return Err(SignOnError::WrongNonce);
         }
-        // Prefer the access token if it is valid for the broker and names the same user.
+        // Prefer the access token if it is valid for the broker and names the same user. Okta's access tokens have the login
+        // name in `sub`, and the ID token's subject in `uid`.
+        let config = &provider.config;
+        let now = now(&self.clock);
         if let Ok(access) = Token::parse(&tokens.access_token)
             && access.text("iss") == id.text("iss")
             && provider.check_audience(&access).is_ok()
-            && access.text("sub") == Ok(id.text("sub")?)
+            && [access.text("sub"), access.text("uid")].contains(&Ok(id.text("sub")?))
             && provider.verify_signature(&access).await.is_ok()
-            && let Ok(claims) = access.claims(&provider.config, now(&self.clock))
+            && let Ok(user) = access.text(&config.user_claim)
         {
-            return Ok(claims);
+            // Even if only the ID token has roles, the name is the one that the user has on every other protocol.
+            let claims = access.claims(config, now);
+            return Ok(claims.or_else(|_| id.claims_for(user, config, now))?);
         }
-        Ok(id.claims(&provider.config, now(&self.clock))?)
+        Ok(id.claims(config, now)?)
     }
 
     fn sign_on_provider(&self, name: &str) -> Result<(std::sync::Arc<Provider>, String), SignOnError> {
@@ -120,21 +125,23 @@ async fn request_tokens(
         .as_deref()
         .ok_or(SignOnError::NoTokenEndpoint)?;
     let mut post = Request::post(endpoint).header(CONTENT_TYPE, "application/x-www-form-urlencoded");
+    let mut form = vec![
+        ("grant_type", "authorization_code"),
+        ("code", code),
+        ("redirect_uri", request.redirect_uri),
+        ("code_verifier", request.code_verifier),
+    ];
+    // A request identifies its client in only one way (RFC 6749, section 2.3). Okta refuses a request with both.
     if let Some(secret) = &provider.config.client_secret {
         let parts = [client_id, secret].map(|part| byte_serialize(part.as_bytes()).collect::<String>());
         post = post.header(
             AUTHORIZATION,
             format!("Basic {}", STANDARD.encode(parts.join(":"))),
         );
+    } else {
+        form.push(("client_id", client_id));
     }
-    let form = encode(&[
-        ("grant_type", "authorization_code"),
-        ("code", code),
-        ("redirect_uri", request.redirect_uri),
-        ("client_id", client_id),
-        ("code_verifier", request.code_verifier),
-    ]);
-    let (status, body) = provider.client.send(post, form.into()).await?;
+    let (status, body) = provider.client.send(post, encode(&form).into()).await?;
     let response: TokenResponse = serde_json::from_slice(&body).unwrap_or_default();
     if !status.is_success() {
         return Err(SignOnError::CodeRefused {

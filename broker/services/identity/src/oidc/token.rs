@@ -88,6 +88,16 @@ impl Token {
 
     /// Checks the validity period against the Unix time `now`, and extracts the configured claims.
     pub(super) fn claims(&self, issuer: &IssuerConfig, now: Duration) -> Result<TokenClaims, TokenError> {
+        self.claims_for(self.text(&issuer.user_claim)?, issuer, now)
+    }
+
+    /// Like [`claims`](Self::claims), with the user's name given by the caller.
+    pub(super) fn claims_for(
+        &self,
+        user: &str,
+        issuer: &IssuerConfig,
+        now: Duration,
+    ) -> Result<TokenClaims, TokenError> {
         let expires = self.time("exp")?.ok_or_else(|| missing("exp"))?;
         let lifetime = expires.saturating_add(issuer.clock_skew).saturating_sub(now);
         if lifetime.is_zero() {
@@ -100,7 +110,6 @@ impl Token {
         if self.time("nbf")?.max(issued_at) > Some(now.saturating_add(issuer.clock_skew)) {
             return Err(TokenError::NotYetValid);
         }
-        let user = self.text(&issuer.user_claim)?;
         if !(1..=MAX_USER_BYTES).contains(&user.len()) || user.contains(char::is_control) {
             return Err(TokenError::InvalidUser {
                 claim: issuer.user_claim.clone(),
