@@ -3,6 +3,7 @@
 
 use std::fs;
 use std::net::IpAddr;
+use std::path::Path;
 
 use mainstem_core::config::AuthConfig;
 
@@ -24,6 +25,9 @@ pub(super) fn check(auth: &AuthConfig, report: &mut Report) {
         if let Some(path) = &issuer.ca_file {
             check_pem_file(path, &section, "ca_file", "CERTIFICATE", report);
         }
+        if let Some(path) = &issuer.bearer_token_file {
+            check_secret_file(path, &format!("{section}.bearer_token_file"), report);
+        }
         if let Some(path) = &issuer.jwks_file
             && let Err(error) = fs::read(path)
         {
@@ -33,6 +37,12 @@ pub(super) fn check(auth: &AuthConfig, report: &mut Report) {
             );
             report.problem_at_key(&format!("{section}.jwks_file"), text);
         }
+    }
+}
+
+fn check_secret_file(path: &Path, key: &str, report: &mut Report) {
+    if let Err(reason) = crate::secret::read_file(path) {
+        report.problem_at_key(key, format!("{}: {reason}", path.display()));
     }
 }
 

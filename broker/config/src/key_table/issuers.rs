@@ -87,6 +87,13 @@ static ISSUER: &[Key<IssuerDraft>] = &[
         "CA certificates in PEM format, for HTTPS requests to the provider.",
     )
     .restricts_access(),
+    Key::optional(
+        "bearer_token_file",
+        Kind::Text(FILE),
+        at!(IssuerDraft, config.bearer_token_file),
+        "none",
+        "File with a bearer token for discovery and the keys, such as a Kubernetes service account token. Read for each request.",
+    ),
     Key::value(
         "user_claim",
         Kind::Text(TEXT),

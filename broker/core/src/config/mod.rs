@@ -119,6 +119,8 @@ pub struct IssuerConfig {
     pub jwks_file: Option<PathBuf>,
     /// Replaces the system's root certificates for requests to the provider.
     pub ca_file: Option<PathBuf>,
+    /// A file with the token that authorizes requests for the discovery document and the keys.
+    pub bearer_token_file: Option<PathBuf>,
     /// This and the other claims are names, or paths such as `realm_access.roles`.
     pub user_claim: String,
     pub roles_claim: String,
@@ -152,6 +154,7 @@ impl Default for IssuerConfig {
             jwks_url: None,
             jwks_file: None,
             ca_file: None,
+            bearer_token_file: None,
             user_claim: "sub".to_owned(),
             roles_claim: "roles".to_owned(),
             roles_separator: None,

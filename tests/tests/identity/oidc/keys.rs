@@ -97,6 +97,24 @@ async fn a_key_file_replaces_the_provider_and_is_watched() -> Result<()> {
     Ok(())
 }
 
+#[tokio::test]
+async fn key_requests_have_the_media_type_a_user_agent_and_the_current_bearer_token() -> Result<()> {
+    let issuer = Issuer::start()?;
+    let file = tempfile::NamedTempFile::new()?;
+    std::fs::write(&file, "first\n")?;
+    let server = start(&issuer.config_with("corp", &format!("bearer_token_file: {:?}", file.path())))?;
+    for bearer in ["Bearer first", "Bearer second"] {
+        Connection::login(&server, "nats", &issuer.token("ann", APP, HOUR)).await?;
+        let request = issuer.last_request();
+        for expected in ["application/jwk-set+json", "user-agent: mainstem/", bearer] {
+            assert!(request.contains(expected), "{request}");
+        }
+        std::fs::write(&file, "second")?;
+        issuer.rotate();
+    }
+    Ok(())
+}
+
 /// Serves the issuer over TLS, and returns the URL of its keys.
 async fn serve_over_tls(issuer: &Issuer, authority: &CertificateAuthority) -> Result<String> {
     let certificate = CertificateDer::from_pem_file(authority.path("server.pem"))?;

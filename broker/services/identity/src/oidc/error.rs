@@ -73,6 +73,8 @@ pub(super) enum ProviderError {
     KeySet(#[from] KeySetError),
     #[error("{}: {error}", .path.display())]
     KeyFile { path: PathBuf, error: KeySetError },
+    #[error("{}: {reason}", .path.display())]
+    SecretFile { path: PathBuf, reason: String },
     #[error("{url:?}: {error}")]
     MalformedDiscovery { url: String, error: serde_json::Error },
     #[error("{url:?} names the issuer {issuer:?}, which differs from the configured one")]

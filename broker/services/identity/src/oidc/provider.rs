@@ -75,7 +75,7 @@ impl Provider {
     /// # Errors
     /// The key file or the CA file is unusable.
     pub(super) fn new(config: &IssuerConfig) -> Result<Self, ProviderError> {
-        let client = |url: &str| HttpClient::new(url, config.ca_file.as_deref());
+        let client = |url: &str| HttpClient::new(url, config);
         let needs_discovery =
             config.client_id.is_some() || (config.jwks_file.is_none() && config.jwks_url.is_none());
         let keys = config.jwks_file.as_deref().map(read_key_file).transpose()?;

@@ -5,7 +5,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use form_urlencoded::{Serializer, byte_serialize};
 use hyper::Request;
-use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
+use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
 use mainstem_auth::{MAX_TOKEN_BYTES, TokenClaims};
 use serde::Deserialize;
 
@@ -124,7 +124,9 @@ async fn request_tokens(
         .token_endpoint
         .as_deref()
         .ok_or(SignOnError::NoTokenEndpoint)?;
-    let mut post = Request::post(endpoint).header(CONTENT_TYPE, "application/x-www-form-urlencoded");
+    let mut post = Request::post(endpoint)
+        .header(ACCEPT, "application/json")
+        .header(CONTENT_TYPE, "application/x-www-form-urlencoded");
     let mut form = vec![
         ("grant_type", "authorization_code"),
         ("code", code),
