@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http_body_util::Full;
-use hyper::Request;
+use hyper::{HeaderMap, Request, Uri};
 use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::connect::proxy::Tunnel;
 use hyper_util::client::legacy::{self, ResponseFuture};
 use hyper_util::rt::TokioExecutor;
 use rustls::ClientConfig;
@@ -26,6 +27,8 @@ pub enum Client {
     Plain(legacy::Client<HttpConnector, Full<Bytes>>),
     /// A client that rejects `http` URLs.
     Tls(legacy::Client<HttpsConnector<HttpConnector>, Full<Bytes>>),
+    /// A client that connects through a forward proxy, and rejects `http` URLs.
+    Proxied(legacy::Client<HttpsConnector<Tunnel<HttpConnector>>, Full<Bytes>>),
 }
 
 impl Client {
@@ -49,10 +52,20 @@ impl Client {
         Self::Tls(builder.build(connector))
     }
 
+    /// An HTTPS client that opens a tunnel through `proxy` for each request. `headers` go only to the proxy, with CONNECT.
+    pub fn proxied(tls: Arc<ClientConfig>, proxy: Uri, headers: HeaderMap) -> Self {
+        let tunnel = Tunnel::new(proxy, HttpConnector::new()).with_headers(headers);
+        let mut connector = HttpsConnector::from((tunnel, tls));
+        connector.enforce_https();
+        let mut builder = legacy::Client::builder(TokioExecutor::new());
+        Self::Proxied(builder.pool_max_idle_per_host(0).build(connector))
+    }
+
     pub fn request(&self, request: Request<Full<Bytes>>) -> ResponseFuture {
         match self {
             Self::Plain(client) => client.request(request),
             Self::Tls(client) => client.request(request),
+            Self::Proxied(client) => client.request(request),
         }
     }
 }

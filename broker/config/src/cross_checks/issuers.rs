@@ -28,6 +28,9 @@ pub(super) fn check(auth: &AuthConfig, report: &mut Report) {
         if let Some(path) = &issuer.bearer_token_file {
             check_secret_file(path, &format!("{section}.bearer_token_file"), report);
         }
+        if let Some(path) = &issuer.proxy_credentials_file {
+            check_secret_file(path, &format!("{section}.proxy_credentials_file"), report);
+        }
         if let Some(path) = &issuer.jwks_file
             && let Err(error) = fs::read(path)
         {

@@ -11,6 +11,11 @@ use crate::kind::{Kind, Rule};
 use crate::schema::{Key, KeyError, Records};
 use crate::secret;
 
+const PROXY_URL: Rule = Rule {
+    allowed: "an http URL, without credentials",
+    accepts: |text| text.starts_with("http:") && (URL.accepts)(text),
+};
+
 pub static ISSUERS: Records<AuthConfig, IssuerDraft> = Records {
     keys: ISSUER,
     get: |auth| {
@@ -93,6 +98,20 @@ static ISSUER: &[Key<IssuerDraft>] = &[
         at!(IssuerDraft, config.bearer_token_file),
         "none",
         "File with a bearer token for discovery and the keys, such as a Kubernetes service account token. Read for each request.",
+    ),
+    Key::optional(
+        "proxy_url",
+        Kind::Text(PROXY_URL),
+        at!(IssuerDraft, config.proxy_url),
+        "no proxy",
+        "Forward proxy for HTTPS requests to the provider.",
+    ),
+    Key::optional(
+        "proxy_credentials_file",
+        Kind::Text(FILE),
+        at!(IssuerDraft, config.proxy_credentials_file),
+        "none",
+        "File with USER:PASSWORD for the proxy. Read at startup and on each reload.",
     ),
     Key::value(
         "user_claim",
@@ -264,6 +283,16 @@ impl IssuerDraft {
                 issuer.ca_file.is_some() && !uses_tls,
                 "ca_file",
                 "requires an https URL",
+            ),
+            (
+                issuer.proxy_url.is_some() && !uses_tls,
+                "proxy_url",
+                "requires a provider with an https URL",
+            ),
+            (
+                issuer.proxy_credentials_file.is_some() && issuer.proxy_url.is_none(),
+                "proxy_credentials_file",
+                "requires proxy_url",
             ),
             (
                 has_claim && issuer.accounts.is_empty(),

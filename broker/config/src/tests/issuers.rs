@@ -72,6 +72,8 @@ fn contradictory_keys_and_unusable_files_are_refused() {
         ("jwks_file: $DIR/absent", "jwks_file: cannot read"),
         ("ca_file: $DIR/absent", "ca_file: cannot read"),
         ("bearer_token_file: $DIR/absent", "bearer_token_file: absent"),
+        ("proxy_url: 'http://u:s3cret@a'", "is not an http URL"),
+        ("proxy_credentials_file: a", "requires proxy_url"),
         ("account_claim: a", "account_claim: requires accounts"),
         ("accounts: [a]", "accounts: requires account_claim"),
         (

@@ -121,6 +121,10 @@ pub struct IssuerConfig {
     pub ca_file: Option<PathBuf>,
     /// A file with the token that authorizes requests for the discovery document and the keys.
     pub bearer_token_file: Option<PathBuf>,
+    /// The forward proxy for HTTPS requests to the provider.
+    pub proxy_url: Option<String>,
+    /// A file with `USER:PASSWORD` for the proxy.
+    pub proxy_credentials_file: Option<PathBuf>,
     /// This and the other claims are names, or paths such as `realm_access.roles`.
     pub user_claim: String,
     pub roles_claim: String,
@@ -155,6 +159,8 @@ impl Default for IssuerConfig {
             jwks_file: None,
             ca_file: None,
             bearer_token_file: None,
+            proxy_url: None,
+            proxy_credentials_file: None,
             user_claim: "sub".to_owned(),
             roles_claim: "roles".to_owned(),
             roles_separator: None,

@@ -68,7 +68,13 @@ fn watched_files(options: &Options) -> Vec<&Path> {
     let cluster_files = options.cluster.tls.iter();
     let cluster_files = cluster_files.flat_map(|tls| [&tls.cert_file, &tls.key_file, &tls.ca_file]);
     let issuers = options.auth.issuers.iter();
-    let issuer_files = issuers.flat_map(|issuer| [issuer.jwks_file.as_ref(), issuer.ca_file.as_ref()]);
+    let issuer_files = issuers.flat_map(|issuer| {
+        [
+            issuer.jwks_file.as_ref(),
+            issuer.ca_file.as_ref(),
+            issuer.proxy_credentials_file.as_ref(),
+        ]
+    });
     client_files
         .chain(issuer_files)
         .flatten()

@@ -5,13 +5,14 @@ use std::time::Instant;
 
 use anyhow::Result;
 use mainstem_tests::issuer::Issuer;
-use mainstem_tests::server::Signal;
+use mainstem_tests::server::{Signal, WAIT_TIMEOUT};
 use mainstem_tests::watch::until_metric;
 use mainstem_tests::wire::Wire;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::json;
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 
@@ -160,4 +161,35 @@ async fn keys_are_fetched_over_https_only_from_a_trusted_server() -> Result<()> 
     .await?;
     assert_eq!(untrusted.key_requests(), 0);
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn keys_are_fetched_through_a_proxy_that_alone_gets_its_credentials() -> Result<()> {
+    let authority = CertificateAuthority::new()?;
+    let issuer = Issuer::start()?;
+    let url = serve_over_tls(&issuer, &authority).await?;
+    let proxy = TcpListener::bind("127.0.0.1:0").await?;
+    let credentials = tempfile::NamedTempFile::new()?;
+    std::fs::write(&credentials, "u:p\n")?;
+    let keys = format!(
+        "jwks_url: '{url}', ca_file: {:?}, proxy_url: 'http://{}', proxy_credentials_file: {:?}",
+        authority.path("ca.pem"),
+        proxy.local_addr()?,
+        credentials.path()
+    );
+    let tunnel = tokio::spawn(async move {
+        let target = url.trim_start_matches("https://").trim_end_matches("/keys");
+        let mut client = BufReader::new(proxy.accept().await?.0);
+        let mut head = String::new();
+        while client.read_line(&mut head).await? > "\r\n".len() {}
+        assert!(head.starts_with(&format!("CONNECT {target} ")), "{head}");
+        assert!(head.contains("proxy-authorization: Basic dTpw"), "{head}");
+        client.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await?;
+        let _ = tokio::io::copy_bidirectional(&mut client, &mut TcpStream::connect(target).await?).await;
+        anyhow::Ok(())
+    });
+    let server = start(&issuer.config_with("corp", &keys))?;
+    Connection::login(&server, "nats", &issuer.token("ann", APP, HOUR)).await?;
+    assert!(!issuer.last_request().contains("authorization"));
+    tokio::time::timeout(WAIT_TIMEOUT, tunnel).await??
 }

@@ -65,6 +65,8 @@ pub(super) enum KeySetError {
 pub(super) enum ProviderError {
     #[error(transparent)]
     Tls(#[from] TlsError),
+    #[error("proxy_url: {0}")]
+    Proxy(hyper::http::Error),
     #[error("{url:?}: {error}")]
     Request { url: String, error: HttpError },
     #[error("{url:?}: status {status}")]

@@ -4,9 +4,11 @@ use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::header::{ACCEPT, AUTHORIZATION, USER_AGENT};
+use hyper::header::{ACCEPT, AUTHORIZATION, PROXY_AUTHORIZATION, USER_AGENT};
 use hyper::http::request::Builder;
 use hyper::{Request, StatusCode};
 use mainstem_core::config::IssuerConfig;
@@ -41,8 +43,20 @@ impl HttpClient {
         if url.starts_with("https:") {
             tls = Some(mainstem_net::tls::client_config(issuer.ca_file.as_deref(), None)?);
         }
+        let client = match (tls, &issuer.proxy_url) {
+            (Some(tls), Some(proxy)) => {
+                let mut connect = Request::connect(proxy).header(USER_AGENT, AGENT);
+                if let Some(path) = &issuer.proxy_credentials_file {
+                    let credentials = STANDARD.encode(read_secret(path)?);
+                    connect = connect.header(PROXY_AUTHORIZATION, format!("Basic {credentials}"));
+                }
+                let (head, ()) = connect.body(()).map_err(ProviderError::Proxy)?.into_parts();
+                Client::proxied(tls, head.uri, head.headers)
+            }
+            (tls, _) => Client::new(tls, Mode::Http1Unpooled),
+        };
         Ok(Self {
-            client: Client::new(tls, Mode::Http1Unpooled),
+            client,
             bearer_token_file: issuer.bearer_token_file.clone(),
         })
     }
