@@ -36,7 +36,6 @@ pub struct Access {
     /// Serializes the replacements of `users`.
     pub(super) updating: Mutex<()>,
     pub(super) account_changes: AccountChanges,
-    pub(super) verifier: OnceLock<Arc<dyn TokenVerifier>>,
     pub(super) callout: OnceLock<Arc<dyn super::CalloutClient>>,
     pool: HashPool,
     reloads: watch::Sender<()>,
@@ -76,7 +75,6 @@ impl Access {
             users: ArcSwap::from_pointee(users),
             updating: Mutex::default(),
             account_changes: AccountChanges::default(),
-            verifier: OnceLock::new(),
             callout: OnceLock::new(),
             pool: HashPool::start(threads)?,
             reloads: watch::Sender::new(()),
@@ -100,7 +98,19 @@ impl Access {
 
     /// Installs the verifier of OIDC tokens. Until then they are refused.
     pub fn set_token_verifier(&self, verifier: Arc<dyn TokenVerifier>) {
-        self.verifier.get_or_init(|| verifier);
+        self.users.load().verifier.get_or_init(|| verifier);
+    }
+
+    /// Marks all principals as outdated, because an issuer has withdrawn a signing key. Frontends then
+    /// [`recheck`](Self::recheck) their connections.
+    pub fn invalidate_principals(&self, accounts: &Accounts) {
+        self.replace(
+            |before| Authenticator {
+                policy_version: super::next_policy_version(),
+                ..before.clone()
+            },
+            accounts,
+        );
     }
 
     /// Runs slow work, such as hashing a password, on the hash threads.
@@ -196,7 +206,7 @@ impl Access {
     }
 
     fn authenticate_token(self: &Arc<Self>, label: &str, token: &str, connection_type: &str) -> Login {
-        let verification = match self.verifier.get() {
+        let verification = match self.users.load().verifier.get() {
             _ if token.len() > MAX_TOKEN_BYTES => {
                 Verification::Done(Err(format!("larger than {MAX_TOKEN_BYTES} bytes")))
             }
@@ -234,8 +244,16 @@ impl Access {
     }
 
     /// Restores the principal of a token user's login session from its [grant](Principal::owner).
-    pub fn resume_grant(&self, owner: &str, connection_type: &str, expires: Instant) -> Option<Principal> {
-        self.users.load().resume_grant(owner, connection_type, expires)
+    pub fn resume_grant(
+        &self,
+        owner: &str,
+        signing_key: Option<u64>,
+        connection_type: &str,
+        expires: Instant,
+    ) -> Option<Principal> {
+        self.users
+            .load()
+            .resume_grant(owner, signing_key, connection_type, expires)
     }
 
     /// Gives a connection the permissions and expiry of a new login, in the account and with the client ID that it has.

@@ -226,7 +226,8 @@ impl Authenticator {
         roles.retain(|value| self.mapped_roles(issuer, &claims.account, value).next().is_some());
         roles.sort();
         roles.dedup();
-        let grant = new_token_grant(user.clone(), claims.account, roles, after);
+        let mut grant = new_token_grant(user.clone(), claims.account, roles, after);
+        grant.signing_key = Some(claims.signing_key);
         if grant.encoded.len() > MAX_GRANT_BYTES {
             return Err(refuse(&format!(
                 "its name and roles exceed {MAX_GRANT_BYTES} bytes"
@@ -244,6 +245,7 @@ impl Authenticator {
     pub(super) fn resume_grant(
         &self,
         owner: &str,
+        signing_key: Option<u64>,
         connection_type: &str,
         expires: Instant,
     ) -> Option<Principal> {
@@ -251,7 +253,8 @@ impl Authenticator {
             let principal = self.resume_jwt(grant, expires);
             return principal.filter(|principal| self.allows_connection_type(principal, connection_type));
         }
-        let grant = decode_token_grant(owner)?;
+        let mut grant = decode_token_grant(owner)?;
+        grant.signing_key = signing_key;
         let allowed = self.issuer_of(&grant.user)?.allowed_connection_types.as_deref();
         let is_allowed = allows_connection_type(allowed, connection_type) && Instant::now() < expires;
         let principal = self.token_principal(Arc::new(grant), None).ok()?;
@@ -323,6 +326,12 @@ impl Authenticator {
         }
         if grant.after < self.managed.revoked_until(&account, &grant.user) {
             return Err("it is revoked".to_owned());
+        }
+        if let Some(key) = grant.signing_key
+            && let Some(verifier) = self.verifier.get()
+            && verifier.is_withdrawn(&issuer.name, key)
+        {
+            return Err("its signing key is withdrawn".to_owned());
         }
         let roles = grant
             .roles

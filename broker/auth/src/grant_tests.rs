@@ -68,6 +68,7 @@ impl Fixture {
             account: "$G".into(),
             roles: roles.iter().map(|role| (*role).to_owned()).collect(),
             issued_at: Some(issued_at),
+            signing_key: 0,
             expires: Instant::now() + Duration::from_secs(3_600),
         };
         self.access.admit_token("test", Ok(claims), "MQTT")

@@ -20,8 +20,8 @@ mod scram_login;
 mod token;
 
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use hmac::{Hmac, Mac as _};
 use mainstem_core::account::{Account, Accounts};
@@ -60,6 +60,7 @@ pub struct Authenticator {
     file: Arc<Configured>,
     managed: Managed,
     trust: Arc<Trust>,
+    verifier: Arc<OnceLock<Arc<dyn TokenVerifier>>>,
     /// The accounts that users can have, by name.
     accounts: Arc<HashMap<String, Arc<Account>>>,
     meters: Arc<Meters>,
@@ -205,6 +206,7 @@ impl Authenticator {
             file: Arc::new(file),
             managed: Managed::default(),
             trust: Arc::new(trust),
+            verifier: Arc::default(),
             accounts: accounts_by_name(accounts),
             meters: Arc::default(),
             policy_version: next_policy_version(),
@@ -225,6 +227,7 @@ impl Authenticator {
             }
         }
         self.managed = old.managed.clone();
+        self.verifier = Arc::clone(&old.verifier);
         Arc::make_mut(&mut self.trust).inherit(&old.trust);
         self.meters = Arc::clone(&old.meters);
         self

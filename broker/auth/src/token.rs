@@ -20,6 +20,9 @@ const GRANT_PREFIX: &str = "$oidc?";
 pub trait TokenVerifier: Send + Sync {
     /// Verifies an OIDC token. Must not block.
     fn verify(&self, token: &str) -> Verification;
+
+    /// Whether the named issuer no longer publishes the key with this fingerprint. Must not block.
+    fn is_withdrawn(&self, issuer: &str, signing_key: u64) -> bool;
 }
 
 /// The claims of a token, or the reason for refusing it. The reason is logged, so it must not contain the token.
@@ -41,6 +44,8 @@ pub struct TokenClaims {
     /// The token's issue time, in Unix seconds.
     pub issued_at: Option<u64>,
     pub expires: Instant,
+    /// The fingerprint of the key that signed the token.
+    pub signing_key: u64,
 }
 
 /// Whether a secret has the form of a signed JWT.
@@ -70,6 +75,7 @@ pub(super) fn new_token_grant(user: String, account: String, roles: Vec<String>,
         account,
         roles,
         after,
+        signing_key: None,
     }
 }
 
@@ -94,6 +100,7 @@ pub(super) fn decode_token_grant(owner: &str) -> Option<TokenGrant> {
         roles,
         after,
         encoded: owner.to_owned(),
+        signing_key: None,
     })
 }
 

@@ -86,6 +86,12 @@ fn sessions_end_on_all_nodes_with_their_grant_or_password() -> Result<()> {
     let last = console(&nodes[2])?.with_header("cookie", &logged_out);
     last.send("POST", "/api/v1/logout", b"")?.ok()?;
     assert_eq!(statuses(&nodes, &logged_out)?, [401; 3]);
+
+    // The second session makes the other nodes fetch the new signing key, and find that the old one is withdrawn.
+    let of_old_key = token_session("eve")?;
+    issuer.rotate();
+    assert_eq!(statuses(&nodes, &token_session("eve")?)?, [200; 3]);
+    assert_eq!(statuses(&nodes, &of_old_key)?, [401; 3]);
     Ok(())
 }
 

@@ -105,6 +105,8 @@ pub struct TokenGrant {
     pub after: u64,
     /// The stored form of the [grant](super::Principal::owner).
     pub encoded: String,
+    /// The fingerprint of the key that signed the token. It is not in the stored form, so bindings and wills outlive the key.
+    pub signing_key: Option<u64>,
 }
 
 /// A JWT user, with the limits computed from one version of its account's JWT. The user's own JWT is not kept.

@@ -52,8 +52,9 @@ impl Broker {
         let telemetry = Plan::load(&new.telemetry).map_err(|error| error.to_string())?;
         let front = &self.serving.front;
         let was_open = front.access.users().admits_anonymous();
-        front.access.reload(&new.auth, &front.node.accounts);
+        // The signing keys change first, because principals are renewed against them.
         self.frontends.identity.set_issuers(issuers, &new);
+        front.access.reload(&new.auth, &front.node.accounts);
         if let (Some(resolver), Some(operator)) = (&self.frontends.identity.resolver, &new.auth.operator) {
             resolver.reload(&operator.preload);
         }

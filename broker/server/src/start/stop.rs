@@ -24,6 +24,7 @@ impl Broker {
     ) -> ExitCode {
         let mut service_states = ServiceStates::of(self.streams.as_ref());
         let directory = Arc::clone(&self.frontends.identity.directory);
+        let oidc = Arc::clone(&self.frontends.identity.oidc);
         let front = Arc::clone(&self.serving.front);
         loop {
             let trapped = tokio::select! {
@@ -33,6 +34,11 @@ impl Broker {
                 }
                 revision = directory.next_unenforced() => {
                     self.enforce_directory(revision).await;
+                    continue;
+                }
+                () = oidc.next_withdrawal() => {
+                    front.access.invalidate_principals(&front.node.accounts);
+                    self.enforce_access().await;
                     continue;
                 }
                 state = service_states.next() => {

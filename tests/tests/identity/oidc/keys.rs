@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use mainstem_tests::issuer::Issuer;
 use mainstem_tests::server::{Signal, WAIT_TIMEOUT};
 use mainstem_tests::watch::until_metric;
@@ -16,7 +16,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 
-use super::ports::Connection;
+use super::ports::{Connection, PORTS, amqp_login};
 use super::{APP, HOUR, expect_refusal, start};
 use crate::certificates::CertificateAuthority;
 
@@ -44,6 +44,23 @@ async fn a_rotated_key_is_fetched_at_once_but_unknown_keys_do_not_flood_the_prov
     assert!(issuer.key_requests() as u64 <= 2 + started.elapsed().as_secs() / 5);
     assert_eq!(stranger.key_requests(), 0);
     Ok(())
+}
+
+#[tokio::test]
+async fn a_withdrawn_key_closes_its_connections_on_every_port() -> Result<()> {
+    let issuer = Issuer::start()?;
+    let server = start(&issuer.config("corp"))?;
+    let old = issuer.token("ann", APP, HOUR);
+    let mut connections = Vec::new();
+    for (port, _) in PORTS {
+        connections.push((port, Connection::login(&server, port, &old).await?));
+    }
+    issuer.rotate();
+    let mut current = amqp_login(&server, &issuer.token("ann", APP, HOUR)).await?;
+    for (port, connection) in connections {
+        connection.await_close().await.context(port)?;
+    }
+    current.declare("orders").await.map(drop)
 }
 
 #[tokio::test]
@@ -87,11 +104,12 @@ async fn a_key_file_replaces_the_provider_and_is_watched() -> Result<()> {
     std::fs::write(&file, issuer.keys().to_string())?;
     let server = start(&issuer.config_with("corp", &format!("jwks_file: {file:?}")))?;
     let old = issuer.token("ann", APP, HOUR);
-    Connection::login(&server, "nats", &old).await?;
+    let connection = Connection::login(&server, "nats", &old).await?;
 
     issuer.rotate();
     std::fs::write(&file, issuer.keys().to_string())?;
     server.await_log("Reloaded server configuration")?;
+    connection.await_close().await?;
     expect_refusal(&server, &old, "unknown key ID").await?;
     Connection::login(&server, "nats", &issuer.token("ann", APP, HOUR)).await?;
     assert_eq!(issuer.key_requests(), 0);

@@ -26,8 +26,13 @@ impl TokenVerifier for Verifier {
             account: "A".to_owned(),
             roles: vec!["all".to_owned()],
             issued_at: None,
+            signing_key: 0,
             expires: Instant::now() + Duration::from_secs(seconds),
         }))
+    }
+
+    fn is_withdrawn(&self, _: &str, _: u64) -> bool {
+        false
     }
 }
 

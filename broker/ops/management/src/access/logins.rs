@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use front_http_common::{Api, Rejection, Sessions};
 use futures_util::future::BoxFuture;
-use mainstem_core::auth::{Principal, UserSource};
+use mainstem_core::auth::{Principal, Proof, UserSource};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
@@ -32,6 +32,9 @@ pub(crate) struct Session {
     user: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     grant: Option<String>,
+    /// The fingerprint of the key that signed an OIDC user's token. Older releases omit and ignore it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    signing_key: Option<u64>,
     fingerprint: String,
     /// When the session was opened, in Unix milliseconds; 0 if an older release opened the session.
     #[serde(default)]
@@ -118,6 +121,10 @@ impl Service {
         let session = Session {
             user: principal.user().map(str::to_owned),
             grant: grant.map(str::to_owned),
+            signing_key: match &principal.proof {
+                Proof::Oidc(grant) => grant.signing_key,
+                _ => None,
+            },
             fingerprint: match grant {
                 Some(grant) => digest(&secret, grant),
                 None => mainstem_auth::fingerprint(principal, secret.as_bytes())?,
@@ -166,6 +173,13 @@ impl Service {
                 self.reconcile_login(id, None).await
             }
         };
+        // Another node may have opened the session with a new signing key, which this node has not fetched yet.
+        if let Some(session) = &session
+            && let Some(key) = session.signing_key
+            && let Some((issuer, _)) = session.user.as_deref().and_then(|user| user.split_once(':'))
+        {
+            self.oidc.fetch_key_if_unknown(issuer, key).await;
+        }
         Ok(session.and_then(|session| self.principal_of(&session, secret)))
     }
 
@@ -188,8 +202,12 @@ impl Service {
             return None;
         }
         let remaining = Duration::from_millis(session.expires_ms.abs_diff(now));
-        self.access
-            .resume_grant(grant, via, std::time::Instant::now().checked_add(remaining)?)
+        self.access.resume_grant(
+            grant,
+            session.signing_key,
+            via,
+            std::time::Instant::now().checked_add(remaining)?,
+        )
     }
 
     async fn reconcile_login(&self, id: &str, session: Option<Session>) -> Option<Session> {
@@ -225,6 +243,7 @@ mod tests {
         Session {
             user: Some(user.into()),
             grant: None,
+            signing_key: None,
             fingerprint: String::new(),
             opened_ms: 0,
             expires_ms: i64::MAX,

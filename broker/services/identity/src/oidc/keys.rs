@@ -1,5 +1,6 @@
 //! An issuer's public keys (RFC 7517), and the verification of signatures (RFC 7515, RFC 7518).
 
+use aws_lc_rs::digest::{SHA256, digest};
 use aws_lc_rs::signature::{
     self, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm,
 };
@@ -18,6 +19,8 @@ pub(super) struct KeySet(Vec<Key>);
 
 struct Key {
     id: Option<String>,
+    /// A digest of the public key. Unlike the ID, it is always present, and a provider cannot reuse it for another key.
+    fingerprint: u64,
     /// The only algorithm that the key may be used with, if it names one.
     algorithm: Option<String>,
     material: Material,
@@ -79,13 +82,22 @@ impl KeySet {
         self.0.is_empty()
     }
 
+    pub(super) fn contains(&self, fingerprint: u64) -> bool {
+        self.0.iter().any(|key| key.fingerprint == fingerprint)
+    }
+
+    pub(super) fn is_subset(&self, other: &Self) -> bool {
+        self.0.iter().all(|key| other.contains(key.fingerprint))
+    }
+
+    /// Returns the fingerprint of the key that made the signature.
     pub(super) fn verify(
         &self,
         key_id: Option<&str>,
         algorithm: &str,
         message: &[u8],
         signature: &[u8],
-    ) -> Result<(), Mismatch> {
+    ) -> Result<u64, Mismatch> {
         let mut mismatch = Mismatch::UnknownKey;
         for key in self
             .0
@@ -93,7 +105,7 @@ impl KeySet {
             .filter(|key| key_id.is_none() || key.id.is_none() || key.id.as_deref() == key_id)
         {
             match key.verify(algorithm, message, signature) {
-                Some(true) => return Ok(()),
+                Some(true) => return Ok(key.fingerprint),
                 Some(false) => mismatch = Mismatch::Signature,
                 None if mismatch == Mismatch::UnknownKey => mismatch = Mismatch::Algorithm,
                 None => {}
@@ -128,8 +140,13 @@ impl Key {
             ("OKP", "Ed25519") => curve(&["EdDSA", "Ed25519"], &signature::ED25519, decode(&jwk.x)?),
             _ => return None,
         };
+        let hash = match &material {
+            Material::Rsa(key) => digest(&SHA256, &key.n),
+            Material::Curve(..) => digest(&SHA256, &decode(&jwk.x)?),
+        };
         is_for_signatures.then_some(Self {
             id: jwk.kid,
+            fingerprint: u64::from_be_bytes(*hash.as_ref().first_chunk()?),
             algorithm: jwk.alg,
             material,
         })

@@ -20,7 +20,7 @@ use mainstem_streams::TrustedClock;
 use parking_lot::Mutex;
 use send_sync::SendSync;
 use tokio::runtime::Handle;
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinSet;
 
 pub use self::error::{IssuerError, SignOnError, TokenError};
@@ -42,6 +42,15 @@ pub struct Oidc {
     clock: Arc<TrustedClock>,
     waiting: Arc<Semaphore>,
     sign_ons: Semaphore,
+    withdrawals: Arc<Notify>,
+}
+
+enum SignatureCheck {
+    Valid {
+        signing_key: u64,
+    },
+    /// The signature must be checked again after the key refresh with this number.
+    AfterRefresh(u64),
 }
 
 /// Issuers whose key and CA files are loaded.
@@ -80,6 +89,7 @@ impl Oidc {
             clock: Arc::clone(clock),
             waiting: Arc::new(Semaphore::new(MAX_WAITING_TOKENS)),
             sign_ons: Semaphore::new(MAX_CONCURRENT_SIGN_ONS),
+            withdrawals: Arc::default(),
         })
     }
 
@@ -93,7 +103,10 @@ impl Oidc {
             let cache = cache_directory.map(|directory| directory.join(format!("{name}.json")));
             let replaced = before.iter().find(|other| other.config.name == *name);
             provider.inherit_keys(replaced.map(|other| &**other), cache.as_deref());
-            tasks.spawn_on(Arc::clone(provider).run(cache), &self.runtime);
+            tasks.spawn_on(
+                Arc::clone(provider).run(cache, Arc::clone(&self.withdrawals)),
+                &self.runtime,
+            );
         }
         self.providers.store(Arc::new(providers));
         *self.tasks.lock() = tasks;
@@ -109,6 +122,29 @@ impl Oidc {
             }
         };
         self.providers.load().iter().map(status).collect()
+    }
+
+    /// Resolves when a refresh may have withdrawn a signing key, so that connections must be rechecked.
+    pub async fn next_withdrawal(&self) {
+        self.withdrawals.notified().await;
+    }
+
+    /// Refreshes an issuer's keys if none has this fingerprint, at the limited rate that applies to tokens with unknown keys.
+    pub async fn fetch_key_if_unknown(&self, issuer: &str, signing_key: u64) {
+        if let Some(provider) = self.provider_named(issuer)
+            && !provider.keys.load().contains(signing_key)
+            && let Some(number) = provider.demand_refresh()
+        {
+            provider.wait_for_refresh(number).await;
+        }
+    }
+
+    fn provider_named(&self, name: &str) -> Option<Arc<Provider>> {
+        let providers = self.providers.load();
+        providers
+            .iter()
+            .find(|provider| provider.config.name == name)
+            .cloned()
     }
 
     /// The first issuer with the token's `iss` and one of its audiences.
@@ -128,10 +164,12 @@ impl Oidc {
     fn try_verify(&self, token: &str) -> Result<Verification, TokenError> {
         let token = Token::parse(token)?;
         let provider = self.provider_of(&token)?;
-        let Some(refresh) = provider.check_or_demand(&token)? else {
-            return Ok(Verification::Done(Ok(
-                token.claims(&provider.config, now(&self.clock))?
-            )));
+        let refresh = match provider.check_or_demand(&token)? {
+            SignatureCheck::Valid { signing_key } => {
+                let claims = token.claims(&provider.config, signing_key, now(&self.clock))?;
+                return Ok(Verification::Done(Ok(claims)));
+            }
+            SignatureCheck::AfterRefresh(number) => number,
         };
         let permit = Arc::clone(&self.waiting).try_acquire_owned();
         let permit = permit.map_err(|_| TokenError::Busy)?;
@@ -139,7 +177,7 @@ impl Oidc {
         Ok(Verification::Pending(Box::pin(async move {
             let _permit = permit;
             let verified = provider.check_after(refresh, &token).await;
-            let claims = verified.and_then(|()| token.claims(&provider.config, now(&clock)));
+            let claims = verified.and_then(|key| token.claims(&provider.config, key, now(&clock)));
             claims.map_err(|error| error.to_string())
         })))
     }
@@ -149,6 +187,14 @@ impl TokenVerifier for Oidc {
     fn verify(&self, token: &str) -> Verification {
         self.try_verify(token)
             .unwrap_or_else(|error| Verification::Done(Err(error.to_string())))
+    }
+
+    fn is_withdrawn(&self, issuer: &str, signing_key: u64) -> bool {
+        self.provider_named(issuer).is_some_and(|provider| {
+            // The key set is empty only until the first successful fetch.
+            let keys = provider.keys.load();
+            !keys.is_empty() && !keys.contains(signing_key)
+        })
     }
 }
 
@@ -160,24 +206,25 @@ impl Provider {
         Ok(())
     }
 
-    /// Verifies the token's signature with the current keys. If newer keys might verify it, requests a refresh and returns that
-    /// refresh's number.
-    fn check_or_demand(&self, token: &Token) -> Result<Option<u64>, TokenError> {
-        let Err(mismatch) = token.verify_signature(&self.keys.load()) else {
-            return Ok(None);
+    /// Verifies the token's signature with the current keys. If newer keys might verify it, requests a refresh.
+    fn check_or_demand(&self, token: &Token) -> Result<SignatureCheck, TokenError> {
+        let mismatch = match token.verify_signature(&self.keys.load()) {
+            Ok(signing_key) => return Ok(SignatureCheck::Valid { signing_key }),
+            Err(mismatch) => mismatch,
         };
         if !token.may_need_new_keys(&mismatch) {
             return Err(token.signature_error(&mismatch));
         }
         if let Some(number) = self.demand_refresh() {
-            return Ok(Some(number));
+            return Ok(SignatureCheck::AfterRefresh(number));
         }
         // No key refresh is pending, but one may have just finished, so verify again.
-        self.check(token)?;
-        Ok(None)
+        let signing_key = self.check(token)?;
+        Ok(SignatureCheck::Valid { signing_key })
     }
 
-    fn check(&self, token: &Token) -> Result<(), TokenError> {
+    /// Verifies the token's signature, and returns the fingerprint of its key.
+    fn check(&self, token: &Token) -> Result<u64, TokenError> {
         let keys = self.keys.load();
         if keys.is_empty() {
             return Err(TokenError::KeysUnavailable(self.config.name.clone()));
@@ -187,15 +234,15 @@ impl Provider {
             .map_err(|mismatch| token.signature_error(&mismatch))
     }
 
-    async fn check_after(&self, refresh: u64, token: &Token) -> Result<(), TokenError> {
+    async fn check_after(&self, refresh: u64, token: &Token) -> Result<u64, TokenError> {
         self.wait_for_refresh(refresh).await;
         self.check(token)
     }
 
-    async fn verify_signature(&self, token: &Token) -> Result<(), TokenError> {
+    async fn verify_signature(&self, token: &Token) -> Result<u64, TokenError> {
         match self.check_or_demand(token)? {
-            Some(number) => self.check_after(number, token).await,
-            None => Ok(()),
+            SignatureCheck::AfterRefresh(number) => self.check_after(number, token).await,
+            SignatureCheck::Valid { signing_key } => Ok(signing_key),
         }
     }
 }

@@ -113,13 +113,24 @@ impl Provider {
         }
     }
 
-    /// Refreshes the keys now, periodically, and on demand.
-    pub(super) async fn run(self: Arc<Self>, cache: Option<PathBuf>) {
+    /// Refreshes the keys now, periodically, and on demand. Notifies `withdrawals` when a key may have been withdrawn.
+    pub(super) async fn run(self: Arc<Self>, cache: Option<PathBuf>, withdrawals: Arc<Notify>) {
         let name = &self.config.name;
         let mut backoff = Backoff::new(RETRY_DELAY, REFRESH_INTERVAL);
         loop {
             self.refreshes.send_modify(|refreshes| refreshes.started += 1);
+            let before = self.keys.load_full();
             let outcome = self.refresh(cache.as_deref()).await;
+            // A reload that changes the source of the keys leaves none to compare with, while connections are still open.
+            let are_first_keys = before.is_empty() && !self.keys.load().is_empty();
+            if are_first_keys {
+                withdrawals.notify_one();
+            } else if !before.is_subset(&self.keys.load()) {
+                tracing::info!(
+                    "issuer {name}: a signing key was withdrawn, so its connections and sessions end"
+                );
+                withdrawals.notify_one();
+            }
             match &outcome {
                 Ok(()) if self.refreshes.borrow().has_last_failed => {
                     tracing::info!("issuer {name}: the keys are available again")

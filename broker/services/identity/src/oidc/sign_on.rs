@@ -78,7 +78,7 @@ impl Oidc {
         }
         // Verify that the provider issued the ID token for this client and this sign-on attempt.
         let id = Token::parse(&tokens.id_token)?;
-        provider.verify_signature(&id).await?;
+        let id_key = provider.verify_signature(&id).await?;
         let is_for_others = id.text("azp").is_ok_and(|party| party != client_id);
         if id.text("iss")? != provider.config.url || !id.has_audience("aud", &[client_id])? || is_for_others {
             return Err(SignOnError::WrongIssuerOrClient);
@@ -94,20 +94,18 @@ impl Oidc {
             && access.text("iss") == id.text("iss")
             && provider.check_audience(&access).is_ok()
             && [access.text("sub"), access.text("uid")].contains(&Ok(id.text("sub")?))
-            && provider.verify_signature(&access).await.is_ok()
+            && let Ok(access_key) = provider.verify_signature(&access).await
             && let Ok(user) = access.text(&config.user_claim)
         {
             // Even if only the ID token has roles, the name is the one that the user has on every other protocol.
-            let claims = access.claims(config, now);
-            return Ok(claims.or_else(|_| id.claims_for(user, config, now))?);
+            let claims = access.claims(config, access_key, now);
+            return Ok(claims.or_else(|_| id.claims_for(user, config, id_key, now))?);
         }
-        Ok(id.claims(config, now)?)
+        Ok(id.claims(config, id_key, now)?)
     }
 
     fn sign_on_provider(&self, name: &str) -> Result<(std::sync::Arc<Provider>, String), SignOnError> {
-        let providers = self.providers.load();
-        let provider = providers.iter().find(|provider| provider.config.name == name);
-        provider
+        self.provider_named(name)
             .and_then(|provider| Some((provider.clone(), provider.config.client_id.clone()?)))
             .ok_or_else(|| SignOnError::NotConfigured(name.to_owned()))
     }

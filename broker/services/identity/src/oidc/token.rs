@@ -64,7 +64,7 @@ impl Token {
         Ok(audiences.iter().any(|audience| own.contains(&audience.as_str())))
     }
 
-    pub(super) fn verify_signature(&self, keys: &KeySet) -> Result<(), Mismatch> {
+    pub(super) fn verify_signature(&self, keys: &KeySet) -> Result<u64, Mismatch> {
         keys.verify(
             self.key_id.as_deref(),
             &self.algorithm,
@@ -87,8 +87,13 @@ impl Token {
     }
 
     /// Checks the validity period against the Unix time `now`, and extracts the configured claims.
-    pub(super) fn claims(&self, issuer: &IssuerConfig, now: Duration) -> Result<TokenClaims, TokenError> {
-        self.claims_for(self.text(&issuer.user_claim)?, issuer, now)
+    pub(super) fn claims(
+        &self,
+        issuer: &IssuerConfig,
+        signing_key: u64,
+        now: Duration,
+    ) -> Result<TokenClaims, TokenError> {
+        self.claims_for(self.text(&issuer.user_claim)?, issuer, signing_key, now)
     }
 
     /// Like [`claims`](Self::claims), with the user's name given by the caller.
@@ -96,6 +101,7 @@ impl Token {
         &self,
         user: &str,
         issuer: &IssuerConfig,
+        signing_key: u64,
         now: Duration,
     ) -> Result<TokenClaims, TokenError> {
         let expires = self.time("exp")?.ok_or_else(|| missing("exp"))?;
@@ -132,6 +138,7 @@ impl Token {
             roles: roles.into_iter().map(str::to_owned).collect(),
             issued_at: issued_at.map(|time| time.as_secs()),
             expires: Instant::now() + lifetime.min(MAX_LIFETIME),
+            signing_key,
         })
     }
 
@@ -225,7 +232,7 @@ mod tests {
             roles_claim: "a.b.roles".to_owned(),
             ..IssuerConfig::default()
         };
-        token(&json!({"alg": "EdDSA"}), &claims, 1)?.claims(&issuer, NOW)
+        token(&json!({"alg": "EdDSA"}), &claims, 1)?.claims(&issuer, 0, NOW)
     }
 
     #[test]
@@ -247,7 +254,10 @@ mod tests {
             (json!({"alg": "none"}), 1, Err(Mismatch::Algorithm)),
         ] {
             assert_eq!(
-                token(&header, &json!({}), seed).unwrap().verify_signature(&keys),
+                token(&header, &json!({}), seed)
+                    .unwrap()
+                    .verify_signature(&keys)
+                    .map(drop),
                 expected,
                 "{header}"
             );
