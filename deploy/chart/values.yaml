@@ -51,6 +51,8 @@ usersSecret: ""
 #   corp:
 #     clientSecret: {name: mainstem-sso, key: client-secret}
 #     ca: {name: internal-ca, key: ca.crt}
+#     bearerToken: {name: mainstem-discovery, key: token}
+#     proxyCredentials: {name: proxy-login, key: credentials}
 issuerSecrets: {}
 
 # Keys of existing Secrets for config.telemetry: request `headers` (NAME=VALUE lines), the collector's `ca`, and a client `cert` and `key`.
