@@ -440,6 +440,7 @@ impl Authenticator {
             Some(self.meters.get(name, Some(user), quota))
         });
         principal.throttle = Throttle::new(
+            principal.user().unwrap_or_default(),
             of_user,
             of_account.map(|quota| self.meters.get(name, None, quota)),
         );

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use mainstem_core::auth::{AccountAccess, AuthError};
 use mainstem_core::config::{Permissions, Quota, RoleMapping, SubjectPermission};
+use mainstem_core::quota::Resource;
 
 use super::scram::{Mechanism, Verifier};
 use super::*;
@@ -260,7 +261,8 @@ fn a_users_own_quota_replaces_the_default() {
             .renew(&ann)
             .unwrap()
             .throttle()
-            .charge(1_000, 0)
+            .charge(Resource::Messages, 1_000)
+            .delay
             .is_zero()
     );
     assert!(
@@ -268,7 +270,8 @@ fn a_users_own_quota_replaces_the_default() {
             .token("bob", &["wide"], 1)
             .unwrap()
             .throttle()
-            .charge(1_000, 0)
+            .charge(Resource::Messages, 1_000)
+            .delay
             .is_zero()
     );
 }

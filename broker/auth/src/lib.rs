@@ -318,6 +318,11 @@ impl Authenticator {
         self.meters.throttled_time()
     }
 
+    /// The number of requests and connections of each account that ended on this node while they waited for a quota.
+    pub fn quota_refusals(&self) -> std::collections::HashMap<String, u64> {
+        self.meters.refusals()
+    }
+
     /// An unrestricted user of the system account is an administrator by default.
     pub fn role_of(&self, user: &UserConfig) -> Option<Role> {
         let is_default = user.account == self.file.system_account && user.permissions.is_none();

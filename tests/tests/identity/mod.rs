@@ -6,6 +6,7 @@ mod kafka;
 mod managed;
 pub mod oidc;
 mod permissions;
+mod quota_shares;
 mod quota_turns;
 mod quotas;
 mod rabbitmq;

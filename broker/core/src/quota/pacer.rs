@@ -1,9 +1,9 @@
-//! Throttles one connection. Messages are charged to its quotas before they are handled, so a new connection
+//! Throttles one connection or HTTP request. Messages are charged to its quotas before they are handled, so a new connection
 //! cannot skip the wait.
 
 use std::time::{Duration, Instant};
 
-use super::Throttle;
+use super::{Resource, Throttle, Turn};
 
 /// A connection reserves at most one second's quota divided by this number at a time, which keeps pauses short. A single message
 /// may exceed that amount.
@@ -36,20 +36,14 @@ impl Credit {
     }
 }
 
-#[derive(Clone, Copy, Default)]
-struct Charge {
-    messages: u64,
-    bytes: u64,
-}
-
 /// A connection's state under its quotas.
+#[derive(Default)]
 pub struct Pacer {
     throttle: Throttle,
     messages: Credit,
     bytes: Credit,
-    /// The charge to the account's quota that is deferred until the user's own quota admits it. Until then, it must not delay
-    /// the account's other users.
-    deferred: Charge,
+    /// The turn for which the connection is waiting.
+    turn: Option<Turn>,
     /// Whether quota has been reserved for a message that has not been admitted yet.
     is_reserved: bool,
     /// Bytes of admitted messages that [`charge_input`](Self::charge_input) has not seen yet.
@@ -60,20 +54,20 @@ pub struct Pacer {
 }
 
 impl Pacer {
-    pub(crate) fn new(throttle: Throttle) -> Self {
-        Self {
-            throttle,
-            messages: Credit::default(),
-            bytes: Credit::default(),
-            deferred: Charge::default(),
-            is_reserved: false,
-            admitted_bytes: 0,
-            paused_until: None,
-            may_be_paused: false,
+    pub fn new(throttle: Throttle) -> Self {
+        let mut pacer = Self::default();
+        pacer.throttle = throttle;
+        pacer
+    }
+
+    /// Switches to the principal's current quotas. A change ends the pause, and cancels what was reserved.
+    pub fn follow(&mut self, throttle: &Throttle) {
+        if self.throttle != *throttle {
+            *self = Self::new(throttle.clone());
         }
     }
 
-    pub(crate) fn throttle(&self) -> &Throttle {
+    pub fn throttle(&self) -> &Throttle {
         &self.throttle
     }
 
@@ -82,16 +76,17 @@ impl Pacer {
         self.paused_until
     }
 
-    /// The end of the current pause. The frontend must not read or handle input before this returns `None`.
+    /// The end of the current pause, which another may follow. The frontend must not read or handle input before this returns `None`.
     pub fn current_pause(&mut self) -> Option<Instant> {
         self.may_be_paused = self.may_be_paused && self.paused_until > Some(Instant::now());
-        // Once the wait for the user's quota is over, charge the account's quota, which may start a second pause.
         if !self.may_be_paused
-            && let Charge { messages, bytes } = std::mem::take(&mut self.deferred)
-            && (messages > 0 || bytes > 0)
-            && let Some(account) = &self.throttle.account
+            && let Some(turn) = &self.turn
         {
-            self.pause(account.take_turn(messages, bytes));
+            let delay = self.throttle.delay(turn);
+            if delay.is_zero() {
+                self.turn = None;
+            }
+            self.pause(delay);
         }
         if self.may_be_paused {
             self.paused_until
@@ -110,20 +105,32 @@ impl Pacer {
         self.admitted_bytes > 0
     }
 
-    /// Reserves quota for the next message, unless already reserved. Returns whether the message may proceed; if not, the
-    /// connection is [paused](Self::current_pause) until the quota's earlier usage is paid off.
-    pub fn reserve(&mut self, bytes: u64) -> bool {
-        let throttle = &self.throttle;
-        let message_rate = || throttle.lowest(|quota| quota.messages_per_second);
-        let byte_rate = || throttle.lowest(|quota| quota.bytes_per_second);
-        let messages = self.messages.top_up(1, message_rate);
-        let bytes = self.bytes.top_up(bytes, byte_rate);
-        if messages > 0 || bytes > 0 {
-            self.deferred.messages += messages;
-            self.deferred.bytes += bytes;
-            if let Some(user) = &self.throttle.user {
-                self.pause(user.take_turn(messages, bytes));
-            }
+    /// [Pauses](Self::current_pause) the connection until `turn` has come.
+    pub fn wait_for(&mut self, turn: &Turn) {
+        if *turn != Turn::default() {
+            self.turn.get_or_insert_default().merge(turn);
+        }
+    }
+
+    /// Charges usage that could not be reserved, and pauses the connection until it is paid off. Returns an estimate of the pause.
+    pub fn charge(&mut self, resource: Resource, amount: u64) -> Duration {
+        let charged = self.throttle.charge(resource, amount);
+        self.wait_for(&charged.after);
+        charged.delay
+    }
+
+    /// Reserves quota for the next messages, unless already reserved. Returns whether they may proceed; if not, the connection is
+    /// [paused](Self::current_pause) until its user's earlier usage is paid off.
+    pub fn reserve(&mut self, messages: u64, bytes: u64) -> bool {
+        let messages = self
+            .messages
+            .top_up(messages, || self.throttle.lowest(Resource::Messages));
+        if messages > 0 {
+            self.wait_for(&self.throttle.charge(Resource::Messages, messages).before);
+        }
+        let bytes = self.bytes.top_up(bytes, || self.throttle.lowest(Resource::Bytes));
+        if bytes > 0 {
+            self.wait_for(&self.throttle.charge(Resource::Bytes, bytes).before);
         }
         self.is_reserved = true;
         self.current_pause().is_none()
@@ -135,6 +142,12 @@ impl Pacer {
         self.messages.take(1);
         self.bytes.take(bytes);
         self.admitted_bytes += bytes;
+    }
+
+    /// Consumes all that was [reserved](Self::reserve), for a request whose body has arrived in full.
+    pub fn admit_request(mut self) {
+        self.messages.left = 0;
+        self.bytes.left = 0;
     }
 
     /// Charges the quotas for the input bytes that were not part of a message. This may pause the connection, unless a message is
@@ -161,24 +174,9 @@ impl Pacer {
 /// Refunds the messages and bytes that were charged in advance but never arrived.
 impl Drop for Pacer {
     fn drop(&mut self) {
-        let messages = self.messages.left;
-        let bytes = self.bytes.left + self.admitted_bytes;
-        let Throttle { user, account } = &self.throttle;
-        if let Some(user) = user {
-            user.refund(messages, bytes);
-        }
-        if let Some(account) = account {
-            // The account has not been charged the deferred amount yet, so only the difference is charged or refunded.
-            let owed = self.deferred;
-            account.take_turn(
-                owed.messages.saturating_sub(messages),
-                owed.bytes.saturating_sub(bytes),
-            );
-            account.refund(
-                messages.saturating_sub(owed.messages),
-                bytes.saturating_sub(owed.bytes),
-            );
-        }
+        self.throttle.refund(Resource::Messages, self.messages.left);
+        self.throttle
+            .refund(Resource::Bytes, self.bytes.left + self.admitted_bytes);
     }
 }
 
@@ -202,7 +200,7 @@ mod tests {
 
     /// Overdraws the quota with one huge message, which is admitted at once because a message waits only for earlier usage.
     fn run_into_debt(mut pacer: Pacer) {
-        assert!(pacer.reserve(1_000_000));
+        assert!(pacer.reserve(1, 1_000_000));
         pacer.admit(1_000_000);
         pacer.charge_input(1_000_000, false);
     }
@@ -210,23 +208,20 @@ mod tests {
     #[test]
     fn a_user_waiting_for_its_own_quota_does_not_delay_its_account() {
         let meters = Meters::default();
-        run_into_debt(Pacer::new(Throttle::new(meter(&meters, Some("ann")), None)));
-        let mut waiting = Pacer::new(Throttle::new(meter(&meters, Some("ann")), meter(&meters, None)));
-        let account = Throttle::new(None, meter(&meters, None));
-        assert!(!waiting.reserve(1_000_000));
-        assert!(account.debt().is_zero());
-        waiting.paused_until = None;
-        assert_eq!(waiting.current_pause(), None);
-        assert!(account.debt() > DAY);
+        let ann = Throttle::new("ann", meter(&meters, Some("ann")), meter(&meters, None));
+        run_into_debt(Pacer::new(ann.clone()));
+        let mut waiting = Pacer::new(ann);
+        assert!(!waiting.reserve(1, 1_000_000));
+        assert!(Pacer::new(Throttle::new("bob", None, meter(&meters, None))).reserve(1, 1));
     }
 
     #[test]
     fn announced_bytes_that_never_arrive_are_refunded() {
         let meters = Meters::default();
-        let throttle = Throttle::new(meter(&meters, Some("ann")), meter(&meters, None));
+        let throttle = Throttle::new("ann", meter(&meters, Some("ann")), meter(&meters, None));
         for is_admitted in [false, true] {
             let mut pacer = Pacer::new(throttle.clone());
-            assert!(pacer.reserve(1_000_000));
+            assert!(pacer.reserve(1, 1_000_000));
             if is_admitted {
                 pacer.admit(1_000_000);
             }
@@ -238,7 +233,7 @@ mod tests {
 
     #[test]
     fn a_ping_does_not_wait_for_the_debt_of_others() {
-        let throttle = Throttle::new(None, meter(&Meters::default(), None));
+        let throttle = Throttle::new("ann", None, meter(&Meters::default(), None));
         run_into_debt(Pacer::new(throttle.clone()));
         assert_eq!(throttle.charge_control(2), Duration::from_secs(2));
     }
@@ -246,16 +241,16 @@ mod tests {
     #[test]
     fn new_connections_queue_behind_the_debt_of_earlier_ones() {
         let meters = Meters::default();
-        let connect = || Pacer::new(Throttle::new(None, meter(&meters, None)));
+        let connect = || Pacer::new(Throttle::new("ann", None, meter(&meters, None)));
         run_into_debt(connect());
         let [mut second, mut third] = [connect(), connect()];
-        assert!(!second.reserve(1_000_000));
+        assert!(!second.reserve(1, 1_000_000));
         let turn = second.paused_until();
-        assert!(!third.reserve(1));
+        assert!(!third.reserve(1, 1));
         assert!(third.paused_until() > turn.map(|turn| turn + DAY));
         // Neither a repeated reservation nor other input extends the waiting connection's pause.
         second.charge_input(100, true);
-        assert!(!second.reserve(1_000_000));
+        assert!(!second.reserve(1, 1_000_000));
         assert_eq!(second.paused_until(), turn);
     }
 

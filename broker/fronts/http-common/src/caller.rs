@@ -13,6 +13,7 @@ use bytes::Bytes;
 use http_body::Body as _;
 use mainstem_core::auth::Principal;
 use mainstem_core::budget::Charge;
+use mainstem_core::quota::Pacer;
 use tokio::time::timeout;
 
 use crate::app::Rejection;
@@ -21,7 +22,9 @@ use crate::config::HttpConfig;
 use crate::front::{Front, Lifecycle};
 use crate::login::sleep_until_expiry;
 
-/// A paused request body checks this often whether its quota has changed.
+/// The longest that a request waits for its turn under a quota, while its body holds memory.
+const MAX_QUOTA_WAIT: Duration = Duration::from_secs(2);
+/// A paused request checks this often whether its quota has changed.
 const THROTTLE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Clone)]
@@ -74,33 +77,54 @@ impl Caller {
         self.refresh()
     }
 
-    /// Charges messages to the quotas of the user and its account, before they are published.
+    /// Charges messages to the quotas of the user and its account, and waits for their turn to be published.
     ///
     /// # Errors
-    /// Status 429: earlier messages are not paid for yet. These are then not charged, and must not be published.
-    pub fn admit_messages(&self, count: usize, bytes: usize) -> Result<(), Rejection> {
+    /// Status 429 if the turn does not come in time, or as [`refresh`](Self::refresh). The messages are then not charged, and must
+    /// not be published.
+    pub async fn admit_messages(&self, count: usize, bytes: usize) -> Result<(), Rejection> {
         let throttle = self.principal.throttle();
-        let debt = throttle.debt();
-        if !debt.is_zero() {
-            let message = format!("quota exceeded: retry in {} ms", debt.as_millis() + 1);
-            return Err(Rejection::new(StatusCode::TOO_MANY_REQUESTS, message));
+        if throttle.is_unlimited() {
+            return Ok(());
         }
-        throttle.charge(count as u64, bytes as u64);
+        let debt = throttle.debt();
+        if debt > MAX_QUOTA_WAIT {
+            return Err(self.refuse_for_quota(debt));
+        }
+        let deadline = Instant::now() + MAX_QUOTA_WAIT;
+        Box::pin(self.clone().pace_messages(count, bytes, Some(deadline))).await
+    }
+
+    /// Like [`admit_messages`](Self::admit_messages), with any deadline. The later parts of a streamed body have none.
+    ///
+    /// # Errors
+    /// As [`admit_messages`](Self::admit_messages).
+    pub async fn pace_messages(
+        &mut self,
+        count: usize,
+        bytes: usize,
+        deadline: Option<Instant>,
+    ) -> Result<(), Rejection> {
+        let mut pacer = Pacer::new(self.principal.throttle().clone());
+        while !pacer.reserve(count as u64, bytes as u64)
+            && let Some(until) = pacer.paused_until()
+        {
+            let now = Instant::now();
+            if deadline.is_some_and(|deadline| until > deadline) {
+                return Err(self.refuse_for_quota(until - now));
+            }
+            tokio::time::sleep_until(until.min(now + THROTTLE_POLL_INTERVAL).into()).await;
+            self.refresh()?;
+            pacer.follow(self.principal.throttle());
+        }
+        pacer.admit_request();
         Ok(())
     }
 
-    /// Like [`admit_messages`](Self::admit_messages) for the later parts of a streamed body, which wait instead of being refused.
-    ///
-    /// # Errors
-    /// As [`refresh`](Self::refresh).
-    pub async fn pace_messages(&mut self, count: usize, bytes: usize) -> Result<(), Rejection> {
-        let throttle = self.principal.throttle().clone();
-        let until = Instant::now() + throttle.charge(count as u64, bytes as u64);
-        while Instant::now() < until && *self.principal.throttle() == throttle {
-            tokio::time::sleep_until(until.min(Instant::now() + THROTTLE_POLL_INTERVAL).into()).await;
-            self.refresh()?;
-        }
-        Ok(())
+    fn refuse_for_quota(&self, debt: Duration) -> Rejection {
+        self.principal.throttle().count_refusal();
+        let message = format!("quota exceeded: retry in {} ms", debt.as_millis() + 1);
+        Rejection::new(StatusCode::TOO_MANY_REQUESTS, message)
     }
 
     pub fn config(&self) -> Arc<HttpConfig> {

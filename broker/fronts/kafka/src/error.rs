@@ -42,6 +42,8 @@ pub(crate) enum CloseReason {
     Exhausted(#[from] Exhausted),
     #[error("not enough request memory for a large request or response (limits.request_budget)")]
     NoMemory,
+    #[error("the user still exceeds its quota")]
+    QuotaExceeded,
     #[error("streams are no longer available")]
     NoStreams,
     #[error("closing after a produce request with acks=0 failed with error code {0}")]
@@ -84,8 +86,8 @@ impl CloseReason {
             | Self::UserRevoked
             | Self::TokenExpired
             | Self::Refused => Some(Level::INFO),
-            // This is how such a producer learns of a new leader.
-            Self::ProduceFailed(_) => Some(Level::WARN),
+            // The client reconnects and continues. That is how an `acks=0` producer learns of a new leader.
+            Self::ProduceFailed(_) | Self::QuotaExceeded => Some(Level::WARN),
             _ => Some(Level::ERROR),
         }
     }

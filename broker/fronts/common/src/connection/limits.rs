@@ -44,8 +44,7 @@ impl<S: Session> Connection<S> {
 
     /// Like [`admit_message`](Self::admit_message), but keeps the charge reserved, so the next call of either does not repeat it.
     pub fn reserve_message(&self, conn: &Conn, bytes: usize) -> bool {
-        // A closing connection cannot wait, and its last messages are not dropped for a quota.
-        let is_due = self.pace(conn, |pacer| pacer.reserve(bytes as u64)) != Some(false) || self.is_closing();
+        let is_due = self.pace(conn, |pacer| pacer.reserve(1, bytes as u64)) != Some(false);
         self.is_message_waiting.set(!is_due);
         is_due
     }
@@ -57,14 +56,15 @@ impl<S: Session> Connection<S> {
             pacer.charge_input(progress.used as u64, self.is_message_waiting.get());
             // A large message waits before it is read, so that it does not hold the node's memory budget meanwhile.
             if progress.needs > READ_BYTES && !pacer.is_within_message() {
-                pacer.reserve(progress.needs as u64);
+                pacer.reserve(1, progress.needs as u64);
             }
         });
     }
 
-    /// Logs a warning if the connection ends while a quota is still delaying one of its messages.
+    /// Logs a warning and counts a refusal if the connection ends while a quota is still delaying one of its messages.
     pub(super) fn report_delayed_message(&self, conn: &Conn) {
         if self.pace(conn, |pacer| pacer.has_delayed_message()) == Some(true) {
+            self.pace(conn, |pacer| pacer.throttle().count_refusal());
             let text = "the connection ended while a quota delayed it: unacknowledged messages were lost";
             disconnects::log_as(Level::WARN, self.label(conn), text);
         }

@@ -283,7 +283,12 @@ impl<S: Session> Connection<S> {
     }
 
     /// Processes one more round of the input that is already in a closing connection's socket. Does not wait for more.
-    fn poll_drain_input(&self, conn: &Rc<Conn>, cx: &mut Context<'_>) -> Poll<()> {
+    fn poll_drain_input(
+        &self,
+        conn: &Rc<Conn>,
+        stall: &mut Option<Pin<Box<Sleep>>>,
+        cx: &mut Context<'_>,
+    ) -> Poll<()> {
         self.transport.borrow_mut().bypass_readiness();
         let was_throttled = conn.throttled_until().is_some();
         for _ in 0..if was_throttled {
@@ -298,7 +303,14 @@ impl<S: Session> Connection<S> {
                     ready!(S::poll_resume(self, conn, cx));
                     self.process_buffered_input(conn);
                 }
-                (_, false) => {
+                (drain, false) => {
+                    // Quotas apply to a closing connection too, or a client could bypass them by reconnecting.
+                    if self.is_message_waiting.get() && self.poll_throttle(conn, stall, cx).is_pending() {
+                        if drain == InputDrain::AcrossPauses {
+                            return Poll::Pending;
+                        }
+                        break;
+                    }
                     let Poll::Ready(read) = self.poll_read(conn, cx) else {
                         break;
                     };
@@ -407,7 +419,7 @@ async fn serve<S: Session>(conn: Rc<Conn>, connection: Rc<Connection<S>>) {
     connection.process_buffered_input(&conn);
     let mut stall = None;
     std::future::poll_fn(|cx| connection.poll(&conn, &mut stall, cx)).await;
-    let drained = std::future::poll_fn(|cx| connection.poll_drain_input(&conn, cx));
+    let drained = std::future::poll_fn(|cx| connection.poll_drain_input(&conn, &mut stall, cx));
     // Input that is not processed before the timeout is discarded.
     let _ = tokio::time::timeout(CLOSE_TIMEOUT, drained).await;
     connection.report_delayed_message(&conn);

@@ -188,7 +188,7 @@ struct RequestParams {
     responses((status = 200, description = "The response, with `X-Header-*`", content_type = "*/*"))
 )]
 pub(super) async fn request(Path(subject): Path<String>, call: Call) -> Result {
-    call.caller.admit_messages(1, call.body.len())?;
+    call.caller.admit_messages(1, call.body.len()).await?;
     let timeout = parse_duration_param(
         "timeout",
         call.query::<RequestParams>()?.timeout.as_deref(),

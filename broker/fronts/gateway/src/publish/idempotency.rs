@@ -65,7 +65,7 @@ pub(crate) async fn publish_once<F: Future<Output = Result<Published>>>(
     call: &Call,
     publish: impl FnOnce(String) -> F,
 ) -> Result {
-    call.caller.admit_messages(1, call.body.len())?;
+    call.caller.admit_messages(1, call.body.len()).await?;
     let (id, streams) = match (message_id(call)?, call.clients().streams.load_full()) {
         (Some(id), Some(streams)) => (id, streams),
         (id, _) => return Ok(publish(id.unwrap_or_default()).await?.into_response()),

@@ -82,7 +82,7 @@ fn find(call: &Call, id: u64) -> Result<SharedTransaction> {
 }
 
 pub(crate) async fn send(call: &Call, id: u64, destination: &str, mut headers: Headers) -> Result<Published> {
-    call.caller.admit_messages(1, call.body.len())?;
+    call.caller.admit_messages(1, call.body.len()).await?;
     let mut guard = find(call, id)?.lock_owned().await;
     let message_id = idempotency::message_id(call)?;
     let transaction = &mut *guard;

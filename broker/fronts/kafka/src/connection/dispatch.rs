@@ -1,10 +1,10 @@
 //! Dispatches requests to their handlers and encodes the responses.
 
 use std::ops::Deref;
-use std::time::Duration;
 
 use bytes::Bytes;
 use mainstem_core::auth::Principal;
+use mainstem_core::quota::{Charged, Resource, Turn};
 use mainstem_streams::Streams;
 use mainstem_topics::records::ReadAhead;
 use mainstem_topics::{Scope, Topics};
@@ -93,7 +93,7 @@ impl<'a> Context<'a> {
                 // Boxed, so that an idle connection holds no space for the largest handler.
                 pieces: Box::pin(dispatch(self, reply, body)).await?,
                 remainder: None,
-                pause: Duration::ZERO,
+                next_turn: Turn::default(),
             };
             (response, 0)
         };
@@ -108,15 +108,15 @@ impl<'a> Context<'a> {
         request.max_bytes = request.max_bytes.min(throttle::max_fetch_bytes(quotas));
         let (mut response, fetched) = fetch::respond(self, request, received).await;
         // An empty response does not wait for the debt of other connections.
-        let pause = match fetched.bytes {
-            0 => Duration::ZERO,
-            bytes => quotas.charge_fetch(bytes as u64),
+        let charged = match fetched.bytes {
+            0 => Charged::default(),
+            bytes => quotas.charge(Resource::FetchedBytes, bytes as u64),
         };
-        response.throttle_ms = throttle::throttle_ms(pause);
+        response.throttle_ms = throttle::throttle_ms(charged.delay);
         Response {
             pieces: encode_fetch_response(reply.version, reply.correlation_id, &response),
             remainder: fetched.read_ahead,
-            pause,
+            next_turn: charged.after,
         }
     }
 }
@@ -126,8 +126,8 @@ pub(super) struct Response {
     pub(super) pieces: Vec<Bytes>,
     /// What a Fetch left unsent, to read ahead.
     pub(super) remainder: Option<ReadAhead>,
-    /// The wait that a Fetch's quota demands.
-    pub(super) pause: Duration,
+    /// The turn that the connection's next request must wait for, because of a Fetch's quota.
+    pub(super) next_turn: Turn,
 }
 
 struct Body<'a> {

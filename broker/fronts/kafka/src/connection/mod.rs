@@ -23,6 +23,7 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use mainstem_auth::MAX_TOKEN_BYTES;
 use mainstem_core::auth::Principal;
 use mainstem_core::limits::Limit;
+use mainstem_core::quota::{Pacer, Resource};
 use mainstem_net::tls::TlsInfo;
 use mainstem_net::{Accepted, disconnects, linger};
 use mainstem_topics::count;
@@ -37,7 +38,6 @@ use self::dispatch::{Response, ResponseHeader};
 use self::memory::ConnectionMemory;
 use self::sasl::Login;
 use self::socket::Socket;
-use self::throttle::Pause;
 use crate::consume::activity::Activity;
 use crate::consume::fetch_session::FetchSession;
 use crate::error::CloseReason;
@@ -80,7 +80,8 @@ struct Connection {
     max_pending_produces: usize,
     pending_produce_bytes: usize,
     is_identified: bool,
-    pause: Pause,
+    pacer: Pacer,
+    has_fetched: bool,
     has_produced: bool,
 }
 
@@ -119,7 +120,8 @@ pub(crate) async fn serve(front: Arc<Front>, listener: Listener, mut accepted: A
                 pending_produces: FuturesOrdered::new(),
                 pending_produce_bytes: 0,
                 is_identified: false,
-                pause: Pause::default(),
+                pacer: Pacer::default(),
+                has_fetched: false,
                 has_produced: false,
                 max_pending_produces: MAX_PENDING_PRODUCES,
             };
@@ -191,27 +193,6 @@ impl Connection {
         }
     }
 
-    fn pause_end(&mut self) -> Option<Instant> {
-        self.pause.end(self.login.principal()?.throttle())
-    }
-
-    /// Makes a connection's first Produce wait for the debt of earlier connections.
-    async fn await_earlier_debt(&mut self) -> Result<(), CloseReason> {
-        if let Some(throttle) = self.login.principal().map(Principal::throttle) {
-            self.pause
-                .extend(throttle, throttle.debt().min(throttle::MAX_INITIAL_PAUSE));
-        }
-        while let Some(end) = self.pause_end() {
-            tokio::select! {
-                biased;
-                rechecked = self.login.wait_and_recheck(&self.client) => rechecked?,
-                () = self.client.registration.kicked() => return Err(CloseReason::Kicked),
-                () = sleep_until(end) => {}
-            }
-        }
-        Ok(())
-    }
-
     /// Writes `first` together with all other completed Produce responses, so that one fsync results in one write.
     async fn write_produce_responses(&mut self, first: ProduceResult) -> Result<(), CloseReason> {
         let (mut responses, mut bytes) = first?;
@@ -249,11 +230,8 @@ impl Connection {
             }
             self.identify(&request);
         }
-        if request.key != Api::PRODUCE.key
-            && let Some(throttle) = self.login.principal().map(Principal::throttle)
-        {
-            self.pause
-                .extend(throttle, throttle.charge_control(frame.len() as u64));
+        if request.key != Api::PRODUCE.key {
+            self.pacer().charge_input(frame.len() as u64, false);
         }
         while request.key != Api::PRODUCE.key
             && let Some(first) = self.pending_produces.next().await
@@ -277,10 +255,11 @@ impl Connection {
                 }
             }
             _ => {
-                let response = self.respond(&request, reply, body).await?;
-                if let Some(principal) = self.login.principal() {
-                    self.pause.extend(principal.throttle(), response.pause);
+                if *reply.api == Api::FETCH && !std::mem::replace(&mut self.has_fetched, true) {
+                    Box::pin(self.await_earlier_debt(&[Resource::FetchedBytes], true)).await?;
                 }
+                let response = self.respond(&request, reply, body).await?;
+                self.pacer().wait_for(&response.next_turn);
                 match response.remainder.zip(self.client.front.topics()) {
                     Some((remainder, topics)) => {
                         Box::pin(join(
@@ -332,22 +311,25 @@ impl Connection {
         mut body: Reader<'_>,
         frame_bytes: usize,
     ) -> Result<(), CloseReason> {
-        if !std::mem::replace(&mut self.has_produced, true) {
-            Box::pin(self.await_earlier_debt()).await?;
-        }
-        let principal = self.principal(reply)?;
+        let mut principal = self.principal(reply)?;
         let topics = self.client.front.topics().ok_or(CloseReason::NoStreams)?;
         let length = body.rest().len();
         let produce = ProduceRequest::read(&mut body)?;
         let bytes = length + self.client.memory.admit_request(reply.api, &body)?;
+        let wants_response = produce.acks != 0;
+        if !std::mem::replace(&mut self.has_produced, true) {
+            Box::pin(self.await_earlier_debt(&[Resource::Messages, Resource::Bytes], wants_response)).await?;
+            principal = self.principal(reply)?;
+        }
         let pending = produce::send(
             &Context::new(&self.client, &topics, &principal, request),
             &produce,
         )
         .await;
-        let delay = principal.throttle().charge(pending.records, frame_bytes as u64);
-        self.pause.extend(principal.throttle(), delay);
-        let wants_response = produce.acks != 0;
+        let pacer = self.pacer();
+        let delay = pacer
+            .charge(Resource::Messages, pending.records)
+            .max(pacer.charge(Resource::Bytes, frame_bytes as u64));
         self.max_pending_produces = if wants_response {
             MAX_PENDING_PRODUCES
         } else {

@@ -2,32 +2,55 @@
 
 use std::time::Duration;
 
-use mainstem_core::quota::Throttle;
-use tokio::time::Instant;
+use mainstem_core::quota::{Pacer, Resource, Throttle};
+use tokio::time::{Instant, sleep_until};
 
-/// Maximum time that a connection's first Produce waits because the quota was already exceeded. The wait keeps a client from
-/// escaping its quota by reconnecting, and is shorter than clients' request timeouts.
-pub(super) const MAX_INITIAL_PAUSE: Duration = Duration::from_secs(5);
+use super::Connection;
+use crate::error::CloseReason;
 
-/// The time until which a connection is not read, and the quotas that demand it.
-#[derive(Default)]
-pub(super) struct Pause(Option<(Instant, Throttle)>);
+/// Maximum time that a connection's first Produce or Fetch waits for its user's debt. It is below clients' default request
+/// timeouts, so that a Produce is not stored after its client has given up on it.
+const MAX_INITIAL_PAUSE: Duration = Duration::from_secs(10);
 
-impl Pause {
-    /// Makes the pause last at least `delay`. A delay below one millisecond carries over to a later pause.
-    pub(super) fn extend(&mut self, throttle: &Throttle, delay: Duration) {
-        if throttle_ms(delay) > 0 {
-            let until = Instant::now() + Duration::from_millis(throttle_ms(delay) as u64);
-            let until = self.end(throttle).map_or(until, |before| before.max(until));
-            self.0 = Some((until, throttle.clone()));
+impl Connection {
+    /// The connection's pacer, under its principal's current quotas.
+    pub(super) fn pacer(&mut self) -> &mut Pacer {
+        if let Some(principal) = self.login.principal() {
+            self.pacer.follow(principal.throttle());
         }
+        &mut self.pacer
     }
 
-    /// Returns when the pause ends, or `None` if it is over or the connection's quotas have changed since it began.
-    pub(super) fn end(&mut self, current: &Throttle) -> Option<Instant> {
-        self.0
-            .take_if(|(until, throttle)| *throttle != *current || *until <= Instant::now());
-        self.0.as_ref().map(|(until, _)| *until)
+    pub(super) fn pause_end(&mut self) -> Option<Instant> {
+        self.pacer().current_pause().map(Instant::from)
+    }
+
+    /// Waits for the debt of the user's other connections, so that a client cannot escape its quota by reconnecting. If that takes
+    /// too long and the client `will_retry`, closes the connection, which keeps pipelined requests in order.
+    pub(super) async fn await_earlier_debt(
+        &mut self,
+        resources: &[Resource],
+        will_retry: bool,
+    ) -> Result<(), CloseReason> {
+        let deadline = Instant::now() + MAX_INITIAL_PAUSE;
+        for resource in resources {
+            self.pacer().charge(*resource, 0);
+        }
+        while let Some(end) = self.pause_end() {
+            tokio::select! {
+                biased;
+                rechecked = self.login.wait_and_recheck(&self.client) => rechecked?,
+                () = self.client.registration.kicked() => return Err(CloseReason::Kicked),
+                reason = self.client.memory.expired() => return Err(reason),
+                reason = self.socket.expired() => return Err(reason),
+                () = sleep_until(deadline), if will_retry => {
+                    self.pacer.throttle().count_refusal();
+                    return Err(CloseReason::QuotaExceeded);
+                }
+                () = sleep_until(end) => {}
+            }
+        }
+        Ok(())
     }
 }
 
@@ -38,6 +61,6 @@ pub(super) fn throttle_ms(delay: Duration) -> i32 {
 
 /// Limits a Fetch response to one second's quota, so that the pause after it stays below the clients' request timeouts.
 pub(super) fn max_fetch_bytes(throttle: &Throttle) -> i32 {
-    let rate = throttle.lowest(|quota| quota.fetch_bytes_per_second);
+    let rate = throttle.lowest(Resource::FetchedBytes);
     rate.and_then(|rate| rate.try_into().ok()).unwrap_or(i32::MAX)
 }

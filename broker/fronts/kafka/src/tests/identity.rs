@@ -164,6 +164,42 @@ async fn a_producer_in_debt_pauses_alone_until_its_quota_changes() {
 }
 
 #[tokio::test]
+async fn a_new_connection_is_closed_while_its_user_stays_in_debt() {
+    let quota = Quota {
+        bytes_per_second: Some(1_000),
+        fetch_bytes_per_second: Some(1_000),
+        ..Quota::default()
+    };
+    let fixture = Fixture::start_with(KafkaConfig::default(), &with_quota(quota)).await;
+    let mut producer = fixture.log_in("admin").await;
+    producer.create("orders", 1).await;
+    let large = Produce {
+        records: super::records::batch(500_000, 1_000),
+        ..Produce::default()
+    };
+    large.call(&mut producer).await;
+    let mut consumer = fixture.log_in("admin").await;
+    consumer
+        .send(Api::FETCH, 4, |writer| fetch_from(0).write(writer))
+        .await;
+    consumer.read_frame().await.unwrap();
+
+    let mut producer = fixture.log_in("admin").await;
+    let mut consumer = fixture.log_in("admin").await;
+    Produce::default().send(&mut producer).await;
+    consumer
+        .send(Api::FETCH, 4, |writer| fetch_from(0).write(writer))
+        .await;
+    assert_eq!(producer.read_frame().await, None);
+    assert_eq!(consumer.read_frame().await, None);
+    assert_eq!(fixture.serving.front.access.users().quota_refusals()["A"], 2);
+    assert_eq!(
+        Produce::default().call(&mut fixture.log_in("writer").await).await,
+        (0, 1)
+    );
+}
+
+#[tokio::test]
 async fn a_paused_consumer_is_disconnected_with_its_user() {
     let quota = Quota {
         fetch_bytes_per_second: Some(1),

@@ -130,7 +130,7 @@ pub(crate) fn admit(
     let is_limited = connection.info.embedded.is_none();
     connection.session.borrow_mut().step = Some(Step::new(async move {
         let is_free = take_over(&node, key, id, user).await;
-        // A takeover handles the old connection's waiting messages at once, so the new one waits for the quota instead.
+        // A takeover discards the messages that wait for a quota, so slow down a client that reconnects for each message.
         let debt = principal.throttle().debt();
         if is_limited && !debt.is_zero() {
             tokio::time::sleep(debt.min(MAX_QUOTA_DELAY)).await;

@@ -21,6 +21,13 @@ impl MetricSource for IdentityMetrics {
         for (account, time) in self.access.users().throttled_time() {
             throttled.add(&[("account", &account)], time.as_secs_f64());
         }
+        let mut quota_refusals = Family::counter(
+            "mainstem_quota_refusals_total",
+            "Requests that a quota refused, and connections that ended while it delayed their messages.",
+        );
+        for (account, count) in self.access.users().quota_refusals() {
+            quota_refusals.add(&[("account", &account)], count);
+        }
         let mut up = Family::gauge(
             "mainstem_oidc_issuer_up",
             "Whether the last refresh of an issuer's keys succeeded.",
@@ -33,6 +40,6 @@ impl MetricSource for IdentityMetrics {
             up.add(&[("issuer", &issuer.name)], u64::from(issuer.is_up));
             failures.add(&[("issuer", &issuer.name)], issuer.failed_refreshes);
         }
-        Box::pin(async move { vec![throttled, up, failures] })
+        Box::pin(async move { vec![throttled, quota_refusals, up, failures] })
     }
 }

@@ -79,7 +79,7 @@ pub(super) async fn produce(context: Context, body: Bytes) -> Result<Json<Respon
         return Err(Code::TOO_MANY_REQUESTS.with_message(error));
     }
     let topic = context.writable_topic(Code::TOPIC_NOT_FOUND).await?;
-    context.caller.admit_messages(records.len(), body.len())?;
+    context.caller.admit_messages(records.len(), body.len()).await?;
     let keys = resolve_encoder(&context, keys).await?;
     let values = resolve_encoder(&context, values).await?;
     let mut data = Vec::with_capacity(2 * records.len());

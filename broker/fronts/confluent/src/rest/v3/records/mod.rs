@@ -77,7 +77,7 @@ impl RecordStreamReader {
         if !objects.is_empty() {
             self.context
                 .caller
-                .pace_messages(objects.len(), total_bytes(&objects))
+                .pace_messages(objects.len(), total_bytes(&objects), None)
                 .await?;
         }
         Ok(objects)
@@ -120,7 +120,8 @@ pub(super) async fn stream(context: Context, body: Body) -> Result<impl IntoResp
     input
         .context
         .caller
-        .admit_messages(first.len(), total_bytes(&first))?;
+        .admit_messages(first.len(), total_bytes(&first))
+        .await?;
     let first = submit(&input.context, first).await;
     let rest = stream::unfold(Some(input), |input| async move {
         let mut input = input?;
@@ -204,7 +205,7 @@ pub(super) async fn batch(context: Context, body: Bytes) -> Result<impl IntoResp
         return Err(Code::INVALID_BATCH
             .with_message("a batch needs at least one entry, and each entry a distinct id"));
     }
-    context.caller.admit_messages(entries.len(), body.len())?;
+    context.caller.admit_messages(entries.len(), body.len()).await?;
     let mut response = BatchResponse::default();
     for (outcome, id) in submit(&context, entries)
         .await
