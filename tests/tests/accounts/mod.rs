@@ -9,3 +9,4 @@ mod mappings;
 mod operator;
 mod protocols;
 mod resolver;
+mod withdrawal;

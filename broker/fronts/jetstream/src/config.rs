@@ -1,20 +1,18 @@
 //! Configuration of the JetStream frontend.
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use serde::Serialize;
 
 use super::json::is_default;
 
-/// Settings that the frontend reports to clients, and the accounts that it serves. The stream service enforces the limits.
+/// Settings that the frontend reports to clients. The stream service enforces the limits.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct JetStreamConfig {
     /// The JetStream domain. The API is also served under `$JS.<domain>.API`.
     pub domain: Option<Box<str>>,
     /// Refuses requests with unknown fields. nats-server's default is true.
     pub strict: bool,
-    pub accounts: EnabledAccounts,
     /// The storage directory, as reported by monitoring.
     pub store_dir: PathBuf,
     /// Maximum total size of memory streams.
@@ -43,23 +41,4 @@ pub struct RequestLimits {
     pub max_batch_size: i64,
     #[serde(rename = "max_batch_timeout", skip_serializing_if = "is_default")]
     pub max_batch_timeout_ns: i64,
-}
-
-/// The accounts that have JetStream. The system account never does.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum EnabledAccounts {
-    #[default]
-    All,
-    Only(BTreeSet<String>),
-    Except(BTreeSet<String>),
-}
-
-impl EnabledAccounts {
-    pub fn contains(&self, account: &str) -> bool {
-        match self {
-            Self::All => true,
-            Self::Only(names) => names.contains(account),
-            Self::Except(names) => !names.contains(account),
-        }
-    }
 }

@@ -70,7 +70,7 @@ use send_sync::SendSync;
 use tap::{AckTap, ForwardedPublishes};
 
 pub use client_only::ClientOnlyFront;
-pub use config::{EnabledAccounts, JetStreamConfig, RequestLimits};
+pub use config::{JetStreamConfig, RequestLimits};
 pub use context::{FrontContext, Peers};
 pub use guard::ApiGuard;
 pub use json::version::API_LEVEL;
@@ -112,6 +112,7 @@ struct AccountTaps {
     /// The API taps: for the plain prefix, then for the domain prefix.
     taps: Vec<Arc<dyn Tap>>,
     acks: Arc<AckTap>,
+    is_ack_tap_installed: bool,
     /// IDs of all the taps, for removing them.
     ids: Vec<TapId>,
 }
@@ -158,18 +159,15 @@ impl JetStream {
         self.sources.open(&streams, runtime);
         self.streams.store(Some(streams));
         api::start(self, runtime);
-        self.tap_accounts(&self.config.accounts);
+        self.tap_accounts();
         let system_tap = tap::install_system_tap(self, &self.account(&self.front.system_account));
         self.system_tap.store(system_tap.map(Arc::new));
     }
 
-    /// Installs taps for new accounts and enables JetStream for those in `enabled`.
-    ///
-    /// Returns the accounts that have JetStream but are no longer in `enabled`. They keep it, and their streams, until the
-    /// process exits.
-    pub fn tap_accounts(self: &Arc<Self>, enabled: &EnabledAccounts) -> Vec<String> {
+    /// Installs taps for new accounts, and serves JetStream in exactly those that the stream service has enabled.
+    pub fn tap_accounts(self: &Arc<Self>) {
+        let Some(streams) = self.streams() else { return };
         let mut tapped = self.account_taps.lock();
-        let mut kept = Vec::new();
         for account in self.front.node.accounts.all().iter() {
             if account.name == self.front.system_account {
                 continue;
@@ -179,13 +177,8 @@ impl JetStream {
                 tapped.push(tap::install_account_taps(self, account));
                 tapped.len() - 1
             });
-            match (tapped[index].is_enabled(), enabled.contains(&account.name)) {
-                (false, true) => tap::enable(account, &mut tapped[index]),
-                (true, false) => kept.push(account.name.clone()),
-                _ => {}
-            }
+            tap::set_enabled(account, &mut tapped[index], streams.is_enabled(&account.name));
         }
-        kept
     }
 
     /// Finds the tap for a message that another node forwarded.

@@ -61,6 +61,7 @@ pub(crate) fn install_account_taps(jetstream: &Arc<JetStream>, account: &Arc<Acc
         counts,
         taps,
         acks,
+        is_ack_tap_installed: false,
         ids,
     }
 }
@@ -131,13 +132,23 @@ fn forward_to_leader(
     }
 }
 
-/// Enables JetStream for an account.
-pub(crate) fn enable(account: &Account, account_taps: &mut AccountTaps) {
-    for filter in [ack::FILTER, FLOW_CONTROL_FILTER] {
-        let tap = Arc::clone(&account_taps.acks) as Arc<dyn Tap>;
-        account_taps.ids.extend(account.add_tap(filter.as_bytes(), tap));
+/// Enables or disables JetStream for an account. The acknowledgement tap stays, so that clients can settle what they have
+/// already received.
+pub(crate) fn set_enabled(account: &Account, account_taps: &mut AccountTaps, is_enabled: bool) {
+    if is_enabled && !account_taps.is_ack_tap_installed {
+        account_taps.is_ack_tap_installed = true;
+        for filter in [ack::FILTER, FLOW_CONTROL_FILTER] {
+            let tap = Arc::clone(&account_taps.acks) as Arc<dyn Tap>;
+            account_taps.ids.extend(account.add_tap(filter.as_bytes(), tap));
+        }
     }
-    account_taps.enabled.store(true, Ordering::Relaxed);
+    let was_enabled = account_taps.enabled.swap(is_enabled, Ordering::Relaxed);
+    if was_enabled && !is_enabled {
+        tracing::warn!(
+            "streams are disabled for account {}: its stored data is kept",
+            account.name
+        );
+    }
 }
 
 /// The tap for API requests.

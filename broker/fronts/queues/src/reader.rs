@@ -123,10 +123,10 @@ impl Reader {
         &self.stream
     }
 
-    /// Whether the queue is deleted, according to this node's metadata. Polling is needed because a deleted queue notifies only
-    /// the readers that have a pending request.
-    pub(crate) fn is_queue_deleted(&self, streams: &Streams) -> bool {
-        streams.by_id(self.stream.id()).is_none()
+    /// Whether the queue is deleted, according to this node's metadata, or its account has lost streams. Polling is needed
+    /// because a queue notifies only the readers that have a pending request.
+    pub(crate) fn is_queue_gone(&self, streams: &Streams) -> bool {
+        streams.by_id(self.stream.id()).is_none() || !self.stream.is_enabled()
     }
 
     pub(crate) fn inbox(&self) -> &Bytes {

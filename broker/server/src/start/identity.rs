@@ -51,7 +51,7 @@ impl Broker {
     /// Starts serving new accounts, and reauthorizes open connections and user-created resources.
     pub(super) async fn enforce_access(&self) {
         if let Some(running) = &self.streams {
-            running.tap_accounts(&self.options.streams);
+            running.tap_accounts();
         }
         if let Some(client_only) = &self.client_only {
             client_only.tap_accounts();

@@ -58,6 +58,12 @@ impl Broker {
         if let (Some(resolver), Some(operator)) = (&self.frontends.identity.resolver, &new.auth.operator) {
             resolver.reload(&operator.preload);
         }
+        // The frontends check their clients against the accounts that have streams, so those change first.
+        if let Some(running) = &self.streams
+            && new.streams.enabled
+        {
+            running.reload(&self.options.streams, &new.streams);
+        }
         self.serving.reload(nats).await;
         self.frontends.reload(frontends).await;
         self.leaf.reload(leaf).await;
@@ -107,11 +113,10 @@ impl Broker {
         Ok(())
     }
 
-    /// Starts or stops streams, or updates their limits.
+    /// Starts or stops streams.
     async fn reload_streams(&mut self, new: &mut Options) {
         match (self.streams.take(), new.streams.enabled) {
             (Some(running), true) => {
-                running.reload(&self.options.streams, &new.streams);
                 self.streams = Some(running);
                 return;
             }

@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use front_jetstream::{EnabledAccounts, JetStream};
+use front_jetstream::JetStream;
 use mainstem_core::Node;
 use mainstem_core::auth::Reader;
 use mainstem_queues::{Inboxes, Queues, is_inbox};
@@ -128,9 +128,8 @@ impl StreamEvents for EventDispatcher {
     fn stream_changed(&self, stream: &StreamRef, config: Option<&Arc<StreamConfig>>) {
         if config.is_some() && &**stream.name() == mainstem_queues::VHOST_STREAM {
             // Queue consumers reach a leader on another node through the account's JetStream subjects.
-            let account = self.node.accounts.get_or_create(stream.account());
-            self.jetstream
-                .tap_accounts(&EnabledAccounts::Only([account.name.clone()].into()));
+            self.node.accounts.get_or_create(stream.account());
+            self.jetstream.tap_accounts();
         }
         self.queues.stream_changed(stream, config.map(Arc::as_ref));
         self.republisher.stream_changed(stream, config);

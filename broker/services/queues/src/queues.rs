@@ -340,8 +340,12 @@ impl Queues {
         Ok(queue)
     }
 
-    /// Recreates the queue's consumer after a reader found it missing. Returns false if the queue was deleted.
+    /// Recreates the queue's consumer after a reader found it missing. Returns false if the queue was deleted, or its account has
+    /// lost streams.
     pub async fn restore_consumer(&self, stream: &StreamRef) -> bool {
+        if !stream.is_enabled() {
+            return false;
+        }
         let found = async { self.streams()?.look_up(stream.account(), stream.name()).await };
         let exists = match found.await {
             Ok(now) => now.id() == stream.id(),

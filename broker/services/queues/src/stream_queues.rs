@@ -231,7 +231,7 @@ impl CursorTask {
             if ended == Error::StreamNotFound {
                 return self.send_to_inbox(InboxNotice::NoConsumer, b"", b"");
             }
-            // The stream is moving, or this node has only just joined.
+            // The stream is moving or disabled, or this node has only just joined.
             tokio::time::sleep(RETRY_DELAY).await;
         }
     }
@@ -281,6 +281,9 @@ impl CursorTask {
             let Ok(permit) = self.credit.acquire().await else {
                 return Error::NotAvailable;
             };
+            if !self.stream.is_enabled() {
+                return Error::AccountDisabled;
+            }
             let messages = tail.next(1 + self.credit.available_permits()).await;
             match messages {
                 Ok(mut messages) => {

@@ -314,7 +314,7 @@ pub enum Status {
     ServerShutdown { messages: u64, bytes: u64 },
     /// 409: the stream's group has a new leader.
     LeadershipChange { messages: u64, bytes: u64 },
-    /// 503: no responders, because the consumer does not exist or takes no acknowledgements.
+    /// 503: no responders, because the consumer does not exist or takes no acknowledgements, or its account has lost streams.
     NoConsumer {
         /// The requester token that came with the pull or acknowledgement.
         requester: Bytes,

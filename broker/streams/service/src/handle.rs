@@ -281,10 +281,16 @@ impl StreamRef {
         self.0.allows_direct.load(Ordering::Relaxed)
     }
 
+    /// Whether the stream's account has streams enabled. Otherwise its messages are kept, but no client may get them.
+    #[inline]
+    pub fn is_enabled(&self) -> bool {
+        self.0.usage.is_enabled()
+    }
+
     /// Returns the error for storing `extra_bytes` more, if the account is disabled or an account or node limit would be
     /// exceeded. The limit is reported, so the caller must refuse the write.
     pub(crate) fn limit_error(&self, extra_bytes: usize) -> Option<Error> {
-        if !self.0.usage.is_enabled() {
+        if !self.is_enabled() {
             return Some(Error::AccountDisabled);
         }
         if self.0.usage.would_exceed(self.0.storage, extra_bytes) {

@@ -206,6 +206,9 @@ impl BackupSender {
             }
         }
         self.session.requester.check()?;
+        if self.session.stream.is_some() && !self.session.streams.is_enabled(&self.session.account.name) {
+            return Err(ApiError::not_enabled_for_account());
+        }
         let reply = format!(
             "{}.{}.{}",
             self.ack_prefix,

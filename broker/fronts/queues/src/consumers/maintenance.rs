@@ -144,7 +144,7 @@ fn resync_with_leaders<H: ConsumerHost>(ConnectionPair { connection, conn }: &Co
             if let Some(timeout) = reader.exceeded_consumer_timeout(&store.streams) {
                 overdue = Some(Event::TimedOut(number, timeout));
             }
-            if matches!(demand, Demand::UpTo(_)) && reader.is_queue_deleted(&store.streams) {
+            if matches!(demand, Demand::UpTo(_)) && reader.is_queue_gone(&store.streams) {
                 defer(local, conn.id(), DeferredTask::Restore(number));
             }
         });

@@ -66,7 +66,7 @@ pub enum Event {
     /// The reader's request has ended without a message.
     Empty(u32),
     Drained(u32),
-    /// The reader's queue was deleted.
+    /// The reader's queue was deleted, or its account has lost streams.
     Deleted(u32),
     /// The client has held a message of the reader for longer than this consumer timeout.
     TimedOut(u32, Duration),

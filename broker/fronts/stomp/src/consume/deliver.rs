@@ -191,8 +191,12 @@ impl ConsumerHost for Session {
                 if let Some(reader) =
                     consumers::stop_reader(connection, conn, number).filter(|reader| !reader.is_cancelled)
                 {
-                    let reason = Refusal::Deleted(reader.queue_reader.declaration().name.to_string());
-                    connection.close(CloseReason::refused(reason.to_string()));
+                    let reason = if reader.queue_reader.stream().is_enabled() {
+                        Refusal::Deleted(reader.queue_reader.declaration().name.to_string()).to_string()
+                    } else {
+                        mainstem_queues::QueueError::Disabled.to_string()
+                    };
+                    connection.close(CloseReason::refused(reason));
                 }
             }
             Event::Denied => connection.close(CloseReason::refused(

@@ -37,6 +37,9 @@ impl Service {
 pub(super) fn stream_by_id(service: &Service, id: u64) -> Result<(Arc<Streams>, StreamRef)> {
     let streams = Arc::clone(&service.store()?.streams);
     let stream = streams.by_id(StreamId(id)).ok_or(Error::StreamNotFound)?;
+    if !stream.is_enabled() {
+        return Err(Kind::Forbidden.with(Error::AccountDisabled));
+    }
     Ok((streams, stream))
 }
 

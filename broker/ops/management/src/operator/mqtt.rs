@@ -123,6 +123,12 @@ impl MqttHandler {
             LIST_RETAINED | DELETE_RETAINED => Some(reserved::MQTT_RETAINED),
             _ => None,
         };
+        if stream == Some(reserved::MQTT_RETAINED)
+            && let (Some(account), Some(store)) = (&account, service.mqtt.store())
+            && !store.streams.is_enabled(&account.name)
+        {
+            return Err(mainstem_streams::Error::AccountDisabled.into());
+        }
         let coverage = stream.map(|stream| Coverage::new(service, account.as_deref(), stream));
         let mut data = match request.verb {
             LIST_CLIENTS => {

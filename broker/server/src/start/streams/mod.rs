@@ -22,8 +22,8 @@ use tokio::runtime::{Handle, Runtime};
 use tokio::sync::Notify;
 
 use self::settings::{
-    StorageLimits, account_limits, default_limits, enabled_accounts, format_bytes, front_config, log_banner,
-    service_options, signed_limit,
+    StorageLimits, account_limits, default_limits, format_bytes, front_config, log_banner, service_options,
+    signed_limit,
 };
 use super::cluster::{ClusterNode, node_id_error};
 use super::data_dir::{damage, identity, recover};
@@ -482,19 +482,15 @@ impl RunningStreams {
         if self.jwt_accounts.is_some() {
             return;
         }
-        for account in self.jetstream.tap_accounts(&enabled_accounts(options)) {
-            tracing::warn!(
-                "streams are disabled for account {account}: stored data stays readable until a restart"
-            );
-        }
         self.streams
             .set_account_limits(default_limits(options), &account_limits(options));
+        self.jetstream.tap_accounts();
     }
 
     /// Serves JetStream in accounts that were created since the last call.
-    pub(super) fn tap_accounts(&self, options: &StreamsOptions) {
+    pub(super) fn tap_accounts(&self) {
         if self.jwt_accounts.is_none() {
-            self.jetstream.tap_accounts(&enabled_accounts(options));
+            self.jetstream.tap_accounts();
         }
     }
 

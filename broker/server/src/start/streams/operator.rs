@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use front_jetstream::{EnabledAccounts, JetStream};
+use front_jetstream::JetStream;
 use mainstem_auth::{Access, Authenticator};
 use mainstem_streams::{AccountLimits, Streams};
 use nats_jwt::{JetStreamLimits, UNLIMITED};
@@ -21,19 +21,11 @@ pub(super) fn follow_accounts(access: &Access, jetstream: &Arc<JetStream>, strea
         let (Some(jetstream), Some(streams)) = (jetstream.upgrade(), streams.upgrade()) else {
             return;
         };
-        let limits = account_limits(users);
-        let enabled = EnabledAccounts::Only(limits.iter().map(|(key, _)| key.to_string()).collect());
-        for account in jetstream.tap_accounts(&enabled) {
-            if streams.is_enabled(&account) {
-                tracing::warn!(
-                    "streams are disabled for account {account}: stored data stays readable until a restart"
-                );
-            }
-        }
         for jwt in users.account_jwts() {
             streams.set_account_tiers(&jwt.subject, tiers(&jwt.nats.limits));
         }
-        streams.set_account_limits(disabled(), &limits);
+        streams.set_account_limits(disabled(), &account_limits(users));
+        jetstream.tap_accounts();
     });
 }
 

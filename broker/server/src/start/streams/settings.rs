@@ -4,7 +4,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use front_jetstream::{API_LEVEL, EnabledAccounts, JetStreamConfig, RequestLimits};
+use front_jetstream::{API_LEVEL, JetStreamConfig, RequestLimits};
 use mainstem_config::options::{AccountStreams, Options, StreamsOptions};
 use mainstem_streams::AccountLimits;
 
@@ -130,29 +130,10 @@ pub(super) fn front_config(options: &Options, dir: &Path, bounds: &StorageLimits
     JetStreamConfig {
         domain: options.streams.domain.as_deref().map(Into::into),
         strict: options.streams.strict,
-        accounts: match options.auth.operator {
-            Some(_) => EnabledAccounts::Only([].into()),
-            None => enabled_accounts(&options.streams),
-        },
         store_dir: dir.to_owned(),
         max_memory_bytes: bounds.memory_bytes,
         max_store_bytes: bounds.store_bytes,
         limits: request_limits(&options.streams),
-    }
-}
-
-pub(super) fn enabled_accounts(options: &StreamsOptions) -> EnabledAccounts {
-    let named = |enabled: bool| {
-        let accounts = options
-            .accounts
-            .iter()
-            .filter(move |account| account.enabled == enabled);
-        accounts.map(|account| account.name.clone()).collect()
-    };
-    if options.others_enabled {
-        EnabledAccounts::Except(named(false))
-    } else {
-        EnabledAccounts::Only(named(true))
     }
 }
 
@@ -234,8 +215,10 @@ mod tests {
             accounts: vec![account("A", true), account("B", false)],
             ..StreamsOptions::default()
         };
-        let has =
-            |options: &StreamsOptions| ["A", "B", "C"].map(|name| enabled_accounts(options).contains(name));
+        let has = |options: &StreamsOptions| {
+            let listed = account_limits(options);
+            [listed[0].1, listed[1].1, default_limits(options)].map(|limits| limits.enabled)
+        };
         assert_eq!(has(&options), [true, false, true]);
         options.others_enabled = false;
         assert_eq!(has(&options), [true, false, false]);

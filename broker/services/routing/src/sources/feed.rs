@@ -265,6 +265,11 @@ impl Feed {
         if *exporter.name != **self.origin.account() {
             return Err(Error::NotAvailable.into());
         }
+        if !self.origin.is_enabled() {
+            return Err(FeedError::Interrupted(
+                "streams are disabled for the origin's account",
+            ));
+        }
         if self.consumes_origin() || self.source.consumer.is_some() {
             external::check_acknowledgements(&self.account, &exporter, &self.source)?;
         }

@@ -7,6 +7,7 @@ use tokio::time::Instant;
 
 use super::subscription_waiters::WaitGuard;
 use crate::config::ConsumerConfig;
+use crate::error::Error;
 use crate::events::{Status, StreamEvents, Target};
 use crate::handle::ConsumerRef;
 
@@ -120,6 +121,7 @@ impl Push {
         config: &ConsumerConfig,
     ) -> bool {
         let denial = match events.authorize_push(&self.to, consumer, config) {
+            _ if !consumer.stream().is_enabled() => Some(Error::AccountDisabled.to_string()),
             Ok(readers) => {
                 self.readers = readers;
                 self.member_denial()

@@ -242,6 +242,12 @@ impl ConsumerEngine {
         let now_ns = self.now_ns;
         let events = &self.parts.events;
         let handle = &consumer.handle;
+        if !handle.stream().is_enabled() {
+            for request in consumer.waiting.requests.drain(..) {
+                let requester = request.requester;
+                events.send_status(&request.to, handle, &Status::NoConsumer { requester });
+            }
+        }
         let generation = events.access_generation();
         if consumer.waiting.authorized_generation.replace(generation) != Some(generation) {
             let requests = &mut consumer.waiting.requests;

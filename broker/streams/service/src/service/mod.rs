@@ -123,7 +123,7 @@ impl Streams {
         self.registry.set_limits(default, limits);
     }
 
-    /// Whether the account may create streams and store messages. Takes a lock: do not call it per message.
+    /// Whether the account may create, write and read streams. Takes a lock: do not call it per message.
     pub fn is_enabled(&self, account: &str) -> bool {
         self.registry.usage(account).is_enabled()
     }
