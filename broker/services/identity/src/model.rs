@@ -88,6 +88,9 @@ pub struct Account {
     pub max_connections: Option<u32>,
     pub max_subscriptions: Option<u32>,
     pub max_payload: Option<u32>,
+    /// When the account was created, in Unix nanoseconds; 0 if that was before format 7. The directory sets it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub created_ns: u64,
 }
 
 /// A role in the console and the administration APIs.

@@ -158,6 +158,30 @@ fn nobody_grants_or_sees_more_than_they_have() -> Result<()> {
 }
 
 #[test]
+fn a_recreated_account_does_not_show_its_predecessors_audit_entries() -> Result<()> {
+    let server = start(&config())?;
+    let sys = Admin::new(&server, "sys")?;
+    for owner in ["first", "second"] {
+        sys.change("PUT accounts/shop", &json!({}))?;
+        let user = json!({"password": owner, "admin_role": "administrator", "full_access": true});
+        sys.change(&format!("PUT users/{owner}?account=shop"), &user)?;
+        let admin = Admin::new(&server, owner)?;
+        admin.change("PUT roles/clerk", &json!({}))?;
+        sys.change("PUT accounts/shop", &json!({"description": "edited"}))?;
+        let page = admin.0.get("audit?q=clerk&limit=1")?;
+        ensure!(
+            page["items"][0]["user"] == owner && page["next"].is_null(),
+            "{page}"
+        );
+        sys.change("DELETE accounts/shop?force=true", NONE)?;
+    }
+    sys.expect(
+        "audit?q=clerk",
+        &json!({"items": [{"user": "second"}, {"user": "first"}]}),
+    )
+}
+
+#[test]
 fn settings_read_back_and_bad_input_changes_nothing() -> Result<()> {
     let server = start(&config())?;
     let admin = Admin::new(&server, "admin")?;

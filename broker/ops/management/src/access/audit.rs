@@ -169,6 +169,13 @@ impl Service {
         };
         let mut cluster = self.cluster_query()?;
         let mut items: Vec<_> = cluster.call_all(&search).await.into_iter().flatten().collect();
+        // Entries from before the account's creation belong to a deleted account of the same name.
+        if let Some(account) = &search.account {
+            let created_ns = self
+                .directory
+                .read(|rows| rows.accounts.get(account).map_or(0, |row| row.created_ns));
+            items.retain(|record| record.id.0 >= created_ns);
+        }
         items.sort_by_key(|record| Reverse(record.id));
         let next = (items.len() > limit).then(|| items[limit - 1].id);
         items.truncate(limit);

@@ -10,7 +10,7 @@ mod restore;
 mod rows;
 
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use futures_util::future::join_all;
 use mainstem_auth::{Access, Actor, Denied};
@@ -142,6 +142,7 @@ impl Directory {
         let turn = timeout(CHANGE_TIMEOUT, self.changing.lock())
             .await
             .map_err(|_| busy())?;
+        let has_format_7 = streams.cluster().require_format_7().await?.is_some();
         // Catch up, plan against the loaded revision, and write only if that revision is still the latest.
         let revision = loop {
             streams.cluster().refresh().await?;
@@ -150,7 +151,7 @@ impl Directory {
             if !is_loaded || Instant::now() > deadline {
                 return Err(busy());
             }
-            let PlannedChange { revision, rows } = self.plan(actor, plan)?;
+            let PlannedChange { revision, rows } = self.plan(actor, plan, has_format_7)?;
             if rows.is_empty() {
                 break revision;
             }
@@ -167,7 +168,12 @@ impl Directory {
     }
 
     /// Asks `plan` for changes to the user directory, and authorizes, validates and encodes them.
-    fn plan(&self, actor: &Actor, plan: &dyn Fn(&Rows) -> Result<Vec<Change>>) -> Result<PlannedChange> {
+    fn plan(
+        &self,
+        actor: &Actor,
+        plan: &dyn Fn(&Rows) -> Result<Vec<Change>>,
+        has_format_7: bool,
+    ) -> Result<PlannedChange> {
         let mut rows = self.rows.write();
         // Reload the actor, because an earlier change may have revoked its permissions.
         let actor = actor.renew()?;
@@ -177,7 +183,10 @@ impl Directory {
             configured: &self.access.users(),
             accounts: &self.node.accounts,
         };
-        let changes = plan(&rows)?;
+        let mut changes = plan(&rows)?;
+        if has_format_7 {
+            set_creation_times(&rows, &mut changes);
+        }
         let changes = checker.check(&mut rows, changes)?;
         let encoded: serde_json::Result<_> = changes.iter().map(Change::encode).collect();
         let encoded = encoded.map_err(|error| Error::Invalid(error.to_string()))?;
@@ -216,6 +225,19 @@ impl Directory {
             timeout(CONFIRM_TIMEOUT, progress.wait_for(condition)).await,
             Ok(Ok(_))
         )
+    }
+}
+
+/// Gives new accounts the current time of the audit log's clock, and keeps the creation times of existing ones.
+fn set_creation_times(rows: &Rows, changes: &mut [Change]) {
+    let now_ns = UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos() as u64;
+    for change in changes {
+        if let Change::Account(name, Some(account)) = change {
+            account.created_ns = rows
+                .accounts
+                .get(name.as_str())
+                .map_or(now_ns, |before| before.created_ns);
+        }
     }
 }
 

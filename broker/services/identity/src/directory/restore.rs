@@ -7,6 +7,7 @@ use mainstem_rpc::directory::Row;
 use mainstem_streams::backup::{self, BackupError, DirectoryOwner, row_bytes};
 
 use super::{Applied, Change, Directory, MAX_CHANGE_BYTES, MAX_DIRECTORY_BYTES, check_size, unavailable};
+use crate::model::Account;
 use crate::{Error, Result};
 
 // A backup must fit a full user directory, which can exceed `MAX_DIRECTORY_BYTES` by the size of its last change's keys.
@@ -21,6 +22,20 @@ impl DirectoryOwner for Directory {
             None => Err(BackupError::Damaged(
                 "a row of the managed users is malformed or too large",
             )),
+        }
+    }
+
+    /// An account that was created in advance differs from the archived one in its creation time, which it keeps.
+    fn is_equivalent(&self, archived: &Row, stored: &[u8]) -> bool {
+        match (
+            Change::decode(archived),
+            serde_json::from_slice::<Account>(stored),
+        ) {
+            (Some(Change::Account(_, Some(mut archived))), Ok(stored)) => {
+                archived.created_ns = stored.created_ns;
+                archived == stored
+            }
+            _ => false,
         }
     }
 

@@ -15,6 +15,9 @@ pub trait DirectoryOwner: Send + Sync {
     /// Checks an archived row, and returns the account that it defines, if any.
     fn check_row(&self, row: &Row) -> Result<Option<String>, BackupError>;
 
+    /// Whether a stored value can stand for an archived row whose bytes differ.
+    fn is_equivalent(&self, archived: &Row, stored: &[u8]) -> bool;
+
     /// Writes the [missing](Backups::missing_rows) rows, and waits until they are in force. Returns the names of the nodes that
     /// did not confirm that.
     fn restore<'a>(
@@ -46,10 +49,19 @@ impl Backups {
     /// # Errors
     /// The directory has a row that is absent from the archive, or has a different value there.
     pub fn missing_rows<'a>(&self, rows: &'a [Row]) -> Result<(u64, Vec<&'a Row>), BackupError> {
+        let owner = self.owner()?;
         self.meta.with_directory(|stored| {
-            let is_stored = |row: &&Row| stored.get(&row.key) == row.value.as_ref();
-            let (present, missing): (Vec<_>, Vec<_>) = rows.iter().partition(is_stored);
-            if present.into_iter().map(row_bytes).sum::<usize>() != stored.bytes() {
+            let mut missing = Vec::new();
+            let mut present_bytes = 0;
+            for row in rows {
+                match stored.get(&row.key) {
+                    Some(value) if Some(value) == row.value.as_ref() || owner.is_equivalent(row, value) => {
+                        present_bytes += row.key.len() + value.len();
+                    }
+                    _ => missing.push(row),
+                }
+            }
+            if present_bytes != stored.bytes() {
                 return Err(BackupError::failed(
                     "the cluster has managed users, roles, accounts, ACLs, quotas or revocations that differ from the \
                      archive's: delete them first, or keep them with --skip-users",
@@ -59,10 +71,14 @@ impl Backups {
         })
     }
 
-    pub(super) fn expect_rows(&self, actor: Actor, count: u64) -> Result<ArchivedDirectory, BackupError> {
+    fn owner(&self) -> Result<Arc<dyn DirectoryOwner>, Error> {
         let owner = self.directory_owner.lock().as_ref().and_then(Weak::upgrade);
+        owner.ok_or(Error::NotAvailable)
+    }
+
+    pub(super) fn expect_rows(&self, actor: Actor, count: u64) -> Result<ArchivedDirectory, BackupError> {
         Ok(ArchivedDirectory {
-            owner: owner.ok_or(Error::NotAvailable)?,
+            owner: self.owner()?,
             actor,
             count,
             rows: Vec::new(),

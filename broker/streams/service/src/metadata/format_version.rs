@@ -60,7 +60,7 @@ pub(crate) async fn upgrade_cluster_format(streams: Weak<Streams>) {
 impl<'a> Cluster<'a> {
     /// Activates format version 7 if necessary, and returns proof that it is active. `None`: some node is not known to support
     /// it.
-    pub(crate) async fn require_format_7(self) -> Result<Option<Format7>, Error> {
+    pub async fn require_format_7(self) -> Result<Option<Format7>, Error> {
         if self.streams.format_state.active.load(Ordering::Relaxed) < 7 && !self.has_peer_below(7) {
             // Another node may have activated the version.
             self.refresh().await?;
