@@ -14,6 +14,7 @@ use mainstem_tests::{binaries, clients, kafka, watch};
 use serde_json::{Value, json};
 
 use super::issuing::{Key, Operator, User, now};
+use crate::leaf::support::{Hub, Proxy, start_leaf};
 
 const FULL: &str = "{type: full, dir: jwt, allow_delete: true}";
 const UPDATE: &str = "$SYS.REQ.CLAIMS.UPDATE";
@@ -201,6 +202,41 @@ async fn nodes_without_streams_catch_up_after_being_down_or_new() -> Result<()> 
         connect(node, &User::bearer(&kept)).await?;
         until_stored(node, &kept, Some(&latest)).await?;
         until_stored(node, &deleted, None).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_revocation_during_an_outage_reaches_a_chain_of_leaves() -> Result<()> {
+    let operator = Operator::new();
+    let shop = Key::account();
+    let user = User::bearer(&shop);
+    let first = operator.account(&shop, json!({}), json!({"iat": now() - 60}));
+    let revoking = operator.account(&shop, json!({"revocations": {"*": now()}}), json!({}));
+    let creds = tempfile::NamedTempFile::new()?;
+    fs::write(creds.path(), operator.admin.creds())?;
+    let login = format!("account: {}, credentials: {:?}", operator.system.id, creds.path());
+    let config = operator.conf(FULL, &[]);
+
+    let hub = Hub::start("no_advertise: true", &operator.conf(FULL, &[&first]))?;
+    let proxy = Proxy::start(hub.port).await?;
+    let url = format!("nats-leaf://127.0.0.1:{}", proxy.port);
+    let remote = format!("reconnect: \"100ms\"\nremotes: [{{url: {url:?}, {login}}}]");
+    let middle = Hub::start(&remote, &config)?;
+    let edge = start_leaf(middle.port, "", &login, &config)?;
+    for leaf in [&middle.server, &edge] {
+        until_stored(leaf, &shop, Some(&first)).await?;
+        connect(leaf, &user).await?;
+    }
+
+    proxy.cut();
+    hub.server.await_log("Leafnode connection closed")?;
+    let admin = connect(&hub.server, &operator.admin).await?;
+    assert_eq!(change(&admin, UPDATE, &revoking).await?, "jwt updated");
+    proxy.restore();
+    for leaf in [&middle.server, &edge] {
+        until_stored(leaf, &shop, Some(&revoking)).await?;
+        ensure!(connect(leaf, &user).await.is_err());
     }
     Ok(())
 }

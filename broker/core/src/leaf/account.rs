@@ -7,6 +7,7 @@ use std::sync::Arc;
 use parking_lot::RwLock;
 
 use super::feed::Scope;
+use super::remote::Announcement;
 use super::{LeafLink, crosses};
 use crate::account::Account;
 use crate::conn::{Conn, Stall};
@@ -21,6 +22,19 @@ pub(super) struct LinkDestination {
     tap: RwLock<Option<Arc<dyn Tap>>>,
 }
 
+/// The role of the server at the other end of a leaf link.
+#[derive(Clone, Copy)]
+pub enum RemoteSide {
+    Hub,
+    Leaf,
+}
+
+/// A callback for the remote sides' interest in one filter.
+pub(super) struct InterestWatch {
+    filter: &'static [u8],
+    callback: Box<dyn Fn(RemoteSide) + Send + Sync>,
+}
+
 impl Account {
     /// Whether the account has a leaf link on this node.
     pub fn has_links(&self) -> bool {
@@ -32,6 +46,19 @@ impl Account {
     #[inline]
     pub fn has_named_leaf_interest(&self, subject: &[u8]) -> bool {
         self.interest.has_named_links(subject) && crosses(subject)
+    }
+
+    /// Sets a callback for whenever a leaf link of this node becomes able to carry messages to a remote subscriber of exactly
+    /// `filter`. The callback must not block. Only the first call has an effect.
+    pub fn on_link_interest(
+        &self,
+        filter: &'static [u8],
+        callback: impl Fn(RemoteSide) + Send + Sync + 'static,
+    ) {
+        self.interest.feeds.watch.get_or_init(|| InterestWatch {
+            filter,
+            callback: Box::new(callback),
+        });
     }
 
     /// Sets the internal subscriber for messages with headers that arrive over this node's leaf links. Other
@@ -66,6 +93,22 @@ impl Account {
 }
 
 impl LeafLink {
+    /// Calls the account's [interest callback](Account::on_link_interest) if `installed` has its filter.
+    pub(super) fn report_interest(&self, installed: &[Announcement<'_>]) {
+        if let Some(watch) = self.account.interest.feeds.watch.get()
+            && installed
+                .iter()
+                .any(|entry| entry.weight > 0 && entry.filter == watch.filter)
+        {
+            let side = if self.key.is_spoke {
+                RemoteSide::Hub
+            } else {
+                RemoteSide::Leaf
+            };
+            (watch.callback)(side);
+        }
+    }
+
     /// Whether this link's incoming messages reach the account's [link tap](Account::set_link_tap).
     pub fn has_tap(&self) -> bool {
         self.scope() == Scope::Everything && self.account.interest.feeds.destination.tap.read().is_some()

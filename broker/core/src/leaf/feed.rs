@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::{Mutex, RwLock};
 
-use super::account::LinkDestination;
+use super::account::{InterestWatch, LinkDestination};
 use super::election::{CLAIM_PREFIX, Votes};
 use super::interest::{LinkKey, worker_of};
 use super::rules::{LOOP_PREFIX, Policy};
@@ -34,6 +34,7 @@ pub(crate) struct Feeds {
     pub(super) loop_filter: OnceLock<()>,
     pub(super) destination: LinkDestination,
     pub(super) votes: Votes,
+    pub(super) watch: OnceLock<InterestWatch>,
 }
 
 impl Feeds {

@@ -307,6 +307,7 @@ impl LeafLink {
             })
             .collect();
         self.account.interest.set_peer(worker.index, &changes);
+        self.report_interest(entries);
         for (entry, name) in entries.iter().zip(&names) {
             let queue = Some((&name[..], &Arc::default()));
             worker

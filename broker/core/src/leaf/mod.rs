@@ -18,6 +18,7 @@ mod rules;
 #[cfg(test)]
 mod tests;
 
+pub use self::account::RemoteSide;
 pub(crate) use self::deliver::{Ingress, LocalLinks, Sender, split_delivery};
 pub(crate) use self::election::ElectionState;
 pub(crate) use self::feed::Feeds;

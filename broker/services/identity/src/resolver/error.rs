@@ -4,11 +4,13 @@ use std::io;
 
 use mainstem_auth::AccountJwtError;
 
-/// Why a pushed JWT or a deletion is refused. The text is sent to the requester.
+/// Why a pushed or fetched JWT, or a deletion, is refused. The text is sent to the requester.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RequestError {
     #[error(transparent)]
     Jwt(#[from] nats_jwt::Error),
+    #[error(transparent)]
+    Account(#[from] AccountJwtError),
     #[error("subject does not match jwt content")]
     WrongSubject,
     #[error("it is issued in the future: check the clocks")]

@@ -3,6 +3,7 @@
 
 mod error;
 mod files;
+mod hub;
 mod record;
 mod requests;
 mod store;
@@ -25,6 +26,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
+use self::hub::HubSync;
 use self::requests::Response;
 use self::store::Store;
 use self::sync::Sync as PeerSync;
@@ -44,11 +46,11 @@ pub struct ResolverCounts {
     /// The current numbers of account JWTs, and of records that are in effect but not on disk.
     pub accounts: AtomicU64,
     pub unsaved: AtomicU64,
-    /// The number of refused JWT pushes, account deletions and records from peers.
+    /// The number of refused JWT pushes, account deletions and records from peers or a hub.
     pub refused: AtomicU64,
     /// The number of failures to load or write an account JWT file.
     pub file_errors: AtomicU64,
-    /// How often this node gave up synchronizing account JWTs with its peers.
+    /// How often this node gave up synchronizing account JWTs with its peers or its hub.
     pub sync_failures: AtomicU64,
 }
 
@@ -64,6 +66,7 @@ pub struct Resolver {
     reloaded: Mutex<Option<Vec<String>>>,
     /// Signals that all connected peers have the same account JWTs as this node.
     caught_up: Mutex<Option<oneshot::Sender<()>>>,
+    hub: Arc<HubSync>,
     pub counts: Arc<ResolverCounts>,
 }
 
@@ -99,17 +102,18 @@ impl LoadedResolver {
     pub fn start(self, server: impl Fn() -> Value + Send + 'static) -> io::Result<Arc<Resolver>> {
         let store = self.0;
         let (queue, messages) = sync_channel(MAX_QUEUED_MESSAGES);
+        let account = store
+            .node
+            .accounts
+            .get_or_create(store.access.users().system_account());
         let resolver = Arc::new(Resolver {
+            hub: HubSync::start(&account, queue.clone()),
             queue,
             queued_bytes: Arc::new(Semaphore::new(MAX_QUEUED_BYTES)),
             reloaded: Mutex::default(),
             caught_up: Mutex::default(),
             counts: Arc::clone(&store.counts),
         });
-        let account = store
-            .node
-            .accounts
-            .get_or_create(store.access.users().system_account());
         let sync = PeerSync::new();
         let own = format!("{}.*", sync.address);
         for filter in requests::FILTERS.into_iter().chain([sync::OFFER, &own]) {
@@ -185,6 +189,9 @@ impl Tap for Resolver {
             return;
         }
         for entry in run.entries {
+            if self.hub.is_from_sibling(run.reply(entry)) {
+                continue;
+            }
             let body = &run.body(entry)[entry.header_len as usize..];
             if self.enqueue(&subject, run.reply(entry), body).is_none() {
                 Limit::ResolverRequests.report("dropped a request");
@@ -215,8 +222,9 @@ impl ResolverThread {
         let mut links_opened = 0;
         let mut next_save = Some(Instant::now());
         loop {
-            // Sleep until a message arrives, or until a save or a digest offer is due.
-            let first = match [next_save, self.sync.due].into_iter().flatten().min() {
+            // Sleep until a message arrives, or until a save, a digest offer or a request to the hub is due.
+            let deadlines = [next_save, self.sync.due, self.resolver.hub.due()];
+            let first = match deadlines.into_iter().flatten().min() {
                 Some(due) => messages.recv_timeout(due.saturating_duration_since(Instant::now())),
                 None => messages.recv().map_err(RecvTimeoutError::from),
             };
@@ -227,10 +235,15 @@ impl ResolverThread {
             // Handle a batch of messages, and respond only once their changes are in effect.
             let batch = first.into_iter().chain(messages.try_iter()).take(MAX_BATCH);
             let responses: Vec<_> = batch.flatten().map(|message| self.handle(&message)).collect();
+            self.resolver.hub.merge(&mut self.store);
             let has_changed = self.store.apply();
             for injection in responses {
                 self.store.node.inject(injection);
             }
+            if std::mem::take(&mut self.store.has_adopted) {
+                self.resolver.hub.notify_leaves(&self.store);
+            }
+            self.resolver.hub.request(&self.store);
             if has_changed || next_save.is_some_and(|due| due <= Instant::now()) {
                 next_save = (!self.store.save_adopted()).then(|| Instant::now() + SAVE_RETRY);
             }

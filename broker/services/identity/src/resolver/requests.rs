@@ -131,9 +131,8 @@ impl Store {
         Ok(keys)
     }
 
-    /// Responds with all JWTs, unless `their_hash` (the XOR of the requester's JWT hashes) shows that it has them. An empty
-    /// message ends the list.
-    fn pack(&self, their_hash: &[u8]) -> Vec<Response> {
+    /// The XOR of the hashes of all JWTs, which is the body of a [`PACK`] request.
+    pub(super) fn pack_hash(&self) -> [u8; 32] {
         let mut hash = [0; 32];
         for (_, jwt) in self.jwts() {
             let own = digest(&SHA256, jwt.as_bytes());
@@ -141,7 +140,12 @@ impl Store {
                 .zip(own.as_ref())
                 .for_each(|(all, own)| *all ^= own);
         }
-        if hash == their_hash {
+        hash
+    }
+
+    /// Responds with all JWTs, unless `their_hash` shows that the requester has them. An empty message ends the list.
+    fn pack(&self, their_hash: &[u8]) -> Vec<Response> {
+        if self.pack_hash() == their_hash {
             return vec![Response::Raw(String::new())];
         }
         let lines = self.jwts().map(|(key, jwt)| format!("{key}|{jwt}"));
@@ -156,7 +160,7 @@ impl Store {
     }
 }
 
-fn check_issue_time(issued_at: i64) -> Result<(), RequestError> {
+pub(super) fn check_issue_time(issued_at: i64) -> Result<(), RequestError> {
     if issued_at > unix_now() + MAX_FUTURE_S {
         return Err(RequestError::IssuedInFuture);
     }

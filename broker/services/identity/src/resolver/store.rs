@@ -32,6 +32,8 @@ pub(super) struct Store {
     unsaved: BTreeSet<String>,
     /// Accounts whose record has changed since the last [`apply`](Self::apply).
     unapplied: BTreeSet<String>,
+    /// Whether a record has changed without a push, so that this node's leaves have yet to hear of it.
+    pub(super) has_adopted: bool,
 }
 
 impl Store {
@@ -45,6 +47,7 @@ impl Store {
             preload: None,
             unsaved: BTreeSet::new(),
             unapplied: BTreeSet::new(),
+            has_adopted: false,
         }
     }
 
@@ -92,12 +95,13 @@ impl Store {
         Ok(())
     }
 
-    /// Accepts a record from a file, the configuration or a peer, if it is newer than the stored record. It takes effect even
-    /// if it cannot be saved, because it may revoke users.
+    /// Accepts a record from a file, the configuration, a peer or a hub, if it is newer than the stored record. It takes effect
+    /// even if it cannot be saved, because it may revoke users.
     pub(super) fn adopt(&mut self, key: &str, record: Record) {
         let is_beaten = |own: &Record| own.rank() >= record.rank() || own.is_same(&record);
         let deletes_system = record.jwt.is_none() && key == self.access.users().system_account();
         if !deletes_system && !self.records.get(key).is_some_and(is_beaten) {
+            self.has_adopted = true;
             self.unsaved.insert(key.to_owned());
             self.unapplied.insert(key.to_owned());
             self.records.insert(key.to_owned(), record);
@@ -121,7 +125,19 @@ impl Store {
             }
             record.received_ms = record.received_ms.max(own.received_ms.saturating_add(1));
         }
-        let is_added = record.jwt.is_some() && own.is_none_or(|own| own.jwt.is_none());
+        if record.jwt.is_some() {
+            self.check_capacity(key)?;
+        }
+        self.save(key, &record)?;
+        self.unsaved.remove(key);
+        self.unapplied.insert(key.to_owned());
+        self.records.insert(key.to_owned(), record);
+        Ok(())
+    }
+
+    /// Fails if a JWT for `key` would exceed the limit on accounts.
+    pub(super) fn check_capacity(&self, key: &str) -> Result<(), RequestError> {
+        let is_added = self.records.get(key).is_none_or(|own| own.jwt.is_none());
         if is_added
             && self
                 .config
@@ -131,10 +147,6 @@ impl Store {
             Limit::ResolverAccounts.report(format_args!("refused account {key}"));
             return Err(RequestError::StoreFull);
         }
-        self.save(key, &record)?;
-        self.unsaved.remove(key);
-        self.unapplied.insert(key.to_owned());
-        self.records.insert(key.to_owned(), record);
         Ok(())
     }
 
