@@ -195,6 +195,32 @@ fn invalid_users_file_line_exits_78() {
 }
 
 #[test]
+fn a_user_without_a_password_is_refused_and_keeps_its_role_when_it_gets_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let [file, input] = ["users", "password"].map(|name| dir.path().join(name));
+    let config = "auth: {users_file: users, roles: [{name: device}]}\n";
+    std::fs::write(&file, "a  role=device\n").unwrap();
+    let (code, _, err) = serve_in_dir(dir.path(), config, &["--check-config"]);
+    assert!(
+        code == 78 && err.starts_with("users:1:4: the password is missing"),
+        "{err}"
+    );
+
+    std::fs::write(&input, "role=s3cret").unwrap();
+    let command = mainstem_command(&["user", "set", "a", "--file", file.to_str().unwrap()]);
+    assert_eq!(
+        run_with_stdin(command, std::fs::File::open(input).unwrap().into()).0,
+        0
+    );
+    assert!(
+        std::fs::read_to_string(&file)
+            .unwrap()
+            .ends_with(" role=device\n")
+    );
+    assert_eq!(serve_in_dir(dir.path(), config, &["--check-config"]).0, 0);
+}
+
+#[test]
 fn user_command_creates_and_edits_the_users_file() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("users");

@@ -61,7 +61,7 @@ async fn reload_applies_added_changed_and_removed_users() -> Result<()> {
     let contents = std::fs::read_to_string(&file)?;
     std::fs::write(&file, format!("{contents}d2\n"))?;
     server.signal(Signal::HUP)?;
-    server.await_log("users.txt:3:1: user \"d2\" has no password")?;
+    server.await_log("users.txt:3:1: the user has no password")?;
     device.clone().connect(mqtt).await?;
 
     run_user_command(&dir, &["rm", "gone"], "")?;

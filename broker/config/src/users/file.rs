@@ -213,7 +213,7 @@ mod tests {
         assert_eq!(
             problems,
             [
-                "users.txt:1:1: user \"a\" has no password",
+                "users.txt:1:1: the user has no password; expected NAME PASSWORD",
                 "users.txt:2:1: \"boss\" is already defined; users must be unique",
                 "users.txt:4:1: \"b\" is already defined; users must be unique",
                 "users.txt:5:1: unknown account \"B\"; allowed: a name from auth.accounts",

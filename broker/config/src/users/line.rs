@@ -37,11 +37,22 @@ pub fn is_field(text: &str) -> bool {
     !text.is_empty() && !text.contains(|c: char| c.is_whitespace() || c.is_control())
 }
 
+/// Returns the value of the line's last field `key=VALUE`, even if the line is malformed.
+pub fn option_of<'a>(text: &'a str, key: &str) -> Option<&'a str> {
+    let fields = text.split_whitespace().skip(1);
+    fields.filter_map(|field| value_of(field, key)).last()
+}
+
+fn value_of<'a>(field: &'a str, key: &str) -> Option<&'a str> {
+    let (name, value) = field.split_once('=')?;
+    name.eq_ignore_ascii_case(key).then_some(value)
+}
+
 impl<'a> Line<'a> {
     /// Parses a line without its terminator; `None` for a blank line or a comment.
     ///
     /// # Errors
-    /// The line is malformed. The message never includes the secret.
+    /// The line is malformed. The message quotes no field, because any of them may contain the password, as in `NAME:PASSWORD`.
     pub fn read(text: &'a str) -> Result<Option<Self>, LineError> {
         let Some(name) = name_of(text) else {
             return Ok(None);
@@ -54,12 +65,22 @@ impl<'a> Line<'a> {
         if !is_field(name) {
             return Err(error_at(
                 name,
-                format!("user name {name:?} contains whitespace or control characters"),
+                "the user name contains whitespace or control characters".into(),
             ));
         }
         let Some(secret) = fields.next() else {
-            return Err(error_at(name, format!("user {name:?} has no password")));
+            return Err(error_at(
+                name,
+                "the user has no password; expected NAME PASSWORD".into(),
+            ));
         };
+        if ["account", "role"]
+            .iter()
+            .any(|key| value_of(secret, key).is_some())
+        {
+            let message = "the password is missing; if it begins with role= or account=, store its hash instead (mainstem user set)";
+            return Err(error_at(secret, message.into()));
+        }
         if !is_field(secret) {
             return Err(error_at(
                 secret,
@@ -78,14 +99,13 @@ impl<'a> Line<'a> {
                 Some(("account", value)) => (&mut line.account, value),
                 Some(("role", value)) => (&mut line.role, value),
                 _ => {
-                    // Do not echo the field, which may be part of the password.
                     let message = "unexpected field after the password (which cannot contain spaces); allowed: account=NAME, role=NAME";
                     return Err(error_at(field, message.into()));
                 }
             };
             if !is_field(value) || slot.replace(value).is_some() {
-                let message = format!("{field:?} is empty or repeated; allowed: one name");
-                return Err(error_at(field, message));
+                let message = "the field is empty or repeated; allowed: one name";
+                return Err(error_at(field, message.into()));
             }
         }
         Ok(Some(line))
@@ -124,7 +144,11 @@ mod tests {
     #[test]
     fn errors_do_not_reveal_the_secret() {
         for (text, column, part) in [
-            ("  alice", 3, "user \"alice\" has no password"),
+            ("  alice", 3, "has no password"),
+            ("a:s3cret", 1, "has no password"),
+            ("a\u{a0}s3cret role=r", 1, "whitespace"),
+            ("a  role=s3cret", 4, "password is missing"),
+            ("a Account=s3cret role=r", 3, "password is missing"),
             ("a s3cret sacred", 10, "after the password"),
             ("a s3cret role=", 10, "empty or repeated"),
             ("a s3cret role=a role=b", 17, "empty or repeated"),

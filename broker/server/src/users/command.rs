@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use mainstem_auth::scram::{MAX_ITERATIONS, MIN_ITERATIONS, Mechanism, Verifier};
-use mainstem_config::users::line::{ADMINISTRATOR, Line, is_field, name_of};
+use mainstem_config::users::line::{ADMINISTRATOR, Line, is_field, name_of, option_of};
 
 use super::edit::edit;
 use super::import::{self, ImportArgs};
@@ -197,10 +197,9 @@ fn set_user(text: &str, new: Line<'_>) -> String {
             output.push_str(line);
             output.push('\n');
         } else if let Some(mut new) = new.take() {
-            if let Ok(Some(old)) = Line::read(line) {
-                new.account = new.account.or(old.account);
-                new.role = new.role.or(old.role);
-            }
+            // A malformed line keeps them too: without its role, the user would have full access.
+            new.account = new.account.or(option_of(line, "account"));
+            new.role = new.role.or(option_of(line, "role"));
             output.push_str(&format!("{new}\n"));
         }
     }
