@@ -34,13 +34,14 @@ def edit_stream(console: Console) -> None:
     console.create("stream", SHORT_MARKUP, Subjects="edited.a", **{"Max messages": BIG})
     for payload in ("first", "second"):
         console.act("Publish", {"Payload": payload})
-    console.begin("Edit", {"Description": MARKUP, "Subjects": "edited.a\nedited.b"})
+    console.begin("Edit", {"Description": MARKUP, "Subjects": "edited.a\nedited.b, edited.c\\,d"})
     expect(console.dialog).not_to_contain_text(DATA_LOSS)
     console.finish()
     console.button("Details").click()
     console.sees(MARKUP, "edited.b", f"{int(BIG):,}")
 
     console.begin("Edit", {"Max messages": "1", "Max age (seconds)": "90"})
+    expect(console.dialog.get_by_label("Subjects", exact=True)).to_have_value("edited.a\nedited.b\nedited.c\\,d")
     expect(console.dialog).to_contain_text(DATA_LOSS)
     fails(console, "window")
     console.screenshot("edit-stream")

@@ -131,7 +131,10 @@ def check(console: Console, answer: str, fields: dict[str, str]) -> None:
 
 def role_and_user(console: Console) -> None:
     console.visit("roles")
-    console.begin("Create role", {"Name": MARKUP, "Publish: allow": "orders.>\nbills.*", "Publish: deny": "orders.us"})
+    console.begin("Create role", {"Name": MARKUP, "Publish: allow": "orders.>\nbills.*", "Publish: deny": "a,b"})
+    console.submit()
+    expect(console.dialog).to_contain_text("put each rule on its own line")
+    console.fill({"Publish: deny": "orders.us\na\\,b"})
     console.dialog.get_by_text("More permissions").click()
     console.dialog.get_by_label("Kafka groups: allow only what is listed").check()
     console.screenshot("create-role")
@@ -139,7 +142,7 @@ def role_and_user(console: Console) -> None:
     console.sees("bills.*", "Kafka groups: allow Nothing")
     # Saving an unchanged form must not turn an empty allow list into none, which allows everything.
     console.act("Edit", {"Messages/s": "1000"})
-    console.sees("1,000 messages/s", "Kafka groups: allow Nothing")
+    console.sees("1,000 messages/s", "a,b", "Kafka groups: allow Nothing")
     console.screenshot("role")
 
     console.visit("users")

@@ -99,8 +99,14 @@ fn the_commands_manage_a_broker_over_tls() -> Result<()> {
     let shop = json!({"max_connections": null, "max_payload": 1024, "quota": {"messages_per_second": 500}});
     sys.expect_json("account info shop", &shop)?;
     sys.ok("role create app --account shop --allow publish=a.> --deny publish=a.secret")?;
-    sys.ok("role update app --account shop --allow publish=a.> --allow publish=b")?;
-    let rules = json!({"publish": {"allow": ["a.>", "b"], "deny": ["a.secret"]}});
+    sys.expect(
+        "role update app --account shop --deny publish=a,b",
+        "",
+        64,
+        "repeat the flag",
+    )?;
+    sys.ok(r"role update app --account shop --allow publish=a.> --allow publish=b --allow publish=c\,d")?;
+    let rules = json!({"publish": {"allow": ["a.>", "b", "c,d"], "deny": ["a.secret"]}});
     sys.expect_json("role info app --account shop", &json!({"permissions": rules}))?;
 
     sys.expect("user create ann", "ann\n", 1, "must name the account")?;

@@ -224,7 +224,7 @@ pub struct RoleFields {
     #[arg(long, value_name = "boolean", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     full_access: Option<bool>,
     /// A rule such as 'publish=orders.>'; repeatable. Replaces that allow list, and `publish=` empties it. The lists are publish,
-    /// subscribe, configure, groups and transactional_ids
+    /// subscribe, configure, groups and transactional_ids. Write a literal comma as `\,`
     #[arg(long, value_name = "list=rule", value_parser = rule)]
     allow: Vec<(Side, String)>,
     /// As --allow, for the deny lists
@@ -352,6 +352,11 @@ fn size(text: &str) -> Result<Limit, &'static str> {
 }
 
 fn rule(text: &str) -> Result<(Side, String), String> {
+    // A comma is valid in a subject, so a list that was taken for one deny rule would deny none of its items.
+    if text.replace(r"\,", "").contains(',') {
+        return Err(r"a comma does not separate rules: repeat the flag for each rule, or write '\,' for a literal comma".to_owned());
+    }
+    let text = text.replace(r"\,", ",");
     let parse =
         |(name, side): &(&str, Side)| Some((*side, text.strip_prefix(*name)?.strip_prefix('=')?.to_owned()));
     SIDES.iter().find_map(parse).ok_or_else(|| {

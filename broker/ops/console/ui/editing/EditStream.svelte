@@ -5,6 +5,7 @@
   import DurationField from "../components/DurationField.svelte";
   import Field from "../components/Field.svelte";
   import Notice from "../components/Notice.svelte";
+  import { readSubjects, SUBJECTS_HINT, subjectsText } from "../lib/subjects";
   import DataLoss from "./DataLoss.svelte";
   import Editing from "./Editing.svelte";
   import { difference, limitOf } from "./limits";
@@ -18,28 +19,32 @@
     { name: "max_message_bytes", label: "Max message bytes" },
     { name: "max_consumers", label: "Max consumers" },
   ] as const;
-  const OTHERS = ["description", "subjects", "retention", "discard", "replicas", "duplicate_window_seconds"] as const;
+  const OTHERS = ["description", "retention", "discard", "replicas", "duplicate_window_seconds"] as const;
 
   let before = $state.raw<Record<string, string>>({});
   let values = $state<Record<string, string>>({});
 
-  const subjects = (text = ""): string[] => text.match(/\S+/g) ?? [];
   // JetStream reads a limit of 0 as none.
   const isLowered = (name: string) => (limitOf(values[name]) || Infinity) < limitOf(before[name]);
   const lowered = $derived(
     LIMITS.flatMap((limit) => ("removes" in limit && isLowered(limit.name) ? limit.removes : [])),
   );
-  const dropped = $derived(subjects(before.subjects).filter((subject) => !subjects(values.subjects).includes(subject)));
+  const dropped = $derived(
+    readSubjects(before.subjects).filter((subject) => !readSubjects(values.subjects).includes(subject)),
+  );
   const becomes = (name: string, value: string) => values[name] === value && before[name] !== value;
 
   function open() {
     const names = [...OTHERS, ...LIMITS.map(({ name }) => name)];
-    before = Object.fromEntries(names.map((name) => [name, [stream[name] ?? ""].flat().join("\n")]));
+    before = {
+      ...Object.fromEntries(names.map((name) => [name, String(stream[name] ?? "")])),
+      subjects: subjectsText(stream.subjects),
+    };
     values = { ...before };
   }
 
   function typed(name: string, text: string | null) {
-    if (name === "subjects") return subjects(text ?? "");
+    if (name === "subjects") return readSubjects(text ?? "");
     if (name === "description") return text ?? "";
     return text && (name === "replicas" || name.endsWith("_seconds")) ? Number(text) : text;
   }
@@ -54,7 +59,7 @@
 <Editing>
   <Action label="Edit" title="Edit stream {stream.name}" confirm="Save" needs="administrator" {run} onopen={open}>
     <Field name="description" label="Description" bind:value={values.description} />
-    <Field name="subjects" label="Subjects" placeholder="One per line" multiline bind:value={values.subjects} />
+    <Field name="subjects" label="Subjects" hint={SUBJECTS_HINT} multiline bind:value={values.subjects} />
     <div class="fields">
       <Field
         name="retention"

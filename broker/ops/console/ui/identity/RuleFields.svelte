@@ -2,6 +2,7 @@
 <script lang="ts">
   import type { Permissions } from "../api/identity";
   import Field from "../components/Field.svelte";
+  import { subjectsText } from "../lib/subjects";
   import type { SIDES } from "./values";
 
   const {
@@ -25,10 +26,10 @@
   <Field
     name="{side}.allow"
     label="{label}: allow"
-    value={rules?.allow?.join("\n")}
+    value={subjectsText(rules?.allow)}
     placeholder={isListed ? `Nothing. For example, ${example}` : "Everything"}
     disabled={!isListed}
     multiline
   />
-  <Field name="{side}.deny" label="{label}: deny" value={rules?.deny?.join("\n")} multiline />
+  <Field name="{side}.deny" label="{label}: deny" value={subjectsText(rules?.deny)} multiline />
 </div>

@@ -3,6 +3,7 @@ import type { Grant, Permissions, Quota, Side, Source } from "../api/identity";
 import { badge, type Cell } from "../lib/cells";
 import type { Form } from "../lib/form";
 import { bytes, count } from "../lib/format";
+import { readRule } from "../lib/subjects";
 
 export const ADMIN_ROLES = { "": "None", viewer: "Viewer", operator: "Operator", administrator: "Administrator" };
 
@@ -57,8 +58,8 @@ export function readQuota(form: Form): Quota | undefined {
 export function readGrant(form: Form) {
   const permissions: Permissions = { allow_responses: form.data.has("allow_responses") || undefined };
   for (const { side, restricts } of SIDES) {
-    const allow = form.lines(`${side}.allow`);
-    const deny = form.lines(`${side}.deny`);
+    const allow = form.lines(`${side}.allow`).map(readRule);
+    const deny = form.lines(`${side}.deny`).map(readRule);
     permissions[side] = unlessEmpty({
       allow: (restricts ? form.data.has(`${side}.allow`) : allow.length) ? allow : undefined,
       deny: deny.length ? deny : undefined,

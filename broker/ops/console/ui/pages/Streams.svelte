@@ -10,6 +10,7 @@
   import type { Form } from "../lib/form";
   import { bytes } from "../lib/format";
   import { route } from "../lib/route.svelte";
+  import { readSubjects, SUBJECTS_HINT } from "../lib/subjects";
 
   const columns: Column<Stream>[] = [
     { label: "Name", sort: "name", cell: (row) => link("stream", row.name) },
@@ -22,7 +23,7 @@
   ];
 
   const body = (form: Form) => ({
-    subjects: form.text("subjects")?.match(/[^\s,]+/g) ?? [],
+    subjects: readSubjects(form.text("subjects")),
     storage: form.text("storage"),
     retention: form.text("retention"),
     replicas: form.number("replicas"),
@@ -34,7 +35,7 @@
 
 <Heading title="Streams" about="JetStream logs that capture subjects from any protocol.">
   <Create noun="stream" {body}>
-    <Field name="subjects" label="Subjects" placeholder="orders.>" hint="Separate several with spaces or commas." />
+    <Field name="subjects" label="Subjects" placeholder="orders.>" hint={SUBJECTS_HINT} />
     <div class="fields">
       <Field name="storage" label="Storage" options={{ file: "File", memory: "Memory" }} />
       <Field
