@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use mainstem_core::account::{Account, Accounts};
-use mainstem_core::auth::{Principal, Proof, Role};
+use mainstem_core::auth::{Principal, Proof, Right, Role};
 
 use super::Access;
 use super::audit::{AuditEntry, Outcome};
@@ -218,25 +218,37 @@ impl Actor {
             .ok_or_else(|| no_access(&self.account().name))
     }
 
-    /// # Errors
-    /// The actor has a lower role.
-    pub fn require(&self, role: Role) -> Result<(), Denied> {
-        match self.role() {
-            own if own >= role => Ok(()),
-            own => Err(Denied(format!(
-                "requires the {role} role, and {:?} has the {own} role",
-                self.name()
-            ))),
+    /// The rights that the user's RabbitMQ tags add to its role.
+    pub fn tag_rights(&self) -> Vec<Right> {
+        match &self.request.login.proof {
+            Proof::User(user) => Right::of_tags(&user.rabbitmq_tags),
+            Proof::Managed(user) => user.tag_rights.clone(),
+            _ => Vec::new(),
         }
     }
 
-    /// Runs `work` if the role allows it, and records the outcome in the audit log, even if the future is dropped.
+    /// # Errors
+    /// Neither the actor's role nor its tags include the right.
+    pub fn require(&self, right: impl Into<Right>) -> Result<(), Denied> {
+        let right: Right = right.into();
+        let role = right.role();
+        let own = self.role();
+        if own >= role || self.tag_rights().contains(&right) {
+            return Ok(());
+        }
+        Err(Denied(format!(
+            "requires the {role} role, and {:?} has the {own} role",
+            self.name()
+        )))
+    }
+
+    /// Runs `work` if the actor has the right, and records the outcome in the audit log, even if the future is dropped.
     ///
     /// # Errors
     /// As [`require`](Self::require), or that of `work`.
     pub async fn change<T, E: ChangeError>(
         &self,
-        role: Role,
+        right: impl Into<Right>,
         action: &str,
         target: &str,
         work: impl Future<Output = Result<T, E>>,
@@ -261,7 +273,7 @@ impl Actor {
             ..AuditEntry::default()
         };
         let mut pending = PendingEntry { access, entry };
-        let result = match self.require(role) {
+        let result = match self.require(right) {
             Ok(()) => work.await,
             Err(denied) => Err(denied.into()),
         };

@@ -323,8 +323,11 @@ impl Authenticator {
         self.meters.refusals()
     }
 
-    /// An unrestricted user of the system account is an administrator by default.
+    /// An unrestricted user of the system account is an administrator by default, unless it has RabbitMQ tags.
     pub fn role_of(&self, user: &UserConfig) -> Option<Role> {
+        if !user.rabbitmq_tags.is_empty() {
+            return user.admin_role.or(Some(Role::Rabbitmq));
+        }
         let is_default = user.account == self.file.system_account && user.permissions.is_none();
         user.admin_role.or(is_default.then_some(Role::Administrator))
     }

@@ -14,6 +14,7 @@ fn user(name: &str, credential: Credential, account: &str) -> UserConfig {
         permissions: None,
         allowed_connection_types: None,
         virtual_hosts: Vec::new(),
+        rabbitmq_tags: Vec::new(),
         admin_role: None,
         quota: mainstem_core::config::Quota::default(),
     }

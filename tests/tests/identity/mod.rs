@@ -10,3 +10,4 @@ mod quota_shares;
 mod quota_turns;
 mod quotas;
 mod rabbitmq;
+mod rabbitmq_tags;

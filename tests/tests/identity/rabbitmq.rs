@@ -19,21 +19,21 @@ auth:
 /// The salted SHA-256 hash of `test12`.
 const HASH: &str = "kI3GCqW5JLMJa4iX1lo7X4D6XbYqlLgxIs30+P6tENUV2POR";
 
-fn api(server: &Server, user: &str) -> Result<Client> {
+pub(super) fn api(server: &Server, user: &str) -> Result<Client> {
     Ok(Client::for_api(server, "management")?.login(user, "guest"))
 }
 
-fn permission(expression: &str) -> Value {
+pub(super) fn permission(expression: &str) -> Value {
     json!({"configure": expression, "write": expression, "read": expression})
 }
 
-async fn log_in(server: &Server, user: &str, password: &str) -> Result<amqp::Client> {
+pub(super) async fn log_in(server: &Server, user: &str, password: &str) -> Result<amqp::Client> {
     let stream = TcpStream::connect(amqp::address(server)?).await?;
     amqp::Client::login(stream, Login::Plain(user, password)).await
 }
 
 /// Sends requests such as `PUT users/ann`, and checks their statuses.
-fn expect(api: &Client, steps: &[(&str, Value, u16)]) -> Result<()> {
+pub(super) fn expect(api: &Client, steps: &[(&str, Value, u16)]) -> Result<()> {
     for (request, body, status) in steps {
         let (method, path) = request.split_once(' ').unwrap_or_default();
         let response = api.json(method, &format!("/api/{path}"), body)?;

@@ -13,7 +13,7 @@ use super::fields::{FieldValue, at, optional_section};
 use super::issuers::ISSUERS;
 use super::nats_auth::{CALLOUT, OPERATOR};
 use super::permissions::PERMISSIONS;
-use super::rules::{CONNECTION_TYPE, FILE, NKEY, WORD};
+use super::rules::{CONNECTION_TYPE, FILE, NKEY, RABBITMQ_TAG, WORD};
 use super::sharing::{EXPORTS, GLOBAL_MAPPINGS, IMPORTS, MAPPINGS};
 use super::{MAX_COUNT, MIB, TIB};
 use crate::kind::{Kind, Value};
@@ -240,6 +240,7 @@ pub struct UserDraft {
     connection_types: Option<Vec<String>>,
     virtual_hosts: Vec<VirtualHost>,
     admin_role: Option<Role>,
+    rabbitmq_tags: Vec<String>,
     quota: Quota,
 }
 
@@ -292,6 +293,12 @@ static USER: &[Key<UserDraft>] = &[
         at!(UserDraft, admin_role),
         "none; administrator for unrestricted users of the system account",
         "Access to the console and the administration APIs. It adds no subject permission.",
+    ),
+    Key::value(
+        "rabbitmq_tags",
+        Kind::Texts(RABBITMQ_TAG),
+        at!(UserDraft, rabbitmq_tags),
+        "Rights in the console and the administration APIs, as these tags have in RabbitMQ.",
     ),
     Key::optional(
         "allowed_connection_types",
@@ -427,6 +434,7 @@ impl UserDraft {
             allowed_connection_types: self.connection_types,
             virtual_hosts: self.virtual_hosts,
             admin_role: self.admin_role,
+            rabbitmq_tags: self.rabbitmq_tags,
             quota: self.quota,
         });
         Ok(())
@@ -471,6 +479,7 @@ impl From<&UserConfig> for UserDraft {
             connection_types: user.allowed_connection_types.clone(),
             virtual_hosts: user.virtual_hosts.clone(),
             admin_role: user.admin_role,
+            rabbitmq_tags: user.rabbitmq_tags.clone(),
             quota: user.quota,
         }
     }

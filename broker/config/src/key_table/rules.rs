@@ -111,6 +111,11 @@ pub const SUBJECT_AND_QUEUE: Rule = Rule {
     },
 };
 
+pub const RABBITMQ_TAG: Rule = Rule {
+    allowed: "one of management, policymaker, monitoring",
+    accepts: |text| mainstem_core::auth::Right::TAGS.contains(&text),
+};
+
 pub const CONNECTION_TYPE: Rule = Rule {
     allowed: "one of STANDARD, WEBSOCKET, LEAFNODE, LEAFNODE_WS, MQTT, MQTT_WS, STOMP, STOMP_WS, AMQP, KAFKA, HTTP, REST, REGISTRY, CONSOLE, MANAGEMENT, IN_PROCESS",
     accepts: |text| mainstem_core::config::CONNECTION_TYPES.contains(&text),

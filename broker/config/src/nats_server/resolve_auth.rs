@@ -132,6 +132,7 @@ fn global_user(name: &str, password: &str) -> UserConfig {
         permissions: None,
         allowed_connection_types: None,
         virtual_hosts: Vec::new(),
+        rabbitmq_tags: Vec::new(),
         admin_role: None,
         quota: Default::default(),
     }

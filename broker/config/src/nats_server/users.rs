@@ -84,6 +84,7 @@ fn read_user(node: &Node, map: &Map, report: &mut Report) -> ReadResult<UserConf
         permissions: entry.permissions,
         allowed_connection_types: entry.connection_types,
         virtual_hosts: Vec::new(),
+        rabbitmq_tags: Vec::new(),
         admin_role: None,
         quota: Default::default(),
     })

@@ -241,7 +241,7 @@ fn values_of_the_wrong_type() {
             "auth:\n  users: [alice]\n",
             &[
                 "2:11: auth.users[0]: \"alice\" is not a section; allowed: a mapping with the keys name, password, \
-             password_file, nkey, certificate, account, admin_role, allowed_connection_types, permissions, quota, virtual_hosts",
+             password_file, nkey, certificate, account, admin_role, rabbitmq_tags, allowed_connection_types, permissions, quota, virtual_hosts",
             ],
         ),
         (

@@ -215,6 +215,7 @@ prop_compose! {
             quota,
             account: account.to_owned(),
             admin_role: mainstem_core::auth::Role::ALL.get(hosts.len()).copied(),
+            rabbitmq_tags: mainstem_core::auth::Right::TAGS.into_iter().take(hosts.len()).map(str::to_owned).collect(),
             virtual_hosts: hosts.into_iter().map(|(account, permissions)| VirtualHost { account, permissions }).collect(),
             permissions: permissions.map(Arc::new),
             allowed_connection_types: types.map(|types| types.into_iter().map(str::to_owned).collect()),

@@ -92,6 +92,7 @@ fn parse_users(
             permissions,
             allowed_connection_types: None,
             virtual_hosts: Vec::new(),
+            rabbitmq_tags: Vec::new(),
             admin_role,
             quota,
         })))
@@ -150,6 +151,7 @@ mod tests {
                 permissions: None,
                 allowed_connection_types: None,
                 virtual_hosts: Vec::new(),
+                rabbitmq_tags: Vec::new(),
                 admin_role: None,
                 quota: Default::default(),
             }],

@@ -16,4 +16,4 @@ pub use importer::importer_of;
 pub use principal::{Connected, Principal, TooLarge, UserSource};
 pub use proof::{AccountAccess, JwtLimits, JwtUser, ManagedUser, Proof, TokenGrant};
 pub use reader::Reader;
-pub use role::Role;
+pub use role::{Right, Role};

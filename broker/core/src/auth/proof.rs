@@ -3,7 +3,7 @@
 use std::any::Any;
 use std::sync::Arc;
 
-use super::{AuthError, PatternRule, Role, UserSource};
+use super::{AuthError, PatternRule, Right, Role, UserSource};
 use crate::config::{Permissions, UserConfig};
 use crate::limits::Limit;
 
@@ -64,6 +64,8 @@ pub struct ManagedUser {
     /// Password hashes. A password is checked against the first one, and a SCRAM proof against that of its mechanism.
     pub hashes: Vec<String>,
     pub admin_role: Option<Role>,
+    /// The rights that the user's RabbitMQ tags add to its admin role.
+    pub tag_rights: Vec<Right>,
     /// The connection types that the user may log in with. `None` allows all types.
     pub allowed_connection_types: Option<Vec<String>>,
     pub access: Vec<AccountAccess>,
@@ -87,6 +89,7 @@ impl ManagedUser {
             account,
             hashes: Vec::new(),
             admin_role: None,
+            tag_rights: Vec::new(),
             allowed_connection_types: None,
             access: Vec::new(),
         }

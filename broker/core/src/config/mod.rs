@@ -257,6 +257,8 @@ pub struct UserConfig {
     pub virtual_hosts: Vec<VirtualHost>,
     /// Access to the console and the administration APIs, in each of its accounts.
     pub admin_role: Option<Role>,
+    /// RabbitMQ's user tags, whose rights add to those of `admin_role`.
+    pub rabbitmq_tags: Vec<String>,
     /// Applies in each of its accounts separately.
     pub quota: Quota,
 }

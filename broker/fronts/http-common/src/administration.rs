@@ -202,7 +202,7 @@ async fn serve(
     if head.extensions.get::<LoggedIn>().is_some() {
         check_csrf(&head)?;
     }
-    let body = match actor.require((app.body_role)(&head)) {
+    let body = match actor.require((app.body_right)(&head)) {
         Ok(()) => buffer_body(&mut caller, config, app, &head, body, &mut charge).await?,
         // A small body still reaches the handler, which checks the role itself and records the action and its target in the
         // audit log.

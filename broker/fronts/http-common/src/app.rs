@@ -9,7 +9,7 @@ use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use axum::http::{StatusCode, request};
 use axum::response::{IntoResponse, Response};
 use futures_util::FutureExt as _;
-use mainstem_core::auth::Role;
+use mainstem_core::auth::Right;
 use mainstem_core::budget::ChargeError;
 use tower_service::Service as _;
 
@@ -29,8 +29,8 @@ pub struct App {
     pub streams_body: fn(&request::Parts) -> bool,
     /// Whether the request consumes messages, which would be lost or delayed if the client has disconnected.
     pub consumes_messages: fn(&Request) -> bool,
-    /// Administration APIs only: the role that a request needs before a large body is read.
-    pub body_role: fn(&request::Parts) -> Role,
+    /// Administration APIs only: the right that a request needs before a large body is read.
+    pub body_right: fn(&request::Parts) -> Right,
     /// Login sessions; administration APIs only.
     pub sessions: Option<Arc<dyn Sessions>>,
 }
@@ -81,7 +81,7 @@ impl App {
             public_paths: &[],
             streams_body: |_| false,
             consumes_messages: |_| false,
-            body_role: |_| Role::Operator,
+            body_right: |_| Right::Messages,
             sessions: None,
         }
     }

@@ -7,7 +7,7 @@ use std::time::{Instant, UNIX_EPOCH};
 
 use front_common::connection_registry::{Client, truncate_name};
 use mainstem_auth::{Actor, Denied};
-use mainstem_core::auth::{Principal, Role, WildcardScope};
+use mainstem_core::auth::{Principal, Right, Role, WildcardScope};
 use mainstem_streams::TrustedClock;
 use serde::{Deserialize, Serialize};
 
@@ -57,10 +57,12 @@ impl Service {
     ) -> Result<ConnectionPage> {
         query.sort_key(&SORT_KEYS)?;
         let account = self.client_scope(actor);
+        let sees_all_users = actor.require(Role::Viewer).is_ok();
         let mut cluster = self.cluster_query()?;
         let replies = cluster
             .call_all(&ListConnections {
                 account: account.clone(),
+                user: (!sees_all_users).then(|| actor.name().to_owned()),
                 query: query.clone(),
                 filter: filter.clone(),
             })
@@ -86,6 +88,8 @@ impl Service {
                 .collect();
             items.extend(ids.iter().filter_map(|id| found.remove(&id.to_string())));
         }
+        // Nodes of format 6 do not filter by user.
+        items.retain(|item| sees_all_users || is_own(actor, item));
         self.link_connections(&mut cluster, actor, &mut items).await?;
         let names = cluster
             .nodes
@@ -111,6 +115,9 @@ impl Service {
     pub async fn connection(&self, actor: &Actor, id: &str) -> Result<Connection> {
         let mut cluster = self.cluster_query()?;
         let (_, mut found) = self.locate(&mut cluster, actor, id).await?;
+        if !is_own(actor, &found) {
+            actor.require(Role::Viewer)?;
+        }
         self.link_connections(&mut cluster, actor, std::slice::from_mut(&mut found))
             .await?;
         Ok(found)
@@ -123,6 +130,10 @@ impl Service {
             |_| id.to_owned(),
             |(_, found)| format!("{id} {} {:?}", found.address, found.name),
         );
+        let right = match &found {
+            Ok((_, found)) if is_own(actor, found) => Right::OwnConnections,
+            _ => Role::Operator.into(),
+        };
         let work = async {
             may_disconnect(actor.principal())?;
             self.call_node(
@@ -133,9 +144,7 @@ impl Service {
             )
             .await
         };
-        actor
-            .change(Role::Operator, "connection.close", &label, work)
-            .await
+        actor.change(right, "connection.close", &label, work).await
     }
 
     /// The account whose clients are shown; `None` means all accounts, for the system account.
@@ -181,6 +190,10 @@ pub(crate) fn may_disconnect(principal: &Principal) -> Result<(), Denied> {
     }
 }
 
+fn is_own(actor: &Actor, connection: &Connection) -> bool {
+    connection.user.as_deref() == Some(actor.name())
+}
+
 fn compare(query: &ListQuery) -> impl Fn(&SortKey, &SortKey) -> Ordering {
     |one, other| query.apply_direction(one.cmp(other))
 }
@@ -201,6 +214,8 @@ fn since_ns(client: &Client<'_>) -> u64 {
 #[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct ListConnections {
     account: Option<String>,
+    /// Limits the list to the connections of this user.
+    user: Option<String>,
     query: ListQuery,
     filter: ConnectionFilter,
 }
@@ -212,6 +227,7 @@ impl NodeCall for ListConnections {
     async fn run(self, service: &Service) -> Result<Self::Reply> {
         let Self {
             account,
+            user,
             query,
             filter:
                 ConnectionFilter {
@@ -236,6 +252,7 @@ impl NodeCall for ListConnections {
                 client.profile.software[0],
             ];
             let is_wanted = is_in_account(client, account.as_deref())
+                && (user.is_none() || user.as_deref() == client.principal.user())
                 && (texts.iter().any(|text| matcher.matches(text))
                     || matcher.matches(&client.peer.to_string()))
                 && queue.as_ref().is_none_or(consumes);

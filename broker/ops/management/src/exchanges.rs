@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use mainstem_auth::Actor;
-use mainstem_core::auth::Role;
+use mainstem_core::auth::Right;
 use mainstem_exchanges::{self as topology, Destination, Link, RowRef, Topology};
 use mainstem_queues::operations::{self, QueueRequester};
 use mainstem_queues::permissions;
@@ -97,7 +97,7 @@ impl Service {
                 .await?)
         };
         actor
-            .change(Role::Administrator, "exchange.create", &new.name, work)
+            .change(Right::Topology, "exchange.create", &new.name, work)
             .await
     }
 
@@ -111,9 +111,7 @@ impl Service {
                 .delete_exchange(actor.principal(), name, if_unused)
                 .await?)
         };
-        actor
-            .change(Role::Administrator, "exchange.delete", name, work)
-            .await
+        actor.change(Right::Topology, "exchange.delete", name, work).await
     }
 
     pub async fn bindings(
@@ -183,7 +181,7 @@ impl Service {
                 .await?)
         };
         actor
-            .change(Role::Administrator, "binding.create", &new.label(), work)
+            .change(Right::Topology, "binding.create", &new.label(), work)
             .await
     }
 
@@ -197,7 +195,7 @@ impl Service {
             Ok(candidates.iter().any(|id| find_binding(&topology, id).is_none()))
         };
         actor
-            .change(Role::Administrator, "binding.delete", &old.label(), work)
+            .change(Right::Topology, "binding.delete", &old.label(), work)
             .await
     }
 
@@ -221,7 +219,7 @@ impl Service {
             .await
         };
         actor
-            .change(Role::Administrator, "binding.delete", &label, work)
+            .change(Right::Topology, "binding.delete", &label, work)
             .await
     }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use foldhash::HashMap;
 use mainstem_auth::Actor;
-use mainstem_core::auth::Role;
+use mainstem_core::auth::Right;
 use mainstem_queues::{Policy, PolicyError, applied_policy};
 
 use crate::catalog::EntryClass;
@@ -60,9 +60,7 @@ impl Service {
             }
             Ok(())
         };
-        actor
-            .change(Role::Administrator, "policy.delete", name, work)
-            .await
+        actor.change(Right::Policies, "policy.delete", name, work).await
     }
 
     async fn write_policy(&self, actor: &Actor, policy: Policy, mode: WriteMode) -> Result<()> {
@@ -78,7 +76,7 @@ impl Service {
             let principal = actor.principal().clone();
             run_detached(async move { queues.set_policy(&principal, &policy).await }).await
         };
-        actor.change(Role::Administrator, "policy.set", &name, work).await
+        actor.change(Right::Policies, "policy.set", &name, work).await
     }
 
     /// Returns the account's queue policies by name, each with the number of queues that it applies to.

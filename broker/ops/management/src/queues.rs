@@ -1,7 +1,7 @@
 //! Queues and virtual hosts.
 
 use mainstem_auth::Actor;
-use mainstem_core::auth::Role;
+use mainstem_core::auth::{Right, Role};
 use mainstem_queues::operations::{self, QueueRequester};
 use mainstem_queues::{Arguments, Lifetime, QueueDeclaration, Value as Argument, VhostError, permissions};
 use mainstem_streams::config::StreamConfig;
@@ -67,7 +67,7 @@ impl Service {
             Ok(())
         };
         actor
-            .change(Role::Administrator, "queue.create", &new.name, work)
+            .change(Right::Topology, "queue.create", &new.name, work)
             .await
     }
 
@@ -82,7 +82,7 @@ impl Service {
             )
             .await?)
         };
-        actor.change(Role::Operator, "queue.purge", name, work).await
+        actor.change(Right::Messages, "queue.purge", name, work).await
     }
 
     /// Deletes a queue, and returns the number of ready messages that it had.
@@ -101,9 +101,7 @@ impl Service {
             requester.find(&store.backend, name).await?;
             Ok(operations::delete_queue(&requester, &store.backend, name, (if_unused, if_empty)).await?)
         };
-        actor
-            .change(Role::Administrator, "queue.delete", name, work)
-            .await
+        actor.change(Right::Topology, "queue.delete", name, work).await
     }
 
     /// Creates a virtual host. Has no effect on a broker with users, whose accounts come from the configuration.

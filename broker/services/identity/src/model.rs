@@ -26,12 +26,13 @@ pub struct User {
     pub account: String,
     /// Password hashes. A password is checked against the first one, and a SCRAM proof against that of its mechanism.
     pub hashes: Vec<String>,
+    /// The admin role as stored. Access depends on [`effective_role`](Self::effective_role).
     #[serde(skip_serializing_if = "is_default")]
     pub admin_role: Option<AdminRole>,
     /// The connection types that the user may log in with. `None` allows all types.
     #[serde(skip_serializing_if = "is_default")]
     pub allowed_connection_types: Option<Vec<String>>,
-    /// The user's RabbitMQ tags. They are stored only for RabbitMQ's API to return: `admin_role` decides access.
+    /// The user's RabbitMQ tags. They grant rights until another API changes `admin_role`.
     #[serde(skip_serializing_if = "is_default")]
     pub tags: Vec<String>,
     /// The user's roles and permissions, by account name.
@@ -100,6 +101,8 @@ pub enum AdminRole {
     Viewer,
     Operator,
     Administrator,
+    /// The rights of the user's RabbitMQ tags. A user can keep this role, but gets it only through its tags.
+    Rabbitmq,
 }
 
 /// The permissions of a managed user or role. Unlike in the configuration, `publish` and `subscribe` allow nothing without an
@@ -184,6 +187,7 @@ pub async fn hash_password(
 impl From<AdminRole> for auth::Role {
     fn from(role: AdminRole) -> Self {
         match role {
+            AdminRole::Rabbitmq => Self::Rabbitmq,
             AdminRole::Viewer => Self::Viewer,
             AdminRole::Operator => Self::Operator,
             AdminRole::Administrator => Self::Administrator,
@@ -194,6 +198,7 @@ impl From<AdminRole> for auth::Role {
 impl From<auth::Role> for AdminRole {
     fn from(role: auth::Role) -> Self {
         match role {
+            auth::Role::Rabbitmq => Self::Rabbitmq,
             auth::Role::Viewer => Self::Viewer,
             auth::Role::Operator => Self::Operator,
             auth::Role::Administrator => Self::Administrator,

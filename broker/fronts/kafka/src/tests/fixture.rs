@@ -107,6 +107,7 @@ pub(super) fn users() -> AuthConfig {
         }),
         allowed_connection_types: None,
         virtual_hosts: Vec::new(),
+        rabbitmq_tags: Vec::new(),
         admin_role: None,
         quota: Quota::default(),
     };

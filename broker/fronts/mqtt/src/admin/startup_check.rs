@@ -260,6 +260,7 @@ mod tests {
             })),
             allowed_connection_types: None,
             virtual_hosts: Vec::new(),
+            rabbitmq_tags: Vec::new(),
             admin_role: None,
             quota: Default::default(),
         };

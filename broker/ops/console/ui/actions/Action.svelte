@@ -2,7 +2,7 @@
 <script lang="ts">
   import type { Snippet } from "svelte";
   import { asError } from "../api/client";
-  import type { Role } from "../api/cluster";
+  import type { Right, Role } from "../api/cluster";
   import Dialog from "../components/Dialog.svelte";
   import Icon from "../components/Icon.svelte";
   import type { IconName } from "../components/icons";
@@ -17,6 +17,8 @@
     title?: string;
     confirm?: string;
     needs?: Role;
+    /** Allows the action without the role. */
+    right?: Right;
     icon?: IconName;
     variant?: "primary" | "danger";
     /** Returns the success message, or nothing to keep the form open. Closing the form aborts the signal. */
@@ -30,6 +32,7 @@
     title = label,
     confirm = label,
     needs = "operator",
+    right,
     icon,
     variant,
     run,
@@ -77,8 +80,8 @@
 <button
   type="button"
   class={variant}
-  disabled={!hasRole(needs)}
-  title={hasRole(needs) ? undefined : `Requires the ${needs} role`}
+  disabled={!hasRole(needs, right)}
+  title={hasRole(needs, right) ? undefined : `Requires the ${needs} role`}
   onclick={show}
 >
   {#if icon}<Icon name={icon} />{/if}{label}

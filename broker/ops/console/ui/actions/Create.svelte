@@ -4,6 +4,7 @@
   import Field from "../components/Field.svelte";
   import type { Form } from "../lib/form";
   import { navigate } from "../lib/route.svelte";
+  import { RIGHT_TO_CHANGE } from "../lib/session.svelte";
   import Action from "./Action.svelte";
 
   const { noun, body, children }: { noun: string; body: (form: Form) => object; children: Snippet } = $props();
@@ -16,7 +17,7 @@
   }
 </script>
 
-<Action label="Create {noun}" needs="administrator" icon="plus" variant="primary" {run}>
+<Action label="Create {noun}" needs="administrator" right={RIGHT_TO_CHANGE[noun]} icon="plus" variant="primary" {run}>
   <Field name="name" label="Name" required />
   {@render children()}
 </Action>

@@ -4,6 +4,7 @@
   import type { Form } from "../lib/form";
   import type { Params } from "../lib/query";
   import { navigate } from "../lib/route.svelte";
+  import { RIGHT_TO_CHANGE } from "../lib/session.svelte";
   import Action from "./Action.svelte";
   import Confirmation from "./Confirmation.svelte";
 
@@ -30,7 +31,14 @@
   }
 </script>
 
-<Action label="Delete" title="Delete this {noun}?" needs="administrator" variant="danger" {run}>
+<Action
+  label="Delete"
+  title="Delete this {noun}?"
+  needs="administrator"
+  right={RIGHT_TO_CHANGE[noun]}
+  variant="danger"
+  {run}
+>
   <p class="muted">This deletes the {noun} with its {loses}. It cannot be undone.</p>
   {@render children?.()}
   <Confirmation {name} />

@@ -13,6 +13,6 @@
   }
 </script>
 
-<Action label="Disconnect" title="Disconnect {name}?" variant="danger" {run}>
+<Action label="Disconnect" title="Disconnect {name}?" variant="danger" right="own_connections" {run}>
   <p class="muted">This closes the connection. Most clients reconnect by themselves.</p>
 </Action>

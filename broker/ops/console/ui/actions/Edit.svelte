@@ -2,6 +2,7 @@
 <script lang="ts" generics="T">
   import type { Snippet } from "svelte";
   import type { Form } from "../lib/form";
+  import { RIGHT_TO_CHANGE } from "../lib/session.svelte";
   import Action from "./Action.svelte";
 
   interface Props {
@@ -28,13 +29,14 @@
     title="Edit {noun} {name}"
     confirm="Save"
     needs="administrator"
+    right={RIGHT_TO_CHANGE[noun]}
     {run}
     onopen={() => (opened = item)}
   >
     {@render fields(opened)}
   </Action>
 {:else}
-  <Action label="Create {noun}" needs="administrator" icon="plus" variant="primary" {run}>
+  <Action label="Create {noun}" needs="administrator" right={RIGHT_TO_CHANGE[noun]} icon="plus" variant="primary" {run}>
     {@render fields(undefined)}
   </Action>
 {/if}

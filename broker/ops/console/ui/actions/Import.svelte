@@ -48,7 +48,7 @@
   }
 </script>
 
-<Action label="Import" title="Import messages" {run} onopen={restart} onedit={restart}>
+<Action label="Import" title="Import messages" right="messages" {run} onopen={restart} onedit={restart}>
   <p class="muted">
     {#if kind === "retained"}Publishes the messages of an exported file as the retained values of their topics.
     {:else}Publishes the messages of an exported file to this {kind}, in order, with new times and positions.{/if}

@@ -39,6 +39,7 @@
   title="Publish a message"
   icon="send"
   variant="primary"
+  right="messages"
   {run}
   onopen={() => (kind = presetKind)}
 >

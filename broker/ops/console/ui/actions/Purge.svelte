@@ -12,7 +12,13 @@
   }
 </script>
 
-<Action label="Purge" title="Purge this {noun}?" variant="danger" {run}>
+<Action
+  label="Purge"
+  title="Purge this {noun}?"
+  variant="danger"
+  right={noun === "queue" ? "messages" : undefined}
+  {run}
+>
   <p class="muted">This removes its messages and keeps the {noun}. It cannot be undone.</p>
   <Confirmation {name} />
 </Action>

@@ -50,11 +50,15 @@ export interface Integrity {
 
 export type Traffic = Record<"connections" | "messages_in" | "messages_out" | "bytes_in" | "bytes_out", number>;
 
-export type Role = "viewer" | "operator" | "administrator";
+export type Role = "rabbitmq" | "viewer" | "operator" | "administrator";
+
+/** A part of a role that RabbitMQ's tags grant separately. */
+export type Right = "messages" | "own_connections" | "topology" | "policies" | "viewer";
 
 export interface Session {
   user: string | null;
   role: Role;
+  tag_rights?: Right[];
   account: string;
   accounts: string[];
   sees_all: boolean;

@@ -6,4 +6,4 @@
   const { children }: { children: Snippet } = $props();
 </script>
 
-{#if hasRole("operator")}{@render children()}{/if}
+{#if hasRole("operator", "policies")}{@render children()}{/if}

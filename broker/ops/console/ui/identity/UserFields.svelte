@@ -27,7 +27,12 @@
   />
 </div>
 <div class="fields">
-  <Field name="admin_role" label="Admin role" options={ADMIN_ROLES} value={user?.admin_role ?? ""} />
+  <Field
+    name="admin_role"
+    label="Admin role"
+    options={user?.admin_role === "rabbitmq" ? { ...ADMIN_ROLES, rabbitmq: "From RabbitMQ tags" } : ADMIN_ROLES}
+    value={user?.admin_role ?? ""}
+  />
   <Field
     name="connection_types"
     label="Connection types"

@@ -48,7 +48,7 @@
   hint="A binding routes matching messages from an exchange to a queue or another exchange."
 >
   {#snippet tools()}
-    <Action label="Add binding" icon="plus" needs="administrator" run={bind}>
+    <Action label="Add binding" icon="plus" needs="administrator" right="topology" run={bind}>
       <div class="fields">
         <Field name="source" label="Exchange" value={exchange} required /><Field name="key" label="Routing key" />
       </div>
@@ -69,6 +69,7 @@
       title="Remove this binding?"
       variant="danger"
       needs="administrator"
+      right="topology"
       run={() => unbind(row.id)}
     >
       <Facts

@@ -8,7 +8,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use arc_swap::ArcSwapOption;
 use mainstem_auth::{Actor, AuditEntry};
-use mainstem_core::auth::Role;
+use mainstem_core::auth::{Right, Role};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 use utoipa::{IntoParams, ToSchema};
@@ -129,7 +129,7 @@ pub(crate) async fn audit_publish<T>(
             _ => error,
         })
     };
-    let result = actor.change(Role::Operator, action, target, redacted).await;
+    let result = actor.change(Right::Messages, action, target, redacted).await;
     reason.map_or(result, Err)
 }
 

@@ -41,7 +41,7 @@ pub fn console_app(service: &Arc<Service>, pages: Router) -> App {
             "/api/v1/sso/start",
             "/api/v1/sso/callback",
         ],
-        body_role: http::body_role,
+        body_right: http::body_right,
         sessions: Some(Arc::<Service>::clone(service)),
         ..App::new(
             http::router(Arc::clone(service)).merge(pages),
@@ -89,8 +89,11 @@ struct Login {
 #[derive(Serialize, ToSchema)]
 struct CurrentUser {
     user: Option<String>,
-    /// The caller's admin role: `viewer`, `operator` or `administrator`.
+    /// The caller's admin role: `viewer`, `operator`, `administrator` or `rabbitmq`.
     role: String,
+    /// What the caller's RabbitMQ tags add to its role: `messages`, `own_connections`, `topology`, `policies` or `viewer`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    tag_rights: Vec<String>,
     account: String,
     accounts: Vec<String>,
     sees_all: bool,
@@ -210,6 +213,7 @@ async fn current_user(
     Ok(Json(CurrentUser {
         user: users.has_users().then(|| actor.name().to_owned()),
         role: actor.role().to_string(),
+        tag_rights: Vec::from_iter(actor.tag_rights().iter().map(|right| right.name().to_owned())),
         account: actor.account().name.clone(),
         accounts: service.account_names(&actor)?,
         sees_all: actor.sees_all_accounts(),

@@ -23,7 +23,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use bytes::Bytes;
 use front_http_common::{Rejection, RequestActor};
-use mainstem_core::auth::Role;
+use mainstem_core::auth::{Right, Role};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use utoipa::{IntoParams, PartialSchema, ToSchema};
@@ -100,12 +100,12 @@ pub fn router(service: Arc<Service>) -> Router {
         .with_state(service)
 }
 
-/// Returns the role required before a large body is read. Only publishes and imports allow an operator a large body.
-pub fn body_role(head: &request::Parts) -> Role {
+/// Returns the right required before a large body is read. Only publishes and imports allow an operator a large body.
+pub fn body_right(head: &request::Parts) -> Right {
     if matches!(head.uri.path(), "/api/v1/messages" | "/api/v1/messages/import") {
-        Role::Operator
+        Right::Messages
     } else {
-        Role::Administrator
+        Role::Administrator.into()
     }
 }
 

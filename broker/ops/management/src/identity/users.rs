@@ -207,9 +207,9 @@ impl Prepared<'_> {
         if let Some(hashes) = &self.hashes {
             user.hashes.clone_from(hashes);
         }
-        if user.admin_role != settings.admin_role {
+        if user.effective_role() != settings.admin_role {
             user.admin_role = settings.admin_role;
-            // Clear the user's RabbitMQ tags, which would still show its previous admin role.
+            // Clear the user's RabbitMQ tags, because the new role replaces their rights.
             user.tags.clear();
         }
         user.allowed_connection_types
@@ -300,7 +300,7 @@ fn describe(
         shadowed: config.is_some(),
         account: Some(user.account.clone()),
         has_password: !user.hashes.is_empty(),
-        admin_role: user.admin_role,
+        admin_role: user.effective_role(),
         allowed_connection_types: user.allowed_connection_types.clone(),
         access: Vec::from_iter(
             BTreeSet::from_iter(user.accounts())

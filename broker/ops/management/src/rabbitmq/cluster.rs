@@ -3,6 +3,7 @@
 use axum::Json;
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
+use mainstem_core::auth::Role;
 use serde_json::{Value, json};
 
 use super::queues::{self, Row};
@@ -110,6 +111,7 @@ fn render_node(node: &Node, alarms: &[Alarm]) -> Value {
 }
 
 pub(super) async fn nodes(request: Request) -> Reply {
+    request.actor.require(Role::Viewer)?;
     let overview = request.service.overview(&request.actor).await?;
     let mut nodes = overview
         .nodes

@@ -77,6 +77,10 @@ fn is_predeclared(exchange: &str) -> bool {
 }
 
 pub(super) async fn export(request: Request) -> Reply {
+    // As in RabbitMQ, no tag but `administrator` allows an export.
+    if request.actor.role() == Role::Rabbitmq {
+        request.actor.require(Role::Administrator)?;
+    }
     let mut lists = DEFINITION_KINDS.map(|_| Vec::new());
     let mut parameters = Vec::new();
     let vhosts = request.vhosts()?;

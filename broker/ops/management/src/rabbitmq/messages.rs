@@ -7,7 +7,7 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use front_clients::amqp::{self, Client, Publish};
 use front_clients::{Message, Verdict, buffer_limit};
-use mainstem_core::auth::Role;
+use mainstem_core::auth::Right;
 use serde_json::{Value, json};
 use wire_amqp::{Properties, ShortBytes, Table};
 
@@ -126,7 +126,7 @@ pub(super) async fn get(request: Request, body: Bytes) -> Reply {
         client.settle(&verdicts).await?;
         Ok::<_, Error>(messages)
     };
-    let messages = actor.change(Role::Operator, action, queue, work).await?;
+    let messages = actor.change(Right::Messages, action, queue, work).await?;
     let rendered: Value = messages
         .iter()
         .map(|message| render(message, allows_text, truncate))

@@ -25,7 +25,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post, put};
 use axum::{Json, Router};
 use front_http_common::{App, Rejection};
-use mainstem_core::auth::Role;
+use mainstem_core::auth::{Right, Role};
 use serde_json::{Value, json};
 
 pub(crate) use self::activity::CollectActivity;
@@ -172,18 +172,18 @@ pub fn app(service: &Arc<Service>) -> App {
         .nest("/api", router)
         .fallback((StatusCode::NOT_FOUND, unknown));
     App {
-        body_role,
+        body_right,
         ..App::new(router, error_response)
     }
 }
 
-/// Returns the role required before a large body is read. Only a publish allows an operator a large body.
-fn body_role(head: &Parts) -> Role {
+/// Returns the right required before a large body is read. Only a publish allows an operator a large body.
+fn body_right(head: &Parts) -> Right {
     // The only POST below an exchange is `publish`.
     if head.method == "POST" && head.uri.path().starts_with("/api/exchanges/") {
-        Role::Operator
+        Right::Messages
     } else {
-        Role::Administrator
+        Role::Administrator.into()
     }
 }
 

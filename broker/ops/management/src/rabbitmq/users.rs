@@ -7,7 +7,7 @@ use bytes::Bytes;
 use mainstem_core::auth::Role;
 use mainstem_core::config::UserConfig;
 use mainstem_identity::model::{self, User};
-use mainstem_identity::rabbitmq::{role_of, tags_of};
+use mainstem_identity::rabbitmq::tags_of;
 use mainstem_identity::{self as identity, Change, Rows};
 use serde_json::{Value, json};
 
@@ -40,8 +40,8 @@ impl<'a> Known<'a> {
 
     pub(super) fn render(self) -> Value {
         match self {
-            Self::Configured(user, role) => render(&user.name, role, &[]),
-            Self::Managed(name, user) => render(name, user.admin_role.map(Into::into), &user.tags),
+            Self::Configured(user, role) => render(&user.name, role, &user.rabbitmq_tags),
+            Self::Managed(name, user) => render(name, user.effective_role().map(Into::into), &user.tags),
         }
     }
 }
@@ -53,10 +53,13 @@ fn render(name: &str, role: Option<Role>, tags: &[String]) -> Value {
 
 pub(super) async fn whoami(request: Request) -> Reply {
     let name = request.actor.name();
-    let tags = request
-        .service
-        .directory
-        .read(|rows| Some(request.managed_user(rows, name).ok()?.tags.clone()));
+    let tags = match request.service.access.users().configured_user(name) {
+        Some(user) => Some(user.rabbitmq_tags.clone()),
+        None => request
+            .service
+            .directory
+            .read(|rows| Some(request.managed_user(rows, name).ok()?.tags.clone())),
+    };
     Ok(request.respond_with(render(
         name,
         Some(request.actor.role()),
@@ -154,6 +157,8 @@ pub(super) async fn without_permissions(request: Request) -> Reply {
 /// The fields of a user in a PUT or in definitions.
 pub(super) struct Update {
     tags: Vec<String>,
+    /// The cluster's active format, which decides how the tags are stored.
+    format_version: u32,
     /// The user's new password hashes, or `None` to keep its password.
     hashes: Option<Vec<String>>,
 }
@@ -177,7 +182,12 @@ impl Update {
             (None, Some(hash)) => Some(vec![stored_hash(hash, given("hashing_algorithm")?)?]),
             (None, None) => None,
         };
-        Ok(Self { tags, hashes })
+        let format_version = request.service.store()?.streams.cluster().load_format_version();
+        Ok(Self {
+            tags,
+            format_version,
+            hashes,
+        })
     }
 
     /// Applies the update to an existing or new user. A new user's own account is that of the virtual host `/`.
@@ -186,8 +196,7 @@ impl Update {
             account: request.default_account().to_owned(),
             ..User::default()
         });
-        user.admin_role = role_of(&self.tags);
-        user.tags.clone_from(&self.tags);
+        user.set_tags(&self.tags, self.format_version);
         if let Some(hashes) = &self.hashes {
             user.hashes.clone_from(hashes);
         }

@@ -191,6 +191,7 @@ pub(super) fn users() -> AuthConfig {
         permissions: None,
         allowed_connection_types: None,
         virtual_hosts: Vec::new(),
+        rabbitmq_tags: Vec::new(),
         admin_role,
         quota: Quota::default(),
     };

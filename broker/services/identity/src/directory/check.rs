@@ -9,8 +9,8 @@ use mainstem_core::config::CONNECTION_TYPES;
 use mainstem_core::subject;
 
 use super::{Change, Rows};
-use crate::model::{Permissions, Quota, User};
-use crate::{Error, Result, acl};
+use crate::model::{AdminRole, Permissions, Quota, User};
+use crate::{Error, Result, acl, rabbitmq};
 
 const MAX_NAME_BYTES: usize = 255;
 /// Maximum number of accounts. Deleted accounts count until a restart, because they stay in memory.
@@ -125,6 +125,7 @@ impl Checker<'_> {
                 if self.is_configured_role(name) {
                     return Err(configured("role", name));
                 }
+                check_admin_role(role.admin_role, &[])?;
                 if role.full_access && role.permissions != Permissions::default() {
                     return Err(invalid("a role has either full_access or permissions"));
                 }
@@ -195,6 +196,7 @@ impl Checker<'_> {
 
     fn validate_user(&self, rows: &Rows, name: &str, user: &User) -> Result<()> {
         self.check_user_name(name)?;
+        check_admin_role(user.admin_role, &user.tags)?;
         if user.hashes.len() > MAX_HASHES || !user.hashes.iter().all(|hash| mainstem_auth::is_hashed(hash)) {
             return Err(invalid(
                 "a password hash must be bcrypt, SCRAM, mosquitto's or RabbitMQ's",
@@ -310,6 +312,15 @@ fn check_name(noun: &str, name: &str) -> Result<()> {
             "invalid {noun} name: expected 1 to {MAX_NAME_BYTES} bytes without control characters, surrounding spaces or a \
              leading $, and not *, ., .. or /"
         )));
+    }
+    Ok(())
+}
+
+fn check_admin_role(role: Option<AdminRole>, tags: &[String]) -> Result<()> {
+    if role == Some(AdminRole::Rabbitmq) && role != rabbitmq::role_of(tags) {
+        return Err(invalid(
+            "the admin role rabbitmq cannot be assigned: set a user's tags through RabbitMQ's management API",
+        ));
     }
     Ok(())
 }

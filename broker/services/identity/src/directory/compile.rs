@@ -75,7 +75,8 @@ impl Rows {
     fn managed_user(&self, name: &str, user: &User) -> ManagedUser {
         let mut managed = ManagedUser::new(name.to_owned(), user.account.clone());
         managed.hashes.clone_from(&user.hashes);
-        managed.admin_role = user.admin_role.map(Into::into);
+        managed.admin_role = user.effective_role().map(Into::into);
+        managed.tag_rights = user.tag_rights();
         managed
             .allowed_connection_types
             .clone_from(&user.allowed_connection_types);

@@ -2,28 +2,22 @@
 
 mod expression;
 mod rules;
+mod tags;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
 
-use mainstem_core::auth::AccountAccess;
+use mainstem_core::auth::{self, AccountAccess};
 use mainstem_core::config::{self, GLOBAL_ACCOUNT, SubjectPermission};
 use mainstem_queues::topics;
 use serde::{Deserialize, Serialize};
 
 use self::expression::{Expression, ExpressionError};
 use self::rules::{Right, Rights};
+pub(crate) use self::tags::role_of;
+pub use self::tags::tags_of;
 use crate::model::{AdminRole, User};
-
-const ADMINISTRATOR: &str = "administrator";
-/// The role for each user tag. The first entry that matches one of a user's tags applies.
-const ROLES: [(&str, AdminRole); 4] = [
-    (ADMINISTRATOR, AdminRole::Administrator),
-    ("policymaker", AdminRole::Administrator),
-    ("monitoring", AdminRole::Viewer),
-    ("management", AdminRole::Operator),
-];
 
 /// A user's RabbitMQ permissions in one virtual host.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,21 +65,6 @@ pub(crate) enum PermissionError {
     UnsupportedExchange(String),
 }
 
-/// The role that a user's tags give it.
-pub fn role_of(tags: &[String]) -> Option<AdminRole> {
-    let found = ROLES.iter().find(|(name, _)| tags.iter().any(|tag| tag == name));
-    found.map(|(_, role)| *role)
-}
-
-/// The RabbitMQ tags to report for a user: its stored tags, or the tag for `role` if another API has changed the role since.
-pub fn tags_of(role: Option<AdminRole>, written: &[String]) -> Vec<&str> {
-    if role_of(written) == role {
-        return written.iter().map(String::as_str).collect();
-    }
-    let found = ROLES.iter().find(|(_, given)| Some(*given) == role);
-    found.map(|(tag, _)| *tag).into_iter().collect()
-}
-
 /// Adds what `grants` allow the user to `access`.
 ///
 /// # Errors
@@ -120,11 +99,11 @@ pub(crate) fn translate(
     if access.permissions.contains(&everything) {
         return Ok(());
     }
-    if rights.is_unrestricted() && user.admin_role == Some(AdminRole::Administrator) {
-        if tags_of(user.admin_role, &user.tags).contains(&ADMINISTRATOR) {
-            access.permissions.push(everything);
-            return Ok(());
-        }
+    if rights.is_unrestricted() && user.effective_role() == Some(AdminRole::Administrator) {
+        access.permissions.push(everything);
+        return Ok(());
+    }
+    if rights.is_unrestricted() && user.tag_rights().contains(&auth::Right::Policies) {
         // A policymaker needs full access to topics, queues and exchanges, which includes Kafka's groups.
         let nothing = || SubjectPermission {
             allow: Some(Vec::new()),

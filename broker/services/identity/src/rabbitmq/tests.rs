@@ -45,12 +45,20 @@ fn principal_with(
         tags,
         ..User::default()
     };
+    principal_of(&user, grants, own)
+}
+
+fn principal_of(
+    user: &User,
+    grants: &Grants,
+    own: Option<config::Permissions>,
+) -> Result<Principal, PermissionError> {
     let mut access = AccountAccess {
         account: GLOBAL_ACCOUNT.to_owned(),
         permissions: own.into_iter().collect(),
         ..AccountAccess::default()
     };
-    translate(NAME, &user, grants, &mut access)?;
+    translate(NAME, user, grants, &mut access)?;
     let mut managed = ManagedUser::new(NAME.to_owned(), GLOBAL_ACCOUNT.to_owned());
     managed.access.push(access);
     let accounts = Accounts::default();
@@ -218,4 +226,56 @@ fn tags_read_back_until_the_role_is_changed() {
     assert_eq!(tags_of(role_of(&tags), &tags), tags);
     assert_eq!(tags_of(Some(AdminRole::Administrator), &tags), ["administrator"]);
     assert!(tags_of(None, &tags).is_empty());
+}
+
+/// The rows have the form in which 379b8e16 stored its users.
+#[test]
+fn a_user_of_format_6_gains_no_right() {
+    for (stored_role, tags, role, rights) in [
+        (
+            "operator",
+            r#"["management"]"#,
+            AdminRole::Rabbitmq,
+            "messages own_connections",
+        ),
+        (
+            "viewer",
+            r#"["management","monitoring"]"#,
+            AdminRole::Rabbitmq,
+            "viewer",
+        ),
+        (
+            "administrator",
+            r#"["policymaker"]"#,
+            AdminRole::Rabbitmq,
+            "messages own_connections topology policies",
+        ),
+        (
+            "administrator",
+            r#"["policymaker","administrator"]"#,
+            AdminRole::Administrator,
+            "",
+        ),
+        // Another API has set these roles.
+        ("administrator", "[]", AdminRole::Administrator, ""),
+        ("operator", "[]", AdminRole::Operator, ""),
+        ("viewer", r#"["policymaker"]"#, AdminRole::Viewer, ""),
+    ] {
+        let row = format!(r#"{{"account":"$G","hashes":[],"admin_role":"{stored_role}","tags":{tags}}}"#);
+        let user: User = serde_json::from_str(&row).unwrap();
+        assert_eq!(user.effective_role(), Some(role), "{row}");
+        let names = Vec::from_iter(user.tag_rights().into_iter().map(auth::Right::name));
+        assert_eq!(names.join(" "), rights, "{row}");
+        let principal = principal_of(&user, &grants(ALL, &[]), None).unwrap();
+        assert_eq!(
+            principal.may_publish(b"$JS.API.INFO"),
+            role == AdminRole::Administrator,
+            "{row}"
+        );
+        if role == AdminRole::Rabbitmq {
+            let mut written = user.clone();
+            written.set_tags(&user.tags, 6);
+            assert_eq!(written, user, "nodes of format 6 must be able to read it");
+        }
+    }
 }

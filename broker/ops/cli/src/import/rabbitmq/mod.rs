@@ -7,7 +7,7 @@ mod permissions;
 use std::collections::{BTreeMap, BTreeSet};
 
 use mainstem_auth::check_stored;
-use mainstem_core::auth::Role;
+use mainstem_core::auth::Right;
 use mainstem_core::config::GLOBAL_ACCOUNT;
 use serde_json::Value;
 
@@ -16,13 +16,6 @@ use self::permissions::Translator;
 use super::{is_word, permissions_yaml, quoted};
 
 pub(crate) const DEFAULT_VHOST: &str = "/";
-/// The role for each RabbitMQ user tag. The first entry that matches one of a user's tags applies.
-const ROLES: [(&str, Role); 4] = [
-    ("administrator", Role::Administrator),
-    ("policymaker", Role::Administrator),
-    ("monitoring", Role::Viewer),
-    ("management", Role::Operator),
-];
 
 pub(crate) fn items<'a>(definitions: &'a Value, kind: &str) -> &'a [Value] {
     definitions[kind]
@@ -74,8 +67,11 @@ pub(crate) fn auth_yaml(
             warnings.push(format!("user {name:?}: per-user limits are not supported"));
         }
         yaml += &format!("    - name: {}\n      password: {password}\n", quoted(name));
-        if let Some((_, role)) = ROLES.iter().find(|(tag, _)| user.has_tag(tag)) {
-            yaml += &format!("      admin_role: {role}\n");
+        let tags = Vec::from_iter(Right::TAGS.into_iter().filter(|tag| user.has_tag(tag)));
+        if user.has_tag("administrator") {
+            yaml += "      admin_role: administrator\n";
+        } else if !tags.is_empty() {
+            yaml += &format!("      rabbitmq_tags: [{}]\n", tags.join(", "));
         }
         // Put `/` first: the first entry becomes the user's own account, which clients select with `/`.
         entries.sort_by_key(|(_, entry)| entry.vhost() != DEFAULT_VHOST);
@@ -200,6 +196,13 @@ mod tests {
             (expected.replace("HASH", HASH), String::new())
         );
         assert!(!import(&user, &[("/", "$G")]).0.contains("shop"));
+    }
+
+    #[test]
+    fn lesser_tags_give_no_admin_role() {
+        let user = json!({"name": "a", "tags": "monitoring, custom, policymaker"});
+        let (yaml, _) = import(&user, &[("/", "$G")]);
+        assert!(yaml.contains("rabbitmq_tags: [policymaker, monitoring]") && !yaml.contains("admin_role"));
     }
 
     #[test]
