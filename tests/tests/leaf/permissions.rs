@@ -92,3 +92,20 @@ async fn a_links_permissions_hold_for_deliveries_groups_and_responses() -> Resul
     assert_eq!(app.message().await?.subject, "_INBOX.b.2");
     Ok(())
 }
+
+#[tokio::test]
+async fn a_restricted_link_neither_learns_nor_repeats_anothers_loop_filter() -> Result<()> {
+    let hub = Hub::start("", USERS)?;
+    let mut good = link(&hub, "other", true, "").await?;
+    let mut bad = link(&hub, "sensor", false, "LS+ jobs.open\r\n").await?;
+    good.send("LS+ $LDS.good\r\nLMSG jobs.open 0\r\n\r\n").await?;
+    assert_eq!(bad.await_line("L").await?, "MSG jobs.open 0");
+
+    bad.send("LS+ $LDS.bad\r\n").await?;
+    assert_eq!(good.await_line("LS+ $LDS.").await?, "bad");
+    bad.send("LS+ $LDS.good\r\n").await?;
+    bad.await_line("-ERR 'Loop detected").await?;
+    let _last = link(&hub, "app", false, "LS+ $LDS.last\r\n").await?;
+    assert_eq!(good.await_line("LS+ $LDS.").await?, "last");
+    Ok(())
+}

@@ -247,6 +247,9 @@ impl View<'_> {
                     && !NARROWED_FILTERS.contains(&filter))
         };
         let mut is_plain = interest.plain != 0 || interest.taps.iter().any(is_announced);
+        if self.policy.withholds_loop_filter(filter) {
+            return is_plain;
+        }
         // Add the interest of links to other clusters. As in nats-server, a leaf does not announce one hub's interest to
         // another.
         let hides_hubs = self.key.is_spoke && !filter.starts_with(LOOP_PREFIX);

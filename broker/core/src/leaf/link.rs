@@ -133,7 +133,7 @@ impl LeafLink {
             return Err(InterestError::Invalid);
         }
         let is_loop_filter = filter.starts_with(LOOP_PREFIX);
-        if is_loop_filter && weight > 0 && self.is_own_filter(filter) {
+        if is_loop_filter && weight > 0 && self.closes_loop(filter) {
             return Err(InterestError::Loop);
         }
         if self.is_closed.get() || !(is_loop_filter || crosses(filter)) {
@@ -180,11 +180,13 @@ impl LeafLink {
         self.scope() != Scope::Nothing
     }
 
-    /// Whether a loop detection filter was created by this node or one of its peers.
-    fn is_own_filter(&self, filter: &[u8]) -> bool {
-        let interest = &self.account.interest;
-        interest.with_filter(filter, |found| {
-            !found.taps.is_empty() || found.plain & !WORKER_MASK != 0
+    /// Whether the remote side's announcement of a loop detection filter shows a loop. It does if this cluster created the filter.
+    /// A withheld filter cannot return to its creator, so that shows a loop when it arrives by a second path.
+    fn closes_loop(&self, filter: &[u8]) -> bool {
+        let is_withheld = subject::is_literal(filter) && self.policy.borrow().withholds_loop_filter(filter);
+        self.account.interest.with_filter(filter, |found| {
+            let is_own = !found.taps.is_empty() || found.plain & !WORKER_MASK != 0;
+            is_own || (is_withheld && found.links.iter().any(|link| link.key.origin != self.key.origin))
         }) == Some(true)
     }
 

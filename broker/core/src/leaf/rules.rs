@@ -13,8 +13,8 @@ use crate::node::Node;
 use crate::permissions::Permissions;
 use crate::subject;
 
-/// The prefix of the filters by which servers detect loops. They are announced regardless of permissions, and carry no
-/// messages.
+/// The prefix of the filters by which servers detect loops. A cluster announces its own regardless of permissions. They carry
+/// no messages.
 pub(super) const LOOP_PREFIX: &[u8] = b"$LDS.";
 
 /// The prefix of the system requests about a server's own clients.
@@ -103,6 +103,15 @@ impl Policy {
 
     fn may_leave(&self, subject: &[u8]) -> bool {
         self.is_shared(subject) && (subject.first() != Some(&b'$') || self.node.domain.may_send(subject))
+    }
+
+    /// Whether `filter` is a loop detection filter that the user's permissions do not cover. Whoever knows another server's
+    /// filter can make that server close its link, so this link must neither learn nor repeat it.
+    pub(super) fn withholds_loop_filter(&self, filter: &[u8]) -> bool {
+        filter.starts_with(LOOP_PREFIX)
+            && self
+                .user_permissions()
+                .is_some_and(|rules| !(rules.may_publish(filter) && rules.may_subscribe(filter, None)))
     }
 
     /// Whether no rule applies to the subject.
