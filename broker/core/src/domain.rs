@@ -125,15 +125,35 @@ pub fn is_reply(subject: &[u8]) -> bool {
 
 /// Returns the JetStream domain in an acknowledgement or flow control subject, or `None` for the short form without a domain.
 pub fn reply_domain(subject: &[u8]) -> Option<&[u8]> {
-    let needed = if subject.starts_with(ACK) {
-        LONG_ACK_TOKENS
-    } else if subject.starts_with(FLOW_CONTROL) {
-        LONG_FLOW_CONTROL_TOKENS
-    } else {
-        return None;
-    };
-    tokens(subject).nth(needed - 1)?;
+    tokens(subject).nth(long_tokens(subject)? - 1)?;
     tokens(subject).nth(2)
+}
+
+/// Converts a permission rule for a stream's or consumer's short acknowledgement or flow control subjects to the long form.
+/// The result matches no short subject, in which its names would stand at the place of numbers that the sender can choose.
+pub(crate) fn long_form_of_rule(rule: &str) -> Option<String> {
+    let count = long_tokens(rule.as_bytes())?;
+    let mut parts: Vec<_> = rule.split('.').collect();
+    let is_open = parts.last() == Some(&">");
+    let has_short_length = parts.len() == count - 2 || (is_open && (4..count - 2).contains(&parts.len()));
+    if !has_short_length || parts.iter().skip(4).any(|part| !matches!(*part, "*" | ">")) {
+        return None;
+    }
+    parts.pop();
+    parts.splice(2..2, ["*", "*"]);
+    parts.resize(count - 1, "*");
+    Some(parts.join(".") + ".>")
+}
+
+/// The minimum number of tokens in the long form of an acknowledgement or flow control subject.
+fn long_tokens(subject: &[u8]) -> Option<usize> {
+    if subject.starts_with(ACK) {
+        Some(LONG_ACK_TOKENS)
+    } else {
+        subject
+            .starts_with(FLOW_CONTROL)
+            .then_some(LONG_FLOW_CONTROL_TOKENS)
+    }
 }
 
 #[cfg(test)]

@@ -1,8 +1,10 @@
 //! Tests that an authenticated leaf node cannot bypass permissions to affect the hub's clients or its other leaves.
 
 use anyhow::Result;
+use mainstem_tests::jetstream::Api;
 use serde_json::{Value, json};
 
+use super::domains::{EDGE, HUB};
 use super::logins::{RawLeaf, linked};
 use super::support::*;
 
@@ -12,6 +14,8 @@ authorization { users: [
   {user: other, password: pw}
   {user: sensor, password: pw, permissions: {publish: ["sensors.>", "$JS.S.>"], subscribe: "jobs.open"}}
   {user: service, password: pw, permissions: {publish: {deny: ">"}, allow_responses: true}}
+  {user: worker, password: pw, permissions: {publish: ["probe.*", "$JS.hub.API.>", "$JS.ACK.jobs.>"]}}
+  {user: reader, password: pw, permissions: {publish: {deny: "$JS.ACK.jobs.w.>"}}}
 ] }"#;
 
 /// Connects a fake leaf node as `user`, always with the same server and cluster name, and sends `frames`.
@@ -107,5 +111,51 @@ async fn a_restricted_link_neither_learns_nor_repeats_anothers_loop_filter() -> 
     bad.await_line("-ERR 'Loop detected").await?;
     let _last = link(&hub, "app", false, "LS+ $LDS.last\r\n").await?;
     assert_eq!(good.await_line("LS+ $LDS.").await?, "last");
+    Ok(())
+}
+
+/// Starts a hub with the work queues `jobs` and `bills`. Each has one message and the consumer `w`.
+async fn hub_with_jobs() -> Result<(Hub, Api)> {
+    let hub = Hub::start("", &format!("{HUB}{USERS}"))?;
+    let mut api = Api::login(&hub.server, r#""user":"app","pass":"pw""#).await?;
+    for name in ["jobs", "bills"] {
+        api.stream(name, json!({"retention": "workqueue"})).await?;
+        api.consumer(name, "w", json!({"durable_name": "w", "ack_policy": "explicit"}))
+            .await?;
+        api.fill(&format!("{name}.a"), 1).await?;
+    }
+    Ok((hub, api))
+}
+
+#[tokio::test]
+async fn a_rule_for_a_streams_acknowledgements_covers_the_long_form() -> Result<()> {
+    let (hub, mut api) = hub_with_jobs().await?;
+    let leaf = start_leaf(hub.port, "worker:pw", "", EDGE)?;
+    let mut worker = client(&leaf, "").await?;
+    await_linked(&mut client(&hub.server, "app").await?, &mut worker).await?;
+    worker.send("SUB inbox 1\r\n").await?;
+    for name in ["bills", "jobs"] {
+        worker
+            .send(format!(
+                "PUB $JS.hub.API.CONSUMER.MSG.NEXT.{name}.w inbox 0\r\n\r\n"
+            ))
+            .await?;
+        let job = worker.message().await?;
+        worker.publish(&job.reply, "+ACK").await?;
+    }
+    api.until_state("jobs", |state| state["messages"] == 0).await?;
+    assert_eq!(api.state("bills").await?["messages"], 1);
+
+    for (user, subject) in [
+        ("worker", "$JS.ACK.bills.w.jobs.1.1.0.0"),
+        ("reader", "$JS.ACK.hub.x.jobs.w.1.1.1.0.0.more"),
+    ] {
+        let mut api = Api::login(&hub.server, &format!(r#""user":"{user}","pass":"pw""#)).await?;
+        let refused = api.request(subject, &[], b"").await.unwrap_err();
+        assert!(
+            format!("{refused:#}").contains("Permissions Violation"),
+            "{refused:#}"
+        );
+    }
     Ok(())
 }

@@ -8,6 +8,10 @@ use crate::config::{self, SubjectPermission};
 impl Principal {
     /// The rules for publishing, subscribing and responding, with roles merged and placeholders expanded. Patterns are left out.
     pub fn subject_permissions(&self) -> Option<config::Permissions> {
+        self.describe_permissions(|set| entries(&set.filters[..set.configured_count]))
+    }
+
+    fn describe_permissions(&self, entries: fn(&SubjectSet) -> Vec<String>) -> Option<config::Permissions> {
         let rules: &Permissions = self.permissions.as_deref()?;
         let side = |allow: &Option<SubjectSet>, deny: &Option<SubjectSet>| SubjectPermission {
             allow: allow.as_ref().map(entries),
@@ -24,7 +28,9 @@ impl Principal {
     /// The allow and deny lists to send to a leaf link's remote side. It cannot evaluate pattern rules or `allow_responses`, so
     /// the lists are widened to allow at least what this side does.
     pub fn permissions_for_link(&self) -> config::Permissions {
-        let mut lists = self.subject_permissions().unwrap_or_default();
+        let mut lists = self
+            .describe_permissions(|set| entries(&set.filters))
+            .unwrap_or_default();
         if let Some(rules) = &self.permissions {
             for (list, allow) in [
                 (&mut lists.publish, &rules.publish_allow),
@@ -42,12 +48,12 @@ impl Principal {
     }
 }
 
-fn entries(set: &SubjectSet) -> Vec<String> {
+fn entries(filters: &[(String, Option<String>)]) -> Vec<String> {
     let entry = |(subject, queue): &(String, Option<String>)| match queue {
         Some(queue) => format!("{subject} {queue}"),
         None => subject.clone(),
     };
-    set.filters.iter().map(entry).collect()
+    filters.iter().map(entry).collect()
 }
 
 #[cfg(test)]

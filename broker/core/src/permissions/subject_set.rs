@@ -4,12 +4,14 @@ use std::sync::Arc;
 
 use super::{Pattern, WildcardScope, is_below_queue, split_queue};
 use crate::interest::{Trie, Value};
-use crate::subject;
+use crate::{domain, subject};
 
 /// A set of filters, some of them for queue groups only.
 pub(super) struct SubjectSet {
     trie: Trie<Entries>,
+    /// The configured filters, followed by the [long forms](domain::long_form_of_rule) that they imply.
     pub(super) filters: Vec<(String, Option<String>)>,
+    pub(super) configured_count: usize,
     pub(super) patterns: Vec<Arc<dyn Pattern>>,
 }
 
@@ -36,19 +38,28 @@ impl SubjectSet {
     pub(super) fn new(entries: &[String], patterns: Vec<Arc<dyn Pattern>>) -> Self {
         let mut trie = Trie::default();
         let mut filters = Vec::new();
+        let mut implied = Vec::new();
         for (subject, queue) in entries.iter().filter_map(|entry| split_queue(entry)) {
             if !subject::is_insertable(subject.as_bytes()) {
                 continue;
             }
+            filters.push((subject.to_owned(), queue.map(str::to_owned)));
+            if let Some(long) = domain::long_form_of_rule(subject) {
+                implied.push((long, queue.map(str::to_owned)));
+            }
+        }
+        let configured_count = filters.len();
+        filters.append(&mut implied);
+        for (subject, queue) in &filters {
             trie.update(subject.as_bytes(), |rules: &mut Entries| match queue {
-                Some(queue) => rules.queues.push(queue.to_owned()),
+                Some(queue) => rules.queues.push(queue.clone()),
                 None => rules.plain = true,
             });
-            filters.push((subject.to_owned(), queue.map(str::to_owned)));
         }
         Self {
             trie,
             filters,
+            configured_count,
             patterns,
         }
     }
