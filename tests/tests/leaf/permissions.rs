@@ -145,6 +145,7 @@ async fn a_rule_for_a_streams_acknowledgements_covers_the_long_form() -> Result<
     }
     api.until_state("jobs", |state| state["messages"] == 0).await?;
     assert_eq!(api.state("bills").await?["messages"], 1);
+    leaf.await_log("permissions deny sending \"$JS.ACK.hub.")?;
 
     for (user, subject) in [
         ("worker", "$JS.ACK.bills.w.jobs.1.1.0.0"),

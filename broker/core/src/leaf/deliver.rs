@@ -9,6 +9,7 @@ use super::route::{Selection, links_of};
 use super::{LeafLink, LinkRoute};
 use crate::conn::{Conn, MAX_STALL};
 use crate::deliver::{EAGER_FLUSH_BYTES, Onward, protected_subject};
+use crate::domain;
 use crate::imports::DropReason;
 use crate::inject::BackpressureGate;
 use crate::message::{Batch, BatchRun, Entry, Origin, Run, RunAddress, Span};
@@ -17,7 +18,7 @@ use crate::subject;
 use crate::telemetry;
 use crate::worker::{LocalAccount, Worker};
 
-const ACK_PREFIX: &[u8] = b"$JS.ACK.";
+pub(super) const ACK_PREFIX: &[u8] = b"$JS.ACK.";
 /// The number of tokens in an acknowledgement subject without a domain.
 const ACK_TOKENS: usize = 9;
 /// An upper bound on the bytes that a frame adds to a message's subjects and body.
@@ -250,6 +251,7 @@ impl Worker {
         for (link, groups) in self.addressed(address) {
             if !link.policy.borrow().sends_stored(protected_subject(run)) {
                 if !groups.is_empty() || link.policy.borrow().sends(route, None) {
+                    link.log_denial("sending a stored message on", run.subject);
                     link.count_dropped(DropReason::LeafDenied, &framed);
                 }
                 continue;
@@ -319,6 +321,10 @@ impl LeafLink {
             &permitted
         };
         if groups.is_empty() && !policy.sends_plain(run.subject) {
+            // Permissions routinely narrow a wildcard subscription, but a lost acknowledgement causes a redelivery.
+            if domain::reply_domain(run.subject).is_some() && policy.may_leave(run.subject) {
+                self.log_denial("sending", run.subject);
+            }
             return false;
         }
         drop(policy);

@@ -15,6 +15,8 @@ use crate::conn::Conn;
 use crate::imports::{PeerInterestTap, seed_of};
 use crate::interest::InterestChange;
 use crate::interest::destinations::WORKER_MASK;
+use crate::limits::LOG_INTERVAL;
+use crate::retry::LogThrottle;
 use crate::subject;
 use crate::worker::Worker;
 
@@ -39,6 +41,7 @@ pub struct LeafLink {
     is_closed: Cell<bool>,
     pub(super) dropped: Cell<u64>,
     pub(super) refused: Cell<u64>,
+    denial_log: RefCell<LogThrottle>,
 }
 
 impl LeafLink {
@@ -68,6 +71,7 @@ impl LeafLink {
             is_closed: Cell::new(false),
             dropped: Cell::new(0),
             refused: Cell::new(0),
+            denial_log: RefCell::default(),
             account,
         });
         // The account's first link creates this node's loop detection filter. If a remote side announces that filter
@@ -169,6 +173,20 @@ impl LeafLink {
             announced: self.announced.borrow().len(),
             dropped: self.dropped.get(),
             refused: self.refused.get(),
+        }
+    }
+
+    /// Logs a subject that the link's permissions deny. Each link has its own rate limit, so that it hides no other's denials.
+    #[cold]
+    pub(super) fn log_denial(&self, action: &str, subject: &[u8]) {
+        if self.denial_log.borrow_mut().should_log(LOG_INTERVAL) {
+            let subject = String::from_utf8_lossy(&subject[..subject.len().min(crate::LONG_SUBJECT_BYTES)]);
+            let user = self.conn.user();
+            tracing::warn!(
+                account = self.account.name,
+                user = user.as_deref(),
+                "a leaf link's permissions deny {action} {subject:?}"
+            );
         }
     }
 

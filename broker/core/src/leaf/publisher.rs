@@ -239,6 +239,9 @@ impl<'a> LinkPublisher<'a> {
 
     #[cold]
     fn refuse(&self, reason: DropReason) {
+        if reason == DropReason::LeafDenied && self.link.policy.borrow().is_shared(self.subject) {
+            self.link.log_denial("receiving", self.subject);
+        }
         self.link.refused.set(self.link.refused.get() + 1);
         self.link.account.report_drop(reason, self.subject, 1);
     }

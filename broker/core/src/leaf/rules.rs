@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use super::deliver::ACK_PREFIX;
 use super::permitted::Permitted;
 use super::{LinkOptions, Rules};
 use crate::auth::Principal;
@@ -45,6 +46,12 @@ pub(crate) fn crosses(subject: &[u8]) -> bool {
 /// list.
 fn is_response(subject: &[u8]) -> bool {
     subject.starts_with(REPLY_PREFIX.as_bytes())
+}
+
+/// Whether `filter` stands for a domain's acknowledgements. A hub announces it to a leaf regardless of
+/// permissions, so that a denied acknowledgement reaches the link and is logged there.
+fn is_ack_filter(filter: &[u8]) -> bool {
+    filter.starts_with(ACK_PREFIX) && domain::reply_domain(filter).is_some()
 }
 
 /// The permissions that decide which subjects one leaf link may send and receive.
@@ -97,11 +104,11 @@ impl Policy {
         self.user_permissions().into_iter().chain(&self.lists)
     }
 
-    fn is_shared(&self, subject: &[u8]) -> bool {
+    pub(super) fn is_shared(&self, subject: &[u8]) -> bool {
         crosses(subject) && !subject.starts_with(self.local_prefix)
     }
 
-    fn may_leave(&self, subject: &[u8]) -> bool {
+    pub(super) fn may_leave(&self, subject: &[u8]) -> bool {
         self.is_shared(subject) && (subject.first() != Some(&b'$') || self.node.domain.may_send(subject))
     }
 
@@ -162,7 +169,8 @@ impl Policy {
             return filter.starts_with(LOOP_PREFIX) || self.check_arrival(filter);
         }
         let permits = |rules: &Permissions| is_response(filter) || rules.may_publish_any(filter);
-        self.is_shared(filter) && self.all_permissions().all(permits)
+        self.is_shared(filter)
+            && ((self.user.is_some() && is_ack_filter(filter)) || self.all_permissions().all(permits))
     }
 
     /// Whether the link may send a message on `subject` to the remote side's plain subscribers.
@@ -207,7 +215,8 @@ impl Policy {
             return filter.starts_with(LOOP_PREFIX) || self.sends(filter, queue);
         }
         let permits = |rules: &Permissions| is_response(filter) || rules.may_receive_any(filter, queue);
-        self.may_leave(filter) && self.all_permissions().all(permits)
+        self.may_leave(filter)
+            && ((self.user.is_none() && is_ack_filter(filter)) || self.all_permissions().all(permits))
     }
 
     /// Whether a consumer may deliver a message that is stored under this subject.
