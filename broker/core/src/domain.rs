@@ -98,6 +98,12 @@ impl Domain {
         }
     }
 
+    /// Whether an acknowledgement or flow control subject names a domain other than this node's.
+    pub fn names_another(&self, subject: &[u8]) -> bool {
+        reply_domain(subject)
+            .is_some_and(|token| token != self.token().as_bytes() && token != UNNAMED.as_bytes())
+    }
+
     fn is_own_reply(&self, subject: &[u8]) -> bool {
         reply_domain(subject) == Some(self.token().as_bytes())
     }

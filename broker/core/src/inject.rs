@@ -94,6 +94,7 @@ impl Injection {
 
     /// For the deliveries of a consumer behind a leaf link.
     pub(crate) fn arrived_by(mut self, ingress: Ingress) -> Self {
+        self.crosses = !ingress.is_for_remote_copy;
         self.ingress = Some(Box::new(ingress));
         self
     }
@@ -310,20 +311,27 @@ fn resolve_targets(
     let mut taps: Vec<Arc<dyn Tap>> = Vec::new();
     let route = batch.route(&batch.runs[at]);
     let run = batch.run(&batch.runs[at]);
-    account.interest.visit(route, |interest| {
-        plain |= interest.plain;
-        LinkRoute::add(&mut links, &interest.links, route);
-        interest
-            .queues
-            .iter()
-            .for_each(|queue| merge_queue(&mut queues, queue));
-        if captured {
-            tap::add_once(&mut taps, &interest.taps);
-        } else if !interest.taps.is_empty() && route == run.subject {
-            let observers = interest.taps.iter().filter(|found| found.tap.is_observer());
-            observers.for_each(|found| tap::add_once(&mut taps, std::slice::from_ref(found)));
-        }
-    });
+    if ingress.is_some_and(|ingress| ingress.is_for_remote_copy) {
+        account.interest.with_filter(route, |interest| {
+            plain = interest.plain & !WORKER_MASK;
+            LinkRoute::add(&mut links, &interest.links, route);
+        });
+    } else {
+        account.interest.visit(route, |interest| {
+            plain |= interest.plain;
+            LinkRoute::add(&mut links, &interest.links, route);
+            interest
+                .queues
+                .iter()
+                .for_each(|queue| merge_queue(&mut queues, queue));
+            if captured {
+                tap::add_once(&mut taps, &interest.taps);
+            } else if !interest.taps.is_empty() && route == run.subject {
+                let observers = interest.taps.iter().filter(|found| found.tap.is_observer());
+                observers.for_each(|found| tap::add_once(&mut taps, std::slice::from_ref(found)));
+            }
+        });
+    }
     if skips_storing_taps {
         taps.retain(|tap| !tap.stores());
     }

@@ -73,6 +73,11 @@ pub trait Tap: Send + Sync + 'static {
         false
     }
 
+    /// Whether a publish to this acknowledgement subject could settle a message of this cluster through the tap.
+    fn settles(&self, _subject: &[u8]) -> bool {
+        false
+    }
+
     /// Whether the tap stores messages. A publisher that stores them itself skips such taps.
     fn stores(&self) -> bool {
         false

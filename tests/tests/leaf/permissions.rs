@@ -56,13 +56,18 @@ async fn a_links_permissions_hold_for_deliveries_groups_and_responses() -> Resul
     let frames = [
         delivery("sensors.a", "door.open"),
         delivery("_R_.a", "door.open"),
+        delivery("$JS.S.a", "door.open"),
+        delivery("$JS.S.far", "copied"),
         delivery("sensors.a", "sensors.b"),
-        delivery("$JS.S.a", "copied"),
         "LS+ jobs.* q 999999999\r\n".to_owned(),
     ];
+    let mut copy = link(&hub, "reader", true, "LS+ $JS.S.far\r\nLS+ $JS.S.*\r\n").await?;
     let mut sensor = link(&hub, "sensor", false, &frames.concat()).await?;
     assert_eq!(app.message().await?.subject, "sensors.b");
-    assert_eq!(app.message().await?.subject, "copied");
+    assert_eq!(
+        copy.await_line("LMSG ").await?,
+        "$JS.S.far $JS.ACK.S.c.1.1.1.1.0@copied 0"
+    );
 
     // A node trusts the `Nats-Request-Info` header only from a hub that it has dialed, and strips it from this link.
     let headers = "NATS/1.0\r\nNats-Request-Info: {}\r\nKept: 1\r\n\r\n";
@@ -159,4 +164,46 @@ async fn a_rule_for_a_streams_acknowledgements_covers_the_long_form() -> Result<
         );
     }
     Ok(())
+}
+
+#[tokio::test]
+async fn a_reply_subject_cannot_name_anothers_consumer() -> Result<()> {
+    let (hub, mut api) = hub_with_jobs().await?;
+    let requests = api.subscribe("probe.a").await?;
+    api.round_trip().await?;
+    let mut other = link(&hub, "other", true, "LS+ $JS.ACK.far.>\r\nLS+ $JS.S.far\r\n").await?;
+    let mut leaf = link(&hub, "worker", false, "LS+ $JS.ACK.bills.>\r\n").await?;
+    let denied = [
+        "$JS.ACK.bills.w.1.1.1.0.0",
+        "$JS.ACK.bills.w.1.1.1.0.0@probe.b",
+        "$JS.ACK.hub.x.bills.w.1.1.1.0.0",
+        "$JS.ACK._.x.bills.w.1.1.1.0.0",
+        "$JS.ACK.far.x.bills.w.1.1.1.0.0",
+        "_GR_.aaaaaa.bbbbbb._GR_.aaaaaa.bbbbbb.$JS.ACK.bills.w.1.1.1.0.0",
+    ];
+    let allowed = [
+        "$JS.ACK.jobs.w.1.1.1.0.0",
+        "$JS.ACK.bills.own.1.1.1.0.0",
+        "$JS.ACK.edge.x.bills.w.1.1.1.0.0",
+    ];
+    for reply in denied.iter().chain(&allowed) {
+        leaf.send(format!("LMSG probe.a {reply} 0\r\n\r\n")).await?;
+    }
+    for reply in allowed {
+        assert_eq!(api.next(&requests).await?.reply, reply);
+    }
+    link(
+        &hub,
+        "sensor",
+        false,
+        "LMSG $JS.S.far $JS.ACK.bills.w.1.1.1.0.0@a 0\r\n\r\n",
+    )
+    .await?;
+    assert_eq!(
+        other.await_line("LMSG $JS.S.far ").await?,
+        "$JS.ACK.$NONE._.bills.w.1.1.1.0.0@a 0"
+    );
+    hub.server
+        .await_log("deny the reply subject \"$JS.ACK.bills.w.")
+        .map(drop)
 }

@@ -224,13 +224,13 @@ impl NodeInterest {
         found
     }
 
-    /// Whether a leaf link's filter matches that does not start with a wildcard.
+    /// Whether `is_wanted` accepts the leaf links of any matching filter that does not start with a wildcard.
     #[inline]
-    pub(crate) fn has_named_links(&self, subject: &[u8]) -> bool {
+    pub(crate) fn has_named_links(&self, subject: &[u8], is_wanted: impl Fn(&LinkList) -> bool) -> bool {
         let mut found = false;
         if self.has_had_links.load(Ordering::Acquire) {
             let trie = self.shards[shard_of(subject)].trie.load();
-            trie.visit(subject, &mut |interest| found |= !interest.links.is_empty());
+            trie.visit(subject, &mut |interest| found |= is_wanted(&interest.links));
         }
         found
     }

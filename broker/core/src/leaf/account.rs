@@ -45,7 +45,7 @@ impl Account {
     /// a wildcard do not count.
     #[inline]
     pub fn has_named_leaf_interest(&self, subject: &[u8]) -> bool {
-        self.interest.has_named_links(subject) && crosses(subject)
+        self.interest.has_named_links(subject, |links| !links.is_empty()) && crosses(subject)
     }
 
     /// Sets a callback for whenever a leaf link of this node becomes able to carry messages to a remote subscriber of exactly

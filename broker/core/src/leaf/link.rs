@@ -204,7 +204,7 @@ impl LeafLink {
         let is_withheld = subject::is_literal(filter) && self.policy.borrow().withholds_loop_filter(filter);
         self.account.interest.with_filter(filter, |found| {
             let is_own = !found.taps.is_empty() || found.plain & !WORKER_MASK != 0;
-            is_own || (is_withheld && found.links.iter().any(|link| link.key.origin != self.key.origin))
+            is_own || (is_withheld && self.has_other(&found.links))
         }) == Some(true)
     }
 

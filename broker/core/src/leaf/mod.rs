@@ -5,6 +5,7 @@
 //! direction, a [feed] tells the remote side what the account is interested in. The protocol belongs to the frontend.
 
 mod account;
+mod admission;
 mod deliver;
 mod election;
 mod feed;
@@ -19,6 +20,7 @@ mod rules;
 mod tests;
 
 pub use self::account::RemoteSide;
+pub use self::admission::{DENIAL_NOTICE, private_inbox};
 pub(crate) use self::deliver::{Ingress, LocalLinks, Sender, split_delivery};
 pub(crate) use self::election::ElectionState;
 pub(crate) use self::feed::Feeds;

@@ -5,6 +5,7 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::LeafLink;
+use super::admission::{Audience, DENIAL_NOTICE, unanswerable};
 use super::deliver::split_delivery;
 use super::feed::Scope;
 use crate::conn::{MAX_STALL, Stall};
@@ -35,6 +36,8 @@ pub struct LinkPublisher<'a> {
     resolved: &'a [u8],
     /// The deliveries and statuses from the remote side's consumers that have not been sent on yet.
     deliveries: Option<Injection>,
+    /// Whether `deliveries` are for an [`Audience::RemoteCopy`].
+    is_for_remote_copy: bool,
 }
 
 impl<'a> LinkPublisher<'a> {
@@ -58,6 +61,7 @@ impl<'a> LinkPublisher<'a> {
             resolved: b"",
             refusal: Some(DropReason::LeafDenied),
             deliveries: None,
+            is_for_remote_copy: false,
         }
     }
 
@@ -143,7 +147,7 @@ impl<'a> LinkPublisher<'a> {
     }
 
     fn publish_inspected(&mut self, mut reply: &[u8], header_len: usize, body: &[u8]) {
-        if reply.starts_with(GATEWAY_PREFIX) {
+        while reply.starts_with(GATEWAY_PREFIX) {
             reply = reply.get(GATEWAY_PREFIX_BYTES..).unwrap_or_default();
         }
         let (headers, payload) = body.split_at(header_len);
@@ -154,6 +158,10 @@ impl<'a> LinkPublisher<'a> {
             return self.add_delivery(self.subject, reply, headers, payload);
         }
         self.send_deliveries();
+        if !self.link.accepts_reply(reply) {
+            self.link.log_denial("the reply subject", reply);
+            return self.refuse(DropReason::LeafDenied);
+        }
         // `Publisher` authorizes only the resolved subject, so a request that names a domain is also checked as it was sent.
         let guards = &self.worker.node.guards;
         if self.resolved.len() != self.subject.len()
@@ -192,7 +200,6 @@ impl<'a> LinkPublisher<'a> {
         // Deliveries bypass `Publisher`, so their subjects and headers are authorized here.
         let is_valid = subject::is_insertable(self.subject)
             && !stored.is_empty()
-            && (stored == self.subject || self.link.policy.borrow().accepts_stored(self.subject, stored))
             && !subject::is_reserved(reply)
             && (headers.is_empty()
                 || stored != self.subject
@@ -200,6 +207,18 @@ impl<'a> LinkPublisher<'a> {
         if !is_valid {
             return self.refuse(DropReason::LeafDenied);
         }
+        let audience = self.link.audience(self.subject, stored, reply);
+        let route = match &audience {
+            Audience::Subscribers | Audience::RemoteCopy => self.subject,
+            Audience::Copy(private) => private.as_slice(),
+            Audience::Nobody => {
+                if let Some(private) = self.link.find_copy(self.subject) {
+                    self.open_deliveries(false)
+                        .push(&private, stored, DENIAL_NOTICE, b"", b"");
+                }
+                return self.refuse(DropReason::LeafDenied);
+            }
+        };
         if telemetry::is_enabled()
             && let Some(context) = TraceContext::sampled(headers)
         {
@@ -211,17 +230,30 @@ impl<'a> LinkPublisher<'a> {
         } else {
             None
         };
-        let deliveries = self.deliveries.get_or_insert_with(|| {
-            self.publisher.end_run();
-            Injection::new(account).arrived_by(self.worker.links.ingress.borrow().clone())
-        });
+        let is_for_remote_copy = matches!(audience, Audience::RemoteCopy);
+        let replaced = (is_for_remote_copy && !self.link.accepts_reply(reply)).then(|| unanswerable(reply));
+        let reply = replaced.as_deref().unwrap_or(reply);
+        let deliveries = self.open_deliveries(is_for_remote_copy);
         deliveries.push(
-            self.subject,
+            route,
             stored,
             reply,
             cleaned.as_deref().unwrap_or(headers),
             payload,
         );
+    }
+
+    /// Returns the batch for the next delivery, after sending the earlier messages that cannot share it.
+    fn open_deliveries(&mut self, is_for_remote_copy: bool) -> &mut Injection {
+        if std::mem::replace(&mut self.is_for_remote_copy, is_for_remote_copy) != is_for_remote_copy {
+            self.send_deliveries();
+        }
+        self.deliveries.get_or_insert_with(|| {
+            self.publisher.end_run();
+            let mut ingress = self.worker.links.ingress.borrow().clone();
+            ingress.is_for_remote_copy = is_for_remote_copy;
+            Injection::new(&self.link.account).arrived_by(ingress)
+        })
     }
 
     fn send_deliveries(&mut self) {

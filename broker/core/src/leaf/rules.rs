@@ -21,9 +21,6 @@ pub(super) const LOOP_PREFIX: &[u8] = b"$LDS.";
 /// The prefix of the system requests about a server's own clients.
 const USER_PREFIX: &[u8] = b"$SYS.REQ.USER.";
 
-/// The prefixes of the inboxes on which JetStream mirrors and sources receive messages.
-const COPY_PREFIXES: [&[u8]; 2] = [b"$JS.M.", b"$JS.S."];
-
 /// The size limit for the permissions that are shared with a queue group's interest. Larger permissions are checked only after
 /// the link has been chosen for a message.
 const MAX_CONDITION_BYTES: usize = 2048;
@@ -133,16 +130,15 @@ impl Policy {
         self.is_free(subject) || self.accepted.check(subject, || self.check_arrival(subject))
     }
 
-    /// Whether the link accepts a consumer's delivery to `inbox` of a message with subject `stored`. Deny rules always apply. The
-    /// user's allow list is skipped for a mirror or source, which copies the whole stream; a hub applies its own allow list.
-    pub(super) fn accepts_stored(&self, inbox: &[u8], stored: &[u8]) -> bool {
-        let is_copy = COPY_PREFIXES.iter().any(|prefix| inbox.starts_with(prefix));
-        !subject::is_internal(stored)
-            && !self.all_permissions().any(|rules| rules.denies_publish(stored))
-            && (is_copy
-                || self
-                    .user_permissions()
-                    .is_none_or(|rules| rules.may_publish(stored)))
+    /// Whether a deny rule refuses a consumer's incoming delivery of a message with the subject `stored`.
+    pub(super) fn denies_stored(&self, stored: &[u8]) -> bool {
+        subject::is_internal(stored) || self.all_permissions().any(|rules| rules.denies_publish(stored))
+    }
+
+    /// Whether the link's user may publish to `subject`. A link that this server has dialed has no user.
+    pub(super) fn user_may_publish(&self, subject: &[u8]) -> bool {
+        self.user_permissions()
+            .is_none_or(|rules| rules.may_publish(subject))
     }
 
     fn check_arrival(&self, subject: &[u8]) -> bool {

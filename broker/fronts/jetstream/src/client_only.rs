@@ -140,6 +140,10 @@ impl Tap for ForwardingTap {
         !is_admin_route(run.subject) && !is_foreign()
     }
 
+    fn settles(&self, subject: &[u8]) -> bool {
+        !self.node.domain.is_foreign(&self.account, subject)
+    }
+
     fn sends_replies(&self) -> bool {
         true
     }

@@ -444,6 +444,26 @@ pub(crate) struct AckTap {
 }
 
 impl Tap for AckTap {
+    fn settles(&self, subject: &[u8]) -> bool {
+        // Interest does not count here as it does in `responds`, because a link can withdraw it before the acknowledgement.
+        if self.jetstream.front.node.domain.names_another(subject) {
+            return false;
+        }
+        let (Some(ack), Some(streams)) = (AckSubject::parse(subject), self.jetstream.streams()) else {
+            return false;
+        };
+        let account = &self.account.name;
+        // Only a stream's replicas know its consumers.
+        if streams.cluster().has_replica(account, ack.stream) {
+            streams
+                .consumers()
+                .config(account, ack.stream, ack.consumer)
+                .is_some()
+        } else {
+            streams.config(account, ack.stream).is_some()
+        }
+    }
+
     fn responds(&self, run: &Run<'_>) -> bool {
         !self
             .jetstream

@@ -38,6 +38,8 @@ pub(super) enum FeedError {
     NotLinked(String),
     #[error("the origin does not answer")]
     NoAnswer,
+    #[error("the leaf link's permissions deny {0:?}")]
+    LinkDenies(String),
     #[error("the origin refused a consumer: {0:?}")]
     Refused(String),
     #[error("{0}")]

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use mainstem_core::domain;
+use mainstem_core::leaf;
 use mainstem_record::headers::{self, Builder};
 use mainstem_streams::command::SourceSeq;
 use mainstem_streams::{Error, StoredMessage};
@@ -148,6 +148,11 @@ impl<'a> Consumer<'a> {
         if frame.channel == Channel::Responses {
             return Ok(());
         }
+        if frame.reply == leaf::DENIAL_NOTICE {
+            return Err(FeedError::LinkDenies(
+                String::from_utf8_lossy(&frame.subject).into_owned(),
+            ));
+        }
         let Some(delivery) = Delivery::parse(&frame.reply) else {
             batch.flow_control = self.control(&frame)?;
             return Ok(());
@@ -182,7 +187,7 @@ impl<'a> Consumer<'a> {
             return Err(GAP);
         }
         let subject = header("Nats-Consumer-Stalled").map_or(frame.reply.clone(), Bytes::copy_from_slice);
-        let is_valid = domain::is_reply(&subject) && mainstem_core::subject::is_valid_literal(&subject);
+        let is_valid = subject.starts_with(b"$JS.FC.") && mainstem_core::subject::is_valid_literal(&subject);
         Ok(is_valid.then_some(subject))
     }
 

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use mainstem_core::account::Account;
 use mainstem_core::{
     BufferPool, Conn, ConnIo, DisconnectReason, Encoder, Entry, Injection, Node, Outbound, Run, RunSelection,
+    leaf,
 };
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
@@ -24,7 +25,7 @@ thread_local! {
     static CONNS: RefCell<HashMap<u64, Rc<Conn>>> = RefCell::default();
 }
 
-/// An inbox's two subscriptions: one for API responses, and one for the consumer's deliveries.
+/// What an inbox subscribes to: API responses, or the consumer's deliveries.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Channel {
     Responses,
@@ -95,6 +96,15 @@ impl Inbox {
         self.node.call(self.worker, move |worker| {
             let conn = CONNS.with_borrow(|conns| conns.get(&id).cloned());
             let subscribed = conn.is_some_and(|conn| {
+                // The private inbox comes first, since the origin starts to deliver once it learns of the public one.
+                let private = leaf::private_inbox(subject.as_bytes());
+                if channel == Channel::Deliveries
+                    && worker
+                        .subscribe_internal(&conn, &private, None, b"private")
+                        .is_err()
+                {
+                    return false;
+                }
                 let subscribed = worker.subscribe(&conn, subject.as_bytes(), None, &[channel as u8]);
                 subscribed.is_ok()
             });

@@ -1,0 +1,112 @@
+//! Checks the stored subject and the acknowledgement subject of a message that arrives over a leaf link. The remote side chooses
+//! both, so they must not let it do what its user may not.
+
+use super::LeafLink;
+use super::deliver::ACK_PREFIX;
+use super::interest::LinkList;
+use crate::domain;
+use crate::interest::Interest;
+use crate::interest::destinations::WORKER_MASK;
+
+/// The default prefixes of the inboxes on which JetStream mirrors and sources receive messages.
+const COPY_PREFIXES: [&[u8]; 2] = [b"$JS.M.", b"$JS.S."];
+
+/// The reply subject of the notice that tells a mirror or source about a denied delivery. It is internal, so it cannot be forged.
+pub const DENIAL_NOTICE: &[u8] = b"$MAINSTEM.DENIED";
+
+/// The internal subject on which a mirror or source gets those deliveries to `inbox` that no client may see.
+pub fn private_inbox(inbox: &[u8]) -> Vec<u8> {
+    [b"$MAINSTEM.COPY.", inbox].concat()
+}
+
+/// Moves an acknowledgement subject to a domain that no server has. A mirror or source can still read its position from it.
+pub(super) fn unanswerable(reply: &[u8]) -> Vec<u8> {
+    let replaced_tokens = if domain::reply_domain(reply).is_some() {
+        4
+    } else {
+        2
+    };
+    let rest = reply.splitn(replaced_tokens + 1, |byte| *byte == b'.').last();
+    [ACK_PREFIX, b"$NONE._.", rest.unwrap_or_default()].concat()
+}
+
+/// Who gets a consumer's delivery that has arrived over a link.
+pub(super) enum Audience {
+    Subscribers,
+    /// Only the mirror or source with this [`private_inbox`]. It copies a whole stream, so the allow list does not limit it.
+    Copy(Vec<u8>),
+    /// Only the links and peers that want exactly this inbox: the mirror or source is behind a link, or on a node of format 6.
+    RemoteCopy,
+    Nobody,
+}
+
+impl LeafLink {
+    /// Decides who gets a delivery to `inbox` of a message that is stored under the subject `stored`.
+    pub(super) fn audience(&self, inbox: &[u8], stored: &[u8], reply: &[u8]) -> Audience {
+        let policy = self.policy.borrow();
+        if stored == inbox || !policy.denies_stored(stored) {
+            let is_allowed = stored == inbox || policy.user_may_publish(stored);
+            if is_allowed && self.accepts_reply(reply) {
+                return Audience::Subscribers;
+            }
+            if let Some(private) = self.find_copy(inbox) {
+                return Audience::Copy(private);
+            }
+            if self.has_remote_copy(inbox) {
+                return Audience::RemoteCopy;
+            }
+            if is_allowed {
+                self.log_denial("the reply subject", reply);
+                return Audience::Nobody;
+            }
+        }
+        self.log_denial("receiving a stored message on", stored);
+        Audience::Nobody
+    }
+
+    /// Returns the [`private_inbox`] for `inbox`, if a mirror or source of this cluster reads it.
+    pub(super) fn find_copy(&self, inbox: &[u8]) -> Option<Vec<u8>> {
+        let private = private_inbox(inbox);
+        self.account
+            .interest
+            .has_exact_subscribers(&private)
+            .then_some(private)
+    }
+
+    fn has_remote_copy(&self, inbox: &[u8]) -> bool {
+        let is_remote = |found: &Interest| found.plain & !WORKER_MASK != 0 || self.has_other(&found.links);
+        COPY_PREFIXES.iter().any(|prefix| inbox.starts_with(prefix))
+            && self.account.interest.with_filter(inbox, is_remote) == Some(true)
+    }
+
+    /// Whether any of `links` leads to another cluster than this link does.
+    pub(super) fn has_other(&self, links: &LinkList) -> bool {
+        links.iter().any(|link| link.key.origin != self.key.origin)
+    }
+
+    /// Whether the remote side may use this reply subject. Answering an acknowledgement subject settles a message, so the user
+    /// must be allowed to do that, unless the consumer is the remote side's own.
+    pub(super) fn accepts_reply(&self, reply: &[u8]) -> bool {
+        let policy = self.policy.borrow();
+        if !reply.starts_with(ACK_PREFIX) || policy.user_may_publish(reply) {
+            return true;
+        }
+        let interest = &self.account.interest;
+        let mut is_local = false;
+        interest.visit(reply, |found| {
+            is_local |= found.taps.iter().any(|found| found.tap.settles(reply))
+        });
+        if is_local {
+            return false;
+        }
+        // The consumers behind other links and imports are unknown. If an answer would go there, the remote side must
+        // subscribe to it too.
+        let is_contested = self.account.imports_service(reply)
+            || interest.has_named_links(reply, |links| self.has_other(links));
+        !is_contested
+            || (policy.sends(reply, None)
+                && interest.has_named_links(reply, |links| {
+                    links.iter().any(|link| link.key.origin == self.key.origin)
+                }))
+    }
+}
