@@ -355,3 +355,42 @@ async fn a_leaf_mirrors_a_stream_that_its_account_imports_at_the_hub() -> Result
         .await
         .map(drop)
 }
+
+#[tokio::test]
+async fn a_restricted_link_feeds_a_source_or_shows_why_not() -> Result<()> {
+    let users = r#"authorization { users: [{user: app, password: pw}, {user: root, password: pw, permissions: {
+        publish: {allow: ["$JSC.R.>", "$JS.hub.API.CONSUMER.>", "plant.S.>", "log.open"], deny: "log.secret"}
+        subscribe: {allow: ["$JS.edge.API.CONSUMER.>", "$JS.FC.>", "$JSC.R.>", "$JS.S.>"], deny: "orders.secret"}
+    }}] }"#;
+    let (hub, leaf, _proxy) = start(users).await?;
+    let mut up = Api::login(&hub.server, r#""user":"app","pass":"pw""#).await?;
+    let mut down = Api::open(&leaf).await?;
+    let seen = up.subscribe("plant.>").await?;
+    down.stream("log", json!({})).await?;
+    for (number, subject) in (1..).zip(["log.a", "log.open", "log.a", "log.secret", "log.a"]) {
+        publish(&mut down, subject, [number]).await?;
+    }
+    for name in ["plant", "unlisted"] {
+        let mut log = origin("edge", "log", json!({}));
+        log["external"]["deliver"] = name.into();
+        up.stream(name, copy_config(json!({"sources": [log]}))).await?;
+    }
+    up.stream("orders", json!({})).await?;
+    publish(&mut up, "orders.secret", [1]).await?;
+    let orders = origin("hub", "orders", json!({}));
+    down.stream("copy", copy_config(json!({"sources": [orders]})))
+        .await?;
+
+    await_error(&mut up, "plant", "log.secret").await?;
+    expect(&mut up, "plant", 1..=3).await?;
+    let mut first = up.next(&seen).await?;
+    while first.status().is_some() {
+        first = up.next(&seen).await?;
+    }
+    assert_eq!(first.subject, "log.open");
+    await_error(&mut up, "unlisted", "unlisted.S.").await?;
+    await_error(&mut down, "copy", "permissions deny").await?;
+    down.call_ok("STREAM.MSG.DELETE.log", &json!({"seq": 4, "no_erase": true}))
+        .await?;
+    expect(&mut up, "plant", [1, 2, 3, 5]).await
+}

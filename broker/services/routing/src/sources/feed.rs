@@ -34,12 +34,22 @@ pub(super) enum FeedError {
     Paused(&'static str),
     #[error("{0}")]
     NotImported(String),
-    #[error("the leaf link is down, or no link or service import leads from {0:?} to the origin")]
+    #[error(
+        "the leaf link is down, or no link or service import leads from {0:?} to the origin and permits it"
+    )]
     NotLinked(String),
     #[error("the origin does not answer")]
     NoAnswer,
     #[error("the leaf link's permissions deny {0:?}")]
     LinkDenies(String),
+    #[error("the origin does not answer, or the leaf link's permissions deny the request or \"$JSC.R.>\"")]
+    NoResponse,
+    #[error("the origin answers, but nothing arrives on {0:?}: check the leaf link's permissions")]
+    NoDeliveries(String),
+    #[error(
+        "the origin's next message does not cross the leaf link: check the link's permissions and max_payload"
+    )]
+    NextMessageLost,
     #[error("the origin refused a consumer: {0:?}")]
     Refused(String),
     #[error("{0}")]
@@ -52,6 +62,16 @@ pub(super) enum FeedError {
     TooLarge(u64),
     #[error(transparent)]
     Streams(#[from] Error),
+}
+
+impl FeedError {
+    /// Whether the link withholds a consumer's messages, so that opening another consumer does not prove that the stall is over.
+    pub(super) fn blocks_deliveries(&self) -> bool {
+        matches!(
+            self,
+            Self::LinkDenies(_) | Self::NoDeliveries(_) | Self::NextMessageLost
+        )
+    }
 }
 
 #[derive(Clone, Default)]

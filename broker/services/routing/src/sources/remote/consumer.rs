@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use mainstem_core::leaf;
+use mainstem_core::{domain, leaf};
 use mainstem_record::headers::{self, Builder};
 use mainstem_streams::command::SourceSeq;
 use mainstem_streams::{Error, StoredMessage};
@@ -23,7 +23,6 @@ const TICK: Duration = Duration::from_secs(1);
 /// link, so the consumer counts as stopped only if the response arrives first.
 const PROBE_TICKS: u32 = 2;
 const MAX_SILENT_TICKS: u32 = 60;
-const GAP: FeedError = FeedError::Interrupted("messages were lost on the link");
 
 /// The messages received until a size limit, a flow control request or an empty receive queue ended the batch.
 #[derive(Default)]
@@ -102,13 +101,14 @@ impl<'a> Consumer<'a> {
         if let Some(fault) = self.fault.take() {
             return Err(fault);
         }
-        if !std::mem::replace(&mut self.is_subscribed, true) {
+        let is_first = !std::mem::replace(&mut self.is_subscribed, true);
+        if is_first {
             let named = self.feed.source.consumer.as_ref();
             let subject = named.map_or(&*self.info.deliver_subject, |named| &named.deliver_subject);
             self.inbox.subscribe(Channel::Deliveries, subject).await?;
         }
         let mut batch = Batch::default();
-        let mut next = Some(self.receive().await?);
+        let mut next = Some(self.receive(is_first).await?);
         while let Some(frame) = next {
             match self.add(frame, &mut batch) {
                 Err(fault) if batch.messages.is_empty() => return Err(fault),
@@ -122,7 +122,7 @@ impl<'a> Consumer<'a> {
         Ok(batch)
     }
 
-    async fn receive(&self) -> Result<Frame, FeedError> {
+    async fn receive(&self, is_first: bool) -> Result<Frame, FeedError> {
         let mut silent_ticks = 0;
         while silent_ticks < MAX_SILENT_TICKS {
             let Ok(frame) = timeout(TICK, self.inbox.next()).await else {
@@ -138,7 +138,11 @@ impl<'a> Consumer<'a> {
                 return Ok(frame);
             }
             if silent_ticks >= PROBE_TICKS {
-                return Err(FeedError::Interrupted("the origin's consumer has stopped"));
+                return Err(if is_first {
+                    FeedError::NoDeliveries(self.info.deliver_subject.clone())
+                } else {
+                    FeedError::Interrupted("the origin's consumer has stopped")
+                });
             }
         }
         Err(FeedError::NoAnswer)
@@ -159,7 +163,7 @@ impl<'a> Consumer<'a> {
         };
         let SourceSeq { seq, stored_ns } = delivery.position;
         if delivery.consumer_seq != self.consumer_seq + 1 || seq <= self.stream_seq {
-            return Err(GAP);
+            return Err(self.gap());
         }
         self.consumer_seq += 1;
         self.stream_seq = seq;
@@ -180,14 +184,30 @@ impl<'a> Consumer<'a> {
         Ok(())
     }
 
+    /// The error for missing deliveries. Each new consumer starts at the missing message, so a permanent loss hits its first.
+    fn gap(&self) -> FeedError {
+        if self.consumer_seq == 0 {
+            FeedError::NextMessageLost
+        } else {
+            FeedError::Interrupted("messages were lost on the link")
+        }
+    }
+
     /// Checks a heartbeat or a flow control request. Returns the subject on which the origin awaits a response.
     fn control(&self, frame: &Frame) -> Result<Option<Bytes>, FeedError> {
         let header = |name| headers::value(&frame.headers, name);
         if header("Nats-Last-Consumer").is_some_and(|last| headers::number(last) != self.consumer_seq) {
-            return Err(GAP);
+            return Err(self.gap());
         }
         let subject = header("Nats-Consumer-Stalled").map_or(frame.reply.clone(), Bytes::copy_from_slice);
         let is_valid = subject.starts_with(b"$JS.FC.") && mainstem_core::subject::is_valid_literal(&subject);
+        // A heartbeat names the subject once the origin has stopped for lack of a response.
+        if is_valid && frame.reply.is_empty() && !domain::is_linked(&self.feed.account, &subject) {
+            self.feed.check_linked()?;
+            return Err(FeedError::LinkDenies(
+                String::from_utf8_lossy(&subject).into_owned(),
+            ));
+        }
         Ok(is_valid.then_some(subject))
     }
 
@@ -220,7 +240,7 @@ async fn call(
             Err(_) => feed.check_linked()?,
         }
     }
-    Err(FeedError::NoAnswer)
+    Err(FeedError::NoResponse)
 }
 
 impl Drop for Consumer<'_> {

@@ -49,7 +49,8 @@ impl RemoteFeed {
             0
         };
         let is_ahead = is_mirror && !is_durable && consumer.info.first_seq <= mark.seq;
-        self.report_contact(consumer.pending, is_ahead.then_some(MIRROR_IS_AHEAD));
+        let fault = self.blocking_fault().or(is_ahead.then_some(MIRROR_IS_AHEAD));
+        self.report_contact(consumer.pending, fault);
         loop {
             let mut batch = consumer.next().await?;
             batch.messages.retain(|message| message.seq >= first_seq);
@@ -60,9 +61,20 @@ impl RemoteFeed {
             }
             self.store(service, &mut copier, new, consumer.pending).await?;
             let is_ahead = is_ahead && copier.previous == mark;
-            self.report_contact(consumer.pending, is_ahead.then_some(MIRROR_IS_AHEAD));
+            let mut fault = is_ahead.then_some(MIRROR_IS_AHEAD);
+            // A new consumer starts with messages that are already copied, which do not show that the link lets the next one pass.
+            if new.is_empty() && consumer.pending > 0 {
+                fault = self.blocking_fault().or(fault);
+            }
+            self.report_contact(consumer.pending, fault);
             consumer.confirm(batch);
         }
+    }
+
+    /// The current error, if it says that the link withholds deliveries.
+    fn blocking_fault(&self) -> Option<FeedError> {
+        let (fault, _) = self.state.borrow().fault.clone()?;
+        fault.blocks_deliveries().then_some(fault)
     }
 
     fn mark_key(&self) -> Option<StreamId> {

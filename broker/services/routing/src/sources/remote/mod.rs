@@ -124,14 +124,14 @@ impl RemoteFeed {
             let began = Instant::now();
             let Err(fault) = self.copy(service, timeout_ticks).await;
             timeout_ticks = match fault {
-                FeedError::NoAnswer => MAX_TIMEOUT_TICKS.min(2 * timeout_ticks),
+                FeedError::NoAnswer | FeedError::NoResponse => MAX_TIMEOUT_TICKS.min(2 * timeout_ticks),
                 _ => MIN_TIMEOUT_TICKS,
             };
             if began.elapsed() >= MAX_BACKOFF {
                 backoff.reset();
             }
             let is_final = matches!(fault, FeedError::Forbidden | FeedError::Paused(_));
-            let is_lasting = is_final || backoff.is_at_max();
+            let is_lasting = is_final || backoff.is_at_max() || matches!(fault, FeedError::LinkDenies(_));
             self.state
                 .send_modify(|state| self.stall(state, fault, is_lasting));
             if is_final {
