@@ -104,7 +104,7 @@ impl Domain {
             .is_some_and(|token| token != self.token().as_bytes() && token != UNNAMED.as_bytes())
     }
 
-    fn is_own_reply(&self, subject: &[u8]) -> bool {
+    pub(crate) fn is_own_reply(&self, subject: &[u8]) -> bool {
         reply_domain(subject) == Some(self.token().as_bytes())
     }
 }

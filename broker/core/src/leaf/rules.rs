@@ -45,7 +45,7 @@ fn is_response(subject: &[u8]) -> bool {
     subject.starts_with(REPLY_PREFIX.as_bytes())
 }
 
-/// Whether `filter` stands for a domain's acknowledgements. A hub announces it to a leaf regardless of
+/// Whether `filter` stands for a domain's acknowledgements. A hub announces its own to a leaf regardless of
 /// permissions, so that a denied acknowledgement reaches the link and is logged there.
 fn is_ack_filter(filter: &[u8]) -> bool {
     filter.starts_with(ACK_PREFIX) && domain::reply_domain(filter).is_some()
@@ -165,8 +165,9 @@ impl Policy {
             return filter.starts_with(LOOP_PREFIX) || self.check_arrival(filter);
         }
         let permits = |rules: &Permissions| is_response(filter) || rules.may_publish_any(filter);
-        self.is_shared(filter)
-            && ((self.user.is_some() && is_ack_filter(filter)) || self.all_permissions().all(permits))
+        let is_own_acks =
+            self.user.is_some() && is_ack_filter(filter) && self.node.domain.is_own_reply(filter);
+        self.is_shared(filter) && (is_own_acks || self.all_permissions().all(permits))
     }
 
     /// Whether the link may send a message on `subject` to the remote side's plain subscribers.
