@@ -1,8 +1,11 @@
 //! Passes connect, disconnect and failed-login events from all protocol frontends to the observer that publishes them.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::OnceLock;
 use std::time::{Duration, SystemTime};
+
+use parking_lot::Mutex;
 
 use crate::account::Account;
 use crate::auth::Principal;
@@ -64,16 +67,30 @@ pub trait ClientObserver: Send + Sync + 'static {
 }
 
 #[derive(Default)]
-pub struct ClientEvents(OnceLock<Box<dyn ClientObserver>>);
+pub struct ClientEvents {
+    observer: OnceLock<Box<dyn ClientObserver>>,
+    refused_logins: Mutex<BTreeMap<&'static str, u64>>,
+}
 
 impl ClientEvents {
     /// Installs the observer of client events. Only the first call has an effect.
     pub fn set_observer(&self, observer: impl ClientObserver) {
-        self.0.get_or_init(|| Box::new(observer));
+        self.observer.get_or_init(|| Box::new(observer));
+    }
+
+    /// Counts a refused login, and reports it to the observer.
+    pub fn report_refused_login(&self, protocol: &'static str, describe: impl Fn() -> ClientDetails) {
+        *self.refused_logins.lock().entry(protocol).or_default() += 1;
+        self.report(ClientEvent::LoginFailure, describe);
+    }
+
+    /// The number of refused logins of each protocol that has had any.
+    pub fn refused_logins(&self) -> BTreeMap<&'static str, u64> {
+        self.refused_logins.lock().clone()
     }
 
     pub fn report(&self, event: ClientEvent<'_>, describe: impl Fn() -> ClientDetails) {
-        if let Some(observer) = self.0.get() {
+        if let Some(observer) = self.observer.get() {
             observer.observe(event, &describe);
         }
     }

@@ -6,6 +6,7 @@ mod kafka;
 mod managed;
 pub mod oidc;
 mod permissions;
+mod provisioning;
 mod quota_shares;
 mod quota_turns;
 mod quotas;

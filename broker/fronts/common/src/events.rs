@@ -41,9 +41,10 @@ pub(crate) type DisconnectReporter<S> = fn(&Connection<S>, &Conn, &<S as Session
 /// A login that failed before any credentials were checked.
 pub const REFUSED: Login<()> = Login::Done(Err(AuthError::Credentials));
 
-/// Reports `login` if it fails. `user` is the name that the client presented.
+/// Counts and reports `login` if it fails. `user` is the name that the client presented.
 pub fn watch_login<T: 'static>(
     events: &Arc<ClientEvents>,
+    protocol: &'static str,
     user: &str,
     login: Login<T>,
     describe: impl Fn() -> ClientDetails,
@@ -57,7 +58,7 @@ pub fn watch_login<T: 'static>(
     match login {
         Login::Done(outcome) => {
             if is_refusal(&outcome) {
-                events.report(ClientEvent::LoginFailure, describe);
+                events.report_refused_login(protocol, describe);
             }
             Login::Done(outcome)
         }
@@ -67,7 +68,7 @@ pub fn watch_login<T: 'static>(
             Login::PendingLogin(Box::pin(async move {
                 let outcome = pending.await;
                 if is_refusal(&outcome) {
-                    events.report(ClientEvent::LoginFailure, || client.clone());
+                    events.report_refused_login(protocol, || client.clone());
                 }
                 outcome
             }))
@@ -91,13 +92,19 @@ impl<S: InspectSession<Close: PartialEq>> Connection<S> {
         if self.info.is_in_process() {
             return login;
         }
-        watch_login(&self.local.front.node().client_events, user, login, || {
-            let mut client = self.describe(conn);
-            if let Some(name) = name {
-                client.name = truncate_name(name).to_owned();
-            }
-            client
-        })
+        watch_login(
+            &self.local.front.node().client_events,
+            S::PROTOCOL,
+            user,
+            login,
+            || {
+                let mut client = self.describe(conn);
+                if let Some(name) = name {
+                    client.name = truncate_name(name).to_owned();
+                }
+                client
+            },
+        )
     }
 
     /// Reports a login whose credentials cannot be read.

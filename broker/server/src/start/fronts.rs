@@ -20,6 +20,7 @@ use tokio::sync::Semaphore;
 
 use super::identity::Identity;
 use super::monitoring::identity_metrics::IdentityMetrics;
+use super::monitoring::login_metrics::LoginMetrics;
 use super::monitoring::traffic_metrics::TrafficMetrics;
 use super::nats_auth::{CalloutMetrics, ResolverMetrics};
 use super::{NOTIFY_TIMEOUT, announce};
@@ -207,6 +208,7 @@ impl Frontends {
             access: Arc::clone(&nats.access),
             oidc: Arc::clone(&self.identity.oidc),
         }));
+        registry.add_metric_source(Arc::new(LoginMetrics(Arc::clone(&nats.node.client_events))));
         registry.add_metric_source(Arc::new(CalloutMetrics(Arc::clone(&self.identity.callout))));
         if let Some(resolver) = &self.identity.resolver {
             registry.add_metric_source(Arc::new(ResolverMetrics(Arc::clone(resolver))));

@@ -199,7 +199,7 @@ impl Registration {
 
     /// As [`events::watch_login`].
     pub fn watch_login<T: 'static>(&self, protocol: &'static str, user: &str, login: Login<T>) -> Login<T> {
-        events::watch_login(&self.events, user, login, || ClientDetails {
+        events::watch_login(&self.events, protocol, user, login, || ClientDetails {
             id: self.id,
             ..ClientDetails::new(protocol, self.entry.peer.ip(), self.entry.since)
         })

@@ -147,7 +147,7 @@ fn watch_login<T: 'static>(
     user: &str,
     login: mainstem_auth::Login<T>,
 ) -> mainstem_auth::Login<T> {
-    events::watch_login(&service.node.client_events, user, login, || {
+    events::watch_login(&service.node.client_events, "http", user, login, || {
         ClientDetails::new("http", request.peer.ip(), std::time::SystemTime::now())
     })
 }

@@ -4,6 +4,7 @@ mod apply_stalls;
 pub(super) mod identity_metrics;
 mod import_metrics;
 pub(super) mod limits;
+pub(super) mod login_metrics;
 pub(super) mod readiness;
 mod store_metrics;
 pub(super) mod traffic_metrics;

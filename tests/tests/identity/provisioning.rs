@@ -1,0 +1,43 @@
+//! The effect of changed users, roles and tokens on connected clients, and the count of refused logins.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use mainstem_tests::issuer::Issuer;
+use mainstem_tests::server::Server;
+use mainstem_tests::{kafka, watch};
+
+use super::oidc::ports::{Connection, PORTS};
+
+const HOUR: Duration = Duration::from_secs(3_600);
+
+fn start(issuer: &Issuer) -> Result<Server> {
+    kafka::start(&format!(
+        "
+auth:
+  issuers: [{}]
+  users: [{{name: root, password: root, admin_role: administrator}}]
+  roles:
+    - {{name: app, admin_role: viewer}}
+    - {{name: narrow, permissions: {{subscribe: {{allow: [news], deny: [secret]}}}}}}
+",
+        issuer.config("corp")
+    ))
+}
+
+#[tokio::test]
+async fn refused_logins_are_counted_by_protocol() -> Result<()> {
+    let issuer = Issuer::start()?;
+    let server = start(&issuer)?;
+    for (port, _) in PORTS {
+        Connection::login(&server, port, &issuer.token("ann", &["app"], HOUR)).await?;
+        assert!(Connection::login(&server, port, "wrong").await.is_err());
+    }
+    let metrics = watch::get_text(&server, "/metrics")?;
+    let once = ["nats", "mqtt", "amqp", "stomp", "kafka"].map(|protocol| (protocol, 1));
+    for (protocol, count) in once.into_iter().chain([("http", 5), ("leafnode", 0)]) {
+        let line = format!("mainstem_auth_refused_logins_total{{protocol=\"{protocol}\"}} {count}\n");
+        assert!(metrics.contains(&line), "{line}");
+    }
+    Ok(())
+}
