@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use mainstem_tests::issuer::Issuer;
 use mainstem_tests::server::Server;
 use mainstem_tests::{kafka, watch};
 
-use super::oidc::ports::{Connection, PORTS};
+use super::oidc::ports::{Connection, PORTS, bearer};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
@@ -38,6 +38,27 @@ async fn refused_logins_are_counted_by_protocol() -> Result<()> {
     for (protocol, count) in once.into_iter().chain([("http", 5), ("leafnode", 0)]) {
         let line = format!("mainstem_auth_refused_logins_total{{protocol=\"{protocol}\"}} {count}\n");
         assert!(metrics.contains(&line), "{line}");
+    }
+    Ok(())
+}
+
+#[test]
+fn a_token_that_gains_a_role_settles_its_leases() -> Result<()> {
+    let issuer = Issuer::start()?;
+    let server = start(&issuer)?;
+    let client = |user, roles: &[&str]| bearer(&server, "http", &issuer.token(user, roles, HOUR));
+    let first = client("ann", &["app"])?;
+    first.send("PUT", "/v1/amqp/queues/jobs", b"")?.ok()?;
+    first.send("POST", "/v1/amqp/queues/jobs", b"job")?.ok()?;
+    let batch = first.get("/v1/amqp/queues/jobs?max=1&wait=30s&lease=5m")?.ok()?;
+    let handle = batch["messages"][0]["handle"].as_str().context("no handle")?;
+    for (user, roles, status) in [
+        ("bob", &["app"][..], 404),
+        ("ann", &["narrow"], 404),
+        ("ann", &["app", "narrow"], 204),
+    ] {
+        let response = client(user, roles)?.send("POST", &format!("/v1/acks/{handle}"), b"")?;
+        assert_eq!(response.status, status, "{user} {roles:?}");
     }
     Ok(())
 }

@@ -243,7 +243,7 @@ pub(crate) async fn close(call: &Call, cursor: &str) -> Result {
     let handle = call
         .gateway
         .subscriptions
-        .get(call.principal(), token.id)
+        .get_to_finish(call.principal(), token.id)
         .ok_or_else(|| Error::not_found("the subscription is unknown or has ended"))?;
     handle.request(Command::Close).await;
     Ok(StatusCode::NO_CONTENT.into_response())

@@ -84,7 +84,7 @@ pub(crate) async fn apply_on_owning_nodes(call: &Call, settlements: Vec<Settleme
 /// Settles deliveries of a subscription on this node. Returns the handles that are not leased to the caller.
 pub(crate) async fn apply_locally(call: &Call, id: u64, settlements: Vec<Settlement>) -> Result<Vec<Token>> {
     let all = handles(&settlements);
-    match call.gateway.subscriptions.get(call.principal(), id) {
+    match call.gateway.subscriptions.get_to_finish(call.principal(), id) {
         Some(subscription) => subscription
             .request(|reply| Command::Settle(settlements, reply))
             .await

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use axum::http::StatusCode;
 use mainstem_auth::JwtClaims;
 use mainstem_core::account::AccountId;
-use mainstem_core::auth::Principal;
+use mainstem_core::auth::{Principal, Proof, UserSource};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -28,11 +28,33 @@ fn owner(principal: &Principal) -> Owner {
     (principal.account().id, owner)
 }
 
+/// Whether `later` is the same user as `creator`, with a token that has all of the earlier token's roles or permissions.
+fn is_successor(later: &Principal, creator: &Principal) -> bool {
+    if later.user() != creator.user()
+        || later.source() != creator.source()
+        || later.account().id != creator.account().id
+    {
+        return false;
+    }
+    if let (Proof::Oidc(now), Proof::Oidc(before)) = (&later.proof, &creator.proof)
+        && before.roles.iter().all(|role| now.roles.contains(role))
+    {
+        return true;
+    }
+    match (&later.permissions, &creator.permissions) {
+        (None, _) => true,
+        (Some(now), Some(before)) => now.includes(before),
+        (Some(_), None) => false,
+    }
+}
+
 pub(crate) struct Registry<T>(Mutex<State<T>>);
 
 struct State<T> {
     entries: HashMap<Owner, HashMap<u64, T>>,
     names: HashMap<(Owner, String), u64>,
+    /// The principal that created each entry of a token's user, by entry ID.
+    creators: HashMap<u64, Principal>,
     count: usize,
     retired: HashMap<(Owner, u64), T>,
     /// One sender per retired entry, oldest first. Dropping a sender signals the entry's owner to drop its registration.
@@ -64,6 +86,7 @@ impl<T: Clone> Registry<T> {
         Arc::new(Self(Mutex::new(State {
             entries: HashMap::new(),
             names: HashMap::new(),
+            creators: HashMap::new(),
             count: 0,
             retired: HashMap::new(),
             evictions: VecDeque::new(),
@@ -91,6 +114,9 @@ impl<T: Clone> Registry<T> {
             );
             return Err(Error::new(StatusCode::TOO_MANY_REQUESTS, message));
         }
+        if principal.source().is_some_and(UserSource::needs_grant) {
+            state.creators.insert(id, principal.clone());
+        }
         state.count += 1;
         state.entries.entry(owner.clone()).or_default().insert(id, value);
         state
@@ -109,6 +135,19 @@ impl<T: Clone> Registry<T> {
         let state = self.0.lock();
         let open = state.entries.get(&owner).and_then(|own| own.get(&id));
         open.or_else(|| state.retired.get(&(owner, id))).cloned()
+    }
+
+    /// As [`get`](Self::get), and also finds an entry that the user created before its token gained a role. The caller must not
+    /// read or send new messages through the entry, because the new role's deny rules would not apply.
+    pub(crate) fn get_to_finish(&self, principal: &Principal, id: u64) -> Option<T> {
+        if let Some(own) = self.get(principal, id) {
+            return Some(own);
+        }
+        let creator = self.0.lock().creators.get(&id)?.clone();
+        if !is_successor(principal, &creator) {
+            return None;
+        }
+        self.get(&creator, id)
     }
 
     pub(crate) fn get_by_name(&self, principal: &Principal, name: &str) -> Option<T> {
@@ -137,6 +176,7 @@ impl<T> Registration<T> {
 impl<T> Drop for Registration<T> {
     fn drop(&mut self) {
         let mut state = self.registry.0.lock();
+        state.creators.remove(&self.id);
         if state.remove(&self.owner, self.id).is_none() {
             state.retired.remove(&(self.owner.clone(), self.id));
         }

@@ -74,16 +74,14 @@ pub(crate) async fn begin(call: &Call, timeout: Duration) -> Result<Token> {
     Ok(token)
 }
 
-fn find(call: &Call, id: u64) -> Result<SharedTransaction> {
-    call.gateway
-        .transactions
-        .get(call.principal(), id)
-        .ok_or_else(|| Error::not_found("the transaction is unknown or has timed out"))
+fn unknown_transaction() -> Error {
+    Error::not_found("the transaction is unknown or has timed out")
 }
 
 pub(crate) async fn send(call: &Call, id: u64, destination: &str, mut headers: Headers) -> Result<Published> {
     call.caller.admit_messages(1, call.body.len()).await?;
-    let mut guard = find(call, id)?.lock_owned().await;
+    let found = call.gateway.transactions.get(call.principal(), id);
+    let mut guard = found.ok_or_else(unknown_transaction)?.lock_owned().await;
     let message_id = idempotency::message_id(call)?;
     let transaction = &mut *guard;
     let (client, _) = transaction.client.as_mut().map_err(|error| error.clone())?;
@@ -143,7 +141,8 @@ pub(crate) async fn commit(call: Call, token: Token) -> Result<()> {
 }
 
 pub(super) async fn apply_step(call: &Call, id: u64, step: Step) -> Result<Progress> {
-    let mut transaction = find(call, id)?.lock_owned().await;
+    let found = call.gateway.transactions.get_to_finish(call.principal(), id);
+    let mut transaction = found.ok_or_else(unknown_transaction)?.lock_owned().await;
     tokio::spawn(async move { transaction.apply(step).await })
         .await
         .map_err(Error::unavailable)?
