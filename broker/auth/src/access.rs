@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use send_sync::SendSync;
 use tokio::sync::watch;
 
+use super::affected::{Affected, Wakeups};
 use super::jwt::{AccountChanges, log_refusal};
 use super::scram::Mechanism;
 use super::token::MAX_TOKEN_BYTES;
@@ -39,6 +40,7 @@ pub struct Access {
     pub(super) callout: OnceLock<Arc<dyn super::CalloutClient>>,
     pool: HashPool,
     reloads: watch::Sender<()>,
+    wakeups: Wakeups,
     generation: AtomicU64,
 }
 
@@ -78,6 +80,7 @@ impl Access {
             callout: OnceLock::new(),
             pool: HashPool::start(threads)?,
             reloads: watch::Sender::new(()),
+            wakeups: Wakeups::new(),
             generation: AtomicU64::new(0),
         }))
     }
@@ -90,10 +93,14 @@ impl Access {
         );
     }
 
-    /// Changes the managed users, roles, accounts, quotas or revocations. Frontends then [`recheck`](Self::recheck) their
-    /// connections.
-    pub fn update_managed(&self, accounts: &Accounts, change: impl FnOnce(&mut Managed)) {
-        self.replace(|before| before.with_managed(accounts, change), accounts);
+    /// Changes the managed users, roles, accounts, quotas or revocations. Frontends then [`recheck`](Self::recheck) the
+    /// connections that the result includes.
+    pub fn update_managed(&self, accounts: &Accounts, change: impl FnOnce(&mut Managed)) -> Affected {
+        let _guard = self.updating.lock();
+        let mut next = self.users.load().with_managed(accounts, change);
+        let affected = next.managed.take_affected();
+        self.publish_to(&affected, next, accounts);
+        affected
     }
 
     /// Installs the verifier of OIDC tokens. Until then they are refused.
@@ -131,16 +138,30 @@ impl Access {
 
     /// The caller holds `updating`.
     pub(super) fn publish(&self, next: Authenticator, accounts: &Accounts) {
+        self.publish_to(&Affected::everyone(), next, accounts);
+    }
+
+    fn publish_to(&self, affected: &Affected, next: Authenticator, accounts: &Accounts) {
         accounts.configure(&next.account_configs());
         self.account_changes.prepare(&next);
         self.users.store(Arc::new(next));
-        self.generation.fetch_add(1, Ordering::Release);
+        let generation = self.generation.fetch_add(1, Ordering::Release) + 1;
+        self.wakeups.wake(affected, generation);
         self.reloads.send_replace(());
     }
 
     /// Returns the number of reloads and managed changes. A cached decision is valid while this is unchanged.
     pub fn generation(&self) -> u64 {
         self.generation.load(Ordering::Acquire)
+    }
+
+    /// Resolves once a reload or a managed change that is later than `generation` may have affected the principal. Cancel safe.
+    pub fn changed_for<'a>(
+        &'a self,
+        principal: &Principal,
+        generation: u64,
+    ) -> impl Future<Output = ()> + use<'a> {
+        self.wakeups.wait(principal, generation)
     }
 
     /// Signals each reload and managed change.

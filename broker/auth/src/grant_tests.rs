@@ -108,6 +108,32 @@ fn with_roles(roles: &[&str]) -> AccountAccess {
     }
 }
 
+#[test]
+fn a_change_includes_and_wakes_only_the_principals_that_it_can_affect() {
+    let broker = Fixture::new();
+    broker.put_user("ann", "pw", with_roles(&["crew"]));
+    broker.put_user("bob", "pw", AccountAccess::default());
+    let principals = [
+        broker.owner("ann").unwrap(),
+        broker.owner("bob").unwrap(),
+        broker.token("eve", &["own"], 1).unwrap(),
+    ];
+    let check = |change: fn(&mut Managed), expected: [bool; 3]| {
+        let generation = broker.access.generation();
+        let affected = broker.access.update_managed(&broker.accounts, change);
+        let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+        for (principal, expected) in principals.iter().zip(expected) {
+            let changed = std::pin::pin!(broker.access.changed_for(principal, generation));
+            assert_eq!(changed.poll(&mut context).is_ready(), expected, "{affected:?}");
+            assert_eq!(affected.includes(principal), expected, "{affected:?}");
+        }
+    };
+    check(|all| all.set_role("$G", "crew", None), [true, false, true]);
+    check(|all| all.set_role("other", "crew", None), [false; 3]);
+    check(|all| all.set_account("$G", None), [true; 3]);
+    check(|all| all.remove_user("bob"), [false, true, false]);
+}
+
 #[tokio::test]
 async fn a_managed_user_has_only_what_it_is_granted_and_follows_changes() {
     let broker = Fixture::new();

@@ -5,6 +5,7 @@
 
 mod access;
 mod actor;
+mod affected;
 mod audit;
 mod callout;
 mod credentials;
@@ -43,6 +44,7 @@ use self::jwt::{JwtGrant, Trust};
 use self::password::HashCheck;
 pub use access::{Access, Login, PendingLogin};
 pub use actor::{Actor, ChangeError, Denied};
+pub use affected::Affected;
 pub use audit::{Audit, AuditEntry, Outcome};
 pub use callout::{CalloutClient, CalloutDetails, Delegation, TlsDetails};
 pub use credentials::{Certificate, Credentials};

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use mainstem_core::auth::ManagedUser;
 use mainstem_core::config::{AccountConfig, Quota, RoleConfig};
 
+use super::Affected;
 use super::evaluate::CompiledRole;
 use super::password::VerifiedPassword;
 use super::scram::{Mechanism, Verifier};
@@ -51,6 +52,10 @@ pub struct Managed {
     /// The names of all managed accounts and of managed users' accounts. Like the node's list of accounts, the set only grows.
     account_names: Arc<HashSet<String>>,
     policy: Arc<Policy>,
+    /// The principals that the changes since [`take_affected`](Self::take_affected) affect. Every setter must add to it.
+    affected: Affected,
+    /// The names of the roles among those changes, by account.
+    changed_roles: HashMap<String, HashSet<String>>,
 }
 
 #[derive(Clone)]
@@ -73,6 +78,7 @@ struct Policy {
 impl Managed {
     /// Adds or replaces a user. Its verified password stays cached while its first hash is unchanged.
     pub fn put_user(&mut self, user: ManagedUser) {
+        self.affected.users.insert(user.name.clone());
         let verified = match self.users.get(user.name.as_str()) {
             Some(before) if before.user.hashes.first() == user.hashes.first() => before.verified.clone(),
             _ => VerifiedPassword::default(),
@@ -90,10 +96,12 @@ impl Managed {
     }
 
     pub fn remove_user(&mut self, name: &str) {
+        self.affected.users.insert(name.to_owned());
         Arc::make_mut(&mut self.users).remove(name);
     }
 
     pub fn set_account(&mut self, name: &str, config: Option<AccountConfig>) {
+        self.affected.accounts.insert(name.to_owned());
         self.note_account(name);
         let accounts = &mut Arc::make_mut(&mut self.policy).accounts;
         match config {
@@ -103,6 +111,9 @@ impl Managed {
     }
 
     pub fn set_role(&mut self, account: &str, name: &str, config: Option<RoleConfig>) {
+        self.affected.token_accounts.insert(account.to_owned());
+        let changed = self.changed_roles.entry(account.to_owned()).or_default();
+        changed.insert(name.to_owned());
         let roles = &mut Arc::make_mut(&mut self.policy).roles;
         set(
             roles,
@@ -112,13 +123,37 @@ impl Managed {
     }
 
     pub fn set_quota(&mut self, key: QuotaKey, quota: Option<Quota>) {
+        match &key {
+            QuotaKey::User { user, .. } => self.affected.users.insert(user.clone()),
+            _ => self.affected.accounts.insert(key.account().to_owned()),
+        };
         set(&mut Arc::make_mut(&mut self.policy).quotas, key, quota);
     }
 
     /// Revokes the tokens of `user` that were issued until the Unix time `until`, in seconds.
     pub fn set_revocation(&mut self, account: &str, user: &str, until: Option<u64>) {
+        self.affected.users.insert(user.to_owned());
         let revocations = &mut Arc::make_mut(&mut self.policy).revocations;
         set(revocations, (account.to_owned(), user.to_owned()), until);
+    }
+
+    /// Returns the principals that the changes since the last call can affect.
+    pub(super) fn take_affected(&mut self) -> Affected {
+        let mut affected = std::mem::take(&mut self.affected);
+        let roles = std::mem::take(&mut self.changed_roles);
+        if roles.is_empty() {
+            return affected;
+        }
+        for UserEntry { user, .. } in self.users.values() {
+            for access in &user.access {
+                if let Some(changed) = roles.get(&access.account)
+                    && access.roles.iter().any(|role| changed.contains(role))
+                {
+                    affected.users.insert(user.name.clone());
+                }
+            }
+        }
+        affected
     }
 
     fn note_account(&mut self, name: &str) {

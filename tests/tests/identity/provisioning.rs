@@ -5,7 +5,8 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use mainstem_tests::issuer::Issuer;
 use mainstem_tests::server::Server;
-use mainstem_tests::{kafka, watch};
+use mainstem_tests::{http, kafka, watch};
+use serde_json::json;
 
 use super::oidc::ports::{Connection, PORTS, bearer};
 
@@ -59,6 +60,30 @@ fn a_token_that_gains_a_role_settles_its_leases() -> Result<()> {
     ] {
         let response = client(user, roles)?.send("POST", &format!("/v1/acks/{handle}"), b"")?;
         assert_eq!(response.status, status, "{user} {roles:?}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn idle_connections_of_every_port_follow_changes_to_their_user_and_role() -> Result<()> {
+    let issuer = Issuer::start()?;
+    let server = start(&issuer)?;
+    let root = http::Client::for_api(&server, "console")?.login("root", "root");
+    let role = json!({"full_access": true, "admin_role": "viewer"});
+    root.json("PUT", "/api/v1/roles/crew", &role)?.ok()?;
+    for (user, method, path) in [
+        ("ann", "PUT", "revocations/corp:ann"),
+        ("bob", "DELETE", "roles/crew"),
+    ] {
+        let token = issuer.token(user, &["crew"], HOUR);
+        let mut connections = Vec::new();
+        for (port, _) in PORTS {
+            connections.push((port, Connection::login(&server, port, &token).await?));
+        }
+        root.json(method, &format!("/api/v1/{path}"), &json!({}))?.ok()?;
+        for (port, connection) in connections {
+            connection.await_close().await.context(port).context(path)?;
+        }
     }
     Ok(())
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use mainstem_auth::Affected;
 use tokio::sync::Semaphore;
 
 use crate::ports::{BoundPorts, ListenAddrs, ListenerSecurity, OpenPorts, Ports, StartError};
@@ -21,6 +22,9 @@ pub trait FrontLifecycle: Send + Sync + 'static {
     /// Applies a new configuration and re-checks connections. Clients whose user was removed or changed are disconnected; the
     /// others get their new permissions.
     fn reload(&self, config: Self::Config) -> impl Future<Output = ()>;
+
+    /// Applies a change of the managed users to the connections that it can affect.
+    fn recheck(&self, affected: Arc<Affected>) -> impl Future<Output = ()>;
 
     /// Disconnects all clients, and waits up to `timeout` for them to close.
     fn disconnect_clients(self: &Arc<Self>, timeout: Duration) -> impl Future<Output = ()>;
@@ -112,9 +116,13 @@ impl<F: FrontLifecycle> Serving<F> {
         self.front.reload(prepared.config).await;
     }
 
-    /// Rechecks the clients after a change of the managed users. `config` is the current configuration.
-    pub async fn recheck_clients(&self, config: &F::Config) {
-        self.front.reload(config.clone()).await;
+    /// Rechecks the affected clients after a change of the users. `config` is the current configuration.
+    pub async fn recheck_clients(&self, config: &F::Config, affected: &Arc<Affected>) {
+        if affected.is_everyone() {
+            self.front.reload(config.clone()).await;
+        } else {
+            self.front.recheck(Arc::clone(affected)).await;
+        }
     }
 
     /// Moves a listener without a configured host to loopback, or to all interfaces. Open connections are not affected.

@@ -65,13 +65,14 @@ impl Caller {
         Ok(())
     }
 
-    /// Waits for a reload, and renews the principal. Cancel safe.
+    /// Waits for a reload or a change to the user, and renews the principal. Cancel safe.
     ///
     /// # Errors
     /// [`refresh`](Self::refresh) fails, or the node is draining. The response must then end.
     pub async fn wait_for_reload(&mut self) -> Result<(), Rejection> {
         tokio::select! {
             reloaded = self.lifecycle.reloaded() => reloaded?,
+            () = self.front.access.changed_for(&self.principal, self.generation) => {}
             () = sleep_until_expiry(self.principal.expires()) => {}
         }
         self.refresh()

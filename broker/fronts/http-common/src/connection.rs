@@ -62,6 +62,7 @@ pub(crate) fn spawn(front: &Arc<Front>, mut accepted: Accepted<()>) {
         lifecycle: front.lifecycle(),
         connected: Mutex::default(),
         expiry_changed: Notify::new(),
+        user_changed: Notify::new(),
     };
     let config = front.config.load();
     let mut open = front.connections.subscribe();
@@ -135,6 +136,7 @@ async fn serve(
         Duration::from_millis(config.read_timeout_ms)
     };
     let mut lifecycle = client.lifecycle.clone();
+    let mut generation = client.front.access.generation();
     let serving = async {
         loop {
             tokio::select! {
@@ -146,6 +148,10 @@ async fn serve(
                     log_disconnect(client, "a reload revoked its access");
                     break;
                 },
+                () = client.wait_for_revocation(&mut generation) => {
+                    log_disconnect(client, "a reload revoked its access");
+                    break;
+                }
                 ended = connection.as_mut() => return ended,
                 () = client.wait_for_expiry() => {
                     log_disconnect(client, AuthError::Expired);

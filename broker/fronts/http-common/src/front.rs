@@ -9,7 +9,7 @@ use axum::response::IntoResponse;
 use front_common::connection_registry::Registry;
 use front_common::ports::{BoundPorts, OpenPorts, Ports};
 use front_common::serving::FrontLifecycle;
-use mainstem_auth::Access;
+use mainstem_auth::{Access, Affected};
 use mainstem_core::Node;
 use mainstem_core::limits::Usage;
 use send_sync::SendSync;
@@ -141,6 +141,9 @@ impl FrontLifecycle for Front {
         self.config.store(Arc::new(config));
         self.epoch.send_modify(|_| ());
     }
+
+    /// Does nothing, because each connection and each long response waits for the changes to its own user.
+    async fn recheck(&self, _: Arc<Affected>) {}
 
     async fn disconnect_clients(self: &Arc<Self>, timeout: Duration) {
         self.epoch.send_replace(DRAINING);

@@ -29,6 +29,8 @@ pub(crate) struct Client {
     pub(crate) connected: Mutex<Option<Connected>>,
     /// Notified when a request brings a token with another expiry.
     pub(crate) expiry_changed: Notify,
+    /// Notified when a request comes from another user than the previous one.
+    pub(crate) user_changed: Notify,
 }
 
 impl From<AuthError> for Rejection {
@@ -96,6 +98,7 @@ impl Client {
         };
         if !connected.as_mut().is_some_and(is_same) {
             *connected = None;
+            self.user_changed.notify_one();
             self.registration.identify(&principal, config.api.section());
             // Administration APIs are exempt from the connection limit, so that an account at its limit stays manageable.
             *connected = Some(if config.api.is_administrative() {
@@ -112,6 +115,30 @@ impl Client {
             is_tls: self.tls.is_some(),
             is_forwarded: false,
         })
+    }
+
+    /// Rechecks the latest request's user whenever a change affects it, and resolves once the connection must be closed.
+    /// `generation` is that of the latest recheck. Cancel safe.
+    pub(crate) async fn wait_for_revocation(&self, generation: &mut u64) {
+        let access = &self.front.access;
+        loop {
+            let changed = self
+                .connected
+                .lock()
+                .as_ref()
+                .map(|connected| access.changed_for(connected, *generation));
+            let Some(changed) = changed else {
+                self.user_changed.notified().await;
+                continue;
+            };
+            tokio::select! {
+                () = self.user_changed.notified() => continue,
+                () = changed => *generation = access.generation(),
+            }
+            if !self.recheck() {
+                return;
+            }
+        }
     }
 
     /// Resolves when the token of the latest request expires. Cancel safe.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use front_common::ports::{BoundPorts, OpenPorts, Ports};
 use front_common::serving::FrontLifecycle;
+use mainstem_auth::Affected;
 use tokio::time::Instant;
 
 use crate::config::KafkaConfig;
@@ -34,6 +35,13 @@ impl FrontLifecycle for Front {
         }
         self.config.store(Arc::new(config));
         self.stopping.send_modify(|_| ());
+    }
+
+    /// Rechecks the owners of routes. Each connection waits for the changes to its own user.
+    async fn recheck(&self, _: Arc<Affected>) {
+        if let Some(topics) = self.topics() {
+            topics.reload(self.config.load().topic_options());
+        }
     }
 
     async fn disconnect_clients(self: &Arc<Self>, timeout: Duration) {
@@ -69,6 +77,8 @@ impl FrontLifecycle for External {
     }
 
     async fn reload(&self, _: KafkaConfig) {}
+
+    async fn recheck(&self, _: Arc<Affected>) {}
 
     async fn disconnect_clients(self: &Arc<Self>, _: Duration) {}
 }

@@ -7,6 +7,7 @@ use front_common::accept::{close_all, open_pairs, wait_until_closed};
 use front_common::embedded::{self, Embedded};
 use front_common::ports::{BoundPorts, OpenPorts, Ports};
 use front_common::serving::FrontLifecycle;
+use mainstem_auth::Affected;
 use mainstem_net::Pipe;
 use wire_mqtt::ReasonCode;
 
@@ -52,7 +53,11 @@ impl FrontLifecycle for Front {
 
     async fn reload(&self, config: MqttConfig) {
         self.configure(config);
-        self.node.query_workers(|_| reload_worker()).await;
+        self.recheck(Arc::new(Affected::everyone())).await;
+    }
+
+    async fn recheck(&self, affected: Arc<Affected>) {
+        self.node.query_workers(move |_| recheck_worker(&affected)).await;
     }
 
     async fn disconnect_clients(self: &Arc<Self>, timeout: Duration) {
@@ -62,10 +67,17 @@ impl FrontLifecycle for Front {
     }
 }
 
-fn reload_worker() {
+fn recheck_worker(affected: &Affected) {
     let Some(local) = Local::current() else { return };
     for pair in open_pairs::<Session>() {
-        if let Err(reason) = authentication::recheck(&pair.connection, &pair.conn) {
+        let is_affected = pair
+            .connection
+            .session
+            .borrow()
+            .connected
+            .as_ref()
+            .is_none_or(|connected| affected.includes(connected));
+        if is_affected && let Err(reason) = authentication::recheck(&pair.connection, &pair.conn) {
             pair.connection.close(reason);
         }
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use front_common::AcceptLoops;
 use front_common::accept::{close_all, close_some, hand_over, open_pairs, wait_until_closed};
 use front_jetstream::ApiGuard;
+use mainstem_auth::Affected;
 use mainstem_core::auth::{AuthError, Principal};
 use mainstem_net::config::{ListenAddr, TlsConfig};
 use mainstem_net::{Listener, Security, SharedSecurity};
@@ -213,14 +214,17 @@ impl Serving {
         }
         encoder::set_max_line(prepared.config.max_control_line_bytes);
         self.front.config.store(Arc::new(prepared.config));
-        self.recheck_clients().await;
+        self.recheck_clients(Arc::new(Affected::everyone())).await;
         self.close_excess().await;
         self.front.broadcast_info().await;
     }
 
-    /// Applies the current users and limits to all connections.
-    pub async fn recheck_clients(&self) {
-        self.front.node.query_workers(|_| reload_worker()).await;
+    /// Applies the current users and limits to the affected connections.
+    pub async fn recheck_clients(&self, affected: Arc<Affected>) {
+        self.front
+            .node
+            .query_workers(move |_| recheck_worker(&affected))
+            .await;
     }
 
     /// Closes connections in excess of `max_connections`.
@@ -270,10 +274,15 @@ impl Front {
     }
 }
 
-fn reload_worker() {
+fn recheck_worker(affected: &Affected) {
     let Some(local) = Local::current() else { return };
     let config = local.front.config.load();
     for pair in local.pairs() {
+        if let Some(connected) = &pair.connection.session.borrow().identity
+            && !affected.includes(connected)
+        {
+            continue;
+        }
         if !endpoint(&config, &pair.connection.info).passes_pinning() {
             pair.connection.close(CloseReason::CredentialsChanged);
             continue;

@@ -9,6 +9,7 @@ use front_common::login::Endpoint;
 use front_common::ports::{BoundPorts, OpenPorts, Ports};
 use front_common::serving::FrontLifecycle;
 use front_common::{Connection, ConnectionInfo, Local, Session};
+use mainstem_auth::Affected;
 use mainstem_core::Conn;
 use mainstem_core::auth::{AuthError, Connected, Principal};
 
@@ -52,7 +53,13 @@ impl<P: Protocol> FrontLifecycle for Front<P> {
 
     async fn reload(&self, config: P::Config) {
         self.config.store(Arc::new(config));
-        self.node.query_workers(|_| reload_worker::<P>()).await;
+        self.recheck(Arc::new(Affected::everyone())).await;
+    }
+
+    async fn recheck(&self, affected: Arc<Affected>) {
+        self.node
+            .query_workers(move |_| recheck_worker::<P>(&affected))
+            .await;
     }
 
     async fn disconnect_clients(self: &Arc<Self>, timeout: Duration) {
@@ -61,12 +68,18 @@ impl<P: Protocol> FrontLifecycle for Front<P> {
     }
 }
 
-fn reload_worker<P: Protocol>() {
+fn recheck_worker<P: Protocol>(affected: &Affected) {
     let Some(local) = Local::<P>::current() else {
         return;
     };
     for pair in open_pairs::<P>() {
-        if let Err(reason) = recheck(&pair.connection, &pair.conn) {
+        let is_affected = pair
+            .connection
+            .session
+            .borrow_mut()
+            .connected()
+            .is_none_or(|connected| affected.includes(connected));
+        if is_affected && let Err(reason) = recheck(&pair.connection, &pair.conn) {
             pair.connection.close(reason);
         }
     }

@@ -10,6 +10,7 @@ use front_common::ports::StartError;
 use front_common::serving::{PreparedReload, Serving};
 use front_http_common::Api;
 use front_nats::Front;
+use mainstem_auth::Affected;
 use mainstem_config::options::Options;
 use mainstem_core::Worker;
 use mainstem_management::model::Protocol;
@@ -263,17 +264,17 @@ impl Frontends {
         }
     }
 
-    /// Applies a change of the managed users to all clients, and serves new accounts.
-    pub(super) async fn recheck_clients(&self, options: &Options) {
+    /// Applies a change of the managed users to the affected clients, and serves new accounts.
+    pub(super) async fn recheck_clients(&self, options: &Options, affected: &Arc<Affected>) {
         if let Some(subjects) = self.operator_subjects.get() {
             subjects.reload();
         }
-        self.mqtt.recheck_clients(&options.mqtt).await;
-        self.stomp.recheck_clients(&options.stomp).await;
-        self.amqp.recheck_clients(&options.amqp).await;
-        self.kafka.recheck_clients(&options.kafka).await;
+        self.mqtt.recheck_clients(&options.mqtt, affected).await;
+        self.stomp.recheck_clients(&options.stomp, affected).await;
+        self.amqp.recheck_clients(&options.amqp, affected).await;
+        self.kafka.recheck_clients(&options.kafka, affected).await;
         for (http, config) in self.http.iter().zip(&options.http) {
-            http.recheck_clients(config).await;
+            http.recheck_clients(config, affected).await;
         }
     }
 

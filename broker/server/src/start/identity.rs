@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use front_nats::Front;
+use mainstem_auth::Affected;
 use mainstem_config::options::Options;
 use mainstem_identity::{Callout, Directory, Oidc, PreparedIssuers, Resolver};
 
@@ -44,21 +45,27 @@ impl Broker {
     /// Applies a revision of the managed users to open connections and user-created resources, as a reload does
     /// for configured users.
     pub(super) async fn enforce_directory(&self, revision: u64) {
-        self.enforce_access().await;
-        self.frontends.identity.directory.mark_enforced(revision);
+        let directory = &self.frontends.identity.directory;
+        self.enforce_for(&Arc::new(directory.take_affected())).await;
+        directory.mark_enforced(revision);
     }
 
-    /// Starts serving new accounts, and reauthorizes open connections and user-created resources.
+    /// Starts serving new accounts, and reauthorizes all open connections and user-created resources.
     pub(super) async fn enforce_access(&self) {
+        self.enforce_for(&Arc::new(Affected::everyone())).await;
+    }
+
+    /// As [`enforce_access`](Self::enforce_access), but skips the clients that are not affected.
+    async fn enforce_for(&self, affected: &Arc<Affected>) {
         if let Some(running) = &self.streams {
             running.tap_accounts();
         }
         if let Some(client_only) = &self.client_only {
             client_only.tap_accounts();
         }
-        self.serving.recheck_clients().await;
+        self.serving.recheck_clients(Arc::clone(affected)).await;
         self.serving.front.recheck_leaf_links().await;
-        self.frontends.recheck_clients(&self.options).await;
+        self.frontends.recheck_clients(&self.options, affected).await;
         if let Some(running) = &self.streams {
             running.queues.reauthorize().await;
         }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use mainstem_core::auth::Principal;
 use mainstem_core::{Conn, Worker, subject};
 use serde_json::Value;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 
 use self::conn::{ClientIo, LIVE_PREFIX, NO_RESPONDERS, NoFrames, RESPONSE_PREFIX, Request, Shared, status};
 pub use self::publish::{PendingReceipt, Publish, Receipt};
@@ -28,7 +28,8 @@ pub struct Client {
     principal: Principal,
     handle: ConnHandle,
     shared: Arc<Shared>,
-    reloads: watch::Receiver<()>,
+    /// The generation of the users before `principal` was last renewed.
+    generation: u64,
     /// Subscribed filters and queue groups, whose permissions are rechecked after each reload.
     filters: Vec<(String, Option<String>)>,
     inbox_prefix: String,
@@ -87,7 +88,7 @@ impl Drop for PendingResponse {
 impl Client {
     pub fn connect(clients: &Arc<Clients>, principal: &Principal) -> Self {
         let node = &clients.node;
-        let reloads = clients.access.reloads();
+        let generation = clients.access.generation();
         let principal = clients
             .access
             .renew(&principal.clone().without_expiry())
@@ -113,7 +114,7 @@ impl Client {
             principal,
             handle,
             shared,
-            reloads,
+            generation,
             filters: Vec::new(),
             inbox_prefix,
             last_inbox: AtomicU64::new(0),
@@ -167,9 +168,10 @@ impl Client {
     pub async fn receive(&mut self) -> Result<()> {
         tokio::select! {
             biased;
-            Ok(()) = self.reloads.changed() => {}
+            () = self.clients.access.changed_for(&self.principal, self.generation) => {}
             () = self.shared.arrived.notified() => return Ok(()),
         }
+        self.generation = self.clients.access.generation();
         self.principal = self.clients.access.renew(&self.principal)?;
         let principal = self.principal.clone();
         self.handle.call(move |worker, conn| {

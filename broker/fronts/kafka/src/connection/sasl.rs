@@ -37,7 +37,8 @@ pub(super) struct Login {
     step: SaslStep,
     /// After SaslHandshake v0, SASL messages are sent without a request header.
     expects_token: bool,
-    reloads: watch::Receiver<()>,
+    /// [`Access::generation`](mainstem_auth::Access::generation) before the latest recheck.
+    generation: u64,
     stopping: watch::Receiver<bool>,
 }
 
@@ -66,7 +67,7 @@ impl Login {
     /// request closes the connection.
     pub(super) fn new(client: &Client) -> Self {
         let front = &client.front;
-        let reloads = front.access.reloads();
+        let generation = front.access.generation();
         let mut stopping = front.stopping.subscribe();
         if *stopping.borrow() {
             stopping.mark_changed();
@@ -81,7 +82,7 @@ impl Login {
             renew_by: None,
             step: SaslStep::None,
             expects_token: false,
-            reloads,
+            generation,
             stopping,
         }
     }
@@ -107,7 +108,7 @@ impl Login {
         matches!(self.step, SaslStep::Failed)
     }
 
-    /// Waits for a reload, a shutdown or the token's expiry, and applies it. Cancel safe.
+    /// Waits for a reload, a change to the user, a shutdown or the token's expiry, and applies it. Cancel safe.
     pub(super) async fn wait_and_recheck(&mut self, client: &Client) -> Result<(), CloseReason> {
         let expires = self.expires();
         let expiry = async {
@@ -116,9 +117,15 @@ impl Login {
                 None => pending().await,
             }
         };
-        // `client` keeps both senders alive.
+        let changed = async {
+            match &self.connected {
+                Some(connected) => client.front.access.changed_for(connected, self.generation).await,
+                None => pending().await,
+            }
+        };
+        // `client` keeps the sender alive.
         tokio::select! {
-            _ = self.reloads.changed() => {}
+            () = changed => {}
             _ = self.stopping.changed() => {}
             () = expiry => return Err(CloseReason::TokenExpired),
         }
@@ -127,14 +134,15 @@ impl Login {
 
     /// Applies a reload of the users or the token's expiry, if there was one.
     pub(super) fn refresh(&mut self, client: &Client) -> Result<(), CloseReason> {
-        match self.reloads.has_changed() {
-            Ok(false) if self.expires().is_none_or(|expires| Instant::now() < expires) => Ok(()),
-            _ => self.recheck(client),
+        let has_expired = self.expires().is_some_and(|expires| expires <= Instant::now());
+        if has_expired || self.generation != client.front.access.generation() {
+            self.recheck(client)?;
         }
+        Ok(())
     }
 
     fn recheck(&mut self, client: &Client) -> Result<(), CloseReason> {
-        self.reloads.mark_unchanged();
+        self.generation = client.front.access.generation();
         if *self.stopping.borrow_and_update() {
             return Err(if client.front.is_out_of_service.load(Ordering::Relaxed) {
                 CloseReason::OutOfService

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use mainstem_auth::Affected;
 use mainstem_rpc::directory::{ConfirmRequest, ConfirmResponse, Page, ReadRequest, Row};
 use mainstem_streams::{ClientOnlyNode, Streams};
 use tokio::task::JoinHandle;
@@ -81,6 +82,12 @@ impl Directory {
         pending.map_or(0, |progress| progress.loaded)
     }
 
+    /// Returns the principals that the changes loaded since the last call can affect. Call it after
+    /// [`next_unenforced`](Self::next_unenforced), so that it covers that revision.
+    pub fn take_affected(&self) -> Affected {
+        std::mem::take(&mut *self.affected.lock())
+    }
+
     pub fn mark_enforced(&self, revision: u64) {
         self.progress.send_modify(|progress| progress.enforced = revision);
     }
@@ -155,9 +162,10 @@ impl Directory {
         let mut rows = self.rows.write();
         // `apply` returns each change's inverse, which is used here only to identify the changed row.
         let changed: Vec<_> = changes.into_iter().map(|change| rows.apply(change)).collect();
-        self.access.update_managed(&self.node.accounts, |managed| {
+        let affected = self.access.update_managed(&self.node.accounts, |managed| {
             changed.iter().for_each(|change| rows.update(managed, change));
         });
+        self.affected.lock().merge(affected);
         self.progress
             .send_modify(|progress| progress.loaded = page.revision);
     }

@@ -13,7 +13,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, UNIX_EPOCH};
 
 use futures_util::future::join_all;
-use mainstem_auth::{Access, Actor, Denied};
+use mainstem_auth::{Access, Actor, Affected, Denied};
 use mainstem_core::Node;
 use mainstem_core::auth::Role;
 use mainstem_rpc::directory::{ConfirmRequest, Row};
@@ -65,6 +65,8 @@ pub struct Directory {
     /// This node's copy of the directory. `progress.loaded` changes only while this lock is held for writing.
     rows: RwLock<Rows>,
     progress: watch::Sender<Progress>,
+    /// The principals whose connections must be rechecked for the loaded changes.
+    affected: Mutex<Affected>,
     streams: Mutex<Weak<Streams>>,
     /// The task that loads directory changes into `rows`.
     follower: Mutex<Option<AbortHandle>>,
@@ -81,6 +83,7 @@ impl Directory {
             node: Arc::clone(node),
             rows: RwLock::default(),
             progress: watch::Sender::default(),
+            affected: Mutex::default(),
             streams: Mutex::default(),
             follower: Mutex::default(),
             is_behind: Notify::new(),
