@@ -138,7 +138,7 @@ impl Authenticator {
                 if is_current && Arc::ptr_eq(before, now) {
                     return Ok(principal.clone());
                 }
-                let is_same = before.hashes.iter().all(|hash| now.hashes.contains(hash))
+                let is_same = crate::managed::keeps_logins(before, now)
                     && keeps_connection_types(
                         before.allowed_connection_types.as_deref(),
                         now.allowed_connection_types.as_deref(),

@@ -52,7 +52,9 @@ pub use jwt::{
     AccountJwt, AccountJwtError, JwtClaims, check_account, check_operator, check_sentinel, unix_now,
 };
 pub use managed::{Managed, QuotaKey};
-pub use password::{BadHash, MAX_PASSWORD_BYTES, check_stored, is_hashed, is_too_slow};
+pub use password::{
+    BadHash, MAX_PASSWORD_BYTES, check_stored, digest_of_hashes, is_hashed, is_too_slow, matches_hash,
+};
 pub use scram_login::ScramLogin;
 pub use token::{MAX_TOKEN_BYTES, TokenClaims, TokenVerifier, Verification, is_jwt, owner_name};
 

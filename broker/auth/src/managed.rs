@@ -8,7 +8,7 @@ use mainstem_core::config::{AccountConfig, Quota, RoleConfig};
 
 use super::Affected;
 use super::evaluate::CompiledRole;
-use super::password::VerifiedPassword;
+use super::password::{VerifiedPassword, digest_of_hashes};
 use super::scram::{Mechanism, Verifier};
 
 pub(super) fn verifier(user: &ManagedUser, mechanism: Mechanism) -> Option<Verifier> {
@@ -17,6 +17,17 @@ pub(super) fn verifier(user: &ManagedUser, mechanism: Mechanism) -> Option<Verif
         .iter()
         .filter_map(|hash| hash.parse::<Verifier>().ok());
     verifiers.find(|verifier| verifier.mechanism == mechanism)
+}
+
+/// Whether a login that was valid with the hashes of `before` remains valid with those of `now`. Any number of changes may lie
+/// between the two.
+pub(super) fn keeps_logins(before: &ManagedUser, now: &ManagedUser) -> bool {
+    match (&before.keeps_logins_since, &now.keeps_logins_since) {
+        (Some(earlier), Some(since)) => earlier == since,
+        (None, Some(since)) => digest_of_hashes(&before.hashes) == *since,
+        (Some(_), None) => false,
+        (None, None) => before.hashes.iter().all(|hash| now.hashes.contains(hash)),
+    }
 }
 
 /// The account or user that a managed quota applies to.

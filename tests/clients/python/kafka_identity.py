@@ -161,6 +161,9 @@ def acls():
 
     producer = Producer(ann)
     expect_equal(send(producer, "app-a"), None, "before the removal")
+    replacement = UserScramCredentialUpsertion("ann", scram, b"other")
+    expect_equal(errors(admin.alter_user_scram_credentials([replacement])), [None], "a new credential")
+    expect_equal(send(producer, "app-a"), None, "a connection with the replaced credential")
     (removal,) = admin.delete_acls([acl_filter("app-a", "ALL")]).values()
     expect_equal(removal.result(), granted[:1], "removed ACLs")
     expect_equal(send(producer, "app-a"), "TOPIC_AUTHORIZATION_FAILED", "an open connection")

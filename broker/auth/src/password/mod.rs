@@ -5,7 +5,7 @@ mod imported;
 use std::sync::{Arc, LazyLock, OnceLock};
 
 use hmac::Hmac;
-use sha2::Sha256;
+use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
 
 use self::imported::ImportedHash;
@@ -84,6 +84,16 @@ pub fn is_too_slow(stored: &str) -> bool {
         || stored
             .parse::<bcrypt::HashParts>()
             .is_ok_and(|hash| hash.get_cost() > MAX_BCRYPT_COST)
+}
+
+/// Whether `password` matches a stored hash. It is slow: see [`Access::run_slow`](super::Access::run_slow).
+pub fn matches_hash(stored: &str, password: &str) -> bool {
+    HashCheck::new(stored, password, &VerifiedPassword::default()).is_some_and(|check| check.is_correct())
+}
+
+/// Identifies a user's password hashes without retaining them. The result is stored, so its form must not change.
+pub fn digest_of_hashes(hashes: &[String]) -> String {
+    format!("{:x}", Sha256::digest(hashes.join("\n")))
 }
 
 fn is_bcrypt(stored: &str) -> bool {

@@ -63,6 +63,8 @@ pub struct ManagedUser {
     pub account: String,
     /// Password hashes. A password is checked against the first one, and a SCRAM proof against that of its mechanism.
     pub hashes: Vec<String>,
+    /// The digest of earlier hashes, if logins made since those were set remain valid.
+    pub keeps_logins_since: Option<String>,
     pub admin_role: Option<Role>,
     /// The rights that the user's RabbitMQ tags add to its admin role.
     pub tag_rights: Vec<Right>,
@@ -88,6 +90,7 @@ impl ManagedUser {
             name,
             account,
             hashes: Vec::new(),
+            keeps_logins_since: None,
             admin_role: None,
             tag_rights: Vec::new(),
             allowed_connection_types: None,

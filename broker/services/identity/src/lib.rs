@@ -10,6 +10,7 @@ mod directory;
 mod error;
 pub mod model;
 mod oidc;
+mod password;
 pub mod rabbitmq;
 mod resolver;
 

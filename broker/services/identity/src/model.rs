@@ -3,16 +3,13 @@
 
 use std::collections::BTreeMap;
 
-use mainstem_auth::MAX_PASSWORD_BYTES;
-use mainstem_auth::scram::{MIN_ITERATIONS, Mechanism, Verifier};
 use mainstem_core::auth::{self};
 use mainstem_core::config;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::{Error, Result, rabbitmq};
-
-const SALT_BYTES: usize = 16;
+pub use crate::password::{NewHashes, hash_password};
+use crate::rabbitmq;
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
@@ -25,7 +22,11 @@ pub struct User {
     /// The account that the user's connections use, unless they select a virtual host.
     pub account: String,
     /// Password hashes. A password is checked against the first one, and a SCRAM proof against that of its mechanism.
+    /// Change them with [`NewHashes`].
     pub hashes: Vec<String>,
+    /// The digest of earlier hashes, if logins made since those were set remain valid. Needs format 7.
+    #[serde(skip_serializing_if = "is_default")]
+    pub keeps_logins_since: Option<String>,
     /// The admin role as stored. Access depends on [`effective_role`](Self::effective_role).
     #[serde(skip_serializing_if = "is_default")]
     pub admin_role: Option<AdminRole>,
@@ -149,39 +150,6 @@ pub struct Quota {
     /// Maximum bytes per second that Kafka clients may fetch.
     #[serde(skip_serializing_if = "is_default")]
     pub fetch_bytes_per_second: Option<u64>,
-}
-
-/// Hashes a password for both SCRAM mechanisms, on the node's hash threads. Returns `current` if it already holds that
-/// password, so that setting it again closes no connection.
-///
-/// # Errors
-/// The password is empty or too long, or the hash threads are overloaded.
-pub async fn hash_password(
-    access: &mainstem_auth::Access,
-    password: String,
-    current: Vec<String>,
-) -> Result<Vec<String>> {
-    if !(1..=MAX_PASSWORD_BYTES).contains(&password.len()) {
-        return Err(Error::Invalid(format!(
-            "a password must have 1 to {MAX_PASSWORD_BYTES} bytes"
-        )));
-    }
-    let hash = move || {
-        let matches = |hash: &String| {
-            hash.parse::<Verifier>()
-                .is_ok_and(|hash| hash.matches_password(&password))
-        };
-        if current.len() == Mechanism::ALL.len() && current.iter().all(matches) {
-            return current;
-        }
-        let salt = || rand::random::<[u8; SALT_BYTES]>().to_vec();
-        let derive = |mechanism| Verifier::derive(mechanism, &password, salt(), MIN_ITERATIONS).to_string();
-        Mechanism::ALL.map(derive).into()
-    };
-    access
-        .run_slow(hash)
-        .await
-        .map_err(|error| Error::Unavailable(error.to_string()))
 }
 
 impl From<AdminRole> for auth::Role {

@@ -3,6 +3,7 @@
 mod api;
 mod cli;
 mod cluster;
+mod hashes;
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::protocols::{Endpoint, Nats, Protocol, retry};

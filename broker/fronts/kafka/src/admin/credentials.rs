@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use mainstem_auth::scram::{Mechanism, Verifier};
-use mainstem_identity::model::{Access, User};
+use mainstem_identity::model::{Access, NewHashes, User};
 use mainstem_identity::{Change, Error, Rows};
 use mainstem_topics::error::Refused;
 use wire_kafka::ErrorCode;
@@ -102,8 +102,14 @@ impl Context<'_> {
                     "user {name:?} belongs to another account"
                 )));
             }
+            let mut hashes = user.hashes.clone();
             for (mechanism, verifier) in &verifiers {
-                set_credential(&mut user.hashes, *mechanism, verifier.as_ref())?;
+                set_credential(&mut hashes, *mechanism, verifier.as_ref())?;
+            }
+            if verifiers.iter().any(|(_, verifier)| verifier.is_none()) {
+                NewHashes::Closing(hashes).apply(&mut user);
+            } else {
+                NewHashes::ForNewLogins(hashes).apply(&mut user);
             }
             Ok(vec![Change::User(
                 name.to_owned(),

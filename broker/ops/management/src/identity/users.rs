@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashSet};
 use mainstem_auth::{Actor, Authenticator, QuotaKey};
 use mainstem_core::auth::Role;
 use mainstem_core::config::{self, Credential, UserConfig};
-use mainstem_identity::model::{User, hash_password};
+use mainstem_identity::model::{NewHashes, User, hash_password};
 use mainstem_identity::{Applied, Change, Error as DirectoryError, Rows};
 use serde_json::json;
 
@@ -20,7 +20,7 @@ const MAX_PASSWORDS_PER_REQUEST: usize = 1_000;
 struct Prepared<'a> {
     name: &'a str,
     settings: &'a UserSettings,
-    hashes: Option<Vec<String>>,
+    hashes: Option<NewHashes>,
 }
 
 impl Service {
@@ -185,7 +185,7 @@ impl Service {
                     let current = current.map(|user| user.hashes).unwrap_or_default();
                     Some(hash_password(&self.access, password.clone(), current).await?)
                 }
-                (None, hash) => hash.clone().map(|hash| vec![hash]),
+                (None, hash) => hash.clone().map(|hash| NewHashes::Closing(vec![hash])),
             };
             prepared.push(Prepared {
                 name,
@@ -205,7 +205,7 @@ impl Prepared<'_> {
             ..User::default()
         });
         if let Some(hashes) = &self.hashes {
-            user.hashes.clone_from(hashes);
+            hashes.apply(&mut user);
         }
         if user.effective_role() != settings.admin_role {
             user.admin_role = settings.admin_role;

@@ -160,7 +160,7 @@ pub(super) struct Update {
     /// The cluster's active format, which decides how the tags are stored.
     format_version: u32,
     /// The user's new password hashes, or `None` to keep its password.
-    hashes: Option<Vec<String>>,
+    hashes: Option<model::NewHashes>,
 }
 
 impl Update {
@@ -179,7 +179,10 @@ impl Update {
                         .await?,
                 )
             }
-            (None, Some(hash)) => Some(vec![stored_hash(hash, given("hashing_algorithm")?)?]),
+            (None, Some(hash)) => {
+                let hash = stored_hash(hash, given("hashing_algorithm")?)?;
+                Some(model::NewHashes::ForNewLogins(vec![hash]))
+            }
             (None, None) => None,
         };
         let format_version = request.service.store()?.streams.cluster().load_format_version();
@@ -198,7 +201,7 @@ impl Update {
         });
         user.set_tags(&self.tags, self.format_version);
         if let Some(hashes) = &self.hashes {
-            user.hashes.clone_from(hashes);
+            hashes.apply(&mut user);
         }
         user
     }
@@ -227,7 +230,7 @@ pub(super) async fn put(request: Request, body: Bytes) -> Reply {
         .ok_or_else(|| Kind::Invalid.with("tags is required"))?;
     let mut update = Update::parse(&request, name, &fields).await?;
     // As in RabbitMQ, a PUT without a password or a hash removes the password.
-    update.hashes.get_or_insert_default();
+    update.hashes.get_or_insert(model::NewHashes::Closing(Vec::new()));
     let is_created = AtomicBool::new(false);
     let plan = |rows: &Rows| {
         let before = rows.users.get(name);

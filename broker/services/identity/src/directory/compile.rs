@@ -75,6 +75,7 @@ impl Rows {
     fn managed_user(&self, name: &str, user: &User) -> ManagedUser {
         let mut managed = ManagedUser::new(name.to_owned(), user.account.clone());
         managed.hashes.clone_from(&user.hashes);
+        managed.keeps_logins_since.clone_from(&user.keeps_logins_since);
         managed.admin_role = user.effective_role().map(Into::into);
         managed.tag_rights = user.tag_rights();
         managed

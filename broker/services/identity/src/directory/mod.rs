@@ -189,6 +189,13 @@ impl Directory {
         let mut changes = plan(&rows)?;
         if has_format_7 {
             set_creation_times(&rows, &mut changes);
+        } else {
+            // A node of format 6 cannot read `keeps_logins_since`. Without the field, a replaced hash closes the user's connections.
+            for change in &mut changes {
+                if let Change::User(_, Some(user)) = change {
+                    user.keeps_logins_since = None;
+                }
+            }
         }
         let changes = checker.check(&mut rows, changes)?;
         let encoded: serde_json::Result<_> = changes.iter().map(Change::encode).collect();

@@ -17,6 +17,9 @@ impl DirectoryOwner for Directory {
     fn check_row(&self, row: &Row) -> Result<Option<String>, BackupError> {
         let is_small = check_size(std::slice::from_ref(row), 0).is_ok();
         match is_small.then(|| Change::decode(row)).flatten() {
+            Some(change) if needs_format_7(&change) && !self.has_format_7() => Err(BackupError::failed(
+                "the backup's managed users need format 7: upgrade all nodes first",
+            )),
             Some(Change::Account(name, _)) => Ok(Some(name)),
             Some(_) => Ok(None),
             None => Err(BackupError::Damaged(
@@ -60,7 +63,22 @@ impl DirectoryOwner for Directory {
     }
 }
 
+fn needs_format_7(change: &Change) -> bool {
+    match change {
+        Change::User(_, Some(user)) => {
+            user.keeps_logins_since.is_some() || user.admin_role == Some(crate::model::AdminRole::Rabbitmq)
+        }
+        Change::Account(_, Some(account)) => account.created_ns != 0,
+        _ => false,
+    }
+}
+
 impl Directory {
+    fn has_format_7(&self) -> bool {
+        let streams = self.streams.lock().upgrade();
+        streams.is_some_and(|streams| streams.cluster().load_format_version() >= 7)
+    }
+
     /// Writes the backup's rows that the directory lacks, in batches. User keys sort last, so no user is restored before the
     /// ACLs, quotas and roles that restrict it.
     async fn write_missing(&self, rows: &[Row]) -> Result<Applied> {

@@ -257,7 +257,7 @@ impl Backup {
             }
         }
         let header = Header {
-            // Format 7 adds only the list of omitted messages, so the previous release can read all other archives.
+            // The previous release can read an archive unless it has omitted messages, or directory rows of format 7.
             format: 6,
             is_cluster,
             taken_ns,
