@@ -78,9 +78,9 @@ bench-search: build ## measure the rate and memory of message searches, and what
 	python3 -B benches/search.py bin/mainstem $(ARGS)
 
 .PHONY: bench-identity
-bench-identity: build ## measure a tenant at ten times its quota, and changes among 100,000 managed users on three nodes, with ARGS
-	@.ci/need python3
+bench-identity: build clients-python ## measure a tenant and a user above their quotas, and changes among 100,000 managed users, with ARGS and SHARE_ARGS
 	python3 -B benches/identity.py bin/mainstem $(ARGS)
+	$(CLIENTS)/python/venv/bin/python -B benches/fair_share.py bin/mainstem $(SHARE_ARGS)
 
 .PHONY: bench-events
 bench-events: build ## measure the memory and CPU time of 10,000 idle HTTP event streams, with ARGS

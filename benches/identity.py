@@ -48,11 +48,11 @@ class Cluster:
 
 
 @contextmanager
-def configure(binary: str, nodes: int, auth: dict[str, object]) -> Iterator[Cluster]:
+def configure(binary: str, nodes: int, auth: dict[str, object], protocols: tuple[str, ...] = ()) -> Iterator[Cluster]:
     with ExitStack() as stack:
         ports = {
             name: [stack.enter_context(socket.create_server((HOST, 0))).getsockname()[1] for _ in range(nodes)]
-            for name in LISTENERS
+            for name in (*LISTENERS, *protocols)
         }
     peers = [f"{HOST}:{port}" for port in ports.pop("cluster")]
     with tempfile.TemporaryDirectory() as directory:
