@@ -207,7 +207,7 @@ async fn nodes_without_streams_catch_up_after_being_down_or_new() -> Result<()> 
 }
 
 #[tokio::test]
-async fn a_revocation_during_an_outage_reaches_a_chain_of_leaves() -> Result<()> {
+async fn a_revocation_and_a_deletion_during_an_outage_reach_a_chain_of_leaves() -> Result<()> {
     let operator = Operator::new();
     let shop = Key::account();
     let user = User::bearer(&shop);
@@ -218,7 +218,9 @@ async fn a_revocation_during_an_outage_reaches_a_chain_of_leaves() -> Result<()>
     let login = format!("account: {}, credentials: {:?}", operator.system.id, creds.path());
     let config = operator.conf(FULL, &[]);
 
-    let hub = Hub::start("no_advertise: true", &operator.conf(FULL, &[&first]))?;
+    let closed = Key::account();
+    let of_closed = operator.account(&closed, json!({}), json!({"iat": now() - 60}));
+    let hub = Hub::start("no_advertise: true", &operator.conf(FULL, &[&first, &of_closed]))?;
     let proxy = Proxy::start(hub.port).await?;
     let url = format!("nats-leaf://127.0.0.1:{}", proxy.port);
     let remote = format!("reconnect: \"100ms\"\nremotes: [{{url: {url:?}, {login}}}]");
@@ -227,16 +229,20 @@ async fn a_revocation_during_an_outage_reaches_a_chain_of_leaves() -> Result<()>
     for leaf in [&middle.server, &edge] {
         until_stored(leaf, &shop, Some(&first)).await?;
         connect(leaf, &user).await?;
+        until_stored(leaf, &closed, Some(&of_closed)).await?;
     }
 
     proxy.cut();
     hub.server.await_log("Leafnode connection closed")?;
     let admin = connect(&hub.server, &operator.admin).await?;
     assert_eq!(change(&admin, UPDATE, &revoking).await?, "jwt updated");
+    change(&admin, DELETE, &deletion(&operator.key, &closed, now())).await?;
     proxy.restore();
     for leaf in [&middle.server, &edge] {
         until_stored(leaf, &shop, Some(&revoking)).await?;
         ensure!(connect(leaf, &user).await.is_err());
+        until_stored(leaf, &closed, None).await?;
+        ensure!(connect(leaf, &User::bearer(&closed)).await.is_err());
     }
     Ok(())
 }

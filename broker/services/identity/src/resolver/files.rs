@@ -1,5 +1,6 @@
 //! The resolver's directory. As with nats-server, an account is `KEY.jwt`, which its deletion renames to `KEY.jwt.deleted`. In
 //! addition, `KEY.jwt.tombstone` holds a deletion's `iat`, and a file's modification time is when its record was received.
+//! `KEY.jwt.deletion` holds the operator's signed request, which proves the deletion to a leaf.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
@@ -16,6 +17,7 @@ use super::record::{Record, unix_ms};
 const JWT: &str = "jwt";
 const TOMBSTONE: &str = "jwt.tombstone";
 const DELETED: &str = "jwt.deleted";
+const DELETION: &str = "jwt.deletion";
 const TEMPORARY: &str = "tmp";
 
 /// The result of reading one file of the resolver's directory.
@@ -56,10 +58,7 @@ fn read(path: &Path, key: &str, extension: &str, users: &Authenticator) -> Resul
     if !metadata.is_file() {
         return Err(FileError::NotAFile);
     }
-    let mut text = String::new();
-    File::open(path)?
-        .take(2 * MAX_JWT_BYTES as u64)
-        .read_to_string(&mut text)?;
+    let text = read_text(path)?;
     let received_ms = unix_ms(metadata.modified()?);
     if extension == TOMBSTONE {
         return Ok(Record {
@@ -73,6 +72,20 @@ fn read(path: &Path, key: &str, extension: &str, users: &Authenticator) -> Resul
         return Err(FileError::WrongAccount(jwt.subject.clone()));
     }
     Ok(Record::of(jwt, received_ms))
+}
+
+fn read_text(path: &Path) -> io::Result<String> {
+    io::read_to_string(File::open(path)?.take(2 * MAX_JWT_BYTES as u64))
+}
+
+pub(super) fn read_deletion(dir: &Path, key: &str) -> io::Result<String> {
+    read_text(&dir.join(format!("{key}.{DELETION}")))
+}
+
+pub(super) fn save_deletion(dir: &Path, key: &str, request: &str, received_ms: u64) -> io::Result<()> {
+    create(dir)?;
+    write(&dir.join(format!("{key}.{DELETION}")), request, received_ms)?;
+    sync_names(dir)
 }
 
 /// Replaces an account's record atomically and durably.

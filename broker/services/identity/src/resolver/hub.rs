@@ -17,13 +17,13 @@ use parking_lot::Mutex;
 
 use super::error::RequestError;
 use super::record::{Record, unix_ms};
-use super::requests::{PACK, check_issue_time};
+use super::requests::{DELETION_PREFIX, PACK, check_issue_time};
 use super::store::Store;
 use super::{MAX_QUEUED_BYTES, Message};
 
 /// The subject on which a hub tells its leaves to fetch its JWTs.
 const CHANGED: &str = "$SYS.RESOLVER.CHANGED";
-const INBOX_PREFIX: &str = "$SYS._INBOX.RESOLVER.";
+pub(super) const INBOX_PREFIX: &str = "$SYS._INBOX.RESOLVER.";
 /// The time that a hub has for its first response, doubled for each retry.
 const FIRST_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of unanswered requests, about two minutes, after which a leaf reports each retry and its timeout stops growing.
@@ -201,6 +201,10 @@ impl Tap for HubSync {
 }
 
 fn adopt_line(store: &mut Store, line: &str, received_ms: u64) -> Result<(), RequestError> {
+    if let Some(deletion) = line.strip_prefix(DELETION_PREFIX) {
+        let (key, request) = deletion.split_once('|').ok_or(RequestError::Malformed)?;
+        return store.adopt_deletion(key, request, received_ms);
+    }
     let (key, text) = line.split_once('|').ok_or(RequestError::Malformed)?;
     // Most JWTs are known, and need no slow signature check.
     if store.records.get(key).is_some_and(|own| own.text() == text) {

@@ -282,7 +282,12 @@ impl ResolverThread {
             let outgoing = self.sync.receive(&mut self.store, subject, reply, body);
             return self.to_peers(outgoing);
         }
-        let responses = self.store.respond(subject, body, message.received_ms);
+        let mut responses = Vec::new();
+        // Only this broker's leaves can read deletions: nats-server and nsc expect account JWTs.
+        if subject == requests::PACK && reply.starts_with(hub::INBOX_PREFIX) {
+            responses = self.store.pack_deletions(body);
+        }
+        responses.extend(self.store.respond(subject, body, message.received_ms));
         let mut injection = Injection::new(&self.account);
         if reply.is_empty() {
             return injection;
