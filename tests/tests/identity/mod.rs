@@ -11,4 +11,4 @@ mod quota_shares;
 mod quota_turns;
 mod quotas;
 mod rabbitmq;
-mod rabbitmq_tags;
+pub(crate) mod rabbitmq_tags;

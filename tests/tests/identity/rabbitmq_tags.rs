@@ -20,7 +20,7 @@ fn console(server: &Server, user: &str) -> Result<Client> {
 }
 
 /// Tries operations as the user, and names those that succeed.
-async fn rights(server: &Server, user: &str) -> Result<String> {
+pub(crate) async fn rights(server: &Server, user: &str) -> Result<String> {
     let admin = api(server, "guest")?;
     admin
         .json("PUT", "/api/queues/%2F/q", &json!({"durable": true}))?
@@ -88,7 +88,7 @@ const MANAGEMENT: &str = "publish purge declare close-own";
 const POLICYMAKER: &str = "publish purge declare policy close-own";
 const ADMINISTRATOR: &str = "publish purge declare policy nodes see close-own close users audit";
 
-fn set_tags(server: &Server, user: &str, tags: &str) -> Result<()> {
+pub(crate) fn set_tags(server: &Server, user: &str, tags: &str) -> Result<()> {
     let admin = api(server, "guest")?;
     admin
         .json(
@@ -103,7 +103,7 @@ fn set_tags(server: &Server, user: &str, tags: &str) -> Result<()> {
         .map(drop)
 }
 
-fn set_role(server: &Server, path: &str, role: &str) -> Result<u16> {
+pub(crate) fn set_role(server: &Server, path: &str, role: &str) -> Result<u16> {
     let body = json!({"admin_role": role});
     Ok(console(server, "guest")?
         .json("PUT", &format!("/api/v1/{path}"), &body)?

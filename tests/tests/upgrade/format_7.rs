@@ -3,11 +3,12 @@
 use anyhow::{Context as _, Result, ensure};
 use mainstem_tests::binaries;
 use mainstem_tests::jetstream::Api;
-use mainstem_tests::kafka::start_cluster_binary;
+use mainstem_tests::kafka::{start_cluster_binary, start_cluster_with};
 use mainstem_tests::operator::until;
 use mainstem_tests::server::{Server, Signal};
 use serde_json::json;
 
+use crate::identity::rabbitmq_tags::{rights, set_role, set_tags};
 use crate::repair::{logs, until_erased};
 use crate::upgrade::replace_binary;
 
@@ -104,4 +105,56 @@ async fn secure_delete_erases_only_after_the_last_upgrade() -> Result<()> {
         Ok(())
     };
     test.await.with_context(|| logs(&nodes))
+}
+
+#[tokio::test]
+#[ignore = "needs a binary of format 6: make upgrade"]
+async fn no_user_with_rabbitmq_tags_gains_a_right() -> Result<()> {
+    let config = "auth: {users: [{name: guest, password: guest, admin_role: administrator}]}";
+    let mut nodes = start_cluster_with(&binaries::previous()?.canonicalize()?, config)?;
+    let expected = [
+        ("management", "publish purge close-own"),
+        ("monitoring", "nodes see"),
+        ("policymaker", "publish purge declare policy close-own"),
+        ("promoted", "publish purge nodes see close-own close"),
+    ];
+    for (name, _) in expected {
+        until("the user exists", async || {
+            set_tags(&nodes[0], name, name).map(Some)
+        })
+        .await?;
+    }
+    assert_eq!(set_role(&nodes[0], "users/promoted", "operator")?, 200);
+    for (name, kept) in expected {
+        let before = until("the rights are known", async || {
+            rights(&nodes[0], name).await.map(Some)
+        })
+        .await?;
+        ensure!(
+            kept.split(' ')
+                .all(|right| before.split(' ').any(|had| had == right)),
+            "{name}: {before}"
+        );
+    }
+
+    // An old node must be able to read the tags that an upgraded one writes.
+    replace_binary(&mut nodes[0], true)?;
+    until("an old node knows the user", async || {
+        set_tags(&nodes[0], "mixed", "management")?;
+        rights(&nodes[2], "mixed").await.map(Some)
+    })
+    .await?;
+
+    for node in &mut nodes[1..] {
+        replace_binary(node, true)?;
+    }
+    until_logged(&nodes, ACTIVATED).await?;
+    for (name, kept) in expected {
+        let after = until("the rights are known", async || {
+            rights(&nodes[0], name).await.map(Some)
+        })
+        .await?;
+        assert_eq!(after, kept, "{name}");
+    }
+    Ok(())
 }
