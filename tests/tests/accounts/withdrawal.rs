@@ -73,7 +73,9 @@ fn open_readers_end_and_keep_their_destinations() -> Result<()> {
             "{protocol}: {outcome:?}"
         );
     }
+    let mut without_session = Mqtt::connect(&shop)?;
     brokers.reload(&config(true))?;
+    ensure!(without_session.receive().is_err_and(|error| !is_timeout(&error)));
     shop.connect(Protocol::Mqtt)?
         .store("s.x", &Message::new("stored"))?;
     for protocol in protocols {

@@ -115,16 +115,20 @@ pub(crate) fn recheck(connection: &Connection, conn: &Rc<Conn>) -> Result<(), Cl
     let principal = outcome.map_err(|error| close_reason(connection, error))?;
     connection.local.worker.set_principal(conn, &principal);
     connection.schedule_expiry(conn);
-    let has_lost_streams = connection.with_client(|client| {
+    let has_streams = front.store_for(&principal.account().name).is_some();
+    let had_streams = connection.with_client(|client| {
         client.max_payload = principal.max_payload();
         client.principal = principal;
-        client.account_streams.is_some() && front.store_for(&client.principal.account().name).is_none()
+        client.account_streams.is_some()
     });
-    if has_lost_streams == Some(true) {
-        return Err(CloseReason::with_text(
-            ReasonCode::ADMINISTRATIVE_ACTION,
-            "streams are disabled for the account",
-        ));
+    // CONNACK has fixed the maximum QoS and whether the session is stored, so the client must connect again.
+    if had_streams == Some(!has_streams) {
+        let text = if has_streams {
+            "streams are enabled for the account"
+        } else {
+            "streams are disabled for the account"
+        };
+        return Err(CloseReason::with_text(ReasonCode::ADMINISTRATIVE_ACTION, text));
     }
     subscribe::recheck(connection, conn);
     Ok(())
