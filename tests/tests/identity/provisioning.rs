@@ -1,10 +1,11 @@
 //! The effect of changed users, roles and tokens on connected clients, and the count of refused logins.
 
+use std::io::Write as _;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use mainstem_tests::issuer::Issuer;
-use mainstem_tests::server::Server;
+use mainstem_tests::server::{Server, WAIT_TIMEOUT};
 use mainstem_tests::{http, kafka, watch};
 use serde_json::json;
 
@@ -85,5 +86,21 @@ async fn idle_connections_of_every_port_follow_changes_to_their_user_and_role() 
             connection.await_close().await.context(port).context(path)?;
         }
     }
+    Ok(())
+}
+
+#[test]
+fn a_ping_behind_a_slowly_refused_connect_is_not_another_login() -> Result<()> {
+    let issuer = Issuer::start()?;
+    let server = start(&issuer)?;
+    let root = http::Client::for_api(&server, "console")?.login("root", "root");
+    root.json("PUT", "/api/v1/users/hashed", &json!({"password": "right"}))?
+        .ok()?;
+    let mut socket = std::net::TcpStream::connect(server.address("nats")?)?;
+    socket.set_read_timeout(Some(WAIT_TIMEOUT))?;
+    socket.write_all(b"CONNECT {\"user\":\"hashed\",\"pass\":\"wrong\"}\r\nPING\r\n")?;
+    assert!(std::io::read_to_string(socket)?.contains("Authorization Violation"));
+    let metrics = watch::get_text(&server, "/metrics")?;
+    assert!(metrics.contains("mainstem_auth_refused_logins_total{protocol=\"nats\"} 1\n"));
     Ok(())
 }

@@ -124,6 +124,10 @@ pub(crate) fn authenticate_without_connect(
     connection: &Connection,
     conn: &Rc<Conn>,
 ) -> Result<(), CloseReason> {
+    // A command that was pipelined behind a refused CONNECT is not a second login.
+    if connection.is_closing() {
+        return Err(CloseReason::AuthenticationViolation);
+    }
     let Login::Done(Ok(principal)) = login(connection, conn) else {
         return Err(CloseReason::AuthenticationViolation);
     };
