@@ -168,15 +168,14 @@ async fn publish_nats(address: SocketAddr, name: &str) -> Result<()> {
 }
 
 async fn publish_mqtt(address: SocketAddr, name: &str) -> Result<()> {
-    let mut wire = Login::v5(name)
-        .user(name, name)
-        .keep_alive(1)
-        .connect(address)
-        .await?;
+    // One write, so that a busy machine cannot let the keepalive expire before the first message.
+    let mut packets = Login::v5(name).user(name, name).keep_alive(1).encode();
     for body in bodies() {
-        wire.send(Publish::new(SUBJECT, &body).encode(Version::V5))
-            .await?;
+        packets.extend(Publish::new(SUBJECT, &body).encode(Version::V5));
     }
+    let mut wire = mainstem_tests::mqtt::Wire::open(address, Version::V5).await?;
+    wire.send(packets).await?;
+    let _connack = wire.packet().await?;
     let reason = wire.await_close().await?;
     ensure!(reason == Some(0x8d), "no keepalive timeout, but {reason:x?}");
     Ok(())
