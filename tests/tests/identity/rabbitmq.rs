@@ -194,7 +194,8 @@ fn routes_read_back_what_was_written_and_refuse_what_is_not_enforced() -> Result
 
 #[tokio::test]
 async fn an_import_creates_whole_users_and_reports_the_others() -> Result<()> {
-    let server = kafka::start(CONFIG)?;
+    let viewer = "    - {name: viewer, password: guest, admin_role: viewer}\n";
+    let server = kafka::start(&[CONFIG, viewer].concat())?;
     let admin = api(&server, "guest")?;
     let names = ["app", "guest", "narrow", "old", "tenant"];
     let algorithm = |name| if name == "old" { "md5" } else { "sha256" };
@@ -228,8 +229,9 @@ async fn an_import_creates_whole_users_and_reports_the_others() -> Result<()> {
     assert_eq!(exported["parameters"][0]["value"], json!({"max-connections": 9}));
     assert_eq!(exported["vhosts"][2]["description"], "Shop");
     assert_eq!(admin.json("POST", "/api/definitions", &exported)?.status, 204);
+    assert_eq!(admin.login("app", "test12").get("/api/definitions")?.status, 401);
     assert_eq!(
-        admin.login("app", "test12").get("/api/definitions")?.ok()?["users"],
+        api(&server, "viewer")?.get("/api/definitions")?.ok()?["users"],
         json!([])
     );
     let mut app = log_in(&server, "app", "test12").await?;
