@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 use mainstem_tests::jetstream::Api;
+use mainstem_tests::operator::until;
 use serde_json::{Value, json};
 
 use super::domains::{EDGE, HUB};
@@ -104,9 +105,14 @@ async fn a_links_permissions_hold_for_deliveries_groups_and_responses() -> Resul
 
 #[tokio::test]
 async fn a_restricted_link_neither_learns_nor_repeats_anothers_loop_filter() -> Result<()> {
+    check_loop_filters("sensor").await?;
+    check_loop_filters("reader").await
+}
+
+async fn check_loop_filters(restricted_user: &str) -> Result<()> {
     let hub = Hub::start("", USERS)?;
     let mut good = link(&hub, "other", true, "").await?;
-    let mut bad = link(&hub, "sensor", false, "LS+ jobs.open\r\n").await?;
+    let mut bad = link(&hub, restricted_user, false, "LS+ jobs.open\r\n").await?;
     good.send("LS+ $LDS.good\r\nLMSG jobs.open 0\r\n\r\n").await?;
     assert_eq!(bad.await_line("L").await?, "MSG jobs.open 0");
 
@@ -117,6 +123,62 @@ async fn a_restricted_link_neither_learns_nor_repeats_anothers_loop_filter() -> 
     let _last = link(&hub, "app", false, "LS+ $LDS.last\r\n").await?;
     assert_eq!(good.await_line("LS+ $LDS.").await?, "last");
     Ok(())
+}
+
+#[tokio::test]
+async fn a_probe_closes_its_link_only_when_it_returns_by_another() -> Result<()> {
+    let hub = Hub::start("", USERS)?;
+    let mut other = link(&hub, "reader", false, "").await?;
+    let mut leaf = linked(
+        hub.port,
+        json!({"user": "sensor", "pass": "pw", "name": "probed"}),
+    )
+    .await?;
+    let own = leaf.await_line("LS+ $LDS.PROBE.").await?;
+    let foreign = "0".repeat(own.len());
+    leaf.send(format!("LS+ $LDS.PROBE.{own}\r\nLS+ $LDS.PROBE.{foreign}\r\n"))
+        .await?;
+    assert_eq!(other.await_line("LS+ $LDS.PROBE.").await?, foreign);
+    other.send(format!("LS+ $LDS.PROBE.{foreign}\r\n")).await?;
+    assert_eq!(leaf.await_line("LS+ $LDS.PROBE.").await?, foreign);
+
+    other.send(format!("LS+ $LDS.PROBE.{own}\r\n")).await?;
+    leaf.await_line("-ERR 'Loop detected").await?;
+    for number in 0..=1024 {
+        other.send(format!("LS+ $LDS.PROBE.{number:032}\r\n")).await?;
+    }
+    hub.server.await_log("ignored a loop probe")?;
+    other.send("PING\r\n").await?;
+    other.await_line("PONG").await.map(drop)
+}
+
+#[tokio::test]
+async fn a_ring_of_three_hubs_and_restricted_leaves_is_cut() -> Result<()> {
+    let hubs = [
+        Hub::start("", USERS)?,
+        Hub::start("", USERS)?,
+        Hub::start("", USERS)?,
+    ];
+    let remote = |at: usize| {
+        format!(
+            "{{url: \"nats-leaf://sensor:pw@127.0.0.1:{}\"}}",
+            hubs[at % 3].port
+        )
+    };
+    let mut leaves = Vec::new();
+    for at in 0..3 {
+        let remotes = [remote(at), remote(at + 1)].join(", ");
+        leaves.push(start(&format!(
+            "server_name: leaf{at}\nleafnodes {{ remotes: [{remotes}] }}"
+        ))?);
+    }
+    until("a loop", async || {
+        Ok(leaves
+            .iter()
+            .any(|leaf| leaf.log().contains("Loop detected"))
+            .then_some(()))
+    })
+    .await
 }
 
 /// Starts a hub with the work queues `jobs` and `bills`. Each has one message and the consumer `w`.

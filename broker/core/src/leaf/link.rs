@@ -7,14 +7,14 @@ use std::sync::Arc;
 use super::election::{Claim, claim_filter};
 use super::feed::{Announced, Changes, Feed, Scope, View, is_valid_group};
 use super::interest::LinkKey;
+use super::loops::{self, LOOP_PREFIX};
 use super::remote::{Announcement, RemoteInterest};
-use super::rules::{LOOP_PREFIX, Policy, crosses};
+use super::rules::{Policy, crosses};
 use super::{InterestError, LinkOptions, LinkStats, Role, Rules, WriteInterest};
 use crate::account::Account;
 use crate::conn::Conn;
 use crate::imports::{PeerInterestTap, seed_of};
 use crate::interest::InterestChange;
-use crate::interest::destinations::WORKER_MASK;
 use crate::limits::LOG_INTERVAL;
 use crate::retry::LogThrottle;
 use crate::subject;
@@ -33,6 +33,9 @@ pub struct LeafLink {
     /// Whether the remote side is a hub that this server has dialed. Only such a hub may send `Nats-Request-Info`.
     pub(super) is_trusted: bool,
     write_interest: WriteInterest,
+    close_for_loop: fn(u64, &str),
+    /// The [probe](loops) of a link whose user is restricted.
+    pub(super) probe: Option<Vec<u8>>,
     pub(super) policy: RefCell<Policy>,
     claim: Cell<Claim>,
     feed: Arc<Feed>,
@@ -57,13 +60,16 @@ impl LeafLink {
             Role::Spoke { remote } => (seed_of(format!("hub {remote}").as_bytes()), true),
         };
         let key = LinkKey { origin, is_spoke, id };
+        let policy = Policy::new(&worker.node, &options, conn.restricted_principal());
         let link = Rc::new(Self {
             conn: Rc::clone(conn),
             key,
             max_payload: options.max_payload,
             is_trusted: is_spoke && options.is_dialed,
             write_interest: options.write_interest,
-            policy: RefCell::new(Policy::new(&worker.node, &options, conn.restricted_principal())),
+            close_for_loop: options.close_for_loop,
+            probe: policy.is_restricted().then(loops::new_probe),
+            policy: RefCell::new(policy),
             claim: Cell::new(worker.node.first_claim(key)),
             feed: Feed::new(Arc::downgrade(&worker.node), id),
             announced: RefCell::default(),
@@ -78,9 +84,12 @@ impl LeafLink {
         // back, the links form a loop.
         let feeds = &link.account.interest.feeds;
         feeds.loop_filter.get_or_init(|| {
-            let filter = [LOOP_PREFIX, format!("{:032x}", rand::random::<u128>()).as_bytes()].concat();
-            link.account.add_tap(&filter, Arc::new(PeerInterestTap));
+            link.account
+                .add_tap(&loops::new_filter(), Arc::new(PeerInterestTap));
         });
+        if let Some(probe) = &link.probe {
+            worker.enqueue(conn, |out| (link.write_interest)(out, probe, None, 1));
+        }
         // Register for changes before reading the interest, so that no change is missed.
         worker.links.add(&link);
         feeds.add(&link.feed);
@@ -136,11 +145,12 @@ impl LeafLink {
         if !subject::is_valid_filter(filter) || !queue.is_none_or(is_valid_group) {
             return Err(InterestError::Invalid);
         }
-        let is_loop_filter = filter.starts_with(LOOP_PREFIX);
+        let is_loop_filter = filter.starts_with(LOOP_PREFIX) && queue.is_none();
         if is_loop_filter && weight > 0 && self.closes_loop(filter) {
             return Err(InterestError::Loop);
         }
-        if self.is_closed.get() || !(is_loop_filter || crosses(filter)) {
+        let is_own_probe = self.probe.as_deref() == Some(filter);
+        if self.is_closed.get() || is_own_probe || !(is_loop_filter || crosses(filter)) {
             return Ok(());
         }
         let entry = Announcement {
@@ -198,22 +208,15 @@ impl LeafLink {
         self.scope() != Scope::Nothing
     }
 
-    /// Whether the remote side's announcement of a loop detection filter shows a loop. It does if this cluster created the filter.
-    /// A withheld filter cannot return to its creator, so that shows a loop when it arrives by a second path.
-    fn closes_loop(&self, filter: &[u8]) -> bool {
-        let is_withheld = subject::is_literal(filter) && self.policy.borrow().withholds_loop_filter(filter);
-        self.account.interest.with_filter(filter, |found| {
-            let is_own = !found.taps.is_empty() || found.plain & !WORKER_MASK != 0;
-            is_own || (is_withheld && self.has_other(&found.links))
-        }) == Some(true)
-    }
-
     /// Handles pending changes to the account's interest: advances the active-link election, and announces the changes
     /// to the remote side.
     #[inline]
     pub(super) fn refresh(&self, worker: &Worker) {
         while self.feed.is_due() && !self.is_closed.get() {
             let changes = self.feed.take();
+            if self.has_probe_returned() {
+                return (self.close_for_loop)(self.conn.id(), &self.account.name);
+            }
             // If the election changes what the link may announce, all interest is marked as changed for the next iteration.
             if !(self.key.is_spoke && self.elect(worker)) {
                 return self.announce(worker, changes);

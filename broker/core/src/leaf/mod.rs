@@ -11,6 +11,7 @@ mod election;
 mod feed;
 mod interest;
 mod link;
+mod loops;
 mod permitted;
 mod publisher;
 mod remote;
@@ -55,6 +56,8 @@ pub struct LinkOptions {
     pub role: Role,
     pub rules: Rules,
     pub write_interest: WriteInterest,
+    /// Closes the connection with this ID, because it is part of a loop in the named account.
+    pub close_for_loop: fn(conn: u64, account: &str),
     /// Whether this server opened the connection. Otherwise the link's role is only what the remote side claims.
     pub is_dialed: bool,
     /// Whether the link belongs to the system account. No other link carries `$SYS` subjects.

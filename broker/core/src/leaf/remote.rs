@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use super::InterestError;
 use super::feed::{QueueWeight, Weights};
+use super::loops::is_probe;
 use crate::account::Account;
 use crate::limits::Limit;
 use crate::subject;
@@ -11,6 +12,8 @@ use crate::worker::MAX_QUEUE_GROUPS;
 
 /// The memory limit for the interest that one link's remote side announces.
 const MAX_BYTES: usize = 128 << 20;
+/// The limit on one link's loop probes. They reach other links regardless of permissions, and must not exhaust their limits.
+const MAX_PROBES: usize = 1024;
 
 /// Estimates the total memory for one entry of remote interest: in this table, in the trie, and in other links' announcements.
 fn entry_bytes(filter: &[u8], queue: Option<&[u8]>) -> usize {
@@ -22,6 +25,7 @@ pub(super) struct RemoteInterest {
     filters: HashMap<Box<[u8]>, Weights, foldhash::fast::RandomState>,
     count: usize,
     bytes: usize,
+    probes: usize,
 }
 
 /// The interest of plain subscribers or of one queue group in a filter. A weight of 0 withdraws the interest.
@@ -72,6 +76,7 @@ impl RemoteInterest {
                 }
                 self.count -= 1;
                 self.bytes -= bytes;
+                self.probes -= usize::from(is_probe(filter));
                 account.unsubscribe();
                 return Ok(true);
             }
@@ -80,6 +85,10 @@ impl RemoteInterest {
             return Ok(false);
         }
         // The entry is new, so the limits of the link and of the account apply.
+        if self.probes == MAX_PROBES && is_probe(filter) {
+            Limit::LeafInterest.report_in(&account.name, "ignored a loop probe of a leaf link");
+            return Ok(false);
+        }
         if groups > MAX_QUEUE_GROUPS || self.bytes + bytes > MAX_BYTES {
             Limit::LeafInterest.report_in(&account.name, "refused a subscription of a leaf link");
             return Err(InterestError::Limit);
@@ -97,6 +106,7 @@ impl RemoteInterest {
         });
         self.count += 1;
         self.bytes += bytes;
+        self.probes += usize::from(is_probe(filter));
         Ok(true)
     }
 

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use super::deliver::ACK_PREFIX;
+use super::loops::{LOOP_PREFIX, is_probe};
 use super::permitted::Permitted;
 use super::{LinkOptions, Rules};
 use crate::auth::Principal;
@@ -13,10 +14,6 @@ use crate::imports::REPLY_PREFIX;
 use crate::node::Node;
 use crate::permissions::Permissions;
 use crate::subject;
-
-/// The prefix of the filters by which servers detect loops. A cluster announces its own regardless of permissions. They carry
-/// no messages.
-pub(super) const LOOP_PREFIX: &[u8] = b"$LDS.";
 
 /// The prefix of the system requests about a server's own clients.
 const USER_PREFIX: &[u8] = b"$SYS.REQ.USER.";
@@ -109,13 +106,14 @@ impl Policy {
         self.is_shared(subject) && (subject.first() != Some(&b'$') || self.node.domain.may_send(subject))
     }
 
-    /// Whether `filter` is a loop detection filter that the user's permissions do not cover. Whoever knows another server's
-    /// filter can make that server close its link, so this link must neither learn nor repeat it.
+    /// Whether the link's user has permissions that limit it.
+    pub(super) fn is_restricted(&self) -> bool {
+        self.user_permissions().is_some()
+    }
+
+    /// Whether `filter` is a [loop filter](super::loops) that this link must neither learn from another link nor repeat.
     pub(super) fn withholds_loop_filter(&self, filter: &[u8]) -> bool {
-        filter.starts_with(LOOP_PREFIX)
-            && self
-                .user_permissions()
-                .is_some_and(|rules| !(rules.may_publish(filter) && rules.may_subscribe(filter, None)))
+        self.is_restricted() && filter.starts_with(LOOP_PREFIX) && !is_probe(filter)
     }
 
     /// Whether no rule applies to the subject.

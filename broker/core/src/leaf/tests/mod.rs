@@ -160,6 +160,7 @@ impl Cluster {
     fn link(&self, node: usize, worker: usize, role: Role) -> Link {
         let client = self.client(node, worker);
         let options = LinkOptions {
+            close_for_loop: |_, _| panic!("a probe has returned"),
             role,
             rules: Rules::default(),
             write_interest,

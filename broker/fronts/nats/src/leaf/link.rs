@@ -116,6 +116,9 @@ pub(super) fn establish(
         role,
         rules: rules.clone(),
         write_interest,
+        close_for_loop: |id, account| {
+            close(id, End::Loop(account.to_owned()));
+        },
         is_dialed: connection.session.borrow().dial.is_some(),
         is_system_account: *account == front.system_account,
         max_payload: far_max_payload,
