@@ -233,14 +233,16 @@ async fn a_reply_subject_cannot_name_anothers_consumer() -> Result<()> {
     let (hub, mut api) = hub_with_jobs().await?;
     let requests = api.subscribe("probe.a").await?;
     api.round_trip().await?;
-    let mut other = link(&hub, "other", true, "LS+ $JS.ACK.far.>\r\nLS+ $JS.S.far\r\n").await?;
-    let mut leaf = link(&hub, "worker", false, "LS+ $JS.ACK.bills.>\r\n").await?;
+    let shared = "LS+ $JS.ACK.far.>\r\nLS+ $JS.ACK.tasks.w.*.*.*.*.*\r\n";
+    let mut other = link(&hub, "other", true, &format!("{shared}LS+ $JS.S.far\r\n")).await?;
+    let mut leaf = link(&hub, "worker", false, &format!("{shared}LS+ $JS.ACK.bills.>\r\n")).await?;
     let denied = [
         "$JS.ACK.bills.w.1.1.1.0.0",
         "$JS.ACK.bills.w.1.1.1.0.0@probe.b",
         "$JS.ACK.hub.x.bills.w.1.1.1.0.0",
         "$JS.ACK._.x.bills.w.1.1.1.0.0",
         "$JS.ACK.far.x.bills.w.1.1.1.0.0",
+        "$JS.ACK.tasks.w.1.1.1.0.0",
         "_GR_.aaaaaa.bbbbbb._GR_.aaaaaa.bbbbbb.$JS.ACK.bills.w.1.1.1.0.0",
     ];
     let allowed = [
@@ -254,6 +256,15 @@ async fn a_reply_subject_cannot_name_anothers_consumer() -> Result<()> {
     for reply in allowed {
         assert_eq!(api.next(&requests).await?.reply, reply);
     }
+
+    // Beside another link's wide subscription, the leaf can name only the consumers that it subscribes to.
+    other.send("LS+ $JS.>\r\nPING\r\n").await?;
+    other.await_line("PONG").await?;
+    for reply in [allowed[2], allowed[1]] {
+        leaf.send(format!("LMSG probe.a {reply} 0\r\n\r\n")).await?;
+    }
+    assert_eq!(api.next(&requests).await?.reply, allowed[1]);
+
     link(
         &hub,
         "sensor",

@@ -235,6 +235,25 @@ impl NodeInterest {
         found
     }
 
+    /// As [`has_named_links`](Self::has_named_links), but ignores the filters in `except`.
+    pub(crate) fn has_named_links_except(
+        &self,
+        subject: &[u8],
+        except: &[&[u8]],
+        is_wanted: impl Fn(&LinkList) -> bool,
+    ) -> bool {
+        let trie = self.shards[shard_of(subject)].trie.load();
+        let is_ignored = |interest: &Interest| {
+            let mut ignored = except.iter().filter_map(|filter| trie.get(filter));
+            ignored.any(|other| std::ptr::eq(other, interest))
+        };
+        let mut found = false;
+        trie.visit(subject, &mut |interest| {
+            found |= is_wanted(&interest.links) && !is_ignored(interest)
+        });
+        found
+    }
+
     /// Reads the interest in exactly this filter, if there is any.
     pub(crate) fn with_filter<T>(&self, filter: &[u8], read: impl FnOnce(&Interest) -> T) -> Option<T> {
         self.shards[shard_of(filter)].trie.load().get(filter).map(read)

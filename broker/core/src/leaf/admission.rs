@@ -11,6 +11,9 @@ use crate::interest::destinations::WORKER_MASK;
 /// The default prefixes of the inboxes on which JetStream mirrors and sources receive messages.
 const COPY_PREFIXES: [&[u8]; 2] = [b"$JS.M.", b"$JS.S."];
 
+/// The filters with which clients watch JetStream's traffic. No server announces its consumers that way.
+const OBSERVER_FILTERS: [&[u8]; 2] = [b"$JS.>", b"$JS.ACK.>"];
+
 /// The reply subject of the notice that tells a mirror or source about a denied delivery. It is internal, so it cannot be forged.
 pub const DENIAL_NOTICE: &[u8] = b"$MAINSTEM.DENIED";
 
@@ -96,17 +99,17 @@ impl LeafLink {
         interest.visit(reply, |found| {
             is_local |= found.taps.iter().any(|found| found.tap.settles(reply))
         });
-        if is_local {
+        if is_local || self.account.imports_service(reply) {
             return false;
         }
-        // The consumers behind other links and imports are unknown. If an answer would go there, the remote side must
-        // subscribe to it too.
-        let is_contested = self.account.imports_service(reply)
-            || interest.has_named_links(reply, |links| self.has_other(links));
-        !is_contested
-            || (policy.sends(reply, None)
-                && interest.has_named_links(reply, |links| {
-                    links.iter().any(|link| link.key.origin == self.key.origin)
-                }))
+        // The consumers behind other links are unknown, so any link that would get the answer may own this one.
+        let has_other = |links: &LinkList| self.has_other(links);
+        if !interest.has_named_links(reply, has_other) {
+            return true;
+        }
+        let has_own = |links: &LinkList| links.iter().any(|link| link.key.origin == self.key.origin);
+        !interest.has_named_links_except(reply, &OBSERVER_FILTERS, has_other)
+            && policy.sends(reply, None)
+            && interest.has_named_links(reply, has_own)
     }
 }

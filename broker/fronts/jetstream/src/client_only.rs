@@ -141,7 +141,7 @@ impl Tap for ForwardingTap {
     }
 
     fn settles(&self, subject: &[u8]) -> bool {
-        !self.node.domain.is_foreign(&self.account, subject)
+        !self.node.domain.names_another(subject)
     }
 
     fn sends_replies(&self) -> bool {
