@@ -280,3 +280,16 @@ async fn a_reply_subject_cannot_name_anothers_consumer() -> Result<()> {
         .await_log("deny the reply subject \"$JS.ACK.bills.w.")
         .map(drop)
 }
+
+#[tokio::test]
+async fn denied_subscriptions_are_logged() -> Result<()> {
+    let hub = Hub::start("", USERS)?;
+    let _raw = link(&hub, "sensor", false, "LS+ jobs.*\r\nLS+ payroll\r\n").await?;
+    hub.server
+        .await_log("permissions deny a subscription to \"payroll\"")?;
+    let leaf = start_leaf(hub.port, "sensor:pw", "", "debug: true")?;
+    let mut local = client(&leaf, "").await?;
+    local.send("SUB payroll 1\r\n").await?;
+    leaf.await_log("permissions exclude this side's subscription to \"payroll\"")
+        .map(drop)
+}

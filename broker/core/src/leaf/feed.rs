@@ -13,6 +13,7 @@ use parking_lot::{Mutex, RwLock};
 use super::account::{InterestWatch, LinkDestination};
 use super::election::{CLAIM_PREFIX, Votes};
 use super::interest::{LinkKey, worker_of};
+use super::link::log_filtered;
 use super::loops::LOOP_PREFIX;
 use super::rules::Policy;
 use crate::account::Account;
@@ -183,10 +184,13 @@ pub(super) struct View<'a> {
 
 impl View<'_> {
     fn weights(&self, filter: &[u8]) -> Weights {
-        if self.scope == Scope::Nothing
-            || !subject::is_valid_filter(filter)
-            || !self.policy.accepts_any(filter)
-        {
+        if self.scope == Scope::Nothing || !subject::is_valid_filter(filter) {
+            return Weights::new();
+        }
+        if !self.policy.accepts_any(filter) {
+            if self.policy.is_shared(filter) {
+                log_filtered(self.account, "this side's", filter);
+            }
             return Weights::new();
         }
         let mut weights = Weights::new();

@@ -1,5 +1,6 @@
 //! The state of one leaf link, owned by its connection's worker.
 
+use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -45,6 +46,7 @@ pub struct LeafLink {
     pub(super) dropped: Cell<u64>,
     pub(super) refused: Cell<u64>,
     denial_log: RefCell<LogThrottle>,
+    subscription_log: RefCell<LogThrottle>,
 }
 
 impl LeafLink {
@@ -78,6 +80,7 @@ impl LeafLink {
             dropped: Cell::new(0),
             refused: Cell::new(0),
             denial_log: RefCell::default(),
+            subscription_log: RefCell::default(),
             account,
         });
         // The account's first link creates this node's loop detection filter. If a remote side announces that filter
@@ -159,8 +162,13 @@ impl LeafLink {
             weight,
         };
         let is_changed = self.remote.borrow_mut().set(&self.account, entry)?;
-        if is_changed && self.is_active() && self.policy.borrow().sends_any(filter, queue) {
+        if !is_changed || !self.is_active() {
+            return Ok(());
+        }
+        if self.policy.borrow().sends_any(filter, queue) {
             self.install(worker, &[entry]);
+        } else if weight > 0 && self.policy.borrow().may_leave(filter) {
+            self.log_denied_subscription(filter, queue);
         }
         Ok(())
     }
@@ -189,8 +197,22 @@ impl LeafLink {
     /// Logs a subject that the link's permissions deny. Each link has its own rate limit, so that it hides no other's denials.
     #[cold]
     pub(super) fn log_denial(&self, action: &str, subject: &[u8]) {
-        if self.denial_log.borrow_mut().should_log(LOG_INTERVAL) {
-            let subject = String::from_utf8_lossy(&subject[..subject.len().min(crate::LONG_SUBJECT_BYTES)]);
+        self.warn_of_denial(&self.denial_log, action, subject);
+    }
+
+    /// Logs a denied subscription of the remote side. A leaf knows its user's permissions, so exceeding them deserves a warning.
+    #[cold]
+    fn log_denied_subscription(&self, filter: &[u8], queue: Option<&[u8]>) {
+        if self.policy.borrow().user_may_receive_any(filter, queue) {
+            log_filtered(&self.account, "the remote side's", filter);
+        } else {
+            self.warn_of_denial(&self.subscription_log, "a subscription to", filter);
+        }
+    }
+
+    fn warn_of_denial(&self, throttle: &RefCell<LogThrottle>, action: &str, subject: &[u8]) {
+        if throttle.borrow_mut().should_log(LOG_INTERVAL) {
+            let subject = excerpt(subject);
             let user = self.conn.user();
             tracing::warn!(
                 account = self.account.name,
@@ -339,4 +361,17 @@ impl LeafLink {
                 .notify_interest(self.account.id, entry.filter, queue);
         }
     }
+}
+
+/// Logs a subscription that a link's rules keep on its own side. That is routine, since most subscribers want only local messages.
+pub(super) fn log_filtered(account: &Account, whose: &str, filter: &[u8]) {
+    tracing::debug!(
+        account = account.name,
+        "a leaf link's permissions exclude {whose} subscription to {:?}",
+        excerpt(filter)
+    );
+}
+
+fn excerpt(subject: &[u8]) -> Cow<'_, str> {
+    String::from_utf8_lossy(&subject[..subject.len().min(crate::LONG_SUBJECT_BYTES)])
 }

@@ -139,6 +139,11 @@ impl Policy {
             .is_none_or(|rules| rules.may_publish(subject))
     }
 
+    pub(super) fn user_may_receive_any(&self, filter: &[u8], queue: Option<&[u8]>) -> bool {
+        self.user_permissions()
+            .is_none_or(|rules| rules.may_receive_any(filter, queue))
+    }
+
     fn check_arrival(&self, subject: &[u8]) -> bool {
         let permits = |rules: &Permissions| {
             rules.may_publish(subject) || (is_response(subject) && !rules.denies_publish(subject))
