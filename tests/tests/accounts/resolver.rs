@@ -14,7 +14,7 @@ use mainstem_tests::{binaries, clients, kafka, watch};
 use serde_json::{Value, json};
 
 use super::issuing::{Key, Operator, User, now};
-use crate::leaf::support::{Hub, Proxy, start_leaf};
+use crate::leaf::support::{Hub, Proxy, listener, start_leaf};
 
 const FULL: &str = "{type: full, dir: jwt, allow_delete: true}";
 const UPDATE: &str = "$SYS.REQ.CLAIMS.UPDATE";
@@ -157,7 +157,8 @@ async fn only_the_latest_trusted_jwt_is_stored_and_survives_a_restart() -> Resul
 #[tokio::test]
 async fn nodes_without_streams_catch_up_after_being_down_or_new() -> Result<()> {
     let operator = Operator::new();
-    let ports = free_ports(3)?;
+    let ports = free_ports(6)?;
+    let (ports, leaf_ports) = ports.split_at(3);
     let routes: Vec<_> = ports
         .iter()
         .map(|port| format!("nats://127.0.0.1:{port}"))
@@ -169,7 +170,8 @@ async fn nodes_without_streams_catch_up_after_being_down_or_new() -> Result<()> 
             routes.join(", ")
         );
         launch(&format!(
-            "server_name: n{number}\n{cluster}\n{}",
+            "server_name: n{number}\n{cluster}\n{}{}",
+            listener(leaf_ports[number], "no_advertise: true"),
             operator.conf(FULL, &[])
         ))?
         .start()
@@ -196,12 +198,23 @@ async fn nodes_without_streams_catch_up_after_being_down_or_new() -> Result<()> 
     second.start_again()?;
     second.await_ready()?;
     ensure!(connect(&second, &User::bearer(&deleted)).await.is_err());
-    for node in [&start(2)?, &second, &first] {
+    let third = start(2)?;
+    for node in [&third, &second, &first] {
         // A node applies the account JWT updates that it missed before it serves clients.
         ensure!(connect(node, &User::bearer(&deleted)).await.is_err());
         connect(node, &User::bearer(&kept)).await?;
         until_stored(node, &kept, Some(&latest)).await?;
         until_stored(node, &deleted, None).await?;
+    }
+
+    // The nodes that missed the deletion can prove it to a leaf.
+    drop(first);
+    let creds = tempfile::NamedTempFile::new()?;
+    fs::write(creds.path(), operator.admin.creds())?;
+    let login = format!("account: {}, credentials: {:?}", operator.system.id, creds.path());
+    let config = operator.conf(FULL, &[&version(&deleted, "first")]);
+    for port in &leaf_ports[1..] {
+        until_stored(&start_leaf(*port, "", &login, &config)?, &deleted, None).await?;
     }
     Ok(())
 }

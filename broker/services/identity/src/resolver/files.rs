@@ -6,7 +6,7 @@ use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use mainstem_auth::Authenticator;
 use nats_jwt::{KeyKind, MAX_JWT_BYTES};
@@ -82,9 +82,16 @@ pub(super) fn read_deletion(dir: &Path, key: &str) -> io::Result<String> {
     read_text(&dir.join(format!("{key}.{DELETION}")))
 }
 
-pub(super) fn save_deletion(dir: &Path, key: &str, request: &str, received_ms: u64) -> io::Result<()> {
+pub(super) fn save_deletion(dir: &Path, key: &str, request: &str) -> io::Result<()> {
+    if read_deletion(dir, key).is_ok_and(|saved| saved == request) {
+        return Ok(());
+    }
     create(dir)?;
-    write(&dir.join(format!("{key}.{DELETION}")), request, received_ms)?;
+    write(
+        &dir.join(format!("{key}.{DELETION}")),
+        request,
+        unix_ms(SystemTime::now()),
+    )?;
     sync_names(dir)
 }
 

@@ -15,9 +15,10 @@ use mainstem_core::limits::Limit;
 use mainstem_core::{ImportContext, Injection, Run, Source, Tap};
 use parking_lot::Mutex;
 
+use super::deletions::DELETION_PREFIX;
 use super::error::RequestError;
 use super::record::{Record, unix_ms};
-use super::requests::{DELETION_PREFIX, PACK, check_issue_time};
+use super::requests::{PACK, check_issue_time};
 use super::store::Store;
 use super::{MAX_QUEUED_BYTES, Message};
 
@@ -202,8 +203,7 @@ impl Tap for HubSync {
 
 fn adopt_line(store: &mut Store, line: &str, received_ms: u64) -> Result<(), RequestError> {
     if let Some(deletion) = line.strip_prefix(DELETION_PREFIX) {
-        let (key, request) = deletion.split_once('|').ok_or(RequestError::Malformed)?;
-        return store.adopt_deletion(key, request, received_ms);
+        return store.adopt_deletion(deletion, received_ms);
     }
     let (key, text) = line.split_once('|').ok_or(RequestError::Malformed)?;
     // Most JWTs are known, and need no slow signature check.

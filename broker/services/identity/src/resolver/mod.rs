@@ -1,6 +1,7 @@
 //! The full resolver: stores the account JWTs that `nsc push` sends, and exchanges them with the other nodes. It needs neither
 //! streams nor a quorum. One thread does all of its work, including the disk writes.
 
+mod deletions;
 mod error;
 mod files;
 mod hub;
@@ -26,6 +27,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
+use self::deletions::DELETION_PREFIX;
 use self::hub::HubSync;
 use self::requests::Response;
 use self::store::Store;
@@ -115,7 +117,7 @@ impl LoadedResolver {
             counts: Arc::clone(&store.counts),
         });
         let sync = PeerSync::new();
-        let own = format!("{}.*", sync.address);
+        let own = format!("{}.>", sync.address);
         for filter in requests::FILTERS.into_iter().chain([sync::OFFER, &own]) {
             account.add_tap(filter.as_bytes(), Arc::<Resolver>::clone(&resolver));
         }
@@ -284,8 +286,13 @@ impl ResolverThread {
         }
         let mut responses = Vec::new();
         // Only this broker's leaves can read deletions: nats-server and nsc expect account JWTs.
-        if subject == requests::PACK && reply.starts_with(hub::INBOX_PREFIX) {
-            responses = self.store.pack_deletions(body);
+        if subject == requests::PACK
+            && reply.starts_with(hub::INBOX_PREFIX)
+            && self.store.pack_hash() != body[..]
+        {
+            for line in self.store.deletion_lines(|_| true) {
+                responses.push(Response::Raw(format!("{DELETION_PREFIX}{line}")));
+            }
         }
         responses.extend(self.store.respond(subject, body, message.received_ms));
         let mut injection = Injection::new(&self.account);

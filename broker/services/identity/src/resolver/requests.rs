@@ -8,7 +8,6 @@ use nats_jwt::{Generic, KeyKind};
 use serde_json::{Value, json};
 
 use super::error::RequestError;
-use super::files;
 use super::record::Record;
 use super::store::Store;
 
@@ -23,9 +22,6 @@ pub(super) const FILTERS: [&str; 7] = [
 ];
 /// The subject that requests all JWTs. Only the requester's node answers, because the response is a series of messages.
 pub(super) const PACK: &str = "$SYS.REQ.CLAIMS.PACK";
-
-/// Precedes `KEY|REQUEST` in a response to a leaf's [`PACK`], for an account that the operator's signed request has deleted.
-pub(super) const DELETION_PREFIX: &str = "deleted|";
 
 /// How far a JWT's `iat` may be ahead of this node's clock. A future-dated JWT blocks updates to its account until that time.
 const MAX_FUTURE_S: i64 = 24 * 3_600;
@@ -96,7 +92,7 @@ impl Store {
         let mut errors = Vec::new();
         for key in &keys {
             match self.push(key, tombstone.clone()) {
-                Ok(()) => self.keep_deletion(key, text, received_ms),
+                Ok(()) => self.keep_deletion(key, text),
                 Err(error) => errors.push(error.to_string()),
             }
         }
@@ -111,56 +107,10 @@ impl Store {
         )
     }
 
-    /// Deletes an account that the hub has deleted, if the operator's `request` is valid here and newer than the account's JWT.
-    pub(super) fn adopt_deletion(
-        &mut self,
-        key: &str,
-        request: &str,
-        received_ms: u64,
-    ) -> Result<(), RequestError> {
-        let claims = nats_jwt::decode::<Generic>(request)?;
-        if !self.keys_to_delete(&claims)?.iter().any(|listed| listed == key) {
-            return Err(RequestError::WrongSubject);
-        }
-        let tombstone = Record {
-            issued_at: claims.issued_at,
-            received_ms,
-            jwt: None,
-        };
-        if !self
-            .records
-            .get(key)
-            .is_some_and(|own| own.is_same(&tombstone) || own.rank() > tombstone.rank())
-        {
-            self.adopt(key, tombstone);
-            self.keep_deletion(key, request, received_ms);
-        }
-        Ok(())
-    }
-
-    fn keep_deletion(&self, key: &str, request: &str, received_ms: u64) {
-        if let Err(error) = files::save_deletion(&self.config.dir, key, request, received_ms) {
-            self.counts.file_errors.fetch_add(1, Ordering::Relaxed);
-            tracing::error!("account resolver: cannot keep the deletion of {key} for leaves: {error}");
-        }
-    }
-
-    /// The deletions for a leaf whose JWTs differ from this node's. A node has only the requests that it has handled itself.
-    pub(super) fn pack_deletions(&self, their_hash: &[u8]) -> Vec<Response> {
-        let mut lines = Vec::new();
-        if self.pack_hash() != their_hash {
-            for (key, record) in &self.records {
-                if record.jwt.is_none()
-                    && let Ok(request) = files::read_deletion(&self.config.dir, key)
-                {
-                    lines.push(Response::Raw(format!("{DELETION_PREFIX}{key}|{request}")));
-                }
-            }
-        }
-        lines
-    }
-
-    fn keys_to_delete(&self, claims: &nats_jwt::Claims<Generic>) -> Result<Vec<String>, RequestError> {
+    pub(super) fn keys_to_delete(
+        &self,
+        claims: &nats_jwt::Claims<Generic>,
+    ) -> Result<Vec<String>, RequestError> {
         let users = self.access.users();
         if !self.config.allow_delete {
             return Err(RequestError::DeletionDisabled);

@@ -16,10 +16,12 @@ use super::record::{Record, rank};
 use super::store::Store;
 
 pub(super) const PREFIX: &str = "$MAINSTEM.RESOLVER.";
-/// The subject on which nodes offer their digests. Replies go to the sender's address plus `ANSWER` or `RECORDS`.
+/// The subject on which nodes offer their digests. Replies go to the sender's address plus one of the suffixes below.
 pub(super) const OFFER: &str = "$MAINSTEM.RESOLVER.OFFER";
 const ANSWER: &str = ".ANSWER";
 const RECORDS: &str = ".RECORDS";
+/// The suffix for a signed deletion request. Nodes of format 6 subscribe only to suffixes of one token, so they get none.
+const DELETION: &str = ".SIGNED.DELETION";
 
 const BUCKETS: usize = 256;
 const DIGEST_BYTES: usize = 16;
@@ -98,14 +100,16 @@ impl Sync {
         peer: &str,
         body: &[u8],
     ) -> Vec<Outgoing> {
+        if subject.ends_with(DELETION) {
+            if let Err(reason) = store.keep_peer_deletion(&String::from_utf8_lossy(body)) {
+                count_refusal(store, &reason);
+            }
+            return Vec::new();
+        }
         if subject.ends_with(RECORDS) {
             for line in String::from_utf8_lossy(body).lines() {
                 if let Err(reason) = adopt_line(store, line) {
-                    store.counts.refused.fetch_add(1, Ordering::Relaxed);
-                    tracing::debug!(
-                        "account resolver: ignored a peer's record: {}",
-                        reason.to_string().escape_debug()
-                    );
+                    count_refusal(store, &reason);
                 }
             }
             return Vec::new();
@@ -114,13 +118,15 @@ impl Sync {
         if own == body {
             self.agreeing.insert(peer.to_owned());
         }
-        let mut outgoing: Vec<_> = differing_records(store, &own, body)
-            .into_iter()
-            .map(|lines| Outgoing {
-                subject: format!("{peer}{RECORDS}"),
-                payload: lines.into_bytes(),
-            })
-            .collect();
+        let deletions = store.deletion_lines(|key| own.get(bucket(key)) != body.get(bucket(key)));
+        let records = differing_records(store, &own, body);
+        let mut outgoing = Vec::new();
+        for (suffix, messages) in [(DELETION, deletions), (RECORDS, records)] {
+            outgoing.extend(messages.into_iter().map(|message| Outgoing {
+                subject: format!("{peer}{suffix}"),
+                payload: message.into_bytes(),
+            }));
+        }
         if subject == OFFER {
             outgoing.push(Outgoing {
                 subject: format!("{peer}{ANSWER}"),
@@ -129,6 +135,14 @@ impl Sync {
         }
         outgoing
     }
+}
+
+fn count_refusal(store: &Store, reason: &dyn std::error::Error) {
+    store.counts.refused.fetch_add(1, Ordering::Relaxed);
+    tracing::debug!(
+        "account resolver: ignored a peer's record: {}",
+        reason.to_string().escape_debug()
+    );
 }
 
 /// The byte range that the digest of an account's hash bucket has within the concatenated digests.
