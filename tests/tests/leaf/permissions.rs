@@ -67,7 +67,7 @@ async fn a_links_permissions_hold_for_deliveries_groups_and_responses() -> Resul
     assert_eq!(app.message().await?.subject, "sensors.b");
     assert_eq!(
         copy.await_line("LMSG ").await?,
-        "$JS.S.far $JS.ACK.S.c.1.1.1.1.0@copied 0"
+        "$JS.S.far $JS.ACK.$NONE._.S.c.1.1.1.1.0@copied 0"
     );
 
     // A node trusts the `Nats-Request-Info` header only from a hub that it has dialed, and strips it from this link.

@@ -394,3 +394,29 @@ async fn a_restricted_link_feeds_a_source_or_shows_why_not() -> Result<()> {
         .await?;
     expect(&mut up, "plant", [1, 2, 3, 5]).await
 }
+
+#[tokio::test]
+async fn another_leaf_copies_what_its_subscribers_may_not_get() -> Result<()> {
+    let users = r#"authorization { users: [{user: app, password: pw},
+        {user: root, password: pw, permissions: {publish: ["$JSC.R.>", "$JS.S.>", "log.open"]}}] }"#;
+    let (hub, leaf, _proxy) = start(users).await?;
+    let other = start_leaf(hub.port, "app:pw", "", &EDGE.replace("edge", "office"))?;
+    let mut down = Api::open(&leaf).await?;
+    let mut office = Api::open(&other).await?;
+    let seen = office.subscribe("$JS.S.>").await?;
+    down.stream("log", json!({})).await?;
+    publish(&mut down, "log.a", [1]).await?;
+    publish(&mut down, "log.open", [2]).await?;
+    let log = origin("edge", "log", json!({}));
+    office
+        .stream("copy", copy_config(json!({"sources": [log]})))
+        .await?;
+    expect(&mut office, "copy", 1..=2).await?;
+    loop {
+        let delivery = office.next(&seen).await?;
+        if delivery.status().is_none() {
+            assert_eq!(delivery.subject, "log.open");
+            return Ok(());
+        }
+    }
+}

@@ -22,15 +22,22 @@ pub fn private_inbox(inbox: &[u8]) -> Vec<u8> {
     [b"$MAINSTEM.COPY.", inbox].concat()
 }
 
-/// Moves an acknowledgement subject to a domain that no server has. A mirror or source can still read its position from it.
-pub(super) fn unanswerable(reply: &[u8]) -> Vec<u8> {
+/// The start of the acknowledgement subjects of deliveries that only a mirror or source may get. No server has this domain.
+const COPY_ONLY_PREFIX: &[u8] = b"$JS.ACK.$NONE._.";
+
+pub(crate) fn is_copy_only(reply: &[u8]) -> bool {
+    reply.starts_with(COPY_ONLY_PREFIX)
+}
+
+/// Marks an acknowledgement subject with [`COPY_ONLY_PREFIX`]. A mirror or source can still read its position from it.
+pub(super) fn mark_copy_only(reply: &[u8]) -> Vec<u8> {
     let replaced_tokens = if domain::reply_domain(reply).is_some() {
         4
     } else {
         2
     };
     let rest = reply.splitn(replaced_tokens + 1, |byte| *byte == b'.').last();
-    [ACK_PREFIX, b"$NONE._.", rest.unwrap_or_default()].concat()
+    [COPY_ONLY_PREFIX, rest.unwrap_or_default()].concat()
 }
 
 /// Who gets a consumer's delivery that has arrived over a link.
@@ -48,7 +55,7 @@ impl LeafLink {
     pub(super) fn audience(&self, inbox: &[u8], stored: &[u8], reply: &[u8]) -> Audience {
         let policy = self.policy.borrow();
         if stored == inbox || !policy.denies_stored(stored) {
-            let is_allowed = stored == inbox || policy.user_may_publish(stored);
+            let is_allowed = !is_copy_only(reply) && (stored == inbox || policy.user_may_publish(stored));
             if is_allowed && self.accepts_reply(reply) {
                 return Audience::Subscribers;
             }

@@ -5,7 +5,7 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::LeafLink;
-use super::admission::{Audience, DENIAL_NOTICE, unanswerable};
+use super::admission::{Audience, DENIAL_NOTICE, mark_copy_only};
 use super::deliver::split_delivery;
 use super::feed::Scope;
 use crate::conn::{MAX_STALL, Stall};
@@ -231,7 +231,7 @@ impl<'a> LinkPublisher<'a> {
             None
         };
         let is_for_remote_copy = matches!(audience, Audience::RemoteCopy);
-        let replaced = (is_for_remote_copy && !self.link.accepts_reply(reply)).then(|| unanswerable(reply));
+        let replaced = is_for_remote_copy.then(|| mark_copy_only(reply));
         let reply = replaced.as_deref().unwrap_or(reply);
         let deliveries = self.open_deliveries(is_for_remote_copy);
         deliveries.push(

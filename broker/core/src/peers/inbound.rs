@@ -34,6 +34,21 @@ struct PendingInterest {
     count: u32,
 }
 
+/// Whether a peer has sent these deliveries in case the subscriber of their inbox is a mirror or source of format 6. This node's
+/// mirrors and sources have a [`leaf::private_inbox`], so the subscriber is a client, which must not see them.
+fn is_for_format_6_copy(
+    PeerRun {
+        route, queue, run, ..
+    }: &PeerRun<'_>,
+) -> bool {
+    route.is_some_and(|route| route.starts_with(b"$JS."))
+        && queue.is_none()
+        && run
+            .entries
+            .iter()
+            .any(|entry| leaf::is_copy_only(run.reply(entry)))
+}
+
 impl<'p> InboundBatch<'p> {
     pub(super) fn new(peer: &'p Peer) -> Self {
         Self {
@@ -136,6 +151,9 @@ impl<'p> InboundBatch<'p> {
     }
 
     fn on_run(&mut self, message: &PeerRun<'_>) {
+        if is_for_format_6_copy(message) {
+            return;
+        }
         let run = &message.run;
         let account = self.switch_account(message.account);
         self.count_in(run);
