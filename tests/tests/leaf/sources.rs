@@ -388,7 +388,18 @@ async fn a_restricted_link_feeds_a_source_or_shows_why_not() -> Result<()> {
         first = up.next(&seen).await?;
     }
     assert_eq!(first.subject, "log.open");
-    await_error(&mut up, "unlisted", "unlisted.S.").await?;
+    // The status stays the same while the source retries, which it does several times before the other one gives up.
+    until("the other source's error", async || {
+        let plant = up.call_ok("STREAM.INFO.plant", &Value::Null).await?;
+        let status = &plant["sources"][0];
+        assert!(status["error"].is_object() && status["lag"] == 2, "{status}");
+        let other = up.call_ok("STREAM.INFO.unlisted", &Value::Null).await?;
+        Ok(other["sources"][0]["error"]
+            .to_string()
+            .contains("unlisted.S.")
+            .then_some(()))
+    })
+    .await?;
     await_error(&mut down, "copy", "permissions deny").await?;
     down.call_ok("STREAM.MSG.DELETE.log", &json!({"seq": 4, "no_erase": true}))
         .await?;

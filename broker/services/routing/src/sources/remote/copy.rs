@@ -50,7 +50,9 @@ impl RemoteFeed {
         };
         let is_ahead = is_mirror && !is_durable && consumer.info.first_seq <= mark.seq;
         let fault = self.blocking_fault().or(is_ahead.then_some(MIRROR_IS_AHEAD));
-        self.report_contact(consumer.pending, fault);
+        // A source's consumer starts with the last copied message, which is not lag.
+        let repeats_last = consumer.info.first_seq == mark.seq && consumer.pending == consumer.info.pending;
+        self.report_contact(consumer.pending.saturating_sub(repeats_last.into()), fault);
         loop {
             let mut batch = consumer.next().await?;
             batch.messages.retain(|message| message.seq >= first_seq);
