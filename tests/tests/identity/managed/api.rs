@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::issuer::Issuer;
 use mainstem_tests::protocols::{Client as _, Message};
+use mainstem_tests::server::Signal;
 use serde_json::{Value, json};
 
 use super::{Admin, BAD_LOGIN, config, expect_error, login, login_with, start};
@@ -159,7 +160,7 @@ fn nobody_grants_or_sees_more_than_they_have() -> Result<()> {
 
 #[test]
 fn a_recreated_account_does_not_show_its_predecessors_audit_entries() -> Result<()> {
-    let server = start(&config())?;
+    let mut server = start(&config())?;
     let sys = Admin::new(&server, "sys")?;
     for owner in ["first", "second"] {
         sys.change("PUT accounts/shop", &json!({}))?;
@@ -178,7 +179,21 @@ fn a_recreated_account_does_not_show_its_predecessors_audit_entries() -> Result<
     sys.expect(
         "audit?q=clerk",
         &json!({"items": [{"user": "second"}, {"user": "first"}]}),
-    )
+    )?;
+
+    let configured = config().to_string().replace(r#""B""#, r#""shop""#);
+    std::fs::write(server.dir().join("mainstem.yaml"), configured)?;
+    server.restart(Signal::TERM)?;
+    super::await_ready(&server)?;
+    let admin = Admin::new(&server, "other")?;
+    admin.change("PUT roles/clerk", &json!({}))?;
+    ensure!(admin.change("DELETE accounts/shop?force=true", NONE).is_err());
+    let page = admin.0.get("audit?q=clerk&limit=1")?;
+    ensure!(
+        page["items"][0]["user"] == "other" && page["next"].is_null(),
+        "{page}"
+    );
+    Ok(())
 }
 
 #[test]

@@ -7,18 +7,21 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use arc_swap::ArcSwapOption;
-use mainstem_auth::{Actor, AuditEntry};
+use mainstem_auth::{Actor, AuditEntry, Outcome};
 use mainstem_core::auth::{Right, Role};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 use utoipa::{IntoParams, ToSchema};
 
 use super::audit_file::AuditFile;
-use crate::calls::NodeCall;
+use crate::calls::{ClusterQuery, NodeCall};
 use crate::model::{self, U64};
 use crate::{Kind, Result, Service};
 
 const MAX_FILE_BYTES: u64 = 8 << 20;
+const MAX_PAGE: usize = 1000;
+/// The action of the entry for an account's deletion.
+pub(crate) const ACCOUNT_DELETION: &str = "account.delete";
 /// File name stems for users with a role and users without one. Each set of files rotates independently.
 const FILE_NAMES: [&str; 2] = ["audit", "clients"];
 
@@ -65,6 +68,8 @@ pub(crate) struct AuditPage {
 pub(crate) struct AuditSearch {
     /// The account whose entries are searched, or `None` for all accounts.
     account: Option<String>,
+    /// Selects only the deletions of this account. Nodes of format 6 ignore it, so the caller filters their replies too.
+    deletions_of: Option<String>,
     text: String,
     before: u64,
     limit: usize,
@@ -75,6 +80,12 @@ type SearchRequest = (AuditSearch, oneshot::Sender<io::Result<Vec<AuditRecord>>>
 /// Sender for search requests to the task that owns the audit files.
 #[derive(Default)]
 pub(crate) struct AuditLog(ArcSwapOption<mpsc::Sender<SearchRequest>>);
+
+impl AuditRecord {
+    fn deletes(&self, account: &str) -> bool {
+        self.action == ACCOUNT_DELETION && self.target == account && self.outcome == Outcome::Ok.name()
+    }
+}
 
 impl AuditSearch {
     /// Returns the newest matching entries, up to `limit` from each set of files. The caller sorts them.
@@ -88,6 +99,10 @@ impl AuditSearch {
 
     fn matches(&self, record: &AuditRecord) -> bool {
         record.id.0 < self.before
+            && self
+                .deletions_of
+                .as_ref()
+                .is_none_or(|account| record.deletes(account))
             && self
                 .account
                 .as_ref()
@@ -155,9 +170,10 @@ impl Service {
     pub(crate) async fn audit_log(&self, actor: &Actor, query: &AuditQuery) -> Result<AuditPage> {
         actor.require(Role::Administrator)?;
         let account = &actor.account().name;
-        let limit = query.limit.unwrap_or(100).clamp(1, 1000);
+        let limit = query.limit.unwrap_or(100).clamp(1, MAX_PAGE);
         let search = AuditSearch {
             account: (!actor.sees_all_accounts() || *account != self.system_account).then(|| account.clone()),
+            deletions_of: None,
             text: query.q.to_lowercase(),
             before: match query.before.as_str() {
                 "" => u64::MAX,
@@ -171,9 +187,7 @@ impl Service {
         let mut items: Vec<_> = cluster.call_all(&search).await.into_iter().flatten().collect();
         // Entries from before the account's creation belong to a deleted account of the same name.
         if let Some(account) = &search.account {
-            let created_ns = self
-                .directory
-                .read(|rows| rows.accounts.get(account).map_or(0, |row| row.created_ns));
+            let created_ns = self.account_created_ns(&mut cluster, account).await;
             items.retain(|record| record.id.0 >= created_ns);
         }
         items.sort_by_key(|record| Reverse(record.id));
@@ -184,6 +198,26 @@ impl Service {
             next,
             missing: cluster.missing,
         })
+    }
+
+    /// When an account was created. If that is not recorded, returns when the last one of its name was deleted, or 0.
+    async fn account_created_ns(&self, cluster: &mut ClusterQuery<'_>, account: &str) -> u64 {
+        let created_ns = self
+            .directory
+            .read(|rows| rows.accounts.get(account).map_or(0, |row| row.created_ns));
+        if created_ns != 0 {
+            return created_ns;
+        }
+        let search = AuditSearch {
+            account: None,
+            deletions_of: Some(account.to_owned()),
+            text: ACCOUNT_DELETION.to_owned(),
+            before: u64::MAX,
+            limit: MAX_PAGE,
+        };
+        let records = cluster.call_all(&search).await.into_iter().flatten();
+        let deletions = records.filter(|record| record.deletes(account));
+        deletions.map(|record| record.id.0 + 1).max().unwrap_or(0)
     }
 }
 

@@ -10,6 +10,7 @@ use mainstem_streams::{Error as StreamError, LeaderLocation};
 use serde::{Deserialize, Serialize};
 
 use super::{WriteMode, not_found, not_managed, page};
+use crate::access::audit::ACCOUNT_DELETION;
 use crate::calls::NodeCall;
 use crate::model::{AccountInfo, AccountSettings, IdentitySource, ListQuery, Page};
 use crate::{Kind, Result, Service};
@@ -123,7 +124,7 @@ impl Service {
             Ok(self.directory.commit(actor, &remove).await?)
         };
         actor
-            .change(Role::Administrator, "account.delete", name, work)
+            .change(Role::Administrator, ACCOUNT_DELETION, name, work)
             .await
     }
 
