@@ -74,6 +74,16 @@ pub(crate) async fn rights(server: &Server, user: &str) -> Result<String> {
             );
         }
     }
+    let sees_others = allowed.contains(&"see");
+    let overview = native.get("/api/v1/overview")?.ok()?;
+    ensure!(
+        overview["nodes"][0].is_object() == sees_others,
+        "{user}: {overview}"
+    );
+    for path in ["mqtt/sessions", "mqtt/session?name=x"] {
+        let status = native.get(&format!("/api/v1/{path}"))?.status;
+        ensure!((status != 403) == sees_others, "{user} {path}: {status}");
+    }
     for list in listed {
         let shows = |id| list.to_string().contains(&format!("\"{id}\""));
         ensure!(

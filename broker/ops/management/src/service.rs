@@ -7,6 +7,7 @@ use front_clients::Clients;
 use front_common::connection_registry::ConnectionSource;
 use mainstem_auth::{Access, Actor, Denied};
 use mainstem_core::Node;
+use mainstem_core::auth::Role;
 use mainstem_identity::{Directory, Oidc};
 use mainstem_mqtt_store::admin::{BridgeStatus, Frontend};
 use mainstem_queues::{Backend, Queues};
@@ -131,6 +132,7 @@ impl Service {
 
     /// Applies the permission of the system request on `subject`, which the CLI uses for the same `action`.
     pub(crate) fn require_system_request(&self, actor: &Actor, action: &str, subject: &str) -> Result<()> {
+        actor.require(Role::Viewer)?;
         let system = actor.in_account(&self.node.accounts, &self.system_account);
         let principal = system.as_ref().unwrap_or(actor).principal();
         if actor.sees_all_accounts() && principal.may_publish(subject.as_bytes()) {

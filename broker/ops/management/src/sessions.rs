@@ -39,6 +39,7 @@ impl Service {
         query: &ListQuery,
         connected: Option<bool>,
     ) -> Result<Page<MqttSession>> {
+        actor.require(Role::Viewer)?;
         let by_backlog = query.sort_key(&["name", "backlog"])? == "backlog";
         let account = &actor.account().name;
         let matcher = query.matcher();
@@ -85,6 +86,7 @@ impl Service {
     }
 
     pub async fn mqtt_session(&self, actor: &Actor, name: &str) -> Result<MqttSession> {
+        actor.require(Role::Viewer)?;
         let mut cluster = self.cluster_query()?;
         let call = DescribeSessions {
             account: actor.account().name.clone(),

@@ -71,8 +71,8 @@
       </div>
       <Gaps {history} />
     </div>
-    <Nodes {nodes} />
+    {#if nodes.length}<Nodes {nodes} />{/if}
     <Replication {replication} />
-    <Integrity {nodes} />
+    {#if nodes.length}<Integrity {nodes} />{/if}
   {/snippet}
 </Loaded>

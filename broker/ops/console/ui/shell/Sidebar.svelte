@@ -17,7 +17,12 @@
   <nav aria-label="Main">
     {#each Object.entries(NAVIGATION) as [group, sections] (group)}
       {const shown = $derived(
-        sections.filter(({ admin, system }) => (!admin || hasRole("administrator")) && (!system || user.sees_all)),
+        sections.filter(
+          ({ admin, viewer, system }) =>
+            (!admin || hasRole("administrator")) &&
+            (!viewer || hasRole("viewer", "viewer")) &&
+            (!system || user.sees_all),
+        ),
       )}
       {#if shown.length}<small>{group}</small>{/if}
       {#each shown as { id, label, icon } (id)}

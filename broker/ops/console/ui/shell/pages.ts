@@ -44,6 +44,8 @@ interface Section {
   page: Component;
   /** Only administrators see it in the navigation. */
   admin?: boolean;
+  /** Only users who see the clients of other users see it in the navigation. */
+  viewer?: boolean;
   /** Only users who see all accounts see it in the navigation. */
   system?: boolean;
   /** The pages of single items. */
@@ -76,9 +78,16 @@ export const NAVIGATION: Record<string, Section[]> = {
       page: Connections,
       details: { connection: Connection },
     },
-    { id: "sessions", label: "MQTT sessions", icon: "session", page: Sessions, details: { session: Session } },
-    { id: "bridges", label: "MQTT bridges", icon: "bridge", page: Bridges, system: true },
-    { id: "leafnodes", label: "Leaf nodes", icon: "leaf", page: LeafNodes, system: true },
+    {
+      id: "sessions",
+      label: "MQTT sessions",
+      icon: "session",
+      page: Sessions,
+      details: { session: Session },
+      viewer: true,
+    },
+    { id: "bridges", label: "MQTT bridges", icon: "bridge", page: Bridges, system: true, viewer: true },
+    { id: "leafnodes", label: "Leaf nodes", icon: "leaf", page: LeafNodes, system: true, viewer: true },
     { id: "lag", label: "Consumer lag", icon: "consumer", page: Lag, details: { consumer: Consumer, group: Group } },
   ],
   Access: [

@@ -152,7 +152,11 @@ fn add_shared_openapi_fields(mut document: Value) -> Value {
 /// Traffic counters, nodes, replication health and alarms
 #[utoipa::path(get, path = "/api/v1/overview", tag = "cluster", responses((status = 200, body = Overview)))]
 async fn overview(service: Admin, RequestActor(actor): RequestActor) -> Result<Json<Overview>> {
-    service.overview(&actor).await.map(Json)
+    let mut overview = service.overview(&actor).await?;
+    if actor.require(Role::Viewer).is_err() {
+        overview.nodes.clear();
+    }
+    Ok(Json(overview))
 }
 
 /// Traffic, or a resource's rates and backlog, over the last hour
