@@ -144,6 +144,16 @@ async fn each_tag_has_its_rights_in_rabbitmq() -> Result<()> {
             ("GET definitions", json!({}), 401),
         ],
     )?;
+    let _other = log_in(&server, "guest", "guest").await?;
+    let all = console(&server, "guest")?
+        .get("/api/v1/connections?sort=since")?
+        .ok()?;
+    let newest = all["items"]
+        .as_array()
+        .and_then(|items| items.last()?["id"].as_str());
+    let path = format!("/api/connections/{}", newest.context("no connection")?);
+    let refusal = api(&server, "ann")?.json("DELETE", &path, &json!({}))?;
+    ensure!(refusal.text().contains("the operator role"), "{}", refusal.text());
     for (role, expected) in [("rabbitmq", POLICYMAKER), ("viewer", "nodes see")] {
         assert_eq!(set_role(&server, "users/ann", role)?, 200);
         assert_eq!(rights(&server, "ann").await?, expected, "{role}");

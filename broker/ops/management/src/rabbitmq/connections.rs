@@ -158,6 +158,7 @@ pub(super) async fn channels(request: Request) -> Reply {
     all.retain(|(_, connection)| !connection.embedded);
     if request.optional_path("connection").is_some() {
         let (_, wanted) = find(&request).await?;
+        let wanted = wanted?;
         all.retain(|(_, connection)| connection.id == wanted.id);
     }
     let channels = all.iter().flat_map(|(vhost, connection)| {
@@ -187,12 +188,13 @@ pub(super) async fn consumers(request: Request) -> Reply {
     Ok(request.listing()?.respond(consumers)?)
 }
 
-async fn find(request: &Request) -> Result<(Vhost, Connection)> {
+/// Returns the connection's virtual host, and its details or the reason why they cannot be shown.
+async fn find(request: &Request) -> Result<(Vhost, crate::Result<Connection>)> {
     let id = request.path("connection");
     for vhost in request.vhosts()? {
         match request.service.connection(&vhost.actor, id).await {
             Err(error) if matches!(error.kind, Kind::NotFound | Kind::Invalid) => {}
-            found => return Ok((vhost, found?)),
+            found => return Ok((vhost, found)),
         }
     }
     Err(Error::not_found("connection", id))
@@ -200,11 +202,14 @@ async fn find(request: &Request) -> Result<(Vhost, Connection)> {
 
 pub(super) async fn show(request: Request) -> Reply {
     let (vhost, connection) = find(&request).await?;
-    Ok(request.respond_with(render(&vhost, &connection)))
+    Ok(request.respond_with(render(&vhost, &connection?)))
 }
 
 pub(super) async fn close(request: Request) -> Reply {
-    let (vhost, connection) = find(&request).await?;
-    request.service.disconnect(&vhost.actor, &connection.id).await?;
+    let (vhost, _) = find(&request).await?;
+    request
+        .service
+        .disconnect(&vhost.actor, request.path("connection"))
+        .await?;
     Ok(no_content())
 }
