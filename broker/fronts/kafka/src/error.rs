@@ -32,7 +32,7 @@ pub(crate) enum CloseReason {
     Unauthenticated(&'static str),
     #[error("authentication error")]
     Refused,
-    #[error("user was deleted or its credentials changed")]
+    #[error("user was deleted or its credentials changed or were revoked")]
     UserRevoked,
     #[error("the token has expired")]
     TokenExpired,

@@ -112,7 +112,7 @@ fn reauthorize<P: Protocol>(connection: &Connection<P>, conn: &Rc<Conn>) -> Resu
         None => return Ok(()),
         Some(Ok(principal)) => local.worker.set_principal(conn, &principal),
         Some(Err(AuthError::Credentials)) => {
-            return Err("user was deleted or its credentials changed".to_owned());
+            return Err("user was deleted or its credentials changed or were revoked".to_owned());
         }
         Some(Err(error)) => return Err(error.to_string()),
     }
