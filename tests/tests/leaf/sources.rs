@@ -409,16 +409,17 @@ async fn a_restricted_link_feeds_a_source_or_shows_why_not() -> Result<()> {
 #[tokio::test]
 async fn another_leaf_copies_what_its_subscribers_may_not_get() -> Result<()> {
     let users = r#"authorization { users: [{user: app, password: pw},
-        {user: root, password: pw, permissions: {publish: ["$JSC.R.>", "$JS.S.>", "log.open"]}}] }"#;
+        {user: root, password: pw, permissions: {publish: ["$JSC.R.>", "plant.S.>", "log.open"]}}] }"#;
     let (hub, leaf, _proxy) = start(users).await?;
     let other = start_leaf(hub.port, "app:pw", "", &EDGE.replace("edge", "office"))?;
     let mut down = Api::open(&leaf).await?;
     let mut office = Api::open(&other).await?;
-    let seen = office.subscribe("$JS.S.>").await?;
+    let seen = office.subscribe("plant.>").await?;
     down.stream("log", json!({})).await?;
     publish(&mut down, "log.a", [1]).await?;
     publish(&mut down, "log.open", [2]).await?;
-    let log = origin("edge", "log", json!({}));
+    let mut log = origin("edge", "log", json!({}));
+    log["external"]["deliver"] = "plant".into();
     office
         .stream("copy", copy_config(json!({"sources": [log]})))
         .await?;

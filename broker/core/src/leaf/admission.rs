@@ -7,15 +7,19 @@ use super::interest::LinkList;
 use crate::domain;
 use crate::interest::Interest;
 use crate::interest::destinations::WORKER_MASK;
-
-/// The default prefixes of the inboxes on which JetStream mirrors and sources receive messages.
-const COPY_PREFIXES: [&[u8]; 2] = [b"$JS.M.", b"$JS.S."];
+use crate::subject;
 
 /// The filters with which clients watch JetStream's traffic. No server announces its consumers that way.
 const OBSERVER_FILTERS: [&[u8]; 2] = [b"$JS.>", b"$JS.ACK.>"];
 
 /// The reply subject of the notice that tells a mirror or source about a denied delivery. It is internal, so it cannot be forged.
 pub const DENIAL_NOTICE: &[u8] = b"$MAINSTEM.DENIED";
+
+/// Whether a subject has the form of a mirror's or source's public inbox: `PREFIX.M.ID` or `PREFIX.S.ID`.
+pub(crate) fn is_copy_inbox(inbox: &[u8]) -> bool {
+    let kind = inbox.rsplit(|byte| *byte == subject::SEPARATOR).nth(1);
+    matches!(kind, Some(b"M" | b"S")) && !subject::is_internal(inbox)
+}
 
 /// The internal subject on which a mirror or source gets those deliveries to `inbox` that no client may see.
 pub fn private_inbox(inbox: &[u8]) -> Vec<u8> {
@@ -85,8 +89,7 @@ impl LeafLink {
 
     fn has_remote_copy(&self, inbox: &[u8]) -> bool {
         let is_remote = |found: &Interest| found.plain & !WORKER_MASK != 0 || self.has_other(&found.links);
-        COPY_PREFIXES.iter().any(|prefix| inbox.starts_with(prefix))
-            && self.account.interest.with_filter(inbox, is_remote) == Some(true)
+        is_copy_inbox(inbox) && self.account.interest.with_filter(inbox, is_remote) == Some(true)
     }
 
     /// Whether any of `links` leads to another cluster than this link does.

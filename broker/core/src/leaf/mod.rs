@@ -21,8 +21,8 @@ mod rules;
 mod tests;
 
 pub use self::account::RemoteSide;
-pub(crate) use self::admission::is_copy_only;
 pub use self::admission::{DENIAL_NOTICE, private_inbox};
+pub(crate) use self::admission::{is_copy_inbox, is_copy_only};
 pub(crate) use self::deliver::{Ingress, LocalLinks, Sender, split_delivery};
 pub(crate) use self::election::ElectionState;
 pub(crate) use self::feed::Feeds;

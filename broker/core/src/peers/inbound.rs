@@ -36,17 +36,11 @@ struct PendingInterest {
 
 /// Whether a peer has sent these deliveries in case the subscriber of their inbox is a mirror or source of format 6. This node's
 /// mirrors and sources have a [`leaf::private_inbox`], so the subscriber is a client, which must not see them.
-fn is_for_format_6_copy(
-    PeerRun {
-        route, queue, run, ..
-    }: &PeerRun<'_>,
-) -> bool {
-    route.is_some_and(|route| route.starts_with(b"$JS."))
-        && queue.is_none()
-        && run
-            .entries
-            .iter()
-            .any(|entry| leaf::is_copy_only(run.reply(entry)))
+fn is_for_format_6_copy(message: &PeerRun<'_>) -> bool {
+    let mut replies = message.run.entries.iter().map(|entry| message.run.reply(entry));
+    message.route.is_some_and(leaf::is_copy_inbox)
+        && message.queue.is_none()
+        && replies.any(leaf::is_copy_only)
 }
 
 impl<'p> InboundBatch<'p> {
