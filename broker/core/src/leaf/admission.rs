@@ -117,9 +117,14 @@ impl LeafLink {
         if !interest.has_named_links(reply, has_other) {
             return true;
         }
-        let has_own = |links: &LinkList| links.iter().any(|link| link.key.origin == self.key.origin);
         !interest.has_named_links_except(reply, &OBSERVER_FILTERS, has_other)
             && policy.sends(reply, None)
-            && interest.has_named_links(reply, has_own)
+            && self.subscribes_by_name(reply)
+    }
+
+    /// Whether the remote cluster subscribes to `subject` with a filter that does not start with a wildcard.
+    pub(super) fn subscribes_by_name(&self, subject: &[u8]) -> bool {
+        let has_own = |links: &LinkList| links.iter().any(|link| link.key.origin == self.key.origin);
+        self.account.interest.has_named_links(subject, has_own)
     }
 }

@@ -324,7 +324,10 @@ impl LeafLink {
         };
         if groups.is_empty() && !policy.sends_plain(run.subject) {
             // Permissions routinely narrow a wildcard subscription, but a lost acknowledgement causes a redelivery.
-            if domain::reply_domain(run.subject).is_some() && policy.may_leave(run.subject) {
+            if domain::reply_domain(run.subject).is_some()
+                && policy.may_leave(run.subject)
+                && self.subscribes_by_name(run.subject)
+            {
                 self.log_denial("sending", run.subject);
             }
             return false;
