@@ -392,7 +392,7 @@ async fn a_restricted_link_feeds_a_source_or_shows_why_not() -> Result<()> {
     until("the other source's error", async || {
         let plant = up.call_ok("STREAM.INFO.plant", &Value::Null).await?;
         let status = &plant["sources"][0];
-        assert!(status["error"].is_object() && status["lag"] == 2, "{status}");
+        assert!(status["error"].is_object(), "{status}");
         let other = up.call_ok("STREAM.INFO.unlisted", &Value::Null).await?;
         Ok(other["sources"][0]["error"]
             .to_string()
@@ -431,4 +431,37 @@ async fn another_leaf_copies_what_its_subscribers_may_not_get() -> Result<()> {
             return Ok(());
         }
     }
+}
+
+#[tokio::test]
+async fn a_source_whose_inbox_is_denied_shows_its_lag() -> Result<()> {
+    let users = r#"authorization { users: [{user: app, password: pw},
+        {user: root, password: pw, permissions: {publish: ["$JSC.R.>", "$JS.S.>"]}}] }"#;
+    let (hub, leaf, _proxy) = start(users).await?;
+    let mut up = Api::login(&hub.server, r#""user":"app","pass":"pw""#).await?;
+    let mut down = Api::open(&leaf).await?;
+    // A source resumes in another way after a batch, whose messages have the same timestamp.
+    let streams = [("single", 1), ("batch", 50)];
+    for (name, count) in streams {
+        down.stream(name, json!({})).await?;
+        let mut publisher = client(&leaf, "").await?;
+        publisher
+            .send(format!("PUB {name}.a 0\r\n\r\n").repeat(count))
+            .await?;
+        let sources = json!({"sources": [origin("edge", name, json!({}))]});
+        up.stream(name, copy_config(sources)).await?;
+        up.until_state(name, |state| state["messages"] == count).await?;
+    }
+    let config = std::fs::read_to_string(hub.server.dir().join("server.conf"))?;
+    reload(&hub.server, &config.replace("$JS.S.>", "other"))?;
+    for (name, _) in streams {
+        await_error(&mut up, name, "nothing arrives").await?;
+        publish(&mut down, &format!("{name}.a"), 1..=30).await?;
+        until("the exact lag", async || {
+            let status = await_error(&mut up, name, "nothing arrives").await?;
+            Ok((status["lag"] == 30).then_some(()))
+        })
+        .await?;
+    }
+    Ok(())
 }

@@ -73,10 +73,8 @@ impl RemoteFeed {
         }
     }
 
-    /// The current error, if it says that the link withholds deliveries.
     fn blocking_fault(&self) -> Option<FeedError> {
-        let (fault, _) = self.state.borrow().fault.clone()?;
-        fault.blocks_deliveries().then_some(fault)
+        self.state.borrow().blocking_fault.clone()
     }
 
     fn mark_key(&self) -> Option<StreamId> {
@@ -117,6 +115,10 @@ impl RemoteFeed {
         }
         // An origin whose clock was set back looks recreated too, but still has the last copied message. Check for that.
         let mut by_seq = open(Start::Seq(mark.seq)).await?;
+        // That check needs a delivery, so update the lag of a blocked feed first.
+        if let Some(fault) = self.blocking_fault() {
+            self.report_contact(by_seq.pending.saturating_sub(1), Some(fault));
+        }
         if by_seq.starts_with(mark).await? {
             return Ok(by_seq);
         }

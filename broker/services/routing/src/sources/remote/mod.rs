@@ -54,6 +54,8 @@ struct State {
     heard: Option<Instant>,
     /// The error that stalled the feed, and when the stall began.
     fault: Option<(FeedError, Instant)>,
+    /// The last error of the current stall that says that the link withholds deliveries. A timeout does not replace it.
+    blocking_fault: Option<FeedError>,
     stall_log: LogThrottle,
 }
 
@@ -152,6 +154,9 @@ impl RemoteFeed {
                 "mirror or source is stalled: {fault}"
             );
         }
+        if fault.blocks_deliveries() {
+            state.blocking_fault = Some(fault.clone());
+        }
         state.fault = Some((fault, since));
     }
 
@@ -159,6 +164,7 @@ impl RemoteFeed {
     fn report_contact(&self, lag: u64, fault: Option<FeedError>) {
         self.state.send_modify(|state| {
             state.lag = Some(lag);
+            state.blocking_fault = None;
             state.heard = Some(Instant::now());
             match fault {
                 Some(fault) => self.stall(state, fault, false),
