@@ -9,10 +9,8 @@ import statistics
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from dataclasses import dataclass
-from http import HTTPStatus
-from http.client import HTTPConnection
 
 import paho.mqtt.client as paho
 from confluent_kafka import Producer
@@ -81,15 +79,18 @@ class Noisy:
         self.stack.callback(producer.flush, 0.1)
 
     def http(self) -> None:
-        headers = {"authorization": "Basic " + base64.b64encode(f"noisy:{PASSWORD}".encode()).decode()}
+        # http.client uses enough CPU time to double the quiet user's p99 on two cores.
+        token = base64.b64encode(f"noisy:{PASSWORD}".encode())
+        request = (
+            b"POST /v1/nats/load HTTP/1.1\r\nhost: x\r\nauthorization: Basic %b\r\ncontent-length: 1\r\n\r\nx" % token
+        )
         end = time.monotonic() + 1
-        with closing(HTTPConnection(HOST, self.port)) as client:
+        with socket.create_connection((HOST, self.port)) as client:
             while time.monotonic() < end:
-                client.request("POST", "/v1/nats/load", b"x", headers)
-                response = client.getresponse()
-                content = response.read()
-                if response.status not in (HTTPStatus.OK, HTTPStatus.TOO_MANY_REQUESTS):
-                    raise ConnectionError(content.decode())
+                client.sendall(request)
+                response = client.recv(4096)
+                if not response.startswith((b"HTTP/1.1 200", b"HTTP/1.1 429")):
+                    raise ConnectionError(response.decode())
 
 
 def received(watcher: socket.socket) -> int:
