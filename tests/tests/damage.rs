@@ -142,10 +142,18 @@ async fn build_store(is_log_purged: bool) -> Result<IntactStore> {
         server.await_exit()?;
         server = start(live.path())?;
     }
-    publish(&mut Api::open(&server).await?, &mut messages, 500).await?;
-    tokio::time::sleep(WATERMARK_LAG).await;
-    server.signal(Signal::KILL)?;
-    server.await_exit()?;
+    // A run may leave no blob: a commit that also purges the log uses the WAL, and log cleaning deletes sealed segments' blobs.
+    for run in 1.. {
+        publish(&mut Api::open(&server).await?, &mut messages, 500).await?;
+        tokio::time::sleep(WATERMARK_LAG).await;
+        server.signal(Signal::KILL)?;
+        server.await_exit()?;
+        if largest_of_each_kind(&store_dir(live.path()))?.contains_key("blobs/*.blob") {
+            break;
+        }
+        ensure!(run < 5, "{run} runs left no blob: {}", server.log());
+        server = start(live.path())?;
+    }
     let dir = tempfile::tempdir()?;
     copy(&store_dir(live.path()), &store_dir(dir.path()))?;
     Ok(IntactStore {
