@@ -1,5 +1,6 @@
 """Behavior that applications expect from Apache Kafka: `kafka_parity.py BROKERS CHECK...`; see ../README.md."""
 
+import faulthandler
 import sys
 import time
 
@@ -9,7 +10,8 @@ from kafka_wire import GZIP, TIMEOUT_MS, Connection, batch, batches, until
 
 CLIENT = {"bootstrap.servers": sys.argv[1], "log_level": 2, "reconnect.backoff.max.ms": 200}
 ONE = [(1, b"key", b"value")]
-broker = Connection(sys.argv[1].split(",")[0])
+NODES = sys.argv[1].split(",")
+broker = Connection(NODES[0])
 
 
 def restart():
@@ -179,6 +181,70 @@ def failover():
         until("a commit", lambda member=member: commit(member))
         expect_equal(take(member, 1), [b"after"], "records")
     expect_equal(len(assignments), 2, "assignments")
+
+
+def listed_brokers(connection):
+    return {node.node_id for node in connection.call("Metadata", 7, [], False).brokers}
+
+
+def coordinator(connection):
+    """The coordinator's index in NODES."""
+    found = until("a coordinator", lambda: (node := connection.call("FindCoordinator", 2, "g", 0)).port > 0 and [node])
+    return NODES.index(f"{found[0].host}:{found[0].port}")
+
+
+def replicated_topic():
+    for connection in map(Connection, NODES):
+        until("three brokers", lambda connection=connection: len(listed_brokers(connection)) == 3)
+    return create("replicated", replicas=3)
+
+
+def lost_coordinator():
+    # A producer that hangs ignores its timeout.
+    faulthandler.dump_traceback_later(90, exit=True)
+    topic, consumer = replicated_topic(), Consumer(CLIENT | {"group.id": "g"})
+    producer = Producer(CLIENT | {"transactional.id": "id"})
+
+    def commit(offset):
+        producer.begin_transaction()
+        producer.produce(topic, b"value")
+        producer.flush()
+        producer.send_offsets_to_transaction([TopicPartition(topic, 0, offset)], consumer.consumer_group_metadata())
+        producer.commit_transaction()
+
+    producer.init_transactions()
+    commit(1)
+    victim = coordinator(broker)
+    input(f"kill {victim}\n")
+    survivors = [Connection(NODES[victim - step]) for step in (1, 2)]
+    until("two brokers for other clients", lambda: all(len(listed_brokers(node)) == 2 for node in survivors))
+    metadata = producer.list_topics(topic)
+    expect_equal(len(metadata.brokers), 3, "brokers for librdkafka")
+    expect(metadata.topics[topic].partitions[0].leader in {-1, *listed_brokers(survivors[0])}, "the leader is down")
+    expect(coordinator(survivors[0]) != victim, "the coordinator is down")
+    commit(2)
+    expect_equal(consumer.committed([TopicPartition(topic, 0)])[0].offset, 2, "the offset")
+
+
+def lost_quorum():
+    topic = replicated_topic()
+    until("a commit", lambda: Connection(NODES[coordinator(broker)]).commit("g", topic, 7) == 0)
+
+    def fetch(node, software="librdkafka"):
+        """Returns the error code, and the offset of partition 0. The request is forwarded in two calls."""
+        connection = Connection(node)
+        connection.call("ApiVersions", 3, software, "1")
+        response = connection.call("OffsetFetch", 5, "g", [(topic, list(range(1500, -1, -1)))])
+        return response.error_code, [found.partitions[-1].committed_offset for found in response.topics]
+
+    for node in NODES:
+        until("the offset", lambda node=node: fetch(node) == (0, [7]))
+    input("kill 1\n")
+    input("kill 2\n")
+    expect_equal(until("an error", lambda: fetch(NODES[0])[0]), 14, "COORDINATOR_LOAD_IN_PROGRESS")
+    expect_equal(fetch(NODES[0], "apache-kafka-java")[0], 16, "NOT_COORDINATOR")
+    input("start 1\n")
+    until("the offset", lambda: fetch(NODES[0]) == (0, [7]))
 
 
 for check in sys.argv[2:]:

@@ -11,6 +11,7 @@ use mainstem_tests::process::Timed as _;
 use mainstem_tests::protocols::pause;
 use mainstem_tests::server::{Server, WAIT_TIMEOUT};
 
+const METADATA: i16 = 3;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[test]
@@ -58,14 +59,17 @@ fn producers_and_groups_survive_the_loss_of_a_node() -> Result<()> {
 }
 
 /// Polls a node's metadata until it lists `count` brokers.
-fn await_brokers(node: &Server, count: usize) -> Result<()> {
+fn await_brokers(node: &Server, count: i32) -> Result<()> {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
-        let listed = kcat(node, &["-L"], "")?;
-        if listed.contains(&format!(" {count} brokers")) {
+        // kcat would also see the nodes that went down recently.
+        let mut client = Client::open(node)?;
+        client.send(METADATA, 1, &[0; 4])?;
+        let listed = client.read_response()?;
+        if listed.starts_with(&count.to_be_bytes()) {
             return Ok(());
         }
-        ensure!(Instant::now() < deadline, "{listed}");
+        ensure!(Instant::now() < deadline, "{listed:?}");
         pause(POLL_INTERVAL);
     }
 }
@@ -89,7 +93,7 @@ fn a_node_without_quorum_still_lists_all_brokers() -> Result<()> {
     );
     let listed = kcat(&nodes[0], &["-L", "-m", "30"], "")?;
     ensure!(listed.contains("3 brokers"), "{listed}");
-    Ok(())
+    await_brokers(&nodes[0], 3)
 }
 
 /// Polls until all nodes report the same leader with an epoch greater than `after`, and returns that epoch.

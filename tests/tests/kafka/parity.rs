@@ -11,7 +11,7 @@ use mainstem_tests::process::Timed as _;
 use mainstem_tests::server::{Server, Signal};
 use serde_json::json;
 
-/// Runs `checks` of the Python program, and restarts all nodes whenever it prints `restart`.
+/// Runs `checks` of the Python program, which prints `restart` to restart all nodes, and `kill N` or `start N` for one.
 fn run_python_checks(nodes: &mut [Server], checks: &str) -> Result<()> {
     let mut command = Client::Python.program("kafka_parity")?;
     command
@@ -28,8 +28,23 @@ fn run_python_checks(nodes: &mut [Server], checks: &str) -> Result<()> {
         .zip(client.stdout.take())
         .context("no pipes")?;
     for line in BufReader::new(output).lines() {
-        assert_eq!(line?, "restart");
-        nodes.iter_mut().try_for_each(|node| node.restart(Signal::KILL))?;
+        let line = line?;
+        match line.split_once(' ') {
+            Some(("kill", number)) => {
+                let node = &mut nodes[number.parse::<usize>()?];
+                node.signal(Signal::KILL)?;
+                node.await_exit()?;
+            }
+            Some(("start", number)) => {
+                let node = &mut nodes[number.parse::<usize>()?];
+                node.start_again()?;
+                node.await_ready()?;
+            }
+            _ => {
+                assert_eq!(line, "restart");
+                nodes.iter_mut().try_for_each(|node| node.restart(Signal::KILL))?;
+            }
+        }
         writeln!(input, "{}", bootstrap_servers(&addresses(nodes)?))?;
     }
     let output = client.wait_with_output()?;
@@ -68,6 +83,16 @@ fn records_and_offsets_expire_by_the_broker_defaults() -> Result<()> {
 #[test]
 fn members_keep_their_partitions_under_a_new_coordinator() -> Result<()> {
     run_python_checks(&mut start_cluster()?, "failover")
+}
+
+#[test]
+fn librdkafka_commits_offsets_in_a_transaction_while_the_former_coordinator_is_down() -> Result<()> {
+    run_python_checks(&mut start_cluster()?, "lost_coordinator")
+}
+
+#[test]
+fn librdkafka_can_retry_offset_fetch_on_any_node_until_there_is_a_quorum() -> Result<()> {
+    run_python_checks(&mut start_cluster()?, "lost_quorum")
 }
 
 #[tokio::test]

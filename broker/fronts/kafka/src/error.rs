@@ -48,6 +48,10 @@ pub(crate) enum CloseReason {
     NoStreams,
     #[error("closing after a produce request with acks=0 failed with error code {0}")]
     ProduceFailed(i16),
+    #[error(
+        "a transaction's offsets did not arrive; closing so that the producer looks up the group coordinator again"
+    )]
+    OffsetsOverdue,
     #[error("disconnected by an operator")]
     Kicked,
     #[error("server is shutting down")]
@@ -79,6 +83,7 @@ impl CloseReason {
             Self::Io(error) => (error.kind() == io::ErrorKind::InvalidData).then_some(Level::INFO),
             // An authentication failure has already been logged as an error.
             Self::Idle
+            | Self::OffsetsOverdue
             | Self::Kicked
             | Self::Stopping
             | Self::OutOfService

@@ -34,12 +34,12 @@ pub struct Front {
     pub(crate) directory: OnceLock<Arc<Directory>>,
     pub(crate) counts: Counts,
     pub connections: Arc<Registry>,
-    pub(crate) brokers: Brokers,
+    pub(crate) brokers: Arc<Brokers>,
     pub(crate) fetch_sessions: Arc<FetchSessions>,
     /// The node's zone, advertised as the broker's rack.
     pub(crate) rack: Option<String>,
     topics: ArcSwapOption<Topics>,
-    /// The topic service's background tasks.
+    /// The background tasks of the topic service and of `brokers`.
     tasks: Mutex<JoinSet<()>>,
     /// Bound addresses, indexed by [`Listener`].
     listening: [ArcSwap<ListenAddrs>; 2],
@@ -69,7 +69,7 @@ impl Front {
             directory: OnceLock::new(),
             counts: Counts::default(),
             connections: Arc::default(),
-            brokers: Brokers::default(),
+            brokers: Arc::default(),
             fetch_sessions: Arc::default(),
             rack,
             topics: ArcSwapOption::empty(),
@@ -88,9 +88,21 @@ impl Front {
     /// Starts the topic service on `streams`, or stops it on `None`. Must be called on the runtime that serves connections.
     pub fn set_streams(&self, streams: Option<(Arc<Streams>, Arc<TopicRoutes>)>) {
         let options = self.config.load().topic_options();
-        let topics = streams
-            .map(|(streams, routes)| Topics::new(streams, routes, options, Arc::clone(&self.counts.topics)));
-        *self.tasks.lock() = topics.as_ref().map(Topics::start).unwrap_or_default();
+        let mut tasks = JoinSet::new();
+        let topics = streams.map(|(streams, routes)| {
+            let topics = Topics::new(
+                Arc::clone(&streams),
+                routes,
+                options,
+                Arc::clone(&self.counts.topics),
+            );
+            tasks = topics.start();
+            if streams.is_clustered() && self.config.load().enabled {
+                tasks.spawn(Arc::clone(&self.brokers).track_peers(streams));
+            }
+            topics
+        });
+        *self.tasks.lock() = tasks;
         self.topics.store(topics);
     }
 
@@ -143,7 +155,7 @@ impl Front {
     /// Handles a request from another node.
     pub fn handle_peer_request(self: &Arc<Self>, request: Bytes) -> CallResponse {
         let topics = self.topics();
-        // Without addresses, the other nodes leave this one out of their broker lists.
+        // Without addresses, the other nodes treat this one as down.
         let address = if *self.stopping.borrow() {
             calls::AdvertisedListeners::default()
         } else {

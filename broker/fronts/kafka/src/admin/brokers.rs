@@ -1,6 +1,7 @@
 //! Broker discovery. Each node reports its own Kafka addresses on request, and its peers cache them briefly.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -15,6 +16,12 @@ use crate::connection::Context;
 /// How long peers' addresses are cached.
 const CACHE_TTL: Duration = Duration::from_secs(2);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a node that is down stays in librdkafka's Metadata. This covers a restart. It is bounded because requests to all
+/// brokers, such as listing groups, wait for each listed one.
+pub(crate) const DOWN_LISTING_PERIOD: Duration = Duration::from_secs(60);
+/// The first and the longest interval between background checks for peers that came or went.
+const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A node as advertised to clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -33,6 +40,8 @@ pub(crate) struct Brokers(Mutex<BrokerCache>);
 pub(crate) struct BrokerCache {
     /// The last addresses reported by each node, including nodes that are currently unreachable.
     pub(crate) advertised: BTreeMap<u64, AdvertisedListeners>,
+    /// When each node in `advertised` was first found unreachable or not accepting clients. Nodes that are up have no entry.
+    pub(crate) down_since: BTreeMap<u64, Instant>,
     /// The time of the last refresh, and the peers that it queried.
     last_refresh: Option<(Instant, Vec<ReachablePeer>)>,
 }
@@ -51,7 +60,34 @@ impl BrokerCache {
         // In a minority, this node may be the partitioned one. Clients forget unlisted brokers and would have no other to try,
         // so list them all.
         let is_minority = 2 * (reachable.len() + 1) <= nodes;
-        let is_listed = |node: u64| is_minority || reachable.iter().any(|(other, _)| *other == node);
+        self.select(listener, |node| {
+            if is_among(reachable, node) {
+                !self.down_since.contains_key(&node)
+            } else {
+                is_minority
+            }
+        })
+    }
+
+    /// Returns the peers that are up, or went down less than [`DOWN_LISTING_PERIOD`] before `now`.
+    pub(crate) fn recent_brokers(&self, listener: usize, now: Instant) -> Vec<Broker> {
+        self.select(listener, |node| {
+            self.down_since
+                .get(&node)
+                .is_none_or(|since| now < *since + DOWN_LISTING_PERIOD)
+        })
+    }
+
+    /// Whether the nodes that are recorded as up are exactly the `reachable` ones.
+    fn agrees_with(&self, reachable: &[ReachablePeer]) -> bool {
+        let mut up = self
+            .advertised
+            .keys()
+            .filter(|node| !self.down_since.contains_key(node));
+        up.clone().count() == reachable.len() && up.all(|node| is_among(reachable, *node))
+    }
+
+    fn select(&self, listener: usize, is_listed: impl Fn(u64) -> bool) -> Vec<Broker> {
         let listed = self.advertised.iter().filter(|(node, _)| is_listed(**node));
         listed
             .filter_map(|(node, advertised)| {
@@ -67,7 +103,26 @@ impl BrokerCache {
     }
 }
 
+fn is_among(peers: &[ReachablePeer], node: u64) -> bool {
+    peers.iter().any(|(peer, _)| *peer == node)
+}
+
 impl Context<'_> {
+    /// Adds the nodes that went down recently to the `brokers` of a Metadata response, if the client is librdkafka.
+    pub(crate) fn add_recent_brokers(&self, brokers: &mut Vec<Broker>) {
+        let client = self.client;
+        if client.is_librdkafka {
+            let listener = client.listener.index(&client.front, client.local);
+            let mut recent = client
+                .front
+                .brokers
+                .lock()
+                .recent_brokers(listener, Instant::now());
+            recent.retain(|peer| brokers.iter().all(|listed| listed.id != peer.id));
+            brokers.extend(recent);
+        }
+    }
+
     /// The reachable nodes, this one first, with their addresses for the listener that the client used.
     pub(crate) async fn brokers(&self) -> Vec<Broker> {
         let client = self.client;
@@ -94,20 +149,50 @@ impl Brokers {
         let is_fresh =
             |(at, queried): &(Instant, Vec<ReachablePeer>)| at.elapsed() < CACHE_TTL && *queried == reachable;
         if !self.lock().last_refresh.as_ref().is_some_and(is_fresh) {
-            let responses = join_all(reachable.iter().map(|other| fetch_advertised(streams, other))).await;
-            let mut cache = self.lock();
-            for ((node, _), response) in reachable.iter().zip(responses) {
-                match response {
-                    Ok(Some(broker)) => drop(cache.advertised.insert(*node, broker)),
-                    Ok(None) => drop(cache.advertised.remove(node)),
-                    // Keep the cached address of a node that is slow to respond.
-                    Err(_) => {}
-                }
-            }
-            cache.advertised.retain(|node, _| nodes.contains(node));
-            cache.last_refresh = Some((Instant::now(), reachable.clone()));
+            self.refresh(streams, &reachable).await;
+            self.lock().last_refresh = Some((Instant::now(), reachable.clone()));
         }
         self.lock().advertised_brokers(&reachable, nodes.len(), listener)
+    }
+
+    /// Follows the peers while no client asks for them, because a node that is down cannot report its addresses.
+    pub(crate) async fn track_peers(self: Arc<Self>, streams: Arc<Streams>) {
+        let mut interval = MIN_CHECK_INTERVAL;
+        loop {
+            tokio::time::sleep(interval).await;
+            interval = MAX_CHECK_INTERVAL.min(2 * interval);
+            let reachable = streams.cluster().connected_peers();
+            if !self.lock().agrees_with(&reachable) {
+                self.refresh(&streams, &reachable).await;
+            }
+        }
+    }
+
+    async fn refresh(&self, streams: &Streams, reachable: &[ReachablePeer]) {
+        let responses = join_all(reachable.iter().map(|other| fetch_advertised(streams, other))).await;
+        let nodes = streams.cluster().node_ids();
+        let cache = &mut *self.lock();
+        cache.last_refresh = None;
+        let known = cache.advertised.keys().copied();
+        let mut down: Vec<u64> = known.filter(|node| !is_among(reachable, *node)).collect();
+        for ((node, _), response) in reachable.iter().zip(responses) {
+            match response {
+                Ok(Some(addresses)) => {
+                    cache.advertised.insert(*node, addresses);
+                    cache.down_since.remove(node);
+                }
+                Ok(None) => down.push(*node),
+                // Keep the cached state of a node that is slow to respond.
+                Err(_) => {}
+            }
+        }
+        for node in down {
+            cache.down_since.entry(node).or_insert_with(Instant::now);
+        }
+        cache.advertised.retain(|node, _| nodes.contains(node));
+        cache
+            .down_since
+            .retain(|node, _| cache.advertised.contains_key(node));
     }
 
     fn lock(&self) -> MutexGuard<'_, BrokerCache> {

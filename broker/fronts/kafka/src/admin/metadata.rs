@@ -21,7 +21,7 @@ const MAX_PAGE_PARTITIONS: i32 = 2000;
 impl Context<'_> {
     pub(crate) async fn metadata(&self, request: MetadataRequest) -> MetadataResponse {
         let streams = self.streams;
-        let brokers = self.brokers().await;
+        let mut brokers = self.brokers().await;
         let describe = |topic: &Topic| MetadataTopic {
             operations: if_requested(request.with_topic_operations, || self.topic_operations(topic)),
             ..describe(self, topic, &brokers)
@@ -52,6 +52,8 @@ impl Context<'_> {
                 },
             });
         }
+        // The partitions are already described, so none has a leader that is down.
+        self.add_recent_brokers(&mut brokers);
         let brokers = brokers.into_iter().map(|broker| MetadataBroker {
             node_id: broker.id,
             host: broker.host,

@@ -4,6 +4,7 @@
 
 pub(crate) mod dedup;
 mod dispatch;
+mod librdkafka;
 mod memory;
 mod sasl;
 mod socket;
@@ -35,6 +36,7 @@ use wire_kafka::{Api, Reader, Request};
 
 pub(crate) use self::dispatch::Context;
 use self::dispatch::{Response, ResponseHeader};
+use self::librdkafka::ExpectedOffsets;
 use self::memory::ConnectionMemory;
 use self::sasl::Login;
 use self::socket::Socket;
@@ -67,6 +69,9 @@ pub(crate) struct Client {
     pub(crate) activity: Mutex<Activity>,
     pub(crate) memory: ConnectionMemory,
     pub(crate) registration: Registration,
+    /// Whether the client needs the workarounds in [`librdkafka`].
+    pub(crate) is_librdkafka: bool,
+    expected_offsets: Mutex<Option<ExpectedOffsets>>,
 }
 
 /// An encoded Produce response, and the bytes charged for its request.
@@ -104,6 +109,8 @@ pub(crate) async fn serve(front: Arc<Front>, listener: Listener, mut accepted: A
         sequences: ProducerSequences::default(),
         fetch_session: Mutex::default(),
         activity: Mutex::default(),
+        is_librdkafka: false,
+        expected_offsets: Mutex::default(),
         memory: ConnectionMemory::new(front.node.budget.charge()),
     };
     match Socket::new(accepted, front.node.budget.charge()) {
@@ -190,6 +197,7 @@ impl Connection {
             frame = timeout(idle, self.socket.read_frame(max_bytes, self.pending_produce_bytes)), if has_capacity => {
                 self.handle(&frame.unwrap_or(Err(CloseReason::Idle))?).await
             }
+            () = self.client.offsets_due() => self.check_expected_offsets(),
         }
     }
 
@@ -239,6 +247,7 @@ impl Connection {
             self.write_produce_responses(first).await?;
         }
         if request.key == Api::API_VERSIONS.key {
+            self.client.is_librdkafka = librdkafka::is_sender_of(&request);
             return self.write(dispatch::api_versions(&request)).await;
         }
         let (reply, body) = ResponseHeader::for_request(&request)?;

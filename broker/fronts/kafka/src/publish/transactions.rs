@@ -43,7 +43,11 @@ pub(crate) async fn add_offsets(
     context: &Context<'_>,
     request: AddOffsetsToTxnRequest,
 ) -> AddOffsetsToTxnResponse {
+    let id = request.transactional_id.clone();
     let mut response = context.add_offsets(request).await;
+    if response.error.is_none() {
+        context.expect_offsets(id);
+    }
     downgrade_fenced(context, &mut response.error, 2);
     response
 }

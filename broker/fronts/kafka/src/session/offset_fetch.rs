@@ -14,13 +14,13 @@ const MAX_RESPONSE_BYTES: usize = 32 << 20;
 pub(crate) async fn respond(context: &Context<'_>, request: OffsetFetchRequest) -> OffsetFetchResponse {
     let mut response = OffsetFetchResponse::default();
     if context.version < 8 {
-        match context
-            .fetch_committed_offsets(
-                &request.group,
-                dedup_partitions(request.topics.clone()),
-                request.must_be_stable,
-            )
-            .await
+        match fetch(
+            context,
+            &request.group,
+            request.topics.clone(),
+            request.must_be_stable,
+        )
+        .await
         {
             Ok(topics) => response.topics = topics,
             Err(error) if context.version < 2 => {
@@ -40,11 +40,7 @@ pub(crate) async fn respond(context: &Context<'_>, request: OffsetFetchRequest) 
             _ if bytes > MAX_RESPONSE_BYTES => Err(ErrorCode::POLICY_VIOLATION),
             // The memory budget is exhausted. Clients retry on this code.
             false if bytes > 0 => Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS),
-            _ => {
-                context
-                    .fetch_committed_offsets(&group, dedup_partitions(topics), request.must_be_stable)
-                    .await
-            }
+            _ => fetch(context, &group, topics, request.must_be_stable).await,
         };
         let (error, topics) =
             found.map_or_else(|error| (error, Vec::new()), |topics| (ErrorCode::NONE, topics));
@@ -52,6 +48,21 @@ pub(crate) async fn respond(context: &Context<'_>, request: OffsetFetchRequest) 
         response.groups.push(FoundOffsetsGroup { group, topics, error });
     }
     response
+}
+
+async fn fetch(
+    context: &Context<'_>,
+    group: &str,
+    topics: Option<Vec<OffsetsTopic>>,
+    must_be_stable: bool,
+) -> Result<Vec<FoundOffsetsTopic>, ErrorCode> {
+    // Any node serves named partitions once there is a coordinator. For all partitions, the client must find the coordinator.
+    let names_partitions = topics.iter().flatten().any(|topic| !topic.partitions.is_empty());
+    let found = context.fetch_committed_offsets(group, dedup_partitions(topics), must_be_stable);
+    match found.await {
+        Err(error) if names_partitions => Err(context.retriable_offset_fetch_error(error)),
+        result => result,
+    }
 }
 
 fn dedup_partitions(mut topics: Option<Vec<OffsetsTopic>>) -> Option<Vec<OffsetsTopic>> {

@@ -5,7 +5,7 @@ use mainstem_core::config::AuthConfig;
 use mainstem_topics::calls::AdvertisedListeners;
 
 use super::fixture::front;
-use crate::admin::brokers::{BrokerCache, id_of};
+use crate::admin::brokers::{BrokerCache, DOWN_LISTING_PERIOD, id_of};
 use crate::config::{ExternalConfig, KafkaConfig};
 use crate::listener::Listener;
 
@@ -93,4 +93,15 @@ fn unreachable_peers_are_listed_only_by_a_minority() {
     assert_eq!(listed(&[2, 3], 0), [2, 3].map(id_of));
     assert_eq!(listed(&[2], 0), [2, 3, 4].map(id_of));
     assert!(listed(&[2, 3], 2).is_empty(), "no peer has an external listener");
+}
+
+#[test]
+fn a_peer_that_is_down_is_recent_for_a_bounded_time() {
+    let mut cache = BrokerCache::default();
+    let now = tokio::time::Instant::now();
+    cache.advertised.entry(2).or_default().listeners[0] = Some(("n2.example".to_owned(), 9092));
+    cache.down_since.insert(2, now);
+    assert!(cache.advertised_brokers(&[(2, Box::default())], 3, 0).is_empty());
+    assert_eq!(cache.recent_brokers(0, now).len(), 1);
+    assert!(cache.recent_brokers(0, now + DOWN_LISTING_PERIOD).is_empty());
 }

@@ -14,7 +14,7 @@ use wire_kafka::messages::OffsetsTopic;
 use super::offsets::{self, CommittedOffset, Partition};
 use crate::service::Topics;
 
-/// Maximum partitions in an offset fetch that is forwarded to the coordinator. Limits the response to about 4 MiB.
+/// Maximum partitions in one call to the coordinator. Limits the response to about 4 MiB.
 const MAX_FORWARDED_PARTITIONS: usize = 1000;
 
 #[derive(Default)]
@@ -43,10 +43,10 @@ pub(super) async fn read(
         must_be_stable,
     };
     match read_local(store, &request).await {
-        Err(ErrorCode::NOT_COORDINATOR)
-            if (1..=MAX_FORWARDED_PARTITIONS).contains(&partitions(&request).count()) =>
-        {
-            forward(store, &request).await.ok_or(ErrorCode::NOT_COORDINATOR)
+        Err(ErrorCode::NOT_COORDINATOR) if partitions(&request).next().is_some() => {
+            forward_in_chunks(store, request)
+                .await
+                .ok_or(ErrorCode::NOT_COORDINATOR)
         }
         result => result,
     }
@@ -79,6 +79,28 @@ async fn read_local(store: &Topics, request: &CommittedRequest) -> Result<Commit
         partitions(request).filter_map(copy).collect()
     };
     Ok(committed)
+}
+
+async fn forward_in_chunks(store: &Topics, mut request: CommittedRequest) -> Option<Committed> {
+    let topics = std::mem::take(&mut request.topics);
+    let mut wanted = Vec::new();
+    for topic in &topics {
+        wanted.extend(topic.partitions.iter().map(|number| (&topic.topic, *number)));
+    }
+    let mut committed = Committed::default();
+    for chunk in wanted.chunks(MAX_FORWARDED_PARTITIONS) {
+        request.topics = chunk
+            .chunk_by(|(one, _), (other, _)| one == other)
+            .map(|of_topic| TopicPartitions {
+                topic: of_topic[0].0.clone(),
+                partitions: of_topic.iter().map(|(_, number)| *number).collect(),
+            })
+            .collect();
+        let found = forward(store, &request).await?;
+        committed.offsets.extend(found.offsets);
+        committed.pending.extend(found.pending);
+    }
+    Some(committed)
 }
 
 async fn forward(store: &Topics, request: &CommittedRequest) -> Option<Committed> {

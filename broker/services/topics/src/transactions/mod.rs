@@ -12,6 +12,7 @@ mod record;
 pub(crate) mod requests;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use foldhash::HashMap;
 use futures_util::StreamExt as _;
@@ -51,6 +52,8 @@ struct Slot {
     /// Serializes the requests for this ID.
     lock: Arc<tokio::sync::Mutex<()>>,
     cached: Mutex<CachedState>,
+    /// Whether the producer has sent `AddOffsetsToTxn`, and no `TxnOffsetCommit` since.
+    awaits_offsets: AtomicBool,
 }
 
 #[derive(Clone, Default)]
@@ -129,6 +132,12 @@ impl Topics {
 }
 
 impl Coordinator {
+    /// The slot of an ID that is in memory.
+    fn loaded_slot(&self, account: &str, id: &str) -> Option<Arc<Slot>> {
+        let table = Arc::clone(self.0.lock().get(account)?);
+        table.slots.lock().get(id).cloned()
+    }
+
     /// The start time of each open transaction.
     pub(crate) fn open_start_times(&self) -> Vec<i64> {
         let tables: Vec<_> = self.0.lock().values().cloned().collect();

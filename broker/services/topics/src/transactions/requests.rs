@@ -1,6 +1,7 @@
 //! Producers' requests to the transaction coordinator.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use mainstem_core::limits::Limit;
@@ -184,12 +185,26 @@ impl Scope<'_> {
         let added = async {
             self.check_transactional_id(&no_partitions.id)?;
             self.check_group(&request.group)?;
-            no_partitions.execute(self.store).await
+            no_partitions.execute(self.store).await?;
+            self.set_awaits_offsets(&no_partitions.id, true);
+            Ok(())
         };
         AddOffsetsToTxnResponse {
             throttle_ms: 0,
             error: added.await.err().unwrap_or_default(),
         }
+    }
+
+    fn set_awaits_offsets(&self, id: &str, awaits: bool) {
+        if let Some(slot) = self.store.transactions.loaded_slot(self.account(), id) {
+            slot.awaits_offsets.store(awaits, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether this node knows that a `TxnOffsetCommit` has followed the ID's last `AddOffsetsToTxn`.
+    pub fn has_received_offsets(&self, id: &str) -> bool {
+        let slot = self.store.transactions.loaded_slot(self.account(), id);
+        slot.is_some_and(|slot| !slot.awaits_offsets.load(Ordering::Relaxed))
     }
 
     /// Commits offsets with a transaction. With `may_begin`, it need not be open yet (KIP-890).
@@ -216,6 +231,7 @@ impl Scope<'_> {
         };
         let recorded = async {
             let guard = self.acquire_transaction(&request.transactional_id).await?;
+            self.set_awaits_offsets(&request.transactional_id, false);
             let entry = self.group_entry(&request.group).await?;
             // Hold the offsets lock, so that the partitions' next owner fetches its offsets either before this member is
             // validated or after they are recorded as pending.
