@@ -247,5 +247,40 @@ def lost_quorum():
     until("the offset", lambda: fetch(NODES[0]) == (0, [7]))
 
 
+def initialize(name):
+    """Returns the transactional ID, the producer ID and its epoch."""
+    response = broker.call("InitProducerId", 1, name, 5 * TIMEOUT_MS)
+    expect_equal(response.error_code, 0, f"initializing {name}")
+    return name, response.producer_id, response.producer_epoch
+
+
+def begin(producer):
+    return broker.call("AddOffsetsToTxn", 2, *producer, "g").error_code
+
+
+def end(producer):
+    return broker.call("EndTxn", 2, *producer, True).error_code
+
+
+def eviction():
+    unknown, fenced = 49, 90
+    broker.await_coordinator("g")
+    zombie, ongoing = initialize("ongoing"), initialize("ongoing")
+    expect_equal(begin(ongoing), 0, "the oldest ID's transaction")
+    initialize("busy")
+    checkpoints = []
+    for number in range(5):
+        checkpoints.append(initialize(f"checkpoint-{number}"))
+        busy = initialize("busy")
+    expect_equal(busy[2], 5, "the epoch of an ID that stays in use")
+    restart()
+    broker.await_coordinator("g")
+    expect_equal([begin(each) for each in [*checkpoints, busy, zombie]], [unknown] * 4 + [0, 0, fenced], "beginning")
+    expect_equal(broker.call("InitProducerId", 1, "new", TIMEOUT_MS).error_code, 44, "a new ID while all are open")
+    expect_equal(end(ongoing), 0, "committing")
+    until("room", lambda: broker.call("InitProducerId", 1, "checkpoint-0", TIMEOUT_MS).error_code == 0)
+    expect_equal([begin(checkpoints[0]), begin(ongoing), end(busy)], [unknown, unknown, 0], "after reusing an ID")
+
+
 for check in sys.argv[2:]:
     globals()[check]()

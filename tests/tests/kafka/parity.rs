@@ -95,6 +95,11 @@ fn librdkafka_can_retry_offset_fetch_on_any_node_until_there_is_a_quorum() -> Re
     run_python_checks(&mut start_cluster()?, "lost_quorum")
 }
 
+#[test]
+fn a_new_transactional_id_evicts_the_oldest_finished_one() -> Result<()> {
+    run_python_checks(&mut [start("kafka: {max_transactional_ids: 3}")?], "eviction")
+}
+
 #[tokio::test]
 async fn deleted_last_messages_yield_neither_junk_nor_repeats() -> Result<()> {
     let server = start("")?;

@@ -102,6 +102,15 @@ pub static KAFKA: &[Key<KafkaConfig>] = &[
         "Maximum transaction timeout that a producer may request. A failed producer can block read_committed consumers for this long.",
     ),
     Key::value(
+        "max_transactional_ids",
+        Kind::Count {
+            min: 1,
+            max: 1_000_000,
+        },
+        at!(KafkaConfig, max_transactional_ids),
+        "Maximum transactional IDs per account. A new one then replaces the least recently used one without an open transaction.",
+    ),
+    Key::value(
         "session_timeout",
         Kind::Duration {
             min: 1000,

@@ -31,6 +31,8 @@ pub struct KafkaConfig {
     pub partitions: u32,
     /// Maximum transaction timeout that a producer may request.
     pub max_transaction_ms: u64,
+    /// Maximum transactional IDs per account.
+    pub max_transactional_ids: usize,
     /// Session timeout of KIP-848 consumer group members.
     pub session_timeout_ms: u64,
     /// Bounds of the session timeout that a classic group member may request.
@@ -86,6 +88,7 @@ impl Default for KafkaConfig {
             max_batch_bytes: (1 << 20) + 12,
             idle_timeout_ms: 600_000,
             max_transaction_ms: 900_000,
+            max_transactional_ids: 100_000,
             session_timeout_ms: 45_000,
             min_session_ms: 6000,
             max_session_ms: 1_800_000,
@@ -108,6 +111,7 @@ impl KafkaConfig {
             partitions: self.partitions,
             auto_create: self.auto_create,
             max_transaction_ms: self.max_transaction_ms,
+            max_transactional_ids: self.max_transactional_ids,
             session_timeout_ms: self.session_timeout_ms,
             min_session_ms: self.min_session_ms,
             max_session_ms: self.max_session_ms,

@@ -33,6 +33,8 @@ pub struct Options {
     /// Whether the first use of an unknown topic may create it.
     pub auto_create: bool,
     pub max_transaction_ms: u64,
+    /// Maximum transactional IDs per account.
+    pub max_transactional_ids: usize,
     /// Session timeout of KIP-848 group members.
     pub session_timeout_ms: u64,
     /// Bounds on the session timeout that a classic group member may request.
@@ -55,6 +57,8 @@ pub struct Counts {
     /// Committed and aborted transactions.
     pub committed: AtomicU64,
     pub aborted: AtomicU64,
+    /// Transactional IDs that made room for new ones.
+    pub evicted_ids: AtomicU64,
     /// Records that compaction removed.
     pub compacted: AtomicU64,
 }

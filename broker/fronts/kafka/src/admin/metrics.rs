@@ -77,6 +77,11 @@ impl MetricSource for Metrics {
                 &counts.topics.aborted,
             ),
             (
+                "mainstem_kafka_transactional_ids_evicted_total",
+                "Transactional IDs that this node evicted to make room for new ones.",
+                &counts.topics.evicted_ids,
+            ),
+            (
                 "mainstem_kafka_compacted_records_total",
                 "Records that this node removed by compaction.",
                 &counts.topics.compacted,

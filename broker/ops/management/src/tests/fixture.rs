@@ -282,6 +282,7 @@ async fn start_store(node: &Arc<Node>, access: &Arc<Access>, disk: &Disk, direct
         partitions: 1,
         auto_create: false,
         max_transaction_ms: 900_000,
+        max_transactional_ids: 100_000,
         session_timeout_ms: 45_000,
         min_session_ms: 6_000,
         max_session_ms: 1_800_000,

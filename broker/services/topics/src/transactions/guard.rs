@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use mainstem_streams::command::{MarkerKind, StreamId};
 use mainstem_streams::table::WriteCondition;
-use mainstem_streams::{Error, PurgeOptions, WriteChain};
+use mainstem_streams::{Error, WriteChain};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::timeout;
 use wire_kafka::ErrorCode;
@@ -34,13 +34,35 @@ pub(super) struct TransactionGuard<'a> {
 }
 
 impl<'a> TransactionGuard<'a> {
-    /// Locks the ID, and completes any transaction that was already decided.
+    /// Locks an existing ID, and completes any transaction that was already decided.
     pub(super) async fn acquire(store: &'a Topics, account: &str, id: &'a str) -> Result<Self, ErrorCode> {
-        if id.is_empty() || id.len() > MAX_ID_BYTES || id.contains('\0') {
-            return Err(ErrorCode::INVALID_REQUEST);
-        }
+        check_id(id)?;
         let table = store.transaction_table(account).await?;
-        let slot = table.slot(id)?;
+        let Some(slot) = table.slot(id) else {
+            store.confirm_leadership(account, table.leadership).await?;
+            return Err(ErrorCode::INVALID_PRODUCER_ID_MAPPING);
+        };
+        Self::lock(store, id, table, slot).await
+    }
+
+    /// Like [`acquire`](Self::acquire), but the ID may be new.
+    pub(super) async fn acquire_or_create(
+        store: &'a Topics,
+        account: &str,
+        id: &'a str,
+    ) -> Result<Self, ErrorCode> {
+        check_id(id)?;
+        let table = store.transaction_table(account).await?;
+        let slot = table.admit(store, id).await?;
+        Self::lock(store, id, table, slot).await
+    }
+
+    async fn lock(
+        store: &'a Topics,
+        id: &'a str,
+        table: Arc<TransactionTable>,
+        slot: Arc<Slot>,
+    ) -> Result<Self, ErrorCode> {
         let _lock = Arc::clone(&slot.lock).lock_owned().await;
         let guard = Self {
             store,
@@ -53,7 +75,7 @@ impl<'a> TransactionGuard<'a> {
             store
                 .streams
                 .publishing()
-                .await_prior_publishes(account, offsets::STREAM)
+                .await_prior_publishes(guard.table.stream.account(), offsets::STREAM)
                 .await;
             guard.table.load(store, &offsets::name_token(id)).await?;
             if guard.cached().is_uncertain {
@@ -192,18 +214,17 @@ impl<'a> TransactionGuard<'a> {
             let timeout_ms = cached.transaction.timeout_ms;
             tracing::warn!(%account, id = ?self.id, timeout_ms, "aborting a Kafka transaction that timed out");
         } else if is_idle(&cached.transaction, now_ms) {
-            let filter = Some(offsets::name_token(self.id).into());
-            let purge = PurgeOptions {
-                filter,
-                below_seq: cached.seq + 1,
-                ..PurgeOptions::default()
-            };
-            self.slot.cached.lock().is_uncertain = true;
-            let purged = self.store.streams.purge(account, offsets::STREAM, purge).await;
-            purged.map_err(|error| coordinator_code(&error))?;
+            self.table.delete_row(self.store, self.id, &self.slot).await?;
         } else if cached.has_unsaved_completion {
             self.save(cached.transaction).await?;
         }
         Ok(())
     }
+}
+
+fn check_id(id: &str) -> Result<(), ErrorCode> {
+    if id.is_empty() || id.len() > MAX_ID_BYTES || id.contains('\0') {
+        return Err(ErrorCode::INVALID_REQUEST);
+    }
+    Ok(())
 }

@@ -7,6 +7,7 @@
 //! not know.
 
 pub(crate) mod admin;
+mod eviction;
 mod guard;
 mod record;
 pub(crate) mod requests;
@@ -16,7 +17,6 @@ use std::sync::atomic::AtomicBool;
 
 use foldhash::HashMap;
 use futures_util::StreamExt as _;
-use mainstem_core::limits::Limit;
 use mainstem_streams::{Leadership, StreamRef};
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
@@ -28,8 +28,6 @@ use crate::error::coordinator_code;
 use crate::groups::offsets::{self, Partition};
 use crate::service::Topics;
 
-/// Maximum transactional IDs per account.
-const MAX_IDS: usize = 100_000;
 /// A transactional ID expires after being unused for this long, as in Kafka.
 const ID_EXPIRY_MS: i64 = 7 * 24 * 3600 * 1000;
 /// Transactions maintained concurrently.
@@ -45,6 +43,8 @@ pub(crate) struct TransactionTable {
     leadership: Leadership,
     loaded: OnceCell<()>,
     slots: Mutex<HashMap<String, Arc<Slot>>>,
+    /// The next IDs to evict, the oldest last.
+    eviction_candidates: Mutex<Vec<eviction::Candidate>>,
 }
 
 #[derive(Default)]
@@ -89,6 +89,7 @@ impl Topics {
                         leadership: lead,
                         loaded: OnceCell::new(),
                         slots: Mutex::default(),
+                        eviction_candidates: Mutex::default(),
                     });
                     tables.insert(account.to_owned(), Arc::clone(&table));
                     table
@@ -135,7 +136,7 @@ impl Coordinator {
     /// The slot of an ID that is in memory.
     fn loaded_slot(&self, account: &str, id: &str) -> Option<Arc<Slot>> {
         let table = Arc::clone(self.0.lock().get(account)?);
-        table.slots.lock().get(id).cloned()
+        table.slot(id)
     }
 
     /// The start time of each open transaction.
@@ -172,13 +173,8 @@ impl TransactionTable {
         Ok(())
     }
 
-    fn slot(&self, id: &str) -> Result<Arc<Slot>, ErrorCode> {
-        let mut slots = self.slots.lock();
-        if slots.len() >= MAX_IDS && !slots.contains_key(id) {
-            Limit::KafkaTransactionalIds.report_in(self.stream.account(), "refused a transactional ID");
-            return Err(ErrorCode::POLICY_VIOLATION);
-        }
-        Ok(Arc::clone(slots.entry(id.to_owned()).or_default()))
+    fn slot(&self, id: &str) -> Option<Arc<Slot>> {
+        self.slots.lock().get(id).cloned()
     }
 
     fn select(&self, is_wanted: impl Fn(&CachedState) -> bool) -> Vec<(String, Arc<Transaction>)> {

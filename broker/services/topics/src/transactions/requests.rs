@@ -123,7 +123,8 @@ impl Scope<'_> {
             return Err(ErrorCode::INVALID_TRANSACTION_TIMEOUT);
         }
         let current = (request.producer_id >= 0).then(|| writer(request.producer_id, request.producer_epoch));
-        let guard = self.acquire_transaction(id).await?;
+        self.check_transactional_id(id)?;
+        let guard = TransactionGuard::acquire_or_create(self.store, self.account(), id).await?;
         let initialized =
             guard.change(|transaction| transaction.init(current, timeout_ms, self.store.now_ms()));
         Ok(initialized.await?.producer)
@@ -230,6 +231,9 @@ impl Scope<'_> {
             instance: request.instance.as_deref(),
         };
         let recorded = async {
+            // A missing permission is reported before an unknown ID.
+            self.check_transactional_id(&request.transactional_id)?;
+            self.check_group(&request.group)?;
             let guard = self.acquire_transaction(&request.transactional_id).await?;
             self.set_awaits_offsets(&request.transactional_id, false);
             let entry = self.group_entry(&request.group).await?;
