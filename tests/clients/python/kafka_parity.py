@@ -282,5 +282,26 @@ def eviction():
     expect_equal([begin(checkpoints[0]), begin(ongoing), end(busy)], [unknown, unknown, 0], "after reusing an ID")
 
 
+def commit_order():
+    topic = create("order", partitions=4)
+    broker.await_coordinator("g")
+    first, second = initialize("first"), initialize("second")
+    expect_equal([begin(first), begin(second)], [0, 0], "beginning")
+    # Each partition gets offset 20 and then 10. None stands for a plain commit.
+    for partition, senders in enumerate([(None, first), (first, None), (first, second), (second, first)]):
+        for sender, offset in zip(senders, (20, 10), strict=True):
+            if sender:
+                wanted = [(topic, [(partition, offset, "")])]
+                response = broker.call("TxnOffsetCommit", 1, sender[0], "g", *sender[1:], wanted)
+                expect_equal(response.topics[0].partitions[0].error_code, 0, "a commit in a transaction")
+            else:
+                expect_equal(broker.commit("g", topic, offset, partition), 0, "a plain commit")
+    for producer in (first, second):
+        restart()
+        broker.await_coordinator("g")
+        expect_equal(end(producer), 0, "ending")
+    expect_equal([offset for offset, _ in broker.committed("g").values()], [10] * 4, "offsets")
+
+
 for check in sys.argv[2:]:
     globals()[check]()

@@ -100,6 +100,11 @@ fn a_new_transactional_id_evicts_the_oldest_finished_one() -> Result<()> {
     run_python_checks(&mut [start("kafka: {max_transactional_ids: 3}")?], "eviction")
 }
 
+#[test]
+fn the_offset_that_was_sent_last_applies() -> Result<()> {
+    run_python_checks(&mut [start("")?], "commit_order")
+}
+
 #[tokio::test]
 async fn deleted_last_messages_yield_neither_junk_nor_repeats() -> Result<()> {
     let server = start("")?;

@@ -95,6 +95,7 @@ impl Scope<'_> {
                             .is_none_or(|now| item.leader_epoch <= now),
                     metadata,
                     stream: stream.id().0,
+                    sent_seq: None,
                 };
                 commits.insert((name.clone(), item.partition), committed);
                 Ok(())

@@ -1,6 +1,7 @@
 //! Committed offsets, stored as the last message per subject in an account's offsets stream. The subject is
 //! `GROUP.TOPIC.PARTITION`, and the payload `[version u8][offset varint][leader epoch signed][stream varint][metadata]`,
-//! followed by a 1 if the partition had reached that epoch.
+//! followed by a 1 if the partition had reached that epoch. From format 7, a transaction's offset instead ends in that flag as
+//! 0 or 1, and `[sent sequence varint]`.
 
 use std::collections::BTreeMap;
 
@@ -38,6 +39,9 @@ pub(crate) struct CommittedOffset {
     pub(crate) metadata: String,
     /// The ID of the partition's stream, which detects a topic recreated under the same name.
     pub(crate) stream: u64,
+    /// For a transaction's offset, the offsets stream's next sequence when the producer sent it. This orders it among the
+    /// partition's commits, because its row is written only when the transaction ends.
+    pub(crate) sent_seq: Option<u64>,
 }
 
 /// One group's committed offsets by partition, each with the sequence of its row.
@@ -51,7 +55,12 @@ impl CommittedOffset {
         out.put_signed(self.leader_epoch.into());
         out.put_varint(self.stream);
         out.put_bytes(self.metadata.as_bytes());
-        out.extend(self.is_known_epoch.then_some(1));
+        if let Some(seq) = self.sent_seq {
+            out.push(self.is_known_epoch.into());
+            out.put_varint(seq);
+        } else if self.is_known_epoch {
+            out.push(1);
+        }
         out
     }
 
@@ -65,7 +74,12 @@ impl CommittedOffset {
             leader_epoch: reader.signed()? as i32,
             stream: reader.varint()?,
             metadata: String::from_utf8_lossy(reader.bytes()?).into_owned(),
-            is_known_epoch: !reader.is_empty(),
+            is_known_epoch: !reader.is_empty() && reader.u8()? != 0,
+            sent_seq: if reader.is_empty() {
+                None
+            } else {
+                Some(reader.varint()?)
+            },
         })
     }
 }
@@ -176,8 +190,20 @@ impl GroupEntry {
         Ok(offsets)
     }
 
-    /// Stores offsets that were decided when the offsets stream was at `decided_seq`. A partition whose offset was committed
-    /// since then keeps it. `decided_seq` is `u64::MAX` outside a transaction.
+    /// The [`CommittedOffset::sent_seq`] of offsets that a transaction sends now; `None` before format 7. The caller holds the
+    /// offsets lock until the transaction is stored, so that every later commit gets a higher sequence.
+    pub(crate) fn next_sent_seq(&self, streams: &Streams) -> Result<Option<u64>, ErrorCode> {
+        if streams.cluster().load_format_version() < 7 {
+            return Ok(None);
+        }
+        let bounds = streams.reads().bounds(self.stream.account(), STREAM);
+        Ok(Some(
+            bounds.map_err(|error| coordinator_code(&error))?.last_seq + 1,
+        ))
+    }
+
+    /// Stores offsets, except where a partition has one that was sent later. Offsets without a `sent_seq` count as sent when the
+    /// offsets stream was at `decided_seq`, which is `u64::MAX` outside a transaction.
     pub(crate) async fn commit(
         &self,
         store: &Topics,
@@ -194,8 +220,10 @@ impl GroupEntry {
         }
         let mut in_flight = Vec::new();
         for (key, committed) in commits {
-            let before = offsets.0.get(&key).map_or(0, |(seq, _)| *seq);
-            if before < decided_seq {
+            let current = offsets.0.get(&key);
+            let before = current.map_or(0, |(seq, _)| *seq);
+            let current_sent_seq = current.and_then(|(_, offset)| offset.sent_seq).unwrap_or(before);
+            if current_sent_seq < committed.sent_seq.unwrap_or(decided_seq) {
                 let subject = format!("{}.{}.{}", name_token(&self.name), name_token(&key.0), key.1);
                 let stored = store.streams.publishing().store_next(
                     &chain,
@@ -233,7 +261,19 @@ mod tests {
             metadata: "a b".into(),
             is_known_epoch: true,
             stream: 7,
+            sent_seq: None,
         };
+        for is_known_epoch in [false, true] {
+            let in_transaction = CommittedOffset {
+                is_known_epoch,
+                sent_seq: Some(300),
+                ..committed.clone()
+            };
+            assert_eq!(
+                CommittedOffset::decode(&in_transaction.encode()),
+                Ok(in_transaction)
+            );
+        }
         let payload = committed.encode();
         assert_eq!(CommittedOffset::decode(&payload), Ok(committed));
         let without_flag = CommittedOffset::decode(&payload[..payload.len() - 1]);

@@ -63,6 +63,7 @@ pub(crate) async fn serve_position(
             leader_epoch: -1,
             is_known_epoch: false,
             metadata: stored_ns.to_string(),
+            sent_seq: None,
             stream,
         };
         group

@@ -224,7 +224,7 @@ impl Scope<'_> {
             name: topic.name,
             partitions: topic.partitions.into_iter().map(plain).collect(),
         });
-        let (mut topics, commits) = self.check_commits(&request.group, topics.collect());
+        let (mut topics, mut commits) = self.check_commits(&request.group, topics.collect());
         let producer = writer(request.producer_id, request.producer_epoch);
         let member_ref = MemberRef {
             member: &request.member,
@@ -240,6 +240,10 @@ impl Scope<'_> {
             // Hold the offsets lock, so that the partitions' next owner fetches its offsets either before this member is
             // validated or after they are recorded as pending.
             let _offsets = entry.offsets.lock().await;
+            let sent_seq = entry.next_sent_seq(&self.store.streams)?;
+            for commit in commits.values_mut() {
+                commit.sent_seq = sent_seq;
+            }
             let recorded = guard.change(|transaction| {
                 transaction.check_producer(producer)?;
                 if !may_begin && transaction.state != State::Ongoing {
