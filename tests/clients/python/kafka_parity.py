@@ -303,5 +303,11 @@ def commit_order():
     expect_equal([offset for offset, _ in broker.committed("g").values()], [10] * 4, "offsets")
 
 
+def internal_topics():
+    for topic in ("__consumer_offsets", "__transaction_state"):
+        expect_equal([broker.create(topic, validate_only=dry).error_code for dry in (True, False)], [17, 17], topic)
+        expect_equal(broker.call("Metadata", 7, [(topic,)], True).topics[0].error_code, 3, "automatic creation")
+
+
 for check in sys.argv[2:]:
     globals()[check]()

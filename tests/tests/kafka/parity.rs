@@ -105,6 +105,11 @@ fn the_offset_that_was_sent_last_applies() -> Result<()> {
     run_python_checks(&mut [start("")?], "commit_order")
 }
 
+#[test]
+fn kafkas_internal_topics_are_not_created() -> Result<()> {
+    run_python_checks(&mut [start("")?], "internal_topics")
+}
+
 #[tokio::test]
 async fn deleted_last_messages_yield_neither_junk_nor_repeats() -> Result<()> {
     let server = start("")?;

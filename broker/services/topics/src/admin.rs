@@ -20,6 +20,8 @@ use crate::topic::{self, MARK_KEY, MAX_PARTITIONS, PARTITIONS_KEY, Topic};
 
 /// Partitions created or deleted concurrently.
 const MAX_CONCURRENT_PARTITIONS: usize = 64;
+/// Kafka's internal topics. Lag monitors would conclude from an ordinary, empty topic of that name that no group lags.
+const RESERVED_NAMES: [&str; 2] = ["__consumer_offsets", "__transaction_state"];
 const MAX_REPLICAS: i16 = 5;
 /// How long a lookup waits for missing partitions, and for a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -92,7 +94,7 @@ impl Scope<'_> {
             return Err((ErrorCode::TOPIC_AUTHORIZATION_FAILED, reason));
         }
         let topic = match self.look_up(name).await {
-            Err((ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, _)) if create => {
+            Err((ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, _)) if create && !RESERVED_NAMES.contains(&name) => {
                 match self
                     .create_topic(
                         &TopicSpec {
@@ -145,6 +147,10 @@ impl Scope<'_> {
             }
             Err((ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, _)) => {}
             Err(refused) => return Err(refused),
+        }
+        if RESERVED_NAMES.contains(&spec.name) {
+            let reason = "the name is reserved for an internal topic of Kafka";
+            return Err((ErrorCode::INVALID_TOPIC_EXCEPTION, reason.into()));
         }
         let planned = self.plan_topic(spec)?;
         let mut change = ConfigChange {
