@@ -9,6 +9,7 @@ pub mod counter;
 pub mod keys;
 pub mod machine;
 pub mod meta;
+pub mod outcomes;
 
 use mainstem_storage::StorageError;
 use mainstem_streams_model::error::Error;

@@ -15,6 +15,7 @@ mod moving;
 mod progress;
 mod publish;
 pub mod share;
+mod tag;
 mod time;
 mod timed;
 mod write;
@@ -27,6 +28,7 @@ pub use moving::{MoveStep, MoveSummary, MovedMessage};
 pub use progress::{Pending, Progress, SeqPair};
 pub use publish::{Conditions, ForwardingLink, Publish, Rollup, SourceSeq};
 pub use share::Share;
+pub use tag::{ProposalId, ProposalTag, TagKind};
 pub use time::{TimeChange, UnconfirmedStep};
 pub use timed::{Timed, TimedAction};
 pub use write::{Marker, MarkerKind, ProducerSequence, Write, Writer};
@@ -194,6 +196,8 @@ pub enum Outcome {
     /// The entry itself, which follows the outcomes of its commands if one is [undecided](Error::UNDECIDED). The proposer may have
     /// kept no copy. Never leaves the node.
     Entry(Box<[u8]>),
+    /// The response to a [fence](TagKind::Fence): the encoded refusals and outcomes of a proposal that was applied.
+    Receipt(Box<[u8]>),
 }
 
 /// Error from decoding a command.
@@ -242,6 +246,7 @@ const CHECK_JOBS: u8 = 81;
 const LAST_MATCH: u8 = 90;
 const ERASE_MESSAGE: u8 = 100;
 const DISCARD_MESSAGES: u8 = 101;
+const PROPOSAL_TAG: u8 = 110;
 
 /// A decoded command of any kind. Messages borrow from the log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -253,6 +258,7 @@ pub enum Decoded<'a> {
     Group(StreamId, PublishGroup),
     Import(StreamId, Box<Import<'a>>),
     Timed(StreamId, Box<Timed<'a>>),
+    Tag(Box<ProposalTag>),
     Other(Box<Command>),
 }
 
@@ -283,6 +289,7 @@ impl<'a> Decoded<'a> {
             Some(&TIMED) => {
                 Timed::decode(&bytes[1..]).map(|(stream, timed)| Self::Timed(stream, Box::new(timed)))
             }
+            Some(&PROPOSAL_TAG) => ProposalTag::decode(&bytes[1..]).map(|tag| Self::Tag(Box::new(tag))),
             _ => Ok(Self::Other(Box::new(Command::decode(bytes)?))),
         }
     }

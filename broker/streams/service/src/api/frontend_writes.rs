@@ -158,7 +158,7 @@ fn outcome_to_stored(outcome: Outcome) -> Result<Stored, Error> {
         Outcome::Stored { seq } | Outcome::Counted { seq, .. } | Outcome::RollingUp { seq } => (seq, false),
         Outcome::Duplicate { seq } => (seq, true),
         Outcome::Refused(error) => return Err(error),
-        Outcome::Done { .. } | Outcome::Partial { .. } | Outcome::Entry(_) => {
+        Outcome::Done { .. } | Outcome::Partial { .. } | Outcome::Entry(_) | Outcome::Receipt(_) => {
             return Err(Error::OutcomeUnknown);
         }
     };

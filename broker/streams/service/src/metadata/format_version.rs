@@ -134,6 +134,9 @@ impl<'a> Cluster<'a> {
         {
             // Only the first call sets it.
             let _ = peers.min_format_active.set(());
+            if version >= 7 {
+                let _ = peers.format_7_active.set(());
+            }
         }
         self.streams
             .format_state

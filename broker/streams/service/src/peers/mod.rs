@@ -20,7 +20,7 @@ use tokio::sync::SetOnce;
 pub(crate) use self::client_only::CapturePage;
 pub use self::client_only::{CapturedSubjects, CapturesChanged, ClientOnlyNode};
 pub(crate) use self::codec::{PeerRequest, PeerResponse, ResponseBody};
-pub(crate) use self::serve::PeerService;
+pub(crate) use self::serve::{PeerService, read_receipt};
 use crate::meta::MetaMachine;
 
 /// Timeout for a peer's response. The request may still take effect afterwards.
@@ -55,6 +55,8 @@ pub(crate) struct Peers {
     leaders: Mutex<HashMap<u32, (NodeId, u64)>>,
     /// Set once the cluster has committed the minimum format version. Until then, this node must write to no data group.
     pub(crate) min_format_active: SetOnce<()>,
+    /// Set once format version 7 is active.
+    pub(crate) format_7_active: SetOnce<()>,
 }
 
 impl Peers {
@@ -65,6 +67,7 @@ impl Peers {
             meta,
             leaders: Mutex::default(),
             min_format_active: SetOnce::new(),
+            format_7_active: SetOnce::new(),
         })
     }
 

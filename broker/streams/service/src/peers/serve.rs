@@ -3,6 +3,7 @@
 use std::sync::Weak;
 
 use bytes::Bytes;
+use mainstem_record::Reader;
 use mainstem_transport::{Handler, NodeId, Responder};
 
 use super::LeaderReport;
@@ -10,7 +11,7 @@ use super::client_only::CapturePage;
 use super::codec::{PeerRequest, PeerResponse, ResponseBody, encode_response};
 use crate::Streams;
 use crate::command::share::{nth, select};
-use crate::command::{self, Decoded, Outcome, StreamId};
+use crate::command::{self, Decoded, Outcome, StreamId, TagKind};
 use crate::error::Error;
 use crate::meta::{MetaChange, MetaCommand};
 use crate::proposer::Leader;
@@ -207,8 +208,40 @@ impl ForwardedCommands {
     fn drop_refused(&mut self) {
         let mut refused = self.refused.iter().map(|(index, _)| *index).peekable();
         let left = (0..self.ends.len()).filter(|index| refused.next_if_eq(index).is_none());
-        (self.commands, self.ends) = select(left, |at| nth(&self.commands, &self.ends, at));
+        let header = self.amended_header();
+        (self.commands, self.ends) = select(left, |at| match &header {
+            Some(header) if at == 0 => Some(&header[..]),
+            _ => nth(&self.commands, &self.ends, at),
+        });
     }
+
+    /// Returns the proposal's header, if it has one, with the refusals for its receipt.
+    fn amended_header(&self) -> Option<Vec<u8>> {
+        let Ok(Decoded::Tag(mut tag)) = Decoded::decode(nth(&self.commands, &self.ends, 0)?) else {
+            return None;
+        };
+        if let TagKind::Header { count, refusals, .. } = &mut tag.kind {
+            *count = (self.ends.len() - 1 - self.refused.len()) as u32;
+            // A receipt's indexes do not count the header.
+            let refused: Vec<_> = self
+                .refused
+                .iter()
+                .map(|(index, error)| (index - 1, error))
+                .collect();
+            *refusals = serde_json::to_vec(&refused).unwrap_or_default().into();
+        }
+        Some(tag.encode())
+    }
+}
+
+/// Returns the outcomes of all commands of a proposal, including those that the leader refused before proposing.
+pub(crate) fn read_receipt(receipt: &[u8]) -> Option<Vec<Outcome>> {
+    let mut reader = Reader::new(receipt);
+    let refused = match reader.bytes().ok()? {
+        [] => Vec::new(),
+        refusals => serde_json::from_slice(refusals).ok()?,
+    };
+    Some(with_refused(ResponseBody::read(&mut reader).ok()?, refused))
 }
 
 /// Merges the refusals into the outcomes, at their original indexes.
@@ -226,10 +259,58 @@ pub(super) fn send<T: ResponseBody>(responder: Responder, response: &PeerRespons
 
 #[cfg(test)]
 mod tests {
-    use mainstem_record::{Native, Origin, Record};
+    use mainstem_record::{Native, Origin, Record, Writer};
 
     use super::*;
-    use crate::command::{Conditions, Publish};
+    use crate::command::{Conditions, ProposalId, ProposalTag, Publish};
+
+    #[test]
+    fn a_receipt_includes_the_refusals_of_the_leader() {
+        let header = ProposalTag {
+            id: ProposalId {
+                node: 1,
+                incarnation: 1,
+                number: 1,
+            },
+            completed: 0,
+            kind: TagKind::Header {
+                count: 2,
+                predecessor: 0,
+                refusals: Box::default(),
+            },
+        };
+        let mut commands = header.encode();
+        let mut ends = vec![commands.len() as u32];
+        for stream in [1, 2] {
+            let publish = Publish {
+                conditions: Conditions::default(),
+                record: Record::Native(Native::default()),
+            };
+            publish.encode(StreamId(stream), &mut commands);
+            ends.push(commands.len() as u32);
+        }
+        let mut forwarded = ForwardedCommands::new(commands, ends);
+        forwarded.refuse(|stream, _| (stream == StreamId(1)).then_some(Error::AccountResourcesExceeded));
+        let Ok(Decoded::Tag(tag)) = Decoded::decode(&forwarded.commands) else {
+            panic!("no header")
+        };
+        let TagKind::Header {
+            count: 1, refusals, ..
+        } = &tag.kind
+        else {
+            panic!("{tag:?}")
+        };
+        let mut receipt = Vec::new();
+        receipt.put_bytes(refusals);
+        vec![Outcome::Stored { seq: 1 }].write(&mut receipt);
+        assert_eq!(
+            read_receipt(&receipt).unwrap(),
+            [
+                Outcome::Refused(Error::AccountResourcesExceeded),
+                Outcome::Stored { seq: 1 }
+            ]
+        );
+    }
 
     #[test]
     fn refusals_keep_their_original_indexes() {

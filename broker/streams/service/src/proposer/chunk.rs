@@ -216,6 +216,11 @@ impl Chunk {
         self.is_client_publish
     }
 
+    /// Whether the chunk has publishes that were submitted on this node, and that any leader may store.
+    pub(super) fn has_local_publishes(&self) -> bool {
+        self.may_be_forwarded() && (self.is_client_publish || matches!(self.waiters, Waiters::Publishers(_)))
+    }
+
     /// Restricts the chunk to this node's leadership in `term`.
     pub(crate) fn in_term(mut self, term: u64) -> Self {
         self.scope = ProposalScope::Term(term);

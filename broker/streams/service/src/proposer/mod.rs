@@ -4,13 +4,14 @@
 //! most [`ENTRY_BYTES`], proposes these, and returns each outcome to its waiter. Commands accumulate while entries are in
 //! flight, so a slow disk produces larger entries instead of more of them. If another node leads the group, commands are
 //! forwarded there in order; without a leader, they are held for a while. Publishes to a stream that moves to another group
-//! follow it there ([`buffered`]).
+//! follow it there ([`buffered`]), and those in flight to a lost leader go to its successor ([`fencing`]).
 
 mod batch;
 mod buffered;
 mod chunk;
 mod clock_step;
 mod counting;
+mod fencing;
 mod in_flight;
 mod leader_tracker;
 mod linger;

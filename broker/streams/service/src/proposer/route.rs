@@ -29,7 +29,7 @@ pub(super) type ProposalResult = Result<Vec<Outcome>, ProposalFailure>;
 pub(super) enum ProposalFailure {
     /// The commands may or may not have taken effect.
     Unknown,
-    /// The commands reached a non-leader and had no effect.
+    /// The commands reached a non-leader or were fenced, and had no effect.
     NotLeader,
     /// The commands had no effect, and never will.
     Refused(Error),
@@ -41,7 +41,12 @@ pub(super) type ProposalFuture = Pin<Box<dyn Future<Output = ProposalResult> + S
 /// The commands as sent, kept for a retry until their outcomes are known.
 pub(super) enum SentCommands {
     Entry(Bytes),
-    Commands { commands: Vec<u8>, ends: Vec<u32> },
+    /// The waiters' commands begin at index `first`, after any header.
+    Commands {
+        commands: Vec<u8>,
+        ends: Vec<u32>,
+        first: usize,
+    },
     Nothing,
 }
 
@@ -71,7 +76,11 @@ impl SentCommands {
     pub(super) fn command(&self, number: usize) -> Option<&[u8]> {
         match self {
             Self::Entry(entry) => EntryReader::new(entry).ok()?.command(number),
-            Self::Commands { commands, ends } => nth(commands, ends, number),
+            Self::Commands {
+                commands,
+                ends,
+                first,
+            } => nth(commands, ends, first + number),
             Self::Nothing => None,
         }
     }
@@ -138,6 +147,12 @@ impl LeaderRoute {
 
     pub(crate) fn has_peers(&self) -> bool {
         self.peers.is_some()
+    }
+
+    /// Returns this node's ID if it tags its proposals, which it does in a cluster from format 7.
+    pub(super) fn tagging_node(&self) -> Option<u64> {
+        let peers = self.peers.as_ref()?;
+        peers.format_7_active.initialized().then(|| peers.node_id())
     }
 
     fn replica(&self) -> Option<Arc<Group>> {
@@ -294,8 +309,15 @@ impl LeaderRoute {
         Proposal { future, sent }
     }
 
-    /// Forwards commands for the leader to propose.
-    pub(super) fn forward(&self, to: u64, published: bool, commands: Vec<u8>, ends: Vec<u32>) -> Proposal {
+    /// Forwards commands for the leader to propose. Those before index `first` have no waiters.
+    pub(super) fn forward(
+        &self,
+        to: u64,
+        published: bool,
+        commands: Vec<u8>,
+        ends: Vec<u32>,
+        first: usize,
+    ) -> Proposal {
         let request = PeerRequest::Propose {
             group: self.group_number,
             term: self.term(),
@@ -305,7 +327,11 @@ impl LeaderRoute {
         };
         let future = self.send_request(to, &request);
         let sent = match request {
-            PeerRequest::Propose { commands, ends, .. } => SentCommands::Commands { commands, ends },
+            PeerRequest::Propose { commands, ends, .. } => SentCommands::Commands {
+                commands,
+                ends,
+                first,
+            },
             _ => SentCommands::Nothing,
         };
         Proposal { future, sent }

@@ -16,6 +16,7 @@ use super::buffered::BufferedPublishes;
 use super::chunk::{Chunk, ChunkCursor, Waiters};
 use super::clock_step;
 use super::counting::CounterGate;
+use super::fencing::Numbering;
 use super::in_flight::NextEntry;
 use super::leader_tracker::{LeaderTerm, LeaderTracker};
 use super::linger::Linger;
@@ -24,6 +25,7 @@ use super::responses::Responses;
 use super::route::{self, Leader, LeaderRoute, Proposal, ProposalFailure, ProposalResult, SentCommands};
 use super::searches::Searches;
 use super::undecided::WaitingPublishes;
+use crate::command::{ProposalTag, TagKind};
 use crate::error::Error;
 use crate::events::StreamEvents;
 use crate::from_storage;
@@ -34,7 +36,7 @@ use crate::trusted_time::TrustedClock;
 const MAX_COMPLETIONS_PER_POLL: usize = 16;
 
 /// Time that commands wait for a leader before they are refused. An election takes one to two seconds.
-const LEADER_WAIT_NS: u64 = 5_000_000_000;
+pub(super) const LEADER_WAIT_NS: u64 = 5_000_000_000;
 
 type PendingProposal = Pin<Box<dyn Future<Output = CompletedProposal> + Send>>;
 
@@ -54,6 +56,25 @@ struct EntryContents {
     /// The end offset of each command.
     ends: Vec<u32>,
     bytes: usize,
+    has_local_publishes: bool,
+    tag: Option<ProposalTag>,
+}
+
+impl EntryContents {
+    /// Adds a trailer after the commands, or a header before them.
+    fn add_tag(&mut self, tag: ProposalTag) {
+        let command = Bytes::from(tag.encode());
+        self.bytes += command.len();
+        if tag.kind == TagKind::Trailer {
+            self.ends.push(self.bytes as u32);
+            self.pieces.push(command);
+        } else {
+            self.ends.insert(0, 0);
+            self.ends.iter_mut().for_each(|end| *end += command.len() as u32);
+            self.pieces.insert(0, command);
+        }
+        self.tag = Some(tag);
+    }
 }
 
 /// Drains a proposal queue until it is closed and empty.
@@ -63,7 +84,7 @@ pub(crate) struct Proposer {
     pub(super) queue: Arc<Queue<Chunk>>,
     pub(super) route: Arc<LeaderRoute>,
     events: Arc<dyn StreamEvents>,
-    clock: Arc<TrustedClock>,
+    pub(super) clock: Arc<TrustedClock>,
     /// Whether the group stores messages on disk, so that a full disk refuses its publishes.
     on_disk: bool,
     /// The chunk being packed. Its commands precede those in `ready`.
@@ -86,6 +107,7 @@ pub(crate) struct Proposer {
     leader_wait: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
     last_timestamp_ns: u64,
     counter_gate: CounterGate,
+    pub(super) numbering: Numbering,
     pub(super) searches: Searches,
     pub(super) undecided: WaitingPublishes,
 }
@@ -117,6 +139,7 @@ impl Proposer {
             leader_wait: None,
             last_timestamp_ns: 0,
             counter_gate: CounterGate::default(),
+            numbering: Numbering::new(),
             searches: Searches::default(),
             undecided: WaitingPublishes::default(),
         }
@@ -324,6 +347,11 @@ impl Proposer {
                 break;
             }
         }
+        if contents.has_local_publishes
+            && let Some(trailer) = self.next_tag(TagKind::Trailer)
+        {
+            contents.add_tag(trailer);
+        }
         if !contents.waiters.is_empty() {
             let proposal = match contents.bytes {
                 // Barriers have waiters but no commands, so they need no log entry.
@@ -390,6 +418,11 @@ impl Proposer {
                 break;
             }
         }
+        if contents.has_local_publishes
+            && let Some(header) = self.next_header(contents.ends.len())
+        {
+            contents.add_tag(header);
+        }
         if !contents.waiters.is_empty() {
             let proposal = match contents.bytes {
                 0 => route::empty_proposal(),
@@ -398,6 +431,7 @@ impl Proposer {
                     published,
                     contents.pieces.concat(),
                     std::mem::take(&mut contents.ends),
+                    usize::from(contents.tag.is_some()),
                 ),
             };
             self.track(contents, proposal);
@@ -450,6 +484,7 @@ impl Proposer {
         contents.ends.extend(ends.map(|end| start + end));
         contents.bytes += commands.len();
         contents.pieces.push(commands);
+        contents.has_local_publishes |= chunk.has_local_publishes();
         let waiters = chunk.take_waiters(count);
         debug_assert_eq!(waiters.len(), count, "each packed command must have a waiter");
         contents.waiters.push(waiters);
@@ -464,7 +499,10 @@ impl Proposer {
 
     /// Adds a proposal to those in flight, together with the waiters for its outcomes.
     fn track(&mut self, contents: EntryContents, proposal: Proposal) {
-        let Proposal { future, sent } = proposal;
+        let Proposal { mut future, sent } = proposal;
+        if let Some(tag) = contents.tag {
+            future = self.with_fence(future, tag);
+        }
         self.started_count += 1;
         let started_ns = self.clock.steady_ns();
         self.in_flight.push_back(Box::pin(async move {

@@ -140,6 +140,21 @@ impl Ledger {
             .count()
     }
 
+    /// Returns the messages from `first` on that failed or have an unknown outcome, except those published on `faulty_node`.
+    pub fn failures(&self, first: MessageId, faulty_node: u64) -> Vec<MessageId> {
+        let has_failed = |message: &Message| {
+            message.first_node != faulty_node
+                && matches!(message.outcome, Outcome::Refused | Outcome::Unknown)
+        };
+        (first..self.next_id())
+            .filter(|id| has_failed(&self.messages[*id]))
+            .collect()
+    }
+
+    pub fn next_id(&self) -> MessageId {
+        self.messages.len()
+    }
+
     /// Checks the whole history, once the consumer has drained a stream that ends at `last_seq`.
     pub fn check_complete(&self, last_seq: u64) {
         assert!(

@@ -122,6 +122,32 @@ fn streams_survive_faults_with_snapshots_and_log_cleaning() {
     }
 }
 
+#[test]
+fn publishes_on_healthy_nodes_survive_the_loss_of_their_leader() {
+    for seed in seeds() {
+        check(seed, |seed| {
+            let mut cluster = Cluster::start(seed, Scheduling::Deterministic);
+            for fault in [Fault::Pause, Fault::Isolate, Fault::Crash] {
+                cluster.run_for(Duration::from_secs(4));
+                let leader = cluster.leader_index(PLAIN);
+                let first = cluster.clients.ledger(PLAIN).next_id();
+                // Latency leaves some publishes committed, but without a response.
+                cluster.inject_at(leader, Fault::SlowNetwork);
+                run_for_up_to(&mut cluster, 1000);
+                cluster.inject_at(leader, fault);
+                cluster.run_for(Duration::from_secs(8));
+                let failures = cluster
+                    .clients
+                    .ledger(PLAIN)
+                    .failures(first, cluster.nodes[leader].id);
+                assert!(failures.is_empty(), "{fault:?} failed messages {failures:?}");
+                cluster.heal();
+            }
+            cluster.verify();
+        });
+    }
+}
+
 /// An isolated node misses whole moves, and then sends its publishes to groups that have forgotten the streams.
 #[test]
 fn publishes_follow_moves_that_their_node_missed() {

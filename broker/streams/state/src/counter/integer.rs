@@ -4,7 +4,7 @@ use std::fmt::{self, Write};
 use std::ops::{Add, Neg};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Integer {
+pub(crate) struct Integer {
     is_negative: bool,
     /// Least significant first, without leading zeros.
     digits: Vec<i8>,

@@ -14,6 +14,7 @@ use foldhash::{HashMap, HashSet};
 use mainstem_record::{EntryBuilder, EntryReader, Native, Record};
 
 use self::value::Value;
+pub(crate) use self::value::parse_total;
 use crate::command::{Conditions, Decoded, Publish, Share, StreamId, publish_target};
 use crate::config::MAX_SEQ;
 use crate::error::{CounterRefusal, Error};

@@ -23,7 +23,7 @@ pub(super) struct Value {
     sources: BTreeMap<String, BTreeMap<String, String>>,
 }
 
-fn parse_total(payload: &[u8]) -> Option<Integer> {
+pub(crate) fn parse_total(payload: &[u8]) -> Option<Integer> {
     #[derive(Deserialize)]
     struct Body {
         val: String,

@@ -17,6 +17,7 @@ pub mod outbox;
 pub(crate) mod posting;
 pub(crate) mod reclaim;
 pub(crate) mod run;
+pub(crate) mod sender;
 pub mod stream;
 pub(crate) mod subject;
 pub mod transaction_state;
@@ -53,6 +54,7 @@ pub enum Kind {
     Job = 80,
     Reclaim = 81,
     Erasure = 100,
+    Sender = 110,
 }
 
 /// The kinds of rows that belong to a stream.

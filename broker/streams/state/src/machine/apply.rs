@@ -99,6 +99,10 @@ impl View {
                     }
                     self.with_resident(stream, |stream, cx| stream.apply_timed(cx, slot, &timed))?
                 }
+                Decoded::Tag(tag) => {
+                    self.apply_tag(&entry, *tag, &mut outcomes)?;
+                    continue;
+                }
                 Decoded::Other(command) => self.command(index, *command)?,
             };
             outcomes.push(outcome);
@@ -108,6 +112,7 @@ impl View {
             entry.count(),
             "each command must have one outcome"
         );
+        self.close_receipt(&entry, &outcomes)?;
         if self.cx.searches.has_undecided {
             debug_assert!(
                 self.cx.jobs.is_stepped,

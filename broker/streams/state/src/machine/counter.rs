@@ -1,13 +1,14 @@
 //! Verifies that the total in a [counter](crate::counter)'s message was computed from its predecessor.
 
+use mainstem_record::{EntryReader, Record};
 use mainstem_storage::StorageError;
 
 use super::context::Context;
 use super::publish::LogSlot;
 use super::stream::StreamState;
 use super::view::View;
-use crate::command::{Conditions, StreamId};
-use crate::counter::{Basis, STALE_TOTAL_ERROR};
+use crate::command::{Conditions, Outcome, StreamId, record_at};
+use crate::counter::{Basis, STALE_TOTAL_ERROR, parse_total};
 use crate::error::Error;
 
 impl StreamState {
@@ -45,6 +46,36 @@ impl View {
     /// False if no stream of the group is a counter stream.
     pub(crate) fn may_have_counters(&self) -> bool {
         self.cx.has_counters
+    }
+
+    /// Turns the outcome of an increment into what its receipt reports. Leaves other outcomes unchanged.
+    pub(super) fn amend_counter_outcome(
+        &self,
+        entry: &EntryReader<'_>,
+        ordinal: usize,
+        outcome: &mut Outcome,
+    ) {
+        let Ok(Some((stream, Record::Native(native)))) = record_at(entry, ordinal) else {
+            return;
+        };
+        if !self.is_counter(stream) {
+            return;
+        }
+        match outcome {
+            Outcome::Stored { seq } => {
+                if let Some(total) = parse_total(native.payload) {
+                    *outcome = Outcome::Counted {
+                        seq: *seq,
+                        total: total.to_string().into(),
+                    };
+                }
+            }
+            // The leader retries these in later entries, which have no receipts.
+            Outcome::Refused(error @ (STALE_TOTAL_ERROR | Error::WrongLastSequence { .. })) => {
+                *error = Error::OutcomeUnknown
+            }
+            _ => {}
+        }
     }
 
     pub(crate) fn is_counter(&self, id: StreamId) -> bool {

@@ -36,6 +36,7 @@ mod outbox;
 mod postings;
 mod prefetch;
 mod publish;
+mod receipts;
 mod reclaim;
 mod records;
 mod remove;

@@ -55,6 +55,7 @@ impl View {
             unconfirmed_step,
             broken: None,
             paused: None,
+            receipts: Default::default(),
             matcher: Matcher::default(),
             meter: Default::default(),
             commands_since_sweep: 0,
@@ -74,6 +75,7 @@ impl View {
             self.broken = Some(error.clone());
             return Err(error);
         }
+        self.receipts.save(&mut self.cx.rows);
         // Add the buffered rows first, so that their range deletions do not erase what the streams write.
         self.cx.rows.checkpoint(batch);
         let group = self.cx.rows.group();

@@ -36,6 +36,7 @@ pub struct View {
     pub(super) broken: Option<StorageError>,
     /// The outcomes so far of an entry whose next command waits for the repair of an older entry.
     pub(super) paused: Option<Vec<crate::command::Outcome>>,
+    pub(super) receipts: super::receipts::Receipts,
     pub(super) matcher: Matcher,
     pub(super) meter: super::meter::Meter,
     pub(super) commands_since_sweep: usize,

@@ -7,6 +7,7 @@ use mainstem_record::{Reader, Truncated};
 
 pub(crate) use self::request::PeerRequest;
 pub(crate) use self::response::{PeerResponse, ResponseBody, decode_response, encode_response};
+use crate::command::InvalidCommand;
 use crate::config::InvalidConfig;
 use crate::meta::InvalidMetadata;
 
@@ -29,6 +30,8 @@ pub(crate) enum Malformed {
     Count,
     #[error("string is not valid UTF-8")]
     Text,
+    #[error(transparent)]
+    Outcome(#[from] InvalidCommand),
     #[error(transparent)]
     Metadata(#[from] InvalidMetadata),
     #[error(transparent)]
@@ -75,6 +78,7 @@ mod tests {
         prop_oneof![
             any::<u64>().prop_map(|seq| Outcome::Stored { seq }),
             any::<u64>().prop_map(|seq| Outcome::RollingUp { seq }),
+            any::<Vec<u8>>().prop_map(|receipt| Outcome::Receipt(receipt.into())),
             any::<u64>().prop_map(|seq| Outcome::Duplicate { seq }),
             any::<u64>().prop_map(|seq| Outcome::Counted {
                 seq,

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use mainstem_record::{Reader, Writer};
+use mainstem_streams_state::outcomes::{self, get_error, put_error};
 
 use super::{MAX_COMMANDS, MAX_STREAMS, Malformed, VERSION, check_version, read_count, read_group};
 use crate::command::{Outcome, StreamId};
@@ -67,55 +68,11 @@ pub(crate) fn decode_response<T: ResponseBody>(bytes: &[u8]) -> Result<PeerRespo
 
 impl ResponseBody for Vec<Outcome> {
     fn write(&self, out: &mut Vec<u8>) {
-        out.put_varint(self.len() as u64);
-        for outcome in self {
-            let (kind, number) = match outcome {
-                Outcome::Stored { seq } => (0, *seq),
-                Outcome::Duplicate { seq } => (1, *seq),
-                Outcome::Done { removed } => (2, *removed),
-                Outcome::Partial { removed } => (3, *removed),
-                Outcome::RollingUp { seq } => (10, *seq),
-                // It belongs to no command, so no peer waits for it.
-                Outcome::Entry(_) => (2, 0),
-                Outcome::Counted { seq, total } => {
-                    out.put_u8(9);
-                    out.put_varint(*seq);
-                    out.put_bytes(total.as_bytes());
-                    continue;
-                }
-                Outcome::Refused(error) => {
-                    out.put_u8(4);
-                    put_error(out, error);
-                    continue;
-                }
-            };
-            out.put_u8(kind);
-            out.put_varint(number);
-        }
+        outcomes::encode(self, out);
     }
 
     fn read(bytes: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let count = read_count(bytes, MAX_COMMANDS)?;
-        let one = |bytes: &mut Reader<'_>| {
-            Ok(match bytes.u8()? {
-                0 => Outcome::Stored { seq: bytes.varint()? },
-                1 => Outcome::Duplicate { seq: bytes.varint()? },
-                2 => Outcome::Done {
-                    removed: bytes.varint()?,
-                },
-                3 => Outcome::Partial {
-                    removed: bytes.varint()?,
-                },
-                4 => Outcome::Refused(get_error(bytes)?),
-                10 => Outcome::RollingUp { seq: bytes.varint()? },
-                9 => Outcome::Counted {
-                    seq: bytes.varint()?,
-                    total: String::from_utf8_lossy(bytes.bytes()?).into(),
-                },
-                other => return Err(Malformed::Kind(other)),
-            })
-        };
-        (0..count).map(|_| one(bytes)).collect()
+        Ok(outcomes::decode(bytes)?)
     }
 }
 
@@ -290,16 +247,4 @@ impl ResponseBody for Vec<(StreamId, StreamInfo)> {
         let count = read_count(bytes, MAX_STREAMS)?;
         (0..count).map(|_| one(bytes)).collect()
     }
-}
-
-fn put_error(out: &mut Vec<u8>, error: &Error) {
-    // Serializing an enum of numbers and strings cannot fail.
-    let json = serde_json::to_vec(error).unwrap_or_default();
-    out.put_bytes(&json);
-}
-
-/// Decodes an error. An unknown one from a newer node becomes `NotAvailable`.
-fn get_error(bytes: &mut Reader<'_>) -> Result<Error, Malformed> {
-    let json = bytes.bytes()?;
-    Ok(serde_json::from_slice(json).unwrap_or(Error::NotAvailable))
 }

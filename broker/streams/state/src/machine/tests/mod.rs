@@ -5,6 +5,7 @@ mod jobs;
 mod marks;
 mod model;
 mod moving;
+mod receipts;
 mod scans;
 mod selections;
 mod store;
