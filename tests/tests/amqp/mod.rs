@@ -19,6 +19,7 @@ mod operate;
 mod permissions;
 mod protocols;
 mod stomp_exchanges;
+mod unconfirmed;
 
 fn amqp_url(server: &Server) -> Result<String> {
     Ok(format!("amqp://guest:guest@{}/%2F", server.address("amqp")?))

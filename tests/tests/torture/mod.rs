@@ -33,6 +33,7 @@ mod symptoms;
 mod timeline;
 mod timers;
 mod transactions;
+mod unconfirmed;
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -155,6 +156,12 @@ async fn a_cluster_loses_nothing_on_failing_disks() -> Result<()> {
         &FAILING_DISKS,
     )
     .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_cluster_loses_nothing_without_confirms() -> Result<()> {
+    let rounds = env_or("TORTURE_MINUTES", 0.0_f64)?.max(2.0) as usize;
+    unconfirmed::run(rounds, env_or("TORTURE_SEED", 1)?).await
 }
 
 /// The plan of a run in which the cluster is connected to another broker.

@@ -7,6 +7,8 @@ use front_common::ports::Ports;
 use front_queues::{Protocol, consumers};
 use mainstem_core::Conn;
 use mainstem_core::auth::Connected;
+use mainstem_core::retry::LogThrottle;
+use parking_lot::Mutex;
 use wire_amqp::ReplyCode;
 
 use crate::config::{AmqpConfig, DEFAULT_PORT, DEFAULT_TLS_PORT};
@@ -24,6 +26,9 @@ pub struct State {
     pub(crate) channel_errors: AtomicU64,
     /// Messages that were not routed to any queue.
     pub(crate) unroutable: AtomicU64,
+    /// Publishes without confirms that a destination may not have stored.
+    pub(crate) unconfirmed_failures: AtomicU64,
+    pub(crate) unconfirmed_log: Mutex<LogThrottle>,
 }
 
 impl Protocol for Session {

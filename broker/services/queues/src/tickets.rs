@@ -24,7 +24,7 @@ impl Ticket {
         bytes
     }
 
-    fn decode(bytes: &[u8]) -> Option<Self> {
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (worker, rest) = bytes.split_first_chunk()?;
         let (conn, rest) = rest.split_first_chunk()?;
         Some(Self {

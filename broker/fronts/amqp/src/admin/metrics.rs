@@ -58,6 +58,11 @@ impl MetricSource for Metrics {
                 "Messages not routed to any queue.",
                 &self.0.state.unroutable,
             ),
+            (
+                "mainstem_amqp_unconfirmed_failures_total",
+                "Publishes without confirms that a destination refused or may not have stored.",
+                &self.0.state.unconfirmed_failures,
+            ),
         ];
         let counter = |(name, help, counter): (_, _, &std::sync::atomic::AtomicU64)| {
             Family::counter(name, help).with(&[], counter.load(Ordering::Relaxed))

@@ -18,6 +18,7 @@ use crate::connection::handshake;
 use crate::connection::{Connection, send_method};
 use crate::consume::deliver;
 use crate::error::{CloseReason, Refusal};
+use crate::publish::unconfirmed;
 use crate::session::channel;
 use crate::session::client::{Client, NegotiatedParams};
 
@@ -217,6 +218,7 @@ pub(crate) fn poll_resume(connection: &Connection, conn: &Rc<Conn>, cx: &mut Con
         || {
             connection.local.state.batch.borrow_mut().send();
             channel::flush_confirms(connection, conn);
+            unconfirmed::close_failed_channels(connection, conn);
         },
     )
 }

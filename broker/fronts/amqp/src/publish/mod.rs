@@ -10,6 +10,7 @@ pub(crate) mod replies;
 pub(crate) mod route;
 mod spans;
 pub(crate) mod topic;
+pub(crate) mod unconfirmed;
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -246,7 +247,10 @@ pub(crate) fn on_routed(
     let awaited = connection.with_client(|client| {
         let channel = client.channels.get_mut(&number)?;
         match &mut channel.mode {
-            Mode::Plain => None,
+            Mode::Plain => {
+                let new_id = || unconfirmed::operation_id(number, client.pending.reserve_id());
+                Some(Ok(Some(Ok(*channel.unconfirmed_id.get_or_insert_with(new_id)))))
+            }
             Mode::Transaction(transaction) => {
                 let taken = content
                     .take()
@@ -308,7 +312,7 @@ pub(crate) fn check_copy_limit(bytes: usize) -> Result<(), Refusal> {
     }
 }
 
-/// Submits a message to its queues. `awaited` identifies the pending confirm or commit that collects their outcomes. An
+/// Submits a message to its queues. `awaited` identifies the confirm, commit or channel that collects their outcomes. An
 /// unroutable message is returned to the publisher if it is mandatory.
 pub(crate) fn send(
     connection: &Connection,
@@ -339,7 +343,11 @@ pub(crate) fn send(
     });
     let ticket = ticket.map(Ticket::encode);
     let ticket = ticket.as_ref().map_or(&b""[..], |ticket| ticket);
-    for message in content.subjects.messages() {
+    let awaited = awaited.filter(|id| !unconfirmed::is_unconfirmed(*id));
+    for mut message in content.subjects.messages() {
+        // A mandatory message is not returned to its publisher if a persistent session matches it, so it must be stored for that
+        // session.
+        message.at_least_once = awaited.is_some() || content.is_mandatory;
         let is_stored = topic::publish(connection, conn, content, &message, queues, ticket);
         if let Some(awaited) = awaited.filter(|_| is_stored != Some(true)) {
             outcomes::on_outcome(connection, conn, awaited, is_stored.is_none());
@@ -406,6 +414,8 @@ pub(crate) fn send(
             );
             if let Some(awaited) = awaited {
                 outcomes::on_outcome(connection, conn, awaited, true);
+            } else {
+                unconfirmed::record_failure(&connection.local.front.state, conn.id(), &error);
             }
         }
     }

@@ -4,25 +4,32 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use mainstem_core::{Conn, Node};
-use mainstem_queues::{Outcome, notify_workers};
+use mainstem_queues::{Outcome, Ticket, notify_workers};
 use mainstem_streams::Published;
 use wire_amqp::TxCommitOk;
 
 use crate::connection::{Connection, Local, WithClient, send_method};
 use crate::error::Refusal;
 use crate::publish::pending::PendingKind;
+use crate::publish::unconfirmed::{self, is_unconfirmed};
 use crate::session::channel::{self, Mode};
 use crate::session::transactions;
 
 /// Implements [`StreamEvents::published`](mainstem_streams::StreamEvents::published) for this frontend's publishes.
 pub fn published(node: &Arc<Node>, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
-    notify_workers(node, outcomes, handle_on_worker);
+    let is_awaited = |ticket| Ticket::decode(ticket).is_some_and(|ticket| !is_unconfirmed(ticket.number));
+    let mut outcomes = outcomes.filter(|outcome| outcome.result.is_err() || is_awaited(outcome.ticket));
+    notify_workers(node, &mut outcomes, handle_on_worker);
 }
 
 fn handle_on_worker(outcomes: Vec<Outcome>) {
     let Some(local) = Local::current() else { return };
     let mut conns = Vec::new();
     for (ticket, error) in outcomes {
+        let unconfirmed_error = error.as_ref().filter(|_| is_unconfirmed(ticket.number));
+        if let Some(error) = unconfirmed_error {
+            unconfirmed::record_failure(&local.front.state, ticket.conn, error);
+        }
         let Some(pair) = local.pair(ticket.conn) else {
             continue;
         };
@@ -32,7 +39,10 @@ fn handle_on_worker(outcomes: Vec<Outcome>) {
                 pair.connection.label(&pair.conn)
             );
         }
-        on_outcome(&pair.connection, &pair.conn, ticket.number, error.is_some());
+        match unconfirmed_error {
+            Some(error) => unconfirmed::on_failure(&pair.connection, &pair.conn, ticket.number, error),
+            None => on_outcome(&pair.connection, &pair.conn, ticket.number, error.is_some()),
+        }
         if conns.last() != Some(&ticket.conn) {
             conns.push(ticket.conn);
         }

@@ -65,6 +65,12 @@ impl PendingOperations {
         self.last_id
     }
 
+    /// Returns an ID without registering an operation.
+    pub(crate) fn reserve_id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
+    }
+
     /// Records an outcome. Returns the completed operation if it was the last.
     pub(crate) fn on_outcome(&mut self, number: u64, is_failed: bool) -> Option<Completion> {
         let entries = self.entries.get_mut(&number)?;

@@ -163,9 +163,6 @@ pub(crate) fn publish(
             .extend(mainstem_message::amqp::encode(None, &content.properties)),
         payload: &content.body,
         id: &topics::message_id(&connection.info.message_id(), message),
-        // A mandatory message is not returned to its publisher if a persistent session matches it, so it must be stored for that
-        // session.
-        at_least_once: ack.is_some() || content.is_mandatory,
         exclude: &queues.iter().map(StreamRef::id).collect::<Vec<_>>(),
         ..*message
     };

@@ -29,6 +29,8 @@ pub(crate) struct Channel {
     /// Whether the broker has sent `channel.close`. Frames are ignored until the client confirms it.
     is_closing: bool,
     pub(crate) mode: Mode,
+    /// The operation ID of the publishes without confirms, from the first one on.
+    pub(crate) unconfirmed_id: Option<u64>,
     /// The prefetch count for new consumers. 0 means unlimited.
     pub(crate) prefetch: u32,
     /// The time from which `prefetch` also applies to running consumers.
@@ -249,6 +251,7 @@ pub(crate) fn refuse(
 fn release(connection: &Connection, conn: &Rc<Conn>, number: u16) {
     let readers = connection.with_client(|client| {
         client.pending.remove_channel(number);
+        client.failed_channels.remove(&number);
         let mut out = Vec::new();
         if let Some(channel) = client.channels.get_mut(&number)
             && let Mode::Confirm(confirms) = &mut channel.mode

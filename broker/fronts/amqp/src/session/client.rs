@@ -29,6 +29,8 @@ pub(crate) struct Client {
     pub(crate) readers: Readers<Reader>,
     /// Publishes and transactions that wait for their outcomes.
     pub(crate) pending: PendingOperations,
+    /// The channels to close because a publish without confirms was given up.
+    pub(crate) failed_channels: BTreeMap<u16, mainstem_streams::Error>,
     pub(crate) pending_get: Option<PendingGet>,
     /// The account's exchanges, cached on first use.
     pub(crate) topology: Option<Arc<Topology>>,
@@ -60,6 +62,7 @@ impl Client {
             channels: BTreeMap::new(),
             readers: Readers::default(),
             pending: PendingOperations::default(),
+            failed_channels: BTreeMap::new(),
             pending_get: None,
             topology: None,
             routes: None,
