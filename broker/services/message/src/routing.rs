@@ -144,11 +144,9 @@ pub fn with_delay_elapsed(block: &[u8]) -> Vec<u8> {
     writer.finish()
 }
 
-/// The priority in a queue; 0 by default.
-pub fn priority(block: &[u8]) -> u8 {
-    block::find_trusted(block, PRIORITY)
-        .and_then(|header| header.number())
-        .unwrap_or_default()
+/// The priority in a queue, if the publisher set one.
+pub fn priority(block: &[u8]) -> Option<u8> {
+    block::find_trusted(block, PRIORITY)?.number()
 }
 
 /// The message's time to live in a queue.

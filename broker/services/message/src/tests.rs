@@ -115,7 +115,7 @@ fn assert_sets_no_protected_property(block: &[u8]) {
     assert_eq!((mqtt.envelope, mqtt.expiry_s), (Envelope::default(), None));
     assert_eq!(
         (priority(block), ttl_ms(block), due_ms(block), route(block)),
-        (0, None, None, None)
+        (None, None, None, None)
     );
     assert_eq!(
         (properties.user_id, properties.expiration, properties.priority),
@@ -337,7 +337,7 @@ fn untagged_queue_messages_read_as_before() {
     );
     assert_eq!(
         (ttl_ms(block), priority(block), route(block)),
-        (Some(50), 3, Some(("shop".into(), b" a".into())))
+        (Some(50), Some(3), Some(("shop".into(), b" a".into())))
     );
     let block = b"NATS/1.0\r\nMQTT-QoS: 1\r\nMQTT-Expiry: 1\r\nMQTT-Content-Type: text/plain\r\na%3A%20b: %20x%0D%0A\r\n\r\n";
     let expected = [

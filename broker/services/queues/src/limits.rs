@@ -8,7 +8,7 @@ use mainstem_streams::machine::{MAX_READY_BYTES_KEY, MAX_READY_KEY, PADDED_FROM_
 
 use crate::arguments::{Arguments, DEAD_LETTER_EXCHANGE, MAX_AGE, REJECT_PUBLISH_DLX, Value};
 use crate::names;
-use crate::priorities::MAX_PRIORITY;
+use crate::priorities::has_implicit_priorities;
 use crate::stream_queues::{self, interval_ns};
 
 const MILLISECOND: Duration = Duration::from_millis(1);
@@ -62,13 +62,7 @@ impl Arguments {
         }
     }
 
-    /// The highest message priority; 0 if the queue has no priorities.
-    pub(crate) fn max_priority(&self) -> u8 {
-        let max = self.number(MAX_PRIORITY).and_then(|max| u8::try_from(max).ok());
-        max.unwrap_or_default()
-    }
-
-    fn policy(&self) -> QueuePolicy {
+    fn policy(&self, config: &StreamConfig) -> QueuePolicy {
         let limit = |name| self.number(name).filter(|_| !self.refuses_new());
         QueuePolicy {
             max_age_ns: self.number("x-message-ttl").map(ms_to_ns),
@@ -81,6 +75,7 @@ impl Arguments {
             has_dead_letter_target: self.text(DEAD_LETTER_EXCHANGE).is_some(),
             unused_ns: self.number("x-expires").map(ms_to_ns),
             is_single_active: self.get("x-single-active-consumer") == Some(Value::Boolean(true)),
+            has_implicit_priorities: has_implicit_priorities(config),
         }
     }
 }
@@ -96,11 +91,10 @@ fn ms_to_ns(ms: u64) -> u64 {
         .min(MAX_DURATION_NS)
 }
 
-/// Implements [`StreamEvents::published`](mainstem_streams::StreamEvents::published): passes publish outcomes to the topic
-/// service.
+/// Implements [`StreamEvents::queue_policy`](mainstem_streams::StreamEvents::queue_policy).
 pub fn policy_of(config: &StreamConfig) -> QueuePolicy {
     let arguments = Arguments::effective(&config.metadata).filter(|_| names::is_queue_name(&config.name));
-    arguments.map_or_else(QueuePolicy::default, |arguments| arguments.policy())
+    arguments.map_or_else(QueuePolicy::default, |arguments| arguments.policy(config))
 }
 
 /// Returns a message's own TTL from its header block. As in RabbitMQ, `expiration` is in milliseconds.

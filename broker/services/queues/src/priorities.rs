@@ -4,43 +4,84 @@
 use mainstem_streams::config::StreamConfig;
 use mainstem_streams::{StreamRef, Streams};
 
-use crate::arguments::Arguments;
+use crate::arguments::{QUEUE_TYPE, QUORUM};
 use crate::names::{self, subject_of_stream};
 
 pub(crate) const MAX_PRIORITY: &str = "x-max-priority";
 /// Separates a queue's subject from a message's priority.
 const PRIORITY_INFIX: &str = ".priority.";
 
-/// The subject for a message of this priority in a queue. `streams` is consulted only for a nonzero priority.
-pub fn subject_by_priority(streams: Option<&Streams>, stream: &StreamRef, priority: u8) -> String {
-    let subject = subject_of_stream(stream);
-    let Some(streams) = streams.filter(|_| priority > 0) else {
-        return subject;
-    };
-    let metadata = streams.metadata(stream.account(), stream.name());
-    let arguments = metadata.and_then(|metadata| Arguments::from_metadata(&metadata));
-    match arguments.map_or(0, |arguments| arguments.max_priority().min(priority)) {
-        0 => subject,
-        priority => format!("{subject}{PRIORITY_INFIX}{priority}"),
+/// A queue's priority levels, from 0 to `highest`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Levels {
+    highest: u8,
+    /// The level of messages without a priority. It uses the queue's own subject.
+    default: u8,
+}
+
+/// The levels of a quorum queue without `x-max-priority`, as in RabbitMQ 4.3.
+const QUORUM_LEVELS: Levels = Levels {
+    highest: 31,
+    default: 4,
+};
+
+impl Levels {
+    fn of(config: &StreamConfig) -> Option<Self> {
+        let queue_type = config.metadata.get(QUEUE_TYPE)?;
+        if let Some(highest) = config.metadata.get(MAX_PRIORITY) {
+            return Some(Self {
+                highest: highest.trim().parse().ok()?,
+                default: 0,
+            });
+        }
+        // A queue with more subjects belongs to a subscription, and stores messages under their topics instead.
+        (**queue_type == *QUORUM && config.subjects.len() == 1).then_some(QUORUM_LEVELS)
+    }
+
+    fn subject(self, mut queue_subject: String, priority: u8) -> String {
+        let level = priority.min(self.highest);
+        if level != self.default {
+            queue_subject.extend([PRIORITY_INFIX, itoa::Buffer::new().format(level)]);
+        }
+        queue_subject
     }
 }
 
-/// Implements [`StreamEvents::published`](mainstem_streams::StreamEvents::published): passes publish outcomes to the topic
-/// service.
+/// Whether the queue has priorities although no argument asks for them.
+pub(crate) fn has_implicit_priorities(config: &StreamConfig) -> bool {
+    Levels::of(config) == Some(QUORUM_LEVELS)
+}
+
+/// The subject for a message of this priority in a queue. `streams` is consulted only if the message has a priority.
+pub fn subject_by_priority(streams: Option<&Streams>, stream: &StreamRef, priority: Option<u8>) -> String {
+    let subject = subject_of_stream(stream);
+    if let (Some(streams), Some(priority)) = (streams, priority)
+        && let Some(config) = streams.config(stream.account(), stream.name())
+        && let Some(levels) = Levels::of(&config)
+        // Older nodes store every message of a quorum queue at the default level, which would reorder equal priorities.
+        && (levels != QUORUM_LEVELS || streams.cluster().load_format_version() >= 7)
+    {
+        return levels.subject(subject, priority);
+    }
+    subject
+}
+
+/// Implements [`StreamEvents::priority_subjects`](mainstem_streams::StreamEvents::priority_subjects).
 pub fn priority_subjects(config: &StreamConfig) -> Vec<Box<str>> {
-    let arguments = Arguments::from_metadata(&config.metadata).filter(|_| names::is_queue_name(&config.name));
-    let highest = arguments.map_or(0, |arguments| arguments.max_priority());
+    let (true, Some(levels)) = (names::is_queue_name(&config.name), Levels::of(config)) else {
+        return Vec::new();
+    };
     let subject = names::subject_of_stream_name(&config.name);
-    (1..=highest)
+    (1..=levels.highest)
         .rev()
-        .map(|priority| format!("{subject}{PRIORITY_INFIX}{priority}").into())
+        .map(|priority| levels.subject(subject.clone(), priority).into())
         .collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::priority_of;
+    use crate::{Arguments, priority_of};
 
     #[test]
     fn subjects_are_listed_highest_priority_first() {
@@ -63,8 +104,8 @@ mod tests {
 
     #[test]
     fn priority_is_read_from_the_header() {
-        assert_eq!(priority_of(b"NATS/1.0\r\npriority: 7\r\n\r\n"), 7);
-        assert_eq!(priority_of(b"NATS/1.0\r\npriority: high\r\n\r\n"), 0);
-        assert_eq!(priority_of(b""), 0);
+        assert_eq!(priority_of(b"NATS/1.0\r\npriority: 7\r\n\r\n"), Some(7));
+        assert_eq!(priority_of(b"NATS/1.0\r\npriority: high\r\n\r\n"), None);
+        assert_eq!(priority_of(b""), None);
     }
 }

@@ -26,6 +26,8 @@ pub struct QueuePolicy {
     pub unused_ns: Option<u64>,
     /// Whether the queue has a single active consumer.
     pub is_single_active: bool,
+    /// If set, the queue is served in stream order, which is cheaper, until it holds messages of different priorities.
+    pub has_implicit_priorities: bool,
 }
 
 /// The reason that a message is dead-lettered or dropped.

@@ -68,7 +68,7 @@ pub(crate) struct Content {
     pub(crate) is_response: bool,
     /// The encoded properties.
     pub(crate) properties: Vec<u8>,
-    priority: u8,
+    priority: Option<u8>,
     /// The delay before its exchange routes it to queues.
     pub(crate) delay_ms: Option<u64>,
     body_bytes: usize,
@@ -151,7 +151,7 @@ pub(crate) fn on_content_header(
         encode::properties(&mut content.properties, &header.properties);
         content.user = header.properties.user_id.map(|user| user.0.into());
         content.has_headers = header.properties.headers.is_some();
-        content.priority = header.properties.priority.unwrap_or_default();
+        content.priority = header.properties.priority;
         content.body_bytes = len;
         content.body.reserve_exact(len.min(SMALL_MESSAGE_BYTES));
     })

@@ -103,7 +103,7 @@ impl Service {
         wire_amqp::encode::properties(&mut encoded, &properties);
         let block = amqp::encode(route.map(|exchange| (exchange, key)), &encoded);
         let streams = &self.store()?.streams;
-        let subject = subject_by_priority(Some(streams), &queue, properties.priority.unwrap_or(0));
+        let subject = subject_by_priority(Some(streams), &queue, properties.priority);
         let record = mainstem_queues::build_publish(Origin::AMQP, subject.as_bytes(), &block, payload);
         streams.publishing().store(&queue, &record).await?;
         Ok(Imported {

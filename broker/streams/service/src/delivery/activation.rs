@@ -215,7 +215,7 @@ pub(super) fn restore_consumer(
     let mut consumer = consumer_from_state(key, handle, state, stream_state, now_ns);
     consumer.is_paused = state.config.pause_until_ns > wall_ns;
     if consumer.owners.is_some() {
-        consumer.priorities = Priorities::for_stream(events, &stream_state.config);
+        consumer.priorities = Priorities::for_stream(events, stream_state);
     }
     let lead_ns = view.last_timestamp_ns().saturating_sub(wall_ns);
     restore_pending(&mut consumer, state, (now_ns, wall_ns), lead_ns);

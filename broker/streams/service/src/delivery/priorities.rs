@@ -10,14 +10,15 @@ use std::collections::BTreeSet;
 
 use mainstem_storage::StorageError;
 
+use super::ConsumerEngine;
 use super::consumer::Consumer;
+use super::input::ConsumerKey;
 use super::pending::PendingAcks;
 use super::picks::{Pick, Picks, StopReason, try_pick};
 use super::selectors::SelectorBacklogs;
 use crate::command::StreamId;
-use crate::config::StreamConfig;
 use crate::events::{Selector, StreamEvents};
-use crate::machine::{Position, View};
+use crate::machine::{Position, StreamState, View};
 use crate::matching::Filters;
 
 /// A queue's priority levels, and its readers' scan positions in them.
@@ -59,9 +60,12 @@ impl Backlog {
 }
 
 impl Priorities {
-    /// Returns `None` if the stream has no priorities.
-    pub(super) fn for_stream(events: &dyn StreamEvents, config: &StreamConfig) -> Option<Box<Self>> {
-        let filters = events.priority_subjects(config);
+    /// Returns `None` if the stream has no priorities, or does not need its implicit ones yet.
+    pub(super) fn for_stream(events: &dyn StreamEvents, stream: &StreamState) -> Option<Box<Self>> {
+        if stream.num_subjects <= 1 && events.queue_policy(&stream.config).has_implicit_priorities {
+            return None;
+        }
+        let filters = events.priority_subjects(&stream.config);
         (!filters.is_empty()).then(|| {
             Box::new(Self {
                 filters: filters.iter().map(|subject| Filters::new([&**subject])).collect(),
@@ -71,7 +75,7 @@ impl Priorities {
     }
 
     /// Adopts the priorities of a reconfigured stream, and resets all scan positions.
-    pub(super) fn replace(&mut self, new: Self) {
+    fn replace(&mut self, new: Self) {
         self.filters = new.filters;
         self.backlogs().for_each(|backlog| backlog.next_seqs.clear());
     }
@@ -209,6 +213,63 @@ pub(super) fn pick_by_priority(
         pick.pending = left;
     }
     Ok(())
+}
+
+impl ConsumerEngine {
+    /// Switches a queue to out-of-order delivery, unless it uses that already.
+    pub(super) fn deliver_out_of_order(&mut self, key: ConsumerKey) -> Option<&mut Priorities> {
+        if self.consumers.get(&key)?.priorities.is_none() {
+            let settled = self.uncommitted_acks(key).collect();
+            let consumer = self.consumers.get_mut(&key)?;
+            consumer.priorities = Some(Box::new(Priorities {
+                settled,
+                ..Priorities::default()
+            }));
+            if consumer.maybe_delivered_seq < consumer.next_seq {
+                // Every message that a previous leader may have delivered has been delivered since.
+                consumer.maybe_delivered_seq = 0;
+            }
+        }
+        self.consumers.get_mut(&key)?.priorities.as_deref_mut()
+    }
+
+    /// Loads a queue's priority levels from its stream.
+    pub(super) fn load_priorities(&mut self, key: ConsumerKey) {
+        let events = &*self.parts.events;
+        let new = self
+            .parts
+            .machine
+            .with(|view| Priorities::for_stream(events, view.stream(key.0)?));
+        let is_out_of_order = self
+            .consumers
+            .get(&key)
+            .is_some_and(|consumer| consumer.priorities.is_some());
+        if (new.is_some() || is_out_of_order)
+            && let Some(priorities) = self.deliver_out_of_order(key)
+        {
+            priorities.replace(*new.unwrap_or_default());
+        }
+    }
+
+    /// Loads a queue's implicit priority levels once it holds messages of more than one.
+    pub(super) fn check_implicit_priorities(&mut self, key: ConsumerKey) {
+        if let Some(consumer) = self.consumers.get(&key)
+            && consumer
+                .dead_letters
+                .as_ref()
+                .is_some_and(|dead| dead.policy.has_implicit_priorities)
+            && consumer
+                .priorities
+                .as_ref()
+                .is_none_or(|priorities| priorities.filters.is_empty())
+            && self
+                .parts
+                .machine
+                .with(|view| view.stream(key.0).is_some_and(|stream| stream.num_subjects > 1))
+        {
+            self.load_priorities(key);
+        }
+    }
 }
 
 impl Consumer {

@@ -11,7 +11,6 @@ use super::consumer::Consumer;
 use super::dead_messages::{DeadLetterState, HeadScan, scan_head};
 use super::input::ConsumerKey;
 use super::picks::Pick;
-use super::priorities::Priorities;
 use super::reading::{DiskRead, Entries};
 use super::slice::{FrameLocation, load};
 use crate::dead_letters::{DeadLetter, DeadLetterCause, DeadLetters};
@@ -37,12 +36,16 @@ const MAX_SCANS_PER_TURN: usize = 64;
 impl ConsumerEngine {
     /// Loads the queue policy and priorities from the stream's configuration. Does nothing for other consumers.
     pub(super) fn load_queue_policy(&mut self, key: ConsumerKey) {
-        let machine = Arc::clone(&self.parts.machine);
-        let Some(consumer) = self
+        if self
             .consumers
-            .get_mut(&key)
-            .filter(|active| active.owners.is_some())
-        else {
+            .get(&key)
+            .is_none_or(|consumer| consumer.owners.is_none())
+        {
+            return;
+        }
+        self.load_priorities(key);
+        let machine = Arc::clone(&self.parts.machine);
+        let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };
         let config = machine.with(|view| Some(Arc::clone(&view.stream(key.0)?.config)));
@@ -56,11 +59,6 @@ impl ConsumerEngine {
         dead.policy = policy;
         dead.padding = config.as_deref().map(Padding::from_config).unwrap_or_default();
         dead.last_use = (self.now_ns, false);
-        let priorities = config.and_then(|config| Priorities::for_stream(&*self.parts.events, &config));
-        match (&mut consumer.priorities, priorities) {
-            (Some(priorities), new) => priorities.replace(*new.unwrap_or_default()),
-            (priorities, new) => *priorities = new,
-        }
         if consumer.single_active.is_some() != policy.is_single_active {
             consumer.single_active = policy.is_single_active.then(Box::default);
         }

@@ -14,7 +14,7 @@ use super::ConsumerEngine;
 use super::consumer::Consumer;
 use super::input::ConsumerKey;
 use super::picks::StopReason;
-use super::priorities::{Backlog, Priorities};
+use super::priorities::Backlog;
 use super::reading::Entries;
 use super::waiting::WaitingPull;
 use crate::events::Selector;
@@ -102,17 +102,9 @@ fn inbox_of(request: &WaitingPull) -> Option<&Bytes> {
 impl ConsumerEngine {
     /// Returns the selector of the reader at `inbox`. The first selector switches the queue to out-of-order delivery.
     pub(super) fn selector_of(&mut self, key: ConsumerKey, inbox: &Bytes) -> Option<Selector> {
-        let consumer = self
-            .consumers
-            .get(&key)
-            .filter(|active| active.owners.is_some())?;
+        self.consumers.get(&key)?.owners.as_ref()?;
         let selector = self.parts.events.selector(inbox)?;
-        if consumer.priorities.is_none() {
-            let mut priorities = Box::<Priorities>::default();
-            self.uncommitted_acks(key)
-                .for_each(|seq| priorities.mark_settled(seq));
-            self.consumers.get_mut(&key)?.priorities = Some(priorities);
-        }
+        self.deliver_out_of_order(key)?;
         let consumer = self.consumers.get_mut(&key)?;
         let backlogs = consumer
             .priorities

@@ -26,6 +26,7 @@ impl ConsumerEngine {
 
     /// Like [`serve`](Self::serve), with log entries that were just read from disk.
     pub(super) fn serve_with(&mut self, key: ConsumerKey, read: &Entries) {
+        self.check_implicit_priorities(key);
         let is_clear = self.remove_dead_messages(key, read);
         self.send_dead_letters(key, read);
         if is_clear && self.may_deliver(key) {
