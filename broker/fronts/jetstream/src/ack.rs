@@ -18,6 +18,8 @@ pub(crate) const PREFIX: &str = "$JS.ACK.";
 pub(crate) const FILTER: &str = "$JS.ACK.>";
 /// Payload of [`AckKind::Unseen`], used only between nodes.
 const UNSEEN_PAYLOAD: &str = "-NAK unseen";
+/// Payload of [`AckKind::Return`], used only between nodes. Older nodes read it as a plain `-NAK`.
+const RETURN_PAYLOAD: &str = "-NAK return";
 /// Number of tokens after the prefix, in each of the two forms.
 const TOKENS: usize = 7;
 const TOKENS_WITH_DOMAIN: usize = 9;
@@ -152,6 +154,7 @@ pub(crate) fn format_payload(kind: &AckKind) -> String {
         AckKind::Progress => "+WPI".to_owned(),
         AckKind::Nak { delay_ns } => format!("-NAK {{\"delay\":{delay_ns}}}"),
         AckKind::Unseen => UNSEEN_PAYLOAD.to_owned(),
+        AckKind::Return => RETURN_PAYLOAD.to_owned(),
         AckKind::Term { reason } => format!("+TERM {reason}"),
         AckKind::Next(request) => format!("+NXT {}", pull::write(request)),
     }
@@ -170,6 +173,7 @@ pub(crate) fn parse_kind(payload: &[u8], reply: &Bytes) -> AckKind {
             }
         }
         _ if payload == UNSEEN_PAYLOAD.as_bytes() => AckKind::Unseen,
+        _ if payload == RETURN_PAYLOAD.as_bytes() => AckKind::Return,
         _ if payload.starts_with(b"-NAK") => AckKind::Nak {
             delay_ns: nak_delay(&payload[4..]),
         },
@@ -284,6 +288,7 @@ mod tests {
             AckKind::Nak { delay_ns: 0 },
             AckKind::Nak { delay_ns: 5 },
             AckKind::Unseen,
+            AckKind::Return,
             AckKind::Term { reason },
             AckKind::Next(request),
         ] {

@@ -6,6 +6,7 @@ use std::fmt;
 use mainstem_streams::config::Metadata;
 use serde_json::Value as Json;
 
+use crate::delayed_retry::{RETRY_ARGUMENTS, RETRY_MAX, RETRY_MIN, RETRY_TYPE};
 use crate::priorities::MAX_PRIORITY;
 use crate::stream_queues::interval_ns;
 
@@ -91,7 +92,7 @@ const NON_NEGATIVE: ArgumentType = ArgumentType::Integer(0, i64::MAX, "a number 
 const POSITIVE: ArgumentType = ArgumentType::Integer(1, i64::MAX, "a number of at least 1");
 
 /// All known arguments, sorted by name. Those that select RabbitMQ's storage options are accepted but have no effect.
-const KNOWN_ARGUMENTS: [(&str, ArgumentType); 25] = [
+const KNOWN_ARGUMENTS: [(&str, ArgumentType); 28] = [
     (CONSUMER_TIMEOUT, POSITIVE),
     (DEAD_LETTER_EXCHANGE, ArgumentType::Text),
     (DEAD_LETTER_ROUTING_KEY, ArgumentType::Text),
@@ -100,6 +101,15 @@ const KNOWN_ARGUMENTS: [(&str, ArgumentType); 25] = [
         ArgumentType::OneOf(
             &["at-most-once", "at-least-once"],
             "at-most-once or at-least-once",
+        ),
+    ),
+    (RETRY_MAX, POSITIVE),
+    (RETRY_MIN, POSITIVE),
+    (
+        RETRY_TYPE,
+        ArgumentType::OneOf(
+            &["disabled", "all", "failed", "returned"],
+            "disabled, all, failed or returned",
         ),
     ),
     (
@@ -318,11 +328,14 @@ impl Arguments {
         self.0.iter().map(|(name, value)| (*name, value))
     }
 
-    /// Merges a policy's arguments. For numeric limits the smaller value wins; otherwise the queue's own argument does.
+    /// Merges a policy's arguments. For numeric limits the smaller value wins; otherwise the queue's own argument does,
+    /// except for the type of delayed retry.
     pub(crate) fn merge_policy(mut self, policy: Self) -> Self {
         for (name, policy_value) in policy.0 {
             let own = self.0.entry(name).or_insert_with(|| policy_value.clone());
-            if let (Value::Integer(own), Value::Integer(policy_value)) = (own, policy_value) {
+            if name == RETRY_TYPE {
+                *own = policy_value;
+            } else if let (Value::Integer(own), Value::Integer(policy_value)) = (own, policy_value) {
                 // A negative limit means unlimited.
                 *own = std::cmp::min_by_key(*own, policy_value, |limit| *limit as u64);
             }
@@ -390,7 +403,12 @@ impl Arguments {
         // A declaration without a type matches classic and quorum queues alike: in RabbitMQ, quorum may be the virtual host's
         // default type.
         let is_default_type = !self.0.contains_key(QUEUE_TYPE) && !current.is_stream();
-        let is_exempt = |name| name == CONSUMER_TIMEOUT || (name == QUEUE_TYPE && is_default_type);
+        // Queues from before delayed retry was supported lack its arguments, although their clients declare them.
+        let is_exempt = |name| {
+            name == CONSUMER_TIMEOUT
+                || RETRY_ARGUMENTS.contains(&name)
+                || (name == QUEUE_TYPE && is_default_type)
+        };
         let names = || {
             KNOWN_ARGUMENTS
                 .iter()

@@ -104,7 +104,7 @@ impl Queues {
         }))
     }
 
-    /// Removes all ready messages and returns their number.
+    /// Removes all ready and delayed messages and returns their number.
     ///
     /// # Errors
     /// As [`Queues::counts`].
@@ -152,9 +152,10 @@ impl Queues {
     pub(crate) async fn purge_on_leader(&self, account: &str, stream: &str) -> Result<Bytes, Error> {
         let streams = self.streams()?;
         let info = streams.consumers().info(account, stream, CONSUMER).await?;
-        let counts = Counts::from_consumer_info(&info, streams.clock());
+        let mut counts = Counts::from_consumer_info(&info, streams.clock());
+        counts.ready += info.num_delayed as u64;
         // With no readers and nothing unacknowledged, the whole stream can be purged at once.
-        if info.readers.is_empty() && info.num_ack_pending == info.num_returned {
+        if info.readers.is_empty() && info.num_ack_pending == info.num_returned + info.num_delayed {
             streams.purge(account, stream, PurgeOptions::default()).await?;
         } else {
             streams

@@ -10,6 +10,7 @@ mod commands;
 mod counts;
 mod dead_letters;
 mod declarations;
+mod delayed_retry;
 mod delays;
 mod delivery;
 pub mod inboxes;

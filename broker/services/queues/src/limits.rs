@@ -14,7 +14,7 @@ use crate::stream_queues::{self, interval_ns};
 const MILLISECOND: Duration = Duration::from_millis(1);
 
 impl Arguments {
-    fn number(&self, name: &str) -> Option<u64> {
+    pub(crate) fn number(&self, name: &str) -> Option<u64> {
         match self.get(name)? {
             Value::Integer(number) => u64::try_from(number).ok(),
             _ => None,
@@ -76,6 +76,7 @@ impl Arguments {
             unused_ns: self.number("x-expires").map(ms_to_ns),
             is_single_active: self.get("x-single-active-consumer") == Some(Value::Boolean(true)),
             has_implicit_priorities: has_implicit_priorities(config),
+            delayed_retry: self.delayed_retry(),
         }
     }
 }
@@ -86,7 +87,7 @@ const MAX_LENGTH_BYTES: &str = "x-max-length-bytes";
 /// Cap on durations (over a century), so that adding a timestamp cannot overflow.
 const MAX_DURATION_NS: u64 = u64::MAX / 4;
 
-fn ms_to_ns(ms: u64) -> u64 {
+pub(crate) fn ms_to_ns(ms: u64) -> u64 {
     ms.saturating_mul(MILLISECOND.as_nanos() as u64)
         .min(MAX_DURATION_NS)
 }

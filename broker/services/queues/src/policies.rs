@@ -20,6 +20,7 @@ use serde_json::Value as Json;
 
 use crate::arguments::{ArgumentError, Arguments, CONSUMER_TIMEOUT, DELIVERY_LIMIT, QUEUE_TYPE, Value};
 use crate::commands::QueueCommand;
+use crate::delayed_retry::RETRY_ARGUMENTS;
 use crate::limits::refine_limits;
 use crate::pattern::Pattern;
 use crate::permissions::{self, Denied};
@@ -85,6 +86,8 @@ pub enum PolicyError {
     ApplyTo(Box<str>),
     #[error("a policy cannot set '{0}': it is fixed when the queue is declared")]
     Fixed(&'static str),
+    #[error("{0} is not available until every node is upgraded to format version 7")]
+    NeedsUpgrade(&'static str),
     #[error(transparent)]
     Argument(#[from] ArgumentError),
     #[error(transparent)]
@@ -155,6 +158,7 @@ impl Policy {
             .filter(|(name, _)| !name.starts_with("ha-") && !NON_ARGUMENT_KEYS.contains(&name.as_str()));
         let given = queue_keys.map(|(name, value)| (format!("x-{name}"), Value::from(value)));
         let arguments = Arguments::new_partial(given)?;
+        arguments.check_retry_policy()?;
         if let Some((name, _)) = arguments
             .iter()
             .find(|(name, _)| IMMUTABLE_ARGUMENTS.contains(name))
@@ -301,7 +305,13 @@ impl Queues {
     pub async fn set_policy(&self, principal: &Principal, policy: &Policy) -> Result<(), PolicyError> {
         permissions::change_policies(principal)?;
         let account = &principal.account().name;
-        policy.validate()?;
+        let arguments = policy.validate()?.arguments;
+        // An older node would skip the whole policy, because it does not know these keys.
+        if RETRY_ARGUMENTS.iter().any(|name| arguments.get(name).is_some())
+            && self.streams()?.cluster().require_format_7().await?.is_none()
+        {
+            return Err(PolicyError::NeedsUpgrade("delayed retry"));
+        }
         let config = StreamConfig {
             name: POLICY_STREAM.into(),
             subjects: vec![POLICY_STREAM.into()],

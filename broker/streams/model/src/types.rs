@@ -186,6 +186,8 @@ pub struct ConsumerInfo {
     pub num_waiting: usize,
     /// Requeued messages that wait for redelivery.
     pub num_returned: usize,
+    /// The unacknowledged messages of a queue that wait for a delayed retry.
+    pub num_delayed: usize,
     /// If the consumer's deliveries have [owners](crate::OWNED_KEY), the client inboxes that wait for messages or hold
     /// unacknowledged ones. May contain duplicates.
     pub readers: Vec<Bytes>,
@@ -308,6 +310,8 @@ pub enum AckKind {
     Nak {
         delay_ns: u64,
     },
+    /// Requeue a message whose processing did not fail. Only a queue's delayed retry tells this from a `Nak` without a delay.
+    Return,
     /// Requeue a message that reached no client. If deliveries have [owners](crate::OWNED_KEY), this delivery is not counted.
     Unseen,
     /// Still in progress: restarts the acknowledgement timer.

@@ -28,6 +28,18 @@ pub struct QueuePolicy {
     pub is_single_active: bool,
     /// If set, the queue is served in stream order, which is cheaper, until it holds messages of different priorities.
     pub has_implicit_priorities: bool,
+    pub delayed_retry: Option<DelayedRetry>,
+}
+
+/// Holds a requeued message back for `min_ns` times its deliveries, but at most for `max_ns`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DelayedRetry {
+    /// Whether the delay applies after a nak, and after the loss of the message's reader.
+    pub delays_failed: bool,
+    /// Whether the delay applies after [`AckKind::Return`](crate::AckKind::Return).
+    pub delays_returned: bool,
+    pub min_ns: u64,
+    pub max_ns: u64,
 }
 
 /// The reason that a message is dead-lettered or dropped.

@@ -48,7 +48,7 @@ pub use controller::maintenance::{MaintenanceError, MaintenanceStatus};
 pub use controller::nodes::{NodeCommand, NodeError, NodeInfo, RebalanceStep};
 pub use controller::service_state::ServiceState;
 pub use controller::transfer::{LeaderPlacement, StepDownError};
-pub use dead_letters::{DeadLetter, DeadLetterCause, DeadLetters, QueuePolicy};
+pub use dead_letters::{DeadLetter, DeadLetterCause, DeadLetters, DelayedRetry, QueuePolicy};
 pub use error::Error;
 pub use events::{
     Advisory, CallResponse, ClusterEvent, ConsumerEvent, Delivery, DeliveryCapacity, FrontId, Published,

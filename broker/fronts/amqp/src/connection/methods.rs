@@ -30,9 +30,11 @@ pub(crate) fn handle_method(
             (nack.delivery_tag, nack.multiple),
             &acks::negative_ack(nack.requeue),
         ),
-        Method::BasicReject(reject) => {
-            settle((reject.delivery_tag, false), &acks::negative_ack(reject.requeue))
+        // As in RabbitMQ, `basic.reject` reports a failed delivery, whereas `basic.nack` only returns the message.
+        Method::BasicReject(reject) if reject.requeue => {
+            settle((reject.delivery_tag, false), &AckKind::Nak { delay_ns: 0 })
         }
+        Method::BasicReject(reject) => settle((reject.delivery_tag, false), &acks::negative_ack(false)),
         Method::BasicRecover(recover) => acks::recover(connection, conn, number, (recover.requeue, true)),
         Method::BasicRecoverAsync(recover) => {
             acks::recover(connection, conn, number, (recover.requeue, false))

@@ -14,7 +14,7 @@ use crate::session::channel::Mode;
 
 pub(crate) fn negative_ack(requeue: bool) -> AckKind {
     if requeue {
-        AckKind::Nak { delay_ns: 0 }
+        AckKind::Return
     } else {
         AckKind::Term {
             reason: "rejected".to_owned(),

@@ -51,7 +51,7 @@ pub(crate) fn acknowledge(
         _ if is_dropped => AckKind::Term {
             reason: "NACK with requeue:false".to_owned(),
         },
-        _ => AckKind::Nak { delay_ns: 0 },
+        _ => AckKind::Return,
     };
     let ack = Acknowledgement { reader, number, kind };
     if let Some(transaction) = frame.headers.get("transaction") {

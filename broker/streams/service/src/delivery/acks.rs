@@ -8,6 +8,7 @@ use mainstem_core::telemetry;
 
 use super::ConsumerEngine;
 use super::consumer::Consumer;
+use super::delayed_retry::RequeueCause;
 use super::input::ConsumerKey;
 use crate::command::StreamId;
 use crate::config::AckPolicy;
@@ -40,7 +41,7 @@ impl ConsumerEngine {
             AckKind::Ack | AckKind::Term { .. } | AckKind::Next(_) if self.is_owned_by_other(key, &ack) => {}
             AckKind::Ack => self.acknowledge(key, ack.stream_seq, ack.reply),
             AckKind::Unknown => self.confirm_immediately(key, ack.reply),
-            AckKind::Nak { .. } | AckKind::Unseen if !self.is_from_owner(key, &ack) => {
+            AckKind::Nak { .. } | AckKind::Return | AckKind::Unseen if !self.is_from_owner(key, &ack) => {
                 self.confirm_immediately(key, ack.reply);
             }
             AckKind::Unseen => {
@@ -49,6 +50,10 @@ impl ConsumerEngine {
             }
             AckKind::Nak { delay_ns } => {
                 self.nak(key, &ack, delay_ns);
+                self.confirm_immediately(key, ack.reply);
+            }
+            AckKind::Return => {
+                self.nak(key, &ack, 0);
                 self.confirm_immediately(key, ack.reply);
             }
             AckKind::Progress if self.claim(key, &ack) => {}
@@ -213,7 +218,13 @@ impl ConsumerEngine {
                 deliveries: ack.delivered,
             },
         );
+        let cause = if ack.kind == AckKind::Return {
+            RequeueCause::Returned
+        } else {
+            RequeueCause::Failed
+        };
         match delay_ns {
+            0 if self.delay_retry(key, ack.stream_seq, cause) => {}
             0 => {
                 // Cancel any earlier delay.
                 self.defer_redelivery(key, ack.stream_seq, 0);

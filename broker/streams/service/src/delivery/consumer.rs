@@ -269,8 +269,11 @@ impl Consumer {
         self.config.ack_policy != AckPolicy::None
     }
 
-    /// Number of further deliveries that `max_ack_pending` allows.
+    /// Number of further deliveries that `max_ack_pending` and the limit on delayed retries allow.
     pub(super) fn ack_capacity(&self) -> usize {
+        if self.has_too_many_delayed() {
+            return 0;
+        }
         if !self.takes_acks() || self.config.max_ack_pending <= 0 {
             return usize::MAX;
         }

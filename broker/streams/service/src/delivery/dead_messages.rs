@@ -349,7 +349,10 @@ impl Consumer {
         let (Some(owners), Some(dead)) = (&self.owners, &self.dead_letters) else {
             return false;
         };
-        let known = self.pending.queued() + dead.awaiting_dead_letter.len() + owners.count();
+        let known = self.pending.queued()
+            + self.pending.delayed().len()
+            + dead.awaiting_dead_letter.len()
+            + owners.count();
         owners.awaits_claims() && self.pending.len() > known
     }
 

@@ -230,6 +230,7 @@ fn consumer_info(view: &mut View, consumer: &mut Consumer, stream: Arc<str>) -> 
         },
         num_waiting: consumer.waiting.len(),
         num_returned: consumer.pending.queued(),
+        num_delayed: consumer.pending.delayed().len(),
         readers: reader_inboxes(consumer),
         num_pending: count_undelivered(view, consumer).ok()?,
         push_bound: false,

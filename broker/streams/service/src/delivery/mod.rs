@@ -12,6 +12,7 @@ mod changes;
 mod consumer;
 mod dead_messages;
 mod deadlines;
+mod delayed_retry;
 mod info;
 mod input;
 mod jobs;

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use foldhash::fast::FixedState;
 
 use super::ConsumerEngine;
+use super::delayed_retry::RequeueCause;
 use super::input::ConsumerKey;
 use super::pending::PendingAcks;
 use crate::command::ConsumerId;
@@ -321,11 +322,19 @@ impl ConsumerEngine {
         owners.next_check_ns = now_ns + CHECK_INTERVAL_NS.max(consumers * CHECK_INTERVAL_PER_CONSUMER_NS);
         let events = &self.parts.events;
         let account = consumer.handle.stream().account();
+        let awaited_claims = owners.awaits_claims();
         let abandoned = owners.take_abandoned(now_ns, &consumer.pending, |inbox| {
             events.has_interest(account, inbox)
         });
+        let cause = if awaited_claims && !owners.awaits_claims() {
+            RequeueCause::Unclaimed
+        } else {
+            RequeueCause::Failed
+        };
         for seq in abandoned {
-            self.requeue(key, seq);
+            if !self.delay_retry(key, seq, cause) {
+                self.requeue(key, seq);
+            }
         }
     }
 
@@ -338,9 +347,7 @@ impl ConsumerEngine {
         else {
             return true;
         };
-        let unacked = consumer.pending.get(ack.stream_seq);
-        unacked.is_some_and(|unacked| unacked.count == ack.delivered && !unacked.is_queued())
-            && !self.is_owned_by_other(key, ack)
+        consumer.pending.is_outstanding(ack.stream_seq, ack.delivered) && !self.is_owned_by_other(key, ack)
     }
 
     /// Requeues a message whose last delivery reached no client. That never exhausts its delivery limit.
@@ -399,9 +406,7 @@ impl ConsumerEngine {
         let (Some(owners), Some(inbox)) = (&mut consumer.owners, &ack.reply) else {
             return false;
         };
-        let unacked = consumer.pending.get(ack.stream_seq);
-        let is_current =
-            unacked.is_some_and(|unacked| unacked.count == ack.delivered && !unacked.is_queued());
+        let is_current = consumer.pending.is_outstanding(ack.stream_seq, ack.delivered);
         if is_current && !owners.has_owner(ack.stream_seq) {
             owners.assign((ack.stream_seq, ack.consumer_seq), inbox, self.now_ns);
             if let Some(single_active) = &mut consumer.single_active {

@@ -27,6 +27,11 @@ impl Unacked {
         self.is_due
     }
 
+    /// Time until the message is due for redelivery.
+    pub(super) fn remaining_ns(&self, now_ns: u64) -> u64 {
+        self.deadline_ns.saturating_sub(now_ns)
+    }
+
     /// Time of the last delivery, assuming that its ack wait was `wait_ns`.
     pub(super) fn delivered_ns(&self, wait_ns: u64) -> u64 {
         self.deadline_ns.saturating_sub(wait_ns)
@@ -42,6 +47,8 @@ pub(super) struct PendingAcks {
     redelivery_queue: VecDeque<u64>,
     /// Replaces `redelivery_queue` if redeliveries must follow stream order.
     ordered_queue: Option<BTreeSet<u64>>,
+    /// Messages whose deadline ends a [retry delay](super::delayed_retry).
+    delayed: BTreeSet<u64>,
     redelivered: usize,
     queued: usize,
 }
@@ -68,6 +75,22 @@ impl PendingAcks {
     /// Number of messages that are due for redelivery.
     pub(super) fn queued(&self) -> usize {
         self.queued
+    }
+
+    pub(super) fn delayed(&self) -> &BTreeSet<u64> {
+        &self.delayed
+    }
+
+    /// Marks a pending message as delayed, until it is queued, removed or given another deadline.
+    pub(super) fn mark_delayed(&mut self, seq: u64) {
+        self.delayed.insert(seq);
+    }
+
+    /// Whether the `count`th delivery of a message is its latest, and has not been given back.
+    pub(super) fn is_outstanding(&self, seq: u64, count: u64) -> bool {
+        self.get(seq)
+            .is_some_and(|unacked| unacked.count == count && !unacked.is_due)
+            && !self.delayed.contains(&seq)
     }
 
     pub(super) fn get(&self, seq: u64) -> Option<&Unacked> {
@@ -125,6 +148,7 @@ impl PendingAcks {
             return;
         };
         unacked.deadline_ns = deadline_ns;
+        self.delayed.remove(&seq);
         if std::mem::take(&mut unacked.is_due) {
             self.queued -= 1;
         }
@@ -153,6 +177,7 @@ impl PendingAcks {
 
     pub(super) fn remove(&mut self, seq: u64) -> Option<Unacked> {
         let unacked = self.unacked.remove(&seq)?;
+        self.delayed.remove(&seq);
         if let Some(queue) = self.ordered_queue.as_mut().filter(|_| unacked.has_queue_entry) {
             queue.remove(&seq);
         }
@@ -185,6 +210,7 @@ impl PendingAcks {
             && !std::mem::replace(&mut unacked.is_due, true)
         {
             self.queued += 1;
+            self.delayed.remove(&seq);
             if !std::mem::replace(&mut unacked.has_queue_entry, true) {
                 match &mut self.ordered_queue {
                     Some(ordered) => drop(ordered.insert(seq)),

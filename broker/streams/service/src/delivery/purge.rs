@@ -1,4 +1,4 @@
-//! Queue purge: removes ready messages, and keeps those that are delivered and unacknowledged.
+//! Queue purge: removes ready and delayed messages, and keeps those that are delivered and unacknowledged.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::machine::{MissHistory, View};
 use crate::types::ConsumerInfo;
 
 impl ConsumerEngine {
-    /// Removes the first `count` ready messages, and returns the consumer's info once that is committed.
+    /// Removes the first `count` delayed or ready messages, and returns the consumer's info once that is committed.
     pub(crate) fn purge_ready(
         &mut self,
         key: ConsumerKey,
@@ -19,6 +19,7 @@ impl ConsumerEngine {
     ) -> oneshot::Receiver<Option<ConsumerInfo>> {
         let (reply, response) = oneshot::channel();
         self.ensure_active(key, false);
+        let count = count - self.purge_delayed(key, count);
         self.purge_to(key, count, reply, MissHistory::default());
         response
     }
