@@ -4,7 +4,7 @@ use front_amqp::config::AmqpConfig;
 
 use super::fields::{FieldValue, at};
 use super::listener::{self, tls_key};
-use super::{GIB, MAX_COUNT, MIB};
+use super::{GIB, HOUR_MS, MAX_COUNT, MIB};
 use crate::kind::Kind;
 use crate::schema::Key;
 
@@ -73,6 +73,15 @@ pub static AMQP: &[Key<AmqpConfig>] = &[
         Kind::Seconds { max: 65_535 },
         at!(AmqpConfig, heartbeat_s),
         "Heartbeat timeout; clients may negotiate another value. 0: disabled.",
+    ),
+    Key::value(
+        "consumer_timeout",
+        Kind::Duration {
+            min: 0,
+            max: 365 * 24 * HOUR_MS,
+        },
+        at!(AmqpConfig, consumer_timeout_ms),
+        "Time for which an AMQP or STOMP consumer may hold a message, unless its queue or a policy sets one. 0: no limit.",
     ),
     listener::connect_timeout(
         at!(AmqpConfig, connect_timeout_ms),

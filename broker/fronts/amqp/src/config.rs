@@ -31,6 +31,8 @@ pub struct AmqpConfig {
     pub max_transaction_bytes: usize,
     /// The heartbeat timeout proposed to clients, which may choose another. 0 disables heartbeats.
     pub heartbeat_s: u16,
+    /// The consumer timeout of queues that set none, for STOMP consumers too. 0 disables it.
+    pub consumer_timeout_ms: u64,
     /// Time limit for completing the connection handshake.
     pub connect_timeout_ms: u64,
     pub write_deadline_ms: u64,
@@ -55,6 +57,7 @@ impl Default for AmqpConfig {
             max_prefetch: 65_535,
             max_transaction_bytes: 16 << 20,
             heartbeat_s: 60,
+            consumer_timeout_ms: 30 * 60_000,
             connect_timeout_ms: 10_000,
             write_deadline_ms: 10_000,
         }

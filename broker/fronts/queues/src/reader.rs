@@ -8,9 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use mainstem_queues::inboxes::is_consumer_inbox;
-use mainstem_queues::{
-    Backend, CONSUMER, DeliveryId, Presence, QueueDeclaration, StreamCursor, consumer_timeout,
-};
+use mainstem_queues::{Backend, CONSUMER, DeliveryId, Presence, QueueDeclaration, Queues, StreamCursor};
 use mainstem_streams::{AckKind, ConsumerInput, LeaderLocation, PullRequest, StreamRef, Streams, Window};
 
 use crate::consumers::ReaderOptions;
@@ -305,7 +303,7 @@ impl Reader {
     }
 
     /// The consumer timeout, if the client has held a message for longer. Call it on every tick.
-    pub(crate) fn exceeded_consumer_timeout(&mut self, streams: &Streams) -> Option<Duration> {
+    pub(crate) fn exceeded_consumer_timeout(&mut self, queues: &Queues) -> Option<Duration> {
         let oldest = *self
             .unacked
             .keys()
@@ -322,11 +320,7 @@ impl Reader {
         if self.unacked.range(from..).next().is_some() {
             self.delivered_by.push_back((self.last_number, Instant::now()));
         }
-        let timeout = consumer_timeout(
-            &streams
-                .config(self.stream.account(), self.stream.name())?
-                .metadata,
-        );
+        let timeout = queues.consumer_timeout(self.stream.account(), self.stream.name())?;
         (self.delivered_by.front()?.1.elapsed() >= timeout).then_some(timeout)
     }
 

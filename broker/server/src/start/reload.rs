@@ -69,6 +69,9 @@ impl Broker {
         self.leaf.reload(leaf).await;
         self.advertise_standalone_hub();
         if let Some(running) = &self.streams {
+            running
+                .queues
+                .set_default_consumer_timeout(new.amqp.consumer_timeout_ms);
             running.queues.reauthorize().await;
         }
         let is_open = front.access.users().admits_anonymous();

@@ -54,7 +54,7 @@ pub use names::{
 pub use overflow::MAX_COPIED_BYTES;
 pub use pattern::Pattern;
 pub use pending_deletions::{PendingDeletion, PendingDeletions};
-pub use policies::{Policy, PolicyError, applied_policy_name as applied_policy, consumer_timeout};
+pub use policies::{Policy, PolicyError, applied_policy_name as applied_policy};
 pub use priorities::{priority_subjects, subject_by_priority};
 pub use queues::{Backend, CONSUMER, QueueDeclaration, QueueError, Queues};
 pub use records::build_publish;

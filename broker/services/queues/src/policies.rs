@@ -5,6 +5,7 @@
 //! know of them.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use mainstem_core::auth::Principal;
@@ -38,7 +39,6 @@ const OWNER_KEY: &str = "mainstem.policy_owner";
 /// Metadata key and value of the delivery limit for a quorum queue that gets none from an argument or a policy. Older queues
 /// lack the key.
 pub(crate) const DEFAULT_DELIVERY_LIMIT: (&str, &str) = ("mainstem.queue.default_delivery_limit", "20");
-const DEFAULT_CONSUMER_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 const ALTERNATE_EXCHANGE_KEY: &str = "alternate-exchange";
 /// Policy definition keys that correspond to no queue argument.
 const NON_ARGUMENT_KEYS: [&str; 4] = [
@@ -258,17 +258,6 @@ impl Arguments {
     }
 }
 
-/// The time that a client may leave one of the queue's messages unacknowledged.
-pub fn consumer_timeout(metadata: &Metadata) -> Duration {
-    let settings = metadata
-        .iter()
-        .filter(|(name, _)| name.strip_prefix(ARGUMENT_KEY_PREFIX).unwrap_or(name) == CONSUMER_TIMEOUT);
-    settings
-        .filter_map(|(_, ms)| ms.parse().ok())
-        .min()
-        .map_or(DEFAULT_CONSUMER_TIMEOUT, Duration::from_millis)
-}
-
 /// The name of the policy applied to a queue.
 pub fn applied_policy_name(metadata: &Metadata) -> Option<Box<str>> {
     metadata.get(APPLIED_POLICY_KEY).cloned()
@@ -280,6 +269,25 @@ pub(crate) fn owner_of(metadata: &Metadata) -> Owners {
 }
 
 impl Queues {
+    /// Sets the consumer timeout of queues that get none from an argument or a policy. 0 disables it.
+    pub fn set_default_consumer_timeout(&self, timeout_ms: u64) {
+        self.default_consumer_timeout_ms
+            .store(timeout_ms, Ordering::Relaxed);
+    }
+
+    /// The time that a client may leave a message of the queue's `stream` unacknowledged; `None` if there is no limit.
+    pub fn consumer_timeout(&self, account: &str, stream: &str) -> Option<Duration> {
+        let config = self.streams().ok()?.config(account, stream)?;
+        let timeout_ms = config
+            .metadata
+            .iter()
+            .filter(|(name, _)| name.strip_prefix(ARGUMENT_KEY_PREFIX).unwrap_or(name) == CONSUMER_TIMEOUT)
+            .filter_map(|(_, ms)| ms.parse().ok())
+            .min()
+            .unwrap_or_else(|| self.default_consumer_timeout_ms.load(Ordering::Relaxed));
+        (timeout_ms > 0).then(|| Duration::from_millis(timeout_ms))
+    }
+
     /// An account's policies, from this node's metadata.
     pub fn policies(&self, account: &str) -> Vec<Policy> {
         let stored = self.stored_policies(account).into_iter();

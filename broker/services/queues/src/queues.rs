@@ -1,6 +1,7 @@
 //! Creates and finds queues, and routes commands to their leaders.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -131,6 +132,7 @@ pub struct Queues {
     /// its messages would never expire.
     pub(crate) confirmed_delay_queues: Mutex<HashSet<StreamId>>,
     pub(crate) sweep_inbox: SweepInbox,
+    pub(crate) default_consumer_timeout_ms: AtomicU64,
     /// Serialize the updates of an auto-delete queue's consumer, by stream ID.
     consumer_locks: [tokio::sync::Mutex<()>; CONSUMER_LOCK_STRIPES],
     /// Serializes read-modify-write updates of stream configurations.
@@ -150,6 +152,7 @@ impl Queues {
             declared_at_us: Mutex::default(),
             confirmed_delay_queues: Mutex::default(),
             sweep_inbox: SweepInbox::default(),
+            default_consumer_timeout_ms: AtomicU64::default(),
             consumer_locks: std::array::from_fn(|_| tokio::sync::Mutex::default()),
             config_update_lock: tokio::sync::Mutex::default(),
         }

@@ -141,7 +141,7 @@ fn resync_with_leaders<H: ConsumerHost>(ConnectionPair { connection, conn }: &Co
         .borrow_mut()
         .for_each_reader(|number, reader, demand| {
             needs_pump |= reader.sync_with_leader(&store.streams);
-            if let Some(timeout) = reader.exceeded_consumer_timeout(&store.streams) {
+            if let Some(timeout) = reader.exceeded_consumer_timeout(&store.queues) {
                 overdue = Some(Event::TimedOut(number, timeout));
             }
             if matches!(demand, Demand::UpTo(_)) && reader.is_queue_gone(&store.streams) {

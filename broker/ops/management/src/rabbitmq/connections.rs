@@ -2,8 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
-use mainstem_queues::{consumer_timeout, stream_name_of};
-use mainstem_streams::Streams;
+use mainstem_queues::{Queues, stream_name_of};
 use serde_json::{Value, json};
 
 use super::request::{Request, Vhost};
@@ -123,12 +122,12 @@ fn render_channel(vhost: &Vhost, connection: &Connection, number: u16) -> Value 
 }
 
 fn render_consumer(
-    streams: &Streams,
+    queues: &Queues,
     vhost: &Vhost,
     connection: &Connection,
     consumer: &ClientSubscription,
 ) -> Value {
-    let queue = streams.config(&vhost.actor.account().name, &stream_name_of(&consumer.target));
+    let timeout = queues.consumer_timeout(&vhost.actor.account().name, &stream_name_of(&consumer.target));
     json!({
         "consumer_tag": consumer.id,
         "ack_required": consumer.acknowledges,
@@ -136,7 +135,7 @@ fn render_consumer(
         "activity_status": "up",
         "exclusive": consumer.exclusive,
         "prefetch_count": consumer.prefetch,
-        "consumer_timeout": queue.map_or(0, |queue| consumer_timeout(&queue.metadata).as_millis() as u64),
+        "consumer_timeout": timeout.map_or(0, |timeout| timeout.as_millis() as u64),
         "arguments": {},
         "queue": { "name": consumer.target, "vhost": vhost.name },
         "channel_details": {
@@ -177,13 +176,13 @@ pub(super) async fn channels(request: Request) -> Reply {
 pub(super) async fn consumers(request: Request) -> Reply {
     let vhosts = request.vhosts()?;
     let all = list_connections(&request, &vhosts, &[Protocol::Amqp, Protocol::Stomp], true).await?;
-    let streams = &request.service.store()?.streams;
+    let queues = &request.service.store()?.queues;
     let consumers = all.iter().flat_map(|(vhost, connection)| {
         connection
             .subscription_list
             .iter()
             .filter(|consumer| consumer.queue)
-            .map(move |consumer| render_consumer(streams, vhost, connection, consumer))
+            .map(move |consumer| render_consumer(queues, vhost, connection, consumer))
     });
     Ok(request.listing()?.respond(consumers)?)
 }

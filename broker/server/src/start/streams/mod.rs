@@ -200,6 +200,7 @@ pub(super) async fn start(
         &front_mqtt::WorkerConnections,
     );
     let queues = Arc::new(Queues::new(&router, &front.node, Arc::clone(&front.access)));
+    queues.set_default_consumer_timeout(options.amqp.consumer_timeout_ms);
     let topics = front_kafka::TopicRoutes::new(&router, &front.node, &front.access);
     let republisher = Republisher::new(&router, &front.access);
     let events = Arc::new(EventDispatcher {
