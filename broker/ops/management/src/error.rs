@@ -173,6 +173,7 @@ impl From<QueueError> for Error {
             QueueError::Streams(error) => error.into(),
             QueueError::Topology(refusal) => refusal.into(),
             QueueError::Inequivalent(_) => Kind::Conflict.with(error),
+            QueueError::InvalidForDefaultType(_) => Kind::Invalid.with(error),
             QueueError::Denied(_) => Kind::Forbidden.with(error),
             QueueError::Disabled => Kind::Unavailable.with(error),
         }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use foldhash::HashMap;
 use mainstem_auth::Actor;
-use mainstem_core::auth::Right;
+use mainstem_core::auth::{Right, Role};
 use mainstem_queues::{Policy, PolicyError, applied_policy};
 
 use crate::catalog::EntryClass;
@@ -61,6 +61,19 @@ impl Service {
             Ok(())
         };
         actor.change(Right::Policies, "policy.delete", name, work).await
+    }
+
+    /// Sets the type of the queues that are created without one in the actor's account.
+    pub async fn set_default_queue_type(&self, actor: &Actor, queue_type: &str) -> Result<()> {
+        let work = async {
+            let queues = Arc::clone(&self.store()?.queues);
+            let principal = actor.principal().clone();
+            let queue_type = queue_type.to_owned();
+            run_detached(async move { queues.set_default_queue_type(&principal, &queue_type).await }).await
+        };
+        actor
+            .change(Role::Administrator, "vhost.update", &actor.account().name, work)
+            .await
     }
 
     async fn write_policy(&self, actor: &Actor, policy: Policy, mode: WriteMode) -> Result<()> {

@@ -174,8 +174,8 @@ pub(crate) const DELIVERY_LIMIT: &str = "x-delivery-limit";
 pub(crate) const MAX_AGE: &str = "x-max-age";
 pub(crate) const QUEUE_TYPE: &str = "x-queue-type";
 pub(crate) const QUORUM: &str = "quorum";
-const CLASSIC: &str = "classic";
-const STREAM: &str = "stream";
+pub(crate) const CLASSIC: &str = "classic";
+pub(crate) const STREAM: &str = "stream";
 /// Arguments that are invalid for stream queues, where consuming removes nothing.
 const INVALID_FOR_STREAMS: [&str; 9] = [
     DEAD_LETTER_EXCHANGE,

@@ -21,6 +21,7 @@ use serde_json::Value as Json;
 
 use crate::arguments::{ArgumentError, Arguments, CONSUMER_TIMEOUT, DELIVERY_LIMIT, QUEUE_TYPE, Value};
 use crate::commands::QueueCommand;
+use crate::default_type::DEFAULT_TYPE_KEY;
 use crate::delayed_retry::RETRY_ARGUMENTS;
 use crate::limits::refine_limits;
 use crate::pattern::Pattern;
@@ -76,6 +77,10 @@ fn default_apply_to() -> Box<str> {
 pub enum PolicyError {
     #[error("policy name is required")]
     MissingName,
+    #[error("the policy name {DEFAULT_TYPE_KEY:?} is reserved")]
+    ReservedName,
+    #[error("invalid default_queue_type {0:?}; allowed: classic, quorum, stream")]
+    QueueType(Box<str>),
     #[error("alternate-exchange must be a string")]
     Alternate,
     #[error("invalid pattern {0:?}: {1}")]
@@ -134,6 +139,9 @@ impl Policy {
     fn validate(&self) -> Result<CompiledPolicy, PolicyError> {
         if self.name.is_empty() {
             return Err(PolicyError::MissingName);
+        }
+        if &*self.name == DEFAULT_TYPE_KEY {
+            return Err(PolicyError::ReservedName);
         }
         let pattern =
             Pattern::new(&self.pattern).map_err(|error| PolicyError::Pattern(self.pattern.clone(), error))?;
@@ -320,6 +328,23 @@ impl Queues {
         {
             return Err(PolicyError::NeedsUpgrade("delayed retry"));
         }
+        let policy = &Policy {
+            owner: principal.owner().map(Box::from),
+            ..policy.clone()
+        };
+        // Strings and numbers always serialize.
+        let text = serde_json::to_string(policy).unwrap_or_default();
+        let stream = self.store_in_policy_stream(account, &policy.name, &text).await?;
+        Ok(self.apply_policies_to_all(&stream).await?)
+    }
+
+    /// Sets one key in the metadata of the account's policy stream, which is created if necessary.
+    pub(crate) async fn store_in_policy_stream(
+        &self,
+        account: &str,
+        key: &str,
+        text: &str,
+    ) -> Result<StreamRef, Error> {
         let config = StreamConfig {
             name: POLICY_STREAM.into(),
             subjects: vec![POLICY_STREAM.into()],
@@ -327,19 +352,13 @@ impl Queues {
             ..StreamConfig::default()
         };
         let stream = self.streams()?.get_or_create(account, &config).await?;
-        let policy = &Policy {
-            owner: principal.owner().map(Box::from),
-            ..policy.clone()
-        };
-        // Strings and numbers always serialize.
-        let text = serde_json::to_string(policy).unwrap_or_default();
         self.call_with(
             &stream,
             QueueCommand::StorePolicy,
-            &[policy.name.as_bytes(), text.as_bytes()],
+            &[key.as_bytes(), text.as_bytes()],
         )
         .await?;
-        Ok(self.apply_policies_to_all(&stream).await?)
+        Ok(stream)
     }
 
     /// Removes a policy and reapplies policies to all queues. Returns whether it existed.
@@ -354,6 +373,9 @@ impl Queues {
             Err(Error::StreamNotFound) => return Ok(false),
             found => found?,
         };
+        if name == DEFAULT_TYPE_KEY {
+            return Ok(false);
+        }
         let existed = self.policies(account).iter().any(|policy| &*policy.name == name);
         self.call_with(&stream, QueueCommand::StorePolicy, &[name.as_bytes()])
             .await?;

@@ -19,7 +19,7 @@ use send_sync::SendSync;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
-use crate::arguments::{Arguments, Inequivalent, QUEUE_TYPE, QUORUM};
+use crate::arguments::{ArgumentError, Arguments, Inequivalent, QUEUE_TYPE, QUORUM};
 use crate::cleanup::{DECLARED_KEY, clock_us};
 use crate::commands::{self, QueueCommand, QueueRequest};
 use crate::dead_letters::{DeathCounts, InFlightPublishes};
@@ -88,6 +88,8 @@ pub enum QueueError {
     Streams(#[from] Error),
     #[error(transparent)]
     Inequivalent(Box<Inequivalent>),
+    #[error("{0}, which is the virtual host's default type")]
+    InvalidForDefaultType(ArgumentError),
     #[error("permission denied: {0}")]
     Denied(#[from] Denied),
     #[error(transparent)]
@@ -234,17 +236,24 @@ impl Queues {
         let stream = match streams.look_up(account, name).await {
             Err(Error::StreamNotFound) if declaration.create_if_missing => {
                 self.unbind_if_missing(account, &declaration.name).await?;
-                self.create(account, name, declaration, user).await
+                self.create(account, name, declaration, user).await?
             }
-            found => found,
-        }?;
+            found => found?,
+        };
         if self.has_other_topics(account, declaration) {
             return Err(Error::StreamNameInUse.into());
         }
         let current = streams.metadata(account, name).unwrap_or_default();
         if let (Some(requested), Some(current)) = (&declaration.arguments, Arguments::from_metadata(&current))
         {
-            let checked = requested.check_equivalent(&declaration.name, &current);
+            // A declaration without a type matches a stream queue only where that is the default type.
+            let checked = if current.is_stream()
+                && let Ok(typed) = self.typed_arguments(account, declaration)
+            {
+                typed.check_equivalent(&declaration.name, &current)
+            } else {
+                requested.check_equivalent(&declaration.name, &current)
+            };
             checked.map_err(|mismatch| QueueError::Inequivalent(Box::new(mismatch)))?;
         }
         if self.is_stream_queue(&stream) {
@@ -313,8 +322,10 @@ impl Queues {
         stream: &str,
         declaration: &QueueDeclaration,
         user: Option<&str>,
-    ) -> Result<StreamRef, Error> {
-        let arguments = declaration.arguments.clone().unwrap_or_default();
+    ) -> Result<StreamRef, QueueError> {
+        let arguments = self
+            .typed_arguments(account, declaration)
+            .map_err(QueueError::InvalidForDefaultType)?;
         let mut metadata = arguments.to_metadata();
         declaration.lifetime.add_to(&mut metadata);
         if arguments.text(QUEUE_TYPE).as_deref() == Some(QUORUM) {

@@ -40,7 +40,9 @@ fn to_refusal(error: QueueError, frame: &Frame<'_>, declaration: &QueueDeclarati
         QueueError::Denied(_) => {
             Refusal::Forbidden(frame.headers.get("destination").unwrap_or_default().into())
         }
-        QueueError::Topology(_) | QueueError::Disabled => Refusal::session(error.to_string()),
+        QueueError::InvalidForDefaultType(_) | QueueError::Topology(_) | QueueError::Disabled => {
+            Refusal::session(error.to_string())
+        }
     }
 }
 

@@ -92,6 +92,7 @@ impl Server {
                 warnings.push(format!("virtual host {name:?} was not created: {error:#}"));
             }
         }
+        warnings.extend(self.import_queue_types(definitions, account, vhost).await);
         for ((kind, verb), created) in DEFINITION_KINDS.iter().zip(&mut created) {
             for item in items(definitions, kind).iter().filter(is_selected) {
                 if is_predeclared(kind, item) {
@@ -147,6 +148,36 @@ impl Server {
         }
     }
 
+    /// Sets the default queue types of all virtual hosts, or `only` of one. Returns a warning for each failure.
+    async fn import_queue_types(
+        &self,
+        definitions: &Value,
+        account: Option<&str>,
+        only: Option<&str>,
+    ) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for item in items(definitions, "vhosts") {
+            let name = item["name"].as_str().unwrap_or(DEFAULT_VHOST);
+            let queue_type = [&item["metadata"], item]
+                .into_iter()
+                .find_map(|settings| settings["default_queue_type"].as_str());
+            if matches!(queue_type, None | Some("" | "undefined")) || only.is_some_and(|only| only != name) {
+                continue;
+            }
+            let account = account.or((name != DEFAULT_VHOST).then_some(name));
+            let settings = json!({ "default_queue_type": queue_type });
+            if let Err(error) = self
+                .amqp_request::<IgnoredAny>("VHOST.SET", account, settings)
+                .await
+            {
+                warnings.push(format!(
+                    "virtual host {name:?}: default_queue_type was not set: {error:#}"
+                ));
+            }
+        }
+        warnings
+    }
+
     async fn export(&self, account: Option<&str>) -> Result<Value> {
         let vhost = account.unwrap_or(DEFAULT_VHOST);
         let queues = self.find_queues(account, None).await?;
@@ -166,10 +197,17 @@ impl Server {
         let bindings = bindings.iter().map(|binding| with_vhost(&binding.typed, vhost));
         let policies = self.policies(account).await?;
         let policies = policies.iter().map(|policy| with_vhost(&policy.typed, vhost));
+        let mut vhost_item = json!({ "name": vhost });
+        let settings = self
+            .amqp_request::<Value>("POLICY.LIST", account, json!({}))
+            .await?;
+        if let Some(queue_type @ ("quorum" | "stream")) = settings["default_queue_type"].as_str() {
+            vhost_item["metadata"] = json!({ "default_queue_type": queue_type });
+        }
         Ok(json!({
             "product_name": "Mainstem",
             "product_version": env!("CARGO_PKG_VERSION"),
-            "vhosts": [{ "name": vhost }],
+            "vhosts": [vhost_item],
             "users": [],
             "permissions": [],
             "parameters": [],
@@ -209,12 +247,6 @@ fn unsupported_settings(definitions: &Value, only: Option<&str>) -> Vec<String> 
         let name = escape::cell(&item["name"]);
         if ![Value::Null, json!([]), json!({})].contains(&item["limits"]) {
             skipped.push(format!("virtual host {name}: the setting limits"));
-        }
-        if [item, &item["metadata"]]
-            .iter()
-            .any(|settings| matches!(settings["default_queue_type"].as_str(), Some("quorum" | "stream")))
-        {
-            skipped.push(format!("virtual host {name}: the setting default_queue_type"));
         }
     }
     skipped

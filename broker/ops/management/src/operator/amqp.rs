@@ -27,6 +27,11 @@ struct Scope {
     account: Option<String>,
 }
 
+#[derive(Default, Deserialize)]
+struct VhostSettings {
+    default_queue_type: String,
+}
+
 /// Request body for every change to a queue, exchange or binding.
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -161,6 +166,7 @@ impl admin_endpoint::AdminHandler for AmqpHandler {
         "POLICY.SET",
         "POLICY.REMOVE",
         "VHOST.ADD",
+        "VHOST.SET",
     ];
     const IS_BROADCAST: bool = false;
     /// The request timeout is long, because an unreachable node delays changes to exchanges.
@@ -170,8 +176,8 @@ impl admin_endpoint::AdminHandler for AmqpHandler {
     /// is allowed, so that it gets its parse error.
     fn permits(principal: &Principal, verb: &str, body: &[u8]) -> bool {
         match verb.split_once('.') {
-            Some((_, "LIST") | ("VHOST", _)) => true,
-            Some(("POLICY", _)) => permissions::change_policies(principal).is_ok(),
+            Some((_, "LIST") | ("VHOST", "ADD")) => true,
+            Some(("POLICY" | "VHOST", _)) => permissions::change_policies(principal).is_ok(),
             _ => parse_body::<Change>(body)
                 .and_then(|change| change.authorize(principal, verb))
                 .unwrap_or(true),
@@ -243,7 +249,17 @@ async fn respond(
             let next = page.last().map(|(row_ref, _)| <(u64, u64)>::from(*row_ref));
             Ok(json!({ "bindings": bindings, "next": next }))
         }
-        "POLICY.LIST" => Ok(json!({ "policies": service.policies(&actor)? })),
+        "POLICY.LIST" => Ok(json!({
+            "policies": service.policies(&actor)?,
+            "default_queue_type": store.queues.default_queue_type(&actor.account().name),
+        })),
+        "VHOST.SET" => {
+            let settings: VhostSettings = parse_body(&request.body)?;
+            service
+                .set_default_queue_type(&actor, &settings.default_queue_type)
+                .await?;
+            Ok(json!({}))
+        }
         "POLICY.SET" => service
             .set_policy(&actor, parse_body(&request.body)?)
             .await

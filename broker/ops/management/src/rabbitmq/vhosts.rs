@@ -4,6 +4,7 @@ use bytes::Bytes;
 use mainstem_core::auth::Role;
 use mainstem_identity::model::Account;
 use mainstem_identity::{self as identity, Applied, Change, Rows};
+use mainstem_queues::parse_queue_type;
 use serde_json::{Value, json};
 
 use super::definitions::Report;
@@ -50,8 +51,11 @@ pub(super) fn limits_parameter(request: &Request, vhost: &Vhost) -> Option<Value
 
 pub(super) fn render(request: &Request, vhost: &Vhost) -> Value {
     let account = settings(request, vhost.account());
+    let queue_type = request.service.store().map_or("classic", |store| {
+        store.queues.default_queue_type(vhost.account())
+    });
     let metadata =
-        json!({ "description": account.description, "tags": account.tags, "default_queue_type": "classic" });
+        json!({ "description": account.description, "tags": account.tags, "default_queue_type": queue_type });
     merged(json!({ "name": vhost.name, "metadata": metadata }), metadata)
 }
 
@@ -77,11 +81,25 @@ fn unsupported_settings(fields: &Fields) -> Result<Vec<String>> {
             names.push(flag.to_owned());
         }
     }
-    let queue_type = fields
-        .text("default_queue_type")?
-        .filter(|kind| !["", "classic", "undefined"].contains(kind));
-    names.extend(queue_type.map(|kind| format!("default_queue_type {kind:?}")));
     Ok(names)
+}
+
+/// The default queue type that `fields` set. RabbitMQ exports an unset one as `undefined`.
+fn requested_queue_type(fields: &Fields) -> Result<Option<&'static str>> {
+    match fields.text("default_queue_type")? {
+        None | Some("" | "undefined") => Ok(None),
+        Some(name) => parse_queue_type(name)
+            .map(Some)
+            .map_err(|error| Kind::Invalid.with(error)),
+    }
+}
+
+async fn set_queue_type(request: &Request, vhost: &str, queue_type: Option<&str>) -> Result<()> {
+    let Some(queue_type) = queue_type else {
+        return Ok(());
+    };
+    let actor = request.resolve_vhost(vhost)?.actor;
+    request.service.set_default_queue_type(&actor, queue_type).await
 }
 
 /// Creates or changes a managed account.
@@ -114,6 +132,15 @@ async fn change(
 
 pub(super) async fn put(request: Request, body: Bytes) -> Reply {
     request.actor.require(Role::Administrator)?;
+    let fields = Fields::parse(&body)?;
+    let queue_type = requested_queue_type(&fields)?;
+    let response = put_account(&request, &fields).await?;
+    set_queue_type(&request, request.path("vhost"), queue_type).await?;
+    Ok(response)
+}
+
+/// Creates the account of a virtual host, or changes its description and tags.
+async fn put_account(request: &Request, fields: &Fields) -> Reply {
     let existing = request.vhost().ok();
     let name = existing.as_ref().map_or(request.path("vhost"), Vhost::account);
     let is_new = existing.is_none();
@@ -123,13 +150,12 @@ pub(super) async fn put(request: Request, body: Bytes) -> Reply {
         }
         return Ok(changed_response(is_new, &[]));
     }
-    let fields = Fields::parse(&body)?;
-    if let Some(setting) = unsupported_settings(&fields)?.first() {
+    if let Some(setting) = unsupported_settings(fields)?.first() {
         return Err(Kind::Invalid.with(format!("{setting} is not supported")).into());
     }
     let description = fields.text("description")?.unwrap_or_default();
     let tags = fields.tags("tags")?.unwrap_or_default();
-    let before = settings(&request, name);
+    let before = settings(request, name);
     if !is_new && before.description == description && before.tags == tags {
         return Ok(no_content());
     }
@@ -139,26 +165,30 @@ pub(super) async fn put(request: Request, body: Bytes) -> Reply {
     };
     Ok(changed_response(
         is_new,
-        &change(&request, name, is_new, edit).await?.missing,
+        &change(request, name, is_new, edit).await?.missing,
     ))
 }
 
-/// Creates a virtual host of a definitions file unless it exists.
+/// Creates a virtual host of a definitions file unless it exists, and sets its default queue type.
 pub(super) async fn import(request: &Request, name: &str, item: &Fields, report: &mut Report) -> Result<()> {
-    if request.resolve_vhost(name).is_ok() {
-        return Ok(());
+    let mut fields = Fields(item.0.clone());
+    fields.0.extend(item.table("metadata")?.unwrap_or_default());
+    if request.resolve_vhost(name).is_err() {
+        import_account(request, name, &fields, report).await?;
     }
+    set_queue_type(request, name, requested_queue_type(&fields)?).await
+}
+
+async fn import_account(request: &Request, name: &str, fields: &Fields, report: &mut Report) -> Result<()> {
     if !request.service.access.users().is_required() {
         return request.service.create_vhost(&request.actor, name).await;
     }
-    let mut fields = Fields(item.0.clone());
-    fields.0.extend(item.table("metadata")?.unwrap_or_default());
     let imported = Account {
         description: fields.text("description")?.unwrap_or_default().to_owned(),
         tags: fields.tags("tags")?.unwrap_or_default(),
         ..Account::default()
     };
-    for setting in unsupported_settings(&fields)? {
+    for setting in unsupported_settings(fields)? {
         report.warn(format!("not imported: {setting} of virtual host {name:?}"));
     }
     let applied = change(request, name, true, |account| account.clone_from(&imported)).await?;

@@ -59,6 +59,7 @@ impl QueueRequester {
         match error {
             QueueError::Streams(error) => OperationError::from_queue_error(error, name, &self.vhost),
             QueueError::Inequivalent(differs) => inequivalent(differs, &self.vhost),
+            QueueError::InvalidForDefaultType(_) => OperationError::precondition(error.to_string()),
             QueueError::Denied(denied) => OperationError::denied(denied, &self.vhost, &self.principal),
             QueueError::Topology(refusal) => from_topology_refusal(refusal, &self.vhost),
             QueueError::Disabled => OperationError::new(ReplyCode::RESOURCE_ERROR, error.to_string()),
