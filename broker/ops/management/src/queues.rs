@@ -3,9 +3,10 @@
 use mainstem_auth::Actor;
 use mainstem_core::auth::{Right, Role};
 use mainstem_queues::operations::{self, QueueRequester};
-use mainstem_queues::{Arguments, Lifetime, QueueDeclaration, Value as Argument, VhostError, permissions};
+use mainstem_queues::{
+    Arguments, Lifetime, QueueDeclaration, UnknownArguments, Value as Argument, VhostError, permissions,
+};
 use mainstem_streams::config::StreamConfig;
-use serde_json::Value;
 
 use crate::catalog::{CatalogEntry, EntryClass, StatsByStream};
 use crate::model::{ListQuery, NewQueue, Page, Queue};
@@ -55,8 +56,28 @@ impl Service {
 
     /// Creates a queue. Succeeds if an equivalent one exists.
     pub async fn create_queue(&self, actor: &Actor, new: &NewQueue) -> Result<()> {
+        self.declare_queue(actor, new, UnknownArguments::default()).await
+    }
+
+    /// Like [`create_queue`](Self::create_queue), but accepts unknown arguments, as AMQP does.
+    pub(crate) async fn create_queue_leniently(&self, actor: &Actor, mut new: NewQueue) -> Result<()> {
+        let mut unknown = UnknownArguments::default();
+        new.arguments
+            .retain(|name, value| !unknown.record(name, &Argument::from(&*value)));
+        self.declare_queue(actor, &new, unknown).await
+    }
+
+    async fn declare_queue(
+        &self,
+        actor: &Actor,
+        new: &NewQueue,
+        unknown_arguments: UnknownArguments,
+    ) -> Result<()> {
         let work = async {
-            let declaration = declaration_of(new)?;
+            let declaration = QueueDeclaration {
+                unknown_arguments,
+                ..declaration_of(new)?
+            };
             permissions::declare_queue(actor.principal(), &declaration)?;
             operations::declare_queue(
                 &QueueRequester::operator(actor.principal()),
@@ -153,11 +174,6 @@ pub(crate) fn declaration_of(new: &NewQueue) -> Result<QueueDeclaration> {
 pub(crate) fn queue_from_config(config: &StreamConfig) -> Queue {
     let life = Lifetime::from_metadata(&config.metadata);
     let arguments = Arguments::from_metadata(&config.metadata).unwrap_or_default();
-    let json = |value: &Argument| match value {
-        Argument::Text(text) => Value::from(&**text),
-        Argument::Integer(integer) => Value::from(*integer),
-        Argument::Boolean(boolean) => Value::from(*boolean),
-    };
     Queue {
         name: mainstem_queues::queue_of(&config.name).unwrap_or_default(),
         kind: config
@@ -170,7 +186,11 @@ pub(crate) fn queue_from_config(config: &StreamConfig) -> Queue {
         exclusive: life.owner.is_some(),
         arguments: arguments
             .iter()
-            .map(|(name, value)| (name.to_owned(), json(value)))
+            .map(|(name, value)| (name.to_owned(), value.into()))
+            .chain(mainstem_queues::unknown_arguments(&config.metadata))
+            .collect(),
+        ignored_arguments: mainstem_queues::ignored_arguments(&config.metadata)
+            .into_iter()
             .collect(),
         policy: mainstem_queues::applied_policy(&config.metadata).map(String::from),
         replicas: config.num_replicas.max(1),

@@ -41,6 +41,16 @@ impl From<&Json> for Value {
     }
 }
 
+impl From<&Value> for Json {
+    fn from(value: &Value) -> Self {
+        match value {
+            Value::Text(text) => Self::from(&**text),
+            Value::Integer(integer) => Self::from(*integer),
+            Value::Boolean(boolean) => Self::from(*boolean),
+        }
+    }
+}
+
 /// An invalid queue argument.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ArgumentError {

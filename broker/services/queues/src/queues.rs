@@ -23,6 +23,7 @@ use crate::arguments::{ArgumentError, Arguments, Inequivalent, QUEUE_TYPE, QUORU
 use crate::cleanup::{DECLARED_KEY, clock_us};
 use crate::commands::{self, QueueCommand, QueueRequest};
 use crate::dead_letters::{DeathCounts, InFlightPublishes};
+use crate::ignored_arguments::{IgnoredArgumentLog, UnknownArguments};
 use crate::lifetime::Lifetime;
 use crate::limits::refine_limits;
 use crate::names::{self, TOPIC_INFIX};
@@ -63,6 +64,7 @@ pub struct QueueDeclaration {
     pub lifetime: Lifetime,
     /// If `None`, any existing queue matches, and a new one has no arguments.
     pub arguments: Option<Arguments>,
+    pub unknown_arguments: UnknownArguments,
     /// The exchange and binding key of the subscription that the queue serves.
     pub binding: Option<(Box<str>, Box<str>)>,
     /// The broker generated the name for a subscription, so publish and subscribe allow lists need not include it.
@@ -135,6 +137,7 @@ pub struct Queues {
     pub(crate) confirmed_delay_queues: Mutex<HashSet<StreamId>>,
     pub(crate) sweep_inbox: SweepInbox,
     pub(crate) default_consumer_timeout_ms: AtomicU64,
+    ignored_argument_log: Mutex<IgnoredArgumentLog>,
     /// Serialize the updates of an auto-delete queue's consumer, by stream ID.
     consumer_locks: [tokio::sync::Mutex<()>; CONSUMER_LOCK_STRIPES],
     /// Serializes read-modify-write updates of stream configurations.
@@ -155,6 +158,7 @@ impl Queues {
             confirmed_delay_queues: Mutex::default(),
             sweep_inbox: SweepInbox::default(),
             default_consumer_timeout_ms: AtomicU64::default(),
+            ignored_argument_log: Mutex::default(),
             consumer_locks: std::array::from_fn(|_| tokio::sync::Mutex::default()),
             config_update_lock: tokio::sync::Mutex::default(),
         }
@@ -256,6 +260,11 @@ impl Queues {
             };
             checked.map_err(|mismatch| QueueError::Inequivalent(Box::new(mismatch)))?;
         }
+        if !current.is_empty() {
+            self.ignored_argument_log
+                .lock()
+                .report(account, declaration, &current);
+        }
         if self.is_stream_queue(&stream) {
             return Ok(stream);
         }
@@ -328,6 +337,7 @@ impl Queues {
             .map_err(QueueError::InvalidForDefaultType)?;
         let mut metadata = arguments.to_metadata();
         declaration.lifetime.add_to(&mut metadata);
+        declaration.unknown_arguments.add_to(&mut metadata);
         if arguments.text(QUEUE_TYPE).as_deref() == Some(QUORUM) {
             let (key, limit) = policies::DEFAULT_DELIVERY_LIMIT;
             metadata.insert(key.into(), limit.into());

@@ -10,7 +10,9 @@ use mainstem_queues::operations::{
     OperationError, QueueRequester, counts, declare_queue, delete_queue, purge_queue,
 };
 use mainstem_queues::permissions;
-use mainstem_queues::{Arguments, Counts, Lifetime, QueueDeclaration, Value, stream_name_of};
+use mainstem_queues::{
+    Arguments, Counts, Lifetime, QueueDeclaration, UnknownArguments, Value, stream_name_of,
+};
 use wire_amqp::{
     MethodId, QueueDeclare, QueueDeclareOk, QueueDelete, QueueDeleteOk, QueuePurge, QueuePurgeOk, ReplyCode,
     Table,
@@ -113,10 +115,11 @@ pub(crate) fn declare(
         }
         return Ok(());
     }
+    let mut unknown_arguments = UnknownArguments::default();
     let arguments = if declare.passive {
         Arguments::default()
     } else {
-        parse_arguments(&declare.arguments)?
+        parse_arguments(&declare.arguments, &mut unknown_arguments)?
     };
     let owner = requester.owner.clone();
     let name: Box<str> = match declare.queue {
@@ -155,6 +158,7 @@ pub(crate) fn declare(
         create_if_missing: !declare.passive,
         lifetime: life,
         arguments: (!declare.passive).then_some(arguments),
+        unknown_arguments,
         ..QueueDeclaration::default()
     };
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
@@ -212,12 +216,9 @@ fn prune_exclusive(connection: &Connection, client: &mut Client) {
     }
 }
 
-/// Extracts the known queue arguments. Others are ignored.
-fn parse_arguments(table: &Table<'_>) -> Result<Arguments, Refusal> {
-    let known = table
-        .iter()
-        .filter(|(name, _)| std::str::from_utf8(name.0).is_ok_and(Arguments::is_known));
-    let given = known.map(|(name, value)| {
+/// Extracts the known queue arguments, and records the others in `unknown`.
+fn parse_arguments(table: &Table<'_>, unknown: &mut UnknownArguments) -> Result<Arguments, Refusal> {
+    let given = table.iter().map(|(name, value)| {
         let value = match value {
             wire_amqp::Value::Bool(value) => Value::Boolean(value),
             value => match value.integer() {
@@ -227,7 +228,8 @@ fn parse_arguments(table: &Table<'_>) -> Result<Arguments, Refusal> {
         };
         (String::from_utf8_lossy(name.0).into_owned(), value)
     });
-    Arguments::new(given).map_err(|error| Refusal::precondition(error.to_string()))
+    Arguments::new(given.filter(|(name, value)| !unknown.record(name, value)))
+        .map_err(|error| Refusal::precondition(error.to_string()))
 }
 
 pub(crate) fn delete(

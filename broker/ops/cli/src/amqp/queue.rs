@@ -32,6 +32,7 @@ pub(super) struct QueueInfo {
     pub auto_delete: bool,
     pub exclusive: bool,
     pub arguments: Arguments,
+    ignored_arguments: Vec<String>,
     policy: Option<String>,
     /// The counts are absent while the queue has no leader.
     messages_ready: Option<u64>,
@@ -175,7 +176,7 @@ impl Server {
         if self.as_json {
             return print::json(queue);
         }
-        print::pairs(&[
+        let mut pairs = vec![
             ("Name", queue.name.clone()),
             ("Account", queue.account.clone()),
             ("Kind", queue.kind()),
@@ -184,7 +185,11 @@ impl Server {
             ("Ready", print::or_dash(queue.messages_ready)),
             ("Unacknowledged", print::or_dash(queue.messages_unacknowledged)),
             ("Consumers", print::or_dash(queue.consumers)),
-        ])
+        ];
+        if !queue.ignored_arguments.is_empty() {
+            pairs.push(("Ignored arguments", queue.ignored_arguments.join(", ")));
+        }
+        print::pairs(&pairs)
     }
 
     pub(crate) fn report_success(&self, response: &impl Serialize, line: &str) -> Result<()> {

@@ -82,6 +82,7 @@ export interface Queue {
   auto_delete: boolean;
   exclusive: boolean;
   arguments: Arguments;
+  ignored_arguments?: string[];
   policy: string | null;
   stats: Stats | null;
   counts: { ready: number; unacknowledged: number; consumers: number; published: number; delivered: number } | null;

@@ -17,6 +17,9 @@
     "dead-letter-routing-key",
     "dead-letter-strategy",
     "consumer-timeout",
+    "delayed-retry-type",
+    "delayed-retry-min",
+    "delayed-retry-max",
     "alternate-exchange",
   ];
 

@@ -59,6 +59,7 @@
             <Facts
               facts={{
                 Arguments: settings(queue.arguments),
+                "Ignored arguments": queue.ignored_arguments?.join(", "),
                 Policy: queue.policy && link("policy", queue.policy),
                 Replicas: replicas(stats),
                 Published: counts?.published,

@@ -159,6 +159,9 @@ pub struct Queue {
     pub auto_delete: bool,
     pub exclusive: bool,
     pub arguments: BTreeMap<String, Value>,
+    /// The names of the arguments that have no effect. Omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ignored_arguments: Vec<String>,
     pub policy: Option<String>,
     pub replicas: i32,
     pub stats: Option<Stats>,

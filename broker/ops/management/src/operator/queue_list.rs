@@ -84,6 +84,9 @@ async fn describe(store: &Store, streams: Vec<StreamRef>) -> Vec<Value> {
             "exclusive": queue.exclusive,
             "arguments": queue.arguments,
         });
+        if !queue.ignored_arguments.is_empty() {
+            row["ignored_arguments"] = queue.ignored_arguments.into();
+        }
         if let Some(policy) = queue.policy {
             row["policy"] = policy.into();
         }

@@ -263,7 +263,11 @@ async fn import_one(
                 .create_exchange(&actor, &exchanges::parse(name, item)?)
                 .await
         }
-        "queues" => service.create_queue(&actor, &queues::parse(name, item)?).await,
+        "queues" => {
+            service
+                .create_queue_leniently(&actor, queues::parse(name, item)?)
+                .await
+        }
         "bindings" if !name.is_empty() => {
             let destination_type = serde_json::from_value(json!(item.required("destination_type")?))
                 .map_err(|error| Kind::Invalid.with(error))?;

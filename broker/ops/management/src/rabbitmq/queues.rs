@@ -206,6 +206,9 @@ fn renderer(
     Ok(move |Row { vhost, queue, rates }: &Row<'_>| {
         let mut item = definition(vhost, queue);
         item["exclusive"] = json!(queue.exclusive);
+        if !queue.ignored_arguments.is_empty() {
+            item["ignored_arguments"] = json!(queue.ignored_arguments);
+        }
         item["policy"] = json!(queue.policy);
         item["effective_policy_definition"] = json!(
             policies
@@ -301,7 +304,7 @@ pub(super) async fn declare(request: Request, body: Bytes) -> Reply {
     let actor = request.vhost()?.actor;
     let queue = parse(request.path("queue"), &Fields::parse(&body)?)?;
     let before = request.service.queue(&actor, &queue.name).await;
-    request.service.create_queue(&actor, &queue).await?;
+    request.service.create_queue_leniently(&actor, queue).await?;
     Ok(put_response(&before))
 }
 
