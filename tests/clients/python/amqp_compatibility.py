@@ -168,6 +168,49 @@ def imported(channel):
     expect_equal(take(channel, "strays", 1), ["1"], "the message")
 
 
+def quorum_priorities(channel):
+    queue = declare(channel, "ranked", queue_type="quorum")
+    # Delivery begins while the queue has only one priority.
+    publish(channel, queue, ["done", "held", "zero"], priority=0)
+    channel.basic_get(queue, auto_ack=True)
+    held = channel.basic_get(queue)[0]
+    for priority in [3, None, 4, 31, 200, 5, None]:
+        publish(channel, queue, [priority], priority=priority)
+    channel.basic_nack(held.delivery_tag)
+    expected = ["31", "200", "5", "None", "4", "None", "3", "held", "zero"]
+    expect_equal(take(channel, queue, 9), expected, "the order")
+    expect_equal(count(channel, queue), 0, "messages left")
+
+
+def declare_retrying(channel, name, kind, delay_ms=3_600_000, **more):
+    return declare(channel, name, queue_type="quorum", delayed_retry_type=kind, delayed_retry_min=delay_ms, **more)
+
+
+def retry_types(channel):
+    for kind, ready in [("all", []), ("failed", ["nack"]), ("returned", ["reject", "close"])]:
+        queue = declare_retrying(channel, f"retry-{kind}", kind)
+        publish(channel, queue, ["nack", "reject", "close", "next"])
+        with channel.connection.channel() as other:
+            tags = [other.basic_get(queue)[0].delivery_tag for _ in range(3)]
+            other.basic_nack(tags[0])
+            other.basic_reject(tags[1])
+        expect_equal(take(channel, queue, len(ready) + 1), [*ready, "next"], kind)
+        expect_equal(channel.basic_get(queue)[0], None, "a delayed message")
+        expect_equal(channel.queue_purge(queue).method.message_count, 3 - len(ready), "purged")
+        expect_equal(channel.queue_purge(queue).method.message_count, 0, "purged again")
+
+
+def retries_end_at_the_delivery_limit(channel):
+    dead = {"dead_letter_exchange": "", "dead_letter_routing_key": declare(channel, "given-up")}
+    queue = declare_retrying(channel, "retried", "all", delayed_retry_max=20, delivery_limit=2, **dead)
+    publish(channel, queue, [1])
+    got, _ = consume(channel, queue)
+    for deliveries in 1, 2, 3:
+        collect(channel.connection, got, deliveries)
+        channel.basic_reject(got[-1][0].delivery_tag)
+    expect_equal(take(channel, "given-up", 1), ["1"], "the dead letter")
+
+
 def with_channel(name):
     def check():
         with connect() as connection:

@@ -29,6 +29,9 @@ fn queues_behave_as_in_rabbitmq() -> Result<()> {
         "stream_filters",
         "consumer_timeout",
         "single_active_consumer",
+        "quorum_priorities",
+        "retry_types",
+        "retries_end_at_the_delivery_limit",
     ];
     run_pika_checks(&start("")?, "%2F", &checks)?;
     run_pika_checks(&start_cluster()?[1], "%2F", &checks)

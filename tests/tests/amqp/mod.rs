@@ -18,6 +18,7 @@ mod logins;
 mod operate;
 mod permissions;
 mod protocols;
+mod queue_settings;
 mod stomp_exchanges;
 mod unconfirmed;
 

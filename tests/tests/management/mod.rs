@@ -1,6 +1,6 @@
 //! The administration service: the admin API, its roles, and RabbitMQ's management API.
 
-mod access;
+pub mod access;
 mod audit;
 mod budget;
 mod clients;
