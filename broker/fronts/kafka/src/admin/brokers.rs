@@ -21,7 +21,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) const DOWN_LISTING_PERIOD: Duration = Duration::from_secs(60);
 /// The first and the longest interval between background checks for peers that came or went.
 const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(30);
+const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A node as advertised to clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
