@@ -246,7 +246,8 @@ def go_on():
         try:
             reader = consumer("py.on", group_id="on", request_timeout_ms=10_000, metadata_max_age_ms=1000)
             while not got or got[-1] != count - 1:
-                for of_partition in reader.poll(timeout_ms=500).values():
+                # kafka-python 3 never completes a join for changed metadata if a poll times out during it.
+                for of_partition in reader.poll(timeout_ms=90_000).values():
                     got.extend(int(record.value) for record in of_partition)
         except Exception as problem:  # it belongs in the report
             problems.append(problem)

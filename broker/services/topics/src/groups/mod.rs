@@ -11,6 +11,7 @@ mod instances;
 pub mod lag;
 pub mod member_list;
 mod members;
+mod new_topics;
 pub(crate) mod offsets;
 pub mod progress;
 mod requests;

@@ -81,6 +81,7 @@ impl Scope<'_> {
             }
             return refused(ErrorCode::INVALID_SESSION_TIMEOUT);
         }
+        self.await_new_topics(&request).await;
         // The member ID repeats the client ID.
         let texts = [&caller.client_id, &caller.client_id, &request.protocol_type]
             .into_iter()

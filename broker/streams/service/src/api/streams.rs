@@ -1,6 +1,7 @@
 //! Updating, deleting, purging and describing streams.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use mainstem_core::limits::Limit;
 
@@ -35,6 +36,12 @@ type NameFilter = fn(&str) -> bool;
 type SubjectCounts = Page<(Box<str>, u64)>;
 
 impl Streams {
+    /// Returns the time since a stream was created, if this node knows the stream.
+    pub fn age(&self, id: StreamId) -> Option<Duration> {
+        let record = self.meta.with(|catalog| catalog.get(id))?;
+        Some(Duration::from_nanos(self.wall_ns().abs_diff(record.created_ns)))
+    }
+
     #[crate::boxed]
     pub async fn update_stream(
         &self,

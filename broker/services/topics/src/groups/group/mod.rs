@@ -420,7 +420,7 @@ impl Member {
 }
 
 /// The sorted topics of an encoded consumer subscription, which follow its two version bytes.
-fn subscribed_topics(subscription: &Bytes) -> Option<Vec<String>> {
+pub(super) fn subscribed_topics(subscription: &Bytes) -> Option<Vec<String>> {
     let mut topics = Vec::<String>::read(&mut Reader::new(subscription.get(2..)?, 0, false)).ok()?;
     topics.sort_unstable();
     Some(topics)
