@@ -55,15 +55,25 @@ pub fn start_cluster_binary(program: &Path) -> Result<Vec<Server>> {
 /// # Errors
 /// As for [`start_cluster`].
 pub fn start_cluster_with(program: &Path, yaml: &str) -> Result<Vec<Server>> {
+    launch_cluster(program, yaml)?
+        .into_iter()
+        .map(Launch::start)
+        .collect()
+}
+
+/// Prepares the nodes of [`start_cluster_with`] without starting them.
+///
+/// # Errors
+/// Too few ports are free, or a node's directory cannot be written.
+pub fn launch_cluster(program: &Path, yaml: &str) -> Result<Vec<Launch>> {
     let base = free_base(&[0, 1, 2, 3, 4, 5])?;
     let peers: Vec<String> = (base..base + 3).map(|port| format!("127.0.0.1:{port}")).collect();
     let launch = |(peer, number): (&String, u16)| {
-        Launch::serve(program, yaml)?
+        Ok(Launch::serve(program, yaml)?
             .args(OTHER_PORT_ARGS)
             .args(["--kafka-port", &(base + 3 + number).to_string()])
             .args(["--server-name", &format!("n{number}")])
-            .args(["--cluster-listen", peer, "--cluster-peers", &peers.join(",")])
-            .start()
+            .args(["--cluster-listen", peer, "--cluster-peers", &peers.join(",")]))
     };
     peers.iter().zip(0..).map(launch).collect()
 }

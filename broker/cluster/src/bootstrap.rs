@@ -5,7 +5,7 @@
 //! a majority of addresses bootstraps the cluster, so at most one does. A node that finds an existing member waits to be
 //! admitted.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -56,6 +56,9 @@ pub struct Discovery {
     voters: BTreeMap<NodeId, String>,
     address_book: AddressBook,
     discovered: watch::Sender<BTreeMap<NodeId, String>>,
+    /// The node that last responded at each configured address.
+    last_responders: Vec<Option<NodeId>>,
+    configured_nodes: watch::Sender<usize>,
 }
 
 /// This node's vote for the node that should bootstrap the cluster.
@@ -79,6 +82,8 @@ impl Discovery {
         let (discovered, _) = watch::channel(BTreeMap::new());
         let discovery = Self {
             transport,
+            last_responders: vec![None; addresses.len()],
+            configured_nodes: watch::Sender::new(addresses.len() + 1),
             addresses,
             founder: None,
             own,
@@ -102,6 +107,12 @@ impl Discovery {
     /// Watches the discovered nodes and their addresses.
     pub fn discovered(&self) -> watch::Receiver<BTreeMap<NodeId, String>> {
         self.discovered.subscribe()
+    }
+
+    /// Watches the number of configured nodes. It includes this node, whether or not one of the addresses is its own. An address
+    /// counts as a further node until a response shows otherwise.
+    pub fn configured_nodes(&self) -> watch::Receiver<usize> {
+        self.configured_nodes.subscribe()
     }
 
     /// Returns the other nodes that voted for this one. They become the new cluster's founding members; any rival majority would
@@ -189,7 +200,12 @@ impl Discovery {
                 }
             };
             match finished {
-                Some(Ok((at, response))) => responses[at] = response,
+                Some(Ok((at, response))) => {
+                    if let Some(hello) = &response {
+                        self.record_responder(at, hello.node_id);
+                    }
+                    responses[at] = response;
+                }
                 Some(Err(_)) => {}
                 None => break,
             }
@@ -197,6 +213,18 @@ impl Discovery {
         }
         self.update_addresses(&responses, self.transport.take_discovered());
         responses
+    }
+
+    fn record_responder(&mut self, at: usize, node: NodeId) {
+        self.last_responders[at] = Some(node);
+        let known: BTreeSet<_> = self
+            .last_responders
+            .iter()
+            .flatten()
+            .chain([&self.own.node_id])
+            .collect();
+        let unknown = self.last_responders.iter().filter(|node| node.is_none()).count();
+        self.configured_nodes.send_replace(known.len() + unknown);
     }
 
     /// Updates the known addresses from the responses, from `met` (nodes that opened a stream to this one), and from the peers

@@ -9,6 +9,7 @@ mod damage;
 mod departures;
 mod formation;
 mod harness;
+mod late_node;
 mod links;
 mod local;
 mod maintenance;

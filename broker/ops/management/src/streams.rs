@@ -3,6 +3,7 @@
 use front_clients::nats::Client;
 use mainstem_auth::Actor;
 use mainstem_core::auth::Role;
+use mainstem_streams::WANTED_REPLICAS_KEY;
 use mainstem_streams::config::{Discard, Retention, Storage, StreamConfig};
 use serde_json::{Value, json};
 
@@ -200,11 +201,15 @@ impl Service {
         mut config: Value,
     ) -> Result<()> {
         let store = self.store()?;
-        let default_replicas = Some(store.streams.default_replicas()).filter(|default_replicas| {
-            *default_replicas as usize <= store.streams.cluster().node_ids().len()
-        });
         config["name"] = name.into();
-        config["num_replicas"] = replicas.or(default_replicas).into();
+        config["num_replicas"] = replicas.into();
+        if replicas.is_none() {
+            let initial = store.streams.cluster().initial_replicas().await?;
+            config["num_replicas"] = initial.into();
+            if initial == 2 {
+                config["metadata"][WANTED_REPLICAS_KEY] = store.streams.default_replicas().to_string().into();
+            }
+        }
         config
             .as_object_mut()
             .into_iter()

@@ -159,6 +159,13 @@ impl Scope<'_> {
         };
         let partitions = planned.partitions;
         let mut config = self.check_change(&planned, &mut change, validate_only).await?;
+        if matches!(spec.replicas, Some(2 | 3)) {
+            // Both factors end with three replicas, so they start as the default does. Unlike it, they never accept just one.
+            let initial = streams.cluster().initial_replicas().await.map_err(refused)?;
+            if initial > 1 {
+                config.num_replicas = initial;
+            }
+        }
         if validate_only {
             // Without an explicit replication factor, validate with one replica, which is what the default can fall back to.
             let num_replicas = spec.replicas.map_or(1, |_| config.num_replicas);

@@ -67,7 +67,7 @@ pub use mainstem_streams_state::machine;
 pub use meta::{NodeState, StartId, ZONE_TAG};
 pub use metadata::cluster::LeaderLocation;
 pub use metadata::enforce::ROUTE_LEASE;
-pub use metadata::replication::{Replication, UnderReplicated};
+pub use metadata::replication::{Replication, UnderReplicated, WANTED_REPLICAS_KEY};
 pub use options::Options;
 pub use peers::calls::Service;
 pub use peers::rebuild::{RebuildBlocked, check_rebuild};

@@ -237,6 +237,11 @@ impl ClusterNode {
         if let Some(founder) = &options.founder {
             discovery = discovery.require_founder(founder);
         }
+        if let Some(streams) = &streams {
+            streams
+                .cluster()
+                .set_configured_nodes(discovery.configured_nodes());
+        }
         let seen = discovery.discovered();
         self.tasks.push(tokio::spawn(forward_reachable_nodes(
             Arc::clone(&self.members),

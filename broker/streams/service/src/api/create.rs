@@ -121,14 +121,14 @@ impl Streams {
     }
 
     /// Creates a stream with the [default](Streams::default_replicas) replica count. If there are too few nodes, it starts with
-    /// one replica and grows when they have joined.
+    /// [fewer](crate::Cluster::initial_replicas) and grows when they have joined.
     ///
     /// # Errors
     /// As [`create_stream`](Streams::create_stream).
     #[crate::boxed]
     pub async fn create_replicated(&self, account: &str, config: &StreamConfig) -> Result<(), Error> {
+        let mut num_replicas = self.cluster().initial_replicas().await?;
         let deadline = Instant::now() + LEADER_TIMEOUT;
-        let mut num_replicas = self.default_replicas();
         loop {
             let mut config = StreamConfig {
                 num_replicas,
@@ -136,7 +136,10 @@ impl Streams {
             };
             set_wanted_replicas(&mut config, DEFAULT_REPLICAS);
             match self.create_stream(account, config, false).await {
-                Err(Error::NoSuitablePeers) if num_replicas > 1 => num_replicas = 1,
+                // A node has begun to leave meanwhile.
+                Err(Error::NoSuitablePeers) if num_replicas > self.cluster().active_nodes().max(1) => {
+                    num_replicas = self.cluster().initial_replicas().await?;
+                }
                 Err(Error::NotAvailable | Error::OutcomeUnknown)
                     if self.is_clustered() && Instant::now() < deadline =>
                 {
@@ -145,10 +148,15 @@ impl Streams {
                 Err(error) => return Err(error),
                 Ok(info) if num_replicas < self.default_replicas() => {
                     let stream = &*info.config.name;
+                    let replicas = if num_replicas == 1 {
+                        "one replica"
+                    } else {
+                        "two replicas"
+                    };
                     tracing::warn!(
                         account,
                         stream,
-                        "creating stream with one replica until the cluster has three nodes"
+                        "creating stream with {replicas} until the cluster has three nodes"
                     );
                     return Ok(());
                 }

@@ -8,6 +8,7 @@ use crate::Streams;
 use crate::config::{Storage, StreamConfig};
 use crate::error::Error;
 use crate::meta::StreamRecord;
+use crate::metadata::replication::wanted_replicas;
 use crate::types::{AccountInfo, AccountLimits};
 
 impl Streams {
@@ -63,7 +64,7 @@ impl Streams {
         if tiers.is_empty() {
             return Ok(false);
         }
-        let replicas = config.num_replicas.max(1);
+        let replicas = tier_replicas(&tiers, config);
         let refuse = |limit: Limit, error| {
             limit.report_in(
                 account,
@@ -106,16 +107,27 @@ impl Streams {
     }
 
     fn records_in_tier(&self, account: &str, replicas: i32) -> Vec<Arc<StreamRecord>> {
-        let is_in_tier = |record: &&Arc<StreamRecord>| record.config.num_replicas.max(1) == replicas;
+        let tiers = self.registry.usage(account).tiers.lock().clone();
+        let is_in_tier = |record: &&Arc<StreamRecord>| tier_replicas(&tiers, &record.config) == replicas;
         self.meta
             .with(|catalog| catalog.in_account(account).filter(is_in_tier).cloned().collect())
+    }
+}
+
+/// The replica count that selects the stream's tier. Few accounts have a tier for two replicas; without one, a stream that is waiting
+/// for its third replica already counts as having it.
+fn tier_replicas(tiers: &[(i32, AccountLimits)], config: &StreamConfig) -> i32 {
+    if config.num_replicas == 2 && tiers.iter().all(|(replicas, _)| *replicas != 2) {
+        wanted_replicas(config)
+    } else {
+        config.num_replicas.max(1)
     }
 }
 
 fn tier_of(tiers: &[(i32, AccountLimits)], config: &StreamConfig) -> Option<AccountLimits> {
     let tier = tiers
         .iter()
-        .find(|(replicas, _)| *replicas == config.num_replicas.max(1));
+        .find(|(replicas, _)| *replicas == tier_replicas(tiers, config));
     tier.map(|(_, limits)| *limits)
 }
 

@@ -20,7 +20,6 @@ use crate::error::Error;
 use crate::events::Advisory;
 use crate::meta::{MetaCommand, Moves, RestoreCommand, StagedStream, StreamRecord};
 use crate::metadata::enforce::ROUTE_STREAMS;
-use crate::metadata::replication::fit_replicas;
 use crate::types::StreamInfo;
 use mainstem_streams_state::backup::{BackupError, Header, Item, Verifier};
 
@@ -378,13 +377,7 @@ impl Staging {
         let before = config.num_replicas;
         let stream = format!("stream {:?} of account {:?}", config.name, record.account);
         streams.controller.await_nodes(config).await;
-        fit_replicas(
-            config,
-            streams
-                .meta
-                .with_members(|members| members.active().count())
-                .max(1) as i32,
-        );
+        streams.cluster().fit_replicas(config);
         if config.num_replicas < before {
             self.warnings.push(format!(
                 "{stream}: replicas lowered from {before} to {}",

@@ -21,7 +21,7 @@ pub(crate) mod transfer;
 mod voters;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use mainstem_raft::Group;
@@ -77,6 +77,8 @@ pub struct Controller {
     pinned_leaders: PinnedLeaders,
     recent_moves: crowding::RecentMoves,
     started_at: Instant,
+    /// The number of nodes in this node's peer list, including itself.
+    pub(crate) configured_nodes: OnceLock<watch::Receiver<usize>>,
     /// Peers know of a later start of this node than its data directory records.
     is_rolled_back: watch::Sender<bool>,
     service_state: watch::Sender<service_state::ServiceState>,
@@ -104,6 +106,7 @@ impl Controller {
             pinned_leaders: PinnedLeaders::default(),
             recent_moves: crowding::RecentMoves::default(),
             started_at: Instant::now(),
+            configured_nodes: OnceLock::new(),
             is_rolled_back: watch::Sender::new(false),
             service_state: Default::default(),
             tasks: Mutex::default(),

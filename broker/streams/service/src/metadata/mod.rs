@@ -5,6 +5,7 @@ mod describe;
 mod directory;
 pub(crate) mod enforce;
 pub(crate) mod format_version;
+mod formation;
 mod metadata_sync;
 pub(crate) mod reconcile;
 pub(crate) mod replication;

@@ -17,7 +17,7 @@ use crate::replica_manager::replica::META;
 pub(crate) const DEFAULT_REPLICAS: i32 = 3;
 
 /// Stream metadata key of the wanted replica count, present only if it differs from [`implied_replicas`].
-const WANTED_REPLICAS_KEY: &str = "mainstem.replicas";
+pub const WANTED_REPLICAS_KEY: &str = "mainstem.replicas";
 /// Name prefixes of queues and internal streams. Earlier releases recorded no wanted replica count for them.
 const MANAGED_PREFIXES: [&str; 6] = [
     reserved::QUEUE_PREFIX,
@@ -67,7 +67,7 @@ fn implied_replicas(config: &StreamConfig) -> i32 {
     }
 }
 
-fn wanted_replicas(config: &StreamConfig) -> i32 {
+pub(crate) fn wanted_replicas(config: &StreamConfig) -> i32 {
     let recorded = config
         .metadata
         .get(WANTED_REPLICAS_KEY)
@@ -104,16 +104,22 @@ pub(crate) fn replicas_with(config: &StreamConfig, nodes: usize) -> usize {
     }
 }
 
-/// Sets the replica count for a cluster of this size. A managed stream grows again when nodes join.
-pub(crate) fn fit_replicas(config: &mut StreamConfig, nodes: i32) {
-    let wanted = wanted_replicas(config);
-    config.num_replicas = if wanted <= nodes { wanted } else { (nodes - 1) | 1 };
-    if is_managed(config) {
-        set_wanted_replicas(config, wanted.min(DEFAULT_REPLICAS).max(config.num_replicas));
-    }
-}
-
 impl<'a> Cluster<'a> {
+    /// Sets the replica count for this cluster's size. A managed stream grows again when nodes join.
+    pub(crate) fn fit_replicas(self, config: &mut StreamConfig) {
+        let wanted = wanted_replicas(config);
+        let takes_all_nodes = is_managed(config) && self.awaits_third_node();
+        let nodes = self.active_nodes().max(1);
+        config.num_replicas = if wanted <= nodes || takes_all_nodes {
+            wanted.min(nodes)
+        } else {
+            (nodes - 1) | 1
+        };
+        if is_managed(config) {
+            set_wanted_replicas(config, wanted.min(DEFAULT_REPLICAS).max(config.num_replicas));
+        }
+    }
+
     /// Prepares an operator's update: a changed replica count becomes the wanted one, and any other update keeps the wanted count.
     pub fn keep_wanted_replicas(self, account: &str, config: &mut StreamConfig) {
         let count = config.num_replicas.max(1);
@@ -129,7 +135,7 @@ impl<'a> Cluster<'a> {
     #[crate::boxed]
     pub(super) async fn grow_replicas(self, record: &'a StreamRecord) -> Result<(), Error> {
         let mut replicas = wanted_replicas(&record.config);
-        let nodes = self.streams.meta.with_members(|members| members.active().count()) as i32;
+        let nodes = self.active_nodes();
         if replicas >= DEFAULT_REPLICAS && ROUTE_STREAMS.contains(&&*record.config.name) {
             if nodes >= MAX_REPLICAS && record.config.num_replicas >= DEFAULT_REPLICAS {
                 let three_are_safer = self.streams.meta.with_members(|members| {

@@ -1,7 +1,7 @@
 //! One supervisor task per replica, which runs the consumer engine while this node leads the group.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -18,6 +18,9 @@ const RESTART_DELAY: Duration = Duration::from_millis(20);
 
 /// Interval at which a leader reconciles its group's data with the metadata.
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Interval at which a leader checks whether the cluster's missing third node has joined.
+const THIRD_NODE_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Streams {
     /// Spawns the supervisor. It exits once the replica's inbox is closed and all consumer progress is committed.
@@ -90,14 +93,29 @@ impl Streams {
         let replica = Arc::clone(replica);
         Some(tokio::spawn(async move {
             loop {
-                let Some(streams) = streams.upgrade() else { return };
-                if let Err(error) = streams.reconcile_group(&replica).await {
+                let Some(service) = streams.upgrade() else { return };
+                let awaits_third_node = service.cluster().awaits_third_node();
+                if let Err(error) = service.reconcile_group(&replica).await {
                     tracing::debug!(group = replica.number(), term, %error, "failed to reconcile stream data with metadata");
                 }
-                drop(streams);
-                tokio::time::sleep(RECONCILE_INTERVAL).await;
+                drop(service);
+                if awaits_third_node {
+                    // Reconciling grows the streams. Until then, one stopped node blocks those with two replicas.
+                    let _ = tokio::time::timeout(RECONCILE_INTERVAL, third_node_joined(&streams)).await;
+                } else {
+                    tokio::time::sleep(RECONCILE_INTERVAL).await;
+                }
             }
         }))
+    }
+}
+
+async fn third_node_joined(streams: &Weak<Streams>) {
+    while streams
+        .upgrade()
+        .is_some_and(|streams| streams.cluster().awaits_third_node())
+    {
+        tokio::time::sleep(THIRD_NODE_INTERVAL).await;
     }
 }
 
