@@ -100,7 +100,7 @@ NODES ?= 3
 REPORT ?= bin/torture
 
 .PHONY: torture
-torture: build clients-python nextest ## kill, pause and partition NODES (3) nodes of a cluster for MINUTES (30), and as long again with failing disks and with a leaf; with SEED (1); report in REPORT (bin/torture)
+torture: build clients-python nextest ## kill, pause and partition NODES (3) nodes of a cluster for MINUTES (30), and as long again with failing disks, with a leaf and with a Kafka application; with SEED (1); report in REPORT (bin/torture)
 	@.ci/need ip
 	TORTURE_MINUTES=$(MINUTES) TORTURE_SEED=$(SEED) TORTURE_NODES=$(NODES) TORTURE_REPORT=$(abspath $(REPORT)) \
 	    $(RUN_TESTS) $(LONG) $(call module,torture) a_cluster_loses_nothing a_hub_and_its_leaf

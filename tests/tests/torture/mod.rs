@@ -20,6 +20,7 @@ mod leaves;
 mod nemesis;
 mod net;
 mod nodes;
+mod pipeline;
 mod queues;
 mod receipts;
 mod report;
@@ -200,4 +201,14 @@ async fn a_hub_and_its_leaf_lose_nothing() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_leaf_and_its_hub_lose_nothing() -> Result<()> {
     leaves::run(&linked_plan()?, leaves::Role::Leaf).await
+}
+
+/// By default, each node is restarted once.
+#[test]
+fn a_cluster_loses_nothing_of_an_exactly_once_application() -> Result<()> {
+    if !named_faults().contains(&Fault::RollingRestart) {
+        return Ok(());
+    }
+    let duration = Duration::from_secs_f64(env_or("TORTURE_MINUTES", 0.0)? * 60.0);
+    pipeline::run(env_or("TORTURE_SEED", 1)?, duration)
 }
