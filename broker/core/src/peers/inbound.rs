@@ -1,6 +1,7 @@
 //! Incoming traffic from a peer: its interest, and messages for this node's subscriptions.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::link::Peer;
 use super::message::{PeerInterest, PeerMessage, PeerOrigin, PeerRun};
@@ -13,6 +14,9 @@ use crate::leaf;
 use crate::message::{Batch, Origin, Run, RunAddress};
 use crate::subject;
 use crate::tap::{self, Source, Tap};
+
+/// Minimum time between two warnings about one peer's dropped deliveries.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Collects the messages received from a peer in one read. [`InboundBatch::finish`] sends their runs to the workers, after the
 /// interest changes among them have been applied.
@@ -146,6 +150,15 @@ impl<'p> InboundBatch<'p> {
 
     fn on_run(&mut self, message: &PeerRun<'_>) {
         if is_for_format_6_copy(message) {
+            if self.peer.withheld_log.lock().should_log(LOG_INTERVAL) {
+                tracing::warn!(
+                    peer = self.peer.id(),
+                    account = message.account,
+                    "dropping stored messages that a leaf link may deliver only to a mirror or source: \
+                     the subscriber of {:?} is neither",
+                    String::from_utf8_lossy(message.route.unwrap_or_default())
+                );
+            }
             return;
         }
         let run = &message.run;

@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 
+use parking_lot::Mutex;
+
 use super::inbound::InboundBatch;
 use super::message::{PeerInterest, PeerMessage, PeerOrigin, PeerRun, PeerTraffic};
 use super::slot::{PeerItem, PeerSlot};
@@ -11,6 +13,7 @@ use crate::account::{Account, AccountId};
 use crate::interest::{Destinations, InterestChange};
 use crate::message::{Batch, Origin};
 use crate::node::Node;
+use crate::retry::LogThrottle;
 
 /// A handle to a peer, from [`Node::add_peer`]. Dropping it removes the peer and all its interest.
 ///
@@ -20,6 +23,8 @@ pub struct Peer {
     pub(super) node: Arc<Node>,
     pub(super) destination: usize,
     id: u64,
+    /// Limits the warnings about deliveries from this peer that are withheld from a client.
+    pub(super) withheld_log: Mutex<LogThrottle>,
 }
 
 impl Peer {
@@ -28,6 +33,7 @@ impl Peer {
             node,
             destination,
             id,
+            withheld_log: Mutex::default(),
         }
     }
 
