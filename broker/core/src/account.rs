@@ -50,6 +50,11 @@ impl Account {
         self.limits.load_full()
     }
 
+    /// Whether a queue group's members on other nodes get only the messages that none on this node takes.
+    pub(crate) fn prefers_local_members(&self, group: &[u8]) -> bool {
+        self.peers.prefers_local_members.load(Ordering::Relaxed) || crate::reserved::is_fixture_group(group)
+    }
+
     /// Counts a new connection. Returns false if the account is at its limit.
     pub(crate) fn try_connect(&self) -> bool {
         let limit = self.limits.load().max_connections.unwrap_or(u32::MAX);

@@ -342,7 +342,7 @@ fn resolve_targets(
         queues.retain(|queue| ingress.names(&queue.name));
     }
     let to_links = links.map_or(0, |links| links.add_runs(batch, at, &queues, ingress));
-    let destinations = plain | to_links | send_to_queues(batch, at, &queues);
+    let destinations = plain | to_links | send_to_queues(account, batch, at, &queues);
     Targets {
         plain,
         destinations,
@@ -359,11 +359,12 @@ pub(crate) fn merge_queue(queues: &mut Vec<QueueInterest>, found: &QueueInterest
     }
 }
 
-fn send_to_queues(batch: &mut Batch, at: usize, queues: &[QueueInterest]) -> Destinations {
+fn send_to_queues(account: &Account, batch: &mut Batch, at: usize, queues: &[QueueInterest]) -> Destinations {
     let mut destinations = 0;
     for queue in queues {
+        let prefers_local = account.prefers_local_members(&queue.name);
         for entry in batch.runs[at].entries.clone() {
-            if let Some(destination) = pick_queue_destination(queue) {
+            if let Some(destination) = pick_queue_destination(queue, prefers_local) {
                 batch.add_queue_run(at, entry..entry + 1, &queue.name, destination);
                 destinations |= 1 << destination;
             }
@@ -372,9 +373,12 @@ fn send_to_queues(batch: &mut Batch, at: usize, queues: &[QueueInterest]) -> Des
     destinations
 }
 
-/// Picks a worker for a queue group, weighted by its members, or a peer if no worker has any.
-fn pick_queue_destination(queue: &QueueInterest) -> Option<usize> {
-    pick_worker(queue).or_else(|| pick_among(queue, |destination| !is_worker(destination)))
+/// Picks a worker or peer for a queue group, weighted by its members.
+fn pick_queue_destination(queue: &QueueInterest, prefers_local: bool) -> Option<usize> {
+    if prefers_local && let Some(worker) = pick_worker(queue) {
+        return Some(worker);
+    }
+    pick_among(queue, |_| true)
 }
 
 /// Picks a worker for a queue group, weighted by its members.

@@ -22,6 +22,19 @@ pub const SCHEMAS: &str = "$MAINSTEM_schemas";
 pub const FIXTURES: &str = "$MAINSTEM_fixtures";
 pub const HTTP_KEYS: &str = "$MAINSTEM_http_keys";
 
+const FIXTURE_GROUP_PREFIX: &str = "fixture-";
+
+/// The queue group of a fixture's responders. It always prefers the requester's node, because each responder numbers its own
+/// requests, and a client should see one sequence of replies.
+pub fn fixture_group(id: u64) -> String {
+    format!("{FIXTURE_GROUP_PREFIX}{id:016x}")
+}
+
+pub(crate) fn is_fixture_group(name: &[u8]) -> bool {
+    name.strip_prefix(FIXTURE_GROUP_PREFIX.as_bytes())
+        .is_some_and(|id| id.len() == 16 && id.iter().all(u8::is_ascii_hexdigit))
+}
+
 /// Whether a subject's first token names a namespace of the broker's own state and deliveries.
 #[inline]
 pub(crate) fn is_namespace(token: &[u8]) -> bool {

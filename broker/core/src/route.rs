@@ -36,8 +36,10 @@ pub(crate) struct QueueRoute {
     pub(crate) members: Vec<Rc<Subscription>>,
     /// Other workers with members, and their counts.
     pub(crate) workers: Vec<(usize, Arc<Members>)>,
-    /// Peers with members, and their counts. They are used only if no local member takes the message.
+    /// Peers with members, and their counts.
     pub(crate) peers: Vec<(usize, Arc<Members>)>,
+    /// Whether peers get a message only if no member on this node takes it.
+    prefers_local: bool,
 }
 
 /// The queue group member chosen for a message.
@@ -65,32 +67,38 @@ impl Generations {
 }
 
 impl QueueRoute {
-    /// Picks a member of this node uniformly by `random`, or else a peer weighted by its members. Returns `None` if no member is
-    /// left.
+    /// Picks a member uniformly by `random`. Returns `None` if no member is left.
     pub(crate) fn pick(&self, random: u64) -> Option<Pick> {
-        let local = self.members.len() as u64;
-        let total = local + self.workers.iter().map(weight).sum::<u64>();
-        if total == 0 {
-            return self.pick_peer(random);
+        self.pick_with(self.members.len() as u64, random)
+    }
+
+    /// Picks another worker or peer, weighted by its members, after those on the publisher's worker have declined a message.
+    pub(crate) fn pick_other(&self, random: u64) -> Option<usize> {
+        match self.pick_with(0, random)? {
+            Pick::Remote(destination) => Some(destination),
+            Pick::Member(_) => None,
         }
-        let at = random % total;
-        if at < local {
+    }
+
+    /// Picks among the first `own` members of this worker, and the members elsewhere.
+    #[inline]
+    fn pick_with(&self, own: u64, random: u64) -> Option<Pick> {
+        let on_node = own + self.workers.iter().map(weight).sum::<u64>();
+        let peers = if self.prefers_local && on_node > 0 {
+            &[]
+        } else {
+            &self.peers[..]
+        };
+        let at = random.checked_rem(on_node + peers.iter().map(weight).sum::<u64>())?;
+        if at < own {
             return Some(Pick::Member(at as usize));
         }
-        let destination = destination_of_member(&self.workers, at - local);
-        // The counts can change between summing and searching.
-        destination
+        destination_of_member(self.workers.iter().chain(peers), at - own)
             .map(Pick::Remote)
-            .or((local > 0).then_some(Pick::Member(0)))
+            .or((own > 0).then_some(Pick::Member(0)))
     }
 
-    #[cold]
-    fn pick_peer(&self, random: u64) -> Option<Pick> {
-        let total: u64 = self.peers.iter().map(weight).sum();
-        destination_of_member(&self.peers, random.checked_rem(total)?).map(Pick::Remote)
-    }
-
-    /// Returns another worker or peer to try after this worker's members have declined a message.
+    /// Returns another worker or peer for the last hop of a message that was routed to this worker, and declined here.
     pub(crate) fn fallback(&self, may_leave_node: bool) -> Option<usize> {
         let peers = self.peers.iter().filter(|_| may_leave_node);
         self.workers
@@ -101,16 +109,24 @@ impl QueueRoute {
     }
 }
 
-/// Returns the destination that holds the member with index `at`.
-fn destination_of_member(candidates: &[(usize, Arc<Members>)], mut at: u64) -> Option<usize> {
+/// Returns the destination that holds the member with index `at`. If members have left since they were counted, that index may
+/// not exist, and the result is the last destination with members.
+fn destination_of_member<'a>(
+    candidates: impl Iterator<Item = &'a (usize, Arc<Members>)>,
+    mut at: u64,
+) -> Option<usize> {
+    let mut found = None;
     for destination in candidates {
         let weight = weight(destination);
+        if weight > 0 {
+            found = Some(destination.0);
+        }
         if at < weight {
-            return Some(destination.0);
+            break;
         }
         at -= weight;
     }
-    None
+    found
 }
 
 fn weight((_, members): &(usize, Arc<Members>)) -> u64 {
@@ -145,6 +161,7 @@ impl Route {
         for (name, mut members) in matches.queues {
             members.retain(&mut may_get);
             route.queues.push(QueueRoute {
+                prefers_local: account.prefers_local_members(&name),
                 name,
                 members,
                 workers: Vec::new(),
@@ -156,7 +173,7 @@ impl Route {
             tap::add_once(&mut route.taps, &interest.taps);
             LinkRoute::add(&mut route.links, &interest.links, subject);
             for queue in &interest.queues {
-                route.add_members(worker, queue);
+                route.add_members(worker, account, queue);
             }
         });
         is_checked |= route.links.as_ref().is_some_and(|links| links.is_checked);
@@ -175,7 +192,7 @@ impl Route {
     }
 
     /// Adds a queue group's members on peers and on workers other than `worker`.
-    fn add_members(&mut self, worker: usize, queue: &QueueInterest) {
+    fn add_members(&mut self, worker: usize, account: &Account, queue: &QueueInterest) {
         let others = queue
             .members
             .iter()
@@ -200,6 +217,7 @@ impl Route {
                 members: Vec::new(),
                 workers,
                 peers,
+                prefers_local: account.prefers_local_members(&queue.name),
             }),
         }
     }

@@ -170,7 +170,7 @@ impl TracedPublish<'_> {
                 if members_from(&queue.members, first).any(|member| self.offer(member)) {
                     return true;
                 } else {
-                    queue.fallback(true)
+                    queue.pick_other(self.worker.random())
                 }
             }
         };

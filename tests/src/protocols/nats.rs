@@ -131,7 +131,8 @@ impl Nats {
         Ok(response)
     }
 
-    fn send_and_flush(&mut self, command: impl AsRef<[u8]>) -> Result<()> {
+    /// Sends raw commands, and waits until the broker has processed them.
+    pub fn send_and_flush(&mut self, command: impl AsRef<[u8]>) -> Result<()> {
         block_on(self.endpoint.timeout, async {
             self.wire.send(command).await?;
             self.pending.extend(self.wire.round_trip().await?);

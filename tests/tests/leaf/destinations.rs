@@ -13,7 +13,7 @@ use crate::cross::brokers::{ADMIN, Brokers, user};
 const POLL: Duration = Duration::from_millis(20);
 
 /// Starts a broker or cluster that accepts leaf nodes and, if `hub` is given, connects to that hub as a leaf.
-fn start(name: &str, nodes: usize, hub: Option<&Brokers>, mut config: Value) -> Result<Brokers> {
+pub(super) fn start(name: &str, nodes: usize, hub: Option<&Brokers>, mut config: Value) -> Result<Brokers> {
     config["leafnodes"] = json!({"host": "127.0.0.1", "port": 0, "reconnect": "100ms"});
     if let Some(hub) = hub {
         let url = |node| {
@@ -236,7 +236,7 @@ fn mappings_and_imports_attract_messages() -> Result<()> {
 }
 
 /// Finds the node whose leaf link carries the cluster's traffic, from the last link status in each node's log.
-fn active_node(side: &Brokers) -> Result<usize> {
+pub(super) fn active_node(side: &Brokers) -> Result<usize> {
     retry(WAIT_TIMEOUT, || {
         let is_active = |node: &usize| {
             let log = side.server(*node).log();

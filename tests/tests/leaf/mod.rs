@@ -6,5 +6,6 @@ mod links;
 mod logins;
 mod monitoring;
 mod permissions;
+mod queue_groups;
 mod sources;
 pub mod support;

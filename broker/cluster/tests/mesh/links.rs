@@ -63,8 +63,9 @@ async fn request_never_overtakes_its_reply_subscription() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn queue_group_gets_each_message_once_and_prefers_local_members() {
+async fn queue_group_gets_each_message_once_and_can_prefer_local_members() {
     let nodes = start_cluster(3).await;
+    nodes[0].node.prefer_local_queue_members();
     let members: Vec<_> = nodes[1..]
         .iter()
         .map(|node| node.subscriber(0, "work", Some("g")))

@@ -85,6 +85,13 @@ pub static CLUSTER: &[Key<ClusterOptions>] = &[
          furthest behind catch up from a snapshot. Must be the same on all nodes. A quarter of the disk space \
          that would be free without this log is a second limit. 0: only that limit.",
     ),
+    Key::value(
+        "prefer_local_queue_members",
+        Kind::Switch,
+        at!(ClusterOptions, prefer_local_queue_members),
+        "Give a queue group's messages to members on the publisher's node if it has any, instead of spreading \
+         them over all nodes.",
+    ),
     Key::tree(
         "tls",
         optional_section!(ClusterOptions, tls, TLS),

@@ -138,6 +138,8 @@ pub struct ClusterOptions {
     pub snapshot_bytes_per_s: u64,
     /// Limit on the log bytes retained only for lagging replicas; 0: no limit. Default 8 GiB.
     pub max_lag_bytes: u64,
+    /// Whether queue groups prefer members on the publisher's node.
+    pub prefer_local_queue_members: bool,
     /// TLS between nodes; `None`: anyone who can reach the port has full access.
     pub tls: Option<ClusterTls>,
     /// Credentials that other nodes must present; `None`: none.
@@ -195,6 +197,7 @@ impl Default for ClusterOptions {
             groups_per_node: 0,
             snapshot_bytes_per_s: 64 << 20,
             max_lag_bytes: 8 << 30,
+            prefer_local_queue_members: false,
             tls: None,
             login: None,
             own_login: None,

@@ -30,7 +30,7 @@ impl Worker {
                     return true;
                 }
                 // All local members declined (no echo, or message limit reached), so try another worker or peer.
-                let Some(destination) = queue.fallback(true) else {
+                let Some(destination) = queue.pick_other(self.random()) else {
                     return false;
                 };
                 self.redirect(queue, run, local, QueueGroupHop::first(origin, sole, destination));

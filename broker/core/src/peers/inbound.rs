@@ -7,9 +7,9 @@ use super::link::Peer;
 use super::message::{PeerInterest, PeerMessage, PeerOrigin, PeerRun};
 use crate::account::Account;
 use crate::imports::Departures;
-use crate::inject::pick_worker;
-use crate::interest::destinations::{Destinations, WORKER_MASK};
-use crate::interest::{Interest, InterestChange, QueueInterest};
+use crate::inject::random;
+use crate::interest::destinations::{Destinations, WORKER_MASK, is_worker};
+use crate::interest::{Interest, InterestChange};
 use crate::leaf;
 use crate::message::{Batch, Origin, Run, RunAddress};
 use crate::subject;
@@ -178,7 +178,7 @@ impl<'p> InboundBatch<'p> {
         };
         let destinations = match address {
             Some(address) => leaf::workers_of(address, self.peer.node.worker_count()),
-            None => recipients.destinations(),
+            None => recipients.workers,
         };
         let tapped = !recipients.taps.is_empty();
         if tapped {
@@ -258,9 +258,10 @@ impl<'p> InboundBatch<'p> {
 /// The local recipients of a run from a peer.
 #[derive(Default)]
 struct Recipients {
-    plain: Destinations,
-    /// The target queue group, merged across all matching filters.
-    queue: Option<QueueInterest>,
+    /// The workers with plain subscriptions, or one worker with a member of the target queue group.
+    workers: Destinations,
+    /// The number of the group's members that `workers` was chosen from.
+    member_count: u64,
     taps: Vec<Arc<dyn Tap>>,
 }
 
@@ -274,7 +275,7 @@ impl Recipients {
         account.interest.visit(subject, |interest| match message.queue {
             Some(name) => recipients.add_members(interest, name),
             None => {
-                recipients.plain |= interest.plain & WORKER_MASK;
+                recipients.workers |= interest.plain & WORKER_MASK;
                 if message.tapped {
                     tap::add_once(&mut recipients.taps, &interest.taps);
                 }
@@ -284,20 +285,18 @@ impl Recipients {
         recipients
     }
 
+    /// Adds a queue group's members on one filter to the choice. Each worker replaces the chosen one with the probability of its
+    /// share of the members so far (reservoir sampling), so that no list of them is allocated for each message.
     fn add_members(&mut self, interest: &Interest, name: &[u8]) {
-        for queue in interest.queues.iter().filter(|queue| *queue.name == *name) {
-            match &mut self.queue {
-                Some(recipients) => recipients.members.extend_from_slice(&queue.members),
-                None => self.queue = Some(queue.clone()),
+        let queues = interest.queues.iter().filter(|queue| *queue.name == *name);
+        for (destination, members) in queues.flat_map(|queue| &queue.members) {
+            let count = u64::from(members.count());
+            if count > 0 && is_worker(*destination) {
+                self.member_count += count;
+                if random() % self.member_count < count {
+                    self.workers = 1 << destination;
+                }
             }
-        }
-    }
-
-    /// Returns the workers with plain subscriptions, or one worker with a member of the queue group.
-    fn destinations(&self) -> Destinations {
-        match &self.queue {
-            Some(queue) => pick_worker(queue).map_or(0, |worker| 1 << worker),
-            None => self.plain,
         }
     }
 }

@@ -10,7 +10,7 @@ mod link;
 mod message;
 mod slot;
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
@@ -37,6 +37,8 @@ pub(crate) struct Peers {
     up: AtomicU64,
     links_opened: AtomicU64,
     pub(crate) election: ElectionState,
+    /// See [`Node::prefer_local_queue_members`].
+    pub(crate) prefers_local_members: AtomicBool,
     queue_bytes: usize,
     /// The slot at which the next search starts, so that a freed slot is not reused at once.
     next: Mutex<usize>,
@@ -190,6 +192,12 @@ impl Node {
         let destination = self.peers.allocate_slot(id)?;
         self.set_peer_known(destination, false);
         Ok(Peer::new(Arc::clone(self), destination, id))
+    }
+
+    /// Makes queue groups prefer this node's members for the messages that are published here. Call it before any is published,
+    /// since routes cache the choice.
+    pub fn prefer_local_queue_members(&self) {
+        self.peers.prefers_local_members.store(true, Ordering::Relaxed);
     }
 
     /// Registers the receiver of runs that peers forward. Call it once, before adding any peer.

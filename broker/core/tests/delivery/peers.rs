@@ -101,8 +101,9 @@ fn reply_returns_to_the_requesting_node() {
 }
 
 #[test]
-fn members_of_this_node_are_preferred() {
+fn members_of_this_node_can_be_preferred() {
     let cluster = TestCluster::new(2);
+    cluster.node(0).prefer_local_queue_members();
     let here = cluster.subscribe(0, 1, "q", Some("g"));
     let there = cluster.subscribe(1, 0, "q", Some("g"));
     cluster.run_until_idle();

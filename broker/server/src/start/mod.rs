@@ -248,6 +248,9 @@ impl Broker {
         node.accounts
             .set_header_rewriter(mainstem_routing::rewrite_headers);
         node.accounts.set_cluster_name(&options.cluster.name);
+        if options.cluster.prefer_local_queue_members {
+            node.prefer_local_queue_members();
+        }
         if let Some(domain) = &options.streams.domain {
             node.domain.set(domain);
         }
