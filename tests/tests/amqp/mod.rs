@@ -12,6 +12,7 @@ use crate::management::support::endpoint;
 
 mod bench;
 mod compatibility;
+mod delays;
 mod frames;
 mod imported_users;
 mod logins;

@@ -27,6 +27,7 @@
 
 mod catalog;
 mod change;
+mod delays;
 mod exchange;
 mod follow;
 mod lease;
@@ -59,6 +60,7 @@ use mainstem_streams::table::{Mode, Query};
 use send_sync::SendSync;
 use tokio::runtime::Handle;
 
+pub use crate::delays::{Delays, Held};
 pub use crate::exchange::{Binding, Destination, Exchange};
 pub use crate::owners::{Authorizer, Link, Owners};
 pub use crate::refusal::Refusal;

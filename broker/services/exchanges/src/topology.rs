@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use mainstem_core::retry::LogThrottle;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::matching::{Message, Target};
@@ -20,12 +21,14 @@ use crate::row::{self, RowRef};
 use crate::shared::SharedState;
 use crate::sweep::Garbage;
 use crate::view::{Change, View, ViewWriter};
-use crate::{Refusal, STREAM, TopicChange, peers};
+use crate::{Delays, Refusal, STREAM, TopicChange, peers};
 
 /// Maximum changes in flight per account and node.
 pub(crate) const MAX_CONCURRENT_CHANGES: u32 = 1_024;
 /// Minimum remaining lease time after [`Topology::wait_until_current`].
 const LEASE_MARGIN: Duration = Duration::from_secs(1);
+/// Minimum time between two warnings about an account's ignored delays.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(SendSync)]
 pub struct Topology {
@@ -49,6 +52,7 @@ pub struct Topology {
     pub(crate) promised: watch::Sender<(u64, Instant)>,
     /// Limits concurrent changes. An exclusive change takes all permits.
     pub(crate) change_permits: Semaphore,
+    ignored_delay_log: Mutex<LogThrottle>,
 }
 
 impl Topology {
@@ -68,6 +72,7 @@ impl Topology {
             stream_known_at: watch::Sender::new(Instant::now()),
             promised: watch::Sender::new((0, Instant::now())),
             change_permits: Semaphore::new(MAX_CONCURRENT_CHANGES as usize),
+            ignored_delay_log: Mutex::default(),
         }
     }
 
@@ -130,6 +135,7 @@ impl Topology {
         &self,
         exchange: &str,
         message: &Message<'_>,
+        delays: Delays<'_>,
         each: impl FnMut(&str),
     ) -> Result<bool, Refusal> {
         if exchange.is_empty() {
@@ -143,7 +149,7 @@ impl Topology {
         if !self.lease.is_valid() {
             return Err(Refusal::Stale);
         }
-        self.route_without_lease(exchange, message, each)
+        self.route_without_lease(exchange, message, delays, each)
     }
 
     /// Like [`route`](Self::route), for callers that do not acknowledge the message, or have checked [`is_current`](Self::is_current).
@@ -151,17 +157,44 @@ impl Topology {
         &self,
         exchange: &str,
         message: &Message<'_>,
+        mut delays: Delays<'_>,
         each: impl FnMut(&str),
     ) -> Result<bool, Refusal> {
         if !self.lease.was_granted() {
             return Err(Refusal::Stale);
         }
+        let passes = |name: &str| self.passes_delayed(name, message, &mut delays);
         self.view
             .load()
-            .route(exchange, message, each, |name| {
+            .route(exchange, message, each, passes, |name| {
                 self.shared.authorizer.get()?.alternate(&self.account, name)
             })
             .ok_or_else(|| Refusal::NoExchange(exchange.into()))
+    }
+
+    /// Whether a message that has reached a delayed exchange continues through it now.
+    fn passes_delayed(&self, exchange: &str, message: &Message<'_>, delays: &mut Delays<'_>) -> bool {
+        match (delays, message.delay_ms()) {
+            (Delays::Hold(held), Some(delay_ms)) => {
+                held.exchanges.push(exchange.into());
+                held.delay_ms = delay_ms;
+                false
+            }
+            (Delays::Unsupported(reason), Some(_)) => {
+                if self
+                    .ignored_delay_log
+                    .try_lock()
+                    .is_some_and(|mut log| log.should_log(LOG_INTERVAL))
+                {
+                    tracing::warn!(
+                        account = &*self.account,
+                        "exchange {exchange:?} ignores a message's x-delay: {reason}"
+                    );
+                }
+                true
+            }
+            (Delays::Pass, _) | (_, None) => true,
+        }
     }
 
     /// Whether this node has finished loading the account's rows.
@@ -182,9 +215,7 @@ impl Topology {
 
     /// Whether this is a delayed-message exchange. As cheap as [`route`](Topology::route).
     pub fn is_delayed(&self, exchange: &str) -> bool {
-        let view = self.view.load();
-        view.exchange(exchange)
-            .is_some_and(|exchange| &*exchange.kind == crate::matching::DELAYED)
+        self.view.load().is_delayed(exchange)
     }
 
     /// Waits until this node has all confirmed changes and a valid lease.

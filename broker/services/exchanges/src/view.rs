@@ -56,19 +56,23 @@ pub(crate) enum Change {
 
 impl View {
     /// Calls `each` with the names of the queues that get a message. Returns whether it reaches `amq.topic`;
-    /// `None` if there is no such exchange.
+    /// `None` if there is no such exchange. `passes` decides for each delayed exchange whether the message continues through it.
     pub(crate) fn route(
         &self,
         exchange: &str,
         message: &Message<'_>,
         mut each: impl FnMut(&str),
+        mut passes: impl FnMut(&str) -> bool,
         fallback: impl Fn(&str) -> Option<Box<str>>,
     ) -> Option<bool> {
         let mut reaches_topic = false;
         let numbers = self.exchanges.route_via(
             exchange,
             message,
-            |number| reaches_topic |= number == topic::TOPIC_EXCHANGE_NUMBER,
+            |number, name| {
+                reaches_topic |= number == topic::TOPIC_EXCHANGE_NUMBER;
+                message.properties.headers.is_none() || !self.is_delayed(name) || passes(name)
+            },
             fallback,
         )?;
         for number in numbers {
@@ -77,6 +81,11 @@ impl View {
             }
         }
         Some(reaches_topic)
+    }
+
+    pub(crate) fn is_delayed(&self, name: &str) -> bool {
+        self.exchange(name)
+            .is_some_and(|exchange| &*exchange.kind == crate::matching::DELAYED)
     }
 
     pub(crate) fn hash_weight(&self) -> usize {

@@ -20,7 +20,8 @@ mod table;
 mod tests;
 
 pub use routing::{
-    cc_keys, due_ms, is_stored_for_sessions, priority, route, ttl_ms, with_cc_keys, with_delay_elapsed,
-    with_due, with_key, with_offset, with_qos, with_reply, with_route, with_user_headers, with_via,
+    cc_keys, delayed_by, due_ms, is_stored_for_sessions, priority, route, ttl_ms, with_cc_keys,
+    with_delay_elapsed, with_due, with_key, with_offset, with_qos, with_reply, with_route, with_user_headers,
+    with_via,
 };
 pub use table::{DELAY, OFFSET};

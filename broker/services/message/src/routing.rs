@@ -5,8 +5,8 @@ use std::borrow::Cow;
 use crate::block::{self, Tag, Writer};
 use crate::reply;
 use crate::table::{
-    BCC, CC, DELAY, DUE, EXCHANGE, EXPIRATION, KAFKA_KEY, MQTT_EXPIRY, MQTT_QOS, OFFSET, PRIORITY, REPLY_TO,
-    ROUTING_KEY, VIA,
+    BCC, CC, DELAY, DELAYED_BY, DUE, EXCHANGE, EXPIRATION, KAFKA_KEY, MQTT_EXPIRY, MQTT_QOS, OFFSET,
+    PRIORITY, REPLY_TO, ROUTING_KEY, VIA,
 };
 
 /// Marks a message that MQTT sessions receive from their stream, at QoS 1 or 2.
@@ -120,22 +120,36 @@ pub fn with_offset(block: &[u8], offset: u64) -> Vec<u8> {
     writer.finish()
 }
 
-/// Sets the time at which a delayed message is due, in milliseconds since the Unix epoch.
-pub fn with_due(block: &[u8], due_ms: u64) -> Vec<u8> {
-    let mut writer = Writer::without(block, |line| line.is_trusted(DUE));
+/// Sets the time at which a delayed message is due, in milliseconds since the Unix epoch, and the exchanges that route it then.
+pub fn with_due(block: &[u8], due_ms: u64, exchanges: &[Box<str>]) -> Vec<u8> {
+    let mut writer = Writer::without(block, is_delay_state);
     writer.write_plain(DUE, due_ms.to_string());
+    for exchange in exchanges {
+        writer.write_property(DELAYED_BY, &**exchange);
+    }
     writer.finish()
+}
+
+fn is_delay_state(line: block::Line<'_>) -> bool {
+    line.is_trusted(DUE) || line.is_trusted(DELAYED_BY)
+}
+
+/// The exchanges set by [`with_due`].
+pub fn delayed_by(block: &[u8]) -> impl Iterator<Item = Box<str>> {
+    block::lines(block)
+        .filter(|line| line.is(DELAYED_BY) && line.tag() == Tag::Property)
+        .map(|line| String::from_utf8_lossy(&line.decode().value).into())
 }
 
 pub fn due_ms(block: &[u8]) -> Option<u64> {
     block::find_trusted(block, DUE)?.number()
 }
 
-/// Removes the due time and negates `x-delay`, as RabbitMQ does, so that no exchange delays the message again.
+/// Undoes [`with_due`] and negates `x-delay`, as RabbitMQ does, so that no exchange delays the message again.
 pub fn with_delay_elapsed(block: &[u8]) -> Vec<u8> {
     let mut writer = Writer::default();
-    for line in block::lines(block).filter(|line| !line.is_trusted(DUE)) {
-        if line.is_trusted(DELAY) && !line.raw_value().starts_with(b"-") {
+    for line in block::lines(block).filter(|line| !is_delay_state(*line)) {
+        if line.is(DELAY) && !line.raw_value().starts_with(b"-") {
             writer.write_plain(DELAY, [b"-", line.raw_value()].concat())
         } else {
             writer.copy(line)

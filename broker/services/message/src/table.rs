@@ -37,6 +37,8 @@ pub(crate) const BCC: &str = "AMQP-BCC";
 pub(crate) const AMQP_PROPERTIES: &str = "AMQP-Properties";
 /// The time at which a delayed message is due, in milliseconds since the Unix epoch.
 pub(crate) const DUE: &str = "AMQP-Due";
+/// The delayed exchanges that route a message when it is due, one per line, unless it was published to one (format 7).
+pub(crate) const DELAYED_BY: &str = "AMQP-Delayed-By";
 pub(crate) const DEATHS: &str = "x-death";
 /// The delay that a delayed-message exchange applies, in milliseconds.
 pub const DELAY: &str = "x-delay";

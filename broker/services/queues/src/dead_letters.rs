@@ -11,7 +11,7 @@ use bytes::Bytes;
 use mainstem_core::auth::Principal;
 use mainstem_core::imports::Mapped;
 use mainstem_core::telemetry::Text;
-use mainstem_exchanges::Refusal;
+use mainstem_exchanges::{Delays, Held, Refusal};
 use mainstem_message::amqp::DecodedMessage;
 use mainstem_message::deaths::{Death, Deaths};
 use mainstem_message::{cc_keys, with_cc_keys};
@@ -26,7 +26,7 @@ use tokio::sync::oneshot;
 use wire_amqp::Properties;
 
 use crate::arguments::{Arguments, DEAD_LETTER_EXCHANGE, DEAD_LETTER_ROUTING_KEY};
-use crate::delays;
+use crate::delays::{self, Delay};
 use crate::priorities::subject_by_priority;
 use crate::queues::Queues;
 use crate::spans::DeadLetterSource;
@@ -104,6 +104,14 @@ struct QueueCopy {
     to: StreamRef,
     subject: String,
     headers: Vec<u8>,
+}
+
+/// The result of routing through a dead-letter exchange.
+struct Routed {
+    /// The queues that get the message now.
+    names: Vec<Box<str>>,
+    subjects: Subjects,
+    delay: Option<Delay>,
 }
 
 /// The destinations of a dead letter.
@@ -326,14 +334,25 @@ impl Queues {
         let mut deaths = Deaths::read(&letter.headers);
         deaths.add(death);
         let headers = deaths.write(&headers, (&route.exchange, keys.first().map_or("", |key| key)));
-        let (mut names, subjects) = self
-            .route_through_exchange(&route.account, &route.exchange, &keys, &letter.headers)
-            .await?;
+        let Routed {
+            mut names,
+            subjects,
+            delay,
+        } = self.route_or_delay(route, &keys, &letter.headers).await?;
         let is_cycle = |name: &str| letter.cause != DeadLetterCause::Rejected && deaths.is_cycle(name);
         names.retain(|name| !is_cycle(name));
         names.sort_unstable();
         names.dedup();
-        let copies = build_queue_copies(streams, &route.account, names, &headers, cache).await?;
+        let mut copies = build_queue_copies(streams, &route.account, names, &headers, cache).await?;
+        if let Some(delay) = delay {
+            // The waiting copy keeps only the additional keys that the queue's owners may use.
+            let permitted: Vec<_> = keys.iter().skip(1).map(|key| key.as_bytes().into()).collect();
+            copies.push(QueueCopy {
+                subject: names::subject_of_stream(&delay.queue),
+                headers: delay.headers(&with_cc_keys(&headers, &[], &permitted), streams.clock()),
+                to: delay.queue,
+            });
+        }
         let mut routed = DeadLetterDestinations::new(copies, subjects, &headers);
         let cycles = deaths
             .0
@@ -373,6 +392,36 @@ impl Queues {
         mapped
     }
 
+    /// Routes a dead letter as far as the delayed exchanges on its way. Returns `None` if it cannot be routed yet.
+    async fn route_or_delay(
+        &self,
+        route: &DeadLetterRoute,
+        keys: &[Box<str>],
+        headers: &[u8],
+    ) -> Option<Routed> {
+        let DeadLetterRoute {
+            account, exchange, ..
+        } = route;
+        let mut held = Held::default();
+        let (mut names, mut subjects) = self
+            .route_through_exchange(account, exchange, keys, headers, Delays::Hold(&mut held))
+            .await?;
+        let mut delay = None;
+        if !held.exchanges.is_empty() {
+            delay = self.prepare_delay(account, exchange, &held).await.ok()?;
+            if delay.is_none() {
+                (names, subjects) = self
+                    .route_through_exchange(account, exchange, keys, headers, Delays::BEFORE_FORMAT_7)
+                    .await?;
+            }
+        }
+        Some(Routed {
+            names,
+            subjects,
+            delay,
+        })
+    }
+
     /// Returns the queues that an exchange routes to, and the subjects if it reaches `amq.topic`. Returns `None` if the topology
     /// is unavailable.
     async fn route_through_exchange(
@@ -381,6 +430,7 @@ impl Queues {
         exchange: &str,
         keys: &[Box<str>],
         headers: &[u8],
+        delays: Delays<'_>,
     ) -> Option<(Vec<Box<str>>, Subjects)> {
         if exchange.is_empty() {
             return Some((keys.to_vec(), Subjects::default()));
@@ -393,7 +443,7 @@ impl Queues {
             properties: &Properties::parse(&stored.properties).unwrap_or_default(),
         };
         let mut queues: Vec<Box<str>> = Vec::new();
-        let routed = topology.route(exchange, &message, |name| queues.push(name.into()));
+        let routed = topology.route(exchange, &message, delays, |name| queues.push(name.into()));
         let mut copies = Vec::new();
         if keys.len() > 1 && matches!(routed, Ok(true)) {
             let owned: Vec<Box<[u8]>> = keys.iter().map(|&key| key.into()).collect();
@@ -411,8 +461,8 @@ impl Queues {
         }
     }
 
-    /// Routes a message that expired from a delay queue: to the next delay queue if time remains, otherwise through its original
-    /// exchange.
+    /// Routes a message that expired from a delay queue: to the next delay queue if time remains, otherwise through the
+    /// exchanges that delayed it.
     async fn route_delayed(
         &self,
         streams: &Streams,
@@ -422,13 +472,10 @@ impl Queues {
     ) -> Option<DeadLetterDestinations> {
         let left = delays::remaining_delay(&route.queue, &letter.headers, streams.clock());
         if let Some(left_ms) = delays::next_delay_ms(&route.queue, &letter.headers, left) {
-            let to = match self.find_delay_queue(&route.account, left_ms) {
-                Some(known) => known,
-                None => self
-                    .get_or_create_delay_queue(&route.account, left_ms)
-                    .await
-                    .ok()?,
-            };
+            let to = self
+                .get_or_create_delay_queue(&route.account, left_ms)
+                .await
+                .ok()?;
             let copies = vec![QueueCopy {
                 subject: names::subject_of_stream(&to),
                 to,
@@ -444,9 +491,24 @@ impl Queues {
         let (exchange, key) = mainstem_message::route(&headers).unwrap_or_default();
         let key: Box<str> = String::from_utf8_lossy(&key).into();
         let keys: Vec<_> = std::iter::once(key).chain(cc_keys(&headers, true)).collect();
-        let (names, subjects) = self
-            .route_through_exchange(&route.account, &exchange, &keys, &headers)
-            .await?;
+        let mut exchanges: Vec<_> = mainstem_message::delayed_by(&letter.headers).collect();
+        if exchanges.is_empty() {
+            exchanges.push(exchange.into());
+        }
+        let mut names = Vec::new();
+        let mut subjects = Subjects::default();
+        for exchange in &exchanges {
+            let (queues, reached) = self
+                .route_through_exchange(&route.account, exchange, &keys, &headers, Delays::Pass)
+                .await?;
+            names.extend(queues);
+            names.sort_unstable();
+            names.dedup();
+            // Every way to `amq.topic` gives the same subjects.
+            if reached.count() > 0 {
+                subjects = reached;
+            }
+        }
         let copies = build_queue_copies(streams, &route.account, names, &headers, cache).await?;
         Some(DeadLetterDestinations::new(copies, subjects, &headers))
     }

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use mainstem_exchanges::Held;
 use mainstem_message::{DELAY, due_ms, with_due};
 use mainstem_record::headers::value;
 use mainstem_streams::machine::MAX_LEAD_NS;
@@ -43,9 +44,38 @@ pub(crate) fn is_delay_queue_name(queue: &str) -> bool {
     queue.starts_with(NAME_PREFIX)
 }
 
-/// Adds the due time to the headers of a message delayed by `delay_ms`.
-pub fn with_delay(block: &[u8], delay_ms: u64, clock: &TrustedClock) -> Vec<u8> {
-    with_due(block, clock.wall_ms().saturating_add(delay_ms))
+/// The copy of a message that waits for all the delayed exchanges that the message has reached.
+pub struct Delay {
+    /// The first delay queue.
+    pub queue: StreamRef,
+    duration_ms: u64,
+    /// The exchanges that route the copy when it is due. Empty if the message was published to a delayed exchange.
+    exchanges: Vec<Box<str>>,
+}
+
+impl Delay {
+    fn new(queue: StreamRef, first_exchange: &str, held: &Held) -> Self {
+        let behind = held.exchanges.iter().filter(|name| ***name != *first_exchange);
+        Self {
+            queue,
+            duration_ms: held.delay_ms,
+            exchanges: behind.cloned().collect(),
+        }
+    }
+
+    /// Whether a node of format 6 would misroute the copy: it routes a due message through its first exchange again.
+    fn needs_format_7(&self) -> bool {
+        !self.exchanges.is_empty()
+    }
+
+    /// Returns the copy's headers, given those of the message.
+    pub fn headers(&self, block: &[u8], clock: &TrustedClock) -> Vec<u8> {
+        with_due(
+            block,
+            clock.wall_ms().saturating_add(self.duration_ms),
+            &self.exchanges,
+        )
+    }
 }
 
 fn numeric_header(block: &[u8], name: &str) -> Option<u64> {
@@ -87,8 +117,38 @@ fn planned_remaining_ms(delay_ms: u64, waited_ms: u64) -> u64 {
 }
 
 impl Queues {
+    /// Returns the result of [`prepare_delay`](Self::prepare_delay), if it is known without waiting.
+    pub fn find_delay(&self, account: &str, first_exchange: &str, held: &Held) -> Option<Delay> {
+        let delay = Delay::new(
+            self.find_delay_queue(account, held.delay_ms)?,
+            first_exchange,
+            held,
+        );
+        (!delay.needs_format_7() || self.streams().ok()?.cluster().load_format_version() >= 7)
+            .then_some(delay)
+    }
+
+    /// Prepares the delay of a message that was published to `first_exchange`. Returns `None` if that needs format 7, which is not
+    /// active: the caller then routes the message again, without a delay.
+    ///
+    /// # Errors
+    /// As [`Queues::resolve_queue`].
+    pub async fn prepare_delay(
+        &self,
+        account: &str,
+        first_exchange: &str,
+        held: &Held,
+    ) -> Result<Option<Delay>, QueueError> {
+        let queue = self.get_or_create_delay_queue(account, held.delay_ms).await?;
+        let delay = Delay::new(queue, first_exchange, held);
+        if delay.needs_format_7() && self.streams()?.cluster().require_format_7().await?.is_none() {
+            return Ok(None);
+        }
+        Ok(Some(delay))
+    }
+
     /// The first delay queue for `left_ms`, if this node has used it before.
-    pub fn find_delay_queue(&self, account: &str, left_ms: u64) -> Option<StreamRef> {
+    fn find_delay_queue(&self, account: &str, left_ms: u64) -> Option<StreamRef> {
         let streams = self.streams().ok()?;
         streams
             .find(account, &names::stream_name_of(&delay_queue_name(left_ms)))
@@ -100,11 +160,14 @@ impl Queues {
     ///
     /// # Errors
     /// As [`Queues::resolve_queue`].
-    pub async fn get_or_create_delay_queue(
+    pub(crate) async fn get_or_create_delay_queue(
         &self,
         account: &str,
         left_ms: u64,
     ) -> Result<StreamRef, QueueError> {
+        if let Some(known) = self.find_delay_queue(account, left_ms) {
+            return Ok(known);
+        }
         let ttl = i64::try_from(step_ms(left_ms.max(1))).unwrap_or(i64::MAX);
         let arguments = Arguments::new([
             ("x-message-ttl", Value::Integer(ttl)),
@@ -166,7 +229,11 @@ mod tests {
     #[test]
     fn due_time_from_a_clock_that_was_ahead_is_ignored() {
         let clock = TrustedClock::system();
-        let block = with_delay(b"NATS/1.0\r\nx-delay: 5000\r\n\r\n", 365 * 86_400_000, &clock);
+        let block = with_due(
+            b"NATS/1.0\r\nx-delay: 5000\r\n\r\n",
+            clock.wall_ms() + 365 * 86_400_000,
+            &[],
+        );
         let left = remaining_delay(&delay_queue_name(5000), &block, &clock);
         assert_eq!(left, Duration::from_millis(5000 - 4096));
     }
@@ -174,7 +241,11 @@ mod tests {
     #[test]
     fn elapsed_delay_is_negated_in_the_header() {
         let clock = TrustedClock::system();
-        let block = with_delay(b"NATS/1.0\r\nx-delay: 5000\r\nkind: a\r\n\r\n", 5000, &clock);
+        let block = with_due(
+            b"NATS/1.0\r\nx-delay: 5000\r\nkind: a\r\n\r\n",
+            clock.wall_ms() + 5000,
+            &["later".into()],
+        );
         assert!(remaining_delay("", &block, &clock) > Duration::from_secs(4));
         assert_eq!(
             mainstem_message::with_delay_elapsed(&block),

@@ -44,7 +44,7 @@ pub use arguments::{ArgumentError, Arguments, Inequivalent, Value};
 pub use cleanup::keepalive_subject;
 pub use counts::Counts;
 pub use default_type::parse_queue_type;
-pub use delays::with_delay;
+pub use delays::Delay;
 pub use delivery::{DeliveryId, InboxNotice};
 pub use ignored_arguments::{UnknownArguments, ignored_arguments, unknown_arguments};
 pub use inboxes::{Inboxes, MAX_SELECTOR_BYTES, ReaderKind, is_inbox, reader_priority, selector_of};

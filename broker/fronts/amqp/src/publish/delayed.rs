@@ -4,56 +4,37 @@
 use std::rc::Rc;
 
 use mainstem_core::Conn;
-use mainstem_queues::DELAY;
-use wire_amqp::Properties;
+use mainstem_exchanges::Held;
 
 use crate::connection::Connection;
 use crate::error::Refusal;
 use crate::publish::{self, Content};
 use crate::session::queue::{self, run_task};
 
-/// The largest delay, as in RabbitMQ. Messages with a value out of range are not delayed.
-const MAX_DELAY_MS: i64 = u32::MAX as i64;
-
-/// The delay in the message's `x-delay` header, if it is valid.
-pub(crate) fn delay_ms(content: &Content) -> Option<u64> {
-    let properties = Properties::parse(&content.properties).ok()?;
-    let delay = properties.headers?.get(DELAY)?;
-    let delay_ms = match delay.integer() {
-        Some(delay_ms) => delay_ms,
-        None => delay.text()?.parse().ok()?,
-    };
-    u64::try_from(delay_ms)
-        .ok()
-        .filter(|_| (1..=MAX_DELAY_MS).contains(&delay_ms))
-}
-
-/// Publishes the message to the internal queue for its delay. It is confirmed once stored there.
-pub(crate) fn publish(
+/// Sets the message's [`delay`](Content::delay), unless the cluster's format does not support it, and continues with `then`.
+pub(crate) fn prepare(
     connection: &Connection,
     conn: &Rc<Conn>,
     number: u16,
     mut content: Content,
-    delay_ms: u64,
+    held: Held,
+    then: impl FnOnce(&Connection, &Rc<Conn>, Content) -> Result<(), Refusal> + 'static,
 ) -> Result<(), Refusal> {
-    content.delay_ms = Some(delay_ms);
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
-    let account = queue::account(connection);
-    if let Some(known) = store.queues.find_delay_queue(&account, delay_ms) {
-        return publish::on_routed(connection, conn, number, content, vec![known]);
+    content.delay = store
+        .queues
+        .find_delay(&queue::account(connection), &content.exchange, &held);
+    if content.delay.is_some() {
+        return then(connection, conn, content);
     }
     let requester = queue::requester_of(connection, conn)?;
     let work = async move {
-        let created = store
+        let prepared = store
             .queues
-            .get_or_create_delay_queue(requester.account(), delay_ms)
+            .prepare_delay(requester.account(), &content.exchange, &held)
             .await;
-        created.map_err(|error| requester.to_operation_error(&error, "amq.delay").into())
+        content.delay = prepared.map_err(|error| requester.to_operation_error(&error, "amq.delay"))?;
+        Ok(content)
     };
-    run_task(
-        connection,
-        (number, publish::BASIC_PUBLISH),
-        work,
-        move |connection, conn, queue| publish::on_routed(connection, conn, number, content, vec![queue]),
-    )
+    run_task(connection, (number, publish::BASIC_PUBLISH), work, then)
 }

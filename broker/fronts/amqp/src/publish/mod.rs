@@ -21,7 +21,7 @@ use mainstem_core::Conn;
 use mainstem_core::limits::Limit;
 use mainstem_core::telemetry::Receive;
 use mainstem_queues::topics::Subjects;
-use mainstem_queues::{MAX_COPIED_BYTES, Ticket, subject_by_priority, with_delay};
+use mainstem_queues::{Delay, MAX_COPIED_BYTES, Ticket, subject_by_priority};
 use mainstem_record::Origin;
 use mainstem_streams::{Published, StreamRef};
 use wire_amqp::{BasicPublish, BasicReturn, ContentHeader, MethodId, ReplyCode, ShortBytes, encode};
@@ -69,8 +69,10 @@ pub(crate) struct Content {
     /// The encoded properties.
     pub(crate) properties: Vec<u8>,
     priority: Option<u8>,
-    /// The delay before its exchange routes it to queues.
-    pub(crate) delay_ms: Option<u64>,
+    /// The copy that waits, if the message has reached a delayed exchange.
+    delay: Option<Delay>,
+    /// Whether the message passes delayed exchanges at once, because the cluster's format does not support its delay.
+    skips_delays: bool,
     body_bytes: usize,
     pub(crate) body: Vec<u8>,
     pub(crate) receive: Receive,
@@ -363,10 +365,6 @@ pub(crate) fn send(
         cache.get_or_encode(address, &content.properties)
     };
     let headers = content.receive.extended(&headers).map_or(headers, Rc::from);
-    let headers = match content.delay_ms {
-        Some(delay_ms) => with_delay(&headers, delay_ms, &connection.local.front.clock).into(),
-        None => headers,
-    };
     let store = connection.local.front.store();
     let streams = store.as_ref().map(|store| &*store.streams);
     let headers: Rc<[u8]> = if content.extra_routing_keys.is_empty() {
@@ -379,6 +377,13 @@ pub(crate) fn send(
     let id = connection.info.message_id();
     let sharing = (queues.len() > 1).then(|| connection.local.state.batch.borrow_mut().share());
     for stream in queues {
+        let (headers, sharing) = match &content.delay {
+            Some(delay) if delay.queue.id() == stream.id() => (
+                delay.headers(&headers, &connection.local.front.clock).into(),
+                None,
+            ),
+            _ => (Rc::clone(&headers), sharing),
+        };
         let subject = subject_by_priority(streams, stream, content.priority).into_bytes();
         let mut message = mainstem_queues::build_publish(Origin::AMQP, &subject, &headers, &content.body);
         message.conditions.msg_id = &id;

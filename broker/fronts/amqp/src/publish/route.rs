@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use mainstem_core::Conn;
-use mainstem_exchanges::{Message, Topology};
+use mainstem_exchanges::{Delays, Held, Message, Topology};
 use mainstem_queues::{Backend, operations, stream_name_of, topics};
 use mainstem_streams::StreamRef;
 use mainstem_streams::error::Error;
@@ -133,7 +133,7 @@ fn route_by_exchange(
     connection: &Connection,
     conn: &Rc<Conn>,
     number: u16,
-    mut content: Content,
+    content: Content,
     topology: &Arc<Topology>,
 ) -> Result<(), Refusal> {
     let vhost = || {
@@ -149,11 +149,7 @@ fn route_by_exchange(
         );
         return Err(Refusal::new(ReplyCode::ACCESS_REFUSED, text));
     }
-    if topology.is_delayed(&content.exchange)
-        && let Some(delay_ms) = delayed::delay_ms(&content)
-    {
-        return delayed::publish(connection, conn, number, content, delay_ms);
-    }
+    let mut held = Held::default();
     let mut names: Vec<Box<str>> = Vec::new();
     let found = {
         let keys: Vec<&[u8]> = content.keys().collect();
@@ -161,40 +157,29 @@ fn route_by_exchange(
             keys: &keys,
             properties: &Properties::parse(&content.properties).unwrap_or_default(),
         };
-        topology.route(&content.exchange, &message, |name| names.push(name.into()))
+        let delays = if content.skips_delays {
+            Delays::BEFORE_FORMAT_7
+        } else {
+            Delays::Hold(&mut held)
+        };
+        topology.route(&content.exchange, &message, delays, |name| {
+            names.push(name.into())
+        })
     };
     match found {
+        Ok(reaches_topic) if held.exchanges.is_empty() => {
+            route_to_subjects(connection, conn, number, content, names, reaches_topic)
+        }
         Ok(reaches_topic) => {
-            content.subjects.original = reaches_topic
-                .then(|| topics::routed_subject(&content.key))
-                .flatten();
-            if reaches_topic {
-                topic::remove_forged_info(connection, &mut content);
-            }
-            let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
-            if !reaches_topic || content.extra_routing_keys.is_empty() {
-                return send_to_queues(connection, conn, number, content, (store, names));
-            }
-            let account = queue::account(connection);
-            let keys: Vec<Box<[u8]>> = content.keys().map(Box::from).collect();
-            let work = async move {
-                let found = store.queues.route_cc_keys(&account, &keys, &mut names).await;
-                content.subjects.copies = found.map_err(|error| {
-                    Refusal::new(
-                        ReplyCode::RESOURCE_ERROR,
-                        format!("cannot route the message: {error}"),
-                    )
-                })?;
-                Ok((content, (store, names)))
+            let topology = Arc::clone(topology);
+            let then = move |connection: &Connection, conn: &Rc<Conn>, mut content: Content| {
+                if content.delay.is_some() {
+                    return route_to_subjects(connection, conn, number, content, names, reaches_topic);
+                }
+                content.skips_delays = true;
+                route_by_exchange(connection, conn, number, content, &topology)
             };
-            run_task(
-                connection,
-                (number, publish::BASIC_PUBLISH),
-                work,
-                move |connection, conn, (content, found)| {
-                    send_to_queues(connection, conn, number, content, found)
-                },
-            )
+            delayed::prepare(connection, conn, number, content, held, then)
         }
         // This node's topology may be stale after a partition. Refresh it and route again.
         Err(mainstem_exchanges::Refusal::Stale) => {
@@ -212,7 +197,46 @@ fn route_by_exchange(
     }
 }
 
-/// Sends the message to those of the named queues that exist.
+/// Sets the subjects of a message that reaches `amq.topic`, and continues with [`send_to_queues`].
+fn route_to_subjects(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    number: u16,
+    mut content: Content,
+    mut names: Vec<Box<str>>,
+    reaches_topic: bool,
+) -> Result<(), Refusal> {
+    content.subjects.original = reaches_topic
+        .then(|| topics::routed_subject(&content.key))
+        .flatten();
+    if reaches_topic {
+        topic::remove_forged_info(connection, &mut content);
+    }
+    let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
+    if !reaches_topic || content.extra_routing_keys.is_empty() {
+        return send_to_queues(connection, conn, number, content, (store, names));
+    }
+    let account = queue::account(connection);
+    let keys: Vec<Box<[u8]>> = content.keys().map(Box::from).collect();
+    let work = async move {
+        let found = store.queues.route_cc_keys(&account, &keys, &mut names).await;
+        content.subjects.copies = found.map_err(|error| {
+            Refusal::new(
+                ReplyCode::RESOURCE_ERROR,
+                format!("cannot route the message: {error}"),
+            )
+        })?;
+        Ok((content, (store, names)))
+    };
+    run_task(
+        connection,
+        (number, publish::BASIC_PUBLISH),
+        work,
+        move |connection, conn, (content, found)| send_to_queues(connection, conn, number, content, found),
+    )
+}
+
+/// Sends the message to those of the named queues that exist, and to its delay queue.
 fn send_to_queues(
     connection: &Connection,
     conn: &Rc<Conn>,
@@ -230,6 +254,7 @@ fn send_to_queues(
             Err(_) => missing.push(stream),
         }
     }
+    queues.extend(content.delay.as_ref().map(|delay| delay.queue.clone()));
     queues.sort_unstable_by_key(StreamRef::id);
     queues.dedup_by_key(|queue| queue.id());
     // In a cluster, another node may have just created a missing queue.

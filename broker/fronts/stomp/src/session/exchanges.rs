@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use mainstem_core::Conn;
-use mainstem_exchanges::{Message, Refusal as Refused, Topology};
+use mainstem_exchanges::{Delays, Message, Refusal as Refused, Topology};
 use mainstem_message::stomp::Header;
 use mainstem_queues::{
     Backend, DELAY, Lifetime, QueueDeclaration, QueueError, owner_subject, stream_name_of,
@@ -67,7 +67,7 @@ pub(crate) fn route(
     };
     let mut queues = Vec::new();
     let mut has_missing_queue = false;
-    let reaches_topic = topology.route(&route.exchange, &message, |name| {
+    let reaches_topic = topology.route(&route.exchange, &message, Delays::NOT_AMQP, |name| {
         match store.streams.find(&account, &stream_name_of(name)) {
             Ok(stream) => queues.push(stream),
             Err(_) => has_missing_queue = true,

@@ -96,6 +96,7 @@ impl Follower {
                 exchange,
                 &message,
                 |queue| queues.push(queue.to_owned()),
+                |_| true,
                 |_| None,
             )
             .is_some();

@@ -54,6 +54,18 @@ pub struct Message<'a> {
     pub properties: &'a Properties<'a>,
 }
 
+impl Message<'_> {
+    /// The delay in the `x-delay` header. As in RabbitMQ, only a positive 32-bit number delays a message.
+    pub(crate) fn delay_ms(&self) -> Option<u64> {
+        let delay = self.properties.headers?.get("x-delay")?;
+        let delay_ms: u32 = match delay.integer() {
+            Some(delay_ms) => delay_ms.try_into().ok()?,
+            None => delay.text()?.parse().ok()?,
+        };
+        (delay_ms > 0).then_some(delay_ms.into())
+    }
+}
+
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 pub enum BindingError {
     #[error("no such exchange")]
@@ -181,16 +193,16 @@ impl Exchanges {
 
     /// The queues that get a message, sorted and deduplicated; `None` if the exchange does not exist.
     pub fn route(&self, exchange: &str, message: &Message<'_>) -> Option<Vec<u64>> {
-        self.route_via(exchange, message, |_| (), |_| None)
+        self.route_via(exchange, message, |_, _| true, |_| None)
     }
 
-    /// Like [`route`](Self::route), and calls `visit` with the number of each exchange traversed. `fallback` supplies the
-    /// alternate of an exchange that declares none.
+    /// Like [`route`](Self::route), and calls `visit` with the number and name of each exchange reached. The message passes through
+    /// it only if that returns true. `fallback` supplies the alternate of an exchange that declares none.
     pub fn route_via(
         &self,
         exchange: &str,
         message: &Message<'_>,
-        mut visit: impl FnMut(u64),
+        mut visit: impl FnMut(u64, &str) -> bool,
         fallback: impl Fn(&str) -> Option<Box<str>>,
     ) -> Option<Vec<u64>> {
         let first = *self.numbers.get(exchange)?;
@@ -202,7 +214,9 @@ impl Exchanges {
             let Some(exchange) = self.exchanges.get(&number) else {
                 continue;
             };
-            visit(number);
+            if !visit(number, &exchange.name) {
+                continue;
+            }
             exchange.bindings.find(message, &mut found);
             if found.is_empty() {
                 let alternate = match &exchange.alternate {

@@ -193,7 +193,9 @@ pub fn route_with(
         properties: &properties,
     };
     let mut queues = Vec::new();
-    topology.route(exchange, &message, |queue| queues.push(queue.to_owned()))?;
+    topology.route(exchange, &message, mainstem_exchanges::Delays::Pass, |queue| {
+        queues.push(queue.to_owned())
+    })?;
     queues.sort();
     Ok(queues)
 }

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use bytes::Bytes;
 use mainstem_core::account::Account;
 use mainstem_core::address;
-use mainstem_exchanges::{TopicChange, Topology};
+use mainstem_exchanges::{Delays, TopicChange, Topology};
 use mainstem_message::amqp::DecodedMessage;
 use mainstem_routing::{BoxFuture, Destination, Message, RouteSource, Target};
 use mainstem_streams::{Error, StreamRef, Streams};
@@ -130,7 +130,7 @@ impl Bindings {
             keys: &[&key],
             properties: &properties.unwrap_or_default(),
         };
-        let routed = topology.route_without_lease(topics::EXCHANGE, &message, |name| {
+        let routed = topology.route_without_lease(topics::EXCHANGE, &message, Delays::NOT_AMQP, |name| {
             if let Ok(queue) = streams.find(&self.account, &names::stream_name_of(name)) {
                 each(streams, queue, &key);
             }

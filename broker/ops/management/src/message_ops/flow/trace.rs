@@ -247,6 +247,7 @@ impl<'a> Trace<'a> {
                 keys: &[key.as_bytes()],
                 properties,
             },
+            mainstem_exchanges::Delays::Pass,
             |queue| {
                 if let Ok(stream) = store.streams.find(account, &stream_name_of(queue)) {
                     self.steps.push_back(Step::store(

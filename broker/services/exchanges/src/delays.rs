@@ -1,0 +1,25 @@
+//! What routing does when a message with `x-delay` reaches a delayed exchange.
+
+/// A caller's choice for the delayed exchanges on a message's way.
+#[derive(Debug)]
+pub enum Delays<'a> {
+    /// Stop at them, and record them. The caller stores the message, and routes it through them when it is due.
+    Hold(&'a mut Held),
+    /// Pass through them, because the delay is over or the message is not sent.
+    Pass,
+    /// Pass through them with a warning that gives this reason, because the caller cannot delay the message.
+    Unsupported(&'static str),
+}
+
+impl Delays<'_> {
+    pub const NOT_AMQP: Self = Self::Unsupported("only AMQP publishes and dead letters are delayed");
+    pub const BEFORE_FORMAT_7: Self =
+        Self::Unsupported("a delay behind another exchange needs all nodes to be upgraded");
+}
+
+/// The delayed exchanges at which a message has stopped, if any.
+#[derive(Debug, Default)]
+pub struct Held {
+    pub exchanges: Vec<Box<str>>,
+    pub delay_ms: u64,
+}
