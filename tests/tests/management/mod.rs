@@ -10,6 +10,7 @@ pub mod commands;
 mod data;
 mod definitions;
 mod editing;
+mod health_checks;
 mod history;
 mod internal_streams;
 mod lag;

@@ -8,7 +8,7 @@ mod outbound;
 pub mod peer;
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -94,6 +94,15 @@ impl TlsError {
 
 fn parse_certificate(der: &[u8]) -> Option<X509Certificate<'_>> {
     Some(x509_parser::parse_x509_certificate(der).ok()?.1)
+}
+
+/// Returns the earliest expiry of the certificates in a file, in seconds since the Unix epoch. `None` if it has no readable one.
+pub fn certificate_expiry_s(path: &Path) -> Option<i64> {
+    let chain = files::certificates(Role::Certificate, path).ok()?;
+    let parsed = chain.iter().filter_map(|der| parse_certificate(der));
+    parsed
+        .map(|certificate| certificate.validity().not_after.timestamp())
+        .min()
 }
 
 /// A listener's loaded and validated TLS configuration.

@@ -20,6 +20,7 @@ mod identity;
 mod integrity;
 mod large_replies;
 mod leafnodes;
+pub mod local_node;
 pub mod message_ops;
 pub mod model;
 pub mod operator;

@@ -23,6 +23,7 @@ use crate::access::audit::AuditLog;
 use crate::access::logins::Logins;
 use crate::cache::Caches;
 use crate::large_replies::LargeReplies;
+use crate::local_node::LocalNode;
 use crate::message_ops::live::Captures;
 use crate::model::Protocol;
 use crate::{Kind, Result, calls};
@@ -77,6 +78,7 @@ pub struct Service {
     pub(crate) large_replies: LargeReplies,
     pub(crate) logins: Logins,
     pub(crate) audit: AuditLog,
+    pub(crate) local_node: ArcSwapOption<LocalNode>,
     store: ArcSwapOption<Store>,
 }
 
@@ -106,6 +108,7 @@ impl Service {
             large_replies: LargeReplies::default(),
             logins: Logins::default(),
             audit: AuditLog::default(),
+            local_node: ArcSwapOption::empty(),
             store: ArcSwapOption::empty(),
         });
         tokio::spawn(crate::history::record(Arc::downgrade(&service)));

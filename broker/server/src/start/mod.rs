@@ -12,6 +12,7 @@ mod fronts;
 mod http;
 mod identity;
 mod leaf;
+mod local_node;
 mod monitoring;
 mod nats_auth;
 mod node_name;
@@ -380,6 +381,7 @@ impl Broker {
                 .as_ref()
                 .map(|running| Arc::clone(&running.streams)),
         );
+        broker.describe_local_node();
         broker.files = files::write(&broker.options, &broker.listening())?;
         announce::warn_if_exposed(&broker);
         announce::console(&broker);

@@ -110,6 +110,7 @@ impl Broker {
         let digest = new.config_digest.clone().unwrap_or_default();
         self.serving.front.record_reload(digest);
         self.options = new;
+        self.describe_local_node();
         if self.is_in_service() {
             self.update_fixtures().await;
         }

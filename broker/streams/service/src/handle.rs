@@ -132,7 +132,7 @@ impl StreamRef {
     }
 
     /// The data group that holds the stream.
-    pub(crate) fn group(&self) -> u32 {
+    pub fn group(&self) -> u32 {
         self.0.group.load(Ordering::SeqCst)
     }
 

@@ -6,6 +6,7 @@ mod cluster;
 mod connections;
 mod definitions;
 mod exchanges;
+mod health;
 mod list;
 mod messages;
 mod permissions;
@@ -125,6 +126,7 @@ pub fn app(service: &Arc<Service>) -> App {
         .route("/vhosts/{vhost}/channels", get(connections::channels))
         .route("/connections/{connection}/channels", get(connections::channels))
         .route("/health/checks/{check}", get(cluster::health))
+        .nest("/health/checks", health::routes())
         .route("/aliveness-test/{vhost}", get(cluster::health))
         .route("/vhosts", get(vhosts::list))
         .route(

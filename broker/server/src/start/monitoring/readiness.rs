@@ -73,7 +73,7 @@ impl Readiness {
         });
     }
 
-    fn check(&self) -> Result<(), Unhealthy> {
+    pub(in crate::start) fn check(&self) -> Result<(), Unhealthy> {
         if let Some(reason) = *self.out_of_service.lock() {
             return Err(Unhealthy::unavailable(reason));
         }
