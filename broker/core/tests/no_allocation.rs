@@ -160,6 +160,47 @@ fn allocates_nothing_locally_and_little_per_remote_batch() {
 }
 
 #[test]
+fn a_queue_group_allocates_nothing_per_message_between_nodes() {
+    let node = Node::new(CoreLimits {
+        workers: 1,
+        ..CoreLimits::default()
+    });
+    let (stop, stopping) = tokio::sync::watch::channel(false);
+    let threads = node.start(|_| {}, stopping).unwrap();
+    let peer = node.add_peer(2).unwrap();
+    peer.open();
+    let mut inbound = peer.inbound_batch();
+    inbound.push(&PeerMessage::Interest(PeerInterest {
+        account: GLOBAL_ACCOUNT,
+        filter: b"orders.>",
+        queue: Some(b"group"),
+        count: 1,
+    }));
+    inbound.finish(());
+    let sending = on_worker(&node, 0, |worker| {
+        let publisher = connect(worker);
+        worker
+            .subscribe(&connect(worker), b"orders.>", Some(b"group"), b"1")
+            .unwrap();
+        publish(worker, &publisher, 1000);
+        count_allocations(|| publish(worker, &publisher, 1000))
+    });
+    // Receive the peer's share as if the peer had sent it.
+    let mut inbound = peer.inbound_batch();
+    let receiving = count_allocations(|| while peer.take(&mut |message| inbound.push(message)) {});
+    assert!(peer.traffic().in_msgs > 800);
+    assert!(
+        sending < 100 && receiving < 100,
+        "{sending} and {receiving} allocations"
+    );
+
+    stop.send_replace(true);
+    for thread in threads {
+        thread.join().unwrap();
+    }
+}
+
+#[test]
 fn a_mapping_and_a_stream_import_allocate_nothing() {
     let node = Node::new(CoreLimits {
         workers: 1,

@@ -300,3 +300,34 @@ impl Recipients {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{CoreLimits, GLOBAL_ACCOUNT};
+    use crate::{Entry, Node};
+
+    #[test]
+    fn a_copy_only_delivery_is_dropped_with_a_warning() {
+        let node = Node::new(CoreLimits::default());
+        for (id, reply, is_dropped) in [(2, "$JS.ACK.$NONE._.S.C", true), (3, "$JS.ACK.S.C", false)] {
+            let peer = node.add_peer(id).unwrap();
+            let reply = reply.as_bytes();
+            let entry = Entry::within(reply, reply, 0, b"");
+            peer.inbound_batch().push(&PeerMessage::Run(PeerRun {
+                account: GLOBAL_ACCOUNT,
+                route: Some(b"$JS.M.inbox"),
+                queue: None,
+                sole: false,
+                tapped: false,
+                origin: None,
+                run: Run::of_one(b"stored", reply, &entry),
+            }));
+            let has_warned = !peer.withheld_log.lock().should_log(LOG_INTERVAL);
+            assert_eq!(
+                (peer.traffic().in_msgs == 0, has_warned),
+                (is_dropped, is_dropped)
+            );
+        }
+    }
+}
