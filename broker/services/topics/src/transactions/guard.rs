@@ -77,7 +77,7 @@ impl<'a> TransactionGuard<'a> {
                 .publishing()
                 .await_prior_publishes(guard.table.stream.account(), offsets::STREAM)
                 .await;
-            guard.table.load(store, &offsets::name_token(id)).await?;
+            guard.table.load(store, Some(&offsets::name_token(id))).await?;
             if guard.cached().is_uncertain {
                 // The reload found no row, so nothing is stored.
                 *guard.slot.cached.lock() = CachedState::default();

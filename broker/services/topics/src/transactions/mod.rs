@@ -96,7 +96,7 @@ impl Topics {
                 }
             }
         };
-        table.loaded.get_or_try_init(|| table.load(self, "*")).await?;
+        table.loaded.get_or_try_init(|| table.load(self, None)).await?;
         Ok(table)
     }
 
@@ -150,12 +150,16 @@ impl Coordinator {
 }
 
 impl TransactionTable {
-    /// Loads the stored state of the IDs that match `filter`.
-    async fn load(&self, store: &Topics, filter: &str) -> Result<(), ErrorCode> {
+    /// Loads the stored state of the ID with this subject, or of all IDs.
+    async fn load(&self, store: &Topics, subject: Option<&str>) -> Result<(), ErrorCode> {
+        // Scan without a filter for all IDs: with `*`, every page would visit all subjects.
         let mut rows = offsets::TABLE
             .table(&store.streams, self.stream.account())
-            .scan(Some(filter));
+            .scan(subject);
         while let Some(message) = rows.next().await.map_err(|error| coordinator_code(&error))? {
+            if message.subject.contains(&b'.') {
+                continue;
+            }
             let (Some(id), Ok(read)) = (
                 offsets::decode_name(&message.subject),
                 Transaction::decode(&message.payload),
