@@ -43,7 +43,8 @@ def generate(rng):
         headers = rng.choice(
             [None, {"h": rng.randrange(2), "g": "v"}, {"CC": ["k.x"]}, {"BCC": ["k"], "t": {"n": [1]}}]
         )
-        properties = {"headers": headers, "priority": rng.choice([None, 1, 4]), "message_id": str(number)}
+        # RabbitMQ 4.2 and 4.3 rank these two priorities alike in a quorum queue.
+        properties = {"headers": headers, "priority": rng.choice([None, 4]), "message_id": str(number)}
         route = rng.choice([("", queue), ("", queue), (exchange, rng.choice(KEYS))])
         message = (*route, str(number) * rng.randint(1, 6), properties)
         choices = [
