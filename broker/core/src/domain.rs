@@ -46,7 +46,8 @@ impl Domain {
         self.name().unwrap_or(UNNAMED)
     }
 
-    fn strip_api<'a>(&self, subject: &'a [u8]) -> Option<&'a [u8]> {
+    /// Strips `$JS.DOMAIN.API.` for this node's JetStream domain from a subject.
+    pub fn strip_api<'a>(&self, subject: &'a [u8]) -> Option<&'a [u8]> {
         subject.strip_prefix(&*self.0.get()?.api)
     }
 

@@ -2,6 +2,7 @@
 
 mod destinations;
 mod domains;
+mod imports;
 mod links;
 mod logins;
 mod monitoring;

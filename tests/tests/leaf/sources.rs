@@ -28,13 +28,17 @@ fn origin(domain: &str, name: &str, mut fields: Value) -> Value {
     fields
 }
 
-fn copy_config(mut config: Value) -> Value {
+pub(super) fn copy_config(mut config: Value) -> Value {
     config["subjects"] = json!([]);
     config["allow_direct"] = true.into();
     config
 }
 
-async fn publish(api: &mut Api, subject: &str, numbers: impl IntoIterator<Item = u64>) -> Result<()> {
+pub(super) async fn publish(
+    api: &mut Api,
+    subject: &str,
+    numbers: impl IntoIterator<Item = u64>,
+) -> Result<()> {
     for ack in api.request_all(subject, numbered_payloads(numbers)).await? {
         assert!(ack.json()?["error"].is_null(), "{ack:?}");
     }
@@ -42,7 +46,11 @@ async fn publish(api: &mut Api, subject: &str, numbers: impl IntoIterator<Item =
 }
 
 /// Waits until a stream has as many messages as `expected`, and compares them.
-async fn expect(api: &mut Api, stream: &str, expected: impl IntoIterator<Item = u64>) -> Result<()> {
+pub(super) async fn expect(
+    api: &mut Api,
+    stream: &str,
+    expected: impl IntoIterator<Item = u64>,
+) -> Result<()> {
     let expected = numbered_payloads(expected);
     let state = api.until_state(stream, |state| {
         state["messages"].as_u64() >= Some(expected.len() as u64)
@@ -62,7 +70,7 @@ async fn expect(api: &mut Api, stream: &str, expected: impl IntoIterator<Item = 
 }
 
 /// Waits until the status of a stream's mirror or first source contains `error`, and returns it.
-async fn await_error(api: &mut Api, stream: &str, error: &str) -> Result<Value> {
+pub(super) async fn await_error(api: &mut Api, stream: &str, error: &str) -> Result<Value> {
     until(error, async || {
         let info = api
             .call_ok(&format!("STREAM.INFO.{stream}"), &Value::Null)

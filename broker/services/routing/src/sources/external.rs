@@ -11,7 +11,7 @@ use mainstem_streams::config::{ExternalStream, StreamConfig, StreamSource};
 use sha2::{Digest as _, Sha256};
 
 use super::feed::FeedError;
-use super::rules::{self, API_PREFIX};
+use super::rules;
 
 /// Separates account and stream where a consumer names the foreign stream that it retains messages for. No stream name has it.
 pub const ACCOUNT_SEPARATOR: char = '/';
@@ -22,12 +22,23 @@ pub(super) fn foreign<'a>(node: &Node, source: &'a StreamSource) -> Option<&'a E
     (!node.domain.is_own_api(format!("{}.", external.api).as_bytes())).then_some(external)
 }
 
-/// Whether a source's origin must be behind a leaf link, because `account` imports none of its consumer API subjects.
+/// Whether a source's origin must be behind a leaf link, because no import of `account` leads from its consumer API subjects to
+/// this cluster's JetStream API.
 pub(super) fn is_remote(node: &Node, account: &Account, source: &StreamSource) -> bool {
-    foreign(node, source).is_some_and(|ExternalStream { api, .. }| {
-        let mut requests = rules::consumer_requests(source).into_iter().flatten();
-        !requests.any(|request| account.imports_service(format!("{api}.{request}").as_bytes()))
-    })
+    let Some(ExternalStream { api, .. }) = foreign(node, source) else {
+        return false;
+    };
+    let requests = rules::consumer_requests(source).into_iter().flatten();
+    requests
+        .flat_map(|request| account.probe_services(format!("{api}.{request}").as_bytes(), Some(0)))
+        .all(|hop| local_request(node, &hop.subject).is_none())
+}
+
+/// Strips the prefix from a subject of this cluster's JetStream API, with or without its domain.
+fn local_request<'a>(node: &Node, subject: &'a [u8]) -> Option<&'a [u8]> {
+    subject
+        .strip_prefix(b"$JS.API.")
+        .or_else(|| node.domain.strip_api(subject))
 }
 
 /// Resolves the account that owns a source's origin stream, through the imports of the destination's `account`.
@@ -37,15 +48,16 @@ pub(super) fn origin_account(
     config: &StreamConfig,
     source: &StreamSource,
 ) -> Result<Arc<Account>, FeedError> {
-    let Some(ExternalStream { api, deliver }) = foreign(node, source) else {
+    let Some(ExternalStream { api, .. }) = foreign(node, source) else {
         return Ok(Arc::clone(account));
     };
     let exporters_of = |request: &String| {
-        let exported = format!("{API_PREFIX}.{request}").into_bytes();
+        let exported = request.clone().into_bytes();
         let hops = account.probe_services(format!("{api}.{request}").as_bytes(), Some(0));
         // The request subject may end in a consumer filter, whose wildcards must not match more than the import allows.
         let hops = hops.into_iter().filter(move |hop| {
-            hop.subject == exported && hop.principal().may_publish_all(&exported, WildcardScope::All)
+            local_request(node, &hop.subject) == Some(&exported)
+                && hop.principal().may_publish_all(&hop.subject, WildcardScope::All)
         });
         hops.map(|hop| hop.account)
     };
@@ -68,19 +80,36 @@ pub(super) fn origin_account(
     if exporters.iter().any(|other| other.id != exporter.id) {
         return refuse(format!("{:?} is imported from several accounts", create()));
     }
-    let prefix = if deliver.is_empty() { "$JS" } else { deliver };
-    let subject = match &source.consumer {
+    check_deliveries(account, exporter, &sample_deliver_subject(config, source))?;
+    Ok(Arc::clone(exporter))
+}
+
+/// A deliver subject of the form that a source's consumer has, for checking imports before the consumer exists.
+pub(super) fn sample_deliver_subject(config: &StreamConfig, source: &StreamSource) -> String {
+    let prefix = match &source.external {
+        Some(external) if !external.deliver.is_empty() => &external.deliver,
+        _ => "$JS",
+    };
+    match &source.consumer {
         Some(consumer) => consumer.deliver_subject.to_string(),
         None if config.mirror.is_some() => format!("{prefix}.M.JS_SRC"),
         None => format!("{prefix}.S.JS_SRC"),
-    };
-    let hops = exporter.stream_hops(subject.as_bytes());
-    if hops.iter().all(|hop| hop.account.id != account.id) {
-        return refuse(format!(
-            "no stream import from the origin's account covers {subject:?}"
-        ));
     }
-    Ok(Arc::clone(exporter))
+}
+
+/// Checks that `account` imports a consumer's deliver subject from `exporter`.
+pub(super) fn check_deliveries(
+    account: &Account,
+    exporter: &Account,
+    subject: &str,
+) -> Result<(), FeedError> {
+    let hops = exporter.stream_hops(subject.as_bytes());
+    if hops.iter().any(|hop| hop.account.id == account.id) {
+        return Ok(());
+    }
+    Err(FeedError::NotImported(format!(
+        "no stream import from the origin's account covers {subject:?}"
+    )))
 }
 
 /// Checks that `account` may acknowledge the origin's messages, which removes them from a work-queue or interest stream.

@@ -38,6 +38,8 @@ pub(super) enum FeedError {
         "the leaf link is down, or no link or service import leads from {0:?} to the origin and permits it"
     )]
     NotLinked(String),
+    #[error("the leaf link of account {account:?} is down, or does not serve or permit {subject:?}")]
+    ExporterNotLinked { account: String, subject: String },
     #[error("the origin does not answer")]
     NoAnswer,
     #[error("the leaf link's permissions deny {0:?}")]

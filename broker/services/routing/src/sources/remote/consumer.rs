@@ -56,7 +56,7 @@ impl<'a> Consumer<'a> {
         start: Start,
         timeout_ticks: u32,
     ) -> Result<Self, FeedError> {
-        let inbox = Inbox::new(&sources.node, &feed.account, &sources.received);
+        let inbox = Inbox::new(&sources.node, feed.check_linked()?, &sources.received);
         let reply = api::reply_subject();
         inbox.subscribe(Channel::Responses, &reply).await?;
         let call = |subject, body| call(feed, &inbox, (subject, &reply, body), timeout_ticks);
@@ -69,6 +69,7 @@ impl<'a> Consumer<'a> {
         if feed.source.consumer.is_some() && !info.is_durable {
             return Err(FeedError::AckPolicy);
         }
+        feed.check_imports(&inbox.route, &info)?;
         Ok(Self {
             feed,
             inbox,
@@ -109,6 +110,7 @@ impl<'a> Consumer<'a> {
         }
         let mut batch = Batch::default();
         let mut next = Some(self.receive(is_first).await?);
+        self.feed.check_imports(&self.inbox.route, &self.info)?;
         while let Some(frame) = next {
             match self.add(frame, &mut batch) {
                 Err(fault) if batch.messages.is_empty() => return Err(fault),
@@ -129,7 +131,7 @@ impl<'a> Consumer<'a> {
                 self.feed.check_linked()?;
                 silent_ticks += 1;
                 if silent_ticks >= PROBE_TICKS {
-                    self.request("INFO");
+                    self.request("INFO")?;
                 }
                 continue;
             };
@@ -202,7 +204,8 @@ impl<'a> Consumer<'a> {
         let subject = header("Nats-Consumer-Stalled").map_or(frame.reply.clone(), Bytes::copy_from_slice);
         let is_valid = subject.starts_with(b"$JS.FC.") && mainstem_core::subject::is_valid_literal(&subject);
         // A heartbeat names the subject once the origin has stopped for lack of a response.
-        if is_valid && frame.reply.is_empty() && !domain::is_linked(&self.feed.account, &subject) {
+        if is_valid && frame.reply.is_empty() && !domain::is_linked(&self.inbox.route.link_account, &subject)
+        {
             self.feed.check_linked()?;
             return Err(FeedError::LinkDenies(
                 String::from_utf8_lossy(&subject).into_owned(),
@@ -217,13 +220,17 @@ impl<'a> Consumer<'a> {
             let block = Builder::from(b"")
                 .number("Nats-Last-Consumer", self.consumer_seq)
                 .number("Nats-Last-Stream", self.stream_seq);
-            self.inbox.send(&subject, "", &block.finish(), b"");
+            self.inbox.answer_flow_control(&subject, &block.finish());
         }
     }
 
-    fn request(&self, verb: &str) {
+    pub(super) fn crosses_accounts(&self) -> bool {
+        self.inbox.route.crosses_accounts()
+    }
+
+    fn request(&self, verb: &str) -> Result<(), FeedError> {
         let subject = self.feed.consumer_subject(verb, &self.info.name);
-        self.inbox.send(subject.as_bytes(), &self.reply, b"", b"");
+        self.inbox.request(&subject, &self.reply, b"")
     }
 }
 
@@ -233,21 +240,21 @@ async fn call(
     (subject, reply, body): (String, &str, Vec<u8>),
     timeout_ticks: u32,
 ) -> Result<Created, FeedError> {
-    inbox.send(subject.as_bytes(), reply, b"", &body);
+    inbox.request(&subject, reply, &body)?;
     for _ in 0..timeout_ticks {
         match timeout(TICK, inbox.next()).await {
             Ok(response) => return Created::parse(&response?.payload),
-            Err(_) => feed.check_linked()?,
+            Err(_) => drop(feed.check_linked()?),
         }
     }
     Err(FeedError::NoResponse)
 }
 
 impl Drop for Consumer<'_> {
-    /// Asks the origin to delete an ephemeral consumer. If the request is lost, the inactivity threshold removes the consumer.
+    /// Asks the origin to delete an ephemeral consumer. If the request fails, the inactivity threshold removes the consumer.
     fn drop(&mut self) {
         if !self.info.is_durable {
-            self.request("DELETE");
+            let _ = self.request("DELETE");
         }
     }
 }

@@ -39,7 +39,7 @@ impl RemoteFeed {
             owner,
             is_in_cycle: false,
             consumes_origin: is_durable,
-            crosses_accounts: false,
+            crosses_accounts: consumer.crosses_accounts(),
             previous: mark,
         };
         // The origin clamps a start sequence that is beyond its end, so enforce the configured start here too.

@@ -6,14 +6,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mainstem_core::account::Account;
 use mainstem_core::{
-    BufferPool, Conn, ConnIo, DisconnectReason, Encoder, Entry, Injection, Node, Outbound, Run, RunSelection,
-    leaf,
+    BufferPool, Conn, ConnIo, DisconnectReason, Encoder, Entry, Node, Outbound, Run, RunSelection, leaf,
 };
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
+use super::route::Route;
 use crate::sources::feed::FeedError;
 
 /// Maximum bytes that wait in one inbox: twice nats-server's flow control window.
@@ -58,19 +57,19 @@ struct Shared {
 
 pub(super) struct Inbox {
     node: Arc<Node>,
-    account: Arc<Account>,
+    pub(super) route: Route,
     worker: usize,
     conn: u64,
     shared: Arc<Shared>,
 }
 
 impl Inbox {
-    /// Creates an inbox. `budget` has one permit for each byte that the node's inboxes may buffer.
-    pub(super) fn new(node: &Arc<Node>, account: &Arc<Account>, budget: &Arc<Semaphore>) -> Self {
+    /// Creates an inbox in the link's account. `budget` has one permit for each byte that the node's inboxes may buffer.
+    pub(super) fn new(node: &Arc<Node>, route: Route, budget: &Arc<Semaphore>) -> Self {
         let id = node.next_conn_id();
         let inbox = Self {
             node: Arc::clone(node),
-            account: Arc::clone(account),
+            route,
             worker: id as usize % node.worker_count(),
             conn: id,
             shared: Arc::new(Shared {
@@ -79,7 +78,7 @@ impl Inbox {
                 budget: Arc::clone(budget),
             }),
         };
-        let account = account.id;
+        let account = inbox.route.link_account.id;
         let io = Io(Arc::clone(&inbox.shared));
         node.call(inbox.worker, move |_| {
             let conn = Conn::new(id, account, &NoFrames, Box::new(io));
@@ -118,11 +117,12 @@ impl Inbox {
         subscribed.then_some(()).ok_or(FeedError::Interrupted(reason))
     }
 
-    /// Publishes a message to subscribers and links. This node's own streams and API never get it.
-    pub(super) fn send(&self, subject: &[u8], reply: &str, headers: &[u8], payload: &[u8]) {
-        let mut injection = Injection::new(&self.account).without_imports();
-        injection.push(subject, subject, reply.as_bytes(), headers, payload);
-        self.node.inject(injection);
+    pub(super) fn request(&self, subject: &str, reply: &str, body: &[u8]) -> Result<(), FeedError> {
+        self.route.request(&self.node, subject, reply, body)
+    }
+
+    pub(super) fn answer_flow_control(&self, subject: &[u8], headers: &[u8]) {
+        self.route.publish(&self.node, subject, "", headers, b"");
     }
 
     pub(super) fn pop(&self) -> Option<Frame> {

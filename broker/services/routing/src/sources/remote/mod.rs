@@ -7,6 +7,7 @@ mod api;
 mod consumer;
 mod copy;
 mod inbox;
+mod route;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,6 @@ use std::time::Duration;
 use foldhash::HashSet;
 use mainstem_core::account::Account;
 use mainstem_core::retry::LogThrottle;
-use mainstem_core::{Injection, domain};
 use mainstem_streams::command::SourceSeq;
 use mainstem_streams::config::{StreamConfig, StreamSource};
 use mainstem_streams::{LeaderLocation, Leadership, StoredMessage, StreamRef, Streams};
@@ -133,7 +133,9 @@ impl RemoteFeed {
                 backoff.reset();
             }
             let is_final = matches!(fault, FeedError::Forbidden | FeedError::Paused(_));
-            let is_lasting = is_final || backoff.is_at_max() || matches!(fault, FeedError::LinkDenies(_));
+            let is_lasting = is_final
+                || backoff.is_at_max()
+                || matches!(fault, FeedError::LinkDenies(_) | FeedError::NotImported(_));
             self.state
                 .send_modify(|state| self.stall(state, fault, is_lasting));
             if is_final {
@@ -173,15 +175,6 @@ impl RemoteFeed {
         });
     }
 
-    fn check_linked(&self) -> Result<(), FeedError> {
-        let subject = self.open_subject();
-        if domain::is_linked(&self.account, subject.as_bytes()) {
-            Ok(())
-        } else {
-            Err(FeedError::NotLinked(subject))
-        }
-    }
-
     /// Whether the destination is unchanged, and this node still leads it.
     fn is_current(&self, streams: &Streams) -> bool {
         let stream = &self.destination;
@@ -209,21 +202,17 @@ impl RemoteFeed {
             return;
         }
         let subject = self.consumer_subject("DELETE", &self.consumer_name);
-        let mut request = Injection::new(&self.account).without_imports();
-        request.push(
-            subject.as_bytes(),
-            subject.as_bytes(),
-            api::reply_subject().as_bytes(),
-            b"",
-            b"",
-        );
-        service.sources.node.inject(request);
-        if self.state.borrow().lag.is_some() && self.check_linked().is_err() {
+        let sent = self
+            .check_linked()
+            .and_then(|route| route.request(&service.sources.node, &subject, &api::reply_subject(), b""));
+        if let Err(fault) = sent
+            && self.state.borrow().lag.is_some()
+        {
             tracing::warn!(
                 account = self.account.name,
                 stream = &*self.config.name,
                 origin = &*self.source.name,
-                "removed a mirror or source without a link to its origin: if that has the consumer {}, delete it there",
+                "removed a mirror or source without a link to its origin: if that has the consumer {}, delete it there ({fault})",
                 self.consumer_name
             );
         }
