@@ -2,6 +2,7 @@
 
 mod destinations;
 mod domains;
+mod ignored_settings;
 mod imports;
 mod links;
 mod logins;

@@ -3,13 +3,14 @@
 use mainstem_net::config::TlsConfig;
 use mainstem_text::url::redact;
 use mainstem_transport::Login;
-use nats_conf::Node;
+use nats_conf::{Node, Value};
 use percent_encoding::percent_decode_str;
 
 use super::authorization;
 use super::draft::{DEFAULT_HOST, Draft, validate_port};
 use super::reading::{
     ReadResult, Report, boolean, error_at, host_port, integer, map_or, split_host_port, text, texts,
+    warn_if_on,
 };
 use super::schema::{self, Key, Kind};
 use super::tls;
@@ -120,6 +121,9 @@ pub(super) fn read_directive(draft: &mut Draft, node: &Node, report: &mut Report
             "authorization" => cluster.login = read_login(node, report)?,
             "permissions" => report.refuse(node, "route authorization"),
             "accounts" => report.warn_unsupported(node, "per-account routing"),
+            "ping_interval" | "ping_max" | "write_deadline" | "write_timeout" => {
+                report.warn_unsupported(node, &format!("{key} of routes"));
+            }
             _ => {}
         }
     }
@@ -147,6 +151,15 @@ fn read_login(node: &Node, report: &mut Report) -> ReadResult<Option<Login>> {
 fn cluster_tls(tls: TlsConfig, node: &Node, report: &mut Report) -> ReadResult<ClusterTls> {
     if !tls.pinned_certs.is_empty() {
         report.refuse(node, "certificate pinning for routes");
+    }
+    if let Value::Map(keys) = &node.value
+        && let Some(insecure) = keys.get("insecure")
+    {
+        warn_if_on(
+            "skipping the verification of a route's certificate",
+            insecure,
+            report,
+        )?;
     }
     let is_set = !tls.cert_file.as_os_str().is_empty() && !tls.key_file.as_os_str().is_empty();
     match tls.ca_file {

@@ -6,6 +6,7 @@ use nats_conf::{Map, Node, Value};
 use super::draft::Draft;
 use super::reading::{
     ReadResult, Report, boolean, duration_ns, error_at, go_type, host_port, integer, map_or, text, texts,
+    warn_if_on,
 };
 use super::schema;
 use super::{accounts, authorization, cluster, jetstream, leafnodes, mqtt, tls, unsupported, websocket};
@@ -25,7 +26,7 @@ pub(super) fn read(draft: &mut Draft, file: &Map, report: &mut Report) {
             || read_identity_key(draft, key, node, report)?
             || draft.operator.read_key(key, node, report)?
             || read_block_key(draft, key, node, report)?
-            || check_ignored_key(key, node)?;
+            || check_ignored_key(key, node, report)?;
         if !is_read {
             report.unknown_field(written, node);
         }
@@ -197,9 +198,7 @@ fn read_identity_key(draft: &mut Draft, key: &str, node: &Node, report: &mut Rep
             Value::String(name) => draft.system_account.clone_from(name),
             _ => return Err(error_at(node, "system account name must be a string")),
         },
-        "no_system_account" | "no_system" | "no_sys_acc" => {
-            boolean(node)?;
-        }
+        "no_system_account" | "no_system" | "no_sys_acc" => warn_if_on(key, node, report)?,
         _ => return Ok(false),
     }
     Ok(true)
@@ -253,23 +252,34 @@ fn check_ocsp_cache(node: &Node, report: &mut Report) -> ReadResult<()> {
     Ok(())
 }
 
-/// Type-checks and ignores keys that tune nats-server's internals, or only affect unsupported features.
-fn check_ignored_key(key: &str, node: &Node) -> ReadResult<bool> {
+/// Type-checks the keys that have no effect. Warns about those that change what nats-server's clients or operators see.
+fn check_ignored_key(key: &str, node: &Node, report: &mut Report) -> ReadResult<bool> {
     match key {
-        "disable_sublist_cache" | "no_sublist_cache" | "no_fast_producer_stall" => {
+        "disable_sublist_cache" | "no_sublist_cache" => {
             boolean(node)?;
         }
-        "connect_error_reports" | "reconnect_error_reports" | "max_closed_clients" | "prof_block_rate" => {
+        "connect_error_reports" | "reconnect_error_reports" | "prof_block_rate" => {
             integer(node)?;
+        }
+        "no_fast_producer_stall" => warn_if_on(key, node, report)?,
+        "max_closed_clients" => {
+            integer(node)?;
+            report.warn_unsupported(node, key);
         }
         "server_metadata" => {
             map_or(node, "error parsing metadata: unsupported type %T")?;
+            report.warn_unsupported(node, key);
         }
         "feature_flags" => {
             map_or(node, "error parsing feature flags: unsupported type %T")?;
+            report.warn_unsupported(node, key);
         }
         "default_js_domain" => {
             map_or(node, "error default_js_domain config: unsupported type %T")?;
+            report.notices.push(format!(
+                "{}: {key} is not supported: clients must name the domain to use streams behind a leaf link",
+                node.at
+            ));
         }
         _ => return Ok(false),
     }

@@ -6,9 +6,11 @@ use front_nats::leaf::{RemoteConfig, RemoteTls, RemoteUrl, Secret, UrlError};
 use mainstem_net::config::HandshakeFirst;
 use nats_conf::{Node, Value};
 
-use super::leafnodes::{ISOLATION, account_or_global, check_compression, positive_ms, warn_if_on};
+use super::leafnodes::{ISOLATION, account_or_global, check_compression, positive_ms};
 use super::permissions::read_subject_list;
-use super::reading::{Located, ReadResult, Report, array_or, boolean, error_at, map, map_or, text};
+use super::reading::{
+    Located, ReadResult, Report, array_or, boolean, error_at, map, map_or, text, warn_if_on,
+};
 use super::tls;
 use crate::leafnodes::{is_name_taken, is_user_seed};
 

@@ -12,7 +12,7 @@ use nats_conf::{Map, Node, Position, Value};
 use super::draft::{DEFAULT_HOST, validate_port};
 use super::reading::{
     ReadResult, Report, array_or, boolean, duration_ns, error_at, host_port, integer, map, map_or, seconds,
-    text,
+    text, warn_if_on,
 };
 use super::resolve::non_empty;
 use super::tls::{self, Tls};
@@ -258,13 +258,6 @@ pub(super) fn account_or_global(name: &str) -> String {
 pub(super) fn positive_ms(key: &str, node: &Node, report: &mut Report) -> ReadResult<Option<u64>> {
     let ns = duration_ns(key, node, report)?;
     Ok((ns > 0).then(|| duration::to_ms(ns)))
-}
-
-pub(super) fn warn_if_on(what: &str, node: &Node, report: &mut Report) -> ReadResult<()> {
-    if boolean(node)? {
-        report.warn_unsupported(node, what);
-    }
-    Ok(())
 }
 
 pub(super) fn check_compression(key: &str, node: &Node, report: &mut Report) -> ReadResult<()> {

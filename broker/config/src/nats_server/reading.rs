@@ -293,3 +293,11 @@ mod tests {
         }
     }
 }
+
+/// Reads the switch of an unsupported feature, and warns if it is on.
+pub(super) fn warn_if_on(what: &str, node: &Node, report: &mut Report) -> ReadResult<()> {
+    if boolean(node)? {
+        report.warn_unsupported(node, what);
+    }
+    Ok(())
+}

@@ -149,8 +149,13 @@ impl Tls {
                 self.config.verify_and_map = read_bool(key, node)?;
                 self.config.verify |= self.config.verify_and_map;
             }
-            "insecure" | "verify_cert_and_check_known_urls" => {
+            "insecure" => {
                 read_bool(key, node)?;
+            }
+            "verify_cert_and_check_known_urls" => {
+                if read_bool(key, node)? {
+                    report.warn_unsupported(node, key);
+                }
             }
             "allow_insecure_cipher_suites" => self.insecure_suites_allowed = read_bool(key, node)?,
             "cipher_suites" => self.read_cipher_suites(node, report)?,
