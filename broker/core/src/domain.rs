@@ -136,6 +136,15 @@ pub fn reply_domain(subject: &[u8]) -> Option<&[u8]> {
     tokens(subject).nth(2)
 }
 
+/// Whether a subject or filter may be for the API or the consumers of the domain `name`. A short acknowledgement or flow control
+/// subject may be for any domain.
+pub(crate) fn may_address(name: &str, subject: &[u8]) -> bool {
+    if is_reply(subject) {
+        return reply_domain(subject).is_none_or(|token| token == name.as_bytes());
+    }
+    tokens(subject).take(3).eq([b"$JS", name.as_bytes(), b"API"])
+}
+
 /// Converts a permission rule for a stream's or consumer's short acknowledgement or flow control subjects to the long form.
 /// The result matches no short subject, in which its names would stand at the place of numbers that the sender can choose.
 pub(crate) fn long_form_of_rule(rule: &str) -> Option<String> {

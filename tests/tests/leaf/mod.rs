@@ -1,5 +1,6 @@
 //! Tests of NATS leaf node connections.
 
+mod clones;
 mod destinations;
 mod domains;
 mod ignored_settings;

@@ -11,6 +11,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use parking_lot::{Mutex, RwLock};
 
 use super::account::{InterestWatch, LinkDestination};
+use super::domains::{DOMAIN_PREFIX, RunnersUp};
 use super::election::{CLAIM_PREFIX, Votes};
 use super::interest::{LinkKey, worker_of};
 use super::link::log_filtered;
@@ -36,6 +37,7 @@ pub(crate) struct Feeds {
     pub(super) loop_filter: OnceLock<()>,
     pub(super) destination: LinkDestination,
     pub(super) votes: Votes,
+    pub(super) runners_up: RunnersUp,
     pub(super) watch: OnceLock<InterestWatch>,
 }
 
@@ -57,7 +59,7 @@ impl Feeds {
     fn mark(&self, filter: &[u8]) {
         if filter.starts_with(CLAIM_PREFIX.as_bytes()) {
             self.wake();
-        } else if !subject::is_internal(filter) {
+        } else if !subject::is_internal(filter) || filter.starts_with(DOMAIN_PREFIX.as_bytes()) {
             let filter = Arc::from(filter);
             self.list.read().iter().for_each(|feed| feed.mark(&filter));
         }
@@ -99,6 +101,12 @@ pub(super) struct Changes {
     filters: HashSet<Arc<[u8]>, foldhash::fast::RandomState>,
     bytes: usize,
     is_everything: bool,
+}
+
+impl Changes {
+    pub(super) fn includes(&self, filter: &[u8]) -> bool {
+        self.is_everything || self.filters.contains(filter)
+    }
 }
 
 impl Feed {

@@ -5,6 +5,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use super::domains::OwnClaim;
 use super::election::{Claim, claim_filter};
 use super::feed::{Announced, Changes, Feed, Scope, View, is_valid_group};
 use super::interest::LinkKey;
@@ -39,9 +40,10 @@ pub struct LeafLink {
     pub(super) probe: Option<Vec<u8>>,
     pub(super) policy: RefCell<Policy>,
     claim: Cell<Claim>,
-    feed: Arc<Feed>,
+    pub(super) feed: Arc<Feed>,
     announced: RefCell<Announced>,
     remote: RefCell<RemoteInterest>,
+    pub(super) domain_claim: RefCell<Option<OwnClaim>>,
     is_closed: Cell<bool>,
     pub(super) dropped: Cell<u64>,
     pub(super) refused: Cell<u64>,
@@ -76,6 +78,7 @@ impl LeafLink {
             feed: Feed::new(Arc::downgrade(&worker.node), id),
             announced: RefCell::default(),
             remote: RefCell::default(),
+            domain_claim: RefCell::default(),
             is_closed: Cell::new(false),
             dropped: Cell::new(0),
             refused: Cell::new(0),
@@ -117,6 +120,7 @@ impl LeafLink {
         }
         self.remote.borrow_mut().clear(&self.account);
         self.announced.take();
+        self.release_domain(worker);
     }
 
     /// Applies new allow and deny rules, and the connection's current permissions, to the leaf link.
@@ -247,6 +251,7 @@ impl LeafLink {
     }
 
     fn announce(&self, worker: &Worker, changes: Changes) {
+        self.watch_domain(&changes);
         worker.enqueue(&self.conn, |out| {
             let view = View {
                 account: &self.account,
@@ -313,7 +318,7 @@ impl LeafLink {
 
     /// Updates all of the remote side's interest in the trie. An entry is present only if the link is active and its rules
     /// permit it.
-    fn install_all(&self, worker: &Worker) {
+    pub(super) fn install_all(&self, worker: &Worker) {
         let (remote, policy) = (self.remote.borrow(), self.policy.borrow());
         let mut all: Vec<_> = remote.iter().collect();
         for Announcement {

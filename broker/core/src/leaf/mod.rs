@@ -7,6 +7,7 @@
 mod account;
 mod admission;
 mod deliver;
+mod domains;
 mod election;
 mod feed;
 mod interest;
@@ -24,6 +25,7 @@ pub use self::account::RemoteSide;
 pub use self::admission::{DENIAL_NOTICE, private_inbox};
 pub(crate) use self::admission::{is_copy_inbox, is_copy_only};
 pub(crate) use self::deliver::{Ingress, LocalLinks, Sender, split_delivery};
+pub use self::domains::{Claimant, DomainStatus};
 pub(crate) use self::election::ElectionState;
 pub(crate) use self::feed::Feeds;
 pub(crate) use self::interest::{LinkList, is_for_links};

@@ -151,7 +151,18 @@ impl<'a> LinkPublisher<'a> {
             reply = reply.get(GATEWAY_PREFIX_BYTES..).unwrap_or_default();
         }
         let (headers, payload) = body.split_at(header_len);
-        if let Some((reply, stored)) = split_delivery(reply) {
+        let delivery = split_delivery(reply);
+        // An answer to a withheld reply subject would acknowledge a message of the leaf that holds the domain.
+        if self
+            .link
+            .policy
+            .borrow()
+            .is_withheld(delivery.map_or(reply, |(ack, _)| ack))
+        {
+            self.link.conn.count_in(1, body.len() as u64);
+            return self.count_refused(DropReason::LeafDenied);
+        }
+        if let Some((reply, stored)) = delivery {
             return self.add_delivery(stored, reply, headers, payload);
         }
         if payload.is_empty() && is_status(headers) {
@@ -274,6 +285,10 @@ impl<'a> LinkPublisher<'a> {
         if reason == DropReason::LeafDenied && self.link.policy.borrow().is_shared(self.subject) {
             self.link.log_denial("receiving", self.subject);
         }
+        self.count_refused(reason);
+    }
+
+    fn count_refused(&self, reason: DropReason) {
         self.link.refused.set(self.link.refused.get() + 1);
         self.link.account.report_drop(reason, self.subject, 1);
     }

@@ -56,6 +56,8 @@ pub(super) struct Policy {
     node: Arc<Node>,
     /// The prefix of the subjects that this link never carries: `$SYS.`, or in the system account nats-server's `$JSC.`.
     local_prefix: &'static [u8],
+    /// The remote side's JetStream domain, while [another leaf holds it](super::domains).
+    withheld_domain: Option<String>,
     accepted: Permitted,
     sent: Permitted,
 }
@@ -65,6 +67,7 @@ impl Policy {
         let mut policy = Self {
             user: None,
             lists: None,
+            withheld_domain: None,
             node: Arc::clone(node),
             accepted: Permitted::default(),
             sent: Permitted::default(),
@@ -90,6 +93,23 @@ impl Policy {
         });
     }
 
+    /// Sets the domain whose subjects the link must not carry in either direction. Returns whether that is a change.
+    pub(super) fn withhold(&mut self, domain: Option<&str>) -> bool {
+        if self.withheld_domain.as_deref() == domain {
+            return false;
+        }
+        self.withheld_domain = domain.map(str::to_owned);
+        (self.accepted, self.sent) = Default::default();
+        true
+    }
+
+    #[inline]
+    pub(super) fn is_withheld(&self, subject: &[u8]) -> bool {
+        self.withheld_domain
+            .as_ref()
+            .is_some_and(|name| domain::may_address(name, subject))
+    }
+
     fn user_permissions(&self) -> Option<&Permissions> {
         self.user.as_ref()?.permissions.as_deref()
     }
@@ -99,7 +119,7 @@ impl Policy {
     }
 
     pub(super) fn is_shared(&self, subject: &[u8]) -> bool {
-        crosses(subject) && !subject.starts_with(self.local_prefix)
+        crosses(subject) && !subject.starts_with(self.local_prefix) && !self.is_withheld(subject)
     }
 
     pub(super) fn may_leave(&self, subject: &[u8]) -> bool {

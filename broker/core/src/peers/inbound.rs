@@ -133,6 +133,7 @@ impl<'p> InboundBatch<'p> {
         self.peer.slot().count_interest(delta);
         for change in &changes {
             self.peer.node.vote_on(account, change.filter);
+            account.observe_domain_claims(change.filter);
         }
         self.pending_interest.clear();
     }

@@ -46,6 +46,7 @@ struct Entry {
     out_msgs: Option<u64>,
     pending_bytes: Option<u64>,
     last_error: Option<String>,
+    domain_conflict: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -111,6 +112,6 @@ fn row(OnNode { entry, node }: &OnNode) -> Vec<String> {
         print::or_dash(entry.in_msgs),
         print::or_dash(entry.out_msgs),
         print::or_dash(entry.pending_bytes),
-        print::or_dash(entry.last_error.as_ref()),
+        print::or_dash(entry.last_error.as_ref().or(entry.domain_conflict.as_ref())),
     ]
 }

@@ -106,6 +106,7 @@ struct Link {
     remote: Option<String>,
     user: Option<String>,
     domain: Option<String>,
+    domain_conflict: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -129,6 +130,7 @@ impl From<Link> for LeafLink {
             remote: link.remote,
             user: link.user,
             domain: link.domain,
+            error: link.domain_conflict,
             address: SocketAddr::new(link.ip, link.port).to_string(),
             state: "connected".to_owned(),
             since: link.start,

@@ -114,6 +114,7 @@ pub(super) fn on_connect(connection: &Connection, conn: &Conn, json: &[u8]) -> R
         account: bounded(&connect.remote_account),
         is_hub: connect.is_hub,
         is_mainstem: connect.max_payload.is_some(),
+        has_jetstream: connect.jetstream,
         has_headers: connect.headers,
         max_payload: connect.max_payload,
     };

@@ -15,6 +15,7 @@ use tokio::time::timeout;
 use wire_nats::leaf::{Frame, Limits, Parsed, parse};
 
 use super::accept::WEBSOCKET_PATH;
+use super::domains;
 use super::encoder::MAX_LINE_BYTES;
 use super::end::End;
 use super::hello::{self, Connect, Info, PROTOCOL, Permission};
@@ -188,9 +189,10 @@ pub(super) fn send_connect(connection: &Connection, conn: &Rc<Conn>) {
     connection.local.worker.enqueue(conn, write);
 }
 
-/// Handles an INFO that follows the initial INFO. On an inbound connection, it is ignored.
+/// Handles an INFO that follows the initial INFO. On an inbound connection, only its domain conflict is read.
 pub(super) fn on_info(connection: &Connection, conn: &Rc<Conn>, json: &[u8]) -> Result<(), End> {
     let info: Info = hello::decode(json)?;
+    domains::on_info(connection, conn, &info);
     let mut session = connection.session.borrow_mut();
     let Some(dial) = &session.dial else {
         return Ok(());
@@ -228,6 +230,7 @@ pub(super) fn on_info(connection: &Connection, conn: &Rc<Conn>, json: &[u8]) -> 
         account: bounded(&info.remote_account),
         is_hub: !config.is_hub,
         is_mainstem: info.is_mainstem(),
+        has_jetstream: info.jetstream,
         has_headers: info.headers,
         max_payload: info.payload_limit(),
     };

@@ -17,7 +17,7 @@ use wire_nats::{ProtocolError, encode};
 use super::encoder::MAX_LINE_BYTES;
 use super::end::{End, LOOP_ERROR};
 use super::session::{Connection, Phase, front};
-use super::{accept, dial, timers};
+use super::{accept, dial, domains, timers};
 use crate::error::CloseReason;
 use crate::quote::quote;
 
@@ -185,6 +185,7 @@ fn handle_control(
         Frame::Unsubscribe { subject, queue } => (subject, queue, 0),
         frame => return handle_common(connection, conn, frame),
     };
+    domains::on_interest(connection, conn, subject, weight > 0);
     match link.set_remote_interest(&connection.local.worker, subject, queue, weight) {
         Ok(()) => Ok(()),
         Err(InterestError::Invalid) => {
@@ -212,7 +213,7 @@ fn handle_common(connection: &Connection, conn: &Rc<Conn>, frame: Frame<'_>) -> 
             .local
             .worker
             .enqueue(conn, |out| out.extend_from_slice(encode::PONG)),
-        Frame::Pong => timers::on_pong(connection),
+        Frame::Pong => timers::on_pong(connection, conn),
         Frame::Ok => {}
         Frame::Info(json) => return dial::on_info(connection, conn, json),
         Frame::Error(text) => return on_error(connection, conn, text),

@@ -3,6 +3,7 @@
 use mainstem_core::config::SubjectPermission;
 use serde::{Deserialize, Serialize};
 
+use super::domains::Conflict;
 use super::end::End;
 use crate::error::CloseReason;
 use crate::monitor::is_default;
@@ -50,6 +51,9 @@ pub(super) struct Info {
     pub leafnode_urls: Option<Vec<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ws_connect_urls: Option<Vec<String>>,
+    /// A change of the leaf's domain conflict. Only Mainstem sends and reads this field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub domain_conflict: Option<Conflict>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]

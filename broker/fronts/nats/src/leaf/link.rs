@@ -20,7 +20,7 @@ use super::remote::Outcome;
 use super::session::{Connection, Local, Phase, Session, front};
 use super::state::{AccountFull, Dialer};
 use super::status::LinkSnapshot;
-use super::timers;
+use super::{domains, timers};
 use crate::error::CloseReason;
 use crate::front::Front;
 
@@ -89,14 +89,19 @@ pub(super) fn establish(
     let account = &principal.account().name;
     let is_identified = session.dial.is_none() && !far.name.is_empty() && !far.account.is_empty();
     let user = user_of(&principal);
-    let dialer = is_identified.then(|| [user, &far.name, &far.cluster, &far.account].map(str::to_owned));
+    let dialer = is_identified.then(|| Dialer {
+        names: [user, &far.name, &far.cluster, &far.account].map(str::to_owned),
+        server_id: far.server_id.clone(),
+    });
+    if let Some(dialer) = &dialer {
+        check_namesakes(connection, conn, account, dialer);
+    }
     let server_key = format!("{user:?} {}", far.server_id);
     let place = (worker.index(), conn.id());
     let added = front
         .leaf
         .add_link(account, place, dialer.as_ref(), link_limit(front, account));
     let replaced = added.map_err(|AccountFull| refuse_for_limit(account))?;
-    warn_of_shared_domain(connection, conn, account);
     let learned = front.leaf.learned_limit(principal.account().id, &server_key);
     let far_max_payload = far
         .max_payload
@@ -137,7 +142,7 @@ pub(super) fn establish(
     count(&front.leaf.counters.connects);
     let label = connection.label(conn);
     if let Some((worker, id)) = replaced {
-        let text = "Replacing connection from same server; if this repeats, two leaves have the same name";
+        let text = "Replacing connection from same server";
         disconnects::log_as(Level::WARN, &label, text);
         front.node.call(worker, move |_| {
             close(id, End::Duplicate);
@@ -146,28 +151,28 @@ pub(super) fn establish(
     disconnects::log_as(Level::INFO, label, "Leafnode connection established");
     connection.report_connect(conn);
     timers::ping(connection, conn);
+    domains::claim(connection, conn);
     Ok(())
 }
 
-fn warn_of_shared_domain(connection: &Connection, conn: &Conn, account: &str) {
+/// Closes the silent links of servers with the dialer's names. Closing the others too would make clones evict each other forever.
+fn check_namesakes(connection: &Connection, conn: &Conn, account: &str, dialer: &Dialer) {
     let front = front(connection);
-    let session = connection.session.borrow();
-    let far = &session.far;
-    let other = match &session.dial {
-        _ if front.node.domain.name() == Some(&*far.domain) => Some("this server".to_owned()),
-        Some(_) => None,
-        None => front
-            .leaf
-            .domains
-            .add(account, far, conn.id())
-            .map(|other| format!("{other:?}")),
-    };
-    if let Some(other) = other {
+    let namesakes = front.leaf.namesakes(account, dialer);
+    if !namesakes.is_empty() {
         let text = format!(
-            "Each side needs its own JetStream domain, but {other} has {:?} too",
-            far.domain
+            "A leaf named {:?} is already linked; unless it has restarted, two leaves have the same name",
+            connection.session.borrow().far.name
         );
         disconnects::log_as(Level::WARN, connection.label(conn), text);
+    }
+    for (worker, id) in namesakes {
+        front.node.call(worker, move |worker| {
+            if let Some(pair) = Local::current().and_then(|local| local.pair(id)) {
+                timers::check_liveness(&pair.connection, &pair.conn);
+                worker.finish_batch();
+            }
+        });
     }
 }
 
@@ -282,10 +287,6 @@ pub(super) fn on_closed(connection: &Connection, conn: &Conn, reason: &End) {
     let was_linked = matches!(phase, Phase::Linked(_));
     if let Phase::Linked(linked) = phase {
         nodes.remove_link(&linked.identity.account().name, conn.id(), linked.dialer.as_ref());
-        let account = &linked.identity.account().name;
-        nodes
-            .domains
-            .remove(account, &connection.session.borrow().far, conn.id());
         nodes.closed_traffic.lock().add(&conn.traffic());
         count(&counters.disconnects);
         let discarded = conn.pending_bytes() as u64;
@@ -331,6 +332,7 @@ pub(super) fn snapshot(pair: &ConnectionPair<Session>, with_subjects: bool) -> O
         server_id: far.server_id.clone(),
         cluster: far.cluster.clone(),
         domain: far.domain.clone(),
+        domain_conflict: domains::describe(connection, None),
         version: far.version.clone(),
         is_spoke: far.is_hub,
         remote: dial.map(|dial| dial.remote.config.display_name()),

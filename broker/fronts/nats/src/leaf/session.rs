@@ -15,6 +15,7 @@ use mainstem_core::{Conn, Encoder, Node, Traffic};
 use wire_nats::encode;
 
 use super::dial::Dial;
+use super::domains::Conflict;
 use super::encoder::LinkEncoder;
 use super::end::End;
 use super::link::Linked;
@@ -63,6 +64,7 @@ pub(super) struct FarSide {
     /// Whether the peer is the hub of this link.
     pub is_hub: bool,
     pub is_mainstem: bool,
+    pub has_jetstream: bool,
     pub has_headers: bool,
     pub max_payload: Option<usize>,
 }
@@ -79,6 +81,9 @@ pub struct Session {
     /// When the oldest unanswered PING was sent.
     pub(super) ping_sent: Option<Instant>,
     pub(super) rtt: Option<Duration>,
+    /// When the pending [liveness check](timers::check_liveness) began.
+    pub(super) checked_since: Option<Instant>,
+    pub(super) domain_conflict: Conflict,
     /// The other side's latest `-ERR`, quoted.
     pub(super) last_error: Option<(Instant, String)>,
 }
@@ -143,6 +148,8 @@ impl front_common::Session for Session {
             next_ping: Instant::now(),
             ping_sent: None,
             rtt: None,
+            checked_since: None,
+            domain_conflict: Conflict::None,
             last_error: None,
         }
     }

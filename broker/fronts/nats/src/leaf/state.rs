@@ -13,7 +13,6 @@ use mainstem_core::account::AccountId;
 use parking_lot::Mutex;
 
 use super::config::LeafConfig;
-use super::domains::Domains;
 use super::remote::Remote;
 use super::status::{LeafCounters, RemoteSnapshot};
 
@@ -33,14 +32,19 @@ pub struct LeafNodes {
     pub(super) closed_traffic: Mutex<Traffic>,
     /// The suffix that makes the default cluster name unique on leaf links. 0 if the cluster has another name.
     pub(super) cluster_id: AtomicU64,
-    pub(super) domains: Domains,
     accounts: Mutex<HashMap<String, AccountLinks>>,
     /// The payload limits inferred for peers, by account and [server](super::link::Linked::server_key).
     learned_limits: Mutex<HashMap<(AccountId, String), (usize, Instant)>>,
 }
 
-/// Identifies an inbound peer by its user, name, cluster and account. A peer has at most one link to each local account.
-pub(super) type Dialer = [String; 4];
+/// Identifies an inbound peer. A peer has at most one link to each local account.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub(super) struct Dialer {
+    /// The peer's user, name, cluster and account, which clones of one image have in common.
+    pub names: [String; 4],
+    /// The ID of the peer's process.
+    pub server_id: String,
+}
 
 /// A connection's worker and ID.
 pub(super) type Place = (usize, u64);
@@ -119,6 +123,19 @@ impl LeafNodes {
         Ok(replaced)
     }
 
+    /// Returns the links of other processes with the dialer's names. Each is a clone's, or is left from before a restart.
+    pub(super) fn namesakes(&self, account: &str, dialer: &Dialer) -> Vec<Place> {
+        let accounts = self.accounts.lock();
+        let accepted = accounts
+            .get(account)
+            .into_iter()
+            .flat_map(|links| &links.accepted);
+        accepted
+            .filter(|(other, _)| other.names == dialer.names && other.server_id != dialer.server_id)
+            .map(|(_, place)| *place)
+            .collect()
+    }
+
     pub(super) fn remove_link(&self, account: &str, id: u64, dialer: Option<&Dialer>) {
         if let Some(links) = self.accounts.lock().get_mut(account)
             && links.ids.remove(&id)
@@ -163,7 +180,10 @@ mod tests {
     #[test]
     fn a_replacement_needs_no_room_and_outlives_the_old_link() {
         let nodes = LeafNodes::default();
-        let dialer = ["user", "edge", "edge", "A"].map(str::to_owned);
+        let dialer = Dialer {
+            names: ["user", "edge", "edge", "A"].map(str::to_owned),
+            server_id: "N".to_owned(),
+        };
         let add = |id, dialer| nodes.add_link("A", (0, id), dialer, 1).ok();
         assert_eq!(add(1, Some(&dialer)), Some(None));
         assert_eq!(add(2, None), None);

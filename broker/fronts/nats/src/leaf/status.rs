@@ -17,6 +17,8 @@ pub struct LinkSnapshot {
     pub cluster: String,
     pub domain: String,
     pub version: String,
+    /// A description of the conflict, while another leaf has the JetStream domain of this link's leaf.
+    pub domain_conflict: Option<String>,
     /// Whether this node is the leaf.
     pub is_spoke: bool,
     /// The name of the remote, if this node dialed.

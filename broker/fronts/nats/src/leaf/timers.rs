@@ -6,11 +6,15 @@ use std::time::{Duration, Instant};
 use mainstem_core::Conn;
 use wire_nats::encode;
 
+use super::domains;
 use super::session::{Connection, Phase, front};
 use crate::error::CloseReason;
 
 /// Leaf links are pinged more often than clients, because nothing else would detect a dead link.
 const MAX_PING_INTERVAL: Duration = Duration::from_secs(20);
+
+/// How long a link may stay silent after a server has linked that may be its own, restarted.
+const LIVENESS_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) fn start(connection: &Connection, conn: &Conn) {
     if let Some(deadline) = handshake_deadline(connection) {
@@ -49,6 +53,8 @@ pub(super) fn on_timer(connection: &Connection, conn: &Rc<Conn>) {
             if is_due {
                 ping(connection, conn);
             }
+            let is_alive = finish_liveness_check(connection, conn, now);
+            domains::review(connection, conn, is_alive);
         }
     }
 }
@@ -74,9 +80,45 @@ pub(super) fn ping(connection: &Connection, conn: &Rc<Conn>) {
     connection.local.timers.schedule(now + interval, conn.id());
 }
 
-pub(super) fn on_pong(connection: &Connection) {
+/// Sends a PING, and closes the link unless any input arrives within [`LIVENESS_TIMEOUT`].
+pub(super) fn check_liveness(connection: &Connection, conn: &Rc<Conn>) {
+    if connection.session.borrow().checked_since.is_some() {
+        return;
+    }
+    let now = Instant::now();
+    connection.session.borrow_mut().checked_since = Some(now);
+    let local = &connection.local;
+    local
+        .worker
+        .enqueue(conn, |out| out.extend_from_slice(encode::PING));
+    local.timers.schedule(now + LIVENESS_TIMEOUT, conn.id());
+}
+
+/// Ends a liveness check that has got no PONG in time. Returns whether one has passed because of other input.
+fn finish_liveness_check(connection: &Connection, conn: &Rc<Conn>, now: Instant) -> bool {
+    let mut session = connection.session.borrow_mut();
+    let Some(since) = session
+        .checked_since
+        .take_if(|since| *since + LIVENESS_TIMEOUT <= now)
+    else {
+        return false;
+    };
+    drop(session);
+    let heard = connection.last_heard(conn, connection.last_activity.get());
+    let is_alive = heard > since || connection.local.worker.is_stalled(conn);
+    if !is_alive {
+        connection.close(CloseReason::StaleConnection.into());
+    }
+    is_alive
+}
+
+pub(super) fn on_pong(connection: &Connection, conn: &Rc<Conn>) {
     let mut session = connection.session.borrow_mut();
     if let Some(sent) = session.ping_sent.take() {
         session.rtt = Some(sent.elapsed());
+    }
+    if session.checked_since.take().is_some() {
+        drop(session);
+        domains::review(connection, conn, true);
     }
 }

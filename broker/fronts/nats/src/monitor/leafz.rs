@@ -51,6 +51,8 @@ struct LeafInfo {
     cluster: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     domain: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    domain_conflict: Option<String>,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -111,6 +113,7 @@ impl From<LinkSnapshot> for LeafInfo {
             user: link.user,
             cluster: link.cluster,
             domain: link.domain,
+            domain_conflict: link.domain_conflict,
         }
     }
 }

@@ -27,7 +27,7 @@ pub struct LeafLink {
     pub state: String,
     /// When the link entered its state, in RFC 3339.
     pub since: String,
-    /// Why the remote is not connected.
+    /// Why the remote is not connected, or a connected link's conflict over a JetStream domain.
     pub error: Option<String>,
     pub tls: bool,
     /// The round-trip time, once it is measured.

@@ -1,5 +1,6 @@
 //! The cluster overview, combined from one report per node.
 
+mod domains;
 mod health;
 mod limits;
 mod report;

@@ -8,7 +8,7 @@ use mainstem_core::account::AccountId;
 use serde::{Deserialize, Serialize};
 
 use super::health::{self, GroupView};
-use super::{limits, unreadable};
+use super::{domains, limits, unreadable};
 use crate::calls::NodeCall;
 use crate::catalog::EntryClass;
 use crate::model::{Alarm, NodeStats, Protocol, Totals, Traffic};
@@ -86,6 +86,7 @@ impl NodeCall for GetNodeReport {
                 .alarms
                 .extend(unreadable::alarms(&service.node_name, viewer, &status.unreadable));
         }
+        reply.alarms.extend(domains::alarms(service, viewer).await);
         let refusals = limits::recent_refusals();
         reply.alarms.extend(limits::alarms(
             &service.node_name,
