@@ -13,6 +13,7 @@ use crate::management::support::endpoint;
 mod bench;
 mod compatibility;
 mod delays;
+mod fan_out_failover;
 mod frames;
 mod imported_users;
 mod logins;

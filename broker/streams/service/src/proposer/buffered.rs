@@ -5,7 +5,7 @@
 //! leader in the same way. This preserves each connection's order. If a later publish has already been accepted, the earlier one
 //! is refused instead.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use foldhash::fast::FixedState;
@@ -24,21 +24,33 @@ const RETRY_DELAY: Duration = Duration::from_millis(10);
 /// Publishes that are refused again within this time of a retry keep their original timeout.
 const RETRY_WINDOW: Duration = Duration::from_millis(500);
 
+/// Buffered chunks, in the order in which they must be proposed.
+pub(super) type Chunks = BTreeMap<Position, Chunk>;
+
+/// A chunk's place among those of all streams: refused chunks come first, and each kind is in the order of buffering.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Position {
+    Refused(u64),
+    Later(u64),
+}
+
 /// The buffered publishes, by stream.
 #[derive(Default)]
 pub(super) struct BufferedPublishes {
     streams: HashMap<StreamId, StreamBuffer, FixedState>,
     /// Streams whose publishes were just retried, with the time that they were first buffered.
     retried: HashMap<StreamId, Retry, FixedState>,
+    /// Running total of the chunks buffered.
+    pushed_count: u64,
 }
 
 /// The buffered publishes of one stream.
 struct StreamBuffer {
     stream: StreamRef,
     /// Chunks that were proposed and refused without effect.
-    refused: VecDeque<Chunk>,
+    refused: Chunks,
     /// Chunks that were submitted after the refused ones.
-    later: VecDeque<Chunk>,
+    later: Chunks,
     /// Number of proposals started before buffering began. They may contain publishes to the stream, so they must complete
     /// first.
     proposals_started: u64,
@@ -56,11 +68,11 @@ struct Retry {
 /// The action to take for a stream's buffered publishes.
 pub(super) enum Release {
     /// Submit the publishes to the group that now holds the stream.
-    Redirect(StreamRef, VecDeque<Chunk>),
+    Redirect(StreamRef, Chunks),
     /// Propose the publishes to this group again.
-    Retry(VecDeque<Chunk>),
+    Retry(Chunks),
     /// Refuse the publishes, after the timeout or at shutdown.
-    Refuse(VecDeque<Chunk>),
+    Refuse(Chunks),
 }
 
 impl BufferedPublishes {
@@ -76,20 +88,30 @@ impl BufferedPublishes {
         let chunks = self
             .streams
             .values()
-            .flat_map(|buffer| buffer.refused.iter().chain(&buffer.later));
+            .flat_map(|buffer| buffer.refused.values().chain(buffer.later.values()));
         chunks.map(Chunk::bytes).sum()
     }
 
     /// Buffers a refused chunk. `proposals_started` counts all proposals so far.
-    pub(super) fn push_refused(&mut self, stream: &StreamRef, chunk: Chunk, proposals_started: u64) {
-        self.entry(stream, proposals_started).refused.push_back(chunk);
+    pub(super) fn push_refused(
+        &mut self,
+        stream: &StreamRef,
+        chunk: Chunk,
+        proposals_started: u64,
+        now: Instant,
+    ) {
+        self.pushed_count += 1;
+        let position = Position::Refused(self.pushed_count);
+        self.entry(stream, proposals_started, now)
+            .refused
+            .insert(position, chunk);
     }
 
     /// Takes a stream's refused chunks, which will not be proposed again.
-    pub(super) fn take_refused(&mut self, stream: StreamId) -> VecDeque<Chunk> {
+    pub(super) fn take_refused(&mut self, stream: StreamId) -> Chunks {
         match self.streams.get_mut(&stream) {
             Some(buffer) => std::mem::take(&mut buffer.refused),
-            None => VecDeque::new(),
+            None => Chunks::new(),
         }
     }
 
@@ -109,22 +131,22 @@ impl BufferedPublishes {
             "the stream must have a buffer, or the chunk is lost"
         );
         if let Some(buffer) = self.streams.get_mut(&stream) {
-            buffer.later.push_back(chunk);
+            self.pushed_count += 1;
+            buffer.later.insert(Position::Later(self.pushed_count), chunk);
         }
     }
 
     /// Starts buffering the stream's future publishes.
     pub(super) fn start_buffering(&mut self, stream: &StreamRef, proposals_started: u64) {
-        self.entry(stream, proposals_started);
+        self.entry(stream, proposals_started, Instant::now());
     }
 
-    fn entry(&mut self, stream: &StreamRef, proposals_started: u64) -> &mut StreamBuffer {
-        let now = Instant::now();
+    fn entry(&mut self, stream: &StreamRef, proposals_started: u64, now: Instant) -> &mut StreamBuffer {
         let retried = &mut self.retried;
         self.streams.entry(stream.id()).or_insert_with(|| StreamBuffer {
             stream: stream.clone(),
-            refused: VecDeque::new(),
-            later: VecDeque::new(),
+            refused: Chunks::new(),
+            later: Chunks::new(),
             proposals_started,
             since: retried
                 .remove(&stream.id())

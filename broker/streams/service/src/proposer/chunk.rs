@@ -7,8 +7,9 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::Pipeline;
+use super::parts::{self, Splitter};
 use super::tickets::Publishers;
-use crate::command::share::{is_share, nth, select};
+use crate::command::share::{is_share, nth};
 use crate::command::{Outcome, PublishGroup, StreamId};
 use crate::error::Error;
 
@@ -26,6 +27,8 @@ pub(crate) struct Chunk {
     commands: Bytes,
     /// End offset of each command.
     ends: Vec<u32>,
+    /// The publish that the leading shares refer to, if the chunk is a [part](parts) that was separated from it.
+    pub(super) shared_publish: Option<Arc<[u8]>>,
     /// Whether the chunk counts as client publishes, which a full disk refuses.
     is_client_publish: bool,
     scope: ProposalScope,
@@ -101,6 +104,7 @@ impl Chunk {
             is_client_publish,
             scope: ProposalScope::Here,
             is_broken: None,
+            shared_publish: None,
             waiters: Waiters::Caller { reply, count },
         }
     }
@@ -114,6 +118,7 @@ impl Chunk {
             is_client_publish: true,
             scope: ProposalScope::Anywhere,
             is_broken: None,
+            shared_publish: None,
             waiters: Waiters::Publishers(publishers),
         }
     }
@@ -147,18 +152,39 @@ impl Chunk {
         let Waiters::Publishers(publishers) = &self.waiters else {
             return vec![(None, self)];
         };
-        let mut first = 0;
+        let mut splitter = Splitter::new(0, self.shared_publish.clone(), |at| self.command(at));
         let by_stream = publishers.split(|stream| is_wanted(stream).then_some(stream));
         let parts = by_stream.into_iter().map(|(stream, publishers)| {
-            let (commands, ends) = select(first..first + publishers.len(), |at| self.command(at));
             let chunk = Self {
                 is_client_publish: self.is_client_publish,
-                ..Self::from_publishers(commands, ends, publishers)
+                ..splitter.take(publishers)
             };
-            first += chunk.len();
             (stream, chunk)
         });
         parts.collect()
+    }
+
+    /// Whether this chunk was split off directly after `previous`, and shares its last message.
+    pub(super) fn continues(&self, previous: &Self) -> bool {
+        self.shared_publish.is_some()
+            && matches!(
+                (&self.waiters, &previous.waiters),
+                (Waiters::Publishers(own), Waiters::Publishers(previous)) if own.follows(previous)
+            )
+    }
+
+    /// Appends parts, each of which [continues](Self::continues) the one before. The result contains all of its messages.
+    pub(super) fn join(mut self, rest: &[Self]) -> Self {
+        let (commands, ends) = parts::join(std::iter::once(&self).chain(rest));
+        if let Waiters::Publishers(publishers) = &mut self.waiters {
+            publishers.extend(rest.iter().map(Self::len).sum());
+        }
+        Self {
+            commands: commands.into(),
+            ends,
+            shared_publish: None,
+            ..self
+        }
     }
 
     /// Drops the first `count` commands, whose waiters were already taken.
@@ -179,9 +205,13 @@ impl Chunk {
         }
     }
 
-    /// The memory charged for the chunk.
+    /// The memory charged for the chunk. A shared publish is divided among the parts that still hold it.
     pub(crate) fn bytes(&self) -> usize {
-        CHUNK_OVERHEAD_BYTES + self.commands.len() + self.ends.len() * COMMAND_OVERHEAD_BYTES
+        let shared = self
+            .shared_publish
+            .as_ref()
+            .map_or(0, |publish| publish.len() / Arc::strong_count(publish));
+        CHUNK_OVERHEAD_BYTES + shared + self.commands.len() + self.ends.len() * COMMAND_OVERHEAD_BYTES
     }
 
     /// Number of commands starting at `from` that fit into `max_bytes`. At least one, and extended so that no atomic batch
@@ -203,7 +233,7 @@ impl Chunk {
         fitting.max(1) + following.take_while(|command| is_share(command)).count()
     }
 
-    fn command(&self, ordinal: usize) -> Option<&[u8]> {
+    pub(super) fn command(&self, ordinal: usize) -> Option<&[u8]> {
         nth(&self.commands, &self.ends, ordinal)
     }
 

@@ -15,6 +15,7 @@ mod fencing;
 mod in_flight;
 mod leader_tracker;
 mod linger;
+mod parts;
 mod pipeline;
 mod proposal_queue;
 mod redirect;

@@ -5,14 +5,16 @@ use std::collections::VecDeque;
 use std::future::Future;
 use std::task::Context;
 
-use super::buffered::Release;
+use tokio::time::Instant;
+
+use super::buffered::{Chunks, Release};
 use super::chunk::{Chunk, ChunkCursor, Waiters};
+use super::parts::Splitter;
 use super::responses::Responses;
 use super::route::{LeaderRoute, SentCommands};
 use super::run::Proposer;
 use super::tickets::Publishers;
 use crate::command::Outcome;
-use crate::command::share::select;
 use crate::error::Error;
 use crate::handle::StreamRef;
 
@@ -40,25 +42,45 @@ impl Proposer {
         self.put_first(rest);
     }
 
+    /// Joins a chunk with the ready parts that share its last message, so that the message is proposed once.
+    pub(super) fn join_ready_parts(&mut self, cursor: ChunkCursor) -> ChunkCursor {
+        let mut rest = Vec::new();
+        while let Some(next) = self.ready.front()
+            && next.continues(rest.last().unwrap_or(&cursor.chunk))
+            && !next.has_any(|stream| self.buffered.contains(stream))
+        {
+            rest.extend(self.ready.pop_front());
+        }
+        if rest.is_empty() && cursor.chunk.shared_publish.is_none() {
+            return cursor;
+        }
+        ChunkCursor::new(cursor.into_remainder().join(&rest))
+    }
+
     /// Retries, redirects or refuses the buffered publishes that are due. Returns whether there were any.
     pub(super) fn poll_buffered(&mut self, cx: &mut Context<'_>) -> bool {
         self.buffer_moved_streams();
         let mut progressed = false;
         let is_closed = self.queue.is_closed();
+        // Merging the retries of all streams puts the parts of a shared message next to each other again.
+        let mut retries = Chunks::new();
         while let Some(release) =
             self.buffered
                 .pop_releasable(self.route.group_number(), self.completed_count, is_closed)
         {
             progressed = true;
             match release {
-                Release::Retry(chunks) => self.propose_first(chunks),
+                Release::Retry(chunks) => retries.extend(chunks),
                 Release::Redirect(stream, chunks) => self.redirect_stream(&stream, chunks),
                 Release::Refuse(chunks) => {
-                    for chunk in chunks {
+                    for chunk in chunks.into_values() {
                         self.refuse(chunk, &Error::NotAvailable);
                     }
                 }
             }
+        }
+        if !retries.is_empty() {
+            self.propose_first(retries.into_values().collect());
         }
         self.report_buffered_bytes();
         // Poll the new timer once to register the waker. No timer runs while nothing is buffered.
@@ -97,9 +119,9 @@ impl Proposer {
 
     /// Redirects the stream to its new group's queue, transferring first `chunks` and then its publishes that are still queued
     /// here.
-    fn redirect_stream(&mut self, stream: &StreamRef, chunks: VecDeque<Chunk>) {
+    fn redirect_stream(&mut self, stream: &StreamRef, chunks: Chunks) {
         stream.redirect_publishes(|proposals| {
-            chunks.into_iter().for_each(|chunk| proposals.push(chunk));
+            chunks.into_values().for_each(|chunk| proposals.push(chunk));
             let partial = self.current.take().map(ChunkCursor::into_remainder);
             let ready = std::mem::take(&mut self.ready);
             // Drain first: the destination is this same queue if the stream has moved back.
@@ -153,7 +175,7 @@ impl Proposer {
         }
         for chunk in publishers
             .streams()
-            .flat_map(|stream| self.buffered.take_refused(stream))
+            .flat_map(|stream| self.buffered.take_refused(stream).into_values())
         {
             replies.refuse(chunk.into_waiters(), &Error::NotAvailable);
         }
@@ -204,18 +226,19 @@ impl Proposer {
         replies: &mut Responses<'_>,
         publishers: &Publishers,
         sent: &SentCommands,
-        mut first: usize,
+        first: usize,
     ) {
+        // With one time for all streams, the parts of a shared message become due together.
+        let now = Instant::now();
+        let mut splitter = Splitter::new(first, None, |at| sent.command(at));
         for (stream, publishers) in publishers.split(|stream| stream) {
-            let indices = first..first + publishers.len();
-            first = indices.end;
-            let Some(stream) = self.proposals.stream(stream) else {
-                replies.refuse(Waiters::Publishers(publishers), &Error::StreamNotFound);
-                continue;
-            };
-            let (commands, ends) = select(indices, |at| sent.command(at));
-            let chunk = Chunk::from_publishers(commands, ends, publishers);
-            self.buffered.push_refused(&stream, chunk, self.started_count);
+            let chunk = splitter.take(publishers);
+            match self.proposals.stream(stream) {
+                Some(stream) => self
+                    .buffered
+                    .push_refused(&stream, chunk, self.started_count, now),
+                None => replies.refuse(chunk.into_waiters(), &Error::StreamNotFound),
+            }
         }
     }
 }

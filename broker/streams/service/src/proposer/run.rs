@@ -463,7 +463,7 @@ impl Proposer {
                 continue;
             }
             if self.buffered.is_empty() || !cursor.chunk.has_any(|stream| self.buffered.contains(stream)) {
-                return Some(cursor);
+                return Some(self.join_ready_parts(cursor));
             }
             self.buffer_moving(cursor.into_remainder());
         }

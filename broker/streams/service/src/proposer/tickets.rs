@@ -128,6 +128,16 @@ impl Publishers {
         }
     }
 
+    /// Whether this range starts where `previous` ends, in the same batch.
+    pub(super) fn follows(&self, previous: &Self) -> bool {
+        Arc::ptr_eq(&self.all, &previous.all) && self.indices.start == previous.indices.end
+    }
+
+    /// Takes over the batch's next `count` messages from the ranges that [follow](Self::follows) this one.
+    pub(super) fn extend(&mut self, count: usize) {
+        self.indices.end += count;
+    }
+
     /// Iterates over the destination streams in message order. A stream can occur more than once.
     pub(super) fn streams(&self) -> impl Iterator<Item = StreamId> + '_ {
         self.parts().map(|(part, _)| part.stream)
