@@ -112,6 +112,7 @@ limits! {
     PendingReplies = "pending_replies",
     PendingWrites = "pending_writes",
     PendingReads = "pending_reads",
+    DelayedRetries = "delayed_retries",
     ApiRequests = "jetstream_api_requests",
     SystemRequests = "system_requests",
     SystemEvents = "system_events",

@@ -448,6 +448,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         self.send_method(CHANNEL, ACK, &ack).await
     }
 
+    /// Requeues all deliveries up to `tag`, with `basic.nack`.
+    ///
+    /// # Errors
+    /// The connection has ended.
+    pub async fn requeue_up_to(&mut self, tag: u64) -> Result<()> {
+        let nack = [&tag.to_be_bytes()[..], &[0b11]].concat();
+        self.send_method(CHANNEL, NACK, &nack).await
+    }
+
     /// Sends `tx.select`: from now on, acknowledgements take effect at the next [`commit`](Client::commit).
     ///
     /// # Errors

@@ -21,6 +21,7 @@ mod operate;
 mod permissions;
 mod protocols;
 mod queue_settings;
+mod retry_limit;
 mod stomp_exchanges;
 mod unconfirmed;
 

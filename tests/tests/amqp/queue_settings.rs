@@ -157,6 +157,7 @@ async fn the_broker_wide_consumer_timeout_is_a_default() -> Result<()> {
     client.next_delivery().await?;
     let error = format!("{:#}", client.next().await.unwrap_err());
     ensure!(error.contains("Timeout value used: 100 ms"), "{error}");
+    ensure!(error.contains("amqp.consumer_timeout"), "{error}");
     Ok(())
 }
 

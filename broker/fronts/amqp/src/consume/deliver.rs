@@ -322,7 +322,7 @@ fn on_consumer_timeout(connection: &Connection, conn: &Rc<Conn>, reader: u32, ti
         return;
     };
     let text = format!(
-        "delivery acknowledgement on channel {number} timed out. Timeout value used: {} ms (x-consumer-timeout)",
+        "delivery acknowledgement on channel {number} timed out. Timeout value used: {} ms (the queue's consumer timeout, by default amqp.consumer_timeout)",
         timeout.as_millis()
     );
     if let Err(reason) = channel::refuse(

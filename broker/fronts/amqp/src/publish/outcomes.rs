@@ -26,7 +26,11 @@ fn handle_on_worker(outcomes: Vec<Outcome>) {
     let Some(local) = Local::current() else { return };
     let mut conns = Vec::new();
     for (ticket, error) in outcomes {
-        let unconfirmed_error = error.as_ref().filter(|_| is_unconfirmed(ticket.number));
+        let unconfirmed_error = if is_unconfirmed(ticket.number) {
+            error.as_ref()
+        } else {
+            None
+        };
         if let Some(error) = unconfirmed_error {
             unconfirmed::record_failure(&local.front.state, ticket.conn, error);
         }

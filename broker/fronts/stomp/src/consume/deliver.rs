@@ -206,7 +206,7 @@ impl ConsumerHost for Session {
                 connection.close(CloseReason::refused("delivery failed: session is busy"))
             }
             Event::TimedOut(_, timeout) => connection.close(CloseReason::refused(format!(
-                "delivery acknowledgement timed out after {} ms (x-consumer-timeout)",
+                "delivery acknowledgement timed out after {} ms (the queue's consumer timeout, by default amqp.consumer_timeout)",
                 timeout.as_millis()
             ))),
             Event::Drained(number) => drop(consumers::stop_reader(connection, conn, number)),

@@ -2,6 +2,8 @@
 //!
 //! A delayed message is pending without an owner, and its ack deadline is the end of the delay. Only that deadline is replicated.
 
+use mainstem_core::limits::Limit;
+
 use super::ConsumerEngine;
 use super::consumer::Consumer;
 use super::input::ConsumerKey;
@@ -56,6 +58,17 @@ impl ConsumerEngine {
 impl Consumer {
     pub(super) fn has_too_many_delayed(&self) -> bool {
         self.pending.delayed().len() >= MAX_DELAYED
+    }
+
+    pub(super) fn report_too_many_delayed(&self) {
+        let stream = self.handle.stream();
+        Limit::DelayedRetries.report_in(
+            stream.account(),
+            format_args!(
+                "paused first deliveries from {:?}, because {MAX_DELAYED} messages wait for a retry",
+                stream.name()
+            ),
+        );
     }
 
     fn retry_delay_ns(&self, seq: u64, cause: RequeueCause, now_ns: u64) -> Option<u64> {

@@ -153,7 +153,10 @@ impl ConsumerEngine {
         match picks.stop {
             StopReason::SliceFull => self.make_ready(key),
             StopReason::End => self.end_of_stream(key),
-            StopReason::Blocked if consumer.has_too_many_delayed() => self.end_of_stream(key),
+            StopReason::Blocked if consumer.has_too_many_delayed() => {
+                consumer.report_too_many_delayed();
+                self.end_of_stream(key);
+            }
             StopReason::Blocked | StopReason::NeedsReservation(_) | StopReason::NeedsRead => {}
         }
     }
