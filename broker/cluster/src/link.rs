@@ -139,6 +139,7 @@ impl Link {
     /// Handles a message from the peer.
     pub(crate) fn on_message(&self, message: &Bytes, shared: &Shared) {
         let Some(peer) = self.peer.get() else { return };
+        peer.set_accepts_returns(shared.transport.required_format_version() >= 7);
         let mut is_changed = false;
         let result = self.inbound().on_message(peer, message, &mut |update| {
             is_changed = true;

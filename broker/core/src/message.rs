@@ -176,14 +176,14 @@ pub(crate) struct BatchRun {
     pub(crate) destinations: Destinations,
     /// The target queue group, or `None` for plain subscriptions.
     queue: Option<Span>,
-    /// Already redirected once, because the chosen worker had no member left.
-    pub(crate) redirected: bool,
+    /// The workers of this node, and the peers of the publisher's node, on which no member of the queue group took the run.
+    pub(crate) declined: Destinations,
     /// The run has no other recipient, so its publisher gets a "no responders" status if this destination cannot deliver it.
     pub(crate) sole: bool,
     /// The publisher, for "no responders" and backpressure. `None` for the broker's own messages.
     pub(crate) origin: Option<Origin>,
-    /// The run came from a peer, and must not be forwarded to another.
-    pub(crate) from_peer: bool,
+    /// The destination index of the peer on which the run was published. The run may return there, but goes to no other peer.
+    pub(crate) from_peer: Option<u8>,
     /// Whether the destination also passes the run to its taps (internal subscribers, such as streams).
     pub(crate) tapped: bool,
     /// The subject that recipients see.
@@ -229,10 +229,10 @@ pub(crate) struct RunAddress<'a> {
     pub(crate) account: AccountId,
     pub(crate) destinations: Destinations,
     pub(crate) queue: Option<&'a [u8]>,
-    pub(crate) redirected: bool,
+    pub(crate) declined: Destinations,
     pub(crate) sole: bool,
     pub(crate) origin: Option<Origin>,
-    pub(crate) from_peer: bool,
+    pub(crate) from_peer: Option<u8>,
     pub(crate) tapped: bool,
     /// The subject used for matching, if it is not the run's.
     pub(crate) route: Option<&'a [u8]>,
@@ -245,10 +245,10 @@ impl RunAddress<'_> {
             account,
             destinations: 0,
             queue: None,
-            redirected: false,
+            declined: 0,
             sole: false,
             origin: None,
-            from_peer: false,
+            from_peer: None,
             tapped: false,
             route: None,
         }
@@ -306,7 +306,7 @@ impl Batch {
             account: address.account,
             destinations: address.destinations,
             queue,
-            redirected: address.redirected,
+            declined: address.declined,
             sole: address.sole,
             origin: address.origin,
             from_peer: address.from_peer,
@@ -357,10 +357,10 @@ impl Batch {
             account,
             destinations: 0,
             queue: None,
-            redirected: false,
+            declined: 0,
             sole: false,
             origin: None,
-            from_peer: false,
+            from_peer: None,
             tapped: false,
             subject,
             route,
@@ -378,7 +378,7 @@ impl Batch {
             account: source.account,
             destinations: 1 << destination,
             queue: Some(queue),
-            redirected: false,
+            declined: 0,
             sole: false,
             origin: None,
             from_peer: source.from_peer,
@@ -472,14 +472,14 @@ mod tests {
             account: AccountId(3),
             destinations: 2,
             queue,
-            redirected: false,
+            declined: 0,
             sole: false,
             origin: Some(Origin {
                 peer: None,
                 worker: 0,
                 conn: 9,
             }),
-            from_peer: false,
+            from_peer: None,
             tapped: true,
             route: queue.is_some().then_some(&b"r"[..]),
         };

@@ -98,14 +98,16 @@ impl QueueRoute {
             .or((own > 0).then_some(Pick::Member(0)))
     }
 
-    /// Returns another worker or peer for the last hop of a message that was routed to this worker, and declined here.
-    pub(crate) fn fallback(&self, may_leave_node: bool) -> Option<usize> {
-        let peers = self.peers.iter().filter(|_| may_leave_node);
-        self.workers
-            .iter()
-            .chain(peers)
-            .next()
-            .map(|(destination, _)| *destination)
+    /// Picks a destination outside `excluded`, weighted by its members, for a message that was routed to this worker and declined
+    /// here. Workers come before peers.
+    pub(crate) fn fallback(&self, excluded: Destinations, random: u64) -> Option<usize> {
+        [&self.workers, &self.peers].into_iter().find_map(|all| {
+            let candidates = all
+                .iter()
+                .filter(|(destination, _)| excluded & (1 << destination) == 0);
+            let at = random.checked_rem(candidates.clone().map(weight).sum())?;
+            destination_of_member(candidates, at)
+        })
     }
 }
 

@@ -200,10 +200,10 @@ impl TracedPublish<'_> {
             account: self.local.account.id,
             destinations: peers,
             queue,
-            redirected: false,
+            declined: 0,
             sole: false,
             origin: Some(self.origin()),
-            from_peer: false,
+            from_peer: None,
             tapped: queue.is_none() && self.publisher.may_ask_peers(self.run),
             route: None,
         };

@@ -503,6 +503,11 @@ impl Transport {
             .fetch_max(format_version, Ordering::Relaxed);
     }
 
+    /// The format version that all nodes are [required](Self::require_format_version) to support.
+    pub fn required_format_version(&self) -> u32 {
+        self.shared.min_format_version.load(Ordering::Relaxed)
+    }
+
     /// Drops all traffic from these nodes, to simulate a network partition in tests.
     pub fn set_blocked_peers(&self, peers: BTreeSet<NodeId>) {
         self.shared.blocked_peers.store(Arc::new(peers));

@@ -17,6 +17,7 @@ mod message_trace;
 mod moves;
 mod nodes;
 mod operations;
+mod queue_groups;
 mod ready;
 mod recover;
 mod replication;

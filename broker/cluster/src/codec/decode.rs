@@ -196,6 +196,11 @@ impl<'a> Reader<'a> {
             route: self.optional_string(flags & flag::ROUTE != 0)?,
             sole: flags & flag::SOLE_RECIPIENT != 0,
             tapped: flags & flag::TAPPED != 0,
+            is_returned: flags & flag::RETURNED != 0,
+            declined_peers: match flags & flag::DECLINED_PEERS {
+                0 => 0,
+                _ => u16::try_from(self.varint()?).map_err(|_| Malformed::IntegerRange)?,
+            },
             run: self.messages(message, entries)?,
         })
     }

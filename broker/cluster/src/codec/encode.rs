@@ -102,11 +102,16 @@ impl Encoder {
             | flag_if(flag::ORIGIN, run.origin.is_some())
             | flag_if(flag::ROUTE, run.route.is_some())
             | flag_if(flag::SOLE_RECIPIENT, run.sole)
-            | flag_if(flag::TAPPED, run.tapped);
+            | flag_if(flag::TAPPED, run.tapped)
+            | flag_if(flag::RETURNED, run.is_returned)
+            | flag_if(flag::DECLINED_PEERS, run.declined_peers != 0);
         self.bytes.push(flags);
         self.optional_string(run.queue);
         self.origin(run.origin);
         self.optional_string(run.route);
+        if run.declined_peers != 0 {
+            self.varint(run.declined_peers.into());
+        }
         self.messages(&run.run);
     }
 

@@ -40,4 +40,6 @@ mod flag {
     pub(super) const ROUTE: u8 = 4;
     pub(super) const SOLE_RECIPIENT: u8 = 8;
     pub(super) const TAPPED: u8 = 16;
+    pub(super) const RETURNED: u8 = 32;
+    pub(super) const DECLINED_PEERS: u8 = 64;
 }

@@ -111,10 +111,10 @@ impl Worker {
                 account: local.account.id,
                 destinations: route.destinations,
                 queue: None,
-                redirected: false,
+                declined: 0,
                 sole: onward.may_be_sole && delivered == 0 && is_only_destination,
                 origin: Some(origin),
-                from_peer: false,
+                from_peer: None,
                 tapped: onward.tapped,
                 route: None,
             };

@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use super::protected_subject;
 use crate::conn::Conn;
+use crate::interest::destinations::WORKER_MASK;
 use crate::message::{Batch, BatchRun, Origin, Run, RunAddress};
 use crate::route::{Pick, QueueRoute};
 use crate::worker::{LocalAccount, Worker};
@@ -19,12 +20,9 @@ impl Worker {
         (origin, sole): (Origin, bool),
         publisher: Option<&Rc<Conn>>,
     ) -> bool {
-        match queue.pick(self.random()) {
-            None => false,
-            Some(Pick::Remote(destination)) => {
-                self.redirect(queue, run, local, QueueGroupHop::first(origin, sole, destination));
-                true
-            }
+        let destination = match queue.pick(self.random()) {
+            None => return false,
+            Some(Pick::Remote(destination)) => destination,
             Some(Pick::Member(first)) => {
                 if self.deliver_to_member(queue, (run.subject, run), first, publisher) {
                     return true;
@@ -33,10 +31,18 @@ impl Worker {
                 let Some(destination) = queue.pick_other(self.random()) else {
                     return false;
                 };
-                self.redirect(queue, run, local, QueueGroupHop::first(origin, sole, destination));
-                true
+                destination
             }
-        }
+        };
+        let address = RunAddress {
+            destinations: 1 << destination,
+            queue: Some(&queue.name),
+            sole,
+            origin: Some(origin),
+            ..RunAddress::unrouted(local.account.id)
+        };
+        self.outgoing.borrow_mut().push(address, run);
+        true
     }
 
     /// Offers a message to the queue group's members on this worker in turn, from index `first`. Returns whether one accepted it.
@@ -56,22 +62,8 @@ impl Worker {
         false
     }
 
-    fn redirect(&self, queue: &QueueRoute, run: &Run<'_>, local: &LocalAccount, hop: QueueGroupHop<'_>) {
-        let address = RunAddress {
-            account: local.account.id,
-            destinations: 1 << hop.destination,
-            queue: Some(&queue.name),
-            redirected: hop.redirected,
-            sole: hop.is_sole_recipient,
-            origin: hop.origin,
-            from_peer: hop.from_peer,
-            tapped: false,
-            route: hop.route,
-        };
-        self.outgoing.borrow_mut().push(address, run);
-    }
-
-    /// Delivers a message that was routed here for a queue group. The local members may have unsubscribed since.
+    /// Delivers a message that was routed here for a queue group. If this worker's members have left or are denied the subject,
+    /// the message goes on to a destination that has not declined it yet.
     pub(super) fn deliver_routed_to_queue(
         &self,
         local: &LocalAccount,
@@ -83,54 +75,44 @@ impl Worker {
         let subject = batch.route(batch_run);
         let route = self.route(local, subject);
         let queue = route.queues.iter().find(|queue| *queue.name == *name);
-        if let Some(queue) = queue {
-            let members = queue.members.len() as u64;
-            if members > 0
-                && self.deliver_to_member(queue, (subject, run), (self.random() % members) as usize, None)
-            {
+        if let Some(queue) = queue
+            && let Some(first) = self.random().checked_rem(queue.members.len() as u64)
+        {
+            // A declined message can come back to its publisher, which may have turned echo off.
+            let publisher = match batch_run.origin {
+                Some(origin) if origin.peer.is_none() && origin.worker == self.index => {
+                    self.conn(origin.conn)
+                }
+                _ => None,
+            };
+            if self.deliver_to_member(queue, (subject, run), first as usize, publisher.as_ref()) {
                 return;
             }
-            if let Some(destination) = queue.fallback(!batch_run.from_peer)
-                && !batch_run.redirected
-            {
-                let hop = QueueGroupHop {
-                    destination,
-                    redirected: true,
-                    is_sole_recipient: batch_run.sole,
-                    origin: batch_run.origin,
-                    from_peer: batch_run.from_peer,
-                    route: Some(subject),
-                };
-                return self.redirect(queue, run, local, hop);
+        }
+        let declined = batch_run.declined | (1 << self.index);
+        let fallback = |excluded| queue?.fallback(excluded, self.random());
+        // Only the publisher's node chooses among peers, so any other node returns the message to it.
+        let destination = match batch_run.from_peer.map(usize::from) {
+            None => fallback(declined),
+            Some(peer) if self.node.peers.accepts_returns(peer) => {
+                fallback(declined | !WORKER_MASK).or(Some(peer))
             }
-        }
-        if batch_run.sole {
+            Some(_) => fallback(declined | !WORKER_MASK),
+        };
+        if let Some(destination) = destination {
+            let address = RunAddress {
+                destinations: 1 << destination,
+                queue: Some(name),
+                declined,
+                sole: batch_run.sole,
+                origin: batch_run.origin,
+                from_peer: batch_run.from_peer,
+                route: Some(subject),
+                ..RunAddress::unrouted(local.account.id)
+            };
+            self.outgoing.borrow_mut().push(address, run);
+        } else if batch_run.sole {
             self.report_undelivered(batch_run.origin, run);
-        }
-    }
-}
-
-/// The forwarding of a queue group message to another worker or peer.
-struct QueueGroupHop<'a> {
-    destination: usize,
-    /// Whether this is the message's second hop between workers or nodes. There is never a third.
-    redirected: bool,
-    /// Whether the queue group is the message's only recipient.
-    is_sole_recipient: bool,
-    origin: Option<Origin>,
-    from_peer: bool,
-    route: Option<&'a [u8]>,
-}
-
-impl QueueGroupHop<'_> {
-    fn first(origin: Origin, is_sole_recipient: bool, destination: usize) -> Self {
-        Self {
-            destination,
-            redirected: false,
-            is_sole_recipient,
-            origin: Some(origin),
-            from_peer: false,
-            route: None,
         }
     }
 }

@@ -8,7 +8,7 @@ use super::message::{PeerInterest, PeerMessage, PeerOrigin, PeerRun};
 use crate::account::Account;
 use crate::imports::Departures;
 use crate::inject::random;
-use crate::interest::destinations::{Destinations, WORKER_MASK, is_worker};
+use crate::interest::destinations::{Destinations, MAX_WORKERS, WORKER_MASK, is_worker};
 use crate::interest::{Interest, InterestChange};
 use crate::leaf;
 use crate::message::{Batch, Origin, Run, RunAddress};
@@ -165,7 +165,14 @@ impl<'p> InboundBatch<'p> {
         let run = &message.run;
         let account = self.switch_account(message.account);
         self.count_in(run);
-        let origin = message.origin.map(|origin| self.origin(origin));
+        let mut declined = Destinations::from(message.declined_peers) << MAX_WORKERS;
+        let from_peer = if message.is_returned {
+            declined |= 1 << self.peer.destination;
+            None
+        } else {
+            Some(self.peer.destination)
+        };
+        let origin = message.origin.and_then(|origin| self.origin(origin, from_peer));
         let route = message.route.unwrap_or(run.subject);
         if account.imports.is_used() && message.queue.is_none() && account.is_own_reply(route) {
             self.apply_interest();
@@ -179,6 +186,10 @@ impl<'p> InboundBatch<'p> {
         };
         let destinations = match address {
             Some(address) => leaf::workers_of(address, self.peer.node.worker_count()),
+            // Without a member on this node, any worker passes the message on.
+            None if recipients.workers == 0 && message.queue.is_some() => {
+                1 << (random() % self.peer.node.worker_count() as u64)
+            }
             None => recipients.workers,
         };
         let tapped = !recipients.taps.is_empty();
@@ -199,10 +210,10 @@ impl<'p> InboundBatch<'p> {
             account: account.id,
             destinations,
             queue: message.queue,
-            redirected: false,
+            declined,
             sole: sole && destinations.is_power_of_two(),
             origin,
-            from_peer: true,
+            from_peer: from_peer.map(|peer| peer as u8),
             tapped: false,
             route: message.route,
         };
@@ -220,13 +231,7 @@ impl<'p> InboundBatch<'p> {
     }
 
     fn on_no_responders(&self, origin: PeerOrigin, subject: &[u8], reply: &[u8]) {
-        let worker = origin.worker as usize;
-        if worker < self.peer.node.worker_count() {
-            let origin = Origin {
-                peer: None,
-                worker,
-                conn: origin.conn,
-            };
+        if let Some(origin) = self.origin(origin, None) {
             self.peer.node.send_no_responders(origin, subject, reply);
         }
     }
@@ -237,13 +242,18 @@ impl<'p> InboundBatch<'p> {
             .count_in(run.entries.len() as u64, run.body_bytes());
     }
 
-    /// Converts the ID of a publishing connection on the peer to an [`Origin`], to which "no responders" notices can be sent.
-    fn origin(&self, origin: PeerOrigin) -> Origin {
-        Origin {
-            peer: Some(self.peer.destination),
-            worker: origin.worker as usize,
-            conn: origin.conn,
+    /// Converts the ID of a publishing connection on `peer`, or else on this node, to an [`Origin`], to which "no responders"
+    /// notices can be sent. Returns `None` if this node has no such worker.
+    fn origin(&self, origin: PeerOrigin, peer: Option<usize>) -> Option<Origin> {
+        let worker = origin.worker as usize;
+        if peer.is_none() && worker >= self.peer.node.worker_count() {
+            return None;
         }
+        Some(Origin {
+            peer,
+            worker,
+            conn: origin.conn,
+        })
     }
 
     fn source(&self, account: &Account, origin: Option<PeerOrigin>) -> Source {
@@ -321,6 +331,8 @@ mod tests {
                 queue: None,
                 sole: false,
                 tapped: false,
+                is_returned: false,
+                declined_peers: 0,
                 origin: None,
                 run: Run::of_one(b"stored", reply, &entry),
             }));

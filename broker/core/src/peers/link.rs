@@ -10,7 +10,7 @@ use super::inbound::InboundBatch;
 use super::message::{PeerInterest, PeerMessage, PeerOrigin, PeerRun, PeerTraffic};
 use super::slot::{PeerItem, PeerSlot};
 use crate::account::{Account, AccountId};
-use crate::interest::{Destinations, InterestChange};
+use crate::interest::{Destinations, InterestChange, MAX_WORKERS};
 use crate::message::{Batch, Origin};
 use crate::node::Node;
 use crate::retry::LogThrottle;
@@ -95,6 +95,11 @@ impl Peer {
     pub fn take(&self, take: &mut dyn FnMut(&PeerMessage<'_>)) -> bool {
         let item = self.slot().queue.try_recv();
         item.inspect(|item| self.emit(item, take)).is_some()
+    }
+
+    /// Sets whether queue group messages that no member here takes are [returned](PeerRun::is_returned) to the peer.
+    pub fn set_accepts_returns(&self, accepts: bool) {
+        self.slot().accepts_returns.store(accepts, Ordering::Relaxed);
     }
 
     /// Starts a batch of messages received from the peer.
@@ -187,6 +192,8 @@ impl Peer {
                     queue: batch.queue(batch_run),
                     sole: batch_run.sole,
                     tapped: batch_run.tapped,
+                    is_returned: batch_run.from_peer.is_some(),
+                    declined_peers: (batch_run.declined >> MAX_WORKERS) as u16,
                     origin: batch_run.origin.map(to_peer_origin),
                     run,
                 }));

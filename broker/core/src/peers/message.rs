@@ -48,12 +48,16 @@ pub struct PeerRun<'a> {
     pub sole: bool,
     /// Whether the receiver also passes the run to its taps that capture messages from other nodes.
     pub tapped: bool,
+    /// The run was published on the receiver, and no member of its queue group on the sender took it. Format 7.
+    pub is_returned: bool,
+    /// The peers that have returned the run before, as a bit set that only the publisher's node interprets. Format 7.
+    pub declined_peers: u16,
     /// The publisher, or `None` for the broker's own messages.
     pub origin: Option<PeerOrigin>,
     pub run: Run<'a>,
 }
 
-/// A connection of the sending node, or in [`PeerMessage::NoResponders`] of the receiving one.
+/// A connection of the sending node, or in [`PeerMessage::NoResponders`] and a returned run of the receiving one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerOrigin {
     pub worker: u32,

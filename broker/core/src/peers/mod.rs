@@ -88,6 +88,10 @@ impl Peers {
         &self.slots[destination - MAX_WORKERS]
     }
 
+    pub(crate) fn accepts_returns(&self, destination: usize) -> bool {
+        self.slot(destination).accepts_returns.load(Ordering::Relaxed)
+    }
+
     fn is_up(&self, destination: usize) -> bool {
         self.up.load(Ordering::Relaxed) & (1 << destination) != 0
     }
@@ -231,10 +235,10 @@ impl Node {
             account: source.account,
             destinations: 1 << destination,
             queue: None,
-            redirected: false,
+            declined: 0,
             sole: false,
             origin: (source.conn != 0).then_some(origin),
-            from_peer: false,
+            from_peer: None,
             tapped: false,
             route: None,
         };
