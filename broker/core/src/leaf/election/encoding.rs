@@ -8,8 +8,11 @@
 //! | 0 and 1 | State: standby, candidate, minority, active |
 //! | 2 | The node has storage |
 //! | 3 to 31 | Term. It is never 0, because a weight of 0 removes an entry |
+//!
+//! An offer is its link's plain entry at that filter followed by `.offer`, which releases without offers ignore. Bit 0 of its
+//! weight says that the node has storage, and the other bits count the nodes that it reaches.
 
-use super::machine::{Claim, State, Tally};
+use super::machine::{Claim, Offer, State, Tally};
 use crate::account::Account;
 use crate::leaf::interest::LinkKey;
 
@@ -57,6 +60,35 @@ pub(super) fn read_tally(account: &Account, origin: u64) -> Tally {
         }
     });
     tally
+}
+
+/// The filter that holds the offers of the links to the hub `origin`.
+pub(in crate::leaf) fn offer_filter(origin: u64) -> Vec<u8> {
+    format!("{CLAIM_PREFIX}{origin:x}.offer").into_bytes()
+}
+
+/// Decodes the offers of the other links to the same hub as the link `own`.
+pub(in crate::leaf) fn other_offers(account: &Account, own: LinkKey) -> Vec<Offer> {
+    let offers = account
+        .interest
+        .with_filter(&offer_filter(own.origin), |interest| {
+            let others = interest.links.iter().filter(|entry| entry.key != own);
+            others.map(|entry| Offer::from_weight(entry.weight)).collect()
+        });
+    offers.unwrap_or_default()
+}
+
+impl Offer {
+    pub(in crate::leaf) fn weight(self) -> u32 {
+        ((self.known_nodes as u32) << 1) | u32::from(self.has_storage)
+    }
+
+    fn from_weight(weight: u32) -> Self {
+        Self {
+            has_storage: weight & 1 != 0,
+            known_nodes: (weight >> 1) as usize,
+        }
+    }
 }
 
 impl Claim {

@@ -30,6 +30,21 @@ pub(in crate::leaf) struct Claim {
     pub(super) term: u32,
 }
 
+/// Tells all nodes that a link hears from its hub, and how many of them it could serve.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::leaf) struct Offer {
+    pub(super) has_storage: bool,
+    /// The number of nodes that the link's node reaches, including itself.
+    pub(super) known_nodes: usize,
+}
+
+impl Offer {
+    /// Whether this link would serve more nodes than `other`. Between nodes with and without storage, only claims decide.
+    pub(in crate::leaf) fn outranks(self, other: Self) -> bool {
+        self.has_storage == other.has_storage && self.known_nodes > other.known_nodes
+    }
+}
+
 /// The claims and votes that one node sees for the links to one hub, including its own.
 #[derive(Default)]
 pub(super) struct Tally {

@@ -18,9 +18,9 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 
-pub(super) use self::encoding::{CLAIM_PREFIX, claim_filter};
+pub(super) use self::encoding::{CLAIM_PREFIX, claim_filter, offer_filter, other_offers};
 use self::liveness::Liveness;
-pub(super) use self::machine::Claim;
+pub(super) use self::machine::{Claim, Offer};
 use self::machine::{Membership, State};
 use super::feed::Scope;
 use super::interest::LinkKey;
@@ -84,6 +84,15 @@ impl Node {
             },
             link_id: key.id,
             term: 1,
+        }
+    }
+
+    /// The offer of this node's links.
+    pub(super) fn offer(&self) -> Offer {
+        let election = &self.peers.election;
+        Offer {
+            has_storage: !election.is_client_only.load(Ordering::SeqCst),
+            known_nodes: election.liveness.known_peers() + 1,
         }
     }
 

@@ -6,11 +6,11 @@ use rand::{RngExt, SeedableRng};
 use super::*;
 use crate::leaf::feed::Scope;
 
-fn spoke(cluster: &Cluster, node: usize) -> Link {
+pub(super) fn spoke(cluster: &Cluster, node: usize) -> Link {
     cluster.link(node, node % WORKERS, Role::Spoke { remote: "hub".into() })
 }
 
-fn storing(links: &[Option<Link>]) -> Vec<usize> {
+pub(super) fn storing(links: &[Option<Link>]) -> Vec<usize> {
     let stores = |link: &Link| link.link.scope() == Scope::Everything;
     (0..links.len())
         .filter(|node| links[*node].as_ref().is_some_and(stores))

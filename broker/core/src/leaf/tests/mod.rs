@@ -2,6 +2,7 @@
 
 mod cases;
 mod election;
+mod failover;
 mod model;
 
 use std::cell::RefCell;

@@ -14,6 +14,7 @@ use mainstem_net::disconnects::{self, Level};
 
 use super::encoder::{LinkEncoder, MAX_LINE_BYTES};
 use super::end::{End, SAME_CLUSTER_ERROR};
+use super::heartbeat;
 use super::hello::Info;
 use super::login::{self, Basis};
 use super::remote::Outcome;
@@ -139,6 +140,7 @@ pub(super) fn establish(
         dialer,
     };
     connection.session.borrow_mut().phase = Phase::Linked(Box::new(linked));
+    heartbeat::start(connection, conn);
     count(&front.leaf.counters.connects);
     let label = connection.label(conn);
     if let Some((worker, id)) = replaced {

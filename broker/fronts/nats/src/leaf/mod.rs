@@ -14,6 +14,7 @@ mod domains;
 mod encoder;
 mod end;
 mod frames;
+mod heartbeat;
 mod hello;
 mod link;
 mod login;

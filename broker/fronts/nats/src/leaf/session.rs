@@ -18,6 +18,7 @@ use super::dial::Dial;
 use super::domains::Conflict;
 use super::encoder::LinkEncoder;
 use super::end::End;
+use super::heartbeat::{self, Heartbeat};
 use super::link::Linked;
 use super::login::Admission;
 use super::{accept, dial, frames, link, timers};
@@ -77,6 +78,7 @@ pub struct Session {
     pub(super) dial: Option<Box<Dial>>,
     /// Bytes still to be discarded from a received message that exceeds `max_payload`.
     pub(super) skipped_bytes: usize,
+    pub(super) heartbeat: Heartbeat,
     pub(super) next_ping: Instant,
     /// When the oldest unanswered PING was sent.
     pub(super) ping_sent: Option<Instant>,
@@ -145,6 +147,7 @@ impl front_common::Session for Session {
             nonce,
             dial,
             skipped_bytes: 0,
+            heartbeat: Heartbeat::default(),
             next_ping: Instant::now(),
             ping_sent: None,
             rtt: None,
@@ -216,6 +219,7 @@ impl front_common::Session for Session {
 
     fn on_timer(connection: &Connection, conn: &Rc<Conn>) {
         timers::on_timer(connection, conn);
+        heartbeat::on_timer(connection, conn);
     }
 
     fn expired_reason(error: AuthError) -> End {

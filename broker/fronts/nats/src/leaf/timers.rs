@@ -69,7 +69,7 @@ pub(super) fn ping(connection: &Connection, conn: &Rc<Conn>) {
     let worker = &connection.local.worker;
     let now = Instant::now();
     let mut session = connection.session.borrow_mut();
-    let unanswered_since = *session.ping_sent.get_or_insert(now);
+    let unanswered_since = session.record_ping(conn, now);
     session.next_ping = now + interval;
     drop(session);
     let heard = connection.last_heard(conn, connection.last_activity.get());
@@ -114,6 +114,7 @@ fn finish_liveness_check(connection: &Connection, conn: &Rc<Conn>, now: Instant)
 
 pub(super) fn on_pong(connection: &Connection, conn: &Rc<Conn>) {
     let mut session = connection.session.borrow_mut();
+    session.heartbeat.on_pong(Instant::now());
     if let Some(sent) = session.ping_sent.take() {
         session.rtt = Some(sent.elapsed());
     }

@@ -1,5 +1,7 @@
 //! The state of one leaf link, owned by its connection's worker.
 
+mod failover;
+
 use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -49,6 +51,7 @@ pub struct LeafLink {
     pub(super) refused: Cell<u64>,
     denial_log: RefCell<LogThrottle>,
     subscription_log: RefCell<LogThrottle>,
+    health: failover::Health,
 }
 
 impl LeafLink {
@@ -75,6 +78,7 @@ impl LeafLink {
             probe: policy.is_restricted().then(loops::new_probe),
             policy: RefCell::new(policy),
             claim: Cell::new(worker.node.first_claim(key)),
+            health: failover::Health::default(),
             feed: Feed::new(Arc::downgrade(&worker.node), id),
             announced: RefCell::default(),
             remote: RefCell::default(),
@@ -114,6 +118,7 @@ impl LeafLink {
         let was_active = self.is_active();
         self.claim.set(self.claim.get().withdrawn());
         // Withdraw from the active-link election before removing the interest, so that another node's link takes over at once.
+        self.publish_offer(worker);
         self.publish_claim(worker, 0);
         if was_active {
             self.install_all(worker);
@@ -270,11 +275,16 @@ impl LeafLink {
     /// Advances the election of the cluster's active leaf link as far as possible. Returns whether this link's `Scope` changed.
     fn elect(&self, worker: &Worker) -> bool {
         let (before, was_active) = (self.scope(), self.is_active());
+        self.publish_offer(worker);
         // Repeat until the link's election state is stable, because publishing that state may win this node's own vote.
         loop {
-            let claim = worker
-                .node
-                .next_claim(&self.account, self.key.origin, self.claim.get());
+            let claim = if self.must_stand_by(worker) {
+                self.claim.get().withdrawn()
+            } else {
+                worker
+                    .node
+                    .next_claim(&self.account, self.key.origin, self.claim.get())
+            };
             if self.claim.replace(claim) == claim {
                 break;
             }
