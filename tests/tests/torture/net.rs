@@ -17,6 +17,10 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 /// An unused MAC address; frames sent to it are dropped.
 const BLACKHOLE_MAC: &str = "02:00:00:00:00:ff";
 
+/// Stands for another broker where a node's number is expected. Its address belongs to the test process, but a node that is cut
+/// from it still reaches the test's clients.
+pub const REMOTE: usize = 252;
+
 /// Directory of the named network namespaces.
 const NETNS_DIR: &str = "/run/netns";
 
@@ -67,7 +71,8 @@ impl Network {
         let bridge = self.prefix.clone();
         ip(&format!("link add {bridge} type bridge"))?;
         ip(&format!("addr add {}/24 dev {bridge}", self.host()))?;
-        ip(&format!("link set {bridge} up"))?;
+        ip(&format!("addr add {}/24 dev {bridge}", self.address(REMOTE)))?;
+        ip(&format!("link set {bridge} address {} up", mac_address(REMOTE)))?;
         for node in 0..count {
             let netns = self.namespace(node);
             let link = format!("{bridge}{node}");
@@ -92,8 +97,8 @@ impl Network {
         format!("{}-{node}", self.prefix)
     }
 
-    /// The address at which the nodes reach the test process.
-    pub fn host(&self) -> Ipv4Addr {
+    /// The address of the test's clients.
+    fn host(&self) -> Ipv4Addr {
         Ipv4Addr::new(198, 18, self.subnet, 254)
     }
 

@@ -17,7 +17,7 @@ use mainstem_tests::server::{Launch, Server, Signal};
 use serde_json::Value;
 
 use crate::torture::damage::Damage;
-use crate::torture::net::Network;
+use crate::torture::net::{Network, REMOTE};
 
 /// Each node's listeners and their ports.
 const PORTS: [(&str, u16); 8] = [
@@ -91,7 +91,10 @@ impl Nodes {
         settings: impl FnOnce(Ipv4Addr) -> Result<String>,
     ) -> Result<Nodes> {
         let network = Network::create(options.count);
-        let settings = settings(network.as_ref().map_or(Ipv4Addr::LOCALHOST, Network::host))? + USERS;
+        let host = network
+            .as_ref()
+            .map_or(Ipv4Addr::LOCALHOST, |network| network.address(REMOTE));
+        let settings = settings(host)? + USERS;
         let address = |node: usize, (name, port)| match &network {
             Some(network) => Ok((name, (network.address(node), port).into())),
             None => Ok((name, (Ipv4Addr::LOCALHOST, free_ports(1)?[0]).into())),

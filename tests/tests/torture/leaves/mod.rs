@@ -1,6 +1,9 @@
 //! Leaf link workload: a standalone node is linked to the cluster, and repeatedly killed and disconnected. Each side copies the
 //! other's streams, and every copy must hold each acknowledged message once and in order.
 
+mod partitions;
+mod successor;
+
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,6 +17,7 @@ use mainstem_tests::server::{Launch, Server, Signal};
 use serde_json::json;
 use tokio::time::sleep;
 
+use self::successor::Successor;
 use crate::leaf::support::{Proxy, listener};
 use crate::torture::nemesis::Nemesis;
 use crate::torture::nodes::{LEAF_LISTENER, Nodes};
@@ -23,9 +27,10 @@ use crate::torture::run_state::{Findings, RunState, Violation, login, with_timeo
 /// The hub and the leaf use the same stream names, so that a misrouted request or acknowledgement causes a detectable error.
 const LOG: &str = "LOG";
 const JOBS: &str = "JOBS";
+const MIRROR: &str = "MIRROR";
 /// Pairs each copying stream with the origin stream, across the leaf link, whose messages it must hold.
 const COPIES: [(&str, &str); 4] = [
-    ("MIRROR", LOG),
+    (MIRROR, LOG),
     ("SOURCED", LOG),
     ("REPUBLISHED", LOG),
     ("TAKEN", JOBS),
@@ -61,9 +66,18 @@ pub async fn run(plan: &RunPlan, role: Role) -> Result<()> {
     let _run_lock = RUN_LOCK.lock().await;
     let world = RunState::new();
     let mut random = Random::new(plan.seed);
-    let (nodes, mut standalone) = start(plan, role)?;
+    let (nodes, mut standalone, mut successor) = start(plan, role)?;
     let mut nemesis = Nemesis::new(nodes, &plan.faults, random.split(), &world);
-    let result = run_with_faults(plan, &world, &mut nemesis, &mut standalone, random).await;
+    let result = run_with_faults(
+        plan,
+        role,
+        &world,
+        &mut nemesis,
+        &mut standalone,
+        &mut successor,
+        random,
+    )
+    .await;
     if result.is_ok() {
         return result;
     }
@@ -73,10 +87,11 @@ pub async fn run(plan: &RunPlan, role: Role) -> Result<()> {
         directory.join("standalone.log"),
         standalone.earlier_log + &standalone.server.log(),
     )?;
+    std::fs::write(directory.join("successor.log"), successor.server.log())?;
     result.context(format!("seed {}, logs in {}", plan.seed, directory.display()))
 }
 
-fn start(plan: &RunPlan, role: Role) -> Result<(Nodes, Standalone)> {
+fn start(plan: &RunPlan, role: Role) -> Result<(Nodes, Standalone, Successor)> {
     let ports = free_ports(2)?;
     let mut proxies = Vec::new();
     let nodes = Nodes::start_with(plan.options, |host| {
@@ -114,15 +129,21 @@ fn start(plan: &RunPlan, role: Role) -> Result<(Nodes, Standalone)> {
         kills: 0,
         outages: 0,
     };
-    Ok((nodes, standalone))
+    let successor = match role {
+        Role::Hub => Successor::start("alone", nodes.addresses("leaf")[0], "a:a")?,
+        Role::Leaf => Successor::start("cluster", (Ipv4Addr::LOCALHOST, ports[1]).into(), "")?,
+    };
+    Ok((nodes, standalone, successor))
 }
 
 async fn run_with_faults(
     plan: &RunPlan,
+    role: Role,
     world: &Arc<RunState>,
     nemesis: &mut Nemesis,
     standalone: &mut Standalone,
-    random: Random,
+    successor: &mut Successor,
+    mut random: Random,
 ) -> Result<()> {
     create_streams(&nemesis.nodes).await?;
     let cluster = Side {
@@ -133,6 +154,11 @@ async fn run_with_faults(
         domain: "alone",
         addresses: vec![standalone.server.nats_address()?],
     };
+    let (hub, leaf) = match role {
+        Role::Hub => (&cluster, &alone),
+        Role::Leaf => (&alone, &cluster),
+    };
+    successor.buffer(leaf, hub, world).await?;
     let mut writers = Vec::new();
     for (side, other) in [(&cluster, &alone), (&alone, &cluster)] {
         side.retry(async |api| side.create_streams(api, other).await)
@@ -141,6 +167,10 @@ async fn run_with_faults(
             let writer = tokio::spawn(side.clone().write(origin, Arc::clone(world)));
             writers.push((side, origin, other, writer));
         }
+    }
+    // These partitions come first, because an outage of all links would hide a missing failover.
+    if role == Role::Leaf {
+        partitions::run(&mut nemesis.nodes, alone.addresses[0], plan.duration / 4).await?;
     }
     let cluster_faults = async {
         let begun = Instant::now();
@@ -151,7 +181,7 @@ async fn run_with_faults(
         world.end();
         result
     };
-    let (injected, restarted) = tokio::join!(cluster_faults, standalone.inject_faults(world, random));
+    let (injected, restarted) = tokio::join!(cluster_faults, standalone.inject_faults(world, random.split()));
     injected.and(restarted)?;
     nemesis.await_recovery().await?;
     for (side, origin, other, writer) in writers {
@@ -188,7 +218,20 @@ async fn run_with_faults(
         world.findings.count()
     );
     ensure!(world.findings.count() == 0, "{:?}", world.findings.first());
-    Ok(())
+
+    // Replace the leaf, and disturb the hub while it switches to the successor.
+    if role == Role::Hub {
+        standalone.server.signal(Signal::KILL)?;
+        successor.link(hub).await?;
+        nemesis.inject_next().await?;
+    } else {
+        let all: Vec<_> = (0..nemesis.nodes.len()).collect();
+        nemesis.nodes.kill(&all, None, &mut random)?;
+        successor.link(hub).await?;
+        sleep(Duration::from_millis(random.within(0..2_000))).await;
+        standalone.restart()?;
+    }
+    successor.check_copies(hub, &world.findings).await
 }
 
 impl Standalone {
@@ -206,11 +249,15 @@ impl Standalone {
             self.proxies.iter().for_each(Proxy::restore);
             self.outages += 1;
             sleep(Duration::from_millis(random.within(1_000..5_000))).await;
-            self.earlier_log += &self.server.log();
-            self.server.restart(Signal::KILL)?;
-            self.kills += 1;
+            self.restart()?;
         }
         Ok(())
+    }
+
+    fn restart(&mut self) -> Result<()> {
+        self.earlier_log += &self.server.log();
+        self.kills += 1;
+        self.server.restart(Signal::KILL)
     }
 }
 
@@ -242,7 +289,7 @@ impl Side {
                 json!({"subjects": [subject(JOBS)], "retention": "workqueue"}),
             ),
             ("REPUBLISHED", json!({"subjects": [subject("again")]})),
-            ("MIRROR", json!({"subjects": [], "mirror": origin(LOG)})),
+            (MIRROR, json!({"subjects": [], "mirror": origin(LOG)})),
             (
                 "SOURCED",
                 json!({"subjects": [], "sources": [origin(LOG)], "republish": republish}),
