@@ -8,6 +8,7 @@ mod imports;
 mod links;
 mod logins;
 mod monitoring;
+mod origins;
 mod permissions;
 mod queue_groups;
 mod sources;

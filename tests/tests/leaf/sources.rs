@@ -13,7 +13,7 @@ use super::support::{Hub, Proxy, await_linked, client, listener, reload, remote,
 use crate::management::support::cli;
 
 /// Starts a hub, and a leaf that connects to it through a proxy. `config` is added to the hub's configuration.
-async fn start(config: &str) -> Result<(Hub, Server, Proxy)> {
+pub(super) async fn start(config: &str) -> Result<(Hub, Server, Proxy)> {
     let hub = Hub::start("no_advertise: true", &format!("{HUB}{config}"))?;
     let proxy = Proxy::start(hub.port).await?;
     let login = if config.is_empty() { "" } else { "root:pw" };
@@ -22,7 +22,7 @@ async fn start(config: &str) -> Result<(Hub, Server, Proxy)> {
 }
 
 /// Builds a mirror or source configuration from `fields`, for the origin stream `name` in a JetStream `domain`.
-fn origin(domain: &str, name: &str, mut fields: Value) -> Value {
+pub(super) fn origin(domain: &str, name: &str, mut fields: Value) -> Value {
     fields["name"] = name.into();
     fields["external"] = json!({"api": format!("$JS.{domain}.API")});
     fields

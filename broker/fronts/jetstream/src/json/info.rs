@@ -202,6 +202,12 @@ impl StreamInfo {
 #[derive(Debug, Serialize)]
 pub(crate) struct ConsumerInfo {
     stream_name: String,
+    /// Identifies the stream to another server's mirror or source. nats-server has no such field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) stream_created: Option<Time>,
+    /// Tells that mirror or source that the stream loses no messages in a crash.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) stream_synced: bool,
     name: String,
     created: Time,
     config: ConsumerConfig,
@@ -270,6 +276,8 @@ impl ConsumerInfo {
         }
         Self {
             stream_name: info.stream.to_string(),
+            stream_created: None,
+            stream_synced: false,
             name: info.name.to_string(),
             created: Time(info.created_ns),
             config,

@@ -9,6 +9,7 @@ use crate::error::ApiError;
 use crate::json::consumer::ConsumerConfig;
 use crate::json::info::{ConsumerInfo, InfoDetail};
 use crate::json::request::ConsumerCreate;
+use crate::json::time::Time;
 use crate::json::version;
 use crate::subject::ConsumerSubject;
 
@@ -58,11 +59,19 @@ pub(super) async fn create(
         .consumers()
         .create(context.account, stream, config, action, pedantic)
         .await?;
-    Ok(Some(ConsumerInfo::new(
-        info,
-        InfoDetail::WithVersions,
-        context.streams.wall_ns(),
-    )))
+    let is_sourcing = info.config.sourcing;
+    let mut info = ConsumerInfo::new(info, InfoDetail::WithVersions, context.streams.wall_ns());
+    if is_sourcing {
+        let bounds = context.streams.reads().bounds(context.account, stream)?;
+        info.stream_created = Some(Time(bounds.created_ns));
+        info.stream_synced = context
+            .streams
+            .config(context.account, stream)
+            .is_some_and(|origin| {
+                origin.storage != config::Storage::Memory && origin.persist_mode != config::PersistMode::Async
+            });
+    }
+    Ok(Some(info))
 }
 
 /// Another server's mirror or source always asks for the same ephemeral consumer. As in nats-server, an origin that removes

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use mainstem_core::auth::Principal;
 use mainstem_core::telemetry::without_added;
 use mainstem_record::{Native, Record};
-use mainstem_streams::command::{Conditions, Cycle, ForwardingLink, Import, Publish, SourceSeq};
+use mainstem_streams::command::{Conditions, Cycle, ForwardingLink, Import, Publish, SourceSeq, StreamId};
 use mainstem_streams::config::{StreamConfig, StreamSource};
 use mainstem_streams::{StoreBatch, StoredMessage};
 
@@ -20,6 +20,8 @@ pub(super) struct Copier {
     /// The destination's configuration.
     pub(super) config: Arc<StreamConfig>,
     pub(super) source: StreamSource,
+    /// The key of the destination's mark for the origin. A mirror does not use it.
+    pub(super) mark_key: StreamId,
     pub(super) owner: Option<Principal>,
     /// Whether the destination republishes back to the origin, and a full republish outbox has stopped the copying.
     pub(super) is_in_cycle: bool,
@@ -38,7 +40,6 @@ impl Copier {
         messages: &[StoredMessage],
         batch: &mut StoreBatch,
     ) -> Result<(), FeedError> {
-        let source = rules::source_id(&self.source);
         let selection = rules::format_selection(&self.source);
         let is_mirror = self.config.mirror.is_some();
         let name = external::name_in_header(&self.source);
@@ -105,7 +106,7 @@ impl Copier {
                 });
             } else {
                 let link = Some(ForwardingLink {
-                    source,
+                    source: self.mark_key,
                     previous,
                     seq: self.previous,
                 });

@@ -17,6 +17,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use super::copier::Copier;
+use super::cycles::CycleGuard;
 use super::{Service, external, position, rules};
 use crate::supervisor::{BACKOFF, LOG_INTERVAL};
 use crate::{Checkpoint, marks};
@@ -58,6 +59,10 @@ pub(super) enum FeedError {
     Interrupted(&'static str),
     #[error("it would form a cycle with streams of other accounts")]
     Cycle,
+    #[error("sources form a cycle across a leaf link: messages that return to this stream are skipped")]
+    LinkCycle,
+    #[error("the origin was replaced")]
+    Replaced,
     #[error("consumer requires flow control ack policy")]
     AckPolicy,
     #[error("message {0} of the origin is too large for this stream")]
@@ -95,6 +100,7 @@ pub(super) struct Feed {
     pub(super) leadership: Option<Leadership>,
     pub(super) state: watch::Sender<FeedState>,
     pub(super) restart: Notify,
+    pub(super) cycles: CycleGuard,
 }
 
 /// One copying attempt, which lasts until the first error. The next attempt resumes from the destination's position.
@@ -231,7 +237,11 @@ impl Feed {
                 }
                 permit = readable, if has_capacity => {
                     let permit = permit?;
-                    let messages = tail.try_next(batch_size).await?;
+                    let mut messages = tail.try_next(batch_size).await?;
+                    // A mirror cannot tag messages, so a cycle whose links are crossed only by mirrors is stopped here.
+                    if self.origin_config.mirror.is_some() {
+                        messages = self.cycles.filter(service, &self.destination, &self.config, &self.source, messages).await;
+                    }
                     self.check_current(streams)?;
                     self.check_imports(service)?;
                     self.clear_obsolete_mark(streams, &mut session, &messages).await?;
@@ -389,6 +399,7 @@ impl Feed {
             copier: Copier {
                 config: Arc::clone(&self.config),
                 source: self.source.clone(),
+                mark_key: rules::source_id(&self.source),
                 owner,
                 is_in_cycle: self.is_stopped_by_cycle(streams),
                 consumes_origin: self.consumes_origin(),

@@ -3,8 +3,10 @@
 //! forward at once. An origin behind a leaf link is read from the destination's leader instead (`remote`).
 
 mod copier;
+mod cycles;
 mod external;
 mod feed;
+mod origin;
 mod remote;
 mod rewind;
 mod rules;

@@ -5,6 +5,7 @@ use mainstem_streams::command::{SourceSeq, StreamId};
 use mainstem_streams::config::{StreamConfig, StreamSource};
 use mainstem_streams::{Error, StreamRef, Streams};
 
+use super::origin::Origin;
 use super::{imported_conditions, source_id};
 
 /// Initial window, in sequences, of the backward search for a source's last copy. It doubles with each step.
@@ -31,7 +32,8 @@ pub async fn rewind_added_sources(
             continue;
         }
         let stream = streams.find(account, &config.name)?;
-        let mark = streams.reads().source_position(&stream, Some(id)).await?;
+        let origin = Origin::load(streams, &stream, source).await?;
+        let mark = origin.mark;
         if mark.seq == 0 {
             continue;
         }
@@ -48,10 +50,7 @@ pub async fn rewind_added_sources(
             .filter(|position| !starts_after(source, *position))
             .unwrap_or_default();
         if position != mark {
-            streams
-                .publishing()
-                .set_source_position(&stream, id, position)
-                .await?;
+            origin.rewind(position).await?;
         }
     }
     Ok(())

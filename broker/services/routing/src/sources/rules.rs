@@ -10,7 +10,7 @@ use mainstem_streams::config::{StreamConfig, StreamSource, SubjectTransform};
 use super::external;
 
 pub(super) const API_PREFIX: &str = "$JS.API";
-const SOURCE_HEADER: &str = "Nats-Stream-Source";
+pub(super) const SOURCE_HEADER: &str = "Nats-Stream-Source";
 const MAX_CLOCK_SKEW_NS: u64 = 30_000_000_000;
 const EMPTY_HEADERS: &[u8] = b"NATS/1.0\r\n\r\n";
 

@@ -209,11 +209,8 @@ impl Service {
             .await
             .ok()?
             .clone();
-        let mut status = state
-            .fault
-            .as_ref()
-            .map(|(fault, _)| error_status(fault))
-            .unwrap_or_default();
+        let fault = state.fault.as_ref().map(|(fault, _)| fault);
+        let mut status = feed.cycles.status(fault);
         let Some((filters, next_seq)) = &state.backlog else {
             return Some(status);
         };

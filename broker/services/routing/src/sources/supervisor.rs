@@ -10,6 +10,7 @@ use mainstem_streams::{Error, LeaderLocation, StreamRef};
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
+use super::cycles::CycleGuard;
 use super::feed::{Feed, FeedError};
 use super::{ACCOUNT_SEPARATOR, Destination, FeedKey, Service, external, rules};
 use crate::supervisor::Supervisor;
@@ -136,6 +137,7 @@ impl Service {
             origin,
             state: watch::Sender::default(),
             restart: Notify::new(),
+            cycles: CycleGuard::default(),
         }))
     }
 

@@ -36,6 +36,12 @@ type NameFilter = fn(&str) -> bool;
 type SubjectCounts = Page<(Box<str>, u64)>;
 
 impl Streams {
+    /// Returns when the metadata group registered a stream. Needs no local replica.
+    pub fn registered_ns(&self, account: &str, stream: &str) -> Option<u64> {
+        let record = self.meta.with(|catalog| catalog.find(account, stream))?;
+        Some(record.created_ns)
+    }
+
     /// Returns the time since a stream was created, if this node knows the stream.
     pub fn age(&self, id: StreamId) -> Option<Duration> {
         let record = self.meta.with(|catalog| catalog.get(id))?;

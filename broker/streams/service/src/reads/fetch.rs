@@ -56,6 +56,8 @@ pub struct StreamBounds {
     pub last_seq: u64,
     /// The timestamp of the last message, which may have been removed.
     pub last_ns: u64,
+    /// The creation time, as stream info reports it.
+    pub created_ns: u64,
     pub msgs: u64,
     pub bytes: u64,
 }
@@ -131,6 +133,7 @@ impl<'a> Reads<'a> {
         let bounds = |view: &mut View| {
             let stream = view.stream(record.id)?;
             Some(StreamBounds {
+                created_ns: stream.created_ns,
                 start_seq: stream.start_seq(),
                 stable_seq: stream.stable_seq(),
                 last_seq: stream.last_seq,

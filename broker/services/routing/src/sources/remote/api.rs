@@ -29,6 +29,10 @@ pub(super) struct Created {
     pub(super) is_durable: bool,
     pub(super) first_seq: u64,
     pub(super) pending: u64,
+    /// The stream's creation time. nats-server does not report it here.
+    pub(super) stream_created_ns: Option<u64>,
+    /// Whether the stream is known to lose no messages in a crash.
+    pub(super) is_stream_synced: bool,
 }
 
 /// The sequences, timestamp and pending count from a delivery's `$JS.ACK` reply subject.
@@ -68,6 +72,10 @@ impl RemoteFeed {
     /// The subject of a request, such as `INFO`, about a consumer of the origin.
     pub(super) fn consumer_subject(&self, verb: &str, consumer: &str) -> String {
         format!("{}.CONSUMER.{verb}.{}.{consumer}", self.api(), self.source.name)
+    }
+
+    pub(super) fn stream_info_subject(&self) -> String {
+        format!("{}.STREAM.INFO.{}", self.api(), self.source.name)
     }
 
     fn api(&self) -> &str {
@@ -159,8 +167,18 @@ impl Created {
                 .unwrap_or(0)
                 .saturating_add(1),
             pending: info["num_pending"].as_u64().unwrap_or(0),
+            stream_created_ns: info["stream_created"]
+                .as_str()
+                .and_then(mainstem_text::time::parse),
+            is_stream_synced: info["stream_synced"] == true,
         })
     }
+}
+
+/// Reads the creation time from a `STREAM.INFO` response.
+pub(super) fn parse_stream_created(response: &[u8]) -> Option<u64> {
+    let info: Value = mainstem_text::json::from_slice(response).ok()?;
+    mainstem_text::time::parse(info["created"].as_str()?)
 }
 
 #[cfg(test)]

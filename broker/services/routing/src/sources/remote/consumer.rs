@@ -23,6 +23,8 @@ const TICK: Duration = Duration::from_secs(1);
 /// link, so the consumer counts as stopped only if the response arrives first.
 const PROBE_TICKS: u32 = 2;
 const MAX_SILENT_TICKS: u32 = 60;
+/// After this many heartbeats and flow control requests, a consumer that gets no acknowledgements counts as stalled.
+const MAX_EMPTY_BATCHES: u32 = 3;
 
 /// The messages received until a size limit, a flow control request or an empty receive queue ended the batch.
 #[derive(Default)]
@@ -84,14 +86,39 @@ impl<'a> Consumer<'a> {
         })
     }
 
-    /// Whether the consumer's first message is the one at `position`. Peeks without consuming the message.
-    pub(super) async fn starts_with(&mut self, position: SourceSeq) -> Result<bool, FeedError> {
+    /// Returns the stream's creation time, or `None` if that takes a request that the link does not permit. Call it before reading.
+    pub(super) async fn stream_created_ns(&self, timeout_ticks: u32) -> Result<Option<u64>, FeedError> {
+        let subject = self.feed.stream_info_subject();
+        if self.info.stream_created_ns.is_some() || !self.inbox.route.permits(&subject) {
+            return Ok(self.info.stream_created_ns);
+        }
+        self.inbox.request(&subject, &self.reply, b"")?;
+        let response = await_response(self.feed, &self.inbox, timeout_ticks).await?;
+        api::parse_stream_created(&response)
+            .map(Some)
+            .ok_or(FeedError::NoAnswer)
+    }
+
+    /// Returns the position of the consumer's first message, without consuming the message.
+    pub(super) async fn peek(&mut self) -> Result<Option<SourceSeq>, FeedError> {
         if self.info.pending == 0 {
-            return Ok(false);
+            return Ok(None);
         }
         let batch = self.next().await?;
-        let first = self.peeked.insert(batch).messages.first();
-        Ok(first.is_some_and(|first| super::position_of(first) == position))
+        Ok(self.peeked.insert(batch).messages.first().map(super::position_of))
+    }
+
+    /// Whether the consumer delivers the message at `position`. Discards what it reads, and acknowledges nothing.
+    pub(super) async fn redelivers(&mut self, position: SourceSeq) -> Result<bool, FeedError> {
+        let mut empty_batches = 0;
+        while self.info.first_seq <= position.seq && self.pending > 0 && empty_batches < MAX_EMPTY_BATCHES {
+            let messages = self.next().await?.messages;
+            if let Some(found) = messages.iter().find(|message| message.seq >= position.seq) {
+                return Ok(super::position_of(found) == position);
+            }
+            empty_batches += u32::from(messages.is_empty());
+        }
+        Ok(false)
     }
 
     /// Waits for messages or a heartbeat.
@@ -241,9 +268,13 @@ async fn call(
     timeout_ticks: u32,
 ) -> Result<Created, FeedError> {
     inbox.request(&subject, reply, &body)?;
+    Created::parse(&await_response(feed, inbox, timeout_ticks).await?)
+}
+
+async fn await_response(feed: &RemoteFeed, inbox: &Inbox, timeout_ticks: u32) -> Result<Bytes, FeedError> {
     for _ in 0..timeout_ticks {
         match timeout(TICK, inbox.next()).await {
-            Ok(response) => return Created::parse(&response?.payload),
+            Ok(response) => return Ok(response?.payload),
             Err(_) => drop(feed.check_linked()?),
         }
     }

@@ -1,4 +1,4 @@
-//! One attempt to copy from a stream behind a leaf link: finds the position to resume at, and stores the delivered messages.
+//! One attempt to copy from a stream behind a leaf link, which stores the delivered messages.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -6,12 +6,11 @@ use std::sync::Arc;
 use mainstem_streams::command::{SourceSeq, StreamId};
 use mainstem_streams::{Error, StoreBatch, StoredMessage};
 
-use super::api::Start;
-use super::consumer::Consumer;
 use super::{RemoteFeed, position_of};
 use crate::sources::copier::Copier;
 use crate::sources::feed::{FeedError, MIN_BATCH};
-use crate::sources::{Service, position, rules};
+use crate::sources::origin::Origin;
+use crate::sources::{Service, position};
 use crate::supervisor::BACKOFF;
 
 const MIRROR_IS_AHEAD: FeedError =
@@ -28,14 +27,22 @@ impl RemoteFeed {
         }
         let owner = service.owner(&self.account, &self.config, &self.source, true)?;
         self.check_linked()?;
-        let streams = &*service.streams;
-        let mark = position(streams, &self.destination, self.mark_key()).await?;
-        let mut consumer = self.resume(service, mark, timeout_ticks).await?;
-        let is_durable = consumer.info.is_durable;
+        let mut origin = Origin::load(&service.streams, &self.destination, &self.source).await?;
+        let mut mark = origin.mark;
         let is_mirror = self.config.mirror.is_some();
+        let mut consumer = if is_mirror {
+            mark = self.last_copied(service, origin.mark_key).await?;
+            self.resume_mirror(&service.sources, &mut origin, mark, timeout_ticks)
+                .await?
+        } else {
+            self.resume_source(&service.sources, &mut origin, timeout_ticks)
+                .await?
+        };
+        let is_durable = consumer.info.is_durable;
         let mut copier = Copier {
             config: Arc::clone(&self.config),
             source: self.source.clone(),
+            mark_key: origin.mark_key,
             owner,
             is_in_cycle: false,
             consumes_origin: is_durable,
@@ -43,12 +50,9 @@ impl RemoteFeed {
             previous: mark,
         };
         // The origin clamps a start sequence that is beyond its end, so enforce the configured start here too.
-        let first_seq = if mark.seq == 0 {
-            self.source.opt_start_seq
-        } else {
-            0
-        };
-        let is_ahead = is_mirror && !is_durable && consumer.info.first_seq <= mark.seq;
+        let first_seq = if mark.seq == 0 { origin.start_seq() } else { 0 };
+        let is_ahead = origin.replacement_created_ns.is_some()
+            || (is_mirror && !is_durable && consumer.info.first_seq <= mark.seq);
         let fault = self.blocking_fault().or(is_ahead.then_some(MIRROR_IS_AHEAD));
         // A source's consumer starts with the last copied message, which is not lag.
         let repeats_last = consumer.info.first_seq == mark.seq && consumer.pending == consumer.info.pending;
@@ -56,12 +60,25 @@ impl RemoteFeed {
         loop {
             let mut batch = consumer.next().await?;
             batch.messages.retain(|message| message.seq >= first_seq);
+            if !is_mirror && let Some(first) = batch.messages.first() {
+                origin.check_message(position_of(first)).await?;
+            }
             let copied = self.count_copied(&batch.messages, copier.previous, is_durable)?;
-            let new = &batch.messages[copied..];
+            let new = batch.messages.split_off(copied);
+            let new = self
+                .cycles
+                .filter(service, &self.destination, &self.config, &self.source, new)
+                .await;
             if !is_mirror && let Some(first) = new.first() {
+                if !is_durable && consumer.info.is_stream_synced && first.seq <= copier.previous.seq {
+                    origin.switch_to_clone().await?;
+                }
                 self.rewind_mark(service, &mut copier, position_of(first)).await?;
             }
-            self.store(service, &mut copier, new, consumer.pending).await?;
+            self.store(service, &mut copier, &new, consumer.pending).await?;
+            if copier.previous != mark {
+                origin.accept_replacement(mark.seq).await?;
+            }
             let is_ahead = is_ahead && copier.previous == mark;
             let mut fault = is_ahead.then_some(MIRROR_IS_AHEAD);
             // A new consumer starts with messages that are already copied, which do not show that the link lets the next one pass.
@@ -73,57 +90,14 @@ impl RemoteFeed {
         }
     }
 
-    fn blocking_fault(&self) -> Option<FeedError> {
+    pub(super) fn blocking_fault(&self) -> Option<FeedError> {
         self.state.borrow().blocking_fault.clone()
     }
 
-    fn mark_key(&self) -> Option<StreamId> {
-        self.config
-            .mirror
-            .is_none()
-            .then(|| rules::source_id(&self.source))
-    }
-
-    /// Opens a consumer that starts at the first message that the destination lacks, or shortly before.
-    async fn resume(
-        &self,
-        service: &Service,
-        mark: SourceSeq,
-        timeout_ticks: u32,
-    ) -> Result<Consumer<'_>, FeedError> {
-        let open = |start| Consumer::open(self, &service.sources, start, timeout_ticks);
-        let next_seq = mark.seq.saturating_add(1);
-        if mark.seq == 0 {
-            let start = match self.source.opt_start_time_ns {
-                Some(ns) if self.source.opt_start_seq == 0 => Start::Time(ns.max(0).unsigned_abs()),
-                _ => Start::Seq(self.source.opt_start_seq),
-            };
-            return open(start).await;
-        }
-        if self.config.mirror.is_some() {
-            return open(Start::Seq(next_seq)).await;
-        }
-        // Start by time: an origin that was recreated or lost its tail has new messages at sequences that were already copied.
-        let by_time = open(Start::Time(mark.stored_ns)).await?;
-        let first_seq = by_time.info.first_seq;
-        if by_time.info.is_durable || (mark.seq..=next_seq).contains(&first_seq) {
-            return Ok(by_time);
-        }
-        drop(by_time);
-        if first_seq > next_seq {
-            return open(Start::Seq(next_seq)).await;
-        }
-        // An origin whose clock was set back looks recreated too, but still has the last copied message. Check for that.
-        let mut by_seq = open(Start::Seq(mark.seq)).await?;
-        // That check needs a delivery, so update the lag of a blocked feed first.
-        if let Some(fault) = self.blocking_fault() {
-            self.report_contact(by_seq.pending.saturating_sub(1), Some(fault));
-        }
-        if by_seq.starts_with(mark).await? {
-            return Ok(by_seq);
-        }
-        drop(by_seq);
-        open(Start::Time(mark.stored_ns)).await
+    /// The origin position of the destination's last copy.
+    async fn last_copied(&self, service: &Service, mark_key: StreamId) -> Result<SourceSeq, Error> {
+        let key = self.config.mirror.is_none().then_some(mark_key);
+        position(&service.streams, &self.destination, key).await
     }
 
     /// The number of leading `messages` to skip: the destination already has them, or is a mirror that is past their sequences.
@@ -168,8 +142,7 @@ impl RemoteFeed {
                     account = self.account.name,
                     stream = &*self.config.name,
                     origin = &*self.source.name,
-                    "the origin's sequence {} is older than the last copied message: its clock was set back, or two sides have \
-                     its domain and messages may be copied twice",
+                    "the origin's sequence {} is older than the last copied message: its clock was set back",
                     next.seq
                 );
             }
@@ -189,10 +162,9 @@ impl RemoteFeed {
                 seq: next.seq - 1,
                 stored_ns: next.stored_ns.saturating_sub(1),
             };
-            let source = rules::source_id(&self.source);
             streams
                 .publishing()
-                .set_source_position(&self.destination, source, copier.previous)
+                .set_source_position(&self.destination, copier.mark_key, copier.previous)
                 .await?;
         }
         Ok(())
@@ -239,7 +211,7 @@ impl RemoteFeed {
                 }
                 (Err(error), _) => error,
             };
-            copier.previous = position(streams, &self.destination, self.mark_key()).await?;
+            copier.previous = self.last_copied(service, copier.mark_key).await?;
             if copier.previous != before {
                 messages =
                     &messages[messages.partition_point(|message| message.seq <= copier.previous.seq)..];

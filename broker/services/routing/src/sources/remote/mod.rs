@@ -7,6 +7,7 @@ mod api;
 mod consumer;
 mod copy;
 mod inbox;
+mod resume;
 mod route;
 
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use mainstem_streams::{LeaderLocation, Leadership, StoredMessage, StreamRef, Str
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::cycles::CycleGuard;
 use super::feed::FeedError;
 use super::status::error_status;
 use super::{Destination, FeedKey, Feeds, Service, Status, external, rules};
@@ -44,6 +46,7 @@ pub(super) struct RemoteFeed {
     /// The remote consumer's name. It is the same on every node and after a restart, so that a durable consumer is found again.
     consumer_name: String,
     state: watch::Sender<State>,
+    cycles: CycleGuard,
 }
 
 #[derive(Default)]
@@ -97,6 +100,7 @@ impl Service {
                     source: source.clone(),
                     leadership: streams.cluster().leadership_of(stream),
                     state: watch::Sender::default(),
+                    cycles: CycleGuard::default(),
                 });
                 feeds.start(key, Arc::clone(&feed), feed.run(Arc::clone(self)));
             }
@@ -244,7 +248,7 @@ impl Service {
         Some(Status {
             lag: state.lag.unwrap_or(0),
             inactive_ns: active.map(|at| at.elapsed().as_nanos() as u64),
-            ..fault.map(|(fault, _)| error_status(fault)).unwrap_or_default()
+            ..feed.cycles.status(fault.map(|(fault, _)| fault))
         })
     }
 }

@@ -27,6 +27,16 @@ impl Route {
         self.link_account.id != self.destination_account.id
     }
 
+    /// Whether the imports and the link pass an API request to the origin.
+    pub(super) fn permits(&self, subject: &str) -> bool {
+        let is_linked = |subject: &[u8]| domain::is_linked(&self.link_account, subject);
+        match &find_import(&self.destination_account, subject) {
+            Ok(Some(hop)) => hop.account.id == self.link_account.id && is_linked(&hop.subject),
+            Ok(None) => !self.crosses_accounts() && is_linked(subject.as_bytes()),
+            Err(_) => false,
+        }
+    }
+
     /// Sends an API request to the origin. `subject` is its name in the destination's account.
     pub(super) fn request(
         &self,
