@@ -59,6 +59,16 @@ pub(crate) struct Shared {
     pub(crate) links: ArcSwap<Links>,
 }
 
+impl Shared {
+    /// Whether all nodes support a format version. A node without streams knows only what its peers have announced.
+    pub(crate) fn all_support_format(&self, version: u32) -> bool {
+        let transport = &self.transport;
+        let supports = |node: &NodeId| transport.format_version(*node) >= version;
+        transport.required_format_version() >= version
+            || (supports(&transport.node_id()) && self.links.load().keys().all(supports))
+    }
+}
+
 impl Cluster {
     /// Registers the handler for the transport's `Live` service, so call it before the transport listens. Links run on the
     /// current tokio runtime.

@@ -139,7 +139,7 @@ impl Link {
     /// Handles a message from the peer.
     pub(crate) fn on_message(&self, message: &Bytes, shared: &Shared) {
         let Some(peer) = self.peer.get() else { return };
-        peer.set_accepts_returns(shared.transport.required_format_version() >= 7);
+        peer.set_accepts_returns(shared.all_support_format(7));
         let mut is_changed = false;
         let result = self.inbound().on_message(peer, message, &mut |update| {
             is_changed = true;
@@ -212,12 +212,21 @@ impl Link {
             if !std::mem::replace(&mut is_logged, true) {
                 tracing::info!(peer = self.id, "peer link is down: {end}");
             }
+            if is_linked && self.is_silent() {
+                peer.report_timeout();
+            }
             self.on_unreachable(peer, &shared);
             tokio::time::sleep(MIN_REOPEN_DELAY).await;
             // Retry early if the peer contacts this node, because it is then probably reachable.
             let rest = backoff.next_delay() - MIN_REOPEN_DELAY;
             let _ = tokio::time::timeout(rest, self.interest_requested.notified()).await;
         }
+    }
+
+    /// Whether the peer has missed a keepalive.
+    fn is_silent(&self) -> bool {
+        let silence = self.info().last_response_at.and_then(|at| at.elapsed().ok());
+        silence.is_none_or(|silence| silence > 2 * KEEPALIVE_INTERVAL)
     }
 
     /// Opens the link and runs it until it fails. Returns the reason, and whether it had opened.
@@ -228,6 +237,7 @@ impl Link {
         };
         if !was_linked {
             tracing::info!(peer = self.id, "peer link established");
+            peer.report_reconnect();
         }
         (self.run(&mut outgoing, peer, shared).await, true)
     }

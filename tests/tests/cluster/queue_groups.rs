@@ -3,6 +3,7 @@
 use anyhow::Result;
 use mainstem_tests::cluster::Cluster;
 use mainstem_tests::operator::until;
+use mainstem_tests::server::Server;
 use mainstem_tests::wire::Wire;
 use tokio::net::TcpStream;
 
@@ -13,12 +14,13 @@ const USERS: &str = r#"authorization { users: [
 no_auth_user: permitted"#;
 
 /// Connects without echo, and joins a queue group. Returns once node 0 knows the member.
-async fn join(cluster: &Cluster, node: usize, user: &str, filter: &str) -> Result<Wire<TcpStream>> {
+async fn join(cluster: &Cluster, node: &Server, user: &str, filter: &str) -> Result<Wire<TcpStream>> {
     let login = format!(r#""user":"{user}","pass":"p","echo":false"#);
-    let mut member = Wire::login(cluster.node(node).nats_address()?, &login).await?;
+    let mut member = Wire::login(node.nats_address()?, &login).await?;
     member.send(format!("SUB {filter} group 1\r\n")).await?;
     let mut probe = Wire::login(cluster.node(0).nats_address()?, &login).await?;
     probe.send("SUB probe 1\r\n").await?;
+    let node = node.pid();
     // Subscriptions and messages share one ordered link.
     until("the probe arrives", async || {
         member.publish("probe", format!("{node} {user}")).await?;
@@ -39,17 +41,18 @@ async fn a_message_reaches_the_only_permitted_member_once() -> Result<()> {
     for node in 0..3 {
         cluster.await_node(node).await?;
     }
-    let mut denied = Vec::new();
+    let client_only = cluster.start_client_only()?;
+    let mut denied = vec![join(&cluster, &client_only, "denied", "*.*").await?];
     for node in [0, 1, 2, 0, 1, 2] {
-        denied.push(join(&cluster, node, "denied", "*.*").await?);
+        denied.push(join(&cluster, cluster.node(node), "denied", "*.*").await?);
     }
     // The publisher is a member too, and must not get its own messages when they return.
-    let mut publisher = join(&cluster, 0, "permitted", "*.*").await?;
+    let mut publisher = join(&cluster, cluster.node(0), "permitted", "*.*").await?;
     publisher.send("SUB reply 2\r\n").await?;
     let mut members = Vec::new();
     for node in 0..3 {
         let subject = format!("{node}.secret");
-        let mut member = join(&cluster, node, "permitted", &subject).await?;
+        let mut member = join(&cluster, cluster.node(node), "permitted", &subject).await?;
         for number in 0..100 {
             publisher.publish(&subject, number.to_string()).await?;
         }

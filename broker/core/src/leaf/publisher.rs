@@ -44,8 +44,8 @@ impl<'a> LinkPublisher<'a> {
     /// Creates a publisher whose messages must be slices of `buffer`. `shared` is the same buffer, if it is reference-counted.
     pub fn new(worker: &'a Worker, link: &'a LeafLink, buffer: &'a [u8], shared: Option<&'a Bytes>) -> Self {
         link.refresh(worker);
-        let may_be_stale = link.key.is_spoke && worker.node.peers.election.may_be_stale();
-        let scope = if may_be_stale {
+        let election = &worker.node.peers.election;
+        let scope = if link.key.is_spoke && election.may_duplicate(link.scope(), link.takeover_at_ms.get()) {
             Scope::Nothing
         } else {
             link.scope()

@@ -107,6 +107,16 @@ impl Peer {
         InboundBatch::new(self)
     }
 
+    /// Reports that the peer has fallen silent, and so may still be running. Call it before clearing its interest.
+    pub fn report_timeout(&self) {
+        self.node.peers.election.on_peer_timeout();
+    }
+
+    /// Reports that the peer is reachable again. Call it before sending it this node's interest.
+    pub fn report_reconnect(&self) {
+        self.node.peers.election.on_peer_reconnect();
+    }
+
     /// Removes all of the peer's interest.
     pub fn clear_interest(&self) {
         // First, so that a leaf link never acts for the majority on what is left of its knowledge.

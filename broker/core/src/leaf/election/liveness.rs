@@ -3,10 +3,14 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
+use crate::leaf::feed::Scope;
+
 /// A longer gap between ticks means that the process was suspended for so long that its peers may have elected another link.
 const MAX_TICK_GAP_MS: u64 = 3000;
 /// The time that a node needs after a suspension to find out whether its peers have disconnected it.
 const RECOVERY_MS: u64 = 1500;
+/// Two nodes notice a partition, or its end, up to one keepalive interval apart. This time adds a margin.
+const MAX_DETECTION_SKEW_MS: u64 = 1200;
 
 /// Which peers a node is synchronized with, and whether its process was suspended recently.
 #[derive(Default)]
@@ -15,6 +19,10 @@ pub(super) struct Liveness {
     known_peers: AtomicU64,
     ticked_at_ms: AtomicU64,
     stale_until_ms: AtomicU64,
+    /// Until this time, a peer that has timed out may still consider its own link active.
+    takeover_at_ms: AtomicU64,
+    /// Until this time, a reconnected peer may forward the hub's messages before its claim arrives.
+    rejoined_at_ms: AtomicU64,
 }
 
 impl Liveness {
@@ -36,6 +44,28 @@ impl Liveness {
         self.known_peers.fetch_and(!(1 << destination), SeqCst);
     }
 
+    pub(super) fn on_peer_timeout(&self, now_ms: u64) {
+        self.takeover_at_ms.store(now_ms + MAX_DETECTION_SKEW_MS, SeqCst);
+    }
+
+    pub(super) fn on_peer_reconnect(&self, now_ms: u64) {
+        self.rejoined_at_ms.store(now_ms + MAX_DETECTION_SKEW_MS, SeqCst);
+    }
+
+    pub(super) fn takeover_at_ms(&self) -> u64 {
+        self.takeover_at_ms.load(SeqCst)
+    }
+
+    /// Whether another node's link may also publish what arrives over a link with this scope. `takeover_at_ms` is the
+    /// [takeover time](Self::takeover_at_ms) as it was when the link got that scope.
+    pub(super) fn may_overlap(&self, scope: Scope, takeover_at_ms: u64, now_ms: u64) -> bool {
+        match scope {
+            Scope::Nothing => true,
+            Scope::Subscribers => now_ms < self.rejoined_at_ms.load(SeqCst),
+            Scope::Everything => now_ms < takeover_at_ms,
+        }
+    }
+
     pub(super) fn known_peers(&self) -> usize {
         self.known_peers.load(SeqCst).count_ones() as usize
     }
@@ -54,6 +84,22 @@ impl Liveness {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_takeover_after_a_timeout_and_a_rejoining_minority_wait_for_the_other_side() {
+        let liveness = Liveness::default();
+        let before = liveness.takeover_at_ms();
+        liveness.on_peer_timeout(10_000);
+        let after = liveness.takeover_at_ms();
+        assert!(!liveness.may_overlap(Scope::Everything, before, 10_000));
+        assert!(!liveness.may_overlap(Scope::Subscribers, after, 10_000));
+        assert!(liveness.may_overlap(Scope::Everything, after, 11_199));
+        assert!(!liveness.may_overlap(Scope::Everything, after, 11_200));
+        liveness.on_peer_reconnect(20_000);
+        assert!(!liveness.may_overlap(Scope::Everything, after, 20_000));
+        assert!(liveness.may_overlap(Scope::Subscribers, after, 21_199));
+        assert!(!liveness.may_overlap(Scope::Subscribers, after, 21_200));
+    }
 
     #[test]
     fn a_suspension_makes_the_view_stale_until_the_recovery_time_has_passed() {

@@ -50,9 +50,23 @@ impl ElectionState {
         self.liveness.tick(now_ms());
     }
 
-    /// Whether another link may have taken over unnoticed, and may have published the messages that wait in this node's sockets.
-    pub(super) fn may_be_stale(&self) -> bool {
-        self.liveness.may_be_stale(now_ms())
+    pub(crate) fn on_peer_timeout(&self) {
+        self.liveness.on_peer_timeout(now_ms());
+    }
+
+    pub(crate) fn on_peer_reconnect(&self) {
+        self.liveness.on_peer_reconnect(now_ms());
+    }
+
+    /// The time from which a link that is elected now is the only active one.
+    pub(super) fn takeover_at_ms(&self) -> u64 {
+        self.liveness.takeover_at_ms()
+    }
+
+    /// Whether another link may publish the messages that wait in a link's socket, or may have done so unnoticed.
+    pub(super) fn may_duplicate(&self, scope: Scope, takeover_at_ms: u64) -> bool {
+        let now_ms = now_ms();
+        self.liveness.may_be_stale(now_ms) || self.liveness.may_overlap(scope, takeover_at_ms, now_ms)
     }
 }
 

@@ -42,6 +42,8 @@ pub struct LeafLink {
     pub(super) probe: Option<Vec<u8>>,
     pub(super) policy: RefCell<Policy>,
     claim: Cell<Claim>,
+    /// The time from which the link, if it is elected, may publish the hub's messages.
+    pub(super) takeover_at_ms: Cell<u64>,
     pub(super) feed: Arc<Feed>,
     announced: RefCell<Announced>,
     remote: RefCell<RemoteInterest>,
@@ -78,6 +80,7 @@ impl LeafLink {
             probe: policy.is_restricted().then(loops::new_probe),
             policy: RefCell::new(policy),
             claim: Cell::new(worker.node.first_claim(key)),
+            takeover_at_ms: Cell::new(0),
             health: failover::Health::default(),
             feed: Feed::new(Arc::downgrade(&worker.node), id),
             announced: RefCell::default(),
@@ -293,6 +296,8 @@ impl LeafLink {
         if self.scope() == before {
             return false;
         }
+        self.takeover_at_ms
+            .set(worker.node.peers.election.takeover_at_ms());
         if self.is_active() != was_active {
             self.install_all(worker);
         }
