@@ -440,6 +440,14 @@ groups:
           summary: "The leaf link from {{ $labels.instance }} to {{ $labels.remote }} keeps reconnecting"
           action: "Check the network, and whether another leaf has the same server name."
           page: docs/troubleshooting.md#leaf-links
+      - alert: MainstemLeafDomainConflict
+        expr: mainstem_leaf_domain_conflicts{job="mainstem"} > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} sees two leaves with one JetStream domain, so one's streams are not copied"
+          action: "`mainstem leaf ls` shows the links. Give each leaf its own domain, or stop one."
+          page: docs/troubleshooting.md#leaf-links
       - alert: MainstemLeafDropsMessages
         expr: increase(mainstem_leaf_dropped_messages_total{job="mainstem", reason!="denied"}[10m]) > 0
         labels: { severity: warning }

@@ -298,6 +298,7 @@ tests:
     interval: 1m
     input_series:
       - { series: 'up{job="mainstem"}', values: 1x120 }
+      - { series: 'mainstem_leaf_domain_conflicts{job="mainstem"}', values: 1x60 }
       - { series: 'mainstem_leaf_remote_connected{job="mainstem", remote="ill"}', values: 0x60 }
       - { series: 'mainstem_leaf_remote_connected{job="mainstem", remote="well"}', values: 1x27 0x3 }
       - { series: 'mainstem_leaf_remote_connections_total{job="mainstem", remote="ill"}', values: 0+1x60 }
@@ -311,6 +312,7 @@ tests:
       - expr: count without (alertstate, job, severity) (ALERTS{alertstate="firing"})
         eval_time: 30m
         exp_samples:
+          - { labels: '{alertname="MainstemLeafDomainConflict"}', value: 1 }
           - { labels: '{alertname="MainstemLeafRemoteDown", remote="ill"}', value: 1 }
           - { labels: '{alertname="MainstemLeafRemoteFlapping", remote="ill"}', value: 1 }
           - { labels: '{alertname="MainstemLeafDropsMessages", reason="full"}', value: 1 }

@@ -5,7 +5,7 @@ use mainstem_tests::cluster::{Cluster, free_ports};
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::operator::until;
 use mainstem_tests::server::{Server, Signal};
-use mainstem_tests::watch::start_with_yaml;
+use mainstem_tests::watch::{get_text, start_with_yaml};
 use serde_json::{Value, json};
 
 use super::domains::{EDGE, HUB};
@@ -184,6 +184,10 @@ leafnodes: {{remotes: [{{urls: ['nats-leaf://own:own@127.0.0.1:{port}']}}]}}
     for leaf in [&first, &second] {
         await_alarms(&Admin::new(leaf)?, 1).await?;
     }
+    until("the metric counts both links", async || {
+        Ok(get_text(&hub, "/metrics")?.find("mainstem_leaf_domain_conflicts 2\n"))
+    })
+    .await?;
     let links: Value = admin.login("sys").get("leafnodes")?;
     let table = cli(&hub, &["leaf", "ls", "--user", "sys", "--password", "sys"])?;
     for listing in [links.to_string(), String::from_utf8(table.stdout)?] {

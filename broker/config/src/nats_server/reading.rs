@@ -279,6 +279,14 @@ pub(super) fn split_host_port(text: &str) -> Option<(&str, &str)> {
     (!host.contains(['[', ']']) && !port.contains(['[', ']'])).then_some((host, port))
 }
 
+/// Reads the switch of an unsupported feature, and warns if it is on.
+pub(super) fn warn_if_on(what: &str, node: &Node, report: &mut Report) -> ReadResult<()> {
+    if boolean(node)? {
+        report.warn_unsupported(node, what);
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -292,12 +300,4 @@ mod tests {
             assert_eq!(split_host_port(text), None, "{text}");
         }
     }
-}
-
-/// Reads the switch of an unsupported feature, and warns if it is on.
-pub(super) fn warn_if_on(what: &str, node: &Node, report: &mut Report) -> ReadResult<()> {
-    if boolean(node)? {
-        report.warn_unsupported(node, what);
-    }
-    Ok(())
 }

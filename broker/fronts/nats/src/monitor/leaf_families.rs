@@ -20,7 +20,13 @@ pub(super) fn families(leaf: &LeafSnapshot) -> Vec<Family> {
 
 fn totals(leaf: &LeafSnapshot) -> Vec<Family> {
     let LeafSnapshot { traffic, counts, .. } = leaf;
+    let conflicts = leaf.links.iter().filter(|link| link.domain_conflict.is_some());
     vec![
+        Family::gauge(
+            "mainstem_leaf_domain_conflicts",
+            "Leaf links whose leaf has the JetStream domain of another.",
+        )
+        .with(&[], conflicts.count()),
         Family::counter("mainstem_leaf_messages_total", "Messages on leaf links.")
             .with(&[("direction", "in")], traffic.in_messages)
             .with(&[("direction", "out")], traffic.out_messages),

@@ -110,6 +110,7 @@ impl<'a> Origin<'a> {
             account = &**self.destination.account(),
             stream = &**self.destination.name(),
             origin = &*self.source.name,
+            api = self.source.external.as_ref().map(|external| &*external.api),
             "the origin was recreated or replaced; the mirror does not copy its messages up to sequence {skipped_seq}"
         );
         self.set_created(created_ns).await
@@ -179,6 +180,7 @@ impl<'a> Origin<'a> {
             account = &**self.destination.account(),
             stream = &**self.destination.name(),
             origin = &*self.source.name,
+            api = self.source.external.as_ref().map(|external| &*external.api),
             "the origin was recreated or replaced; continuing at its first message that was not copied"
         );
         Ok(())

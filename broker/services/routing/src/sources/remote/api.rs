@@ -78,7 +78,7 @@ impl RemoteFeed {
         format!("{}.STREAM.INFO.{}", self.api(), self.source.name)
     }
 
-    fn api(&self) -> &str {
+    pub(super) fn api(&self) -> &str {
         self.source.external.as_ref().map_or("", |external| &external.api)
     }
 

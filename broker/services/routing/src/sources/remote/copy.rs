@@ -142,6 +142,7 @@ impl RemoteFeed {
                     account = self.account.name,
                     stream = &*self.config.name,
                     origin = &*self.source.name,
+                    api = self.api(),
                     "the origin's sequence {} is older than the last copied message: its clock was set back",
                     next.seq
                 );
@@ -152,6 +153,7 @@ impl RemoteFeed {
             account = self.account.name,
             stream = &*self.config.name,
             origin = &*self.source.name,
+            api = self.api(),
             "the origin was recreated or has lost messages; continuing at sequence {}",
             next.seq
         );

@@ -157,6 +157,7 @@ impl RemoteFeed {
                 account = self.account.name,
                 stream = &*self.config.name,
                 origin = &*self.source.name,
+                api = self.api(),
                 "mirror or source is stalled: {fault}"
             );
         }
@@ -216,6 +217,7 @@ impl RemoteFeed {
                 account = self.account.name,
                 stream = &*self.config.name,
                 origin = &*self.source.name,
+                api = self.api(),
                 "removed a mirror or source without a link to its origin: if that has the consumer {}, delete it there ({fault})",
                 self.consumer_name
             );
