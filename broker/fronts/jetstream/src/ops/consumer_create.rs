@@ -35,7 +35,8 @@ pub(super) async fn create(
             "the deliver subject is reserved".to_owned(),
         ));
     }
-    if config.direct && config.sourcing && !config.name.is_empty() {
+    let is_for_remote_copy = config.direct && config.sourcing && !config.name.is_empty();
+    if is_for_remote_copy {
         let origin = context.streams.config(context.account, stream);
         adapt_to_origin(&mut config, origin.map(|origin| origin.retention));
     }
@@ -59,9 +60,8 @@ pub(super) async fn create(
         .consumers()
         .create(context.account, stream, config, action, pedantic)
         .await?;
-    let is_sourcing = info.config.sourcing;
     let mut info = ConsumerInfo::new(info, InfoDetail::WithVersions, context.streams.wall_ns());
-    if is_sourcing {
+    if is_for_remote_copy {
         let bounds = context.streams.reads().bounds(context.account, stream)?;
         info.stream_created = Some(Time(bounds.created_ns));
         info.stream_synced = context
