@@ -141,7 +141,7 @@ PERF_TEST := $(CACHE)/perf-test
 
 .PHONY: bench-report
 bench-report: export PATH := $(PATH):/usr/sbin
-bench-report: build $(NATS_SERVER) $(KAFKA)/installed $(RABBITMQ)/installed clients-python clients-natscli clients-mosquitto ## measure the tables of docs/benchmarks.md, with ARGS
+bench-report: build $(NATS_SERVER) $(KAFKA)/installed $(RABBITMQ)/installed clients-python clients-natscli clients-mosquitto ## measure the tables of docs/reference/benchmarks.md, with ARGS
 	@.ci/need mosquitto openssl socat perf mkfs.xfs
 	mvn --quiet --batch-mode --file benches/report/pom.xml dependency:copy-dependencies -DoutputDirectory=$(PERF_TEST)
 	$(CLIENTS)/python/venv/bin/python -Bu benches/report/measure.py bin/mainstem $(NATS_SERVER) $(CLIENTS)/natscli/nats \

@@ -80,11 +80,11 @@ test-kafka-tools: build nextest $(KAFKA)/installed ## run Kafka's own tools, and
 	KAFKA_LIBRARIES=$(KAFKA) $(RUN_TESTS) $(call module,kafka) --run-ignored only -- --skip mirror_maker
 
 .PHONY: test-kafka-migration
-test-kafka-migration: build clients-python nextest $(KAFKA)/installed ## follow docs/migrate-kafka.md with Kafka and MirrorMaker 2
+test-kafka-migration: build clients-python nextest $(KAFKA)/installed ## follow docs/migrate/kafka.md with Kafka and MirrorMaker 2
 	$(RUN_TESTS) $(call module,kafka) --run-ignored only mirror_maker
 
 .PHONY: test-keycloak
-test-keycloak: build clients-python $(KEYCLOAK)/installed ## follow docs/oidc.md with Keycloak, and log in on every protocol and in Chromium
+test-keycloak: build clients-python $(KEYCLOAK)/installed ## follow docs/secure/oidc.md with Keycloak, and log in on every protocol and in Chromium
 	@.ci/need chromium curl ip jq mosquitto_pub
 	MAINSTEM_CLIENTS=$(CLIENTS) KEYCLOAK=$(KEYCLOAK) PYTHONDONTWRITEBYTECODE=1 \
 	    $(CLIENTS)/python/venv/bin/python tests/manual bin/mainstem keycloak_walk_through

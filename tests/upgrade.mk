@@ -13,7 +13,7 @@ NOT_FROM = $(if $(shell git grep -l 'const FORMAT_VERSION: u32 = 6' '$(FROM)' --
 .PHONY: upgrade
 upgrade: ## upgrade three nodes of commit FROM (379b8e16) under load, one after the other, and one of them back and forth
 	@git merge-base --is-ancestor $(OLDEST_FROM) '$(FROM)' || \
-	    { echo 'FROM=$(FROM): a rolling upgrade starts from $(OLDEST_FROM) or a later commit; see docs/upgrading.md' >&2; exit 1; }
+	    { echo 'FROM=$(FROM): a rolling upgrade starts from $(OLDEST_FROM) or a later commit; see docs/operate/upgrading.md' >&2; exit 1; }
 	@$(MAKE) --no-print-directory $(PREVIOUS_BIN)
 	@$(MAKE) --no-print-directory build clients-kcat nextest
 	MAINSTEM_PREVIOUS=$(PREVIOUS_BIN) $(RUN_TESTS) $(call module,upgrade) --run-ignored only --no-capture -- $(NOT_FROM)

@@ -1,4 +1,4 @@
-"""Measures Mainstem beside its peers for docs/benchmarks.md."""
+"""Measures Mainstem beside its peers for docs/reference/benchmarks.md."""
 
 import argparse
 import json

@@ -1,4 +1,4 @@
-"""Writes results into docs/benchmarks.md: the table after each `<!-- results: NAME -->`, and a chart."""
+"""Writes results into docs/reference/benchmarks.md: the table after each `<!-- results: NAME -->`, and a chart."""
 
 import math
 import re
@@ -84,5 +84,5 @@ def update(results: Results) -> None:
             print(f"the {marker[2]} table stays as it is: no result for {title}")
             return marker[0]
 
-    page = DOCS / "benchmarks.md"
+    page = DOCS / "reference/benchmarks.md"
     page.write_text(re.sub(r"(<!-- results: (\w+) -->\n)(?:\|.*\n)*", replace, page.read_text()))

@@ -1,6 +1,6 @@
-# Default values, validated by values.schema.json. See docs/kubernetes.md.
+# Default values, validated by values.schema.json. See docs/deploy/kubernetes.md.
 
-# Number of nodes: 1, 3 or 5. Read docs/kubernetes.md before scaling down.
+# Number of nodes: 1, 3 or 5. Read docs/deploy/kubernetes.md before scaling down.
 replicas: 3
 
 # Replace the chart's name in labels and object names, or the whole name prefix. Set them only at the first install.
@@ -29,19 +29,19 @@ image:
   # Names of image pull Secrets.
   pullSecrets: []
 
-# Broker configuration (docs/configuration.md). Keys set here override those that the chart sets.
+# Broker configuration (docs/reference/configuration.md). Keys set here override those that the chart sets.
 config:
   auth:
-    # A user without a password, nkey or certificate gets its password from usersSecret. See docs/authentication.md.
+    # A user without a password, nkey or certificate gets its password from usersSecret. See docs/secure/authentication.md.
     users:
       - name: app
       # The system user, for the console, `mainstem cluster` and `nats server`.
       - name: sys
         account: $SYS
-    # OpenID Connect providers go in `issuers` (docs/oidc.md). Users, roles and accounts can have a `quota` (docs/quotas.md).
-    # `accounts` can have mappings, exports and imports (docs/accounts.md). With `operator` (docs/nats-jwt.md), set `users: []`.
-  # A hub sets `leafnodes.port`, and a leaf `leafnodes.remotes` (docs/leaf-nodes.md).
-  # `telemetry.endpoint` exports spans to an OpenTelemetry collector (docs/tracing.md).
+    # OpenID Connect providers go in `issuers` (docs/secure/oidc.md). Users, roles and accounts can have a `quota` (docs/secure/quotas.md).
+    # `accounts` can have mappings, exports and imports (docs/secure/accounts.md). With `operator` (docs/secure/nats-jwt.md), set `users: []`.
+  # A hub sets `leafnodes.port`, and a leaf `leafnodes.remotes` (docs/deploy/leaf-nodes.md).
+  # `telemetry.endpoint` exports spans to an OpenTelemetry collector (docs/operate/tracing.md).
 
 # An existing Secret with one password per user name. If empty, the chart generates passwords and keeps them across upgrades.
 # Set it with Argo CD or `helm template`, which would generate new passwords each time.
@@ -65,13 +65,13 @@ leafSecrets: []
 persistence:
   # false uses an emptyDir: a replaced pod loses its data and recovers only what other nodes replicate.
   enabled: true
-  # To change it, see "Grow the volumes" in docs/kubernetes.md.
+  # To change it, see "Grow the volumes" in docs/deploy/kubernetes.md.
   size: 10Gi
   # Empty selects the default StorageClass.
   storageClass: ""
   annotations: {}
 
-# Certificates: an existing Secret with tls.crt, tls.key and ca.crt, or a cert-manager issuer. See docs/tls.md.
+# Certificates: an existing Secret with tls.crt, tls.key and ca.crt, or a cert-manager issuer. See docs/secure/tls.md.
 tls:
   # For all client listeners, and for monitoring with `config.admin.tls: true`. ca.crt is optional unless clients are verified.
   clients:
@@ -180,7 +180,7 @@ networkPolicy:
   # Additional ingress rules.
   extraIngress: []
 
-# For the Prometheus Operator. networkPolicy.monitoringFrom must allow Prometheus. See docs/monitoring.md.
+# For the Prometheus Operator. networkPolicy.monitoringFrom must allow Prometheus. See docs/operate/monitoring.md.
 serviceMonitor:
   enabled: false
   interval: 30s
@@ -188,7 +188,7 @@ serviceMonitor:
   # With config.admin.tls: verify with the system CAs, because the Secret of tls.clients has no ca.crt.
   publicCertificate: false
 
-# The alerts of monitoring/alerts.yaml, limited to this release. See docs/monitoring.md.
+# The alerts of monitoring/alerts.yaml, limited to this release. See docs/operate/monitoring.md.
 prometheusRule:
   enabled: false
   # Labels of the object, for the ruleSelector of your Prometheus.

@@ -18,7 +18,7 @@
 #
 # The console is at http://localhost:9080/. Log in as sys/sys to see all accounts.
 #
-# Traffic between nodes is plaintext on the Compose network. Across hosts, set cluster.tls: see docs/clustering.md.
+# Traffic between nodes is plaintext on the Compose network. Across hosts, set cluster.tls: see docs/deploy/clustering.md.
 name: mainstem
 
 x-node: &node

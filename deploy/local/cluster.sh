@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs a three-node cluster on 127.0.0.1 until Ctrl-C. See docs/clustering.md.
+# Runs a three-node cluster on 127.0.0.1 until Ctrl-C. See docs/deploy/clustering.md.
 #
 #   deploy/local/cluster.sh BINARY DIRECTORY
 #
@@ -150,7 +150,7 @@ Clients connect without credentials, or as guest/guest. Administration requires 
 Start a killed node:  bash $folder/nN/start
 Rolling restart:      make restart (or kill -HUP $$)
 Stop the cluster:     Ctrl-C
-See docs/clustering.md.
+See docs/deploy/clustering.md.
 END
 
 is_ready=0

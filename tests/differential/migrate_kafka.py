@@ -1,4 +1,4 @@
-"""Follows docs/migrate-kafka.md with Kafka and MirrorMaker 2: `migrate_kafka.py BROKERS`."""
+"""Follows docs/migrate/kafka.md with Kafka and MirrorMaker 2: `migrate_kafka.py BROKERS`."""
 
 import os
 import subprocess
@@ -66,7 +66,7 @@ def migrate(directory, source):
     populate(source)
     records = read(source, "billing", COUNT + 2)
 
-    config = (runner.ROOT / "docs/migrate-kafka.md").read_text().split("```properties")[1].split("```")[0]
+    config = (runner.ROOT / "docs/migrate/kafka.md").read_text().split("```properties")[1].split("```")[0]
     config = config.replace("kafka1:9092", source).replace("node1:9092,node2:9092,node3:9092", TARGET)
     (directory / "mm2.properties").write_text(config)
     command = [*JVM, "org.apache.kafka.connect.mirror.MirrorMaker", "mm2.properties"]

@@ -1,4 +1,4 @@
-"""Follows the walk-through of docs/oidc.md, then logs in with stock clients and with Chromium.
+"""Follows the walk-through of docs/secure/oidc.md, then logs in with stock clients and with Chromium.
 
 KEYCLOAK is the directory where `make test-keycloak` installs Keycloak's archive and a JDK.
 """
@@ -31,7 +31,7 @@ def walk_through() -> None:
     os.environ["MAINSTEM_MANAGEMENT_ENABLED"] = "true"
     # Keycloak's first start takes a minute of CPU time.
     shell.TIMEOUT = 600
-    pages.run("docs/oidc.md", then=_log_in)
+    pages.run("docs/secure/oidc.md", then=_log_in)
 
 
 def _log_in() -> None:

@@ -51,7 +51,7 @@ def run(page: str, then: Callable[[], None] = lambda: None) -> None:
 
 def check_configurations() -> None:
     checked, failures = 0, []
-    for page in [ROOT / "README.md", *sorted(ROOT.glob("docs/*.md"))]:
+    for page in [ROOT / "README.md", *sorted(ROOT.glob("docs/**/*.md"))]:
         for location, kind, text in _steps(page):
             if kind != "yaml":
                 continue

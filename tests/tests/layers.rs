@@ -1,4 +1,4 @@
-//! Checks the dependency direction between the workspace's crates. `docs/architecture.md` describes the layers.
+//! Checks the dependency direction between the workspace's crates. `docs/internals/architecture.md` describes the layers.
 
 use std::path::Path;
 use std::process::Command;

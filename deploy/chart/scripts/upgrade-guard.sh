@@ -20,7 +20,7 @@ while true; do
     [[ $down ]] || exit 0
     echo "waiting for $down to be ready: replacing another pod now could lose the quorum"
     if ((SECONDS >= TIMEOUT)); then
-        echo "nothing was changed. If $down needs this upgrade to start, see 'Upgrade with a pod down' in docs/kubernetes.md"
+        echo "nothing was changed. If $down needs this upgrade to start, see 'Upgrade with a pod down' in docs/deploy/kubernetes.md"
         exit 1
     fi
     sleep 3

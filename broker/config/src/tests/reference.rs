@@ -1,4 +1,4 @@
-//! Generates `docs/configuration.md` from the key table, and checks that the page is current and complete.
+//! Generates `docs/reference/configuration.md` from the key table, and checks that the page is current and complete.
 
 use std::path::Path;
 
@@ -54,7 +54,7 @@ Settings come from a YAML file (`mainstem serve --config FILE` or `MAINSTEM_CONF
 const TLS_NOTES: &str = "\
 A variable has the listener's name in capitals, with `_` for a dot: `mqtt.websocket.tls.cert_file` is
 `MAINSTEM_MQTT_WEBSOCKET_TLS_CERT_FILE`. These keys have no flags of their own: use `--set mqtt.websocket.tls.cert_file=FILE`.
-See [TLS](tls.md) for examples.
+See [TLS](../secure/tls.md) for examples.
 
 - No listener inherits TLS from another: `kafka.tls` does not apply to `kafka.external`, nor `mqtt.tls` to `mqtt.websocket`.
 - `handshake_first` matters only in `nats.tls` and `leafnodes.tls`. Every other listener starts with the TLS handshake.
@@ -115,14 +115,14 @@ fn section_of(path: &str) -> &str {
 #[test]
 fn the_reference_is_current() {
     let manifest_dir = std::env::var("CARGO_MANIFEST_DIR").unwrap();
-    let path = Path::new(&manifest_dir).join("../../docs/configuration.md");
+    let path = Path::new(&manifest_dir).join("../../docs/reference/configuration.md");
     let current = page();
     if std::env::var_os("UPDATE_REFERENCE").is_some() {
         std::fs::write(&path, &current).unwrap();
     }
     assert!(
         std::fs::read_to_string(path).unwrap() == current,
-        "docs/configuration.md is out of date: UPDATE_REFERENCE=1 cargo test -p mainstem-config the_reference_is_current"
+        "docs/reference/configuration.md is out of date: UPDATE_REFERENCE=1 cargo test -p mainstem-config the_reference_is_current"
     );
 }
 

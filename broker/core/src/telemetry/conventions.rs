@@ -1,4 +1,4 @@
-//! The names, kinds and attributes of spans. They follow OpenTelemetry's messaging conventions, and `docs/tracing.md` lists them.
+//! The names, kinds and attributes of spans. They follow OpenTelemetry's messaging conventions, and `docs/operate/tracing.md` lists them.
 
 /// The value of `messaging.system`.
 pub const MESSAGING_SYSTEM: &str = "mainstem";

@@ -294,7 +294,7 @@ impl Migration<'_> {
             } else if source.external.is_some() {
                 notes.push(format!(
                     "the copy will not follow {}, which is in another account; to follow it, \
-                     import its JetStream API (docs/accounts.md), then add the source again or re-create the mirror",
+                     import its JetStream API (docs/secure/accounts.md), then add the source again or re-create the mirror",
                     quoted(&source.name)
                 ));
             }

@@ -267,7 +267,7 @@ impl Streams {
         if self.cluster().awaits_min_format() && self.cluster().is_member() {
             tracing::warn!(
                 "the cluster has format version {}: this node serves no streams until a majority runs this release. \
-                 If the others still run the old one, restart this node with it, and see docs/upgrading.md",
+                 If the others still run the old one, restart this node with it, and see docs/operate/upgrading.md",
                 self.cluster().load_format_version()
             );
         }

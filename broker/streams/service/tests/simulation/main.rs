@@ -1,4 +1,4 @@
-//! Three nodes' stream services in one process, on a simulated network, disk and clock. See docs/testing.md.
+//! Three nodes' stream services in one process, on a simulated network, disk and clock. See docs/internals/testing.md.
 #![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used, reason = "a test that can not go on may panic")]
 
