@@ -12,7 +12,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is down"
           action: "Check the end of its log (journalctl -u mainstem -e) for the cause, then restart it."
-          page: docs/operate/operations.md#exit-codes
+          page: docs/operate/troubleshooting.md#node-down
       # Service discovery drops the targets of deleted pods, so MainstemDown has nothing to match.
       - alert: MainstemAbsent
         expr: absent(up{job="mainstem"})
@@ -28,7 +28,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is restarting repeatedly"
           action: "Check its log for ERROR lines before each start, and the system log for the OOM killer."
-          page: docs/operate/operations.md#exit-codes
+          page: docs/operate/troubleshooting.md#node-down
       - alert: MainstemOpenFilesNearLimit
         expr: process_open_fds{job="mainstem"} / process_max_fds{job="mainstem"} > 0.9
         for: 5m
@@ -105,7 +105,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot reach {{ $labels.peer }}"
           action: "Start the peer if it is down; otherwise check firewalls and certificate expiry. Remove it if it is permanently lost. If `mainstem cluster status` lists it twice, it started without its data: restart it with its volume, or give up its single-replica streams with `mainstem cluster remove NAME --force --accept-loss`."
-          page: docs/deploy/clustering.md
+          page: docs/operate/troubleshooting.md#node-down
       - alert: MainstemPeerDropsMessages
         expr: rate(mainstem_peer_dropped_messages_total{job="mainstem"}[5m]) > 0
         for: 2m
@@ -113,7 +113,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is dropping non-persistent messages for {{ $labels.peer }}"
           action: "Check the peer's load and the network: one of them cannot keep up with publishers. Streams lose no data."
-          page: docs/operate/monitoring.md#metrics
+          page: docs/operate/troubleshooting.md#slow-node
       - alert: MainstemReplicaBehind
         expr: mainstem_raft_replication_lag_entries{job="mainstem"} > 10000
         for: 10m
@@ -121,7 +121,7 @@ groups:
         annotations:
           summary: "A replica of group {{ $labels.group }} is {{ $value }} entries behind"
           action: "Find the node with `mainstem cluster status`. Do not stop another node until it has caught up."
-          page: docs/deploy/clustering.md
+          page: docs/operate/troubleshooting.md#slow-node
       - alert: MainstemApplyBehind
         expr: mainstem_raft_apply_lag_entries{job="mainstem"} > 10000
         for: 5m
@@ -129,7 +129,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has {{ $value }} unapplied entries in group {{ $labels.group }}"
           action: "Its disk or CPU cannot keep up with publishers. Compare nodes on the overview dashboard."
-          page: docs/operate/monitoring.md#metrics
+          page: docs/operate/troubleshooting.md#slow-node
 
   - name: mainstem-store
     rules:
@@ -177,7 +177,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has {{ $value }} secure deletes whose bytes are not being erased"
           action: "Check its log, and that its disk has free space and its store is writable."
-          page: docs/develop/nats/jetstream.md#secure-delete
+          page: docs/operate/troubleshooting.md#pending-erasures
       - alert: MainstemDiskFull
         expr: mainstem_log_free_bytes{job="mainstem"} < 256 * 1024 * 1024
         for: 1m
@@ -201,7 +201,7 @@ groups:
         annotations:
           summary: "p99 fsync latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}, which delays acknowledgements"
           action: "Check for competing I/O (iostat -x 1). Network storage and exhausted burst credits are common causes."
-          page: docs/operate/monitoring.md#metrics
+          page: docs/operate/troubleshooting.md#slow-node
 
   - name: mainstem-limits
     rules:
@@ -288,7 +288,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} dropped MQTT messages that were not authorized or too large for the recipient"
           action: "Check publish permissions against topics, and clients' Maximum Packet Size against payload sizes."
-          page: docs/operate/monitoring.md#metrics
+          page: docs/operate/troubleshooting.md#mqtt-clients
 
   - name: mainstem-kafka
     rules:
@@ -303,7 +303,7 @@ groups:
         annotations:
           summary: "Consumer group {{ $labels.group }} is {{ $value | humanize }} records behind on {{ $labels.topic }}, more than it consumed in 10 minutes"
           action: "Check its members and partitions with `mainstem kafka groups`. Restart or add consumers, or delete the group if it is abandoned."
-          page: docs/develop/kafka/overview.md#consumer-groups
+          page: docs/operate/troubleshooting.md#consumer-lag
       - alert: MainstemKafkaTransactionStuck
         expr: mainstem_kafka_oldest_transaction_seconds{job="mainstem"} > 900
         for: 5m
@@ -377,7 +377,7 @@ groups:
         annotations:
           summary: "Bridge {{ $labels.bridge }} is not connected to its remote broker"
           action: "`mainstem bridge ls` shows the last error. Check the remote broker, credentials and certificates."
-          page: docs/develop/mqtt/bridge.md#delivery-and-failover
+          page: docs/operate/troubleshooting.md#mqtt-bridges
       - alert: MainstemBridgeFlapping
         expr: increase(mainstem_bridge_connections_total{job="mainstem"}[15m]) > 5
         for: 5m
@@ -385,7 +385,7 @@ groups:
         annotations:
           summary: "Bridge {{ $labels.bridge }} keeps reconnecting"
           action: "Check the network, and whether another client uses the same client ID on the remote broker."
-          page: docs/develop/mqtt/bridge.md#delivery-and-failover
+          page: docs/operate/troubleshooting.md#mqtt-bridges
       - alert: MainstemBridgeStalled
         expr: max without (instance, pod) (mainstem_bridge_stalled{job="mainstem"}) == 1
         for: 10m
@@ -393,7 +393,7 @@ groups:
         annotations:
           summary: "Bridge {{ $labels.bridge }} is stalled in direction {{ $labels.direction }} because the receiving broker is full"
           action: "Free space or raise the limits on the remote broker (out) or on this one (in)."
-          page: docs/develop/mqtt/bridge.md#delivery-and-failover
+          page: docs/operate/troubleshooting.md#mqtt-bridges
       - alert: MainstemBridgeBacklog
         expr: |-
           max without (instance, pod) (mainstem_bridge_waiting_messages{job="mainstem"}) > 10000
@@ -403,7 +403,7 @@ groups:
         annotations:
           summary: "Bridge {{ $labels.bridge }} has {{ $value | humanize }} waiting messages and is not catching up"
           action: "Check the connection with `mainstem bridge ls`, then the link's bandwidth and the remote broker's load."
-          page: docs/develop/mqtt/bridge.md#delivery-and-failover
+          page: docs/operate/troubleshooting.md#mqtt-bridges
       - alert: MainstemBridgeFiltersRefused
         expr: max without (instance, pod) (mainstem_bridge_refused_filters{job="mainstem"}) > 0
         for: 10m
@@ -411,7 +411,7 @@ groups:
         annotations:
           summary: "{{ $value | humanize }} filters of bridge {{ $labels.bridge }} are refused, so their topics are not forwarded"
           action: "Find them under refused_filters in `/bridgez`, and grant the bridge's user access."
-          page: docs/develop/mqtt/bridge.md#delivery-and-failover
+          page: docs/operate/troubleshooting.md#mqtt-bridges
       - alert: MainstemBridgeDropsMessages
         expr: |-
           increase(mainstem_bridge_dropped_messages_total{job="mainstem"}[10m])
@@ -420,7 +420,7 @@ groups:
         annotations:
           summary: "Messages of bridge {{ $labels.bridge }} were dropped or rejected in direction {{ $labels.direction }}"
           action: "Check the receiving broker's permissions and packet size limit. QoS 0 messages are also dropped when the link is too slow."
-          page: docs/develop/mqtt/bridge.md#delivery-and-failover
+          page: docs/operate/troubleshooting.md#mqtt-bridges
 
   - name: mainstem-leaf-nodes
     rules:
@@ -472,7 +472,7 @@ groups:
         annotations:
           summary: "{{ $value | humanize }} Kafka partitions cannot forward their records"
           action: "A destination of mainstem.to is full or has no leader. Drain it, raise its limits or restore its quorum."
-          page: docs/develop/kafka/routing.md#forwarding-mainstemto
+          page: docs/operate/troubleshooting.md#forwarding
       - alert: MainstemForwardingBehind
         expr: |-
           max without (instance, pod) (mainstem_kafka_group_lag{job="mainstem", group=~"mainstem[.]to[.].+"}) > 1000
@@ -483,14 +483,14 @@ groups:
         annotations:
           summary: "Forwarding of topic {{ $labels.topic }} is {{ $value | humanize }} records behind, more than it forwarded in 10 minutes"
           action: "Look for a full destination or an open transaction. If mainstem.to was removed, delete the consumer group {{ $labels.group }}."
-          page: docs/develop/kafka/routing.md#forwarding-mainstemto
+          page: docs/operate/troubleshooting.md#forwarding
       - alert: MainstemForwardingSkipsRecords
         expr: increase(mainstem_kafka_skipped_records_total{job="mainstem"}[10m]) > 0
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} did not forward some Kafka records: {{ $labels.reason }}"
           action: "Find the topic and offset after `mainstem.to skipped records` in the log."
-          page: docs/develop/kafka/routing.md#skipped-records
+          page: docs/operate/troubleshooting.md#forwarding
       - alert: MainstemTopicRoutesSuspended
         expr: max without (instance, pod) (mainstem_kafka_suspended_routes{job="mainstem"}) > 0
         for: 5m
@@ -498,7 +498,7 @@ groups:
         annotations:
           summary: "{{ $value | humanize }} mainstem.from or mainstem.to settings are suspended"
           action: "Restore the owner's permissions, or set the value again as another user. The log names the topics."
-          page: docs/develop/kafka/routing.md#permissions
+          page: docs/operate/troubleshooting.md#forwarding
       - alert: MainstemQueueRoutesSuspended
         expr: max without (instance, pod) (mainstem_suspended_routes{job="mainstem"}) > 0
         for: 5m
@@ -506,7 +506,7 @@ groups:
         annotations:
           summary: "{{ $value | humanize }} routes of kind {{ $labels.kind }} are suspended because their owners lost permission"
           action: "Restore the owner's permissions. The log names the routes."
-          page: docs/develop/amqp/queues.md#permissions
+          page: docs/operate/troubleshooting.md#forwarding
       - alert: MainstemRoutingFailures
         expr: rate(mainstem_routing_failures_total{job="mainstem"}[5m]) > 0
         for: 10m
@@ -514,11 +514,11 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} keeps failing to store routed messages: {{ $labels.reason }}"
           action: "Look for a queue, stream or topic that is full, has a lower message size limit or has no leader."
-          page: docs/develop/cross-protocol.md#failures-and-retries
+          page: docs/operate/troubleshooting.md#forwarding
       - alert: MainstemUndeliverableMessages
         expr: increase(mainstem_undeliverable_messages_total{job="mainstem"}[10m]) > 0
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} {{ $labels.outcome }} undeliverable messages from {{ $labels.source }}"
           action: "Find the reason in the log, or in the Undeliverable-Reason header in the stream $MAINSTEM_undeliverable."
-          page: docs/develop/mqtt/bridge.md#undeliverable-messages
+          page: docs/operate/troubleshooting.md#forwarding
