@@ -1,4 +1,4 @@
-"""Writes results into docs/reference/benchmarks.md: the table after each `<!-- results: NAME -->`, and a chart."""
+"""Writes results into each of `PAGES`: the table after each `<!-- results: NAME -->`, and a chart."""
 
 import math
 import re
@@ -10,6 +10,7 @@ from brokers import BENCHES
 from rows import PARTS, SCALING
 
 DOCS = BENCHES.parent / "docs"
+PAGES = [DOCS / "reference/benchmarks.md", BENCHES / "README.md"]
 PEERS = {"nats": "nats-server", "mqtt": "Mosquitto", "amqp": "RabbitMQ", "kafka": "Kafka", "blobs": "WAL only"}
 Results = dict[str, Any]
 
@@ -84,5 +85,5 @@ def update(results: Results) -> None:
             print(f"the {marker[2]} table stays as it is: no result for {title}")
             return marker[0]
 
-    page = DOCS / "reference/benchmarks.md"
-    page.write_text(re.sub(r"(<!-- results: (\w+) -->\n)(?:\|.*\n)*", replace, page.read_text()))
+    for page in PAGES:
+        page.write_text(re.sub(r"(<!-- results: (\w+) -->\n+)(?:\|.*\n)*", replace, page.read_text()))
