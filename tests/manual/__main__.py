@@ -34,6 +34,8 @@ CASES = {
     "demo_order_is_one_trace_on_three_nodes": tracing.in_receiver,
     "fixtures_commands_run": lambda: pages.run("docs/develop/fixtures.md"),
     "http_commands_run": lambda: pages.run("docs/develop/http/overview.md"),
+    "sizing_commands_run": lambda: pages.run("docs/deploy/sizing.md"),
+    "checklist_commands_run": lambda: pages.run("docs/deploy/checklist.md"),
     "readme_commands_run": lambda: pages.run("README.md"),
     "configuration_examples_are_valid": pages.check_configurations,
     "console_works_under_a_prefix": console.smoke,

@@ -40,6 +40,8 @@ cases! {
     demo_order_is_one_trace_on_three_nodes,
     fixtures_commands_run,
     http_commands_run,
+    sizing_commands_run,
+    checklist_commands_run,
     readme_commands_run,
     configuration_examples_are_valid,
     console_works_under_a_prefix,
