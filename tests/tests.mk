@@ -83,6 +83,13 @@ test-kafka-tools: build nextest $(KAFKA)/installed ## run Kafka's own tools, and
 test-kafka-migration: build clients-python nextest $(KAFKA)/installed ## follow docs/migrate/kafka.md with Kafka and MirrorMaker 2
 	$(RUN_TESTS) $(call module,kafka) --run-ignored only mirror_maker
 
+.PHONY: test-java
+test-java: build clients-python $(CLIENTS)/java/installed $(KAFKA)/installed $(DEBEZIUM)/installed ## run the manual's Java examples and Kafka Connect while nodes are killed
+	@.ci/need curl ip java kcat postgresql
+	MAINSTEM_CLIENTS=$(CLIENTS) JAVA_CLIENTS=$(CLIENTS)/java KAFKA_LIBRARIES=$(KAFKA) DEBEZIUM=$(DEBEZIUM) \
+	    $(CLIENTS)/python/venv/bin/python -B tests/manual bin/mainstem java_clients_survive_failover \
+	    container_advertises_its_mapped_port connect_copies_a_table
+
 .PHONY: test-keycloak
 test-keycloak: build clients-python $(KEYCLOAK)/installed ## follow docs/secure/oidc.md with Keycloak, and log in on every protocol and in Chromium
 	@.ci/need chromium curl ip jq mosquitto_pub

@@ -47,6 +47,12 @@ clients-rust:
 	@.ci/need cargo cc c++
 	cargo build --locked --manifest-path $(CLIENT_SOURCES)/rust/Cargo.toml --target-dir $(CLIENTS)/rust
 
+$(CLIENTS)/java/installed: $(CLIENTS)/wanted/java/pom.xml
+	@.ci/need java mvn
+	@rm -rf $(@D)
+	mvn --quiet --batch-mode --file $< dependency:copy-dependencies -DoutputDirectory=$(@D)
+	@touch $@
+
 NATSCLI_VERSION := v0.4.0
 
 clients-natscli: $(CLIENTS)/natscli/$(NATSCLI_VERSION)
@@ -82,6 +88,16 @@ $(KEYCLOAK)/installed:
 	mvn --quiet --batch-mode dependency:copy -DoutputDirectory=$(@D) -Dmdep.stripVersion \
 	    -Dartifact=org.keycloak:keycloak-quarkus-dist:$(notdir $(@D)):tar.gz
 	@.ci/conda $(@D)/java openjdk==25.0.2
+	@touch $@
+
+DEBEZIUM := $(CACHE)/debezium/3.5.0.Final
+
+$(DEBEZIUM)/installed:
+	@.ci/need java mvn
+	for connector in postgres jdbc; do \
+	    mvn --quiet --batch-mode dependency:copy -DoutputDirectory=$(@D) \
+	        -Dartifact=io.debezium:debezium-connector-$$connector:$(notdir $(@D)):tar.gz:plugin; \
+	done
 	@touch $@
 
 JAEGER_VERSION := v1.75.0

@@ -14,10 +14,15 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import api_versions
+import application_tests
+import client_settings
 import clusters
 import console
 import demo
 import edge
+import jvm
+import kafka_connect
 import keycloak
 import pages
 import shell
@@ -36,6 +41,9 @@ CASES = {
     "http_commands_run": lambda: pages.run("docs/develop/http/overview.md"),
     "sizing_commands_run": lambda: pages.run("docs/deploy/sizing.md"),
     "checklist_commands_run": lambda: pages.run("docs/deploy/checklist.md"),
+    "http_and_stomp_survive_failover": client_settings.http_and_stomp,
+    "application_test_gets_free_ports": application_tests.process,
+    "kafka_api_versions_are_current": api_versions.check,
     "readme_commands_run": lambda: pages.run("README.md"),
     "configuration_examples_are_valid": pages.check_configurations,
     "console_works_under_a_prefix": console.smoke,
@@ -45,6 +53,9 @@ CASES = {
 LONG_CASES = {"console_on_demo": console.demo, "console_on_degraded_cluster": console.cluster}
 LONG_CASES["console_shows_imports_and_exports"] = console.accounts
 LONG_CASES["console_links_traces"] = console.trace_links
+LONG_CASES["java_clients_survive_failover"] = client_settings.java
+LONG_CASES["container_advertises_its_mapped_port"] = application_tests.container
+LONG_CASES["connect_copies_a_table"] = kafka_connect.copy_table
 LONG_CASES["demo_trace_arrives_in_jaeger"] = tracing.in_jaeger
 LONG_CASES["keycloak_walk_through"] = keycloak.walk_through
 ALL_CASES = CASES | LONG_CASES
@@ -57,6 +68,7 @@ def passes(name: str, binary: Path) -> bool:
     with tempfile.TemporaryDirectory() as directory:
         environment = shell.prepare(binary, Path(directory))
         environment |= {variable: os.environ.get(variable, "") for variable in ("SCREENSHOTS", "KEYCLOAK", "JAEGER")}
+        environment |= {variable: os.environ.get(variable, "") for variable in jvm.VARIABLES}
         limit = 1200 if name in LONG_CASES else 300
         try:
             subprocess.check_output(command, cwd=directory, env=environment, stderr=subprocess.STDOUT, timeout=limit)

@@ -105,6 +105,13 @@ def _start(name: str, service: dict, address: str) -> Job:
     return Job(f"exec unshare --net --mount sh -ec {shlex.quote(script)}")
 
 
+def forward(target: tuple[str, int]) -> int:
+    """Forwards a free loopback port to the target, and returns that port."""
+    listener = socket.create_server(("127.0.0.1", 0))
+    _spawn(_proxy, listener, target)
+    return listener.getsockname()[1]
+
+
 def _spawn(function, *arguments) -> None:
     threading.Thread(target=function, args=arguments, daemon=True).start()
 

@@ -70,6 +70,10 @@ def check_configurations() -> None:
     assert checked, "no configuration examples found"
 
 
+def blocks(page: str, language: str) -> list[str]:
+    return [text for _, kind, text in _steps(ROOT / page) if kind == language]
+
+
 def _steps(page: Path) -> Iterator[tuple[str, str, str]]:
     """Yields the location, kind and text of each code block and directive."""
     source = page.read_text()
