@@ -79,6 +79,12 @@ test-openapi: build $(SCHEMATHESIS)/installed ## run schemathesis against the HT
 test-kafka-tools: build nextest $(KAFKA)/installed ## run Kafka's own tools, and Kafka Streams while nodes are killed
 	KAFKA_LIBRARIES=$(KAFKA) $(RUN_TESTS) $(call module,kafka) --run-ignored only -- --skip mirror_maker
 
+.PHONY: test-site-loss-kafka
+test-site-loss-kafka: build clients-python $(KAFKA)/installed ## follow docs/operate/site-loss-kafka.md with two clusters and MirrorMaker 2
+	@.ci/need curl ip
+	MAINSTEM_CLIENTS=$(CLIENTS) KAFKA_LIBRARIES=$(KAFKA) PYTHONDONTWRITEBYTECODE=1 \
+	    $(CLIENTS)/python/venv/bin/python tests/manual bin/mainstem site_fails_over_with_mirror_maker
+
 .PHONY: test-kafka-migration
 test-kafka-migration: build clients-python nextest $(KAFKA)/installed ## follow docs/migrate/kafka.md with Kafka and MirrorMaker 2
 	$(RUN_TESTS) $(call module,kafka) --run-ignored only mirror_maker

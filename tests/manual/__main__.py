@@ -26,6 +26,7 @@ import kafka_connect
 import keycloak
 import pages
 import shell
+import sites
 import tracing
 
 # Each is also a test in tests/tests/manual.rs.
@@ -36,6 +37,7 @@ CASES = {
     "getting_started_commands_run": lambda: pages.run("docs/start/getting-started.md"),
     "demo_order_crosses_five_protocols": demo.order,
     "edge_readings_survive_an_outage": edge.outage,
+    "site_fails_over_and_back": sites.mirrors_and_backups,
     "demo_order_is_one_trace_on_three_nodes": tracing.in_receiver,
     "fixtures_commands_run": lambda: pages.run("docs/develop/fixtures.md"),
     "http_commands_run": lambda: pages.run("docs/develop/http/overview.md"),
@@ -56,6 +58,7 @@ LONG_CASES["console_links_traces"] = console.trace_links
 LONG_CASES["java_clients_survive_failover"] = client_settings.java
 LONG_CASES["container_advertises_its_mapped_port"] = application_tests.container
 LONG_CASES["connect_copies_a_table"] = kafka_connect.copy_table
+LONG_CASES["site_fails_over_with_mirror_maker"] = sites.mirror_maker
 LONG_CASES["demo_trace_arrives_in_jaeger"] = tracing.in_jaeger
 LONG_CASES["keycloak_walk_through"] = keycloak.walk_through
 ALL_CASES = CASES | LONG_CASES

@@ -37,6 +37,7 @@ cases! {
     getting_started_commands_run,
     demo_order_crosses_five_protocols,
     edge_readings_survive_an_outage,
+    site_fails_over_and_back,
     demo_order_is_one_trace_on_three_nodes,
     fixtures_commands_run,
     http_commands_run,
