@@ -16,3 +16,29 @@ package: ## build a self-contained Debian package and tarball in bin/packages; c
 test-package: configure package nextest ## install and run the packages in a container; run it when packaging changes
 	@.ci/need man systemd-nspawn
 	MAINSTEM_PACKAGES=$(CURDIR)/bin/packages $(RUN_TESTS) $(call module,package) --run-ignored only
+
+IMAGE ?= mainstem
+IMAGE_BINARY = $(or $(BINARY),bin/mainstem)
+
+.PHONY: image
+image: $(if $(BINARY),,build) ## build the container image IMAGE (mainstem) from bin/mainstem or BINARY, with docker or buildah (ENGINE) and their ARGS
+	deploy/package/image $(IMAGE_BINARY) $(IMAGE) $(ARGS)
+
+AS_ROOT = $(if $(filter 0,$(shell id -u)),,sudo --non-interactive)
+# The test's base system already has the Dockerfile's packages and no apt sources, so the image builds without a network.
+IMAGE_PACKAGES := $(shell sed -n 's/^ARG PACKAGES="\(.*\)"/\1/p' deploy/compose/Dockerfile | tr ' ' ,)
+IMAGE_BASE := $(CACHE)/image/bookworm-$(IMAGE_PACKAGES).tar
+
+$(IMAGE_BASE):
+	@PATH=$$PATH:/usr/sbin .ci/need debootstrap
+	@mkdir -p $(@D)
+	root=$$(mktemp -d $(@D)/root.XXXXXX); trap '$(AS_ROOT) rm -rf --one-file-system "$$root"' EXIT; chmod 755 "$$root"; \
+	    $(AS_ROOT) unshare --mount debootstrap --variant=minbase --include=$(IMAGE_PACKAGES) bookworm "$$root" | tail -n 5; \
+	    $(AS_ROOT) tar --create --directory "$$root" --exclude=./etc/apt/sources.list \
+	        --exclude=./{dev,var/cache/apt,var/lib/apt/lists,usr/share/{doc,locale,man}}/'*' . >$@
+
+.PHONY: test-image
+test-image: clients-python $(if $(ARCHIVE),,$(IMAGE_BASE) $(if $(BINARY),,build)) ## build the image and run it with buildah, as root; ARCHIVE=FILE tests a saved image instead
+	@.ci/need buildah ip openssl pgrep
+	$(AS_ROOT) env MAINSTEM_CLIENTS=$(CLIENTS) IMAGE_BASE=$(IMAGE_BASE) IMAGE_ARCHIVE=$(abspath $(ARCHIVE)) \
+	    $(CLIENTS)/python/venv/bin/python -B tests/manual $(IMAGE_BINARY) image_runs

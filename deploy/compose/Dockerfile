@@ -1,4 +1,4 @@
-# The broker, built from this checkout, for amd64 and arm64:
+# The broker, for amd64 and arm64. `make image` replaces the `build` stage with a binary that is already built. To compile here instead:
 #
 #   docker build -f deploy/compose/Dockerfile --build-arg MAINSTEM_COMMIT=$(git rev-parse HEAD) -t mainstem .
 #
@@ -14,19 +14,23 @@ ARG MAINSTEM_COMMIT
 RUN --mount=type=cache,id=mainstem-$TARGETARCH,target=/target --mount=type=cache,target=/usr/local/cargo/registry \
     CARGO_TARGET_DIR=/target CARGO_PROFILE_RELEASE_DEBUG=line-tables-only \
     .ci/precompiled cargo build --release --locked --package mainstem && mkdir /out && cd /out && \
-    objcopy --only-keep-debug --compress-debug-sections /target/release/mainstem mainstem.debug && \
-    objcopy --strip-all --add-gnu-debuglink=mainstem.debug /target/release/mainstem mainstem
+    objcopy --only-keep-debug --compress-debug-sections /target/release/mainstem /mainstem.debug && \
+    objcopy --strip-all --add-gnu-debuglink=/mainstem.debug /target/release/mainstem mainstem
 
 FROM scratch AS debug
-COPY --from=build /out/mainstem.debug /
+COPY --from=build /mainstem.debug /
 
 FROM debian:bookworm-slim
 # ca-certificates: MQTT bridges over TLS. tzdata: time zones of JetStream schedules. procps: `nats-server --signal`.
-# curl and jq: the Helm chart's scripts.
-RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates curl jq procps tzdata && rm -rf /var/lib/apt/lists/*
+# curl and jq: the Helm chart's scripts. The health check uses curl and procps.
+ARG PACKAGES="ca-certificates curl jq procps tzdata"
+RUN apt-get update && apt-get install -y --no-install-recommends $PACKAGES && rm -rf /var/lib/apt/lists/*
 # Group 0 may write to /data, because OpenShift and `docker run --user UID` run an arbitrary user in that group.
 RUN useradd --system --uid 999 --home-dir /data mainstem && install -d -o 999 -g 0 -m 775 /data
-COPY --from=build /out/mainstem /usr/local/bin/mainstem
+# A checkout's binary comes with a lib/ directory. Running it fails the build if it needs a newer C library than this system's.
+COPY --from=build /out/ /opt/mainstem/
+RUN ln -s /opt/mainstem/mainstem /usr/local/bin/mainstem && mainstem version
+COPY deploy/compose/healthcheck /usr/local/bin/mainstem-healthcheck
 COPY LICENSE /usr/share/doc/mainstem/LICENSE
 COPY broker/ops/console/dist/licenses.txt /usr/share/doc/mainstem/console-licenses.txt
 # A numeric user id lets Kubernetes verify runAsNonRoot.
@@ -38,5 +42,11 @@ VOLUME /data
 EXPOSE 4222 1883 61613 5672 9092 8090 8082 8081 9080 6222 8222
 # SIGTERM drains the node: it transfers leadership and asks clients to reconnect to other nodes.
 STOPSIGNAL SIGTERM
+# Failures during the start period do not count, which leaves time for recovery. The first success ends it.
+HEALTHCHECK --interval=5s --timeout=10s --start-period=2m CMD ["mainstem-healthcheck"]
 ENTRYPOINT ["mainstem"]
-CMD ["serve", "--data-dir", "/data", "--mqtt-host", "0.0.0.0", "--stomp-host", "0.0.0.0", "--amqp-host", "0.0.0.0", "--kafka-host", "0.0.0.0", "--http-host", "0.0.0.0", "--rest-host", "0.0.0.0", "--registry-host", "0.0.0.0"]
+# Port 8222 serves only /healthz and /metrics, because the other monitoring endpoints show clients and settings without a login.
+# The console refuses clients outside the container until there is a user or a token.
+CMD ["serve", "--data-dir", "/data", "--mqtt-host", "0.0.0.0", "--stomp-host", "0.0.0.0", "--amqp-host", "0.0.0.0", \
+    "--kafka-host", "0.0.0.0", "--http-host", "0.0.0.0", "--rest-host", "0.0.0.0", "--registry-host", "0.0.0.0", \
+    "--console-host", "0.0.0.0", "--admin-host", "0.0.0.0", "--admin-port", "off", "--metrics", "8222"]

@@ -2,6 +2,8 @@
 #
 #   docker compose -f deploy/compose/compose.yaml up --build
 #
+# After `make image`, leave out --build. --wait returns when the image's health check passes on all nodes.
+#
 # Ports are published on 127.0.0.1:
 #
 #         NATS  MQTT  AMQP  STOMP  Kafka  HTTP  REST  registry  console  monitoring
@@ -31,15 +33,6 @@ x-node: &node
   # File descriptors for 65,536 connections and the store.
   ulimits:
     nofile: 131072
-  healthcheck:
-    test:
-      - CMD
-      - bash
-      - -c
-      - exec 3<>/dev/tcp/127.0.0.1/8222; printf 'GET /healthz HTTP/1.0\r\n\r\n' >&3; read -r line <&3; [[ $$line == *' 200 '* ]]
-    interval: 5s
-    # Without this, `up --wait` fails if recovery takes longer than three checks.
-    start_period: 2m
 
 x-command: &serve >-
   serve --config /etc/mainstem.yaml --data-dir /data --nats-host 0.0.0.0 --admin-host 0.0.0.0 --admin-port 8222

@@ -21,6 +21,7 @@ import clusters
 import console
 import demo
 import edge
+import image
 import jvm
 import kafka_connect
 import keycloak
@@ -58,6 +59,7 @@ LONG_CASES["console_links_traces"] = console.trace_links
 LONG_CASES["java_clients_survive_failover"] = client_settings.java
 LONG_CASES["container_advertises_its_mapped_port"] = application_tests.container
 LONG_CASES["connect_copies_a_table"] = kafka_connect.copy_table
+LONG_CASES["image_runs"] = image.runs
 LONG_CASES["site_fails_over_with_mirror_maker"] = sites.mirror_maker
 LONG_CASES["demo_trace_arrives_in_jaeger"] = tracing.in_jaeger
 LONG_CASES["keycloak_walk_through"] = keycloak.walk_through
@@ -72,6 +74,7 @@ def passes(name: str, binary: Path) -> bool:
         environment = shell.prepare(binary, Path(directory))
         environment |= {variable: os.environ.get(variable, "") for variable in ("SCREENSHOTS", "KEYCLOAK", "JAEGER")}
         environment |= {variable: os.environ.get(variable, "") for variable in jvm.VARIABLES}
+        environment |= {variable: os.environ.get(variable, "") for variable in ("IMAGE_BASE", "IMAGE_ARCHIVE")}
         limit = 1200 if name in LONG_CASES else 300
         try:
             subprocess.check_output(command, cwd=directory, env=environment, stderr=subprocess.STDOUT, timeout=limit)

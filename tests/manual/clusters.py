@@ -38,15 +38,17 @@ def local() -> None:
 
 def compose() -> None:
     """Each service is a process in its own network namespace. A TCP proxy publishes its ports, as Docker's does."""
-    services = yaml.safe_load(COMPOSE.read_text().replace("$$", "$"))["services"]
+    services = yaml.safe_load(COMPOSE.read_text())["services"]
     built = [service["image"] for service in services.values() if "build" in service]
     assert built == list({service["image"] for service in services.values()}), f"images that are built: {built}"
     addresses = {name: f"10.89.0.{number}" for number, name in enumerate(services, 2)}
     Path("hosts").write_text("".join(f"{address} {name}\n" for name, address in addresses.items()))
     assert Job("ip link add br0 up type bridge; ip address add 10.89.0.1/24 dev br0").wait() == 0
+    # The health check leaves a file there.
+    assert Job("mount -t tmpfs tmpfs /dev/shm").wait() == 0
     jobs = {name: _start(name, service, addresses[name]) for name, service in services.items()}
     for name, job in jobs.items():
-        probe = ["nsenter", f"--target={job.process.pid}", "--net", *services[name]["healthcheck"]["test"][1:]]
+        probe = ["nsenter", f"--target={job.process.pid}", "--net", COMPOSE.parent / "healthcheck"]
         job.until(f"{name} to be healthy", lambda probe=probe: subprocess.call(probe, stderr=subprocess.DEVNULL) == 0)
         for mapping in services[name]["ports"]:
             host, published, port = mapping.split(":")

@@ -27,6 +27,7 @@ class Node:
     offset: int = 0
     user: str | None = None
     password: str | None = None
+    replicas: int = 3
 
 
 def check(nodes: list[Node]) -> None:
@@ -51,7 +52,7 @@ def _nats(node: Node, name: str) -> None:
         url = f"nats://{node.host}:{4222 + node.offset}"
         async with await nats.connect(url, user=node.user, password=node.password, allow_reconnect=False) as client:
             streams = client.jetstream(timeout=TIMEOUT)
-            await streams.add_stream(name=name, num_replicas=3)
+            await streams.add_stream(name=name, num_replicas=node.replicas)
             ack = await streams.publish(name, BODY)
             assert (await streams.get_msg(name, ack.seq)).data == BODY
 
@@ -117,7 +118,7 @@ def _kafka(node: Node, name: str) -> None:
     partitions = range(3)
     config = _kafka_config(node)
     admin = AdminClient(config)
-    admin.create_topics([NewTopic(name, len(partitions), 3)])[name].result(TIMEOUT)
+    admin.create_topics([NewTopic(name, len(partitions), node.replicas)])[name].result(TIMEOUT)
     errors = []
     producer = Producer(config | {"acks": "all"})
     for partition in partitions:
