@@ -70,6 +70,12 @@ deny: $(DENY)/installed ## check licences, duplicates and sources of dependencie
 	@.ci/need cargo
 	$(DENY)/bin/cargo-deny --locked check --config .config/deny.toml bans licenses sources
 
+# Separate from `deny`, because a new advisory must not fail an unrelated change.
+.PHONY: advisories
+advisories: $(DENY)/installed ## check dependencies against the RustSec database, which it fetches from GitHub
+	@.ci/need cargo
+	$(DENY)/bin/cargo-deny --locked check --config .config/deny.toml advisories
+
 $(DENY)/installed:
 	@.ci/conda $(@D) cargo-deny==$(notdir $(@D))
 	@touch $@

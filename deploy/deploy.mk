@@ -42,3 +42,15 @@ test-image: clients-python $(if $(ARCHIVE),,$(IMAGE_BASE) $(if $(BINARY),,build)
 	@.ci/need buildah ip openssl pgrep
 	$(AS_ROOT) env MAINSTEM_CLIENTS=$(CLIENTS) IMAGE_BASE=$(IMAGE_BASE) IMAGE_ARCHIVE=$(abspath $(ARCHIVE)) \
 	    $(CLIENTS)/python/venv/bin/python -B tests/manual $(IMAGE_BINARY) image_runs
+
+SYFT := $(CACHE)/syft/1.44.0
+
+.PHONY: sbom
+sbom: $(SYFT)/installed ## write the packaged binary's bill of materials to bin/mainstem.cdx.json
+	@.ci/need cargo python3
+	@mkdir -p bin
+	python3 deploy/package/sbom.py $(SYFT)/bin/syft >bin/mainstem.cdx.json
+
+$(SYFT)/installed:
+	@.ci/conda $(@D) syft==$(notdir $(@D))
+	@touch $@

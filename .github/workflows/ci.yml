@@ -9,13 +9,18 @@ on:
       command:
         description: What to run instead of .ci/run.
         type: string
-        required: true
+      name:
+        description: Distinguishes the calls of one workflow.
+        type: string
+      minutes:
+        description: The timeout for the command.
+        type: number
 
 permissions:
   contents: read
 
 concurrency:
-  group: ci-${{ github.ref }}
+  group: ci-${{ inputs.name || 'test' }}-${{ github.ref }}
   cancel-in-progress: ${{ github.ref != 'refs/heads/main' }}
 
 defaults:
@@ -26,7 +31,7 @@ jobs:
   test:
     runs-on: ubuntu-24.04
     # Longer than the deadline of .ci/run, which then still prints its report.
-    timeout-minutes: 100
+    timeout-minutes: ${{ inputs.minutes || 100 }}
     env:
       # Incremental state takes gigabytes, and would not fit in the cache.
       CARGO_INCREMENTAL: 0
@@ -44,6 +49,8 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
+          # The upgrade test builds an older commit.
+          fetch-depth: 0
       # make installs the other tools. zstd compresses the cache.
       - name: Prepare the container
         run: |
@@ -60,7 +67,9 @@ jobs:
         with:
           node-version: 22
       # The cached clients link to the path of one Node.js version. No restore-keys: cargo never deletes outdated artifacts.
+      # Other commands build other things, which would replace or evict this cache.
       - uses: actions/cache@v5
+        if: ${{ !inputs.command }}
         with:
           path: |
             ~/.cache/mainstem
@@ -68,15 +77,22 @@ jobs:
             /usr/local/cargo/registry/index
           key: test-${{ steps.node.outputs.node-version }}-${{ hashFiles('.github/workflows/ci.yml', 'Cargo.toml', 'Cargo.lock', '.cargo/config.toml', '.ci/lint.mk', '.ci/quick-rustc', 'tests/tools.mk', 'tests/clients/rust/Cargo.lock') }}
       - run: ${{ inputs.command || '.ci/run' }}
+      - run: make test-image BINARY=bin/mainstem
+        if: ${{ !inputs.command }}
       - uses: actions/upload-artifact@v6
         if: ${{ !cancelled() }}
         with:
-          name: test-results
-          path: bin/test-results
+          name: ${{ inputs.name || 'test' }}-results
+          path: |
+            bin/test-results
+            bin/torture
+            bin/soak
+            **/fuzz/artifacts
           if-no-files-found: ignore
           overwrite: true
 
   deny:
+    if: ${{ !inputs.command }}
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     steps:

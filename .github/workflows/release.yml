@@ -4,7 +4,7 @@ on:
   push:
     tags: ["v*"]
 
-# Only `publish` can write, and it runs no code of the repository or its dependencies.
+# Only `publish` and `pages` can write, and they run no code of the repository or its dependencies.
 permissions:
   contents: read
 
@@ -39,11 +39,64 @@ jobs:
           # Image names are lowercase.
           echo "registry=ghcr.io/${GITHUB_REPOSITORY_OWNER,,}" >>"$GITHUB_OUTPUT"
 
-  test:
+  ci:
+    needs: version
+    uses: ./.github/workflows/ci.yml
+
+  # CI runs the light tests only on the quick build, and leaves out failing disks.
+  test-all:
     needs: version
     uses: ./.github/workflows/ci.yml
     with:
+      name: test-all
       command: make test-all
+      minutes: 180
+
+  dependencies:
+    needs: version
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    env:
+      VERSION: ${{ needs.version.outputs.version }}
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - run: |
+          make advisories sbom
+          mv bin/mainstem.cdx.json "bin/mainstem-$VERSION.cdx.json"
+      - uses: actions/upload-artifact@v6
+        with:
+          name: asset-sbom
+          path: bin/mainstem-*.cdx.json
+          if-no-files-found: error
+
+  manual:
+    needs: version
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    env:
+      VERSION: ${{ needs.version.outputs.version }}
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      # A prerelease has the notes of the version that it leads to.
+      - name: Build the manual and the release's text
+        run: |
+          repository=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY
+          make docs "REPOSITORY_URL=$repository" "REF=$GITHUB_REF_NAME"
+          page=docs/releases/${VERSION%%-*}.md
+          python3 deploy/package/release_text.py "$page" "$repository/blob/$GITHUB_REF_NAME/$page" >bin/notes.md
+      - uses: actions/upload-artifact@v6
+        with:
+          name: notes
+          path: bin/notes.md
+          if-no-files-found: error
+      - uses: actions/upload-pages-artifact@v4
+        with:
+          path: bin/site
+          retention-days: 7
 
   # Both architectures are built natively, because RocksDB takes hours to compile under emulation.
   packages:
@@ -54,13 +107,15 @@ jobs:
           - { arch: amd64, runner: ubuntu-24.04 }
           - { arch: arm64, runner: ubuntu-24.04-arm }
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 120
+    timeout-minutes: 180
     # Debian 12 sets the oldest libraries that the binary is sure to run with: glibc 2.36 and libstdc++ 12.
     container: rust:1.95-bookworm
     steps:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
+      # The checkout belongs to another user than the container's, and the build asks git for the commit.
+      - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - run: make package
       - name: Install the Debian package and run its binary
         run: |
@@ -75,14 +130,14 @@ jobs:
           if-no-files-found: error
 
   image:
-    needs: version
+    needs: [version, packages]
     strategy:
       matrix:
         include:
           - { arch: amd64, runner: ubuntu-24.04 }
           - { arch: arm64, runner: ubuntu-24.04-arm }
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 120
+    timeout-minutes: 30
     env:
       ARCH: ${{ matrix.arch }}
       VERSION: ${{ needs.version.outputs.version }}
@@ -91,30 +146,32 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
-      # The second build reuses the binary of the first. The source label links the image to the repository.
-      - name: Build the image and export its symbols
+      - uses: actions/download-artifact@v7
+        with:
+          name: asset-packages-${{ matrix.arch }}
+          path: bin/packages
+      # The source label links the image to the repository.
+      - name: Build the image from the tarball's binary
         run: |
-          build() {
-            docker build --file deploy/compose/Dockerfile --build-arg "MAINSTEM_COMMIT=$GITHUB_SHA" --provenance=false "$@" .
-          }
-          build --tag "$IMAGE" \
-            --label "org.opencontainers.image.source=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" \
-            --label "org.opencontainers.image.version=$VERSION" \
-            --label "org.opencontainers.image.revision=$GITHUB_SHA"
-          build --target debug --output bin
-          tar --create --gzip --owner=0 --group=0 --file "bin/mainstem-$VERSION-image-debug-$ARCH.tar.gz" --directory bin mainstem.debug
-          docker save --output "bin/$ARCH.tar" "$IMAGE"
-      - name: Run the image's binary
-        run: docker run --rm "$IMAGE" version --verbose | grep --fixed-strings "$GITHUB_SHA"
+          tar --extract --file bin/packages/mainstem-*.tar.gz --strip-components=1 --wildcards '*/bin/mainstem'
+          label=--label=org.opencontainers.image
+          sudo make image ENGINE=buildah BINARY=bin/mainstem "IMAGE=$IMAGE" \
+            ARGS="$label.source=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY $label.version=$VERSION $label.revision=$GITHUB_SHA"
+          sudo buildah push "$IMAGE" "docker-archive:bin/$ARCH.tar:$IMAGE"
+          sudo chown "$USER" "bin/$ARCH.tar"
+      - run: make test-image "ARCHIVE=bin/$ARCH.tar"
+      - name: Run the image under Docker and Compose
+        run: |
+          docker load --input "bin/$ARCH.tar"
+          docker run --rm "$IMAGE" version --verbose | grep --fixed-strings "$GITHUB_SHA"
+          docker tag "$IMAGE" mainstem
+          export COMPOSE_FILE=deploy/compose/compose.yaml
+          trap 'docker compose logs; docker compose down --volumes' EXIT
+          docker compose up --no-build --wait --wait-timeout 180
       - uses: actions/upload-artifact@v6
         with:
           name: image-${{ matrix.arch }}
           path: bin/${{ matrix.arch }}.tar
-          if-no-files-found: error
-      - uses: actions/upload-artifact@v6
-        with:
-          name: asset-image-debug-${{ matrix.arch }}
-          path: bin/mainstem-*.tar.gz
           if-no-files-found: error
 
   chart:
@@ -140,7 +197,7 @@ jobs:
           if-no-files-found: error
 
   publish:
-    needs: [version, test, packages, image, chart]
+    needs: [version, ci, test-all, dependencies, manual, packages, image, chart]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     permissions:
@@ -162,6 +219,9 @@ jobs:
           pattern: image-*
           path: images
           merge-multiple: true
+      - uses: actions/download-artifact@v7
+        with:
+          name: notes
       - name: Push the image
         run: |
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
@@ -185,4 +245,19 @@ jobs:
         run: |
           sha256sum -- mainstem* >SHA256SUMS
           gh release create "v$VERSION" --repo "$GITHUB_REPOSITORY" --verify-tag --title "Mainstem $VERSION" \
-            --generate-notes --prerelease="$IS_PRERELEASE" ./*
+            --notes-file ../notes.md --prerelease="$IS_PRERELEASE" ./*
+
+  pages:
+    needs: [version, publish]
+    if: ${{ !contains(needs.version.outputs.version, '-') }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    permissions:
+      pages: write
+      id-token: write
+    environment:
+      name: github-pages
+      url: ${{ steps.deploy.outputs.page_url }}
+    steps:
+      - uses: actions/deploy-pages@v4
+        id: deploy
