@@ -18,6 +18,7 @@ import api_versions
 import application_tests
 import client_settings
 import clusters
+import commands
 import console
 import demo
 import edge
@@ -36,6 +37,7 @@ CASES = {
     "compose_serves_five_protocols": clusters.compose,
     "image_keeps_its_data_directory": clusters.image_data_directory,
     "getting_started_commands_run": lambda: pages.run("docs/start/getting-started.md"),
+    "commands_suit_terminals_and_pipes": commands.run,
     "demo_order_crosses_five_protocols": demo.order,
     "edge_readings_survive_an_outage": edge.outage,
     "site_fails_over_and_back": sites.mirrors_and_backups,

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use mainstem_cli::{errln, output};
 use mainstem_storage::{Options, Storage, StorageError};
 
 use crate::exit::{Exit, Failure};
@@ -33,7 +34,7 @@ pub fn run(doctor: &Doctor) -> Result<Exit, Failure> {
         ..Options::for_dir(dir)
     };
     let report = mainstem_storage::doctor::check(dir, &options).map_err(|error| failure(&error))?;
-    print!("{report}");
+    output::print(&report.to_string())?;
     if doctor.accept_loss {
         return accept_loss(dir, options);
     }
@@ -72,9 +73,9 @@ fn accept_loss(dir: &Path, options: Options) -> Result<Exit, Failure> {
         .map_err(|error| Failure::new(Exit::OsError, format!("cannot start: {error}")))?;
     let accepting = mainstem_streams::accept_loss(&store);
     let messages = runtime.block_on(accepting).map_err(|error| failure(&error))?;
-    messages.iter().for_each(|line| eprintln!("{line}"));
+    messages.iter().for_each(|line| errln!("{line}"));
     store.close().map_err(|error| failure(&error))?;
-    eprintln!("{} repaired: lost data was discarded", dir.display());
+    errln!("{} repaired: lost data was discarded", dir.display());
     Ok(Exit::Ok)
 }
 

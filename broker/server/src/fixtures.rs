@@ -4,6 +4,7 @@ use std::io::{BufWriter, ErrorKind, Write as _};
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use mainstem_cli::errln;
 
 use crate::exit::{Exit, Failure};
 
@@ -38,9 +39,7 @@ enum Verb {
 pub fn run(Fixtures { verb }: &Fixtures) -> Result<Exit, Failure> {
     let (Verb::Check { paths } | Verb::Preview { paths, .. }) = verb;
     let loaded = mainstem_fixtures::load(paths);
-    loaded
-        .warnings()
-        .for_each(|warning| eprintln!("warning: {warning}"));
+    loaded.warnings().for_each(|warning| errln!("warning: {warning}"));
     let lines = loaded.errors();
     let summary = loaded.summary();
     if !lines.is_empty() {

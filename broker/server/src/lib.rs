@@ -1,5 +1,11 @@
 //! The `mainstem` program. The package in `main/` links it into a binary.
 
+#![deny(
+    clippy::print_stdout,
+    clippy::print_stderr,
+    reason = "they panic on a closed pipe: use `output`"
+)]
+
 mod cli;
 mod command_list;
 mod doctor;
@@ -12,11 +18,10 @@ mod start;
 mod users;
 
 use std::ffi::OsString;
-use std::io::Write as _;
 use std::path::Path;
 use std::process::ExitCode;
 
-use mainstem_cli::{self as client, exit};
+use mainstem_cli::{self as client, errln, exit, output};
 use mainstem_config::options::{Options, Personality};
 use mainstem_config::{self as config, nats_server};
 use mainstem_core::profile::BUILD_WARNING;
@@ -42,7 +47,7 @@ fn run(args: &[OsString], commit: &str) -> Result<ExitCode, Failure> {
         Action::Serve(command) => serve(command, commit),
         Action::Bench(args) => {
             if let Some(warning) = BUILD_WARNING {
-                eprintln!("warning: {warning}");
+                errln!("warning: {warning}");
             }
             mainstem_load::cli::run(*args)
                 .map(|()| Exit::Ok.into())
@@ -75,10 +80,10 @@ fn serve(Serve { sources, mode }: Serve, commit: &str) -> Result<ExitCode, Failu
         Mode::Print => print(&config::effective_yaml(&options)),
         Mode::Check => {
             for warning in options.warnings.iter().chain(&start::fixture_warnings(&options)) {
-                eprintln!("warning: {warning}");
+                errln!("warning: {warning}");
             }
             start::check(&options).map_err(|error| Failure::new(error.exit(), error.to_string()))?;
-            eprintln!("the configuration is valid");
+            errln!("the configuration is valid");
             Ok(Exit::Ok.into())
         }
         Mode::Run => run_broker(
@@ -112,14 +117,8 @@ fn run_broker(options: Options, reload: Reload, commit: &str) -> Result<ExitCode
 }
 
 fn print(text: &str) -> Result<ExitCode, Failure> {
-    let mut out = std::io::stdout().lock();
-    match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
-        Ok(()) => Ok(Exit::Ok.into()),
-        Err(error) => Err(Failure::new(
-            Exit::IoError,
-            format!("cannot write to standard output: {error}"),
-        )),
-    }
+    output::print(text)?;
+    Ok(Exit::Ok.into())
 }
 
 fn nats_server(args: &[OsString], commit: &str) -> Result<ExitCode, Failure> {
@@ -134,7 +133,7 @@ fn nats_server(args: &[OsString], commit: &str) -> Result<ExitCode, Failure> {
         Ok(nats_server::Command::Print(text, code)) => print(&text).map(|_| ExitCode::from(code)),
         Ok(nats_server::Command::TestConfig(line, options)) => match start::check(&options) {
             Ok(()) => {
-                eprintln!("{line}");
+                errln!("{line}");
                 Ok(Exit::Ok.into())
             }
             Err(error) => Ok(nats_server::Failure::new(&error.to_string()).print()),

@@ -51,6 +51,10 @@ fn print(report: &Report, as_json: bool) -> Result<()> {
     } else {
         report.to_string()
     };
-    writeln!(std::io::stdout().lock(), "{text}")?;
+    if let Err(error) = writeln!(std::io::stdout().lock(), "{text}")
+        && error.kind() != std::io::ErrorKind::BrokenPipe
+    {
+        return Err(error.into());
+    }
     report.check()
 }

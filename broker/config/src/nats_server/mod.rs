@@ -48,6 +48,7 @@ mod users;
 mod websocket;
 
 use std::ffi::OsString;
+use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -118,8 +119,9 @@ impl Failure {
 
     /// Prints both texts and returns the exit code.
     pub fn print(&self) -> ExitCode {
-        eprintln!("{}", self.message);
-        print!("{}", self.output);
+        // A closed pipe must not change the exit code.
+        let _ = writeln!(std::io::stderr(), "{}", self.message);
+        let _ = write!(std::io::stdout(), "{}", self.output);
         ExitCode::from(self.exit_code)
     }
 }

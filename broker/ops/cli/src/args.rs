@@ -210,8 +210,11 @@ pub struct Stream {
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum StreamVerb {
-    /// List streams
+    /// List streams. On a terminal, the table omits those behind topics, queues, buckets and the broker's own state
     Ls {
+        /// Omit no stream on a terminal either
+        #[arg(long, short)]
+        all: bool,
         /// Names only
         #[arg(long)]
         names: bool,

@@ -20,7 +20,7 @@ use tokio::time::timeout;
 
 use crate::args::Client;
 use crate::jetstream::{self, Refusal};
-use crate::{Server, escape, print};
+use crate::{Server, errln, escape, print};
 
 /// Extra time per transfer step, added to `--timeout`: the server may wait for elections, and one chunk can hold a thousand
 /// streams.
@@ -330,7 +330,7 @@ fn summary(verifier: &Verifier, archive_bytes: u64) -> Result<Summary> {
 
 fn report(as_json: bool, verb: &str, summary: &Summary) -> Result<()> {
     for warning in &summary.warnings {
-        eprintln!("warning: {}", escape::text(warning));
+        errln!("warning: {}", escape::text(warning));
     }
     if as_json {
         return print::json(&json!(summary));

@@ -13,6 +13,7 @@ use super::status::{
     shared_names,
 };
 use super::{Server, print};
+use crate::{errln, output};
 
 impl Server {
     pub(super) async fn cluster(&self, command: Cluster) -> Result<()> {
@@ -22,7 +23,7 @@ impl Server {
                 self.node_command("DRAIN", json!({ "node": node })).await?;
                 if !no_wait {
                     self.await_node(&node, &["drained"]).await?;
-                    eprintln!("{node} is drained");
+                    errln!("{node} is drained");
                 }
                 Ok(())
             }
@@ -38,7 +39,7 @@ impl Server {
                     if !force {
                         self.await_node(&node, &[]).await?;
                     }
-                    eprintln!("{node} was removed from the cluster");
+                    errln!("{node} was removed from the cluster");
                 }
                 Ok(())
             }
@@ -84,7 +85,7 @@ impl Server {
 }
 
 fn print_status(status: &Status) -> Result<()> {
-    let mut out = std::io::stdout().lock();
+    let mut out = output::stdout();
     let none = || "none".to_owned();
     writeln!(out, "Cluster {}", status.cluster)?;
     writeln!(

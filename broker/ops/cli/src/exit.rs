@@ -3,6 +3,8 @@
 use std::io;
 use std::process::ExitCode;
 
+use crate::errln;
+
 /// Process exit code, numbered as in sysexits.h.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
@@ -75,7 +77,7 @@ impl Failure {
     /// Prints the lines to standard error and returns the code.
     pub fn print(&self) -> ExitCode {
         for line in &self.lines {
-            eprintln!("{line}");
+            errln!("{line}");
         }
         self.exit.into()
     }

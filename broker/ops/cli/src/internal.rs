@@ -4,10 +4,10 @@ use anyhow::{Context as _, Result, bail};
 use mainstem_core::reserved;
 use mainstem_streams_model::kind::{StreamKind, TOPIC_KEY};
 
-use crate::Server;
 use crate::errors::Denied;
 use crate::jetstream::STREAM_NOT_FOUND;
 use crate::response::none_if;
+use crate::{Server, errln};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
@@ -51,9 +51,7 @@ impl Server {
         match none_if(STREAM_NOT_FOUND, info.await) {
             // Proceed if STREAM.INFO is denied: deleting or purging a stream must not need that permission as well.
             Err(error) if error.is::<Denied>() => {
-                eprintln!(
-                    "warning: without permission for STREAM.INFO, a topic's partition is not recognized"
-                );
+                errln!("warning: without permission for STREAM.INFO, a topic's partition is not recognized");
                 Ok(false)
             }
             info => Ok(info?.is_some_and(|info| info.config.metadata.contains_key(TOPIC_KEY))),

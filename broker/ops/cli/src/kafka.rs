@@ -9,6 +9,7 @@ use super::admin_request::{NodeResponse, warn_if_incomplete};
 use super::args::Client;
 use super::response::WithJson;
 use super::{Server, escape, print};
+use crate::{errln, output};
 
 #[derive(Debug, Args)]
 pub struct Kafka {
@@ -105,18 +106,18 @@ impl Server {
                     .flat_map(|group| &group.partitions)
                     .map(PartitionLag::row);
                 let titles = ["TOPIC", "PARTITION", "OFFSET", "END", "LAG"];
-                print::table(&mut std::io::stdout().lock(), &titles, rows.collect())?;
+                print::table(&mut output::stdout(), &titles, rows.collect())?;
             }
             None => {
                 let rows = groups.iter().map(|group| group.row());
                 let titles = ["ACCOUNT", "GROUP", "PROTOCOL", "STATE", "MEMBERS", "LAG"];
-                print::table(&mut std::io::stdout().lock(), &titles, rows.collect())?;
+                print::table(&mut output::stdout(), &titles, rows.collect())?;
             }
         }
         for group in &groups {
             if let count @ 1.. = group.unavailable_partitions {
                 let name = escape::text(&group.group);
-                eprintln!("warning: the lag of group {name} omits unavailable partitions: {count}");
+                errln!("warning: the lag of group {name} omits unavailable partitions: {count}");
             }
         }
         ensure!(

@@ -17,7 +17,7 @@ use super::stream::{nanos_of_millis, without_nulls};
 use super::{Server, confirm, escape, print};
 
 /// Name prefix of the streams that back key-value buckets.
-const BUCKET_STREAM_PREFIX: &str = "KV_";
+pub(super) const BUCKET_STREAM_PREFIX: &str = "KV_";
 
 impl Server {
     pub(super) async fn kv(&self, command: Kv) -> Result<()> {

@@ -8,6 +8,7 @@ use super::args::Client;
 use super::monitoring::Report;
 use super::response::WithJson;
 use super::{Server, print};
+use crate::output;
 
 #[derive(Clone, Debug, Args)]
 pub struct Leaf {
@@ -82,11 +83,7 @@ impl Server {
         if self.as_json {
             print::json(&all)
         } else {
-            print::table(
-                &mut std::io::stdout().lock(),
-                &TITLES,
-                all.iter().map(row).collect(),
-            )
+            print::table(&mut output::stdout(), &TITLES, all.iter().map(row).collect())
         }
     }
 }

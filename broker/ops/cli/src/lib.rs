@@ -3,6 +3,12 @@
 //!
 //! The broker shares the exit codes in [`exit`].
 
+#![deny(
+    clippy::print_stdout,
+    clippy::print_stderr,
+    reason = "they panic on a closed pipe: use `output`"
+)]
+
 pub mod admin;
 mod admin_request;
 pub mod amqp;
@@ -29,6 +35,7 @@ pub mod migrate;
 mod monitoring;
 pub mod mqtt;
 mod nodes;
+pub mod output;
 pub mod password;
 mod position;
 mod print;
@@ -274,7 +281,7 @@ async fn connect_to(client: &Client, url: &ServerUrl) -> Result<Server> {
                     errors::record(&refused, error.to_string());
                 }
                 Event::Disconnected => disconnected.send_replace(()),
-                Event::SlowConsumer(_) => eprintln!("a message was dropped: the output is too slow"),
+                Event::SlowConsumer(_) => errln!("a message was dropped: the output is too slow"),
                 _ => {}
             }
             async {}
@@ -292,7 +299,7 @@ async fn connect_to(client: &Client, url: &ServerUrl) -> Result<Server> {
         explicit => explicit,
     };
     if password.as_deref().is_some_and(secret::is_padded) {
-        eprintln!("the password begins or ends with whitespace or invisible characters");
+        errln!("the password begins or ends with whitespace or invisible characters");
     }
     match (user, password) {
         (Some(user), password) => {
@@ -339,17 +346,16 @@ fn is_broken_pipe(error: &anyhow::Error) -> bool {
     io.is_some_and(|error| error.kind() == std::io::ErrorKind::BrokenPipe)
 }
 
-/// Prompts for confirmation of a destructive action, unless `forced`. Fails if standard input is not a terminal.
+/// Prompts for confirmation of a destructive action, unless `forced`. Fails if there is no terminal to ask on.
 fn confirm(forced: bool, prompt: &str) -> Result<()> {
     if forced {
         return Ok(());
     }
-    if !std::io::stdin().is_terminal() {
+    if !std::io::stdin().is_terminal()
+        || write!(std::io::stderr(), "{}? (y/N) ", escape::text(prompt)).is_err()
+    {
         bail!("{prompt} needs --force");
     }
-    let mut errors = std::io::stderr().lock();
-    write!(errors, "{}? (y/N) ", escape::text(prompt))?;
-    errors.flush()?;
     let mut answer = String::new();
     std::io::stdin().read_line(&mut answer)?;
     match answer.trim() {

@@ -7,6 +7,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::{Server, escape, print};
+use crate::errln;
 
 /// How often the command polls the progress of a node's leadership transfers.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -31,11 +32,9 @@ impl Server {
         if !no_wait {
             status = self.await_handover(node, status).await?;
         }
-        eprintln!(
-            "{node} is in maintenance until it restarts, or `mainstem cluster maintenance {node} --end`"
-        );
+        errln!("{node} is in maintenance until it restarts, or `mainstem cluster maintenance {node} --end`");
         if !status.immovable.is_empty() {
-            eprintln!(
+            errln!(
                 "only {node} can lead these, so they are unavailable while it is stopped: {}",
                 escape::text(&status.immovable.join(", "))
             );
@@ -45,7 +44,7 @@ impl Server {
 
     pub(super) async fn end_maintenance(&self, node: &str) -> Result<()> {
         self.maintenance_request(node, Some(false)).await?;
-        eprintln!("ended the maintenance of {node}");
+        errln!("ended the maintenance of {node}");
         Ok(())
     }
 
@@ -55,7 +54,7 @@ impl Server {
         let mut progress_at = Instant::now();
         while let leading @ 1.. = status.leading {
             if leading < fewest {
-                eprintln!(
+                errln!(
                     "{node} leads {}",
                     print::count(leading, "replicated group", "replicated groups")
                 );

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use super::jetstream::{self, Refusal};
 use super::response::WithJson;
 use super::{Server, escape, print};
+use crate::errln;
 
 /// Interval between progress requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -119,7 +120,7 @@ impl ProgressReporter {
     /// Prints the message with its figures if it differs from the last one, or if `REPEAT_INTERVAL` has passed.
     fn report(&mut self, text: String, figures: &str) {
         if text != self.last || self.printed_at.elapsed() >= REPEAT_INTERVAL {
-            eprintln!("{text}{figures}");
+            errln!("{text}{figures}");
             self.last = text;
             self.printed_at = Instant::now();
         }
@@ -311,19 +312,19 @@ impl Server {
             let step: RebalanceStep = self.node_request("REBALANCE", &json!({})).await?;
             if let Some(group) = step.began {
                 moved += 1;
-                eprintln!("moving group {group}");
+                errln!("moving group {group}");
             } else if let Some(stream) = step.stream {
                 moved_streams += 1;
-                eprintln!("moving stream {stream} to another leader");
+                errln!("moving stream {stream} to another leader");
             } else if step.moving == 0 {
                 // The count of groups stays the last line, for scripts that read it.
                 if moved_streams > 0 {
-                    eprintln!(
+                    errln!(
                         "{} moved",
                         print::count(moved_streams, "stream was", "streams were")
                     );
                 }
-                eprintln!("{moved} groups were moved");
+                errln!("{moved} groups were moved");
                 return Ok(());
             }
             tokio::time::sleep(POLL_INTERVAL).await;

@@ -7,9 +7,9 @@ use anyhow::Result;
 use async_nats::jetstream::kv::{Entry, Operation};
 use serde_json::{Value, json};
 
-use crate::escape;
 pub use crate::escape::cell as text;
 use crate::message::{StoredMessage, put_headers, put_text_and_bytes, rfc3339};
+use crate::{escape, output};
 
 /// Formats an array as a comma-separated list.
 pub fn list(value: &Value) -> String {
@@ -75,7 +75,7 @@ pub fn duration(value: &Value) -> String {
 
 pub fn json(value: &impl serde::Serialize) -> Result<()> {
     let text = escape::json(&serde_json::to_string_pretty(value)?);
-    Ok(writeln!(std::io::stdout().lock(), "{text}")?)
+    Ok(writeln!(output::stdout(), "{text}")?)
 }
 
 /// Prints a table, with each column as wide as its widest cell.
@@ -106,14 +106,15 @@ pub fn table(out: &mut impl Write, titles: &[&str], rows: Vec<Vec<String>>) -> R
 /// Prints aligned name and value pairs, one per line.
 pub fn pairs(rows: &[(&str, String)]) -> Result<()> {
     let width = rows.iter().map(|(name, _)| name.len()).max().unwrap_or_default();
-    let mut out = std::io::stdout().lock();
+    let mut out = output::stdout();
     for (name, value) in rows {
         writeln!(out, "{name:width$}  {}", escape::text(value))?;
     }
     Ok(())
 }
 
-/// Prints one line: `fields` if `as_json` is set, otherwise `text`.
+/// Prints one line: `fields` if `as_json` is set, otherwise `text`. A closed pipe is an error, which ends a command that follows
+/// messages.
 pub fn line(as_json: bool, fields: &Value, text: &str) -> Result<()> {
     let line = if as_json {
         escape::json(&fields.to_string())

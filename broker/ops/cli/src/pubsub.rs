@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use crate::args::Client;
 use crate::lines::{FailedLine, Line};
 use crate::message::{headers_of, put_bytes, put_headers};
-use crate::{Server, escape, print};
+use crate::{Server, errln, escape, print};
 
 #[derive(Debug, Args)]
 pub struct Pub {
@@ -141,7 +141,7 @@ impl Server {
                 None => self.client.subscribe(subject.clone()).await?,
             };
             self.await_round_trip().await?;
-            eprintln!("subscribed to {}", escape::text(&subject));
+            errln!("subscribed to {}", escape::text(&subject));
             let mut disconnects = self.disconnects.clone();
             let mut left = count.unwrap_or(u64::MAX);
             while left > 0 {
@@ -153,7 +153,7 @@ impl Server {
                         left -= 1;
                     }
                     Ok(()) = disconnects.changed() => {
-                        eprintln!("reconnecting, so messages may be missed: the connection failed, or a header was not UTF-8");
+                        errln!("reconnecting, so messages may be missed: the connection failed, or a header was not UTF-8");
                     }
                 }
             }

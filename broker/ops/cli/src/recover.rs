@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use crate::RequestRecovery;
 use crate::exit::{Exit, Failure};
+use crate::{RequestRecovery, errln};
 
 const WARNING: &str = "At its next start this node becomes a single-node cluster. Acknowledged writes that it lacks are lost, and unacknowledged
 writes may appear. The other nodes are removed and can rejoin only with empty data directories. Keep their old directories:
@@ -29,6 +29,6 @@ pub(super) fn schedule(
     }
     request_recovery(directory)
         .map_err(|error| Failure::new(Exit::IoError, format!("{}: {error}", directory.display())))?;
-    eprintln!("{WARNING}\nRecovery is scheduled: start the node now");
+    errln!("{WARNING}\nRecovery is scheduled: start the node now");
     Ok(Exit::Ok)
 }

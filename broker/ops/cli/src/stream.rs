@@ -1,13 +1,14 @@
 //! `mainstem stream`.
 
 use std::cmp::Ordering;
-use std::io::Write as _;
+use std::io::{IsTerminal as _, Write as _};
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
 use async_nats::jetstream;
 use async_nats::jetstream::consumer::{DeliverPolicy, pull};
 use futures_util::StreamExt as _;
+use mainstem_streams_model::kind::{StreamKind, TOPIC_KEY};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
@@ -17,9 +18,11 @@ use super::args::{
 };
 use super::internal::Change;
 use super::jetstream::{Page, StreamInfo};
+use super::kv::BUCKET_STREAM_PREFIX;
 use super::message::{Delivery, has_binary};
 use super::response::WithJson;
 use super::{Server, confirm, escape, print, stream_flow};
+use crate::{errln, output};
 
 /// Fields of a stream configuration, by their JetStream names.
 type Settings = Map<String, Value>;
@@ -33,10 +36,18 @@ pub struct Purged {
 impl Server {
     pub(super) async fn stream(&self, command: Stream) -> Result<()> {
         match command.verb {
-            StreamVerb::Ls { names: true, subject } => {
-                self.print_lines(&self.list_streams::<String>("NAMES", subject).await?)
+            StreamVerb::Ls {
+                names: true, subject, ..
+            } => self.print_lines(&self.list_streams::<String>("NAMES", subject).await?),
+            StreamVerb::Ls { subject, all, .. } => {
+                let shows_all = all || self.as_json || subject.is_some() || !std::io::stdout().is_terminal();
+                let streams = self.list_streams("LIST", subject).await?;
+                if shows_all {
+                    self.print_streams(&streams)
+                } else {
+                    self.print_plain_streams(streams)
+                }
             }
-            StreamVerb::Ls { subject, .. } => self.print_streams(&self.list_streams("LIST", subject).await?),
             StreamVerb::Info { name } => self.print_info(&self.stream_info(&name).await?),
             StreamVerb::Create(create) => {
                 let info = self
@@ -133,9 +144,27 @@ impl Server {
         if self.as_json {
             return print::json(&lines);
         }
-        let mut out = std::io::stdout().lock();
+        let mut out = output::stdout();
         for line in lines {
             writeln!(out, "{}", escape::text(line.as_ref()))?;
+        }
+        Ok(())
+    }
+
+    /// Prints the streams that were created as streams, and says where to find the others.
+    fn print_plain_streams(&self, mut streams: Vec<WithJson<StreamInfo>>) -> Result<()> {
+        let total = streams.len();
+        streams.retain(|info| {
+            let name = &info.config.name;
+            let kind = StreamKind::classify(name, info.config.metadata.contains_key(TOPIC_KEY));
+            kind == StreamKind::Plain && !name.starts_with(BUCKET_STREAM_PREFIX)
+        });
+        self.print_streams(&streams)?;
+        if streams.len() < total {
+            errln!(
+                "note: --all shows {} more, for topics, queues, buckets and the broker's own state",
+                total - streams.len()
+            );
         }
         Ok(())
     }
@@ -155,7 +184,7 @@ impl Server {
             ]
         });
         let titles = ["NAME", "STORAGE", "MESSAGES", "SIZE", "CONSUMERS", "SUBJECTS"];
-        print::table(&mut std::io::stdout().lock(), &titles, rows.collect())
+        print::table(&mut output::stdout(), &titles, rows.collect())
     }
 
     fn print_info(&self, info: &WithJson<StreamInfo>) -> Result<()> {

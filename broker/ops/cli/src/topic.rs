@@ -17,7 +17,7 @@ use crate::lines::{FailedLine, Line};
 use crate::message::{Header, put_bytes, put_headers};
 use crate::pubsub::Content;
 use crate::response::WithJson;
-use crate::{Server, confirm, print};
+use crate::{Server, confirm, output, print};
 
 const PREFIX: &str = "$JS.API.TOPIC.";
 /// Maximum record value size: its Base64 encoding must fit in an admin request.
@@ -97,17 +97,19 @@ pub struct Settings {
     /// Number of partitions
     #[arg(long, value_name = "count")]
     partitions: Option<i32>,
-    /// A topic setting, such as retention.ms=60000; an empty value restores the default
+    /// A topic setting, such as retention.ms=7d or retention.bytes=1GB; an empty value restores the default
     #[arg(long, value_name = "name=value", value_parser = setting)]
     config: Vec<(String, Option<String>)>,
 }
 
 fn setting(text: &str) -> Result<(String, Option<String>)> {
     let (name, value) = text.split_once('=').context("expected name=value")?;
-    let value = match units::parse_duration_ms(value) {
-        Ok(ms) if name.ends_with(".ms") => ms.to_string(),
-        _ => value.to_owned(),
+    let number = match name.rsplit_once('.') {
+        Some((_, "ms")) => units::parse_duration_ms(value).ok(),
+        Some((_, "bytes")) => units::parse_size(value).ok(),
+        _ => None,
     };
+    let value = number.map_or_else(|| value.to_owned(), |number| number.to_string());
     Ok((name.into(), Some(value).filter(|value| !value.is_empty())))
 }
 
@@ -306,7 +308,7 @@ impl Server {
             ]
         });
         print::table(
-            &mut std::io::stdout().lock(),
+            &mut output::stdout(),
             &["TOPIC", "PARTITIONS", "REPLICAS"],
             rows.collect(),
         )
@@ -319,7 +321,7 @@ impl Server {
         if self.as_json {
             return print::json(&info);
         }
-        let mut out = std::io::stdout().lock();
+        let mut out = output::stdout();
         let rows = info.partitions.iter();
         let rows = rows.map(|one| {
             vec![

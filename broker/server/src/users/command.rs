@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use mainstem_auth::scram::{MAX_ITERATIONS, MIN_ITERATIONS, Mechanism, Verifier};
+use mainstem_cli::errln;
 use mainstem_config::users::line::{ADMINISTRATOR, Line, is_field, name_of, option_of};
 
 use super::edit::edit;
@@ -140,7 +141,7 @@ fn edit_file(file: Option<&Path>, verb: &FileVerb) -> Result<Exit, Failure> {
         }),
     };
     result.map_err(|error| error.failure(file))?;
-    eprintln!("users file updated; send SIGHUP to a running broker to reload it");
+    errln!("users file updated; send SIGHUP to a running broker to reload it");
     Ok(Exit::Ok)
 }
 
@@ -155,7 +156,7 @@ fn warn_of_new_names(text: &str, new: &Line<'_>) {
         .filter(|name| *name != ADMINISTRATOR && lines().all(|line| line.role != new.role));
     for (name, key) in [(account, "auth.accounts"), (role, "auth.roles")] {
         if let Some(name) = name {
-            eprintln!(
+            errln!(
                 "note: the broker rejects this file unless {key} defines {name:?}; check with `mainstem serve --check-config`"
             );
         }

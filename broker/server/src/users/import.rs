@@ -4,6 +4,7 @@ use std::io::{self, Write as _};
 use std::path::Path;
 
 use clap::Args;
+use mainstem_cli::errln;
 use mainstem_cli::import::mosquitto::{Import, ROLE_PREFIX, Source};
 use mainstem_config as config;
 use mainstem_config::users::line::{Line, name_of};
@@ -68,9 +69,9 @@ pub fn run(args: &ImportArgs, file: &Path) -> Result<Exit, Failure> {
     })
     .map_err(write_failure)?;
     for warning in &import.warnings {
-        eprintln!("warning: {warning}");
+        errln!("warning: {warning}");
     }
-    eprintln!(
+    errln!(
         "{} users written to {}; add the printed section to the configuration",
         import.users.len(),
         file.display()

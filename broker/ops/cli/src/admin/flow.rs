@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::{Api, table, warn};
 use crate::amqp::args::{AccountArgs, typed_header};
-use crate::{Server, escape};
+use crate::{Server, errln, escape, output};
 
 #[derive(Debug, Args)]
 pub struct Flow {
@@ -109,11 +109,14 @@ impl Server {
         }
         let headers = Value::from_iter(args.headers).to_string();
         let params = json!({"kind": args.kind, "name": args.name, "key": args.key, "headers": headers});
-        let print = |graph: &Graph| Ok(std::io::stdout().lock().write_all(graph.tree().as_bytes())?);
+        let print = |graph: &Graph| Ok(output::stdout().write_all(graph.tree().as_bytes())?);
         let graph = api.show("FLOW.INFO", &params, print).await?;
         graph.warnings.iter().for_each(|warning| warn(warning));
+        if args.kind.as_deref() == Some("topic") && args.key.is_none() && !graph.warnings.is_empty() {
+            errln!("note: this is the flow of a record without a key; --key shows that of a record with one");
+        }
         if graph.edges.is_empty() {
-            eprintln!("the message goes no further");
+            errln!("the message goes no further");
         }
         Ok(())
     }

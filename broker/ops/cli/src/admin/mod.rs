@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::response::WithJson;
-use crate::{Server, escape, print};
+use crate::{Server, errln, escape, output, print};
 
 const PREFIX: &str = "$JS.API.ADMIN.";
 /// The header that marks each message of a multi-part response, except the last.
@@ -188,7 +188,7 @@ impl Api<'_> {
 }
 
 fn table(titles: &[&str], rows: impl Iterator<Item = Vec<String>>) -> Result<()> {
-    print::table(&mut std::io::stdout().lock(), titles, rows.collect())
+    print::table(&mut output::stdout(), titles, rows.collect())
 }
 
 /// Prints a table after a blank line, unless it has no rows.
@@ -196,7 +196,7 @@ fn section(titles: &[&str], rows: impl ExactSizeIterator<Item = Vec<String>>) ->
     if rows.len() == 0 {
         return Ok(());
     }
-    print::line(false, &Value::Null, "")?;
+    output::print("\n")?;
     table(titles, rows)
 }
 
@@ -214,10 +214,10 @@ pub(crate) fn joined(items: impl IntoIterator<Item = impl Display>) -> String {
 
 /// Reports the outcome of a change on standard error.
 pub(crate) fn note(line: &str) -> Result<()> {
-    eprintln!("{}", escape::text(line));
+    errln!("{}", escape::text(line));
     Ok(())
 }
 
 pub(crate) fn warn(line: &str) {
-    eprintln!("warning: {}", escape::text(line));
+    errln!("warning: {}", escape::text(line));
 }

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::{Api, ListArgs, Refusal, Row, joined, note, warn};
 use crate::amqp::args::AccountArgs;
-use crate::{Server, confirm, escape, print, text};
+use crate::{Server, confirm, escape, output, print, text};
 
 const INHERIT: &str = "inherit";
 const LEVELS: [&str; 8] = [
@@ -312,11 +312,11 @@ fn print_schema(info: &SchemaInfo) -> Result<()> {
     ]);
     print::pairs(&pairs)?;
     let schema = escape::lines(&info.schema.trim_end().replace('\t', "    "));
-    Ok(writeln!(std::io::stdout().lock(), "\n{schema}")?)
+    Ok(writeln!(output::stdout(), "\n{schema}")?)
 }
 
 fn print_verdict(verdict: &Verdict) -> Result<()> {
-    let mut out = std::io::stdout().lock();
+    let mut out = output::stdout();
     for reason in &verdict.reasons {
         writeln!(out, "{}", escape::text(reason))?;
     }

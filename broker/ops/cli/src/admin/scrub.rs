@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::{Api, joined, note, or_dash, section, table, warn};
 use crate::response::WithJson;
-use crate::{Server, confirm, escape, print};
+use crate::{Server, confirm, errln, escape, print};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
@@ -177,7 +177,7 @@ async fn await_scrub(api: &Api<'_>, mut report: WithJson<Report>) -> Result<With
     let not_started = report.missing.clone();
     let mut last_running = Instant::now();
     let mut last_printed = Instant::now();
-    eprintln!(
+    errln!(
         "scrubbing {}; this continues if you interrupt the command",
         print::count(report.nodes.len() as u64, "node", "nodes")
     );

@@ -273,12 +273,17 @@ pub(crate) fn argument(text: &str) -> Result<(String, Value), String> {
     Ok((name.to_owned(), parsed))
 }
 
-/// Like [`argument`], and those in milliseconds also take a unit.
+/// Like [`argument`], and those in milliseconds or bytes also take a unit.
 fn queue_argument(text: &str) -> Result<(String, Value), String> {
     let (name, value) = parse_pair(text)?;
-    match (name.trim_start_matches("x-"), units::parse_duration_ms(value)) {
-        ("message-ttl" | "expires", Ok(ms)) => Ok((name.to_owned(), ms.into())),
-        _ => argument(text),
+    let number = match name.trim_start_matches("x-") {
+        "message-ttl" | "expires" => units::parse_duration_ms(value).ok(),
+        "max-length-bytes" | "stream-max-segment-size-bytes" => units::parse_size(value).ok(),
+        _ => None,
+    };
+    match number {
+        Some(number) => Ok((name.to_owned(), number.into())),
+        None => argument(text),
     }
 }
 

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use super::args::{Definitions, DefinitionsVerb};
 use super::queue::QueueInfo;
 use crate::import::rabbitmq::{self, DEFAULT_VHOST, items, vhost_of};
-use crate::{Server, escape, print};
+use crate::{Server, errln, escape, output, print};
 
 /// Each kind of definition with the request that creates it, in import order.
 const DEFINITION_KINDS: [(&str, &str); 4] = [
@@ -49,7 +49,7 @@ impl Server {
                     Some(path) => {
                         fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))
                     }
-                    None => Ok(std::io::stdout().lock().write_all(text.as_bytes())?),
+                    None => Ok(output::stdout().write_all(text.as_bytes())?),
                 }
             }
         }
@@ -111,7 +111,7 @@ impl Server {
                     }
                     Err(error) => {
                         failed += 1;
-                        eprintln!("{}: {error:#}", describe(kind, item));
+                        errln!("{}: {error:#}", describe(kind, item));
                     }
                 }
             }
@@ -125,7 +125,7 @@ impl Server {
             .collect();
         let users = rabbitmq::auth_yaml(definitions, &accounts, &mut warnings);
         for warning in &warnings {
-            eprintln!("warning: {warning}");
+            errln!("warning: {warning}");
         }
         if self.as_json {
             let done = json!({
@@ -134,12 +134,12 @@ impl Server {
             });
             print::json(&done)?;
         } else {
-            eprintln!(
+            errln!(
                 "{queues} queues, {exchanges} exchanges, {bindings} bindings and {policies} policies imported"
             );
             if !users.is_empty() {
-                eprintln!("to import the users, add this to the configuration:");
-                std::io::stdout().lock().write_all(users.as_bytes())?;
+                errln!("to import the users, add this to the configuration:");
+                output::stdout().write_all(users.as_bytes())?;
             }
         }
         match failed {

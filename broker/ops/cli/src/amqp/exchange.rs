@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::args::{Binding, Exchange, ExchangeVerb};
 use super::{Arguments, arguments_cell, flags_cell};
 use crate::response::WithJson;
-use crate::{Server, confirm, escape, print};
+use crate::{Server, confirm, escape, output, print};
 
 /// An exchange, with the fields of RabbitMQ's definitions.
 #[derive(Default, Deserialize, Serialize)]
@@ -134,7 +134,7 @@ impl Server {
             ]
         });
         let titles = ["EXCHANGE", "TYPE", "KIND", "ARGUMENTS"];
-        print::table(&mut std::io::stdout().lock(), &titles, rows.collect())
+        print::table(&mut output::stdout(), &titles, rows.collect())
     }
 
     async fn show_exchange(&self, account: Option<&str>, name: &str) -> Result<()> {
@@ -164,7 +164,7 @@ impl Server {
                 .chain([arguments_cell(&binding.arguments)])
                 .collect()
         });
-        let mut out = std::io::stdout().lock();
+        let mut out = output::stdout();
         writeln!(out)?;
         let titles = ["DESTINATION", "TYPE", "KEY", "ARGUMENTS"];
         print::table(&mut out, &titles, rows.collect())

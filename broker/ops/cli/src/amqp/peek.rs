@@ -11,8 +11,8 @@ use serde::Deserialize;
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::Server;
 use crate::message::StoredMessage;
+use crate::{Server, errln};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -84,9 +84,7 @@ impl Server {
         let has_delivered = consumer.num_ack_pending > 0;
         let mut first = 1;
         if has_delivered && self.has_unacknowledged(queue).await? {
-            eprintln!(
-                "warning: the queue's leader runs an older version: some ready messages may be omitted"
-            );
+            errln!("warning: the queue's leader runs an older version: some ready messages may be omitted");
             first = delivered + 1;
         }
         let mut left = count;

@@ -7,7 +7,7 @@ use serde_json::json;
 use super::args::{NewPolicy, Policy, PolicyChanges, PolicyVerb};
 use super::{Arguments, arguments_cell};
 use crate::response::WithJson;
-use crate::{Server, print};
+use crate::{Server, output, print};
 
 /// A policy, with the fields of RabbitMQ's definitions.
 #[derive(Default, Deserialize, Serialize)]
@@ -114,7 +114,7 @@ impl Server {
         }
         let titles = ["POLICY", "PATTERN", "APPLIES TO", "PRIORITY", "DEFINITION"];
         let rows = policies.iter().map(|policy| policy.cells().into()).collect();
-        print::table(&mut std::io::stdout().lock(), &titles, rows)
+        print::table(&mut output::stdout(), &titles, rows)
     }
 
     fn show_policy(&self, policy: &WithJson<PolicyInfo>) -> Result<()> {

@@ -18,7 +18,7 @@ use super::{Arguments, Page, arguments_cell, flags_cell};
 use crate::lines::{FailedLine, Line};
 use crate::message::{Delivery, StoredMessage, put_headers, put_text_and_bytes};
 use crate::response::WithJson;
-use crate::{Server, confirm, escape, print};
+use crate::{Server, confirm, errln, escape, output, print};
 
 /// Maximum wait for a queue to deliver its ready messages.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -169,7 +169,7 @@ impl Server {
             "ARGUMENTS",
         ];
         let rows = queues.iter().map(row).collect();
-        print::table(&mut std::io::stdout().lock(), &titles, rows)
+        print::table(&mut output::stdout(), &titles, rows)
     }
 
     fn show_queue(&self, queue: &WithJson<QueueInfo>) -> Result<()> {
@@ -196,7 +196,7 @@ impl Server {
         if self.as_json {
             return print::json(response);
         }
-        eprintln!("{}", escape::text(line));
+        errln!("{}", escape::text(line));
         Ok(())
     }
 

@@ -1,13 +1,13 @@
 //! `mainstem bridge convert`: the `connection` blocks of a mosquitto.conf as a `bridges` section.
 
 use std::collections::BTreeMap;
-use std::io::Write as _;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use serde_json::{Value, json};
 
 use crate::exit::{Exit, Failure};
+use crate::{errln, output};
 
 /// Prints the `bridges` section, with warnings on standard error for anything that is not converted.
 pub(crate) fn run(files: &[PathBuf]) -> Result<Exit, Failure> {
@@ -21,11 +21,9 @@ pub(crate) fn run(files: &[PathBuf]) -> Result<Exit, Failure> {
     }
     let yaml = converter.render_yaml();
     for warning in &converter.warnings {
-        eprintln!("warning: {warning}");
+        errln!("warning: {warning}");
     }
-    let written = std::io::stdout().write_all(yaml.map_err(invalid)?.as_bytes());
-    written
-        .map_err(|error| Failure::new(Exit::IoError, format!("cannot write to standard output: {error}")))?;
+    output::print(&yaml.map_err(invalid)?)?;
     Ok(Exit::Ok)
 }
 

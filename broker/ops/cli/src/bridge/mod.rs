@@ -11,6 +11,7 @@ use serde_json::json;
 use super::monitoring::Report;
 use super::response::WithJson;
 use super::{Server, print};
+use crate::output;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -121,11 +122,7 @@ fn print_bridges(bridges: &[Placed]) -> Result<()> {
         "UNDELIVERABLE",
         "ERROR",
     ];
-    print::table(
-        &mut std::io::stdout().lock(),
-        &titles,
-        bridges.iter().map(row).collect(),
-    )
+    print::table(&mut output::stdout(), &titles, bridges.iter().map(row).collect())
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use crate::admin::{joined, or_dash, warn};
 use crate::jetstream::{Page, STREAM_NOT_FOUND, Sequences, StreamInfo, nullable};
 use crate::position::Position;
 use crate::response::{WithJson, none_if};
-use crate::{Server, confirm, print, text};
+use crate::{Server, confirm, output, print, text};
 
 const NO_MESSAGE_FOUND: u64 = 10037;
 /// The `pause_until` time that pauses a consumer indefinitely. JetStream's timestamps end in April 2262.
@@ -56,6 +56,8 @@ struct Config {
     filter_subjects: Vec<String>,
     ack_policy: String,
     ack_wait: Option<u64>,
+    #[serde(deserialize_with = "nullable")]
+    backoff: Vec<u64>,
     max_deliver: i64,
     max_ack_pending: i64,
     inactive_threshold: Option<u64>,
@@ -126,7 +128,8 @@ impl Server {
                     &mut config,
                     json!({"name": name, "durable_name": name, "ack_policy": ack, "deliver_group": deliver_group}),
                 );
-                self.put_consumer("create", &consumer, config).await
+                let ack_wait = config["ack_wait"].as_u64();
+                self.put_consumer("create", &consumer, config, ack_wait).await
             }
             Verb::Update { consumer, settings } => {
                 let consumer = consumer.checked()?;
@@ -137,8 +140,9 @@ impl Server {
                 );
                 let status: Status = self.consumer_api("INFO", consumer, json!({})).await?;
                 let mut config = status.config.json;
+                let ack_wait = changes["ack_wait"].as_u64();
                 merge(&mut config, changes);
-                self.put_consumer("update", consumer, config).await
+                self.put_consumer("update", consumer, config, ack_wait).await
             }
             Verb::Rm { consumer, force } => {
                 let consumer @ Name { stream, name } = consumer.checked()?;
@@ -230,10 +234,17 @@ impl Server {
             ]
         });
         let titles = ["STREAM", "NAME", "MODE", "STATE", "LAG", "UNACKED", "FILTER"];
-        print::table(&mut std::io::stdout().lock(), &titles, rows.collect())
+        print::table(&mut output::stdout(), &titles, rows.collect())
     }
 
-    async fn put_consumer(&self, action: &str, Name { stream, name }: &Name, config: Value) -> Result<()> {
+    /// Creates or updates a consumer. Warns if its backoff overrides the ack wait that the user asked for.
+    async fn put_consumer(
+        &self,
+        action: &str,
+        Name { stream, name }: &Name,
+        config: Value,
+        requested_ack_wait: Option<u64>,
+    ) -> Result<()> {
         // Append the consumer's filter to the API subject, because permissions may limit a user to consumers with that filter.
         let filter = Config::deserialize(&config)
             .context("invalid configuration")?
@@ -242,7 +253,18 @@ impl Server {
         let suffix = filter.map(|filter| format!(".{filter}")).unwrap_or_default();
         let request = json!({"stream_name": stream, "config": config, "action": action});
         let subject = format!("CONSUMER.CREATE.{stream}.{name}{suffix}");
-        self.print_consumer(&self.api_request(&subject, &request).await?)
+        let status: WithJson<Status> = self.api_request(&subject, &request).await?;
+        self.print_consumer(&status)?;
+        if let Some(&first) = status.config.backoff.first()
+            && requested_ack_wait.is_some_and(|wait| wait != first)
+        {
+            warn(&format!(
+                "the ack wait is {}, because the consumer's backoff overrides it; to remove the backoff, pass --config with a \
+                 file that holds {{\"backoff\": []}}",
+                print::duration(&first.into())
+            ));
+        }
+        Ok(())
     }
 
     async fn reset_consumer(&self, consumer: &Name, to: Position, dry_run: bool) -> Result<()> {

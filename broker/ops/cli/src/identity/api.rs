@@ -16,7 +16,7 @@ use serde_json::Value;
 
 use crate::http::{self, Unreachable, encode};
 use crate::response::WithJson;
-use crate::{args, escape, print, secret};
+use crate::{args, errln, escape, print, secret};
 
 const PASSWORD_VARIABLE: &str = "NATS_PASSWORD";
 const PAGE_ITEMS: &str = "1000";
@@ -268,6 +268,6 @@ impl Api {
 
 fn warn_of_missing(missing: &[String], problem: &str) {
     if !missing.is_empty() {
-        eprintln!("warning: {problem}: {}", escape::text(&missing.join(", ")));
+        errln!("warning: {problem}: {}", escape::text(&missing.join(", ")));
     }
 }

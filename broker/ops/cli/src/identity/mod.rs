@@ -21,7 +21,7 @@ use crate::exit::{Exit, Failure};
 use crate::http::Unreachable;
 use crate::password::read_password;
 use crate::response::WithJson;
-use crate::{describe, escape, is_broken_pipe, print};
+use crate::{describe, escape, is_broken_pipe, output, print};
 
 #[derive(Debug)]
 pub enum Command {
@@ -277,7 +277,7 @@ impl Api {
             .iter()
             .map(|item| kind.columns.iter().map(|field| cell(&item[field])).collect());
         let titles: Vec<_> = titles.iter().map(String::as_str).collect();
-        print::table(&mut std::io::stdout().lock(), &titles, rows.collect())
+        print::table(&mut output::stdout(), &titles, rows.collect())
     }
 
     async fn print_item(&self, route: &Route) -> Result<()> {

@@ -15,6 +15,7 @@ mod sources;
 mod stream;
 
 use std::collections::BTreeMap;
+use std::io::Write as _;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, ensure};
@@ -24,7 +25,7 @@ use serde_json::json;
 use self::registry::MigrateRegistryArgs;
 use self::stream::{Migration, StreamTask};
 use crate::args::Client;
-use crate::{Server, connect, describe, secret};
+use crate::{Server, connect, describe, errln, output, secret};
 
 /// `mainstem migrate`.
 #[derive(Clone, Debug, Args)]
@@ -147,9 +148,9 @@ impl Server {
                 Ok(summary) => {
                     summary.notes.iter().for_each(|note| task.print(note));
                     if self.as_json {
-                        println!("{}", json!(summary));
+                        writeln!(output::stdout(), "{}", json!(summary))?;
                     } else {
-                        println!("{summary}");
+                        writeln!(output::stdout(), "{summary}")?;
                     }
                 }
                 Err(error) => fail(&task, &error),
@@ -166,7 +167,7 @@ impl Server {
             names.len()
         );
         if args.keep_open {
-            eprintln!("the copies take no publishes until a run without --keep-open");
+            errln!("the copies take no publishes until a run without --keep-open");
         }
         Ok(())
     }
@@ -190,7 +191,7 @@ async fn streams_in_copy_order(origin: &Server, wanted: &[String]) -> Result<Vec
         let name = config.name.as_str();
         ensure!(!name.is_empty(), "a stream has no name");
         if name.starts_with("$MQTT_") {
-            eprintln!("{}: skipped: MQTT state is not migrated", name.escape_debug());
+            errln!("{}: skipped: MQTT state is not migrated", name.escape_debug());
             continue;
         }
         let upstreams: Vec<_> = config

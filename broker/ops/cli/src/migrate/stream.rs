@@ -14,8 +14,8 @@ use super::reader::Reader;
 use super::schedules::Schedules;
 use super::sources::Sources;
 use super::{MigrateNatsArgs, compare, consumers, growth, messages};
-use crate::Server;
 use crate::jetstream::{StreamConfig, StreamInfo, StreamSource, StreamState};
+use crate::{Server, errln};
 
 /// Metadata key that marks an incomplete copy. Its value is the creation time of the original.
 const IMPORTING_KEY: &str = "mainstem.importing";
@@ -105,7 +105,7 @@ impl<'a> StreamTask<'a> {
     }
 
     pub(super) fn print(&self, text: &str) {
-        eprintln!("{}: {}", self.label, text.replace(char::is_control, " "));
+        errln!("{}: {}", self.label, text.replace(char::is_control, " "));
     }
 
     pub(super) fn reader(&self, server: &'a Server, after: u64, last_seq: u64) -> Reader<'a> {

@@ -10,7 +10,7 @@ use serde_json::json;
 use super::args::{ClientVerb, ListClients, State};
 use super::{node_name, sort_key};
 use crate::response::WithJson;
-use crate::{Server, confirm, escape, print};
+use crate::{Server, confirm, escape, output, print};
 
 /// The column title and the detail view's label for each value of [`Client::cells`].
 const COLUMNS: [(&str, &str); 11] = [
@@ -96,11 +96,7 @@ impl Server {
                     return print::json(&found);
                 }
                 let rows = found.iter().map(|client| client.cells().into()).collect();
-                print::table(
-                    &mut std::io::stdout().lock(),
-                    &COLUMNS.map(|(title, _)| title),
-                    rows,
-                )?;
+                print::table(&mut output::stdout(), &COLUMNS.map(|(title, _)| title), rows)?;
                 if list.subscriptions {
                     print_subscriptions(&found)?;
                 }
@@ -180,7 +176,7 @@ fn print_subscriptions(clients: &[WithJson<Client>]) -> Result<()> {
         let list = client.subscriptions_list.iter();
         list.map(|one| vec![client.client_id.clone(), one.qos.to_string(), one.filter.clone()])
     });
-    let mut out = std::io::stdout().lock();
+    let mut out = output::stdout();
     writeln!(out)?;
     print::table(&mut out, &["CLIENT", "QOS", "FILTER"], rows.collect())
 }

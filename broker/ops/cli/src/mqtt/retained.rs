@@ -9,7 +9,7 @@ use serde_json::json;
 use super::args::RetainedVerb;
 use super::sort_key;
 use crate::response::WithJson;
-use crate::{Server, confirm, escape, print};
+use crate::{Server, confirm, escape, output, print};
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -91,7 +91,7 @@ impl Server {
         if self.as_json {
             return print::json(&found);
         }
-        let mut out = std::io::stdout().lock();
+        let mut out = output::stdout();
         if with_payload {
             for message in found {
                 writeln!(

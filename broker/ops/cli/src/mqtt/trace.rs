@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::{PREFIX, node_name};
 use crate::admin_request::parse_response;
 use crate::response::WithJson;
-use crate::{Server, escape, print};
+use crate::{Server, errln, escape, print};
 
 /// Interval for resending the trace request, so that nodes that joined later also receive it.
 const RESEND_INTERVAL: Duration = Duration::from_secs(5);
@@ -84,7 +84,7 @@ impl Server {
             if let Some(expected) = event.nodes {
                 nodes += 1;
                 if nodes == expected {
-                    eprintln!("tracing {}; press Ctrl-C to stop", escape::text(client_id));
+                    errln!("tracing {}; press Ctrl-C to stop", escape::text(client_id));
                 }
                 continue;
             }

@@ -125,9 +125,8 @@ fn parse_user(line: &str) -> Result<(&str, &str), String> {
     let name = name.trim_ascii();
     let hash = hash.trim_ascii();
     if !is_word(name) || name == ANONYMOUS_USER {
-        return Err(format!(
-            "user name {name:?} is empty, reserved or contains whitespace"
-        ));
+        // The name is not quoted: in a line such as `NAME PASS:WORD`, it includes part of the password.
+        return Err("the user name is empty, reserved or contains whitespace".into());
     }
     check_stored(hash).map_err(|error| format!("user {name:?}: {error}"))?;
     if !is_hashed(hash) || !is_word(hash) {

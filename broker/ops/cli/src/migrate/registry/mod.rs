@@ -25,7 +25,7 @@ use self::snapshot::{Names, Snapshot};
 use crate::args::{Client, DEFAULT_SERVER};
 use crate::exit::{Exit, Failure};
 use crate::http::{Unreachable, is_base_url};
-use crate::{describe, escape, print, runtime, secret};
+use crate::{describe, errln, escape, output, print, runtime, secret};
 
 const DEFAULT_TARGET: &str = "http://127.0.0.1:8081";
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
@@ -88,7 +88,7 @@ impl Progress {
     fn advance(&mut self) {
         self.done += 1;
         if self.printed.elapsed() >= PROGRESS_INTERVAL {
-            eprintln!("{} of {} {}", self.done, self.total, self.what);
+            errln!("{} of {} {}", self.done, self.total, self.what);
             self.printed = Instant::now();
         }
     }
@@ -150,12 +150,12 @@ impl MigrateRegistryArgs {
         let origin = Api::new("origin", origin)?;
         let target = Api::new("target", target)?;
         let (reasons, copied) = self.copy(&origin, &target).await?;
-        eprintln!("comparing both registries");
+        errln!("comparing both registries");
         let summary = compare(&origin, &target, &reasons, copied).await?;
         if as_json {
             print::json(&summary)?;
         } else {
-            let mut out = std::io::stdout().lock();
+            let mut out = output::stdout();
             for difference in &summary.differences {
                 writeln!(out, "{difference}")?;
             }
@@ -178,7 +178,7 @@ impl MigrateRegistryArgs {
     async fn copy(&self, origin: &Api, target: &Api) -> Result<(Reasons, u64)> {
         let names = Names::read(origin).await?;
         let count = print::count(names.subjects.len() as u64, "subject", "subjects");
-        eprintln!("copying {count} from {} to {}", origin.url, target.url);
+        errln!("copying {count} from {} to {}", origin.url, target.url);
         let existing = Snapshot::read(target, &names).await?;
         let mut copier = Copier {
             api: target,
@@ -203,7 +203,7 @@ async fn compare(origin: &Api, target: &Api, reasons: &Reasons, copied: u64) -> 
     let copy = Snapshot::read(target, &names).await?;
     for (name, field) in &original.settings.unsupported {
         if !ESSENTIAL_SETTINGS.contains(&&**field) {
-            eprintln!(
+            errln!(
                 "{}: the setting {} is not copied",
                 label(name),
                 escape::text(field)
@@ -212,7 +212,7 @@ async fn compare(origin: &Api, target: &Api, reasons: &Reasons, copied: u64) -> 
     }
     for ((name, _), setting) in &copy.settings.values {
         if let Some(mode) = setting.restriction() {
-            eprintln!(
+            errln!(
                 "{}: the target is in mode {}, so clients cannot add schemas",
                 label(name),
                 escape::text(mode)
@@ -225,7 +225,7 @@ async fn compare(origin: &Api, target: &Api, reasons: &Reasons, copied: u64) -> 
         .difference(&names.subjects)
         .count() as u64;
     if others > 0 {
-        eprintln!(
+        errln!(
             "{} only in the target",
             print::count(others, "subject is", "subjects are")
         );
