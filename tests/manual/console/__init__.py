@@ -11,7 +11,7 @@ from clusters import start_cluster
 from playwright.sync_api import expect
 from shell import Job
 
-from . import access, changes, clients, editing, history, identity, search, sharing, traces, values, views
+from . import access, changes, clients, editing, guidance, history, identity, search, sharing, traces, values, views
 from .driver import BIG, MARKUP, Console, launch
 
 HERE = Path(__file__).parent
@@ -35,8 +35,9 @@ def smoke() -> None:
         console.create("queue", MARKUP)
         console.act("Publish", {"Payload": f'{{"id":{BIG}}}'})
         expect(console.inspect(BIG).locator("pre")).to_have_text(f'{{ "id": {BIG} }}')
-        console.follow("Trace")
+        console.follow("Show flow")
         expect(console.main.get_by_role("list", name="Flow")).to_contain_text(MARKUP)
+        console.run(guidance.STEPS)
 
 
 def accounts() -> None:

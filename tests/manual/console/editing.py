@@ -43,6 +43,7 @@ def edit_stream(console: Console) -> None:
     console.begin("Edit", {"Max messages": "1", "Max age (seconds)": "90"})
     expect(console.dialog.get_by_label("Subjects", exact=True)).to_have_value("edited.a\nedited.b\nedited.c\\,d")
     expect(console.dialog).to_contain_text(DATA_LOSS)
+    console.fill({"Duplicate window (seconds)": "100"})
     fails(console, "window")
     console.screenshot("edit-stream")
     console.fill({"Duplicate window (seconds)": ""})

@@ -30,7 +30,7 @@ def sees_backlogs(console: Console) -> None:
         ("group", GROUP, "Lag 5"),
     ]:
         console.visit(kind, name, name=name)
-        expect(legend(console, "Backlog")).to_have_text(backlog)
+        expect(legend(console, "Stored" if kind in ("stream", "topic") else "Backlog")).to_have_text(backlog)
         expect(legend(console, "Rates")).to_have_text([re.compile(r"\d/s")] * 2)
         expect(console.main.locator("canvas:visible")).to_have_count(2)
         console.screenshot(f"history-{kind}")

@@ -87,7 +87,7 @@ def flow(console: Console) -> None:
     console.visit("flow", "Where does a message go?", "returns.>")
     console.screenshot("flow-start")
     console.fill({"Published to": "MQTT topic", "Name": "returns/eu/received"})
-    console.button("Trace").click()
+    console.button("Show flow").click()
     console.sees("RETURNS", "returns.inspection", "mainstem.from", RATE)
     console.screenshot("flow-mqtt")
     console.main.get_by_role("link", name="returns.inspection").click()

@@ -17,12 +17,21 @@
     remarks = {};
   }
 
+  function isExported(message: Message | null): message is Message {
+    return (
+      typeof message?.value === "object" &&
+      Array.isArray(message.headers) &&
+      message.headers.every((header) => typeof header?.value === "object")
+    );
+  }
+
   function parse(line: string, index: number) {
     try {
-      const message: Message = JSON.parse(line);
+      const message: Message | null = JSON.parse(line);
+      if (!isExported(message))
+        throw new Error("it is not an exported message. Import takes a file saved with Export.");
       const parts = [message.key, message.value, ...message.headers.map((header) => header.value)];
-      if (message.value === undefined || parts.some((part) => part?.truncated))
-        throw new Error("it is not a complete exported message");
+      if (parts.some((part) => part?.truncated)) throw new Error("it is not a complete exported message");
       // Decoded text can be far larger than the stored bytes.
       for (const part of parts) if (part?.base64) part.text = null;
       return message;

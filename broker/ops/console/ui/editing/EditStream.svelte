@@ -34,6 +34,12 @@
   );
   const becomes = (name: string, value: string) => values[name] === value && before[name] !== value;
 
+  // The broker refuses a window longer than the maximum age. As in `stream update`, the window yields unless it was edited too.
+  const lowersWindow = $derived(
+    values.duplicate_window_seconds === before.duplicate_window_seconds &&
+      (limitOf(values.max_age_seconds) || Infinity) < Number(before.duplicate_window_seconds),
+  );
+
   function open() {
     const names = [...OTHERS, ...LIMITS.map(({ name }) => name)];
     before = {
@@ -50,7 +56,8 @@
   }
 
   async function run() {
-    const changes = Object.entries(difference(before, values)).map(([name, text]) => [name, typed(name, text)]);
+    const after = lowersWindow ? { ...values, duplicate_window_seconds: values.max_age_seconds ?? "" } : values;
+    const changes = Object.entries(difference(before, after)).map(([name, text]) => [name, typed(name, text)]);
     await request("PATCH", api("stream", { name: stream.name }), Object.fromEntries(changes));
     return `Saved stream ${stream.name}`;
   }
@@ -106,6 +113,7 @@
     {#if dropped.length}<Notice>
         The stream stops storing {dropped.join(", ")}, unless another subject covers that.
       </Notice>{/if}
+    {#if lowersWindow}<Notice>The duplicate window will be lowered to the maximum age.</Notice>{/if}
     {#if isLowered("replicas")}<Notice>With fewer replicas, the stream survives fewer node failures.</Notice>{/if}
   </Action>
 </Editing>

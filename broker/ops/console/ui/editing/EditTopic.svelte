@@ -33,7 +33,7 @@
   let common = $state<Record<string, string>>({});
   let others = $state<Pair[]>([]);
   const after = $derived({
-    ...common,
+    ...Object.fromEntries(Object.entries(common).map(([name, value]) => [name, settingValue(name, value)])),
     ...Object.fromEntries(others.map(({ name, value }) => [name.trim(), settingValue(name.trim(), value)])),
   });
 

@@ -21,7 +21,7 @@
   <Empty
     icon="flow"
     title="Where does a message go?"
-    hint="Enter a subject, topic or routing key to see every stream, queue, topic and consumer that it reaches. Tracing publishes nothing."
+    hint="Enter a subject, topic or routing key to see every stream, queue, topic and consumer that it reaches. Nothing is published."
   >
     <div class="row">
       {#each topics.data?.items ?? [] as { name } (name)}

@@ -1,4 +1,4 @@
-<!-- @component The rates and the backlog of a queue, topic, stream or group. -->
+<!-- @component The rates and the backlog or size of a queue, topic, stream or group. -->
 <script lang="ts">
   import Card from "../components/Card.svelte";
   import { count, perSecond } from "../lib/format";
@@ -18,6 +18,8 @@
   const history = watchHistory(() => ({ kind, name }));
   const data = $derived(history.data);
   const [added, taken, backlog] = $derived(NAMES[kind]);
+  // Topics and streams keep what has been read, so their size is no backlog.
+  const title = $derived(kind === "topic" || kind === "stream" ? "Stored" : "Backlog");
 </script>
 
 <div class="stack tight">
@@ -34,10 +36,10 @@
         {height}
       />
     </Card>
-    <Card title="Backlog">
+    <Card {title}>
       {#snippet tools()}<span><Period /></span>{/snippet}
       <Chart
-        label="Backlog over time"
+        label="{title} over time"
         times={data?.times_ms}
         lines={[{ name: backlog, color: "#ea8023", values: data?.backlog }]}
         format={count}

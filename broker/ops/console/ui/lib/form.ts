@@ -50,8 +50,17 @@ export function inUnit(text: string, unit: "s" | "ms"): string {
   return from ? String((Number(number) * UNITS[from as keyof typeof UNITS]) / UNITS[unit]) : text;
 }
 
-/** The value of a topic's setting or a queue's argument. Those in milliseconds can be typed with a unit. */
+const SIZES = { B: 1, KB: 1e3, MB: 1e6, GB: 1e9, KiB: 2 ** 10, MiB: 2 ** 20, GiB: 2 ** 30 };
+
+/** Converts a size such as `1GB` to bytes. Any other text is unchanged. */
+function inBytes(text: string): string {
+  const [, number, unit] = /^(\d+) *((?:[KMG]i?)?B)$/.exec(text) ?? [];
+  return number ? String(BigInt(number) * BigInt(SIZES[unit as keyof typeof SIZES])) : text;
+}
+
+/** The value of a topic's setting or a queue's argument. Those in milliseconds or bytes can be typed with a unit. */
 export function settingValue(name: string, text: string): string {
+  if (/\.bytes$|^(x-)?(max-length|stream-max-segment-size)-bytes$/.test(name)) return inBytes(text);
   return /\.ms$|^(x-)?(message-ttl|expires)$/.test(name) ? inUnit(text, "ms") : text;
 }
 

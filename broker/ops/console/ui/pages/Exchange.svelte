@@ -5,7 +5,7 @@
   import type { Exchange } from "../api/objects";
   import Heading from "../components/Heading.svelte";
   import Loaded from "../components/Loaded.svelte";
-  import TraceLink from "../flow/TraceLink.svelte";
+  import FlowLink from "../flow/FlowLink.svelte";
   import { badge, settings } from "../lib/cells";
   import { Resource } from "../lib/resource.svelte";
   import { route } from "../lib/route.svelte";
@@ -19,7 +19,7 @@
   {#snippet content(exchange)}
     <Heading title={name} about={["Exchange", badge(exchange.type), settings(exchange.arguments)]}>
       {#if !name.startsWith("amq.")}<Delete noun="exchange" {name} loses="bindings" />{/if}
-      <TraceLink kind="exchange" {name} /><Publish kind="exchange" {name} />
+      <FlowLink kind="exchange" {name} /><Publish kind="exchange" {name} />
     </Heading>
     <BindingList exchange={name} />
   {/snippet}

@@ -6,13 +6,13 @@
   import Icon from "../components/Icon.svelte";
   import Sharing from "../flow/Sharing.svelte";
   import Suggestions from "../flow/Suggestions.svelte";
-  import Trace from "../flow/Trace.svelte";
+  import FlowView from "../flow/FlowView.svelte";
   import { Form } from "../lib/form";
   import { ENTRY_KINDS } from "../lib/protocols";
   import { navigate, route } from "../lib/route.svelte";
 
   const { name, key, headers } = route.params;
-  const traced = (route.params.kind ?? "subject") as EntryKind;
+  const shownKind = (route.params.kind ?? "subject") as EntryKind;
   const EXAMPLES = {
     subject: "orders.eu.created",
     mqtt: "sensors/dock/temperature",
@@ -20,7 +20,7 @@
     exchange: "amq.topic",
     queue: "jobs",
   };
-  let kind = $state(traced);
+  let kind = $state(shownKind);
 
   function submit(event: SubmitEvent) {
     const form = new Form(event);
@@ -29,7 +29,7 @@
 </script>
 
 <Heading title="Flow" about="Follow a message through every protocol, with live rates and lag.">
-  {#if name}<Publish kind={traced} {name} {key} />{/if}
+  {#if name}<Publish kind={shownKind} {name} {key} />{/if}
 </Heading>
 <form class="row" onsubmit={submit}>
   <Field name="kind" label="Published to" options={ENTRY_KINDS} bind:value={kind} />
@@ -38,9 +38,9 @@
     <Field name="key" label="Routing key" value={key} />
     <Field name="headers" label="Headers (JSON)" value={headers} placeholder="Optional" />
   {:else if kind === "topic"}<Field name="key" label="Record key" value={key} placeholder="Optional" />{/if}
-  <button class={{ primary: !name }}><Icon name="flow" />Trace</button>
+  <button class={{ primary: !name }}><Icon name="flow" />Show flow</button>
 </form>
-{#if name}<Trace entry={{ kind: traced, name, key, headers }} />{:else}<Suggestions /><Sharing />{/if}
+{#if name}<FlowView entry={{ kind: shownKind, name, key, headers }} />{:else}<Suggestions /><Sharing />{/if}
 
 <style>
   form {

@@ -9,7 +9,7 @@
   import Heading from "../components/Heading.svelte";
   import Loaded from "../components/Loaded.svelte";
   import Tabs from "../components/Tabs.svelte";
-  import TraceLink from "../flow/TraceLink.svelte";
+  import FlowLink from "../flow/FlowLink.svelte";
   import Charts from "../history/Charts.svelte";
   import { badge, flags, link, replicas, settings } from "../lib/cells";
   import { bytes, perSecond, time } from "../lib/format";
@@ -34,7 +34,7 @@
         queue.policy && link("policy", `Policy: ${queue.policy}`, { name: queue.policy }),
       ]}
     >
-      <Purge noun="queue" {name} /><Delete noun="queue" {name} loses="messages and bindings" /><TraceLink
+      <Purge noun="queue" {name} /><Delete noun="queue" {name} loses="messages and bindings" /><FlowLink
         kind="queue"
         {name}
       /><Publish kind="queue" {name} />

@@ -5,7 +5,7 @@
   import type { Message } from "../api/data";
   import Heading from "../components/Heading.svelte";
   import Tabs from "../components/Tabs.svelte";
-  import TraceLink from "../flow/TraceLink.svelte";
+  import FlowLink from "../flow/FlowLink.svelte";
   import Branch from "../messages/Branch.svelte";
   import Browser from "../messages/Browser.svelte";
   import Inspector from "../messages/Inspector.svelte";
@@ -31,7 +31,7 @@
           {const name = $derived(selected.address)}
           {#key selected}
             <Inspector source={{ kind: "retained" }} preview={selected} onclose={() => (selected = undefined)}>
-              <TraceLink kind="mqtt" {name} />
+              <FlowLink kind="mqtt" {name} />
               <Action label="Clear" title="Clear {name}?" variant="danger" run={() => clear(name)}>
                 <p class="muted">This removes the retained value. Current subscribers receive an empty message.</p>
               </Action>

@@ -11,7 +11,7 @@
   import Loaded from "../components/Loaded.svelte";
   import Tabs from "../components/Tabs.svelte";
   import EditStream from "../editing/EditStream.svelte";
-  import TraceLink from "../flow/TraceLink.svelte";
+  import FlowLink from "../flow/FlowLink.svelte";
   import Charts from "../history/Charts.svelte";
   import { badge, code, flags, link, replicas } from "../lib/cells";
   import { bytes, count, duration, perSecond, time } from "../lib/format";
@@ -36,7 +36,7 @@
       {#if !stream.internal}
         <Purge noun="stream" {name} /><Delete noun="stream" {name} loses="messages and consumers" />
         <EditStream {stream} />
-        {#if subject}<TraceLink kind="subject" name={subject} /><Publish name={subject} />{/if}
+        {#if subject}<FlowLink kind="subject" name={subject} /><Publish name={subject} />{/if}
       {/if}
     </Heading>
     <Figures

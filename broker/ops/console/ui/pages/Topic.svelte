@@ -15,7 +15,7 @@
   import Warnings from "../components/Warnings.svelte";
   import AddPartitions from "../editing/AddPartitions.svelte";
   import EditTopic from "../editing/EditTopic.svelte";
-  import TraceLink from "../flow/TraceLink.svelte";
+  import FlowLink from "../flow/FlowLink.svelte";
   import Charts from "../history/Charts.svelte";
   import { replicas, type Column } from "../lib/cells";
   import { bytes, perSecond, time } from "../lib/format";
@@ -42,7 +42,7 @@
     <Heading title={name} about="Kafka topic">
       <Purge noun="topic" {name} /><Delete noun="topic" {name} loses="partitions and records" /><EditTopic
         {topic}
-      /><TraceLink kind="topic" {name} key="example" /><Publish kind="topic" {name} />
+      /><FlowLink kind="topic" {name} key="example" /><Publish kind="topic" {name} />
     </Heading>
     <Warnings warnings={topic.warnings} />
     <Figures

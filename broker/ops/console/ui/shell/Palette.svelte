@@ -22,16 +22,16 @@
   let active = $state(0);
 
   const pages = $derived(SECTIONS.filter(({ label }) => label.toLowerCase().includes(text.toLowerCase())));
-  const trace = $derived<Result>({
+  const flow = $derived<Result>({
     label: text,
-    kind: "trace",
+    kind: "flow",
     icon: "flow",
     href: href("flow", { kind: text.includes("/") ? "mqtt" : "subject", name: text }),
   });
   const results = $derived<Result[]>([
     ...pages.map((page) => ({ ...page, kind: "page", href: href(page.id) })),
     ...objects,
-    ...(text ? [trace] : []),
+    ...(text ? [flow] : []),
   ]);
 
   async function find(kind: (typeof KINDS)[number], search: string): Promise<Result[]> {

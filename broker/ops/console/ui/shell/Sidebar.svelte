@@ -7,6 +7,24 @@
   import User from "./User.svelte";
 
   const { user }: { user: Session } = $props();
+  let nav: HTMLElement;
+  let hasMore = $state(false);
+
+  // Browsers may hide scrollbars, and the list can end exactly between two links.
+  function measure() {
+    hasMore = nav.scrollHeight - nav.scrollTop - nav.clientHeight > 1;
+  }
+
+  $effect(() => {
+    const resizes = new ResizeObserver(measure);
+    const changes = new MutationObserver(measure);
+    resizes.observe(nav);
+    changes.observe(nav, { childList: true });
+    return () => {
+      resizes.disconnect();
+      changes.disconnect();
+    };
+  });
 </script>
 
 <aside>
@@ -14,7 +32,7 @@
     <img src="icon.svg" alt="" width="26" height="26" />
     Mainstem
   </p>
-  <nav aria-label="Main">
+  <nav aria-label="Main" bind:this={nav} onscroll={measure}>
     {#each Object.entries(NAVIGATION) as [group, sections] (group)}
       {const shown = $derived(
         sections.filter(
@@ -30,6 +48,9 @@
       {/each}
     {/each}
   </nav>
+  {#if hasMore}<button tabindex="-1" onclick={() => nav.scrollBy(0, nav.clientHeight * 0.8)}>
+      More pages <span aria-hidden="true">↓</span>
+    </button>{/if}
   <User {user} />
 </aside>
 
@@ -80,6 +101,14 @@
       color: var(--accent);
     }
   }
+  /* The button covers the end of the list, so that showing it does not resize the list. */
+  button {
+    flex: none;
+    justify-content: center;
+    height: 32px;
+    margin-top: -40px;
+    box-shadow: 0 -8px 8px var(--surface);
+  }
   @media (width > 800px) {
     aside {
       position: sticky;
@@ -89,6 +118,7 @@
     }
     nav {
       flex: 1;
+      scroll-padding-bottom: 40px;
       flex-direction: column;
       border-bottom: 1px solid var(--line);
     }

@@ -6,4 +6,4 @@
   const entry: { kind: EntryKind; name: string; key?: string } = $props();
 </script>
 
-<a class="button" href={href("flow", entry)}><Icon name="flow" />Trace</a>
+<a class="button" href={href("flow", entry)}><Icon name="flow" />Show flow</a>

@@ -10,6 +10,7 @@
   import { PROTOCOL_IDS } from "../lib/protocols";
   import type { Params } from "../lib/query";
   import { Resource } from "../lib/resource.svelte";
+  import { href } from "../lib/route.svelte";
   import Graph from "./Graph.svelte";
   import { KINDS } from "./kinds";
 
@@ -32,6 +33,13 @@
 <Loaded {resource}>
   {#snippet content(flow)}
     {#each flow.warnings as warning, index (index)}<Notice>{capitalize(warning)}</Notice>{/each}
+    {#if entry.kind === "topic" && !entry.key && flow.warnings.length}
+      <p class="muted">
+        This is the flow of a record without a key. <a href={href("flow", { ...entry, key: "example" })}>
+          Show it with a key
+        </a>
+      </p>
+    {/if}
     {#each flow.nodes.filter((node) => node.inactive) as { id, name, inactive } (id)}
       <Notice>The import of {name} is inactive: {inactive}</Notice>
     {/each}
