@@ -27,6 +27,7 @@ import jvm
 import kafka_connect
 import keycloak
 import pages
+import secure_cluster
 import shell
 import sites
 import tracing
@@ -37,6 +38,7 @@ CASES = {
     "compose_serves_five_protocols": clusters.compose,
     "image_keeps_its_data_directory": clusters.image_data_directory,
     "getting_started_commands_run": lambda: pages.run("docs/start/getting-started.md"),
+    "secure_cluster_commands_run": secure_cluster.run,
     "commands_suit_terminals_and_pipes": commands.run,
     "demo_order_crosses_five_protocols": demo.order,
     "edge_readings_survive_an_outage": edge.outage,

@@ -35,6 +35,7 @@ cases! {
     compose_serves_five_protocols,
     image_keeps_its_data_directory,
     getting_started_commands_run,
+    secure_cluster_commands_run,
     commands_suit_terminals_and_pipes,
     demo_order_crosses_five_protocols,
     edge_readings_survive_an_outage,
