@@ -15,7 +15,7 @@ enum OwnedRecord {
         account: String,
         route: Option<Vec<u8>>,
         queue: Option<Vec<u8>>,
-        flags: (bool, bool, bool, u16),
+        flags: RunFlags,
         origin: Option<(u32, u64)>,
         messages: Messages,
     },
@@ -25,6 +25,23 @@ enum OwnedRecord {
     WebsocketUrls(Vec<String>),
     LeafUrls(Vec<String>),
     InterestComplete,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+struct RunFlags {
+    sole: bool,
+    tapped: bool,
+    is_returned: bool,
+    declined_peers: u16,
+}
+
+fn run_flags() -> impl Strategy<Value = RunFlags> {
+    any::<(bool, bool, bool, u16)>().prop_map(|(sole, tapped, is_returned, declined_peers)| RunFlags {
+        sole,
+        tapped,
+        is_returned,
+        declined_peers,
+    })
 }
 
 /// A subject, and each message's reply subject, headers and payload.
@@ -50,7 +67,7 @@ fn owned_record() -> impl Strategy<Value = OwnedRecord> {
             name(),
             maybe(),
             maybe(),
-            any::<(bool, bool, bool, u16)>(),
+            run_flags(),
             any::<Option<(u32, u64)>>(),
             messages()
         )
@@ -123,10 +140,10 @@ fn put(encoder: &mut Encoder, owned: &OwnedRecord) {
                 account,
                 route: route.as_deref(),
                 queue: queue.as_deref(),
-                sole: flags.0,
-                tapped: flags.1,
-                is_returned: flags.2,
-                declined_peers: flags.3,
+                sole: flags.sole,
+                tapped: flags.tapped,
+                is_returned: flags.is_returned,
+                declined_peers: flags.declined_peers,
                 origin: from.map(origin),
                 run,
             }));
@@ -164,7 +181,12 @@ fn to_owned_record(record: &Record<'_>) -> OwnedRecord {
             account: run.account.to_owned(),
             route: run.route.map(<[u8]>::to_vec),
             queue: run.queue.map(<[u8]>::to_vec),
-            flags: (run.sole, run.tapped, run.is_returned, run.declined_peers),
+            flags: RunFlags {
+                sole: run.sole,
+                tapped: run.tapped,
+                is_returned: run.is_returned,
+                declined_peers: run.declined_peers,
+            },
             origin: run.origin.map(to_pair),
             messages: messages_of(&run.run),
         },

@@ -67,9 +67,7 @@ pub(super) async fn create(
         info.stream_synced = context
             .streams
             .config(context.account, stream)
-            .is_some_and(|origin| {
-                origin.storage != config::Storage::Memory && origin.persist_mode != config::PersistMode::Async
-            });
+            .is_some_and(|origin| origin.is_synced());
     }
     Ok(Some(info))
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use foldhash::{HashMap, HashSet};
 use mainstem_streams::command::StreamId;
-use mainstem_streams::config::{ConsumerConfig, PersistMode, Storage, StreamConfig, StreamSource};
+use mainstem_streams::config::{ConsumerConfig, StreamConfig, StreamSource};
 use mainstem_streams::{Error, LeaderLocation, StreamRef};
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
@@ -37,8 +37,7 @@ impl Service {
             self.stop_obsolete_feeds(&mut feeds, &destinations);
             for destination in &destinations {
                 let (stream, config) = destination;
-                let is_volatile =
-                    config.storage == Storage::Memory || config.persist_mode == PersistMode::Async;
+                let is_volatile = !config.is_synced();
                 let lead = self
                     .streams
                     .cluster()

@@ -165,6 +165,11 @@ pub struct StreamConfig {
 }
 
 impl StreamConfig {
+    /// Whether messages are fsynced before they are acknowledged.
+    pub fn is_synced(&self) -> bool {
+        self.storage != Storage::Memory && self.persist_mode != PersistMode::Async
+    }
+
     /// The mirrored stream, or the sources.
     pub fn origins(&self) -> impl Iterator<Item = &StreamSource> {
         self.mirror.as_deref().into_iter().chain(&self.sources)

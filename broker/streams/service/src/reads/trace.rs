@@ -1,7 +1,6 @@
 //! Checks forwarding positions against the stream that they refer to.
 
 use crate::command::{SourceSeq, StreamId};
-use crate::config::{PersistMode, Storage};
 use crate::error::Error;
 use crate::handle::StreamRef;
 use crate::machine::{Trace, View};
@@ -28,9 +27,7 @@ impl<'a> Reads<'a> {
             || self
                 .streams
                 .config(stream.account(), stream.name())
-                .is_none_or(|config| {
-                    config.storage == Storage::Memory || config.persist_mode == PersistMode::Async
-                })
+                .is_none_or(|config| !config.is_synced())
     }
 
     /// Returns the position of the last message copied from `source`, or without a source the stream's own last sequence. Needs
