@@ -106,9 +106,11 @@ async fn a_clone_of_the_origins_disk_is_another_origin() -> Result<()> {
     down.stream("empty", json!({})).await?;
     down.stream("jobs", json!({"retention": "workqueue"})).await?;
     down.stream("used", json!({})).await?;
+    down.stream("tasks", json!({"retention": "workqueue"})).await?;
     publish(&mut down, "used.a", [0]).await?;
     for (script, numbers) in [("cp -a store clone", 4..=9), (swap_disks, 1..=3)] {
         down = restart_after(&mut leaf, script).await?;
+        publish(&mut down, "tasks.a", numbers.clone()).await?;
         for name in names {
             publish(&mut down, &format!("{name}.a"), numbers.clone()).await?;
         }
@@ -118,8 +120,22 @@ async fn a_clone_of_the_origins_disk_is_another_origin() -> Result<()> {
         source(&mut up, name, origin("edge", name, json!({}))).await?;
         expect(&mut up, name, u64::from(name != "used")..=3).await?;
     }
+    // A source with a start option cannot recognize the clone, and must report what it skips.
+    for name in ["empty", "tasks"] {
+        let late = format!("late-{name}");
+        let start = json!({"opt_start_time": "2020-01-01T00:00:00Z"});
+        source(&mut up, &late, origin("edge", name, start)).await?;
+        expect(&mut up, &late, 1..=3).await?;
+    }
+    assert!(!hub.server.log().contains("are not copied"));
 
     restart_after(&mut leaf, swap_disks).await?;
+    for late in ["late-empty", "late-tasks"] {
+        hub.server.await_log_where(|log| {
+            log.lines()
+                .any(|line| line.contains(late) && line.contains("up to sequence 3 are not copied"))
+        })?;
+    }
     expect(&mut up, "empty", 1..=9).await?;
     expect(&mut up, "jobs", 1..=9).await?;
     expect(&mut up, "used", [0, 1, 2, 3, 0].into_iter().chain(4..=9)).await

@@ -157,6 +157,18 @@ impl<'a> Origin<'a> {
         Err(FeedError::Replaced)
     }
 
+    /// Reports that messages up to `skipped_seq` count as copied, although they could belong to an unrecognized replacement.
+    pub(super) fn warn_unverified(&self, skipped_seq: u64) {
+        tracing::warn!(
+            account = &**self.destination.account(),
+            stream = &**self.destination.name(),
+            origin = &*self.source.name,
+            api = self.source.external.as_ref().map(|external| &*external.api),
+            "the origin no longer has the last copied message; if it was replaced by a clone or an unidentified stream, \
+             its messages up to sequence {skipped_seq} are not copied"
+        );
+    }
+
     /// Switches to the origin that `identity` names. Only the last write takes effect, so a crash before it is harmless.
     async fn switch(&mut self, identity: Row, created_ns: Option<u64>) -> Result<(), FeedError> {
         // Nodes before format 7 know only the first origin's mark.

@@ -57,6 +57,7 @@ impl RemoteFeed {
         // A source's consumer starts with the last copied message, which is not lag.
         let repeats_last = consumer.info.first_seq == mark.seq && consumer.pending == consumer.info.pending;
         self.report_contact(consumer.pending.saturating_sub(repeats_last.into()), fault);
+        let mut last_skipped = None;
         loop {
             let mut batch = consumer.next().await?;
             batch.messages.retain(|message| message.seq >= first_seq);
@@ -65,6 +66,15 @@ impl RemoteFeed {
             }
             let copied = self.count_copied(&batch.messages, copier.previous, is_durable)?;
             let new = batch.messages.split_off(copied);
+            // Redeliveries from the same origin end with the last copied message.
+            last_skipped = batch.messages.last().map(position_of).or(last_skipped);
+            if !is_mirror
+                && (!new.is_empty() || consumer.pending == 0)
+                && let Some(skipped) = last_skipped.take()
+                && skipped != copier.previous
+            {
+                origin.warn_unverified(skipped.seq);
+            }
             let new = self
                 .cycles
                 .filter(service, &self.destination, &self.config, &self.source, new)

@@ -94,12 +94,15 @@ impl RemoteFeed {
 
         // The origin has removed or lost the marked message. After a loss, it has newer messages at copied sequences.
         let next_seq = mark.seq.saturating_add(1);
-        let by_time = open(Start::Time(mark.stored_ns)).await?;
-        if by_time.info.first_seq <= next_seq {
-            return Ok(by_time);
+        let mut resumed = open(Start::Time(mark.stored_ns)).await?;
+        if resumed.info.first_seq > next_seq {
+            drop(resumed);
+            resumed = open(Start::Seq(next_seq)).await?;
         }
-        drop(by_time);
-        open(Start::Seq(next_seq)).await
+        if resumed.info.first_seq > first_seq {
+            origin.warn_unverified(resumed.info.first_seq - 1);
+        }
+        Ok(resumed)
     }
 
     /// The configured start. It is limited to the mark, because raising it has no effect once a message is copied.
