@@ -95,7 +95,7 @@ tests: quick clients nextest ## run any tests, as TESTS="--test black_box mqtt::
 	$(RUN_TESTS) $(SELECTED)
 
 .PHONY: lint
-lint: configure lint-python lint-javascript lint-console lint-workflows ## check formatting, lints, types and the manual's links
+lint: configure lint-python lint-javascript lint-console lint-workflows docs ## check formatting, lints, types and the manual
 	@.ci/need python3
 	.ci/links
 	cargo fmt --all -- --check

@@ -52,6 +52,18 @@ $(CONSOLE_TOOLS)/installed: $(CONSOLE_MANIFESTS)
 	cd $(@D) && npm ci --include=dev --no-audit --no-fund --loglevel=error
 	@touch $@
 
+MDBOOK := $(CACHE)/mdbook/0.5.2
+
+# mdBook only warns about text that it cannot show, such as an unclosed HTML tag, so any output is a failure.
+.PHONY: docs
+docs: $(MDBOOK)/installed ## build and check the manual's site in bin/site; links to sources lead to REF at REPOSITORY_URL, if that is set
+	@MDBOOK_LOG=warn $(MDBOOK)/bin/mdbook build .config/book 2>&1 | { ! grep .; }
+	@python3 .config/book/check_site.py
+
+$(MDBOOK)/installed:
+	@.ci/conda $(@D) mdbook==$(notdir $(@D))
+	@touch $@
+
 ACTIONLINT := $(CACHE)/linters/actionlint/1.7.12
 
 # Optional helpers are off, so that the result does not depend on the machine.

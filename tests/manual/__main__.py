@@ -40,6 +40,7 @@ CASES = {
     "getting_started_commands_run": lambda: pages.run("docs/start/getting-started.md"),
     "secure_cluster_commands_run": secure_cluster.run,
     "commands_suit_terminals_and_pipes": commands.run,
+    "choosing_commands_run": lambda: pages.run("docs/start/choosing.md"),
     "demo_order_crosses_five_protocols": demo.order,
     "edge_readings_survive_an_outage": edge.outage,
     "site_fails_over_and_back": sites.mirrors_and_backups,

@@ -81,9 +81,8 @@ pub static CLUSTER: &[Key<ClusterOptions>] = &[
         "max_lag",
         Kind::Size { min: 0, max: MAX_BYTES },
         at!(ClusterOptions, max_lag_bytes),
-        "Maximum log size, across all Raft groups, retained only for lagging or offline replicas. Above it, those \
-         furthest behind catch up from a snapshot. Must be the same on all nodes. A quarter of the disk space \
-         that would be free without this log is a second limit. 0: only that limit.",
+        "Maximum log retained for lagging replicas, which otherwise need a snapshot. Must match on all nodes. \
+         A quarter of the free disk space also limits it; 0: only that.",
     ),
     Key::value(
         "prefer_local_queue_members",

@@ -44,7 +44,7 @@ pub static STREAMS: &[Key<StreamsOptions>] = &[
         Kind::Text(DOMAIN),
         at!(StreamsOptions, domain),
         "no domain",
-        "JetStream domain. The API is also served at $JS.<domain>.API.",
+        "JetStream domain. The API is also served at $JS.DOMAIN.API.",
     ),
     Key::value(
         "strict",

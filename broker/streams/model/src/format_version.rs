@@ -8,7 +8,7 @@ pub const FORMAT_VERSION: u32 = 7;
 #[derive(Clone, Copy, Debug)]
 pub struct ActiveFormat<const N: u32>(());
 
-/// Proof of format version 7, the current one. The architecture page lists its contents.
+/// Proof of format version 7, the current one. `docs/internals/formats.md` lists its contents.
 pub type Format7 = ActiveFormat<7>;
 
 /// Creates a token. Only the stream service calls this, once it has seen that version `N` is active; it does not re-export it.
