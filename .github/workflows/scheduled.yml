@@ -42,6 +42,9 @@ jobs:
           - name: upgrade
             command: make upgrade
             minutes: 180
+          - name: java
+            command: make --keep-going test-java test-site-loss-kafka
+            minutes: 150
           - name: minimum-rust
             command: |
               version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)

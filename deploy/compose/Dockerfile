@@ -45,8 +45,8 @@ STOPSIGNAL SIGTERM
 # Failures during the start period do not count, which leaves time for recovery. The first success ends it.
 HEALTHCHECK --interval=5s --timeout=10s --start-period=2m CMD ["mainstem-healthcheck"]
 ENTRYPOINT ["mainstem"]
-# Port 8222 serves only /healthz and /metrics, because the other monitoring endpoints show clients and settings without a login.
+# Port 8222 serves health checks and monitoring without a login, as in nats-server's image.
 # The console refuses clients outside the container until there is a user or a token.
 CMD ["serve", "--data-dir", "/data", "--mqtt-host", "0.0.0.0", "--stomp-host", "0.0.0.0", "--amqp-host", "0.0.0.0", \
     "--kafka-host", "0.0.0.0", "--http-host", "0.0.0.0", "--rest-host", "0.0.0.0", "--registry-host", "0.0.0.0", \
-    "--console-host", "0.0.0.0", "--admin-host", "0.0.0.0", "--admin-port", "off", "--metrics", "8222"]
+    "--console-host", "0.0.0.0", "--admin-host", "0.0.0.0"]

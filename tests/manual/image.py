@@ -116,7 +116,7 @@ def _default_command(container: Container) -> None:
     with container.started(options=f"--env MAINSTEM_KAFKA_ADVERTISE={ADDRESS}"):
         assert _output("ps", "-o", "uid=,gid=", str(container.pid)).split() == ["999", "999"]
         protocols.check([protocols.Node(ADDRESS, replicas=1)])
-        assert [_status(8222, path) for path in ("/healthz", "/metrics", "/varz", "/connz")] == [200, 200, 404, 404]
+        assert [_status(8222, path) for path in ("/healthz", "/readyz", "/metrics", "/varz")] == [200] * 4
         assert [_status(8082, "/topics"), _status(8081, "/subjects")] == [200, 200]
         assert _status(9080, "/api/v1/queues") == 403
         client = pika.BlockingConnection(pika.ConnectionParameters(ADDRESS))
