@@ -1,5 +1,6 @@
 //! Classifies RocksDB errors by their messages.
 
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use rocksdb::Error;
@@ -164,7 +165,11 @@ fn named_file(dir: &Path, word: &str) -> Option<PathBuf> {
 /// Aborts the process, because the on-disk state is unknown and nothing more may be acknowledged.
 pub fn abort(message: &str) -> ! {
     tracing::error!("disk failure, on-disk state is unknown: {message}");
-    eprintln!("mainstem: disk failure, on-disk state is unknown: {message}");
+    // `eprintln!` would panic if standard error is on the failed disk, and the process would keep running.
+    let _ = writeln!(
+        std::io::stderr(),
+        "mainstem: disk failure, on-disk state is unknown: {message}"
+    );
     std::process::abort()
 }
 
@@ -177,6 +182,25 @@ mod tests {
             StorageError::Damaged { file, offset, .. } => (file, offset),
             other => panic!("{other}"),
         }
+    }
+
+    #[test]
+    fn a_disk_failure_aborts_even_if_standard_error_is_unwritable() {
+        use std::os::unix::process::ExitStatusExt as _;
+        const SIGABRT: i32 = 6;
+        if std::env::var_os("ABORT_IN_CHILD").is_some() {
+            super::abort("injected");
+        }
+        let child = std::process::Command::new("sh")
+            .args([
+                "-c",
+                r#"ulimit -c 0; exec "$0" --nocapture a_disk_failure_aborts_even_if 2>/dev/full"#,
+            ])
+            .arg(std::env::current_exe().unwrap())
+            .env("ABORT_IN_CHILD", "1")
+            .output()
+            .unwrap();
+        assert_eq!(child.status.signal(), Some(SIGABRT));
     }
 
     #[test]
