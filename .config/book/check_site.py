@@ -25,7 +25,7 @@ def problems(source: Path) -> Iterator[str]:
         target = page.parent / unquote(url.path) if url.path else page
         if not target.exists():
             yield f"{link} leads nowhere"
-        elif url.fragment and target.suffix == ".html" and f'id="{url.fragment}"' not in target.read_text(encoding="utf-8"):
+        elif url.fragment and target.suffix == ".html" and f'id="{url.fragment}"' not in target.read_text("utf-8"):
             yield f"{link} names no heading"
     for cell in re.findall(r"<td[^>]*>(.*?)</td>", content, re.DOTALL):
         words = re.sub(r"<[^>]+>", "", cell).split()

@@ -52,6 +52,11 @@ class Monitoring(unittest.TestCase):
         path.write_text(yaml.safe_dump(content))
         return str(path)
 
+    def test_the_page_of_each_alert_names_it(self):
+        for name, alert in ALERTS.items():
+            page = CHART.parents[1] / alert["annotations"]["page"].partition("#")[0]
+            self.assertTrue(f"`{name}`" in page.read_text(), f"{page} does not name {name}")
+
     def test_every_alert_fires_only_when_it_should(self) -> None:
         run("PROMTOOL", "check", "rules", SOURCE / "alerts.yaml")
         run("PROMTOOL", "test", "rules", SOURCE / "alerts_test.yaml")
