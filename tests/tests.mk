@@ -149,12 +149,13 @@ FUZZ_TARGETS := $(wildcard proto/*/fuzz/fuzz_targets/*.rs proto/wire/*/fuzz/fuzz
 fuzz: $(FUZZ_TARGETS:%.rs=fuzz/%) ## run every fuzz target for FUZZ_SECONDS (600)
 
 # fuzz/<crate>/fuzz/fuzz_targets/<target>: new inputs are kept in the cache, so that the corpus in git stays small.
+# A separate target directory keeps other builds from blocking the fuzzer.
 fuzz/%:
 	@.ci/need cargo cc
 	@rustup toolchain list | grep -q ^nightly || rustup toolchain install nightly --profile minimal
 	@command -v cargo-fuzz >/dev/null || cargo install --locked cargo-fuzz
 	@mkdir -p $(CACHE)/corpus/$* $(dir $*)../corpus/$(notdir $*)
-	cargo +nightly fuzz run --fuzz-dir $(abspath $(dir $*)..) $(notdir $*) \
+	cargo +nightly fuzz run --target-dir $(CARGO_TARGET_DIR)-fuzz --fuzz-dir $(abspath $(dir $*)..) $(notdir $*) \
 	    $(CACHE)/corpus/$* $(abspath $(dir $*)../corpus/$(notdir $*)) \
 	    -- -max_total_time=$(FUZZ_SECONDS)
 
