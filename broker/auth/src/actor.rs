@@ -26,6 +26,7 @@ pub trait ChangeError: From<Denied> + Display {
 pub struct Actor {
     request: Arc<Request>,
     principal: Principal,
+    expected_version: Option<u64>,
 }
 
 struct Request {
@@ -73,6 +74,7 @@ impl Actor {
         Ok(Self {
             request: Arc::new(request),
             principal: login,
+            expected_version: None,
         })
     }
 
@@ -101,7 +103,21 @@ impl Actor {
         Self {
             request: Arc::new(request),
             principal,
+            expected_version: None,
         }
+    }
+
+    /// Returns an actor whose changes fail unless their resource has this [version](crate::version).
+    #[must_use]
+    pub fn expecting(&self, version: u64) -> Self {
+        Self {
+            expected_version: Some(version),
+            ..self.clone()
+        }
+    }
+
+    pub fn expected_version(&self) -> Option<u64> {
+        self.expected_version
     }
 
     /// Returns the principal in the current [`account`](Self::account).
@@ -197,6 +213,7 @@ impl Actor {
         Some(Self {
             request: Arc::clone(&self.request),
             principal,
+            expected_version: self.expected_version,
         })
     }
 
@@ -213,7 +230,9 @@ impl Actor {
             ..
         } = &*self.request;
         let login = access.renew(login).map_err(|error| Denied(error.to_string()))?;
-        Self::new(access, login, via, *address)?
+        let mut renewed = Self::new(access, login, via, *address)?;
+        renewed.expected_version = self.expected_version;
+        renewed
             .enter(self.account())
             .ok_or_else(|| no_access(&self.account().name))
     }

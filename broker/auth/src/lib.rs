@@ -470,3 +470,4 @@ fn cache_for(stored: &str) -> Option<VerifiedPassword> {
 mod grant_tests;
 #[cfg(test)]
 mod tests;
+pub mod version;

@@ -103,6 +103,26 @@ impl Service {
             .await
     }
 
+    /// Creates or updates a consumer. `config` is a consumer configuration in the format of the JetStream API.
+    pub async fn write_consumer_config(
+        &self,
+        actor: &Actor,
+        stream: &str,
+        name: &str,
+        config: &Value,
+    ) -> Result<()> {
+        let body = json!({ "stream_name": stream, "config": config });
+        let work = self.call_consumer(actor, "CONSUMER.CREATE", stream, name, &body);
+        actor
+            .change(
+                Role::Administrator,
+                "consumer.put",
+                &format!("{stream} {name}"),
+                work,
+            )
+            .await
+    }
+
     pub async fn delete_consumer(&self, actor: &Actor, stream: &str, name: &str) -> Result<()> {
         let work = self.call_consumer(actor, "CONSUMER.DELETE", stream, name, &Value::Null);
         actor

@@ -26,6 +26,9 @@ pub enum Kind {
     Forbidden,
     NotFound,
     Conflict,
+    /// The resource does not have the expected [version](crate::version). Nodes of format 6 cannot decode this kind, so no call
+    /// that they make may return it.
+    Modified,
     TooLarge,
     /// A quota is exhausted, or a destination is full.
     Limit,
@@ -48,6 +51,7 @@ impl Kind {
             Self::Forbidden => StatusCode::FORBIDDEN,
             Self::NotFound => StatusCode::NOT_FOUND,
             Self::Conflict => StatusCode::CONFLICT,
+            Self::Modified => StatusCode::PRECONDITION_FAILED,
             Self::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
             Self::Limit => StatusCode::TOO_MANY_REQUESTS,
             Self::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
@@ -101,6 +105,7 @@ impl From<mainstem_identity::Error> for Error {
             E::Invalid(_) => Kind::Invalid,
             E::NotFound(_) => Kind::NotFound,
             E::Conflict(_) => Kind::Conflict,
+            E::Modified(_) => Kind::Modified,
             E::Unavailable(_) => Kind::Unavailable,
             E::OutcomeUnknown => Kind::Timeout,
         };

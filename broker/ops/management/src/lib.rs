@@ -37,6 +37,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 mod topics;
+pub mod version;
 
 pub use access::console_app;
 pub use error::{Error, Kind, Result};

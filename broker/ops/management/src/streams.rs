@@ -91,6 +91,25 @@ impl Service {
             .await
     }
 
+    /// Replaces the configuration of a stream, or of a bucket's stream. `config` is in the format of the JetStream API.
+    pub async fn write_stream_config(&self, actor: &Actor, name: &str, config: &Value) -> Result<()> {
+        let class = EntryClass::of(&StreamConfig {
+            name: name.into(),
+            ..StreamConfig::default()
+        });
+        let (class, action) = match class {
+            EntryClass::Bucket(_) => (class, "bucket.update"),
+            _ => (EntryClass::Stream, "stream.update"),
+        };
+        let work = async {
+            self.require_class(actor, class, name).await?;
+            self.call_jetstream(actor, "STREAM.UPDATE", &[name], config)
+                .await
+                .map(drop)
+        };
+        actor.change(Role::Administrator, action, name, work).await
+    }
+
     pub async fn purge_stream(&self, actor: &Actor, name: &str) -> Result<u64> {
         actor
             .change(

@@ -19,6 +19,9 @@ pub enum Error {
     /// The name is taken, the resource is in use, or it belongs to the configuration.
     #[error("{0}")]
     Conflict(String),
+    /// The resource does not have the version that the actor expects.
+    #[error("{0}")]
+    Modified(String),
     /// Nothing was changed, and a later attempt may succeed.
     #[error("{0}")]
     Unavailable(String),

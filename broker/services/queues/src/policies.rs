@@ -11,9 +11,9 @@ use std::time::Duration;
 use mainstem_core::auth::Principal;
 use mainstem_core::reserved;
 use mainstem_exchanges::Owners;
-use mainstem_streams::StreamRef;
 use mainstem_streams::config::{Metadata, StreamConfig};
 use mainstem_streams::error::Error;
+use mainstem_streams::{StreamRef, version};
 use tokio::time::Instant;
 
 use serde::{Deserialize, Serialize};
@@ -136,6 +136,12 @@ impl ExchangePolicies {
 }
 
 impl Policy {
+    /// A digest of the policy's settings, for detecting a concurrent edit.
+    pub fn version(&self) -> u64 {
+        let settings = (&self.pattern, &self.apply_to, &self.definition, self.priority);
+        version::digest(&[&serde_json::to_vec(&settings).unwrap_or_default()])
+    }
+
     fn validate(&self) -> Result<CompiledPolicy, PolicyError> {
         if self.name.is_empty() {
             return Err(PolicyError::MissingName);

@@ -32,6 +32,7 @@ mod spans;
 pub mod table;
 mod trusted_time;
 mod unpack;
+pub mod version;
 
 use async_recursion::async_recursion as boxed;
 use mainstem_streams_model::{format_version, kind, types};

@@ -87,7 +87,7 @@ impl Admin<'_> {
 pub(super) fn refused(error: Error) -> Refused {
     let code = match error {
         Error::Denied(_) => ErrorCode::CLUSTER_AUTHORIZATION_FAILED,
-        Error::Invalid(_) | Error::Conflict(_) => ErrorCode::INVALID_REQUEST,
+        Error::Invalid(_) | Error::Conflict(_) | Error::Modified(_) => ErrorCode::INVALID_REQUEST,
         Error::NotFound(_) => ErrorCode::RESOURCE_NOT_FOUND,
         Error::Unavailable(_) | Error::OutcomeUnknown => ErrorCode::REQUEST_TIMED_OUT,
     };

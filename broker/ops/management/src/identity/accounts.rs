@@ -207,7 +207,7 @@ impl NodeCall for DeleteStream {
     }
 }
 
-pub(super) fn quota_key(account: &str) -> QuotaKey {
+pub(crate) fn quota_key(account: &str) -> QuotaKey {
     QuotaKey::Account {
         account: account.to_owned(),
     }

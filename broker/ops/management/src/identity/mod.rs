@@ -16,7 +16,7 @@ use mainstem_auth::Actor;
 use mainstem_core::auth::Role;
 use mainstem_identity::Error as DirectoryError;
 
-pub(crate) use self::accounts::DeleteStream;
+pub(crate) use self::accounts::{DeleteStream, quota_key as account_quota_key};
 pub(crate) use self::quotas::GetThrottling;
 use crate::model::{ListQuery, Page};
 use crate::{Result, Service};

@@ -21,7 +21,7 @@ pub(crate) const PARTITIONER: &str = "mainstem.partitioner";
 pub(crate) const SETTINGS: [&str; 3] = [FROM, TO, PARTITIONER];
 /// Metadata key that is present until all partitions of a new topic exist. It delays `mainstem.from`, which would otherwise
 /// refuse publishers.
-pub(crate) const INCOMPLETE: &str = "mainstem.incomplete";
+pub(crate) const INCOMPLETE: &str = mainstem_streams::version::INCOMPLETE_KEY;
 /// Suffix that turns a setting's name into the metadata key of the grant of the user who set it.
 const OWNER_SUFFIX: &str = ".owner";
 const MAX_FILTERS: usize = 32;

@@ -12,7 +12,7 @@ use crate::handle::StreamRef;
 use crate::meta::{MetaCommand, StreamRecord};
 
 /// Stream metadata key of a pending deletion. Its value is unique to each deletion intent.
-const INTENT_KEY: &str = "mainstem.deleting";
+pub(crate) const INTENT_KEY: &str = "mainstem.deleting";
 
 /// A deletion that any later change to the stream's configuration cancels.
 pub struct DeletionIntent(pub(crate) Arc<StreamRecord>);

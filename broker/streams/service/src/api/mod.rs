@@ -6,7 +6,7 @@ mod consumer_input;
 pub(crate) mod consumer_queries;
 mod consumers;
 mod create;
-mod deletion;
+pub(crate) mod deletion;
 mod epoch;
 pub(crate) mod frontend_writes;
 mod holds;
