@@ -15,4 +15,4 @@ pub mod units;
 pub mod url;
 
 pub use problem::{Origin, Problem};
-pub use tree::{Body, MAX_FILE_BYTES, Name, Node, parse};
+pub use tree::{Body, MAX_FILE_BYTES, Name, Node, parse, parse_documents};

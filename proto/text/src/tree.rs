@@ -86,16 +86,18 @@ impl Node {
 
 /// Parses one document. An empty one is an empty mapping.
 pub fn parse(path: &str, text: &str) -> Result<Node, Problem> {
-    let path: Arc<str> = path.into();
-    let mut loader = Loader {
-        path,
-        text,
-        parser: Parser::new_from_str(text),
-        anchors: HashMap::new(),
-        nodes: 0,
-        depth: 0,
-    };
-    loader.parse_document()
+    Loader::new(path, text, MAX_NODES).parse_document()
+}
+
+/// Parses all documents of a file, and leaves out empty ones. Together they may have up to `max_nodes` values.
+pub fn parse_documents(path: &str, text: &str, max_nodes: usize) -> Result<Vec<Node>, Problem> {
+    let mut loader = Loader::new(path, text, max_nodes);
+    let mut documents = Vec::new();
+    while let Some((event, span)) = loader.next_document()? {
+        documents.push(loader.parse_node(event, &span)?);
+    }
+    documents.retain(|document| !document.is_null());
+    Ok(documents)
 }
 
 struct Loader<'a> {
@@ -105,23 +107,42 @@ struct Loader<'a> {
     /// Fully parsed nodes by anchor ID.
     anchors: HashMap<usize, Node>,
     nodes: usize,
+    max_nodes: usize,
     depth: usize,
 }
 
 impl<'a> Loader<'a> {
+    fn new(path: &str, text: &'a str, max_nodes: usize) -> Self {
+        Self {
+            path: path.into(),
+            text,
+            parser: Parser::new_from_str(text),
+            anchors: HashMap::new(),
+            nodes: 0,
+            max_nodes,
+            depth: 0,
+        }
+    }
+
+    /// Returns the first event of the next document's value.
+    fn next_document(&mut self) -> Result<Option<(Event<'a>, Span)>, Problem> {
+        loop {
+            match self.next()? {
+                (Event::StreamStart | Event::DocumentStart(_) | Event::DocumentEnd | Event::Nothing, _) => {}
+                (Event::StreamEnd, _) => return Ok(None),
+                first => return Ok(Some(first)),
+            }
+        }
+    }
+
     fn parse_document(&mut self) -> Result<Node, Problem> {
         let start = self.origin(&Marker::new(0, 1, 0));
         let mut root = None;
-        loop {
-            let (event, span) = self.next()?;
-            match event {
-                Event::StreamStart | Event::DocumentStart(_) | Event::DocumentEnd | Event::Nothing => {}
-                Event::StreamEnd => break,
-                _ if root.is_some() => {
-                    return Err(self.error(&span.start, "multiple YAML documents; allowed: one per file"));
-                }
-                event => root = Some(self.parse_node(event, &span)?),
+        while let Some((event, span)) = self.next_document()? {
+            if root.is_some() {
+                return Err(self.error(&span.start, "multiple YAML documents; allowed: one per file"));
             }
+            root = Some(self.parse_node(event, &span)?);
         }
         match root {
             Some(root) if !root.is_null() => Ok(root),
@@ -134,10 +155,13 @@ impl<'a> Loader<'a> {
 
     fn parse_node(&mut self, event: Event<'a>, span: &Span) -> Result<Node, Problem> {
         self.nodes += 1;
-        if self.nodes > MAX_NODES {
+        if self.nodes > self.max_nodes {
             return Err(self.error(
                 &span.start,
-                format!("too many values; allowed: {MAX_NODES} after expanding aliases"),
+                format!(
+                    "too many values; allowed: {} after expanding aliases",
+                    self.max_nodes
+                ),
             ));
         }
         let origin = self.origin(&span.start);

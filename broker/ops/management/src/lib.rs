@@ -4,6 +4,7 @@
 //! The service changes things through the same layers as clients do. In the background, it only records the history of what changes.
 
 mod access;
+mod apply;
 mod bridges;
 mod cache;
 mod calls;

@@ -1,0 +1,4 @@
+//! Makes the broker match declarations, and exports them.
+
+mod handler;
+mod kinds;
