@@ -3,6 +3,7 @@
 mod abuse;
 mod accounts;
 mod amqp;
+mod apply;
 mod apply_stall;
 mod blobs;
 mod bridges;

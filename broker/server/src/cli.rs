@@ -109,6 +109,8 @@ pub fn parse(args: &[OsString]) -> Result<Action, Failure> {
         Some(("account", matches)) => identity_action(matches, identity::Command::Account),
         Some(("quota", matches)) => identity_action(matches, identity::Command::Quota),
         Some(("revocation", matches)) => identity_action(matches, identity::Command::Revocation),
+        Some(("apply", matches)) => identity_action(matches, identity::Command::Apply),
+        Some(("export", matches)) => identity_action(matches, identity::Command::Export),
         Some(("nats-server", matches)) => Ok(Action::NatsServer(
             matches
                 .get_many::<OsString>("args")
@@ -270,6 +272,14 @@ fn ungrouped_command() -> Command {
         .subcommand(subcommand::<Noun<QuotaVerb>>(
             "quota",
             "Manage the rate limits of users and accounts",
+        ))
+        .subcommand(subcommand::<client::apply::Apply>(
+            "apply",
+            "Make the broker's resources and users match YAML files",
+        ))
+        .subcommand(subcommand::<client::apply::Export>(
+            "export",
+            "Print the broker's resources and users as YAML",
         ))
         .subcommand(subcommand::<Noun<RevocationVerb>>(
             "revocation",

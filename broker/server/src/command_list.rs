@@ -10,6 +10,7 @@ const TASKS: &[(&str, &[&str])] = &[
         "Manage what is stored",
         &["stream", "kv", "topic", "schema", "queue", "exchange", "policy"],
     ),
+    ("Keep resources in files", &["apply", "export"]),
     (
         "Manage clients",
         &[

@@ -11,6 +11,8 @@ pub enum Exit {
     Ok = 0,
     /// Generic failure; nats-server uses this code for every error.
     General = 1,
+    /// `mainstem apply --check` found that the broker differs from the files.
+    Drift = 2,
     /// Invalid command line.
     Usage = 64,
     /// An input file or directory does not exist.

@@ -12,6 +12,7 @@
 pub mod admin;
 mod admin_request;
 pub mod amqp;
+pub mod apply;
 pub mod args;
 pub mod backup;
 mod bridge;

@@ -5,9 +5,12 @@
 
 mod deserializer;
 pub mod field;
+pub mod files;
 pub mod kinds;
+pub mod plan;
 mod section;
 pub mod units;
+pub mod yaml;
 
 use std::fmt;
 use std::path::Path;

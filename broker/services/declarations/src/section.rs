@@ -76,6 +76,11 @@ impl Section {
         settings
     }
 
+    /// The settings as an export shows them.
+    pub fn public(&self, settings: Value) -> Value {
+        self.without_secrets(self.without_defaults(settings))
+    }
+
     pub fn without_secrets(&self, mut settings: Value) -> Value {
         if let Some(settings) = settings.as_object_mut() {
             settings.retain(|key, _| !self.secret.contains(&key.as_str()));

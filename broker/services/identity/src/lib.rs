@@ -15,7 +15,7 @@ pub mod rabbitmq;
 mod resolver;
 
 pub use callout::{Callout, CalloutCounts, CalloutServer};
-pub use directory::{Applied, Change, Directory, Rows};
+pub use directory::{Applied, Change, CreationState, Directory, Ownership, Rows};
 pub use error::{Error, Result};
 pub use oidc::{
     AuthorizationRequest, IssuerError, IssuerStatus, Oidc, PreparedIssuers, SignOnError, TokenError,

@@ -56,13 +56,13 @@ pub struct ApiArgs {
     timeout: u64,
     /// Print JSON
     #[arg(long, global = true)]
-    json: bool,
+    pub(crate) json: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
 #[error("{message} ({status})")]
-pub(super) struct Refusal {
-    pub(super) status: u16,
+pub(crate) struct Refusal {
+    pub(crate) status: u16,
     message: String,
 }
 
@@ -92,13 +92,13 @@ struct Confirmation {
 
 /// A path below `/api/v1/`, and its query parameters.
 #[derive(Clone)]
-pub(super) struct Route {
+pub(crate) struct Route {
     path: String,
     query: Vec<(&'static str, String)>,
 }
 
 impl Route {
-    pub(super) fn new(segments: &[&str]) -> Self {
+    pub(crate) fn new(segments: &[&str]) -> Self {
         Self {
             path: segments
                 .iter()
@@ -108,19 +108,19 @@ impl Route {
         }
     }
 
-    pub(super) fn with(mut self, name: &'static str, value: Option<impl ToString>) -> Self {
+    pub(crate) fn with(mut self, name: &'static str, value: Option<impl ToString>) -> Self {
         self.query.extend(value.map(|value| (name, value.to_string())));
         self
     }
 }
 
-pub(super) struct Api {
+pub(crate) struct Api {
     args: ApiArgs,
     authorization: Option<String>,
 }
 
 impl Api {
-    pub(super) fn new(args: &ApiArgs) -> Result<Self> {
+    pub(crate) fn new(args: &ApiArgs) -> Result<Self> {
         // The URL is not echoed, because any part of it may be a password.
         ensure!(
             http::is_base_url(&args.url),
@@ -156,20 +156,20 @@ impl Api {
         })
     }
 
-    pub(super) fn account(&self) -> Option<&str> {
+    pub(crate) fn account(&self) -> Option<&str> {
         self.args.account.as_deref()
     }
 
-    pub(super) fn as_json(&self) -> bool {
+    pub(crate) fn as_json(&self) -> bool {
         self.args.json
     }
 
-    pub(super) async fn get<T: DeserializeOwned>(&self, route: &Route) -> Result<T> {
+    pub(crate) async fn get<T: DeserializeOwned>(&self, route: &Route) -> Result<T> {
         self.send(Method::GET, route, &Value::Null).await
     }
 
     /// Reads all pages of a list.
-    pub(super) async fn list(&self, route: &Route) -> Result<Vec<Value>> {
+    pub(crate) async fn list(&self, route: &Route) -> Result<Vec<Value>> {
         let mut items = Vec::new();
         loop {
             let route = route
@@ -187,7 +187,7 @@ impl Api {
     }
 
     /// Sends a write request to the admin API, and warns about the nodes that did not confirm the change.
-    pub(super) async fn change(&self, method: Method, route: &Route, body: &impl Serialize) -> Result<()> {
+    pub(crate) async fn change(&self, method: Method, route: &Route, body: &impl Serialize) -> Result<()> {
         let response: WithJson<Confirmation> = self.send(method, route, body).await?;
         warn_of_missing(
             &response.missing,
@@ -199,7 +199,7 @@ impl Api {
         Ok(())
     }
 
-    pub(super) async fn send<T: DeserializeOwned>(
+    pub(crate) async fn send<T: DeserializeOwned>(
         &self,
         method: Method,
         route: &Route,

@@ -1,6 +1,6 @@
 //! `mainstem user`, `role`, `account`, `quota` and `revocation`, which use the admin API.
 
-mod api;
+pub(crate) mod api;
 pub mod args;
 mod settings;
 
@@ -17,12 +17,14 @@ use self::args::{
     WithApi,
 };
 use self::settings::{Quota, QuotaInfo, UserInfo, UserSettings};
+use crate::apply::{Apply, Export};
 use crate::exit::{Exit, Failure};
 use crate::http::Unreachable;
 use crate::password::read_password;
 use crate::response::WithJson;
 use crate::{describe, escape, is_broken_pipe, output, print};
 
+/// A command that uses the admin API over HTTP.
 #[derive(Debug)]
 pub enum Command {
     User(UserVerb),
@@ -32,6 +34,8 @@ pub enum Command {
     Account(Noun<AccountVerb>),
     Quota(Noun<QuotaVerb>),
     Revocation(Noun<RevocationVerb>),
+    Apply(Apply),
+    Export(Export),
 }
 
 /// A resource type, such as users or roles: its admin API path and its table columns.
@@ -81,7 +85,7 @@ struct AccessAnswer {
 /// The command failed, or `mainstem user check` found that access is denied.
 pub fn run(command: Command) -> Result<Exit, Failure> {
     match crate::runtime()?.block_on(execute(command)) {
-        Ok(()) => Ok(Exit::Ok),
+        Ok(exit) => Ok(exit),
         Err(error) if is_broken_pipe(&error) => Ok(Exit::Ok),
         Err(error) if error.is::<Unreachable>() => Err(Failure::new(Exit::Unavailable, describe(&error))),
         Err(error) => Err(error
@@ -90,15 +94,18 @@ pub fn run(command: Command) -> Result<Exit, Failure> {
     }
 }
 
-async fn execute(command: Command) -> Result<()> {
+async fn execute(command: Command) -> Result<Exit> {
     match command {
+        Command::Apply(args) => return Ok(args.run().await?),
+        Command::Export(args) => args.run().await,
         Command::User(verb) => user(verb).await,
         Command::RemoveUser(WithApi { args, api }) => Api::new(&api)?.remove(&USERS.item(&args.name)).await,
         Command::Role(Noun { api, verb }) => Api::new(&api)?.role(verb).await,
         Command::Account(Noun { api, verb }) => Api::new(&api)?.manage_account(verb).await,
         Command::Quota(Noun { api, verb }) => Api::new(&api)?.quota(verb).await,
         Command::Revocation(Noun { api, verb }) => Api::new(&api)?.revocation(verb).await,
-    }
+    }?;
+    Ok(Exit::Ok)
 }
 
 async fn user(verb: UserVerb) -> Result<()> {

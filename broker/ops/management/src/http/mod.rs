@@ -2,6 +2,7 @@
 //!
 //! Names are query parameters, because a path cannot carry all of them: clients and proxies rewrite `..` and `%2F`.
 
+mod apply;
 mod clients;
 mod identity;
 mod integrity;
@@ -83,6 +84,7 @@ pub fn router(service: Arc<Service>) -> Router {
         .merge(schemas::routes())
         .merge(clients::routes())
         .merge(identity::routes())
+        .merge(apply::routes())
         .merge(integrity::routes())
         .merge(crate::message_ops::routes())
         .merge(crate::message_ops::live::routes())

@@ -70,6 +70,7 @@ impl Checker<'_> {
             Change::Quota(key, None) if !rows.quotas.contains_key(key) => self.enter(key.account()).map(drop),
             Change::Role((account, _), _)
             | Change::Acls((account, _), _)
+            | Change::Ownership((account, _), _)
             | Change::Revocation((account, _), _) => self.require_unrestricted(&self.enter(account)?),
             Change::Quota(key, _) => self.require_unrestricted(&self.enter(key.account())?),
         }

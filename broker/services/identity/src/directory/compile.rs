@@ -66,6 +66,7 @@ impl Rows {
             Change::Quota(key, _) => {
                 managed.set_quota(key.clone(), self.quotas.get(key).map(|quota| (*quota).into()))
             }
+            Change::Ownership(..) => {}
             Change::Revocation(key, _) => {
                 managed.set_revocation(&key.0, &key.1, self.revocations.get(key).copied())
             }

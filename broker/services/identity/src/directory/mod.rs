@@ -6,6 +6,7 @@
 mod check;
 mod compile;
 mod follow;
+mod ownership;
 mod restore;
 mod rows;
 
@@ -25,6 +26,7 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout};
 
 use self::check::Checker;
+pub use self::ownership::{CreationState, Ownership};
 pub use self::rows::{Change, Rows};
 use crate::{Error, Result};
 

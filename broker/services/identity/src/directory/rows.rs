@@ -10,11 +10,12 @@ use mainstem_rpc::directory::Row;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::Ownership;
 use crate::acl::Acl;
 use crate::model::{Account, Quota, Role, User};
 
 /// The key of a per-account row: the account's name, then the role's or user's name.
-type Scoped = (String, String);
+pub(super) type Scoped = (String, String);
 
 /// All managed users, roles, accounts, ACLs, quotas and revocations, as of one directory revision.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -29,6 +30,8 @@ pub struct Rows {
     pub quotas: BTreeMap<QuotaKey, Quota>,
     /// Revocation times in Unix seconds, by account and token user. The user's tokens issued up to that time are refused.
     pub revocations: BTreeMap<Scoped, u64>,
+    /// The set that created each resource, by account and resource.
+    pub ownership: BTreeMap<Scoped, Ownership>,
 }
 
 /// The new value of one row; `None` removes it.
@@ -40,6 +43,7 @@ pub enum Change {
     Acls(Scoped, Option<BTreeSet<Acl>>),
     Quota(QuotaKey, Option<Quota>),
     Revocation(Scoped, Option<u64>),
+    Ownership(Scoped, Option<Ownership>),
 }
 
 impl Rows {
@@ -63,8 +67,8 @@ impl Rows {
         changes
     }
 
-    /// The changes that remove all that refers to an account: its users, other users' access to it, and its roles, ACLs, quotas
-    /// and revocations. The account itself stays.
+    /// The changes that remove all that refers to an account: its users, other users' access to it, and its roles, ACLs, quotas,
+    /// revocations and ownership records. The account itself stays.
     pub fn clear_account(&self, account: &str) -> Vec<Change> {
         let mut changes = Vec::new();
         for (name, user) in &self.users {
@@ -95,6 +99,8 @@ impl Rows {
                 .filter(is_in)
                 .map(|key| Change::Revocation(key.clone(), None)),
         );
+        let records = self.ownership.keys().filter(is_in);
+        changes.extend(records.map(|key| Change::Ownership(key.clone(), None)));
         let quotas = self.quotas.keys().filter(|key| key.account() == account);
         changes.extend(quotas.map(|key| Change::Quota(key.clone(), None)));
         changes
@@ -121,6 +127,7 @@ impl Rows {
             Change::Acls(key, value) => swap(&mut self.acls, key, value, Change::Acls),
             Change::Quota(key, value) => swap(&mut self.quotas, key, value, Change::Quota),
             Change::Revocation(key, value) => swap(&mut self.revocations, key, value, Change::Revocation),
+            Change::Ownership(key, value) => swap(&mut self.ownership, key, value, Change::Ownership),
         }
     }
 
@@ -142,6 +149,7 @@ impl Rows {
             .chain(diff(&self.acls, &other.acls, Change::Acls))
             .chain(diff(&self.quotas, &other.quotas, Change::Quota))
             .chain(diff(&self.revocations, &other.revocations, Change::Revocation))
+            .chain(diff(&self.ownership, &other.ownership, Change::Ownership))
             .collect()
     }
 }
@@ -175,6 +183,7 @@ impl Change {
             Self::Quota(QuotaKey::User { account, user }, value) => {
                 row(&["quota", account, user], value.as_ref())
             }
+            Self::Ownership((account, name), value) => row(&["ownership", account, name], value.as_ref()),
             Self::Revocation((account, user), value) => row(&["revocation", account, user], value.as_ref()),
         }
     }
@@ -208,6 +217,7 @@ impl Change {
                 };
                 Self::Quota(key, value(row)?)
             }
+            ["ownership", account, name] => Self::Ownership((account.into(), name.into()), value(row)?),
             ["revocation", account, user] => Self::Revocation((account.into(), user.into()), value(row)?),
             _ => return None,
         })
@@ -222,7 +232,7 @@ mod tests {
     use crate::model::{Access, AdminRole};
 
     fn change() -> impl Strategy<Value = Change> {
-        ("[^\0]{0,3}", "[^\0]{0,3}", 0..7, any::<Option<u64>>()).prop_map(|(account, name, kind, number)| {
+        ("[^\0]{0,3}", "[^\0]{0,3}", 0..8, any::<Option<u64>>()).prop_map(|(account, name, kind, number)| {
             let quota = number.map(|rate| Quota {
                 bytes_per_second: Some(rate),
                 ..Quota::default()
@@ -258,6 +268,13 @@ mod tests {
                 3 => Change::Quota(QuotaKey::Account { account }, quota),
                 4 => Change::Quota(QuotaKey::DefaultUser { account }, quota),
                 5 => Change::Quota(QuotaKey::User { account, user: name }, quota),
+                6 => Change::Ownership(
+                    (account, name.clone()),
+                    number.map(|incarnation| Ownership {
+                        set: name,
+                        state: crate::CreationState::Created { incarnation },
+                    }),
+                ),
                 _ => Change::Revocation((account, name), number),
             }
         })

@@ -1,0 +1,265 @@
+//! Plans the creations and updates that make the broker match a set of declarations. Planning changes nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::future::join_all;
+use mainstem_auth::Actor;
+use mainstem_core::auth::Role;
+use mainstem_declarations::ResourceKind;
+use mainstem_declarations::plan::{
+    ChangeAction, DeclaredResource, Plan, PlanMessage, PlanRequest, PlannedChange,
+};
+use serde_json::Value;
+use tokio::task::yield_now;
+
+use super::compare::Comparison;
+use super::handler::{Context, Existing, Untyped};
+use super::ownership::{ResourceId, covers};
+use super::{check_set_name, operations};
+use crate::{Error, Kind, Result, Service};
+
+const MAX_RESOURCES: usize = 100_000;
+/// The number of resources that are compared at once. The planner yields to other tasks between such batches.
+const BATCH_SIZE: usize = 8;
+
+pub(super) struct Declared {
+    /// The position in the request.
+    pub(super) index: usize,
+    pub(super) resource: Untyped,
+}
+
+pub(super) struct Planner<'a> {
+    pub(super) service: &'a Service,
+    pub(super) actor: &'a Actor,
+    pub(super) set: &'a str,
+    pub(super) plan: Plan,
+    /// The broker's resources of the accounts and kinds in `listed`.
+    pub(super) existing: BTreeMap<ResourceId, Existing<Untyped>>,
+    listed: BTreeSet<(Option<String>, ResourceKind)>,
+    /// The accounts that the plan creates.
+    new_accounts: BTreeSet<String>,
+}
+
+impl Service {
+    /// Compares declarations with the broker. What is wrong with a single resource is reported in the plan.
+    pub async fn plan(&self, actor: &Actor, request: &PlanRequest) -> Result<Plan> {
+        actor.require(Role::Viewer)?;
+        check_set_name(&request.set)?;
+        if request.resources.len() > MAX_RESOURCES {
+            return Err(Kind::TooLarge.with(format!("a set has at most {MAX_RESOURCES} resources")));
+        }
+        self.load_committed().await?;
+        let mut planner = Planner {
+            service: self,
+            actor,
+            set: &request.set,
+            plan: Plan::default(),
+            existing: BTreeMap::new(),
+            listed: BTreeSet::new(),
+            new_accounts: BTreeSet::new(),
+        };
+        let declared = planner.validate(&request.resources).await;
+        if planner.plan.errors.is_empty() {
+            planner.plan_writes(&declared).await?;
+        }
+        if planner.plan.errors.is_empty() && request.prune {
+            planner.plan_deletions(&declared).await?;
+        }
+        Ok(planner.plan)
+    }
+}
+
+impl Planner<'_> {
+    async fn validate(&mut self, resources: &[DeclaredResource]) -> BTreeMap<ResourceId, Declared> {
+        let mut declared = BTreeMap::new();
+        for (index, given) in resources.iter().enumerate() {
+            let resource =
+                match operations(given.kind).and_then(|operations| (operations.validate)(&given.settings)) {
+                    Ok(resource) => resource,
+                    Err(error) => {
+                        self.plan.errors.push(PlanMessage {
+                            index: Some(index),
+                            text: error.message,
+                        });
+                        continue;
+                    }
+                };
+            let account = match self.service.enter_account(self.actor, given.account.as_deref()) {
+                _ if given.kind == ResourceKind::Account => None,
+                Ok(actor) => Some(actor.account().name.clone()),
+                // The plan may create the account. Otherwise the comparison reports the error.
+                Err(_) => given.account.clone(),
+            };
+            let id = ResourceId {
+                name: resource.name.clone(),
+                account,
+            };
+            if declared
+                .insert(id.clone(), Declared { index, resource })
+                .is_some()
+            {
+                self.plan.errors.push(message(&id, Some(index), "declared twice"));
+            }
+            if index % BATCH_SIZE == 0 {
+                yield_now().await;
+            }
+        }
+        declared
+    }
+
+    async fn plan_writes(&mut self, declared: &BTreeMap<ResourceId, Declared>) -> Result<()> {
+        let sorted = Vec::from_iter(declared);
+        // A batch has one kind, so that the new accounts are known before their resources are compared.
+        let kinds = sorted.chunk_by(|(one, _), (next, _)| one.name.kind == next.name.kind);
+        for batch in Vec::from_iter(kinds.flat_map(|resources| resources.chunks(BATCH_SIZE))) {
+            let mut comparable = Vec::new();
+            for (id, entry) in batch {
+                match self.load_with_dependencies(id, entry, declared).await {
+                    Ok(()) => comparable.push((*id, *entry)),
+                    Err(error) => self.reject(id, Some(entry.index), error)?,
+                }
+            }
+            let comparisons = Vec::from_iter(comparable.iter().map(|(id, entry)| self.compare(id, entry)));
+            let comparisons = join_all(comparisons).await;
+            for ((id, entry), comparison) in comparable.into_iter().zip(comparisons) {
+                match comparison {
+                    Ok(comparison) => self.add_write(id, Some(entry.index), comparison),
+                    Err(error) => self.reject(id, Some(entry.index), error)?,
+                }
+            }
+            yield_now().await;
+        }
+        Ok(())
+    }
+
+    async fn load_with_dependencies(
+        &mut self,
+        id: &ResourceId,
+        entry: &Declared,
+        declared: &BTreeMap<ResourceId, Declared>,
+    ) -> Result<()> {
+        self.load(id, id.name.kind).await?;
+        for name in &entry.resource.dependencies {
+            let dependency = id.sibling(name);
+            if !declared.contains_key(&dependency) {
+                self.load(id, name.kind).await?;
+                if !self.existing.contains_key(&dependency) {
+                    return Err(
+                        Kind::Invalid.with(format!("needs {name}, which neither exists nor is declared"))
+                    );
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Lists the resources of one kind in the account of `id`, unless that has been done.
+    pub(super) async fn load(&mut self, id: &ResourceId, kind: ResourceKind) -> Result<()> {
+        let key = (id.account.clone(), kind);
+        if self.listed.contains(&key) {
+            return Ok(());
+        }
+        let own = self.actor_for(id)?;
+        // A new account has only the roles of the configuration, which exist in every account.
+        if own.is_some() || kind == ResourceKind::Role {
+            let context = Context {
+                service: self.service,
+                actor: own.as_ref().unwrap_or(self.actor),
+            };
+            for existing in (operations(kind)?.list)(context).await? {
+                if own.is_some() || existing.is_read_only {
+                    self.existing
+                        .insert(id.sibling(&existing.declaration.name), existing);
+                }
+            }
+        }
+        self.listed.insert(key);
+        Ok(())
+    }
+
+    /// The actor in the resource's account, or `None` if the plan creates that account.
+    fn actor_for(&self, id: &ResourceId) -> Result<Option<Actor>> {
+        match id.account.as_deref() {
+            Some(account) if self.new_accounts.contains(account) => Ok(None),
+            account => self.service.enter_account(self.actor, account).map(Some),
+        }
+    }
+
+    async fn compare(&self, id: &ResourceId, entry: &Declared) -> Result<Comparison> {
+        let actor = self.actor_for(id)?;
+        let context = actor.as_ref().map(|actor| Context {
+            service: self.service,
+            actor,
+        });
+        operations(id.name.kind)?
+            .compare(context, entry.resource.settings.clone(), self.existing.get(id))
+            .await
+    }
+
+    fn add_write(&mut self, id: &ResourceId, index: Option<usize>, comparison: Comparison) {
+        let Comparison {
+            diff, mut assessment, ..
+        } = comparison;
+        let current = self.existing.get(id);
+        if let Some(current) = current
+            && let Some(record) = self.service.ownership(id)
+            && record.set != self.set
+            && covers(&record, current)
+        {
+            assessment.warnings.push(format!(
+                "created by the set {:?}, which alone can prune it",
+                record.set
+            ));
+        }
+        self.plan
+            .warnings
+            .extend(assessment.warnings.iter().map(|text| message(id, index, text)));
+        if current.is_some() && diff.is_empty() {
+            self.plan.unchanged += 1;
+            return;
+        }
+        if current.is_none() && id.name.kind == ResourceKind::Account {
+            self.new_accounts.insert(id.name.name.clone());
+        }
+        let action = if current.is_some() {
+            ChangeAction::Update
+        } else {
+            ChangeAction::Create
+        };
+        self.plan.changes.push(PlannedChange {
+            diff,
+            index,
+            data_loss: assessment.data_loss,
+            ..planned(action, id)
+        });
+    }
+
+    /// Records an error about one resource. An outage fails the whole plan instead.
+    pub(super) fn reject(&mut self, id: &ResourceId, index: Option<usize>, error: Error) -> Result<()> {
+        if matches!(error.kind, Kind::Unavailable | Kind::Timeout) {
+            return Err(error);
+        }
+        self.plan.errors.push(message(id, index, &error.message));
+        Ok(())
+    }
+}
+
+pub(super) fn message(id: &ResourceId, index: Option<usize>, text: &str) -> PlanMessage {
+    PlanMessage {
+        index,
+        text: format!("{}: {text}", id.name),
+    }
+}
+
+pub(super) fn planned(action: ChangeAction, id: &ResourceId) -> PlannedChange {
+    PlannedChange {
+        action,
+        account: id.account.clone(),
+        kind: id.name.kind,
+        name: id.name.name.clone(),
+        diff: Vec::new(),
+        data_loss: Vec::new(),
+        index: None,
+        settings: Value::Null,
+    }
+}

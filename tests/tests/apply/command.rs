@@ -1,0 +1,200 @@
+//! What all kinds of resources share: reading files, plans, concurrent edits, sets and pruning.
+
+use anyhow::Result;
+use mainstem_tests::http::Client;
+use serde_json::{Value, json};
+
+use super::{Cli, start};
+
+const STREAM: &str = "streams:\n  - name: A\n    subjects: [a]\n";
+const QUEUE: &str = "queues:\n  - name: q\n";
+const PRUNE: &str = "--set one --prune --allow-data-loss";
+
+#[test]
+fn encodings_and_layouts_give_the_same_plan() -> Result<()> {
+    let server = start("")?;
+    let cli = Cli::new(&server)?;
+    let plain = format!("{STREAM}{QUEUE}");
+    let plan = cli.expect(&plain, "--dry-run", 0, "2 to create")?;
+    for variant in [
+        plain.replace('\n', "\r\n"),
+        format!("\u{feff}{plain}"),
+        format!("---\n{QUEUE}---\n# empty\n---\n{STREAM}...\n"),
+    ] {
+        assert_eq!(cli.expect(&variant, "--check", 2, "")?, plan);
+    }
+    let directory = tempfile::tempdir()?;
+    std::fs::create_dir(directory.path().join("sub"))?;
+    for (name, text) in [
+        ("a.yaml", QUEUE),
+        ("sub/b.YML", STREAM),
+        (".a.yaml", "["),
+        ("README.md", "["),
+    ] {
+        std::fs::write(directory.path().join(name), text)?;
+    }
+    assert_eq!(
+        cli.run(
+            &format!("apply --dry-run -f {0} -f {0}/sub", directory.path().display()),
+            ""
+        )?
+        .stdout,
+        plan
+    );
+    assert_eq!(cli.export()?, "");
+    cli.expect(&plain, "", 0, "Applied 2 of 2 changes.")?;
+    cli.expect(&plain, "--check", 0, "2 unchanged")?;
+    Ok(())
+}
+
+#[test]
+fn all_errors_are_reported_before_any_change() -> Result<()> {
+    let server = start("")?;
+    let cli = Cli::new(&server)?;
+    let yaml = format!(
+        "{QUEUE}{STREAM}    max_agee: 1h\n---\n{QUEUE}users: [ann:secret, {{name: b, password:secret}}]\n"
+    );
+    let printed = cli.expect(
+        &yaml,
+        "",
+        78,
+        "input:6:5: streams[0].max_agee: unknown key; did you mean \"max_age\"?",
+    )?;
+    assert!(
+        printed.contains("input:9:5: queues[0]: already declared at standard input:2:5"),
+        "{printed}"
+    );
+    assert!(
+        printed.contains("users[1].password") && !printed.contains("secret"),
+        "{printed}"
+    );
+    cli.expect(
+        &format!("{QUEUE}bindings: [{{exchange: e, queue: q}}]"),
+        "",
+        1,
+        "needs exchange \"e\"",
+    )?;
+    cli.expect(
+        &format!("{QUEUE}---\naccount: none\n{STREAM}"),
+        "",
+        1,
+        "account \"none\" does not exist",
+    )?;
+    cli.expect("# nothing", PRUNE, 78, "the files are empty")?;
+    cli.expect("{}", "--prune", 64, "--set")?;
+    assert_eq!(cli.export()?, "");
+    let printed = cli.expect(r#"queues: [{name: "a\e[2J"}]"#, "--dry-run", 0, "1 to create")?;
+    assert!(!printed.contains('\u{1b}'));
+    Ok(())
+}
+
+#[test]
+fn an_edit_after_the_plan_is_not_overwritten() -> Result<()> {
+    let server = start("")?;
+    let cli = Cli::new(&server)?;
+    let api = Client::for_api(&server, "console")?;
+    let settings = json!({"name": "A", "subjects": ["a"], "description": "planned"});
+    let declared = json!([{"kind": "stream", "settings": settings}]);
+    for (action, resources) in [
+        ("create", &declared),
+        ("update", &declared),
+        ("delete", &json!([])),
+    ] {
+        let plan = api
+            .json(
+                "POST",
+                "/api/v1/apply/plan",
+                &json!({"set": "one", "prune": true, "resources": resources}),
+            )?
+            .ok()?;
+        let mut change = plan["changes"][0].clone();
+        assert_eq!(change["action"], action);
+        if action != "delete" {
+            change["settings"] = settings.clone();
+        }
+        let edit = format!("{STREAM}    description: before {action}\n");
+        cli.apply(&edit, "--set one")?;
+        let request = json!({"set": "one", "allow_data_loss": true, "change": change});
+        assert_eq!(api.json("POST", "/api/v1/apply/change", &request)?.status, 412);
+        cli.expect(&edit, "--check", 0, "")?;
+    }
+    Ok(())
+}
+
+#[test]
+fn pruning_deletes_only_what_the_set_created() -> Result<()> {
+    let server = start("")?;
+    let cli = Cli::new(&server)?;
+    let api = Client::for_api(&server, "console")?;
+    let create = |name: &str| {
+        api.json(
+            "POST",
+            "/api/v1/streams",
+            &json!({"name": name, "subjects": [name]}),
+        )?
+        .ok()
+    };
+    let streams = |names: &[&str]| {
+        json!({"streams": Vec::from_iter(names.iter().map(|name| json!({"name": name, "subjects": [name]})))})
+            .to_string()
+    };
+    create("manual")?;
+    cli.apply(&streams(&["other"]), "--set two")?;
+    cli.expect(
+        &streams(&["manual", "other", "own", "replaced"]),
+        "--set one",
+        0,
+        "created by the set \"two\"",
+    )?;
+    api.json("DELETE", "/api/v1/stream?name=replaced", &Value::Null)?
+        .ok()?;
+    create("replaced")?;
+
+    cli.apply("consumers: [{stream: own, name: c}]", "--set three")?;
+    cli.expect("{}", PRUNE, 1, "stream \"own\": cannot be pruned while consumer")?;
+    cli.apply("{}", "--set three --prune")?;
+    cli.expect("{}", "--set one", 0, "0 to delete")?;
+    cli.expect("{}", "--set one --prune", 1, "--allow-data-loss")?;
+    cli.apply("{}", PRUNE)?;
+    cli.expect(
+        &streams(&["manual", "other", "replaced"]),
+        "--check",
+        0,
+        "3 unchanged",
+    )?;
+    cli.expect(&streams(&["own"]), "--check", 2, "+ create stream own")?;
+    Ok(())
+}
+
+#[test]
+fn sets_of_one_name_in_different_accounts_are_separate() -> Result<()> {
+    let config = json!({"auth": {"accounts": [{"name": "A"}, {"name": "B"}], "users": [
+        {"name": "sys", "password": "sys", "account": "$SYS"},
+        {"name": "a", "password": "a", "account": "A", "admin_role": "administrator"},
+        {"name": "viewer", "password": "viewer", "account": "A", "admin_role": "viewer"},
+    ]}});
+    let server = start(&config.to_string())?;
+    let cli = Cli::new(&server)?;
+    let [sys, a, viewer] = ["sys", "a", "viewer"].map(|user| cli.clone().login(user));
+    viewer.expect(STREAM, "", 1, "requires the administrator role")?;
+    a.apply(STREAM, PRUNE)?;
+    let in_b = format!("account: B\n{QUEUE}");
+    sys.expect(&in_b, PRUNE, 0, "select \"A\" with --account")?;
+    viewer.expect(STREAM, "--check", 0, "1 unchanged")?;
+    a.expect(&in_b, "", 1, "no access to account \"B\"")?;
+    assert_eq!(a.apply("{}", PRUNE)?["warnings"], json!([]));
+    assert_eq!(a.export()?, "");
+    sys.expect(&in_b, "--check", 0, "1 unchanged")?;
+    Ok(())
+}
+
+#[test]
+fn a_subject_moves_between_streams_in_any_order() -> Result<()> {
+    let server = start("")?;
+    let cli = Cli::new(&server)?;
+    cli.apply("streams: [{name: B, subjects: [a, b]}]", "")?;
+    cli.apply("streams: [{name: A, subjects: a}, {name: B, subjects: b}]", "")?;
+    cli.expect("streams: [{name: C, subjects: a}]", "", 1, "overlap")?;
+    cli.check_round_trip(&Cli::new(&start("")?)?)?;
+    Ok(())
+}
