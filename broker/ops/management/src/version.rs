@@ -43,8 +43,7 @@ pub fn user(rows: &Rows, name: &str) -> u64 {
     let Some(mut user) = rows.users.get(name).cloned() else {
         return ABSENT;
     };
-    // Keep fewer bits of the hashes than the shortest salt has, so that a version cannot confirm a guessed password.
-    let password = of_json(&std::mem::take(&mut user.hashes)) >> 40;
+    let password = password(&std::mem::take(&mut user.hashes));
     user.keeps_logins_since = None;
     let quotas = Vec::from_iter(user.accounts().map(|account| {
         rows.quotas.get(&QuotaKey::User {
@@ -53,6 +52,11 @@ pub fn user(rows: &Rows, name: &str) -> u64 {
         })
     }));
     of_json(&(&user, password, quotas))
+}
+
+/// The version of password hashes. It has fewer bits than the shortest salt, so that it cannot confirm a guessed password.
+pub(crate) fn password(hashes: &[String]) -> u64 {
+    of_json(&hashes) >> 40
 }
 
 /// The version of a managed role, or [`ABSENT`].
@@ -80,7 +84,7 @@ pub fn compatibility(own: Option<Compatibility>) -> u64 {
     own.as_ref().map_or(ABSENT, of_json)
 }
 
-fn of_json(settings: &impl Serialize) -> u64 {
+pub(crate) fn of_json(settings: &impl Serialize) -> u64 {
     // Settings that are stored as JSON always serialize.
     digest(&[&serde_json::to_vec(settings).unwrap_or_default()])
 }

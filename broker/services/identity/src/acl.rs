@@ -11,27 +11,30 @@ use std::sync::Arc;
 use mainstem_core::auth::{AccountAccess, Pattern, PatternRule, Side, WildcardScope};
 use mainstem_core::{address, subject};
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 /// The literal resource name that matches all resources of a type.
 pub const WILDCARD: &str = "*";
 const CLUSTER_NAME: &str = "kafka-cluster";
 
 /// One ACL of a user.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(as = KafkaAcl)]
 pub struct Acl {
     pub resource: Resource,
     pub name: String,
-    #[serde(rename = "prefixed")]
+    #[serde(default, rename = "prefixed")]
     pub is_prefix: bool,
     pub operation: Operation,
-    #[serde(rename = "deny")]
+    #[serde(default, rename = "deny")]
     pub is_deny: bool,
 }
 
 /// A resource type, with its code in Kafka's protocol.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
+#[schema(as = KafkaResource)]
 pub enum Resource {
     Topic = 2,
     Group = 3,
@@ -44,8 +47,9 @@ impl Resource {
 }
 
 /// An operation, with its code in Kafka's protocol.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
+#[schema(as = KafkaOperation)]
 pub enum Operation {
     All = 2,
     Read = 3,

@@ -13,6 +13,7 @@ mod oidc;
 mod password;
 pub mod rabbitmq;
 mod resolver;
+pub mod validate;
 
 pub use callout::{Callout, CalloutCounts, CalloutServer};
 pub use directory::{Applied, Change, CreationState, Directory, Ownership, Rows};

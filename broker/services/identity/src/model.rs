@@ -152,6 +152,27 @@ pub struct Quota {
     pub fetch_bytes_per_second: Option<u64>,
 }
 
+/// Whom a quota limits: all users of the `account` together, each user that has no other quota (`default_user`), or one `user`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum QuotaScope {
+    #[default]
+    Account,
+    DefaultUser,
+    User,
+}
+
+impl QuotaScope {
+    /// Names a quota of this scope within its account.
+    pub fn label(self, user: Option<&str>) -> String {
+        match self {
+            Self::Account => "account".to_owned(),
+            Self::DefaultUser => "default_user".to_owned(),
+            Self::User => format!("user {}", user.unwrap_or_default()),
+        }
+    }
+}
+
 impl From<AdminRole> for auth::Role {
     fn from(role: AdminRole) -> Self {
         match role {

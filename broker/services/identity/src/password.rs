@@ -1,9 +1,10 @@
 //! Changes to a managed user's password hashes, and whether they close its connections.
 
 use mainstem_auth::scram::{MIN_ITERATIONS, Mechanism, Verifier};
-use mainstem_auth::{Access, MAX_PASSWORD_BYTES, digest_of_hashes, matches_hash};
+use mainstem_auth::{Access, digest_of_hashes, matches_hash};
 
 use crate::model::User;
+use crate::validate::check_password;
 use crate::{Error, Result};
 
 const SALT_BYTES: usize = 16;
@@ -48,11 +49,7 @@ impl NewHashes {
 /// # Errors
 /// The password is empty or too long, or the hash threads are overloaded.
 pub async fn hash_password(access: &Access, password: String, current: Vec<String>) -> Result<NewHashes> {
-    if !(1..=MAX_PASSWORD_BYTES).contains(&password.len()) {
-        return Err(Error::Invalid(format!(
-            "a password must have 1 to {MAX_PASSWORD_BYTES} bytes"
-        )));
-    }
+    check_password(&password)?;
     let hash = move || {
         if !current.iter().all(|hash| matches_hash(hash, &password)) {
             return NewHashes::Closing(scram_hashes(&password));

@@ -214,7 +214,7 @@ pub(crate) fn quota_key(account: &str) -> QuotaKey {
 }
 
 /// Whether the configuration defines an account, either directly or by naming it in an OIDC issuer's settings.
-fn is_configured(configured: &Authenticator, name: &str) -> bool {
+pub(crate) fn is_configured(configured: &Authenticator, name: &str) -> bool {
     let mut of_issuers = configured
         .issuers()
         .iter()

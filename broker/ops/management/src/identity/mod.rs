@@ -16,8 +16,10 @@ use mainstem_auth::Actor;
 use mainstem_core::auth::Role;
 use mainstem_identity::Error as DirectoryError;
 
-pub(crate) use self::accounts::{DeleteStream, quota_key as account_quota_key};
-pub(crate) use self::quotas::GetThrottling;
+pub(crate) use self::accounts::{
+    DeleteStream, is_configured as is_configured_account, quota_key as account_quota_key,
+};
+pub(crate) use self::quotas::{GetThrottling, configured_quotas, has_user, key_of as quota_key};
 use crate::model::{ListQuery, Page};
 use crate::{Result, Service};
 

@@ -57,7 +57,7 @@ impl Service {
             .collect_quotas(Some(wanted.account().to_owned()), |key| *key == wanted)
             .await?;
         let found = items.pop().filter(|quota| quota.source.is_some());
-        Ok(found.ok_or_else(|| not_found("quota", &label(scope, user)))?)
+        Ok(found.ok_or_else(|| not_found("quota", &scope.label(user)))?)
     }
 
     /// Sets a quota in the actor's account, or removes it.
@@ -68,7 +68,7 @@ impl Service {
         user: Option<&str>,
         quota: Option<Quota>,
     ) -> Result<Applied> {
-        let target = label(scope, user);
+        let target = scope.label(user);
         let plan = |rows: &Rows| {
             let key = key_of(actor, scope, user)?;
             let configured = self.access.users();
@@ -186,7 +186,11 @@ impl NodeCall for GetThrottling {
     }
 }
 
-fn key_of(actor: &Actor, scope: QuotaScope, user: Option<&str>) -> Result<QuotaKey, DirectoryError> {
+pub(crate) fn key_of(
+    actor: &Actor,
+    scope: QuotaScope,
+    user: Option<&str>,
+) -> Result<QuotaKey, DirectoryError> {
     let account = actor.account().name.clone();
     match (scope, user) {
         (QuotaScope::Account, None) => Ok(QuotaKey::Account { account }),
@@ -205,16 +209,8 @@ fn user_of(key: &QuotaKey) -> Option<&str> {
     }
 }
 
-fn label(scope: QuotaScope, user: Option<&str>) -> String {
-    match scope {
-        QuotaScope::Account => "account".to_owned(),
-        QuotaScope::DefaultUser => "default_user".to_owned(),
-        QuotaScope::User => format!("user {}", user.unwrap_or_default()),
-    }
-}
-
 /// Whether a user of this name can connect to the account.
-fn has_user(configured: &Authenticator, rows: &Rows, account: &str, name: &str) -> bool {
+pub(crate) fn has_user(configured: &Authenticator, rows: &Rows, account: &str, name: &str) -> bool {
     if let Some(user) = configured.configured_user(name) {
         grants(user).any(|(granted, _)| granted == account)
     } else if let Some(issuer) = configured.issuer_of(name) {
@@ -226,7 +222,7 @@ fn has_user(configured: &Authenticator, rows: &Rows, account: &str, name: &str) 
     }
 }
 
-fn configured_quotas(configured: &Authenticator) -> impl Iterator<Item = (QuotaKey, Quota)> {
+pub(crate) fn configured_quotas(configured: &Authenticator) -> impl Iterator<Item = (QuotaKey, Quota)> {
     let of_accounts = configured
         .configured_accounts()
         .iter()

@@ -2,6 +2,7 @@
 
 use mainstem_core::auth::UserSource;
 use mainstem_identity::Applied;
+pub use mainstem_identity::model::QuotaScope;
 use mainstem_identity::model::{AdminRole, Permissions, Quota};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -153,15 +154,6 @@ pub struct AccountSettings {
     pub max_payload: Option<u32>,
     /// The rate limits that all users of the account share.
     pub quota: Option<Quota>,
-}
-
-/// Whom a quota limits: all users of the `account` together, each user that has no other quota (`default_user`), or one `user`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum QuotaScope {
-    Account,
-    DefaultUser,
-    User,
 }
 
 #[derive(Clone, Debug, Serialize, ToSchema)]

@@ -5,17 +5,17 @@ use std::collections::BTreeSet;
 use mainstem_auth::{Actor, Authenticator, Denied, QuotaKey};
 use mainstem_core::account::Accounts;
 use mainstem_core::auth::AccountAccess;
-use mainstem_core::config::CONNECTION_TYPES;
-use mainstem_core::subject;
 
 use super::{Change, Rows};
-use crate::model::{AdminRole, Permissions, Quota, User};
-use crate::{Error, Result, acl, rabbitmq};
+use crate::model::User;
+use crate::validate::{
+    MAX_NAME_BYTES, check_admin_role, check_connection_types, check_hashes, check_name, check_permissions,
+    check_quota, check_role_access, invalid,
+};
+use crate::{Error, Result, acl};
 
-const MAX_NAME_BYTES: usize = 255;
 /// Maximum number of accounts. Deleted accounts count until a restart, because they stay in memory.
 const MAX_ACCOUNTS: usize = 4_096;
-const MAX_HASHES: usize = 3;
 
 pub(super) struct Checker<'a> {
     pub(super) actor: &'a Actor,
@@ -127,10 +127,7 @@ impl Checker<'_> {
                     return Err(configured("role", name));
                 }
                 check_admin_role(role.admin_role, &[])?;
-                if role.full_access && role.permissions != Permissions::default() {
-                    return Err(invalid("a role has either full_access or permissions"));
-                }
-                check_permissions(&role.permissions).and_then(|()| check_quota(&role.quota))
+                check_role_access(role.full_access, &role.permissions).and_then(|()| check_quota(&role.quota))
             }
             Change::Role((account, name), None) if !self.is_configured_role(name) => {
                 let has_it = |user: &User| {
@@ -198,26 +195,8 @@ impl Checker<'_> {
     fn validate_user(&self, rows: &Rows, name: &str, user: &User) -> Result<()> {
         self.check_user_name(name)?;
         check_admin_role(user.admin_role, &user.tags)?;
-        if user.hashes.len() > MAX_HASHES || !user.hashes.iter().all(|hash| mainstem_auth::is_hashed(hash)) {
-            return Err(invalid(
-                "a password hash must be bcrypt, SCRAM, mosquitto's or RabbitMQ's",
-            ));
-        }
-        for hash in &user.hashes {
-            mainstem_auth::check_stored(hash).map_err(|error| invalid(error.to_string()))?;
-            if mainstem_auth::is_too_slow(hash) {
-                return Err(invalid(
-                    "the password hash is too slow: the limit is bcrypt's cost 14, or 1,000,000 iterations",
-                ));
-            }
-        }
-        let mut types = user.allowed_connection_types.iter().flatten();
-        if let Some(kind) = types.find(|kind| !CONNECTION_TYPES.contains(&kind.as_str())) {
-            return Err(invalid(format!(
-                "unknown connection type {kind:?}; allowed: {}",
-                CONNECTION_TYPES.join(", ")
-            )));
-        }
+        check_hashes(&user.hashes)?;
+        check_connection_types(user.allowed_connection_types.as_deref().unwrap_or_default())?;
         for account in user.accounts() {
             self.require_account(rows, account)?;
         }
@@ -300,98 +279,6 @@ fn require_unused(rows: &Rows, noun: &str, name: &str, uses: impl Fn(&User) -> b
         ))),
         None => Ok(()),
     }
-}
-
-fn check_name(noun: &str, name: &str) -> Result<()> {
-    let is_valid = (1..=MAX_NAME_BYTES).contains(&name.len())
-        && !name.starts_with('$')
-        && !["*", ".", "..", "/"].contains(&name)
-        && !name.contains(char::is_control)
-        && name.trim() == name;
-    if !is_valid {
-        return Err(invalid(format!(
-            "invalid {noun} name: expected 1 to {MAX_NAME_BYTES} bytes without control characters, surrounding spaces or a \
-             leading $, and not *, ., .. or /"
-        )));
-    }
-    Ok(())
-}
-
-fn check_admin_role(role: Option<AdminRole>, tags: &[String]) -> Result<()> {
-    if role == Some(AdminRole::Rabbitmq) && role != rabbitmq::role_of(tags) {
-        return Err(invalid(
-            "the admin role rabbitmq cannot be assigned: set a user's tags through RabbitMQ's management API",
-        ));
-    }
-    Ok(())
-}
-
-fn check_permissions(permissions: &Permissions) -> Result<()> {
-    // Check the subject rules. A subscribe rule may have a second word, its queue group.
-    let sides = [
-        ("publish", &permissions.publish, 1),
-        ("subscribe", &permissions.subscribe, 2),
-        ("configure", &permissions.configure, 1),
-    ];
-    for (side, rules, max_words) in sides {
-        for rule in rules.allow.iter().flatten().chain(&rules.deny) {
-            let words: Vec<_> = rule.split_ascii_whitespace().collect();
-            let is_valid = (1..=max_words).contains(&words.len())
-                && words.iter().all(|word| {
-                    subject::is_valid_filter(word.as_bytes()) && !word.contains(char::is_control)
-                });
-            if !is_valid {
-                return Err(invalid(format!("{side}: {rule:?} is not a subject filter")));
-            }
-            // Reject MQTT wildcards: they are literal characters in a subject, so a deny rule with them would protect nothing.
-            if words[0]
-                .split(['.', '/'])
-                .any(|token| ["+", "#"].contains(&token))
-            {
-                return Err(invalid(format!(
-                    "{side}: {rule:?} is an MQTT filter; write subjects, such as a.*.b or a.>"
-                )));
-            }
-        }
-        if let Some(rule) = rules.deny.iter().find(|rule| rule.contains('/')) {
-            return Err(invalid(format!(
-                "{side}: {rule:?} is an MQTT topic; write subjects, with dots"
-            )));
-        }
-    }
-    // Check the rules for Kafka's consumer groups and transactional IDs.
-    for (side, rules) in [
-        ("groups", &permissions.groups),
-        ("transactional_ids", &permissions.transactional_ids),
-    ] {
-        let is_malformed =
-            |rule: &&String| rule.is_empty() || rule.strip_suffix('*').unwrap_or(rule).contains('*');
-        if let Some(rule) = rules.allow.iter().flatten().chain(&rules.deny).find(is_malformed) {
-            return Err(invalid(format!(
-                "{side}: {rule:?} is neither a name nor a prefix that ends in *"
-            )));
-        }
-    }
-    Ok(())
-}
-
-fn check_quota(quota: &Quota) -> Result<()> {
-    if [
-        quota.messages_per_second,
-        quota.bytes_per_second,
-        quota.fetch_bytes_per_second,
-    ]
-    .contains(&Some(0))
-    {
-        return Err(invalid(
-            "a quota's rates must be at least 1; omit one for no limit",
-        ));
-    }
-    Ok(())
-}
-
-fn invalid(reason: impl Into<String>) -> Error {
-    Error::Invalid(reason.into())
 }
 
 fn denied(reason: impl Into<String>) -> Error {

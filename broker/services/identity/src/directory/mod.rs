@@ -131,15 +131,7 @@ impl Directory {
         actor: &Actor,
         plan: &(dyn Fn(&Rows) -> Result<Vec<Change>> + Send + Sync),
     ) -> Result<Applied> {
-        if actor.lacks_role() {
-            return Err(Denied("requires the administrator role".to_owned()).into());
-        }
-        if !self.access.users().has_users() {
-            return Err(Error::Invalid(
-                "managed users need authentication: configure an administrator in auth.users, or an issuer"
-                    .to_owned(),
-            ));
-        }
+        self.admit(actor)?;
         let streams = self.streams.lock().upgrade();
         let streams = streams.ok_or_else(|| unavailable("this node has no streams (streams.enabled)"))?;
         let deadline = Instant::now() + CHANGE_TIMEOUT;
@@ -170,6 +162,29 @@ impl Directory {
         };
         drop(turn);
         Ok(self.confirm(&streams, revision).await)
+    }
+
+    /// Authorizes and validates changes against this node's copy of the directory, without making them.
+    ///
+    /// # Errors
+    /// [`change`](Self::change) would refuse them.
+    pub fn dry_run(&self, actor: &Actor, plan: &dyn Fn(&Rows) -> Result<Vec<Change>>) -> Result<()> {
+        self.admit(actor)?;
+        check_size(&self.plan(actor, plan, true)?.rows, 0)
+    }
+
+    /// Checks the conditions that all changes share.
+    fn admit(&self, actor: &Actor) -> Result<()> {
+        if actor.lacks_role() {
+            return Err(Denied("requires the administrator role".to_owned()).into());
+        }
+        if !self.access.users().has_users() {
+            return Err(Error::Invalid(
+                "managed users need authentication: configure an administrator in auth.users, or an issuer"
+                    .to_owned(),
+            ));
+        }
+        Ok(())
     }
 
     /// Asks `plan` for changes to the user directory, and authorizes, validates and encodes them.

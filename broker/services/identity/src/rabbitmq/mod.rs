@@ -12,11 +12,11 @@ use mainstem_core::auth::{self, AccountAccess};
 use mainstem_core::config::{self, GLOBAL_ACCOUNT, SubjectPermission};
 use mainstem_queues::topics;
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use self::expression::{Expression, ExpressionError};
 use self::rules::{Right, Rights};
-pub(crate) use self::tags::role_of;
-pub use self::tags::tags_of;
+pub use self::tags::{role_of, tags_of};
 use crate::model::{AdminRole, User};
 
 /// A user's RabbitMQ permissions in one virtual host.
@@ -29,8 +29,9 @@ pub struct Grants {
 }
 
 /// Regular expressions for the names of queues and exchanges.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(as = RabbitmqPermission)]
 pub struct Permission {
     pub configure: String,
     pub write: String,
@@ -38,8 +39,9 @@ pub struct Permission {
 }
 
 /// Regular expressions for routing keys.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(as = RabbitmqTopicPermission)]
 pub struct TopicPermission {
     pub write: String,
     pub read: String,

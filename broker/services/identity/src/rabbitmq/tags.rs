@@ -23,7 +23,7 @@ fn format_6_role(tags: &[String]) -> Option<AdminRole> {
 }
 
 /// The role that a user's tags give it.
-pub(crate) fn role_of(tags: &[String]) -> Option<AdminRole> {
+pub fn role_of(tags: &[String]) -> Option<AdminRole> {
     if tags.iter().any(|tag| tag == ADMINISTRATOR) {
         Some(AdminRole::Administrator)
     } else if Right::of_tags(tags).is_empty() {
