@@ -36,6 +36,7 @@ const HANDLERS: &[(&str, Handler)] = &[
     handler::<crate::connections::DescribeConnections>(),
     handler::<crate::connections::Disconnect>(),
     handler::<crate::connections::ListConnections>(),
+    handler::<crate::consumer_configs::ReadConsumerConfigs>(),
     handler::<crate::consumers::ListConsumers>(),
     handler::<crate::message_ops::GetBounds>(),
     handler::<crate::message_ops::CommitOffsets>(),

@@ -10,6 +10,7 @@ mod cache;
 mod calls;
 mod catalog;
 mod connections;
+mod consumer_configs;
 mod consumers;
 mod error;
 mod exchanges;

@@ -212,7 +212,7 @@ impl Service {
             .await?)
     }
 
-    async fn create(
+    pub(crate) async fn create(
         &self,
         actor: &Actor,
         name: &str,

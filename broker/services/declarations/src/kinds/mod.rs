@@ -2,7 +2,12 @@
 
 pub mod access;
 
+pub mod bucket;
+pub mod consumer;
+pub mod jetstream;
 pub mod policy;
+pub mod source;
+pub mod stream;
 
 use crate::Section;
 
@@ -13,7 +18,9 @@ pub(crate) static SECTIONS: &[Section] = &[
     Section::of::<access::User>(),
     Section::of::<access::Quota>(),
     // JetStream.
-
+    Section::of::<stream::Stream>(),
+    Section::of::<bucket::Bucket>(),
+    Section::of::<consumer::Consumer>(),
     // Queues and topics.
     Section::of::<policy::Policy>(),
 ];

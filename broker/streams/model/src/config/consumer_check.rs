@@ -52,6 +52,39 @@ impl ConsumerConfig {
         self.check_priority()
     }
 
+    /// Unsets the numbers that [`validate`](Self::validate) would fill in with the same values.
+    pub fn without_defaults(mut self, stream: &StreamConfig, limits: &ConsumerLimits) -> Result<Self, Error> {
+        let mut defaults = self.clone();
+        for value in defaults.numbers_with_defaults() {
+            *value = 0;
+        }
+        for config in [&mut self, &mut defaults] {
+            config.normalize_negative_values(false)?;
+            config.fill_defaults(stream, limits, false)?;
+            config.fill_policy_defaults(false);
+        }
+        for (value, default) in std::iter::zip(self.numbers_with_defaults(), defaults.numbers_with_defaults())
+        {
+            if value == default {
+                *value = 0;
+            }
+        }
+        Ok(self)
+    }
+
+    fn numbers_with_defaults(&mut self) -> [&mut i64; 8] {
+        [
+            &mut self.ack_wait_ns,
+            &mut self.max_deliver,
+            &mut self.max_waiting,
+            &mut self.max_ack_pending,
+            &mut self.max_batch,
+            &mut self.idle_heartbeat_ns,
+            &mut self.inactive_threshold_ns,
+            &mut self.priority_timeout_ns,
+        ]
+    }
+
     fn normalize_negative_values(&mut self, pedantic: bool) -> Result<(), Error> {
         let unlimited = [
             (&mut self.max_deliver, "max_deliver must be set to -1"),

@@ -6,7 +6,7 @@ use super::{AckPolicy, ConsumerConfig, StreamConfig};
 use crate::error::Error;
 
 /// Set while a migration fills the stream.
-const IMPORTING_KEY: &str = "mainstem.importing";
+pub const IMPORTING_KEY: &str = "mainstem.importing";
 /// Names the mirror or sourcing stream that a consumer belongs to.
 const HOLDER_KEY: &str = "mainstem.held_for";
 

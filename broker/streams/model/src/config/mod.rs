@@ -14,7 +14,7 @@ pub use codec::InvalidConfig;
 pub use consumer::{AckPolicy, ConsumerConfig, DeliverPolicy, PriorityPolicy, ReplayPolicy};
 pub use consumer_check::{ConsumerLimits, check_consumer_update};
 pub use consumer_policy_check::check_group_name;
-pub use import::HOLD_IS_RESERVED;
+pub use import::{HOLD_IS_RESERVED, IMPORTING_KEY};
 pub use mainstem_core::transform::SubjectTransform;
 pub use stream::{
     Compression, Discard, ExternalStream, PersistMode, Republish, Retention, SourceConsumer, Storage,

@@ -63,6 +63,25 @@ impl StreamConfig {
         self.fill_transforms(pedantic)
     }
 
+    /// Unsets the limits and the duplicate window of a validated configuration if they have their default values.
+    #[must_use]
+    pub fn without_defaults(mut self, limits: &StreamLimits) -> Self {
+        for limit in [
+            &mut self.max_msgs,
+            &mut self.max_msgs_per_subject,
+            &mut self.max_bytes,
+            &mut self.max_consumers,
+        ] {
+            *limit = (*limit).max(0);
+        }
+        self.max_msg_size = self.max_msg_size.max(0);
+        let default_ns = self.default_duplicate_window(limits.max_duplicate_window_ns, false);
+        if self.origins().next().is_none() && default_ns == Ok(self.duplicate_window_ns) {
+            self.duplicate_window_ns = 0;
+        }
+        self
+    }
+
     fn check_names(&self) -> Result<(), Error> {
         if !is_valid_name(&self.name) {
             return invalid_stream_error(

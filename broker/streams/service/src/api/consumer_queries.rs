@@ -10,6 +10,7 @@ use crate::Consumers;
 use crate::command::{ConsumerId, StreamId};
 use crate::delivery::{ConsumerEngine, ConsumerKey};
 use crate::error::Error;
+use crate::machine::StreamState;
 use crate::replica_manager::replica::Replica;
 use crate::types::{ConsumerInfo, Page};
 
@@ -44,6 +45,35 @@ impl<'a> Consumers<'a> {
             let batch = left.min(PURGE_BATCH_SIZE);
             query_deferred(&replica, move |engine| engine.purge_ready(key, batch)).await?;
             left -= batch;
+        }
+        Ok(())
+    }
+
+    /// Visits those of the streams that exist, with every acknowledged change of their consumers. This node must have their
+    /// replicas. `visit` blocks the stream's group, and must be quick.
+    pub async fn visit_streams(
+        self,
+        account: &str,
+        streams: &[String],
+        mut visit: impl FnMut(&StreamState),
+    ) -> Result<(), Error> {
+        self.streams.cluster().refresh().await?;
+        let mut current_group = None;
+        for stream in streams {
+            let (record, replica) = match self.streams.locate_arrived(account, stream).await {
+                Err(Error::StreamNotFound) if self.streams.config(account, stream).is_none() => continue,
+                located => located?,
+            };
+            if current_group != Some(replica.number()) {
+                self.streams.cluster().replica_barrier(&replica).await?;
+                current_group = Some(replica.number());
+            }
+            let visited = replica.machine.with(|view| {
+                view.stream(record.id)
+                    .filter(|stream| stream.is_complete())
+                    .map(&mut visit)
+            });
+            visited.ok_or(Error::NotAvailable)?;
         }
         Ok(())
     }

@@ -342,7 +342,7 @@ impl<'a> Consumers<'a> {
         })
     }
 
-    pub(crate) fn consumer_limits(self, account: &str) -> ConsumerLimits {
+    pub fn consumer_limits(self, account: &str) -> ConsumerLimits {
         ConsumerLimits {
             max_request_batch: self.streams.options.max_request_batch,
             max_ack_pending: self.streams.options.max_ack_pending,

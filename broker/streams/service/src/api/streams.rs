@@ -464,7 +464,7 @@ impl Streams {
         })
     }
 
-    pub(crate) fn stream_limits(&self, account: &str, config: &StreamConfig) -> StreamLimits {
+    pub fn stream_limits(&self, account: &str, config: &StreamConfig) -> StreamLimits {
         let limits = self.limits_for(account, config);
         let max_stream_bytes = match config.storage {
             Storage::Memory => limits.memory_max_stream_bytes,

@@ -1,6 +1,9 @@
 //! The handler of each kind of resource.
 
 mod access;
+mod bucket;
+mod consumer;
+mod stream;
 
 use mainstem_declarations::kinds;
 
@@ -13,6 +16,8 @@ pub(super) static HANDLERS: &[Operations] = &[
     Operations::of::<kinds::access::User>(),
     Operations::of::<kinds::access::Quota>(),
     // JetStream.
-
+    Operations::of::<kinds::stream::Stream>(),
+    Operations::of::<kinds::bucket::Bucket>(),
+    Operations::of::<kinds::consumer::Consumer>(),
     // Queues and topics.
 ];
