@@ -62,6 +62,11 @@ bench-fixtures: build ## measure the rate and memory of fixtures on one core, wi
 	@.ci/need python3
 	python3 benches/fixtures.py bin/mainstem $(ARGS)
 
+.PHONY: bench-apply
+bench-apply: build ## time `mainstem apply` and `export` with 10,000 resources, with ARGS
+	@.ci/need python3
+	python3 benches/apply.py bin/mainstem $(ARGS)
+
 .PHONY: bench-idle-sessions
 bench-idle-sessions: build ## measure three restarted nodes with 1,000,000 offline MQTT sessions, with ARGS
 	@.ci/need python3

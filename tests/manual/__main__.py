@@ -46,6 +46,7 @@ CASES = {
     "site_fails_over_and_back": sites.mirrors_and_backups,
     "demo_order_is_one_trace_on_three_nodes": tracing.in_receiver,
     "fixtures_commands_run": lambda: pages.run("docs/develop/fixtures.md"),
+    "apply_commands_run": lambda: pages.run("docs/operate/apply.md"),
     "http_commands_run": lambda: pages.run("docs/develop/http/overview.md"),
     "sizing_commands_run": lambda: pages.run("docs/deploy/sizing.md"),
     "checklist_commands_run": lambda: pages.run("docs/deploy/checklist.md"),

@@ -43,6 +43,7 @@ cases! {
     site_fails_over_and_back,
     demo_order_is_one_trace_on_three_nodes,
     fixtures_commands_run,
+    apply_commands_run,
     http_commands_run,
     sizing_commands_run,
     checklist_commands_run,

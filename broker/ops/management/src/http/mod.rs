@@ -102,12 +102,12 @@ pub fn router(service: Arc<Service>) -> Router {
         .with_state(service)
 }
 
-/// Returns the right required before a large body is read. Only publishes and imports allow an operator a large body.
+/// Returns the right required before a large body is read. Only publishes, imports and plans need less than an administrator.
 pub fn body_right(head: &request::Parts) -> Right {
-    if matches!(head.uri.path(), "/api/v1/messages" | "/api/v1/messages/import") {
-        Right::Messages
-    } else {
-        Role::Administrator.into()
+    match head.uri.path() {
+        "/api/v1/messages" | "/api/v1/messages/import" => Right::Messages,
+        "/api/v1/apply/plan" => Role::Viewer.into(),
+        _ => Role::Administrator.into(),
     }
 }
 

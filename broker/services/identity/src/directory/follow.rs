@@ -162,6 +162,20 @@ impl Directory {
         let mut rows = self.rows.write();
         // `apply` returns each change's inverse, which is used here only to identify the changed row.
         let changed: Vec<_> = changes.into_iter().map(|change| rows.apply(change)).collect();
+        // Ownership records grant nothing, so no connection needs to be rechecked for them.
+        if !changed.is_empty()
+            && changed
+                .iter()
+                .all(|change| matches!(change, Change::Ownership(..)))
+        {
+            self.progress.send_modify(|progress| {
+                if progress.enforced == progress.loaded {
+                    progress.enforced = page.revision;
+                }
+                progress.loaded = page.revision;
+            });
+            return;
+        }
         let affected = self.access.update_managed(&self.node.accounts, |managed| {
             changed.iter().for_each(|change| rows.update(managed, change));
         });
