@@ -19,7 +19,10 @@ use crate::queues::require_name;
 use crate::{Error, Kind, Result, Service, table};
 
 /// Number of bindings read per lock acquisition.
-const BINDINGS_PER_READ: usize = 2_048;
+pub(crate) const BINDINGS_PER_READ: usize = 2_048;
+
+/// Encodes arguments as an AMQP table. Declarations may nest values, which the admin API refuses.
+type Encoder = fn(&BTreeMap<String, Value>) -> Result<Vec<u8>>;
 
 impl Service {
     /// Returns the account's exchanges and bindings, including all confirmed changes.
@@ -81,6 +84,15 @@ impl Service {
 
     /// Creates an exchange. Succeeds if an equivalent one exists.
     pub async fn create_exchange(&self, actor: &Actor, new: &Exchange) -> Result<()> {
+        self.create_exchange_with(actor, new, encode_arguments).await
+    }
+
+    pub(crate) async fn create_exchange_with(
+        &self,
+        actor: &Actor,
+        new: &Exchange,
+        encode: Encoder,
+    ) -> Result<()> {
         let work = async {
             let name = require_name(&new.name)?;
             let exchange = topology::Exchange {
@@ -88,7 +100,7 @@ impl Service {
                 durable: new.durable,
                 auto_delete: new.auto_delete,
                 internal: new.internal,
-                arguments: encode_arguments(&new.arguments)?.into(),
+                arguments: encode(&new.arguments)?.into(),
             };
             Ok(self
                 .store()?
@@ -166,6 +178,15 @@ impl Service {
     }
 
     pub async fn create_binding(&self, actor: &Actor, new: &Binding) -> Result<()> {
+        self.create_binding_with(actor, new, encode_arguments).await
+    }
+
+    pub(crate) async fn create_binding_with(
+        &self,
+        actor: &Actor,
+        new: &Binding,
+        encode: Encoder,
+    ) -> Result<()> {
         let work = async {
             let link = new.link()?;
             permissions::bind(actor.principal(), link)?;
@@ -173,11 +194,7 @@ impl Service {
             Ok(self
                 .store()?
                 .queues
-                .bind(
-                    actor.principal(),
-                    link,
-                    &parse_table(&encode_arguments(&new.arguments)?)?,
-                )
+                .bind(actor.principal(), link, &parse_table(&encode(&new.arguments)?)?)
                 .await?)
         };
         actor
@@ -290,7 +307,13 @@ fn encode_arguments(arguments: &BTreeMap<String, Value>) -> Result<Vec<u8>> {
     Ok(parse_table(&raw)?.as_bytes().to_vec())
 }
 
-fn parse_table(raw: &[u8]) -> Result<Table<'_>> {
+pub(crate) fn encode_nested(arguments: &BTreeMap<String, Value>) -> Result<Vec<u8>> {
+    Ok(front_clients::amqp::table(
+        &arguments.clone().into_iter().collect(),
+    )?)
+}
+
+pub(crate) fn parse_table(raw: &[u8]) -> Result<Table<'_>> {
     Table::new(raw).map_err(|error| Kind::Invalid.with(error))
 }
 

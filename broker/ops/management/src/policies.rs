@@ -137,30 +137,6 @@ async fn run_detached<T: Send + 'static>(
         .map_err(|error| match error {
             PolicyError::Streams(error) => error.into(),
             PolicyError::Denied(denied) => denied.into(),
-            error => Kind::Invalid.with(explain(&error)),
+            error => Kind::Invalid.with(error.explain()),
         })
-}
-
-/// Describes a policy error on one line. Removes the `x-` prefix from queue argument names, so that they match the policy's
-/// keys.
-fn explain(error: &PolicyError) -> String {
-    let text = error.to_string();
-    match error {
-        PolicyError::Pattern(pattern, cause) => {
-            // Keep only the last line of a regex error: the earlier lines show the error's position.
-            let cause = cause.to_string();
-            let reason = cause
-                .lines()
-                .last()
-                .unwrap_or_default()
-                .trim_start_matches("error: ");
-            format!("invalid pattern {pattern:?}: {reason}")
-        }
-        PolicyError::Argument(_) => {
-            text.replacen("arg 'x-", "policy key '", 1)
-                .replacen("requires 'x-", "requires '", 1)
-        }
-        PolicyError::Fixed(_) => text.replacen("'x-", "'", 1),
-        _ => text,
-    }
 }

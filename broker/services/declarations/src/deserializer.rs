@@ -96,7 +96,10 @@ impl<'de> Deserializer<'de> for &Field<'_> {
         }
     }
 
-    fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &'static str, visitor: V) -> Result<V::Value> {
+    fn deserialize_newtype_struct<V: Visitor<'de>>(self, name: &'static str, visitor: V) -> Result<V::Value> {
+        if name == "JsonText" && !matches!(self.node.body, Body::Scalar { .. }) {
+            return visitor.visit_newtype_struct(StrDeserializer::new(&json_text(self)?));
+        }
         visitor.visit_newtype_struct(self)
     }
 
@@ -133,6 +136,29 @@ impl<'de> Deserializer<'de> for &Field<'_> {
     serde::forward_to_deserialize_any! {
         i8 f32 f64 char bytes byte_buf unit unit_struct tuple tuple_struct identifier ignored_any
     }
+}
+
+/// Writes a field as JSON. Unlike `serde_json::Value`, this keeps the order of keys, and integers of up to 128 bits.
+fn json_text(field: &Field<'_>) -> Result<String> {
+    let mut parts = Vec::new();
+    Ok(match &field.node.body {
+        Body::Scalar { text, .. } => match (field.scalar()?, text.parse::<i128>()) {
+            (serde_json::Value::Number(_), Ok(integer)) => integer.to_string(),
+            (value, _) => value.to_string(),
+        },
+        Body::List(_) => {
+            for item in field.items()? {
+                parts.push(json_text(&item)?);
+            }
+            format!("[{}]", parts.join(","))
+        }
+        Body::Map(_) => {
+            for (key, value) in field.pairs()? {
+                parts.push(format!("{}:{}", serde_json::json!(key), json_text(&value)?));
+            }
+            format!("{{{}}}", parts.join(","))
+        }
+    })
 }
 
 fn read<'de, S: DeserializeSeed<'de>>(seed: S, field: &Field<'_>) -> Result<S::Value> {

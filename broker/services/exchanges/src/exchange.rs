@@ -65,7 +65,12 @@ pub(crate) fn seq_of(number: u64) -> Option<u64> {
     number.checked_sub(FIRST_DECLARED_NUMBER)
 }
 
-pub(crate) fn is_reserved(name: &str) -> bool {
+pub fn is_predeclared(name: &str) -> bool {
+    PREDECLARED.iter().any(|(other, _)| *other == name)
+}
+
+/// Whether only the broker may create an exchange or a queue with this name.
+pub fn is_reserved(name: &str) -> bool {
     name.is_empty() || name.starts_with("amq.")
 }
 

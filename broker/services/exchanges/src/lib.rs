@@ -61,7 +61,7 @@ use send_sync::SendSync;
 use tokio::runtime::Handle;
 
 pub use crate::delays::{Delays, Held};
-pub use crate::exchange::{Binding, Destination, Exchange};
+pub use crate::exchange::{Binding, Destination, Exchange, is_predeclared, is_reserved};
 pub use crate::owners::{Authorizer, Link, Owners};
 pub use crate::refusal::Refusal;
 pub use crate::row::RowRef;

@@ -270,6 +270,19 @@ impl Topology {
         self.catalog().page(after, limit)
     }
 
+    /// An exchange with its number, which no later exchange of that name has.
+    pub fn numbered_exchange(&self, name: &str) -> Option<(u64, Exchange)> {
+        let catalog = self.catalog();
+        catalog
+            .exchange(name)
+            .map(|entry| (entry.number, Exchange::clone(&entry.exchange)))
+    }
+
+    /// The bindings with this source, destination and key. They differ in their arguments.
+    pub fn bindings_of(&self, link: crate::Link<'_>) -> Vec<(RowRef, Binding)> {
+        self.catalog().bindings_of(link).unwrap_or_default()
+    }
+
     /// Whether the queue has a binding, according to this node.
     pub fn has_bindings_to(&self, queue: &str) -> bool {
         let target = Target::Queue(row::queue_number(queue));

@@ -71,6 +71,18 @@ pub enum ArgumentError {
     InvalidForStream(&'static str),
 }
 
+impl ArgumentError {
+    /// The name of the invalid argument.
+    pub fn argument(&self) -> &str {
+        match self {
+            Self::Unknown(name) => name,
+            Self::Invalid { name, .. }
+            | Self::MissingPrerequisite { name, .. }
+            | Self::InvalidForStream(name) => name,
+        }
+    }
+}
+
 /// A queue exists with different arguments.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("inequivalent arg '{name}' for queue '{queue}': received {} but current is {}", describe_value(.received), describe_value(.current))]
@@ -379,7 +391,7 @@ impl Arguments {
         self.get(QUEUE_TYPE) == Some(Value::Text(STREAM.into()))
     }
 
-    pub(crate) fn to_metadata(&self) -> Metadata {
+    pub fn to_metadata(&self) -> Metadata {
         let texts = self
             .0
             .iter()

@@ -57,7 +57,7 @@ impl Queues {
     ///
     /// # Errors
     /// An argument is invalid for the default type.
-    pub(crate) fn typed_arguments(
+    pub fn typed_arguments(
         &self,
         account: &str,
         declaration: &QueueDeclaration,

@@ -26,6 +26,7 @@ mod pattern;
 mod pending_deletions;
 pub mod permissions;
 mod policies;
+mod policy_preview;
 mod priorities;
 mod queues;
 mod records;
@@ -52,13 +53,14 @@ pub use lifetime::{Lifetime, owner_subject};
 pub use limits::{message_ttl_ns, policy_of};
 pub use mainstem_message::{DELAY, OFFSET, priority as priority_of};
 pub use names::{
-    TOPIC_INFIX, is_queue, name_of, queue_of, stream_name_of, subject_of, subject_of_exchange,
-    subject_of_stream, topic_prefix_of,
+    TOPIC_INFIX, collected_topics, is_queue, name_of, queue_of, stream_name_of, subject_of,
+    subject_of_exchange, subject_of_stream, topic_prefix_of,
 };
 pub use overflow::MAX_COPIED_BYTES;
 pub use pattern::Pattern;
 pub use pending_deletions::{PendingDeletion, PendingDeletions};
 pub use policies::{Policy, PolicyError, applied_policy_name as applied_policy};
+pub use policy_preview::{PolicyEffect, preview_policies};
 pub use priorities::{priority_subjects, subject_by_priority};
 pub use queues::{Backend, CONSUMER, QueueDeclaration, QueueError, Queues};
 pub use records::build_publish;

@@ -54,7 +54,7 @@ pub fn topic_prefix_of(stream: &StreamRef) -> String {
 }
 
 /// The topic filters of a durable subscription's queue.
-pub(crate) fn collected_topics(config: &StreamConfig) -> Vec<Vec<u8>> {
+pub fn collected_topics(config: &StreamConfig) -> Vec<Vec<u8>> {
     let prefix = subject_of_stream_name(&config.name) + TOPIC_INFIX;
     config
         .subjects

@@ -101,8 +101,34 @@ pub enum PolicyError {
     Denied(#[from] Denied),
 }
 
+impl PolicyError {
+    /// Describes a policy error on one line. Removes the `x-` prefix from queue argument names, so that they match the policy's
+    /// keys.
+    pub fn explain(&self) -> String {
+        let text = self.to_string();
+        match self {
+            Self::Pattern(pattern, cause) => {
+                // Keep only the last line of a regex error: the earlier lines show the error's position.
+                let cause = cause.to_string();
+                let reason = cause
+                    .lines()
+                    .last()
+                    .unwrap_or_default()
+                    .trim_start_matches("error: ");
+                format!("invalid pattern {pattern:?}: {reason}")
+            }
+            Self::Argument(_) => {
+                text.replacen("arg 'x-", "policy key '", 1)
+                    .replacen("requires 'x-", "requires '", 1)
+            }
+            Self::Fixed(_) => text.replacen("'x-", "'", 1),
+            _ => text,
+        }
+    }
+}
+
 /// A validated policy with its compiled pattern.
-struct CompiledPolicy {
+pub(crate) struct CompiledPolicy {
     pattern: Pattern,
     /// Restricts the policy to queues of this type.
     queue_type: Option<&'static str>,
@@ -140,6 +166,10 @@ impl Policy {
     pub fn version(&self) -> u64 {
         let settings = (&self.pattern, &self.apply_to, &self.definition, self.priority);
         version::digest(&[&serde_json::to_vec(&settings).unwrap_or_default()])
+    }
+
+    pub fn check(&self) -> Result<(), PolicyError> {
+        self.validate().map(drop)
     }
 
     fn validate(&self) -> Result<CompiledPolicy, PolicyError> {
@@ -196,7 +226,7 @@ fn parse_policies(metadata: &Metadata) -> impl Iterator<Item = Policy> {
 }
 
 /// The valid policies with their compiled rules.
-fn compile(policies: &[Policy]) -> Vec<(&Policy, CompiledPolicy)> {
+pub(crate) fn compile(policies: &[Policy]) -> Vec<(&Policy, CompiledPolicy)> {
     policies
         .iter()
         .filter_map(|policy| Some((policy, policy.validate().ok()?)))
@@ -208,7 +238,11 @@ fn apply_policy(policies: &[Policy], queue: &str, config: &mut StreamConfig) -> 
     apply_rules(&compile(policies), queue, config)
 }
 
-fn apply_rules(rules: &[(&Policy, CompiledPolicy)], queue: &str, config: &mut StreamConfig) -> bool {
+pub(crate) fn apply_rules(
+    rules: &[(&Policy, CompiledPolicy)],
+    queue: &str,
+    config: &mut StreamConfig,
+) -> bool {
     let Some(own) = Arguments::from_metadata(&config.metadata) else {
         return false;
     };
@@ -313,7 +347,8 @@ impl Queues {
             .collect()
     }
 
-    fn stored_policies(&self, account: &str) -> Vec<Policy> {
+    /// Like [`policies`](Self::policies), but with their owners, which must not be shown.
+    pub fn stored_policies(&self, account: &str) -> Vec<Policy> {
         let streams = self.streams().ok();
         let metadata = streams.and_then(|streams| streams.metadata(account, POLICY_STREAM));
         metadata.iter().flat_map(parse_policies).collect()

@@ -5,6 +5,7 @@
 
 mod access;
 mod compute;
+mod declare;
 mod delete;
 mod error;
 mod identity;
@@ -24,11 +25,14 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use async_recursion::async_recursion as boxed;
 use mainstem_core::auth::Principal;
-pub use mainstem_schema::{Format, Guid, Policy, Schema, SchemaId, schema_id};
+pub use mainstem_schema::{
+    Error as SchemaError, Format, Guid, MAX_SCHEMA_BYTES, Policy, Schema, SchemaId, schema_id,
+};
 use mainstem_streams::Streams;
 use parking_lot::Mutex;
 
 pub use self::compute::{compute, set_compute_threads};
+pub use self::declare::{Preview, SubjectSpec, VersionStatus};
 pub use self::error::{Code, Error};
 pub use self::model::{Compatibility, Config, Definition, Mode, Reference, Version, VersionId};
 pub use self::register::Submission;

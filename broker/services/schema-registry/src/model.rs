@@ -58,6 +58,11 @@ pub struct Reference {
 }
 
 impl Reference {
+    /// Returns the referenced subject's qualified name, as a schema of `referrer` means it.
+    pub fn subject_from(&self, referrer: &str) -> String {
+        self.subject_in(split_context(referrer).0)
+    }
+
     /// Returns the referenced subject's qualified name, resolved relative to `context`.
     pub(crate) fn subject_in(&self, context: &str) -> String {
         match split_context(&self.subject) {

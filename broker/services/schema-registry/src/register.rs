@@ -216,22 +216,59 @@ impl<'a> Candidate<'a> {
         let Submission { id, version, .. } = *submission;
         let is_import = id.is_some();
         let deleted = is_import && submission.is_deleted;
-        let Self {
-            state, subject, guid, ..
-        } = self;
         let is_same = |old: &Version| {
             id.is_none_or(|id| id == old.id) && version.is_none_or(|version| version == old.version)
         };
         if let Some(existing) = self.matches(deleted).find(is_same) {
             return Ok((Vec::new(), existing));
         }
-        let (context, name) = split_context(subject);
-        if name.is_empty() {
-            return Err(Code::InvalidSubject.with_message("The subject is empty"));
-        }
         self.check_registrable(is_import, submission.is_forced)?;
+        if !is_import {
+            self.check_compatible()?;
+        }
         let version = self.assign_version(version, id)?;
         let id = self.assign_id(id)?;
+        Ok(self.add(version, id, is_import, deleted))
+    }
+
+    /// Adds a declared version. A restore fills a subject that had no live versions: it revives soft-deleted ones, may skip
+    /// numbers, and takes numbered versions as history, which may predate the compatibility level.
+    pub fn declare(self, mut number: Option<u32>, is_restore: bool) -> Plan<Version> {
+        self.check_registrable(false, false)?;
+        if !is_restore || number.is_none() {
+            self.check_compatible()?;
+        } else if !self.is_stored {
+            self.schema.check_new()?;
+        }
+        let latest = self
+            .state
+            .subject(self.subject)
+            .live_versions()
+            .next_back()
+            .map_or(0, |entry| entry.version);
+        if let Some(number) = number
+            && number <= latest
+        {
+            return Err(Code::IdMismatch.with_message(format!(
+                "Version {number} cannot change: omit the version to add this schema as a new one"
+            )));
+        }
+        if is_restore && number.is_none() {
+            number = self
+                .matches(true)
+                .map(|old| old.version)
+                .find(|old| *old > latest);
+        }
+        let id = self.assign_id(None)?;
+        let version = self.assign_version(number, is_restore.then_some(id))?;
+        Ok(self.add(version, id, false, false))
+    }
+
+    fn add(self, version: u32, id: u32, is_import: bool, deleted: bool) -> (Vec<Row>, Version) {
+        let Self {
+            state, subject, guid, ..
+        } = self;
+        let (context, name) = split_context(subject);
         let prefixes = self
             .schema
             .names()
@@ -268,7 +305,7 @@ impl<'a> Candidate<'a> {
             });
             changed.versions.sort_by_key(|entry| entry.version);
         }));
-        Ok((
+        (
             rows,
             Version {
                 subject: subject.to_owned(),
@@ -278,11 +315,14 @@ impl<'a> Candidate<'a> {
                 deleted,
                 definition,
             },
-        ))
+        )
     }
 
     fn check_registrable(&self, is_import: bool, is_forced: bool) -> Result<(), Error> {
         let Self { state, subject, .. } = *self;
+        if split_context(subject).1.is_empty() {
+            return Err(Code::InvalidSubject.with_message("The subject is empty"));
+        }
         state.check_writable(subject)?;
         state.check_space()?;
         if is_import != (state.mode(subject) == Mode::Import) && !(is_import && is_forced) {
@@ -302,6 +342,11 @@ impl<'a> Candidate<'a> {
                 )));
             }
         }
+        Ok(())
+    }
+
+    fn check_compatible(&self) -> Result<(), Error> {
+        let subject = self.subject;
         match &*self.conflicts(None)?.join("; ") {
             "" => Ok(()),
             details => Err(Code::Incompatible.with_message(format!(

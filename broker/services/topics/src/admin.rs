@@ -22,7 +22,7 @@ use crate::topic::{self, MARK_KEY, MAX_PARTITIONS, PARTITIONS_KEY, Topic};
 const MAX_CONCURRENT_PARTITIONS: usize = 64;
 /// Kafka's internal topics. Lag monitors would conclude from an ordinary, empty topic of that name that no group lags.
 const RESERVED_NAMES: [&str; 2] = ["__consumer_offsets", "__transaction_state"];
-const MAX_REPLICAS: i16 = 5;
+pub const MAX_REPLICAS: i16 = 5;
 /// How long a lookup waits for missing partitions, and for a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -230,7 +230,7 @@ impl Scope<'_> {
         if validate_only {
             return Ok(());
         }
-        if rules::is_routed(&config) || topic.config.metadata.contains_key(rules::INCOMPLETE) {
+        if self.is_unfinished(&topic) {
             self.finish_creation(&topic).await?;
         }
         let command = PartitionCommand::ConfigChange(change);
@@ -300,6 +300,13 @@ impl Scope<'_> {
             }
             Err(refused) => Err(refused),
         }
+    }
+
+    /// Whether the topic's creation or a change of its settings is incomplete. [`configure_topic`](Self::configure_topic) finishes both.
+    pub fn is_unfinished(&self, topic: &Topic) -> bool {
+        topic.config.metadata.contains_key(rules::INCOMPLETE)
+            || (topic.is_created_as_topic()
+                && (1..topic.partitions).any(|partition| self.partition_stream(topic, partition).is_none()))
     }
 
     fn log_warning(&self, topic: &str, config: &StreamConfig) {

@@ -23,9 +23,10 @@ mod transactions;
 
 use async_recursion::async_recursion as boxed;
 
-pub use admin::{Operation, TopicSpec};
+pub use admin::{MAX_REPLICAS, Operation, TopicSpec};
 pub use scope::Scope;
 pub use service::{Counts, Options, Topics, broker_id, cluster_id, count};
 pub use topic::{
-    MARK_KEY, Topic, TopicId, is_valid as is_valid_name, partition_of, partitions_of, stream_of,
+    MARK_KEY, MAX_PARTITIONS, Topic, TopicId, is_valid as is_valid_name, partition_of, partitions_of,
+    stream_of,
 };

@@ -26,7 +26,7 @@ pub const MARK_KEY: &str = mainstem_streams::TOPIC_KEY;
 /// Maximum length of a topic name, as in Kafka.
 const MAX_NAME_BYTES: usize = 249;
 /// Keeps every partition's stream name within the length limit.
-pub(crate) const MAX_PARTITIONS: u32 = 10_000;
+pub const MAX_PARTITIONS: u32 = 10_000;
 
 /// Whether `topic` is a valid topic name.
 pub fn is_valid(topic: &str) -> bool {

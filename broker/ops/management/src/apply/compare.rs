@@ -46,6 +46,13 @@ impl Operations {
         }));
         if let Some(current) = current {
             self.check_mutable(current, &differences)?;
+            if current.is_unfinished {
+                differences.push(Difference {
+                    key: "interrupted".to_owned(),
+                    from: true.into(),
+                    to: false.into(),
+                });
+            }
         }
         Ok(Comparison {
             settings,

@@ -24,6 +24,8 @@ pub(super) struct Existing<D> {
     pub(super) incarnation: u64,
     /// Whether only the configuration can change the resource. Others can depend on it, but it is not exported.
     pub(super) is_read_only: bool,
+    /// Whether a write was interrupted after it stored the settings, so that it must be repeated although they match.
+    pub(super) is_unfinished: bool,
     /// What the resource has that its declaration cannot express. An export warns about it.
     pub(super) omissions: Vec<String>,
 }
@@ -35,6 +37,7 @@ impl<D> Existing<D> {
             version,
             incarnation,
             is_read_only: false,
+            is_unfinished: false,
             omissions: Vec::new(),
         }
     }
@@ -173,6 +176,7 @@ fn erase<D: Declaration>(existing: Existing<D>) -> Existing<Untyped> {
         version: existing.version,
         incarnation: existing.incarnation,
         is_read_only: existing.is_read_only,
+        is_unfinished: existing.is_unfinished,
         omissions: existing.omissions,
     }
 }

@@ -16,7 +16,7 @@ mod payload;
 mod publish;
 mod replay;
 mod retained;
-mod schemas;
+pub(crate) mod schemas;
 mod search;
 mod stream_calls;
 mod window;

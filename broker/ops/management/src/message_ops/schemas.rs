@@ -14,10 +14,10 @@ use crate::model::{ListQuery, Page};
 use crate::{Error, Kind, Result, Service};
 
 /// The prefix that selects the subjects of every context.
-const ALL_CONTEXTS: &str = ":*:";
+pub(crate) const ALL_CONTEXTS: &str = ":*:";
 
 impl Service {
-    pub(super) fn schema_registry(&self, actor: &Actor) -> Result<registry::Scope> {
+    pub(crate) fn schema_registry(&self, actor: &Actor) -> Result<registry::Scope> {
         Ok(self.store()?.topics.schema_registry().scope(actor.principal()))
     }
 
@@ -177,7 +177,7 @@ fn submission(new: &NewSchema) -> Submission {
     .into()
 }
 
-fn change_error(error: registry::Error) -> Error {
+pub(crate) fn change_error(error: registry::Error) -> Error {
     match error.code {
         Code::Incompatible => Kind::Conflict.with(error),
         Code::Referenced => {

@@ -1,13 +1,17 @@
 //! The declaration of each kind of resource.
 
 pub mod access;
-
+pub mod binding;
 pub mod bucket;
 pub mod consumer;
+pub mod exchange;
 pub mod jetstream;
 pub mod policy;
+pub mod queue;
+pub mod schema;
 pub mod source;
 pub mod stream;
+pub mod topic;
 
 use crate::Section;
 
@@ -22,5 +26,10 @@ pub(crate) static SECTIONS: &[Section] = &[
     Section::of::<bucket::Bucket>(),
     Section::of::<consumer::Consumer>(),
     // Queues and topics.
+    Section::of::<binding::Binding>(),
+    Section::of::<exchange::Exchange>(),
     Section::of::<policy::Policy>(),
+    Section::of::<queue::Queue>(),
+    Section::of::<schema::Schema>(),
+    Section::of::<topic::Topic>(),
 ];

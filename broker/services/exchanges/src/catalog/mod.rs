@@ -90,6 +90,22 @@ impl Catalog {
             .map(|(_, row_ref)| *row_ref)
     }
 
+    pub(crate) fn bindings_of(&self, link: crate::Link<'_>) -> Option<Vec<(RowRef, Binding)>> {
+        let source = self.exchange(link.source)?.number;
+        let to = match link.destination {
+            crate::Destination::Queue(name) => BindingTarget::Queue(name),
+            crate::Destination::Exchange(name) => BindingTarget::Exchange(self.exchange(name)?.number),
+        };
+        let matching = self
+            .bindings_to(to.target())
+            .filter(|row_ref| row_ref.source == source)
+            .filter_map(|row_ref| Some((row_ref, row::binding(self.bindings.get(&row_ref)?)?)))
+            .filter(|(_, row)| row.to == to && Some(row.key) == link.key);
+        matching
+            .map(|(row_ref, row)| Some((row_ref, self.describe(&row)?)))
+            .collect()
+    }
+
     /// Whether another bound queue has the same name hash.
     pub(crate) fn has_hash_collision(&self, queue: &str) -> bool {
         let row_ref = self.bindings_to(BindingTarget::Queue(queue).target()).next();

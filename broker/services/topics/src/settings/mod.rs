@@ -2,6 +2,7 @@
 //!
 //! Three of them are also limits of the stream. Those can be changed through the JetStream API, and then take precedence.
 
+pub mod preview;
 mod table;
 
 use std::ops::{Bound, RangeInclusive};

@@ -1,9 +1,15 @@
 //! The handler of each kind of resource.
 
 mod access;
+mod binding;
 mod bucket;
 mod consumer;
+mod exchange;
+mod policy;
+mod queue;
+mod schema;
 mod stream;
+mod topic;
 
 use mainstem_declarations::kinds;
 
@@ -20,4 +26,10 @@ pub(super) static HANDLERS: &[Operations] = &[
     Operations::of::<kinds::bucket::Bucket>(),
     Operations::of::<kinds::consumer::Consumer>(),
     // Queues and topics.
+    Operations::of::<kinds::binding::Binding>(),
+    Operations::of::<kinds::exchange::Exchange>(),
+    Operations::of::<kinds::policy::Policy>(),
+    Operations::of::<kinds::queue::Queue>(),
+    Operations::of::<kinds::schema::Schema>(),
+    Operations::of::<kinds::topic::Topic>(),
 ];
