@@ -5,10 +5,11 @@
 
 use std::ops::Range;
 
-use regex::bytes::{Regex, RegexBuilder};
+use regex::bytes::Regex;
 use serde::{Deserialize, Serialize};
 
 use super::field::{Field, has_value};
+use super::text::Text;
 use crate::message_ops::model::{DataFormat, MessageQuery, ScanCounts};
 use crate::message_ops::payload::{Decoding, FieldKind, KEY, RecordField, Renderer, VALUE};
 use crate::message_ops::{parse_time, require};
@@ -108,7 +109,7 @@ pub(super) struct Candidate<'a> {
 pub(super) struct Matcher {
     conditions: Conditions,
     period: Range<i128>,
-    text: Option<Regex>,
+    text: Option<Text>,
     /// A prefilter for the field condition: JSON is parsed only if it contains the wanted value or an escape sequence.
     field_hint: Option<Regex>,
     renderer: Renderer,
@@ -117,21 +118,17 @@ pub(super) struct Matcher {
 
 impl Matcher {
     pub(super) fn new(conditions: Conditions, renderer: Renderer, topic: Option<String>) -> Result<Self> {
-        let compile = |one: &str, other: &str, ignores_case| {
-            RegexBuilder::new(&format!("{}|{}", regex::escape(one), regex::escape(other)))
-                .case_insensitive(ignores_case)
-                .build()
-                .map_err(|error| Kind::Invalid.with(format!("invalid search: {error}")))
-        };
+        let invalid = |error| Kind::Invalid.with(format!("invalid search: {error}"));
         let text = conditions.text.as_deref();
         let field_value = conditions.field.as_ref().and_then(|field| field.value.as_deref());
         Ok(Self {
             period: conditions.since_ns.map_or(i128::MIN, i128::from)
                 ..conditions.until_ns.map_or(i128::MAX, i128::from),
-            text: text
-                .map(|text| compile(text, &json_escaped(text), true))
-                .transpose()?,
-            field_hint: field_value.map(|value| compile(value, "\\", false)).transpose()?,
+            text: text.map(Text::new).transpose().map_err(invalid)?,
+            field_hint: field_value
+                .map(|value| Regex::new(&format!(r"{}|\\", regex::escape(value))))
+                .transpose()
+                .map_err(invalid)?,
             conditions,
             renderer,
             topic,
@@ -194,7 +191,7 @@ impl Matcher {
         let decoded_value = decode(VALUE, message.value, field.is_some() || self.text.is_some());
         let value = shown(decoded_value.as_ref(), message.value);
         if let Some(text) = &self.text {
-            let contains = |part: &[u8]| !part.is_empty() && text.is_match(part);
+            let contains = |part: &[u8]| !part.is_empty() && text.is_in(part);
             let is_found = contains(value)
                 || contains(shown(decoded_key.as_ref(), message.key))
                 || message.address.is_some_and(contains)
@@ -216,16 +213,4 @@ impl Matcher {
 
 fn shown<'a>(decoded: Option<&'a (DataFormat, String)>, stored: Option<&'a [u8]>) -> &'a [u8] {
     decoded.map_or(stored.unwrap_or_default(), |(_, json)| json.as_bytes())
-}
-
-/// Text as it appears in a JSON string whose encoder writes only ASCII, as Python's does.
-fn json_escaped(text: &str) -> String {
-    let quoted = serde_json::Value::from(text).to_string();
-    let units = quoted[1..quoted.len() - 1].encode_utf16();
-    units
-        .map(|unit| match u8::try_from(unit) {
-            Ok(byte) if byte.is_ascii() => char::from(byte).to_string(),
-            _ => format!("\\u{unit:04x}"),
-        })
-        .collect()
 }

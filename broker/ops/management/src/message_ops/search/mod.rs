@@ -7,6 +7,7 @@ mod governor;
 mod matcher;
 mod scan;
 mod sweep;
+mod text;
 
 use std::ops::Range;
 use std::time::Duration;
