@@ -26,6 +26,7 @@ import image
 import jvm
 import kafka_connect
 import keycloak
+import outages
 import pages
 import secure_cluster
 import shell
@@ -40,6 +41,7 @@ CASES = {
     "getting_started_commands_run": lambda: pages.run("docs/start/getting-started.md"),
     "secure_cluster_commands_run": secure_cluster.run,
     "commands_suit_terminals_and_pipes": commands.run,
+    "reads_name_what_an_outage_hides": outages.run,
     "choosing_commands_run": lambda: pages.run("docs/start/choosing.md"),
     "demo_order_crosses_five_protocols": demo.order,
     "edge_readings_survive_an_outage": edge.outage,

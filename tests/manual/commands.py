@@ -1,9 +1,11 @@
 """What reference/cli.md promises about terminals, closed pipes, units and warnings."""
 
+import json
 import os
 import re
 import shlex
 import subprocess
+from datetime import UTC, datetime
 from pathlib import Path
 
 from shell import TIMEOUT, Job
@@ -87,6 +89,41 @@ def errors_quote_no_password() -> None:
     assert "s3cret" not in mainstem("user import users.txt --file imported.txt", 78)
 
 
+def empty_password_column_is_refused() -> None:
+    Path("users.txt").write_text("a first\nb  role=viewer\n")
+    assert "users.txt:2" in mainstem("serve --check-config --set auth.users_file=users.txt", 78)
+
+
+def mqtt_filters_warn() -> None:
+    for arguments, meant in {
+        "stream create SENSORS --subjects 'a,sensors/#'": "sensors.>",
+        "consumer create SENSORS all --filter 'sensors/#'": "sensors.>",
+        "stream update SENSORS --subjects '/v1.2/+/t'": "%00.v1%2E2.*.t",
+        "stream tail BOOKS --no-follow --subject 'books.#'": "books.>",
+        "sub '#' -n 0": ">",
+    }.items():
+        assert f'write "{meant}"' in mainstem(arguments)
+    assert "warning" not in mainstem("stream update SENSORS --subjects 'c#.>,a/b,tel.+49'")
+
+
+def consume_starts_anywhere() -> None:
+    def consume(flags: str, status: int = 0) -> str:
+        return mainstem(f"topic consume log --no-follow {flags}", status)
+
+    for value in "abc":
+        mainstem(f"topic produce log {value}")
+    mainstem("topic update log --partitions 2")
+    second = json.loads(consume("--partition 0 --from 1 -n 1 --json"))
+    time = datetime.fromtimestamp(second["timestamp_ms"] / 1000, UTC).isoformat()
+    assert consume("--partition 0 --from 1") == consume(f"--from {time}") == "[0:1] b\n[0:2] c\n"
+    assert consume("--from 1969-12-31T23:59:59.999Z") == consume("")
+    for flags in ("--partition 1", "--new", "--from latest", "--from 2999-01-01T00:00:00Z"):
+        assert not consume(flags)
+    assert consume("--partition 0 --from 9") == "warning: partition 0 has no offset 9: starting at 3\n"
+    assert "no partition 2" in consume("--partition 2", 1)
+    consume("--new --from 1", 64)
+
+
 def run() -> None:
     broker = Job("exec bin/mainstem serve")
     broker.until("the broker", lambda: "Server is ready" in broker.output)
@@ -100,4 +137,7 @@ def run() -> None:
     overridden_ack_wait_warns()
     flow_suggests_a_key()
     errors_quote_no_password()
+    empty_password_column_is_refused()
+    mqtt_filters_warn()
+    consume_starts_anywhere()
     broker.stop()

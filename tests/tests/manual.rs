@@ -37,6 +37,7 @@ cases! {
     getting_started_commands_run,
     secure_cluster_commands_run,
     commands_suit_terminals_and_pipes,
+    reads_name_what_an_outage_hides,
     choosing_commands_run,
     demo_order_crosses_five_protocols,
     edge_readings_survive_an_outage,

@@ -81,6 +81,31 @@ pub fn to_stream_name(name: &[u8], out: &mut Vec<u8>) {
     }
 }
 
+/// Returns a warning with the right spelling if a subject has MQTT's wildcards. Such a subject is valid, but matches only itself.
+pub fn mqtt_filter_warning(given: &str) -> Option<String> {
+    let levels = given.split(if given.contains('/') { '/' } else { '.' });
+    if !levels.clone().any(|level| matches!(level, "+" | "#")) {
+        return None;
+    }
+    let mut meant = Vec::new();
+    for level in levels {
+        match level {
+            "+" | "*" => meant.push(b'*'),
+            "#" | ">" => meant.push(b'>'),
+            _ => to_token(level.as_bytes(), &mut meant),
+        }
+        meant.push(SEPARATOR);
+    }
+    meant.pop();
+    if !subject::is_valid_filter(&meant) {
+        return None;
+    }
+    let meant = String::from_utf8_lossy(&meant);
+    Some(format!(
+        "{given:?} looks like an MQTT filter, but + and # are not wildcards in a subject: write {meant:?}"
+    ))
+}
+
 impl NameSyntax {
     fn to_subject(&self, name: &[u8], out: &mut Vec<u8>) {
         for (index, level) in name.split(|&byte| byte == self.separator).enumerate() {

@@ -102,6 +102,14 @@ class Console:
         self.act(f"Create {noun}", {"Name": name, **fields})
         expect(self.main.get_by_role("heading", level=1)).to_have_text(name)
 
+    def get(self, path: str, **params: str | int) -> APIResponse:
+        return self.page.request.get(f"{self.url}api/v1/{path}", params=params)
+
+    def values(self, topic: str, **params: str | int) -> list[str]:
+        """The values on one page of a topic's records."""
+        page = self.get("messages", kind="topic", name=topic, **params).json()
+        return [item["value"]["text"] for item in page["items"]]
+
     def post(self, path: str, **body: object) -> APIResponse:
         """Calls the API with the browser's cookies, without the page."""
         response = self.page.request.post(f"{self.url}api/v1/{path}", data=body, headers={"X-Mainstem-Console": "1"})

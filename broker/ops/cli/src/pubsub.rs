@@ -12,6 +12,7 @@ use futures_util::StreamExt as _;
 use mainstem_core::subject;
 use serde_json::{Value, json};
 
+use crate::admin::warn_of_mqtt_filters;
 use crate::args::Client;
 use crate::lines::{FailedLine, Line};
 use crate::message::{headers_of, put_bytes, put_headers};
@@ -135,6 +136,7 @@ impl Server {
             subject::is_valid_filter(subject.as_bytes()),
             "{subject:?} is not a subject"
         );
+        warn_of_mqtt_filters([&subject]);
         self.unless_refused(async {
             let mut messages = match queue {
                 Some(queue) => self.client.queue_subscribe(subject.clone(), queue).await?,

@@ -22,6 +22,7 @@ use super::kv::BUCKET_STREAM_PREFIX;
 use super::message::{Delivery, has_binary};
 use super::response::WithJson;
 use super::{Server, confirm, escape, print, stream_flow};
+use crate::admin::{warn, warn_of_mqtt_filters};
 use crate::{errln, output};
 
 /// Fields of a stream configuration, by their JetStream names.
@@ -35,10 +36,16 @@ pub struct Purged {
 
 impl Server {
     pub(super) async fn stream(&self, command: Stream) -> Result<()> {
+        if let StreamVerb::Ls { subject, .. }
+        | StreamVerb::Purge { subject, .. }
+        | StreamVerb::Tail { subject, .. } = &command.verb
+        {
+            warn_of_mqtt_filters(subject);
+        }
         match command.verb {
             StreamVerb::Ls {
                 names: true, subject, ..
-            } => self.print_lines(&self.list_streams::<String>("NAMES", subject).await?),
+            } => self.print_lines(&self.list_streams::<String>("NAMES", subject).await?.items),
             StreamVerb::Ls { subject, all, .. } => {
                 let shows_all = all || self.as_json || subject.is_some() || !std::io::stdout().is_terminal();
                 let streams = self.list_streams("LIST", subject).await?;
@@ -132,12 +139,16 @@ impl Server {
         self.api_request(&format!("STREAM.UPDATE.{name}"), &config).await
     }
 
-    async fn list_streams<T: DeserializeOwned>(&self, verb: &str, subject: Option<String>) -> Result<Vec<T>> {
-        let all = Page::all(async |offset| {
+    async fn list_streams<T: DeserializeOwned>(
+        &self,
+        verb: &str,
+        subject: Option<String>,
+    ) -> Result<Page<T>> {
+        Page::all(async |offset| {
             let request = without_nulls(json!({"offset": offset, "subject": subject}));
             self.api_request(&format!("STREAM.{verb}"), &request).await
-        });
-        Ok(all.await?.items)
+        })
+        .await
     }
 
     pub(super) fn print_lines(&self, lines: &[impl AsRef<str> + serde::Serialize]) -> Result<()> {
@@ -152,34 +163,42 @@ impl Server {
     }
 
     /// Prints the streams that were created as streams, and says where to find the others.
-    fn print_plain_streams(&self, mut streams: Vec<WithJson<StreamInfo>>) -> Result<()> {
-        let total = streams.len();
-        streams.retain(|info| {
+    fn print_plain_streams(&self, mut streams: Page<WithJson<StreamInfo>>) -> Result<()> {
+        let total = streams.items.len();
+        streams.items.retain(|info| {
             let name = &info.config.name;
             let kind = StreamKind::classify(name, info.config.metadata.contains_key(TOPIC_KEY));
             kind == StreamKind::Plain && !name.starts_with(BUCKET_STREAM_PREFIX)
         });
         self.print_streams(&streams)?;
-        if streams.len() < total {
+        if streams.items.len() < total {
             errln!(
                 "note: --all shows {} more, for topics, queues, buckets and the broker's own state",
-                total - streams.len()
+                total - streams.items.len()
             );
         }
         Ok(())
     }
 
-    fn print_streams(&self, streams: &[WithJson<StreamInfo>]) -> Result<()> {
-        if self.as_json {
-            return print::json(&streams);
+    fn print_streams(&self, streams: &Page<WithJson<StreamInfo>>) -> Result<()> {
+        if !streams.missing.is_empty() {
+            warn(&format!(
+                "the counts of these streams are unknown, because no leader answered: {}",
+                streams.missing.join(", ")
+            ));
         }
-        let rows = streams.iter().map(|info| {
+        if self.as_json {
+            return print::json(&streams.items);
+        }
+        let rows = streams.items.iter().map(|info| {
+            let is_missing = streams.missing.contains(&info.config.name);
+            let if_known = |count| if is_missing { "-".to_owned() } else { count };
             vec![
                 info.config.name.clone(),
                 info.config.storage.clone(),
-                info.state.messages.to_string(),
-                print::bytes(&info.state.bytes.into()),
-                info.state.consumer_count.to_string(),
+                if_known(info.state.messages.to_string()),
+                if_known(print::bytes(&info.state.bytes.into())),
+                if_known(info.state.consumer_count.to_string()),
                 info.config.subjects.join(", "),
             ]
         });
@@ -188,6 +207,7 @@ impl Server {
     }
 
     fn print_info(&self, info: &WithJson<StreamInfo>) -> Result<()> {
+        warn_of_mqtt_filters(&info.config.subjects);
         if self.as_json {
             return print::json(info);
         }

@@ -28,6 +28,7 @@ pub mod model;
 pub mod operator;
 mod overview;
 mod paging;
+mod partitions;
 mod policies;
 mod queues;
 pub mod rabbitmq;

@@ -2,6 +2,7 @@
 
 use front_clients::nats::Client;
 use mainstem_auth::Actor;
+use mainstem_core::address::mqtt_filter_warning;
 use mainstem_core::auth::Role;
 use mainstem_streams::WANTED_REPLICAS_KEY;
 use mainstem_streams::config::{Discard, Retention, Storage, StreamConfig};
@@ -321,6 +322,11 @@ fn stream(entry: &CatalogEntry, by_stream: &StatsByStream) -> Stream {
         description: config.description.to_string(),
         internal: entry.class == EntryClass::Internal,
         subjects: config.subjects.iter().map(ToString::to_string).collect(),
+        warnings: config
+            .subjects
+            .iter()
+            .filter_map(|subject| mqtt_filter_warning(subject))
+            .collect(),
         sources: config.origins().map(|source| source.name.to_string()).collect(),
         storage: if config.storage == Storage::File {
             "file"

@@ -10,6 +10,7 @@ use wire_kafka::ErrorCode;
 
 use crate::catalog::{CatalogEntry, EntryClass, StatsByStream};
 use crate::model::{ListQuery, NewTopic, Page, Partition, Stats, Topic, TopicChange, U64};
+use crate::partitions::describe_leaderless;
 use crate::{Error, Result, Service};
 
 /// Kafka's config source code for a setting that the topic overrides.
@@ -177,6 +178,18 @@ impl Service {
     }
 }
 
+fn warnings(entry: &CatalogEntry, by_stream: &StatsByStream) -> Vec<String> {
+    let mut warnings = Vec::from_iter(settings::warning(&entry.stream.config).map(str::to_owned));
+    let unavailable = entry
+        .ids()
+        .zip(0..)
+        .filter(|(id, _)| by_stream.stats(*id).is_none());
+    if let Some(problem) = describe_leaderless(&Vec::from_iter(unavailable.map(|(_, number)| number))) {
+        warnings.push(format!("{problem}, so the topic's totals are unknown"));
+    }
+    warnings
+}
+
 /// The settings that differ from the defaults.
 pub(crate) fn overrides(config: &StreamConfig) -> impl Iterator<Item = (String, Option<String>)> {
     let own = settings::describe(config, 0)
@@ -198,7 +211,7 @@ fn topic(entry: &CatalogEntry, by_stream: &StatsByStream) -> Topic {
         settings: overrides(&entry.stream.config)
             .filter_map(|(name, value)| Some((name, value?)))
             .collect(),
-        warnings: Vec::from_iter(settings::warning(&entry.stream.config).map(str::to_owned)),
+        warnings: warnings(entry, by_stream),
         messages: sum(|stats| stats.messages),
         bytes: sum(|stats| stats.bytes),
         produced: sum(|stats| stats.last_sequence.0).map(U64),

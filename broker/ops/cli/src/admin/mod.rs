@@ -221,3 +221,12 @@ pub(crate) fn note(line: &str) -> Result<()> {
 pub(crate) fn warn(line: &str) {
     errln!("warning: {}", escape::text(line));
 }
+
+/// Warns about each of `subjects` that looks like an MQTT filter.
+pub(crate) fn warn_of_mqtt_filters<'a>(subjects: impl IntoIterator<Item = &'a String>) {
+    for subject in subjects {
+        if let Some(warning) = mainstem_core::address::mqtt_filter_warning(subject) {
+            warn(&warning);
+        }
+    }
+}

@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
 use self::args::{Consumer, Name, Settings, Target, Verb};
-use crate::admin::{joined, or_dash, warn};
+use crate::admin::{joined, or_dash, warn, warn_of_mqtt_filters};
 use crate::jetstream::{Page, STREAM_NOT_FOUND, Sequences, StreamInfo, nullable};
 use crate::position::Position;
 use crate::response::{WithJson, none_if};
@@ -254,6 +254,13 @@ impl Server {
         let request = json!({"stream_name": stream, "config": config, "action": action});
         let subject = format!("CONSUMER.CREATE.{stream}.{name}{suffix}");
         let status: WithJson<Status> = self.api_request(&subject, &request).await?;
+        warn_of_mqtt_filters(
+            status
+                .config
+                .filter_subject
+                .iter()
+                .chain(&status.config.filter_subjects),
+        );
         self.print_consumer(&status)?;
         if let Some(&first) = status.config.backoff.first()
             && requested_ack_wait.is_some_and(|wait| wait != first)

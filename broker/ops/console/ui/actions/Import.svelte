@@ -25,6 +25,14 @@
     );
   }
 
+  function decode(bytes: ArrayBuffer) {
+    try {
+      return new TextDecoder("utf-8", { fatal: true }).decode(bytes);
+    } catch (cause) {
+      throw new Error("Nothing was imported. The file is not UTF-8: save it as UTF-8, and try again.", { cause });
+    }
+  }
+
   function parse(line: string, index: number) {
     try {
       const message: Message | null = JSON.parse(line);
@@ -43,8 +51,8 @@
   async function run(form: Form, signal: AbortSignal) {
     const [url, file] = [api("messages/import", { kind, name }), form.data.get("file") as File];
     if (file.size > MAX_MIB << 20) throw new Error(`The file is larger than ${MAX_MIB} MiB.`);
-    const text = (await file.text()).trimEnd();
-    const messages = text ? text.split("\n").map(parse) : [];
+    const lines = decode(await file.arrayBuffer()).split("\n");
+    const messages = lines.flatMap((line, index) => (line.trim() ? parse(line, index) : []));
     const placement = form.data.has("partitions") ? {} : { partition: null };
     // After an error, submitting the same file continues where it stopped.
     for (; published < messages.length && !signal.aborted; published++) {

@@ -7,6 +7,7 @@ export interface Overview {
   version: string;
   build_warning?: string;
   totals: Record<"connections" | "streams" | "topics" | "queues" | "buckets" | "messages" | "bytes", number>;
+  partial_totals?: string[];
   nodes: ClusterNode[];
   replication: Record<"groups" | "healthy" | "degraded" | "unavailable" | "max_lag" | "under_replicated", number>;
   alarms: { severity: "critical" | "warning"; node: string | null; message: string }[];

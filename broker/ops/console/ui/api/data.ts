@@ -14,6 +14,8 @@ export interface Messages {
   restricted: boolean;
   /** Present for a search. */
   scan?: Scan;
+  unavailable_partitions?: number[];
+  warnings?: string[];
 }
 
 export interface Scan {
@@ -43,6 +45,7 @@ export interface LiveBatch {
   items: Message[];
   skipped: number;
   gap: boolean;
+  warnings?: string[];
   missing: string[];
   restricted: boolean;
 }

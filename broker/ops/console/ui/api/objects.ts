@@ -29,6 +29,7 @@ export interface Stream {
   description: string;
   internal: boolean;
   subjects: string[];
+  warnings?: string[];
   sources: string[];
   storage: string;
   retention: string;

@@ -89,6 +89,8 @@
         <Empty title="No {noun} match “{search}”">
           <button onclick={() => setParams({ search: undefined })}>Clear search</button>
         </Empty>
+      {:else if missing?.length}
+        <Empty {icon} title="No {noun} on the nodes that answered" hint="The other nodes may have some." />
       {:else}
         <Empty {icon} title="No {noun}" {hint} />
       {/if}

@@ -9,6 +9,7 @@
   import Icon from "../components/Icon.svelte";
   import Loaded from "../components/Loaded.svelte";
   import Notice from "../components/Notice.svelte";
+  import Warnings from "../components/Warnings.svelte";
   import { plural } from "../lib/format";
   import { live } from "../lib/live.svelte";
   import Inspector from "./Inspector.svelte";
@@ -60,27 +61,34 @@
   {#if name && kind === "queue" && reader.data?.items.some((message) => message.dead_letter)}<Replay
       queue={name}
     />{/if}
-  <a
-    class="button"
-    download
-    href={api("messages/export", { ...source, ...scope, ...cursor })}
-    title="Download all matching messages as NDJSON"
-  >
-    Export
-  </a>
+  {#if reader.data?.unavailable_partitions}
+    <button disabled title="A partition has no leader. Choose one of the others to export it.">Export</button>
+  {:else}
+    <a
+      class="button"
+      download
+      href={api("messages/export", { ...source, ...scope, ...cursor })}
+      title="Download all matching messages as NDJSON"
+    >
+      Export
+    </a>
+  {/if}
   <Import {kind} {name} />
 </div>
 <div class="columns top">
   <section class="card" aria-label="Messages">
     <Loaded resource={reader}>
-      {#snippet content({ items, previous, next, more, restricted, scan })}
+      {#snippet content({ items, previous, next, more, restricted, scan, warnings, unavailable_partitions })}
         {#if scan && !reader.tailing}<Progress {reader} {scan} onclear={clearSearch} />{/if}
+        <Warnings {warnings} />
         {#if restricted}<Notice tone="muted">Your permissions may hide some messages.</Notice>{/if}
         {#if reader.skipped}<Notice>Messages arrived faster than the tail shows them, so it skipped ahead.</Notice>{/if}
         {#if items.length}
           <Rows {kind} messages={newestFirst ? items.toReversed() : items} bind:selected />
         {:else if reader.tailing}
           <Empty icon="message" title="Waiting for messages" hint="Stored messages appear here within a second." />
+        {:else if unavailable_partitions && !previous && !more}
+          <Empty title="No {scan ? 'matches' : 'messages'} in the available partitions" />
         {:else if scan}
           <Empty
             title={scan.remaining === "0" ? "No matches" : "No matches yet"}

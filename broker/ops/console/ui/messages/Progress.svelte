@@ -10,7 +10,7 @@
   const percent = $derived(Math.floor((100 * Number(scan.positions)) / (Number(scan.positions) + remaining)));
   const status = $derived.by(() => {
     if (reader.searching) return `Searching… ${percent}%`;
-    if (!remaining) return "Search complete";
+    if (!remaining) return reader.data?.unavailable_partitions ? "Search incomplete" : "Search complete";
     return reader.cancelled ? `Cancelled at ${percent}%` : "This page of matches is full";
   });
 </script>

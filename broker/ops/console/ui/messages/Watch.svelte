@@ -8,6 +8,7 @@
   import Missing from "../components/Missing.svelte";
   import Notice from "../components/Notice.svelte";
   import Value from "../components/Value.svelte";
+  import Warnings from "../components/Warnings.svelte";
   import { badge } from "../lib/cells";
   import { count, plural } from "../lib/format";
   import { live } from "../lib/live.svelte";
@@ -33,7 +34,7 @@
 <div class="columns top">
   <section class="card" aria-label="Messages">
     <Loaded resource={watcher}>
-      {#snippet content({ missing, restricted })}
+      {#snippet content({ missing, restricted, warnings })}
         <header class="row">
           <Value cell={status()} />
           <span class="grow muted">
@@ -46,6 +47,7 @@
           <button onclick={clear}>Clear</button>
         </header>
         <Missing nodes={missing} />
+        <Warnings {warnings} />
         {#if restricted}<Notice tone="muted">Your permissions may hide some messages.</Notice>{/if}
         {#if watcher.gap}<Notice>The view was interrupted, and may have missed messages.</Notice>{/if}
         {#if watcher.skipped}<Notice>

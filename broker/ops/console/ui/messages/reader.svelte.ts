@@ -71,7 +71,9 @@ export class Reader {
     const items = [...older.items, ...newer.items];
     // Partitions are scanned at different speeds.
     if (this.source.kind === "topic") items.sort((one, other) => Date.parse(one.time) - Date.parse(other.time));
-    return { ...newer, previous: older.previous, items, scan };
+    // A partition that is back has resumed from the cursor, so only the last request says what is missing.
+    const { warnings, unavailable_partitions } = page;
+    return { ...newer, previous: older.previous, items, scan, warnings, unavailable_partitions };
   }
 
   async #follow(signal: AbortSignal): Promise<Messages | undefined> {

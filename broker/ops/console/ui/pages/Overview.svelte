@@ -8,7 +8,8 @@
   import Gaps from "../history/Gaps.svelte";
   import { type Line, watchHistory } from "../history/history.svelte";
   import Period from "../history/Period.svelte";
-  import { bytes, compact, perSecond, sum } from "../lib/format";
+  import { badge, type Cell } from "../lib/cells";
+  import { bytes, compact, count, perSecond, sum } from "../lib/format";
   import { PROTOCOLS } from "../lib/protocols";
   import Integrity from "../overview/Integrity.svelte";
   import Nodes from "../overview/Nodes.svelte";
@@ -30,6 +31,15 @@
       values: history.data?.rates[`${id}.${unit}_${direction}`],
     }));
 
+  /** A partial total is only a lower bound, and says nothing if it is zero. */
+  function figure(name: "connections" | "messages" | "bytes", format: (value: number) => string = count): Cell {
+    const { totals, partial_totals } = monitor.overview.data ?? {};
+    const value = totals?.[name] ?? 0;
+    if (!partial_totals?.includes(name)) return format(value);
+    const title = "A node or a leader did not answer, so its share is not counted.";
+    return [value ? `≥ ${format(value)}` : "Unknown", { ...badge("partial", "warning"), title }];
+  }
+
   function total(lines: Line[]) {
     const rate = sum(lines.map(({ values }) => values?.at(-1)));
     return unit === "bytes" ? `${bytes(rate)}/s` : `${compact(rate)} messages/s`;
@@ -49,13 +59,13 @@
     {#each alarms as alarm, index (index)}<Notice tone={alarm.severity}>{alarm.message}</Notice>{/each}
     <Figures
       figures={{
-        Connections: totals.connections,
+        Connections: figure("connections"),
         Streams: totals.streams,
         Topics: totals.topics,
         Queues: totals.queues,
         Buckets: totals.buckets,
-        "Stored messages": totals.messages,
-        "Stored data": bytes(totals.bytes),
+        "Stored messages": figure("messages"),
+        "Stored data": figure("bytes", bytes),
       }}
     />
     <div class="stack tight">

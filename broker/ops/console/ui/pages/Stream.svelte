@@ -10,6 +10,7 @@
   import Heading from "../components/Heading.svelte";
   import Loaded from "../components/Loaded.svelte";
   import Tabs from "../components/Tabs.svelte";
+  import Warnings from "../components/Warnings.svelte";
   import EditStream from "../editing/EditStream.svelte";
   import FlowLink from "../flow/FlowLink.svelte";
   import Charts from "../history/Charts.svelte";
@@ -39,6 +40,7 @@
         {#if subject}<FlowLink kind="subject" name={subject} /><Publish name={subject} />{/if}
       {/if}
     </Heading>
+    <Warnings warnings={stream.warnings} />
     <Figures
       figures={{
         Messages: stats?.messages,

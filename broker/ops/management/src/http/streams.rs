@@ -1,6 +1,7 @@
 //! Streams, buckets and topics.
 
 use axum::extract::Query;
+use axum::http::HeaderMap;
 use axum::response::NoContent;
 use front_http_common::RequestActor;
 use serde::Deserialize;
@@ -65,8 +66,9 @@ async fn create_stream(
     service: Admin,
     RequestActor(actor): RequestActor,
     Json(new): Json<NewStream>,
-) -> Result<NoContent> {
-    service.create_stream(&actor, &new).await.map(|_| NoContent)
+) -> Result<(HeaderMap, NoContent)> {
+    service.create_stream(&actor, &new).await?;
+    Ok((super::warnings::about_subjects(&new.subjects), NoContent))
 }
 
 /// Describe a stream
@@ -86,11 +88,10 @@ async fn update_stream(
     RequestActor(actor): RequestActor,
     Query(params): Query<Name>,
     Json(change): Json<StreamChange>,
-) -> Result<NoContent> {
-    service
-        .update_stream(&actor, &params.name, &change)
-        .await
-        .map(|_| NoContent)
+) -> Result<(HeaderMap, NoContent)> {
+    service.update_stream(&actor, &params.name, &change).await?;
+    let subjects = change.subjects.unwrap_or_default();
+    Ok((super::warnings::about_subjects(&subjects), NoContent))
 }
 
 /// Delete a stream

@@ -1,4 +1,4 @@
-//! Warns about query parameters that a route does not have. The OpenAPI document says which ones it has.
+//! Warns about mistaken subjects, and about query parameters that a route does not have according to the OpenAPI document.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -6,9 +6,10 @@ use std::sync::Arc;
 use axum::body::to_bytes;
 use axum::extract::{MatchedPath, Request, State};
 use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE};
-use axum::http::{HeaderValue, Method, StatusCode};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use mainstem_core::address::mqtt_filter_warning;
 use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
 
@@ -16,6 +17,20 @@ const HEADER: &str = "mainstem-warning";
 /// Limits on the parameter names in a warning, which keep its header within the buffers of proxies.
 const MAX_NAMES: usize = 8;
 const MAX_NAME_CHARS: usize = 32;
+/// Maximum size of a warning about a subject in a header, for the same reason.
+const MAX_SUBJECT_WARNING_BYTES: usize = 1024;
+
+/// Response headers that warn about the first of `subjects` that looks like an MQTT filter.
+pub(super) fn about_subjects(subjects: &[String]) -> HeaderMap {
+    let mut headers = HeaderMap::new();
+    if let Some(warning) = subjects.iter().find_map(|subject| mqtt_filter_warning(subject))
+        && warning.len() <= MAX_SUBJECT_WARNING_BYTES
+        && let Ok(value) = HeaderValue::from_bytes(warning.as_bytes())
+    {
+        headers.insert(HEADER, value);
+    }
+    headers
+}
 
 /// The query parameters of each route, by path and lowercase method.
 pub(super) struct Parameters(HashMap<(String, String), Vec<String>>);

@@ -9,17 +9,19 @@ use std::time::Duration;
 use futures_util::TryStreamExt as _;
 use futures_util::future::try_join_all;
 use mainstem_auth::Actor;
+use mainstem_core::address::mqtt_filter_warning;
 use mainstem_core::budget::Charge;
 use tokio::time::Instant;
 
 use super::entry::Entry;
 use super::log::{Log, MAX_READ_ENTRIES, decode_cursor, encode_cursor};
-use super::model::{Message, MessagePage, MessageQuery, ScanCounts, ScanProgress};
+use super::model::{Message, MessagePage, MessageQuery, ScanCounts, ScanProgress, SourceKind};
 use super::payload::Decoding;
 use super::search::{Conditions, MAX_MATCH_BYTES, SLICE};
 use super::window::{Page, PageLimits, Window};
 use super::{parse_time, require};
 use crate::model::U64;
+use crate::partitions::describe_leaderless;
 use crate::{Kind, Result, Service};
 
 const MAX_PAGE_BYTES: usize = 16 << 20;
@@ -38,11 +40,14 @@ enum ReadStart {
 }
 
 /// The position ranges of a query, with one entry for each log.
+#[derive(Default)]
 struct LogRanges {
     /// Each log's full range, limited to a search's time range.
     bounds: Vec<Range<u64>>,
     /// The range to read from each log.
     selected: Vec<Range<u64>>,
+    /// The partitions that have no leader. Their ranges are empty.
+    unavailable: Vec<i32>,
 }
 
 impl ReadStart {
@@ -57,13 +62,17 @@ impl ReadStart {
         })
     }
 
-    /// Returns a log's full range of positions, within a search's time range, and the range to read.
+    /// Returns a log's full range of positions, within a search's time range, and the range to read. Returns `None` for a
+    /// partition without a leader.
     async fn select(
         &self,
         index: usize,
         log: &Log<'_>,
         search: Option<&Conditions>,
-    ) -> Result<(Range<u64>, Range<u64>)> {
+    ) -> Result<Option<(Range<u64>, Range<u64>)>> {
+        if log.is_leaderless().await? {
+            return Ok(None);
+        }
         let Range { start, end } = match search {
             Some(search) => search.bounds(log).await?,
             None => log.bounds(None).await?,
@@ -77,7 +86,18 @@ impl ReadStart {
             Self::After(positions) => at(positions)..end,
             Self::Before(positions) => start..at(positions),
         };
-        Ok((start..end, selected))
+        Ok(Some((start..end, selected)))
+    }
+
+    /// The position that cursors keep for a partition without a leader, so that further pages read it when it is back.
+    fn held_position(&self, index: usize) -> u64 {
+        match self {
+            // `select` lowers this to the partition's end.
+            Self::Default => u64::MAX,
+            Self::Position(position) => *position,
+            Self::Time(_) => 0,
+            Self::After(positions) | Self::Before(positions) => positions.get(index).copied().unwrap_or(0),
+        }
     }
 
     async fn select_all(&self, logs: &[Log<'_>], search: Option<&Conditions>) -> Result<LogRanges> {
@@ -86,8 +106,22 @@ impl ReadStart {
             .enumerate()
             .map(|(index, log)| self.select(index, log, search))
             .collect();
-        let (bounds, selected) = try_join_all(selections).await?.into_iter().unzip();
-        Ok(LogRanges { bounds, selected })
+        let mut ranges = LogRanges::default();
+        for (index, selection) in try_join_all(selections).await?.into_iter().enumerate() {
+            if selection.is_none() {
+                ranges.unavailable.extend(logs[index].partition);
+            }
+            let held = self.held_position(index);
+            let (bounds, selected) = selection.unwrap_or((held..held, held..held));
+            ranges.bounds.push(bounds);
+            ranges.selected.push(selected);
+        }
+        if ranges.unavailable.len() == logs.len()
+            && let Some(problem) = describe_leaderless(&ranges.unavailable)
+        {
+            return Err(Kind::Unavailable.with(problem));
+        }
+        Ok(ranges)
     }
 }
 
@@ -125,7 +159,11 @@ impl Service {
         )?;
         let start = ReadStart::from_query(query, logs)?;
         let search = Conditions::from_query(query)?;
-        let LogRanges { bounds, selected } = start.select_all(logs, search.as_ref()).await?;
+        let LogRanges {
+            bounds,
+            selected,
+            unavailable,
+        } = start.select_all(logs, search.as_ref()).await?;
         let extent = PageLimits {
             is_backward: matches!(start, ReadStart::Default | ReadStart::Before(_)),
             entries,
@@ -194,6 +232,8 @@ impl Service {
                 .then(|| encode_cursor(logs, &lows)),
             restricted: logs.iter().any(Log::is_restricted),
             scan,
+            warnings: page_warnings(query, &unavailable),
+            unavailable_partitions: unavailable,
         })
     }
 
@@ -201,9 +241,19 @@ impl Service {
     pub async fn export_messages(self: &Arc<Self>, actor: &Actor, query: MessageQuery) -> Result<Export> {
         let logs = self.open_logs(actor.principal(), &query).await?;
         let search = Conditions::from_query(&query)?;
-        let LogRanges { selected, .. } = ReadStart::from_query(&query, &logs)?
+        let LogRanges {
+            selected,
+            unavailable,
+            ..
+        } = ReadStart::from_query(&query, &logs)?
             .select_all(&logs, search.as_ref())
             .await?;
+        // A file cannot carry a warning, and must not look complete.
+        if let Some(problem) = describe_leaderless(&unavailable) {
+            return Err(
+                Kind::Unavailable.with(format!("{problem}: export the other partitions one at a time"))
+            );
+        }
         let parts = logs.iter().zip(selected).map(|(log, unread)| ExportRange {
             stream: log.stream.id().0,
             partition: log.partition.map(|number| number as u16),
@@ -219,6 +269,17 @@ impl Service {
             charge: self.node.budget.charge(),
         })
     }
+}
+
+fn page_warnings(query: &MessageQuery, unavailable: &[i32]) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if let Some(problem) = describe_leaderless(unavailable) {
+        warnings.push(format!("{problem}, so only the other partitions were read"));
+    }
+    if query.kind == SourceKind::Stream {
+        warnings.extend(query.filter.as_deref().and_then(mqtt_filter_warning));
+    }
+    warnings
 }
 
 /// `edges` divide the `selected` ranges into the positions that a search has covered and the remaining ones.

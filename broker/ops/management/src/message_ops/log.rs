@@ -16,7 +16,7 @@ use wire_kafka::ErrorCode;
 use super::entry::Entry;
 use super::model::{MessageQuery, SourceKind};
 use super::{GetBounds, ReadMessages, WaitForMessages, authorize, require};
-use crate::{Error, Kind, Result, Service};
+use crate::{Error, Kind, Result, Service, partitions};
 
 /// Maximum entries per read.
 pub(super) const MAX_READ_ENTRIES: usize = 1024;
@@ -62,7 +62,7 @@ impl Service {
         let stream = match kind {
             SourceKind::Topic => {
                 let scope = store.topics.scope(principal);
-                let topic = scope.open_topic(name, false).await?;
+                let topic = partitions::open_for_reading(scope, name).await?;
                 let numbers = query
                     .partition
                     .map(i32::from)
@@ -165,6 +165,18 @@ fn filters(query: &MessageQuery) -> Result<Vec<String>> {
 }
 
 impl Log<'_> {
+    /// Whether the log is a partition for which no leader answers.
+    pub(super) async fn is_leaderless(&self) -> Result<bool> {
+        let Some(partition) = self.partition else {
+            return Ok(false);
+        };
+        let store = self.service.store()?;
+        let scope = store.topics.scope(self.principal);
+        Ok(partitions::end_offset(&store, scope, &self.name, partition)
+            .await?
+            .is_none())
+    }
+
     /// Returns the range of readable positions, starting at `since_ns` if it is given.
     pub(super) async fn bounds(&self, since_ns: Option<u64>) -> Result<Range<u64>> {
         let Some(partition) = self.partition else {

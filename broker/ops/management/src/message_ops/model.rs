@@ -77,6 +77,12 @@ pub struct MessagePage {
     /// The search's progress, if the query has search conditions.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scan: Option<ScanProgress>,
+    /// The topic's partitions that were not read, because they have no leader.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unavailable_partitions: Vec<i32>,
+    /// Reasons why the page may lack messages.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// What one request of a search has covered.

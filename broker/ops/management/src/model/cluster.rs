@@ -18,6 +18,8 @@ pub struct Overview {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub build_warning: Option<String>,
     pub totals: Totals,
+    /// The fields of `totals` that may be too low, because a node or a leader did not answer.
+    pub partial_totals: Vec<String>,
     pub nodes: Vec<Node>,
     pub replication: Replication,
     /// The current alarms, most severe first.

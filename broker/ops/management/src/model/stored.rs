@@ -38,6 +38,9 @@ pub struct Stream {
     /// Whether the stream holds the broker's own state.
     pub internal: bool,
     pub subjects: Vec<String>,
+    /// Warnings about subjects that look like MQTT filters.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
     /// The streams that this stream mirrors or sources.
     pub sources: Vec<String>,
     /// The storage type: `file` or `memory`.

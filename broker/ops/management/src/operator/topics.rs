@@ -6,19 +6,23 @@ use std::time::Duration;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use front_common::admin_endpoint::{self, AdminEndpoint, AdminRequest};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use mainstem_core::auth::Principal;
 use mainstem_rpc::http::{Cursor, Record};
 use mainstem_topics::error::{Refused, describe};
-use mainstem_topics::records::{BEGINNING, END, Produced};
+use mainstem_topics::records::{BEGINNING, Produced};
 use mainstem_topics::{Scope, Topic, TopicSpec};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use wire_kafka::{ErrorCode, RecordContents};
 
 use super::{actor, invalid, own_account, parse_body};
+use crate::partitions::{end_offset, is_leaderless, open_for_reading};
 use crate::{Result, Service, Store, topics};
 
 const MAX_FETCH_BYTES: usize = 256 << 10;
+/// Maximum partitions whose offsets one request looks up concurrently.
+const MAX_CONCURRENT_LOOKUPS: usize = 128;
 /// Limit on a batch's keys and headers, which the request has once and every record repeats.
 const MAX_REPEATED_BYTES: usize = 32 << 20;
 
@@ -40,6 +44,8 @@ struct Request {
     headers: Vec<(String, String)>,
     /// Pairs of partition and offset to fetch from.
     cursors: Vec<(i32, i64)>,
+    /// Makes `INFO` report each partition's first offset at or after this time.
+    time_ms: Option<i64>,
 }
 
 impl admin_endpoint::AdminHandler for TopicsHandler {
@@ -99,8 +105,8 @@ async fn respond(service: &Service, admin_request: &AdminRequest) -> Result<Valu
             };
             return Ok(topics.iter().map(list_row).collect());
         }
-        "INFO" => return Ok(info(scope, &scope.open_topic(name, false).await?).await?),
-        "FETCH" => return Ok(fetch(scope, &scope.open_topic(name, false).await?, &request.cursors).await?),
+        "INFO" => return info(&store, scope, &request).await,
+        "FETCH" => return Ok(fetch(scope, &open_for_reading(scope, name).await?, &request.cursors).await?),
         "PRODUCE" => {
             let mut outcomes = produce(&store, scope, &request, std::slice::from_ref(&request.value)).await?;
             let produced = outcomes.pop().transpose()?.unwrap_or_default();
@@ -135,13 +141,34 @@ async fn offset(scope: Scope<'_>, topic: &Topic, partition: i32, which: i64) -> 
         .map_err(|error| (error, String::new()))
 }
 
-async fn info(scope: Scope<'_>, topic: &Topic) -> Result<Value, Refused> {
-    let mut partitions = Vec::new();
-    for partition in 0..topic.partitions as i32 {
-        let start = offset(scope, topic, partition, BEGINNING).await?;
-        let end = offset(scope, topic, partition, END).await?;
-        partitions.push(json!({"partition": partition, "start": start, "end": end}));
+/// Describes a partition's offsets, which are null if it has no leader.
+async fn partition_row(
+    store: &Store,
+    scope: Scope<'_>,
+    topic: &Topic,
+    partition: i32,
+    time_ms: Option<i64>,
+) -> Result<Value> {
+    let Some(end) = end_offset(store, scope, &topic.name, partition).await? else {
+        return Ok(json!({"partition": partition, "start": null, "end": null}));
+    };
+    let start = offset(scope, topic, partition, BEGINNING).await?.min(end);
+    let mut row = json!({"partition": partition, "start": start, "end": end});
+    if let Some(time_ms) = time_ms {
+        // Negative times have special meanings, and a negative result means that all records are older.
+        let found = offset(scope, topic, partition, time_ms.max(0)).await?;
+        row["at_time"] = json!(if found < 0 { end } else { found });
     }
+    Ok(row)
+}
+
+async fn info(store: &Store, scope: Scope<'_>, request: &Request) -> Result<Value> {
+    let topic = open_for_reading(scope, &request.topic).await?;
+    let partitions: Vec<_> = stream::iter(0..topic.partitions as i32)
+        .map(|partition| partition_row(store, scope, &topic, partition, request.time_ms))
+        .buffered(MAX_CONCURRENT_LOOKUPS)
+        .try_collect()
+        .await?;
     let config: Value = topics::overrides(&topic.config)
         .map(|(name, value)| json!({"setting": name, "value": value}))
         .collect();
@@ -218,14 +245,15 @@ async fn fetch(scope: Scope<'_>, topic: &Topic, cursors: &[(i32, i64)]) -> Resul
         .into_iter()
         .zip(&cursors)
     {
-        let next = match ErrorCode(found.error as i16) {
-            ErrorCode::NONE | ErrorCode::LEADER_NOT_AVAILABLE | ErrorCode::NOT_LEADER_OR_FOLLOWER => {
-                found.next_offset
-            }
+        let error = ErrorCode(found.error as i16);
+        let next = match error {
+            ErrorCode::NONE => found.next_offset,
+            _ if is_leaderless(error) => found.next_offset,
             ErrorCode::OFFSET_OUT_OF_RANGE => offset(scope, topic, cursor.partition, BEGINNING).await?,
             error => return Err((error, String::new())),
         };
-        fetched.push(json!({"next": next, "records": found.records.iter().map(to_json).collect::<Value>()}));
+        let records: Value = found.records.iter().map(to_json).collect();
+        fetched.push(json!({"next": next, "records": records, "unavailable": is_leaderless(error)}));
     }
     Ok(json!({"partitions": topic.partitions, "fetched": fetched}))
 }

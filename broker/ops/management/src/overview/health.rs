@@ -1,5 +1,7 @@
 //! Replication health and alarms. These alarms never name a stream, because the users of all accounts see them.
 
+use std::collections::HashSet;
+
 use mainstem_streams::{GroupInfo, KnownNode};
 use serde::{Deserialize, Serialize};
 
@@ -10,6 +12,7 @@ use crate::model::Severity::{Critical, Warning};
 use crate::model::{Alarm, Replication, Severity};
 
 const METADATA_GROUP: u32 = 0;
+const APPLY_STALLED: &str = "apply_stalled";
 
 /// A Raft group as one of its replicas sees it.
 #[derive(Deserialize, Serialize)]
@@ -114,6 +117,19 @@ pub(super) fn assess(inventory: &Inventory, replies: &[NodeReport]) -> (Replicat
     (health, alarms)
 }
 
+/// Whether a working leader has reported the stored messages of every group that holds streams.
+pub(super) fn covers_all_streams(inventory: &Inventory, replies: &[NodeReport]) -> bool {
+    // A node with a stalled group counts none of its streams.
+    let counted: HashSet<u32> = replies
+        .iter()
+        .filter(|reply| reply.alarms.iter().all(|alarm| alarm.kind != APPLY_STALLED))
+        .flat_map(|reply| &reply.groups)
+        .filter(|view| view.leads && view.can_commit)
+        .map(|view| view.id)
+        .collect();
+    inventory.groups.keys().all(|id| counted.contains(id))
+}
+
 pub(super) fn missing_node_alarm(
     KnownNode {
         name, is_connected, ..
@@ -168,7 +184,7 @@ pub(super) fn local_alarms(NodeReport { name, stats, .. }: &NodeReport, store: O
         if !store.streams.cluster().apply_stalled_groups().is_empty() {
             raise(
                 Critical,
-                "apply_stalled",
+                APPLY_STALLED,
                 "has a Raft group that applies no entries: its streams and queues are waiting",
             );
         }

@@ -53,6 +53,13 @@ impl Service {
             totals.bytes += reply.stored.bytes;
             totals.queue_messages += reply.stored.queue_messages;
         }
+        let mut partial_totals = Vec::new();
+        if !cluster.missing.is_empty() {
+            partial_totals.push("connections".to_owned());
+        }
+        if !health::covers_all_streams(&inventory, &replies) {
+            partial_totals.extend(["messages", "bytes", "queue_messages"].map(str::to_owned));
+        }
         let mut replies: HashMap<_, _> = cluster.nodes.iter().map(|node| node.id).zip(replies).collect();
         let mut nodes = Vec::new();
         let leader = store.streams.cluster().metadata_group_info().leader;
@@ -95,6 +102,7 @@ impl Service {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             build_warning: mainstem_core::profile::BUILD_WARNING.map(str::to_owned),
             totals,
+            partial_totals,
             nodes,
             replication,
             alarms,

@@ -58,6 +58,9 @@ struct LiveBatch {
     missing: Vec<String>,
     /// The user's permissions may hide some messages.
     restricted: bool,
+    /// A warning if the subject looks like an MQTT filter.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
 }
 
 #[derive(Clone, Deserialize, Serialize)]
@@ -197,6 +200,10 @@ impl LiveView {
             gap,
             missing: cluster.missing,
             restricted: self.actor.principal().is_restricted(),
+            warnings: match self.call.selection.kind {
+                LiveKind::Subject => Vec::from_iter(address::mqtt_filter_warning(&self.filter)),
+                LiveKind::Mqtt => Vec::new(),
+            },
         })
     }
 

@@ -1,7 +1,6 @@
 //! `mainstem topic`.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
+mod consume;
 
 use anyhow::{Context as _, Result, anyhow};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
@@ -11,10 +10,10 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use crate::admin::{joined, note};
+use self::consume::Consume;
+use crate::admin::{joined, note, warn};
 use crate::args::Client;
 use crate::lines::{FailedLine, Line};
-use crate::message::{Header, put_bytes, put_headers};
 use crate::pubsub::Content;
 use crate::response::WithJson;
 use crate::{Server, confirm, output, print};
@@ -22,7 +21,6 @@ use crate::{Server, confirm, output, print};
 const PREFIX: &str = "$JS.API.TOPIC.";
 /// Maximum record value size: its Base64 encoding must fit in an admin request.
 const MAX_VALUE_BYTES: usize = 180 << 10;
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Args)]
 pub struct Topic {
@@ -76,19 +74,8 @@ pub enum Verb {
         #[arg(long, short)]
         key: Option<String>,
     },
-    /// Print records from the beginning, as [partition:offset] key: value
-    Consume {
-        topic: String,
-        /// Start at the end instead
-        #[arg(long)]
-        new: bool,
-        /// Exit after this many records
-        #[arg(long, short = 'n', value_name = "count")]
-        count: Option<u64>,
-        /// Exit at the current end
-        #[arg(long)]
-        no_follow: bool,
-    },
+    /// Print records, as [partition:offset] key: value
+    Consume(Consume),
 }
 
 #[derive(Debug, Args)]
@@ -134,11 +121,14 @@ struct TopicInfo {
     config: Vec<Setting>,
 }
 
+/// A partition's offsets, which are absent if it has no leader.
 #[derive(Deserialize)]
 struct Partition {
     partition: u32,
-    start: i64,
-    end: i64,
+    start: Option<i64>,
+    end: Option<i64>,
+    /// The first offset at or after the time that the request asked for.
+    at_time: Option<i64>,
 }
 
 #[derive(Deserialize)]
@@ -164,30 +154,6 @@ struct ProducedBatch {
     stored: usize,
     /// The index and error of the first record that failed.
     failed: Option<(usize, String)>,
-}
-
-#[derive(Deserialize)]
-struct Fetch {
-    partitions: usize,
-    fetched: Vec<FetchedPartition>,
-}
-
-#[derive(Deserialize)]
-struct FetchedPartition {
-    next: i64,
-    records: Vec<Record>,
-}
-
-/// The key, value and exact headers are in Base64.
-#[derive(Deserialize)]
-struct Record {
-    offset: i64,
-    timestamp_ms: i64,
-    key: Option<String>,
-    value: Option<String>,
-    headers: BTreeMap<String, Vec<Option<String>>>,
-    /// An older node sends the headers only as text.
-    exact_headers: Option<Vec<(String, Option<String>)>>,
 }
 
 impl Server {
@@ -240,15 +206,7 @@ impl Server {
                     &format!("stored in partition {partition} at offset {offset}"),
                 )
             }
-            Verb::Consume {
-                topic,
-                new,
-                count,
-                no_follow,
-            } => {
-                self.consume(&topic, new, count.unwrap_or(u64::MAX), !no_follow)
-                    .await
-            }
+            Verb::Consume(args) => self.consume(&args).await,
         }
     }
 
@@ -318,6 +276,12 @@ impl Server {
         let info: WithJson<TopicInfo> = self
             .topic_request("INFO", topic, &json!({"topic": topic}))
             .await?;
+        for one in info.partitions.iter().filter(|one| one.end.is_none()) {
+            warn(&format!(
+                "partition {} has no leader, so its offsets are unknown",
+                one.partition
+            ));
+        }
         if self.as_json {
             return print::json(&info);
         }
@@ -326,8 +290,8 @@ impl Server {
         let rows = rows.map(|one| {
             vec![
                 one.partition.to_string(),
-                one.start.to_string(),
-                one.end.to_string(),
+                print::or_dash(one.start),
+                print::or_dash(one.end),
             ]
         });
         print::table(&mut out, &["PARTITION", "START", "END"], rows.collect())?;
@@ -359,68 +323,6 @@ impl Server {
         let count = self.send_lines(MAX_VALUE_BYTES, "stored", send).await?;
         self.report_lines(count, "stored")
     }
-
-    async fn consume(&self, topic: &str, from_end: bool, mut count: u64, follow: bool) -> Result<()> {
-        let info: TopicInfo = self
-            .topic_request("INFO", topic, &json!({"topic": topic}))
-            .await?;
-        let first = |partition: &Partition| if from_end { partition.end } else { partition.start };
-        let mut next = Vec::from_iter(info.partitions.iter().map(first));
-        let ends = Vec::from_iter(info.partitions.iter().map(|partition| partition.end));
-        let mut turn = 0;
-        while count > 0 {
-            let wanted = |partition: usize, offset: i64| follow || ends.get(partition) > Some(&offset);
-            let mut cursors = Vec::from_iter(
-                next.iter()
-                    .copied()
-                    .enumerate()
-                    .filter(|(partition, offset)| wanted(*partition, *offset)),
-            );
-            if cursors.is_empty() {
-                break;
-            }
-            // A busy partition must not starve the others.
-            turn = (turn + 1) % cursors.len();
-            cursors.rotate_left(turn);
-            let request = json!({"topic": topic, "cursors": cursors});
-            let response: Fetch = self.topic_request("FETCH", topic, &request).await?;
-            let before = next.clone();
-            for ((partition, _), fetched) in cursors.into_iter().zip(response.fetched) {
-                let records = fetched
-                    .records
-                    .iter()
-                    .filter(|record| wanted(partition, record.offset));
-                for record in records.take(count as usize) {
-                    self.print_record(partition, record)?;
-                    count -= 1;
-                }
-                next[partition] = fetched.next;
-            }
-            next.resize(response.partitions, 0);
-            if next == before {
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-        }
-        Ok(())
-    }
-
-    fn print_record(&self, partition: usize, record: &Record) -> Result<()> {
-        let key = decode(record.key.as_deref())?;
-        let offset = record.offset;
-        let mut fields = json!({"partition": partition, "offset": offset, "timestamp_ms": record.timestamp_ms, "headers": record.headers});
-        if let Some(headers) = &record.exact_headers {
-            put_headers(&mut fields, &decode_headers(headers)?);
-        }
-        put_bytes(&mut fields, "key", key.as_deref());
-        let key = key
-            .map(|key| format!("{}: ", String::from_utf8_lossy(&key)))
-            .unwrap_or_default();
-        self.print_line(
-            &format!("[{partition}:{offset}] {key}"),
-            fields,
-            decode(record.value.as_deref())?.as_deref(),
-        )
-    }
 }
 
 /// Adds what was denied, which Kafka's error code does not say.
@@ -430,15 +332,4 @@ fn name_denial(error: anyhow::Error, verb: &str, topic: &str) -> anyhow::Error {
     } else {
         error
     }
-}
-
-fn decode(text: Option<&str>) -> Result<Option<Vec<u8>>> {
-    Ok(text.map(|text| BASE64_STANDARD.decode(text)).transpose()?)
-}
-
-fn decode_headers(pairs: &[(String, Option<String>)]) -> Result<Vec<Header>> {
-    pairs
-        .iter()
-        .map(|(name, value)| Ok((BASE64_STANDARD.decode(name)?, decode(value.as_deref())?)))
-        .collect()
 }
