@@ -32,7 +32,6 @@ ORDER = {"order": "WEB-1", "customer": CUSTOMER, "product": "kettle", "quantity"
 PASSWORD = "correct horse"
 TREE = """\
 receive stomp checkout.WEB-1 on n1
-  commit MQTT sessions
   commit UNPRICED
     deliver nats UNPRICED (pricing) on n3
       ack UNPRICED
@@ -41,7 +40,6 @@ receive stomp checkout.WEB-1 on n1
   pricing: process shop.orders.*
     deliver stomp shop.prices.WEB-1 on n1
     payments: process prices
-      commit MQTT sessions
       deliver stomp shop.payments.WEB-1 on n1
       inventory: process payments
         commit MQTT sessions
@@ -55,18 +53,18 @@ receive stomp checkout.WEB-1 on n1
           notifier: process notifications
             deliver stomp shop.notifications.WEB-1 on n1
             receive amqp shop.notifications.WEB-1 (notifier) on n3
-              commit MQTT sessions
           receive mqtt shop.parcels.WEB-1 (scale) on n2
-            commit MQTT sessions
             commit notifications
               deliver amqp notifications (notifier) on n3
                 ack notifications
       receive kafka payments (payments)
         commit payments
           deliver kafka payments (inventory)
+            ack kafka payments (inventory)
     receive nats shop.prices.WEB-1 (pricing) on n3
       commit prices
         deliver kafka prices (payments)
+          ack kafka prices (payments)
     receive nats tax.US (pricing) on n3
       deliver nats tax.US on n3
 """
@@ -181,12 +179,9 @@ def describe(span: dict) -> str:
     return " ".join(filter(None, words))
 
 
-def parent_in_outline(span: dict, spans: list[dict]) -> str | None:
-    """Removes what depends on where Kafka's leaders and coordinators are."""
+def parent_in_outline(span: dict, spans: list[dict]) -> str:
+    """Removes what depends on where Kafka's leaders are."""
     for parent in (other for other in spans if other["span_id"] == span["parent_id"]):
-        # An offset commit has a span only on the node that delivered the record.
-        if describe(parent).startswith("deliver kafka") and describe(span).startswith("ack"):
-            return None
         # A live copy by `mainstem.to` is under the record's `receive` span only on the same node.
         if describe(parent).startswith("receive kafka") and describe(span).startswith("deliver stomp"):
             return parent["parent_id"]

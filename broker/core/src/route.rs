@@ -239,6 +239,16 @@ impl Route {
             && self.links.is_none()
     }
 
+    /// Whether anything but an observer may get the route's messages, in this account or another.
+    pub(crate) fn has_recipient(&self) -> bool {
+        !self.plain.is_empty()
+            || self.destinations != 0
+            || !self.queues.is_empty()
+            || self.taps.iter().any(|tap| !tap.is_observer())
+            || self.links.is_some()
+            || self.exits.is_some()
+    }
+
     pub(crate) fn significant_tokens(&self) -> Option<usize> {
         self.significant_tokens
     }

@@ -148,6 +148,11 @@ pub mod topics {
         type Response = CommittedResponse;
     }
 
+    impl crate::Call for TraceCommitRequest {
+        const NUMBER: u8 = 149;
+        type Response = TraceCommitResponse;
+    }
+
     impl crate::Call for PositionRequest {
         const NUMBER: u8 = 144;
         type Response = PositionResponse;

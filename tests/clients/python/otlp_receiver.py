@@ -66,6 +66,7 @@ def emit_spans(request):
                     span_id=span.span_id.hex(),
                     parent_id=span.parent_span_id.hex(),
                     trace_state=span.trace_state,
+                    flags=span.flags,
                     name=span.name,
                     kind=Span.SpanKind.Name(span.kind).removeprefix("SPAN_KIND_").lower(),
                     start=span.start_time_unix_nano,

@@ -17,30 +17,33 @@ use crate::cross::brokers::{ADMIN, Brokers, administrator};
 
 /// The ID of the publisher's span, which test messages carry in their `traceparent` header.
 const CREATION: &str = "00f067aa0ba902b7";
-const TRACED: (&str, &str) = ("mainstem.trace", "true");
+pub(super) const TRACED: (&str, &str) = ("mainstem.trace", "true");
 
-struct Traced {
-    brokers: Brokers,
+pub(super) struct Traced {
+    pub(super) brokers: Brokers,
     receiver: Receiver,
 }
 
 impl Traced {
-    fn start(nodes: usize) -> Result<Self> {
+    pub(super) fn start(nodes: usize) -> Result<Self> {
+        Self::start_with(nodes, json!({}))
+    }
+
+    pub(super) fn start_with(nodes: usize, mut config: serde_json::Value) -> Result<Self> {
         let receiver = Receiver::start()?;
-        let config = json!({
-            "auth": {"users": [administrator()]},
-            "telemetry": {"endpoint": receiver.http_endpoint(), "traces": {"batch_delay": "20ms"}},
-        });
+        config["auth"]["users"] = json!([administrator()]);
+        config["telemetry"]["endpoint"] = receiver.http_endpoint().into();
+        config["telemetry"]["traces"]["batch_delay"] = "20ms".into();
         let brokers = Brokers::start(nodes, &config)?;
         Ok(Self { brokers, receiver })
     }
 
-    fn node(&self, node: usize) -> Endpoint {
+    pub(super) fn node(&self, node: usize) -> Endpoint {
         self.brokers.endpoint(node, ADMIN)
     }
 
     /// Waits for a trace with exactly these spans, each given as the names on its path from the publisher's span.
-    fn expect(&self, id: &str, expected: &[impl AsRef<str>]) -> Result<Trace> {
+    pub(super) fn expect(&self, id: &str, expected: &[impl AsRef<str>]) -> Result<Trace> {
         let mut expected: Vec<_> = expected.iter().map(AsRef::as_ref).collect();
         expected.sort_unstable();
         let has_all = |trace: &Trace| trace.spans.len() >= expected.len();
@@ -55,7 +58,7 @@ impl Traced {
     }
 
     /// Like [`expect`](Self::expect), for spans that are each the parent of the next.
-    fn expect_chain(&self, id: &str, names: &[&str]) -> Result<Trace> {
+    pub(super) fn expect_chain(&self, id: &str, names: &[&str]) -> Result<Trace> {
         self.expect(id, &chain("", names))
     }
 }
@@ -85,16 +88,23 @@ fn paths(paths: &[&str]) -> Vec<String> {
 }
 
 /// A message in a new trace, and that trace's ID.
-fn sampled() -> (Message, String) {
+pub(super) fn sampled() -> (Message, String) {
     static LAST: AtomicU32 = AtomicU32::new(1);
     let id = format!("{:032x}", LAST.fetch_add(1, Ordering::Relaxed));
     let message = Message::new("order").with_header("traceparent", &traceparent(&id, CREATION));
     (message, id)
 }
 
-fn named<'a>(trace: &'a Trace, name: &str) -> Result<&'a Span> {
+pub(super) fn named<'a>(trace: &'a Trace, name: &str) -> Result<&'a Span> {
     let span = trace.spans.iter().find(|span| span.name == name);
     span.with_context(|| format!("no {name}:\n{trace}"))
+}
+
+fn kcat(node: &Endpoint, arguments: &str, input: &str) -> Result<String> {
+    let login = "-X security.protocol=sasl_plaintext -X sasl.mechanism=PLAIN -X sasl.username=admin -X sasl.password=admin";
+    let broker = node.address(Protocol::Kafka);
+    let arguments = format!("-b {broker} {login} -X client.id=billing {arguments}");
+    kafka::run(installed_command("kcat")?.args(arguments.split(' ')), input)
 }
 
 #[test]
@@ -238,11 +248,13 @@ fn streams_trace_duplicates_refusals_batches_and_each_kind_of_acknowledgement() 
     let trace = traced.expect(&exhausted_id, &expected)?;
     let dead = named(&trace, "dead_letter S")?;
     assert_eq!(dead.text("mainstem.reason"), "delivery_limit");
+    assert_eq!(dead.text("error.type"), "delivery_limit");
     assert_eq!(
         trace.parent(dead).context("no parent")?.attributes["mainstem.delivery.count"],
         2
     );
-    traced.expect_chain(&terminated_id, &["receive", "commit S", "deliver S", "reject S"])?;
+    let trace = traced.expect_chain(&terminated_id, &["receive", "commit S", "deliver S", "reject S"])?;
+    assert_eq!(named(&trace, "reject S")?.text("error.type"), "rejected");
 
     // Log replay must not emit spans again. Storing a new message after the restart proves that the replay has finished.
     traced.brokers.restart()?;
@@ -350,12 +362,7 @@ fn kafka_batches_are_traced_only_in_topics_that_ask_for_it() -> Result<()> {
     kafka.send("orders", &ignored)?;
     kafka.configure("orders", TRACED.0, TRACED.1)?;
 
-    let login = "-X security.protocol=sasl_plaintext -X sasl.mechanism=PLAIN -X sasl.username=admin -X sasl.password=admin";
-    let run = |arguments: &str, input: &str| {
-        let broker = node.address(Protocol::Kafka);
-        let arguments = format!("-b {broker} {login} -X client.id=billing {arguments}");
-        kafka::run(installed_command("kcat")?.args(arguments.split(' ')), input)
-    };
+    let run = |arguments: &str, input: &str| kcat(&node, arguments, input);
     let (_, id) = sampled();
     let header = format!("traceparent={}", traceparent(&id, CREATION));
     let values = format!("{}\n{}\n", "a".repeat(1000), "b".repeat(1000));
@@ -425,5 +432,30 @@ fn kafka_batches_are_traced_only_in_topics_that_ask_for_it() -> Result<()> {
         named(&trace, "deliver out")?.text("messaging.consumer.group.name"),
         "web"
     );
+    Ok(())
+}
+
+#[test]
+fn an_offset_commit_has_one_span_whichever_node_leads_the_partition() -> Result<()> {
+    let traced = Traced::start(3)?;
+    let node = traced.node(0);
+    let topics = ["a", "b", "c", "d", "e", "f"];
+    let mut ids = Vec::new();
+    for topic in topics {
+        let mut kafka = Kafka::connect(&node)?;
+        kafka.create_topic(topic, &[TRACED])?;
+        let (message, id) = sampled();
+        kafka.send(topic, &message)?;
+        ids.push(id);
+    }
+    kcat(
+        &node,
+        &format!("-G accounting -o beginning -c 6 {}", topics.join(" ")),
+        "",
+    )?;
+    for (topic, id) in topics.iter().zip(&ids) {
+        let names = ["receive", "commit", "deliver", "ack"].map(|operation| format!("{operation} {topic}"));
+        traced.expect_chain(id, &names.each_ref().map(String::as_str))?;
+    }
     Ok(())
 }

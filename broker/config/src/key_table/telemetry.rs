@@ -230,6 +230,12 @@ static TRACES: &[Key<TelemetryConfig>] = signal_keys![
         at!(TelemetryConfig, batch_delay),
         "How long a span waits for its batch to fill."
     ),
+    Key::value(
+        "record_keys",
+        Kind::Switch,
+        at!(TelemetryConfig, trace_settings.record_keys),
+        "Add the keys of Kafka records to spans. Turn it off if keys are personal data."
+    ),
     Key::optional(
         "viewer_url",
         Kind::Text(VIEWER_URL),

@@ -16,6 +16,8 @@ pub(super) struct Inspection {
     next: Vec<u8>,
     /// Whether the last mapping involved no random choice or drop, so that the next message on that subject can reuse its result.
     pub(super) is_stable: bool,
+    /// Whether the last mapping dropped its message.
+    pub(super) is_dropped: bool,
     /// Whether the current subject belongs to an exported service.
     is_exported: bool,
 }
@@ -34,6 +36,7 @@ impl Inspection {
             subject,
             next,
             is_stable: false,
+            is_dropped: false,
             is_exported: false,
         })
     }
@@ -112,6 +115,7 @@ impl<'a> Publisher<'a> {
         let inspection = self.inspection.as_mut()?;
         std::mem::swap(&mut inspection.subject, &mut inspection.next);
         inspection.is_stable = !seed.is_used() && dropped.is_none();
+        inspection.is_dropped = dropped.is_some();
         inspection.is_exported = inspection.table.exports_service(&inspection.subject);
         dropped
     }

@@ -9,8 +9,8 @@ use crate::message::{Entry, Run};
 use crate::subject;
 use crate::subscription::Subscription;
 use crate::telemetry::{
-    self, Arrival, DropReason, Number, Operation, Ratio, Receive, Sampler, SpanBuilder, Text, TraceContext,
-    recent,
+    self, Arrival, DropReason, MessageTrace, Number, Operation, Ratio, Receive, Sampler, SpanBuilder, Text,
+    TraceContext, reason,
 };
 use crate::worker::{LocalAccount, Worker};
 
@@ -72,10 +72,43 @@ impl<'a> Publisher<'a> {
     ) -> Result<(), Forbidden> {
         let (headers, payload) = body.split_at(header_len);
         let mut receive = self.receive(subject, headers, payload);
-        let result = match receive.extended(headers) {
-            Some(headers) => self.publish_copy(subject, reply, &headers, payload),
-            None => self.publish_unobserved(subject, reply, header_len, body),
-        };
+        match receive.extended(headers) {
+            Some(headers) => self.publish_copy(&mut receive, subject, reply, &headers, payload),
+            None => self.publish_received(&mut receive, subject, reply, header_len, body),
+        }
+    }
+
+    /// Like [`publish`](Self::publish), for a message whose `receive` span has begun. Sets that span's outcome.
+    ///
+    /// # Errors
+    /// The user may not publish to this subject.
+    #[inline]
+    pub fn publish_received(
+        &mut self,
+        receive: &mut Receive,
+        subject: &'a [u8],
+        reply: &[u8],
+        header_len: usize,
+        body: &[u8],
+    ) -> Result<(), Forbidden> {
+        let result = self.publish_unobserved(subject, reply, header_len, body);
+        // The message still waits in the current run, so a subscription that ends with it still counts as a recipient. A leaf
+        // link's messages have recipients outside their route.
+        if receive.is_recording() && result.is_ok() {
+            if self
+                .inspection
+                .as_ref()
+                .is_some_and(|inspection| inspection.is_dropped)
+            {
+                receive.lose_to_mapping();
+            } else if !self.is_link
+                && !self
+                    .worker
+                    .has_recipient(self.conn, self.checked_subject(self.subject))
+            {
+                receive.lose(reason::UNROUTABLE);
+            }
+        }
         receive.authorize(result.is_ok());
         result
     }
@@ -115,6 +148,13 @@ impl<'a> Publisher<'a> {
 }
 
 impl Worker {
+    /// Whether a subscriber, a durable destination other than MQTT sessions, or another account may get `publisher`'s message.
+    #[cold]
+    pub fn has_recipient(&self, publisher: &Conn, subject: &[u8]) -> bool {
+        self.account(publisher.account())
+            .is_some_and(|local| self.route(&local, subject).has_recipient())
+    }
+
     /// Delivers a run to subscriptions of this worker. Returns the number of leading messages that had a recipient.
     #[inline]
     pub(crate) fn deliver_plain(
@@ -215,12 +255,13 @@ impl Worker {
             return true;
         };
         let (headers, payload) = run.parts(entry);
+        let trace = MessageTrace::new(context, headers);
         let reply = run.reply(entry);
         let (reply, subject) = split_delivery(reply).unwrap_or((reply, run.subject));
         if reply.starts_with(ACK_PREFIX) {
             // A delivery from a JetStream consumer on the remote side of a leaf link is traced here as a live message.
             let is_own = !self.node.domain.is_foreign(&local.account, reply)
-                && telemetry::stored::deliver_acked(&local.account, &context, subject, reply, conn);
+                && telemetry::stored::deliver_acked(&local.account, &trace, subject, reply, conn);
             // A stream mirror or source needs no delivery span: it is not a client, and records a commit span instead.
             if is_own || conn.io().client().protocol.is_empty() {
                 return true;
@@ -229,11 +270,12 @@ impl Worker {
         if is_direct_get(run.subject, headers) {
             return true;
         }
-        let Some(span) = SpanBuilder::start(Operation::Deliver, &local.account.name, context) else {
+        let Some(span) =
+            SpanBuilder::start(Operation::Deliver, &local.account.name, &trace.received(payload))
+        else {
             return false;
         };
-        span.child_of(recent::find_receive(&context, payload).unwrap_or(context.span))
-            .text(Text::Destination, subject)
+        span.text(Text::Destination, subject)
             .text(Text::ConsumerGroup, group)
             .number(Number::BodySize, payload.len() as u64)
             .client(conn)

@@ -11,7 +11,7 @@ use crate::auth::API_PREFIX;
 use crate::conn::Conn;
 use crate::message::{Entry, Run};
 use crate::subject;
-use crate::telemetry::Arrival;
+use crate::telemetry::{Arrival, Receive};
 use crate::trace::{MessageTracer, TracedPublish};
 use crate::worker::{LocalAccount, Worker};
 
@@ -20,7 +20,7 @@ use crate::worker::{LocalAccount, Worker};
 ///
 /// The caller must end the run before it handles any other command, and call [`Worker::finish_batch`] after the last.
 pub struct Publisher<'a> {
-    worker: &'a Worker,
+    pub(super) worker: &'a Worker,
     pub(super) conn: &'a Rc<Conn>,
     pub(super) local: Option<Rc<LocalAccount>>,
     pub(super) buffer: &'a [u8],
@@ -32,7 +32,7 @@ pub struct Publisher<'a> {
     skips_storing_taps: bool,
     is_delegated: bool,
     /// The caller has applied the permissions, before the mappings.
-    is_link: bool,
+    pub(super) is_link: bool,
     /// The caller has applied the mappings.
     pub(super) is_mapped: bool,
     pub(super) inspection: Option<Inspection>,
@@ -165,6 +165,7 @@ impl<'a> Publisher<'a> {
     #[cold]
     pub(super) fn publish_copy(
         &mut self,
+        receive: &mut Receive,
         subject: &[u8],
         reply: &[u8],
         headers: &[u8],
@@ -181,7 +182,7 @@ impl<'a> Publisher<'a> {
             inspection: self.inspection.take(),
             ..*self
         };
-        let result = single.publish_unobserved(subject, reply, headers.len(), body);
+        let result = single.publish_received(receive, subject, reply, headers.len(), body);
         single.end_run();
         self.entries = std::mem::take(&mut single.entries);
         self.inspection = single.inspection.take();

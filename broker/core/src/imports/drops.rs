@@ -4,6 +4,8 @@ use std::time::Instant;
 
 use crate::account::Account;
 use crate::limits::LOG_INTERVAL;
+use crate::message::Run;
+use crate::telemetry;
 
 /// The reason why a mapping, an import or a leaf link did not pass a message on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,6 +75,17 @@ impl DropReason {
 pub(super) struct Drops([(u64, Option<Instant>); DropReason::ALL.len()]);
 
 impl Account {
+    /// Makes a `drop` span for each sampled message of a run.
+    #[cold]
+    pub(crate) fn trace_drops(&self, reason: DropReason, run: &Run<'_>) {
+        if telemetry::is_enabled() {
+            for entry in run.entries {
+                let (headers, payload) = run.parts(entry);
+                telemetry::trace_drop(&self.name, run.subject, headers, payload, reason.name());
+            }
+        }
+    }
+
     /// Counts dropped messages, and logs them unless that was done recently.
     #[cold]
     pub fn report_drop(&self, reason: DropReason, subject: &[u8], messages: usize) {

@@ -127,6 +127,7 @@ fn feed_on_worker(node: &Node, arrival: &Arrival<'_>, taps: Vec<Arc<dyn Tap>>) {
     } = *arrival;
     let worker = account.id.0 as usize % node.worker_count();
     if node.waiting_bytes(worker) > node.limits.worker_queue_bytes {
+        account.trace_drops(DropReason::ImporterFull, run);
         return link.report_drop(DropReason::ImporterFull, run.subject, run.entries.len());
     }
     let mut batch = Batch::default();

@@ -136,6 +136,7 @@ impl Worker {
         };
         for tap in taps {
             if tap.is_full() {
+                account.trace_drops(DropReason::ImporterFull, &run);
                 link.report_drop(DropReason::ImporterFull, run.subject, run.entries.len());
             } else {
                 self.feed_tap(&**tap, Source::broker(account.id), Some(&import), &run);

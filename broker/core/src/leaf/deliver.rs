@@ -391,6 +391,9 @@ impl LeafLink {
 
     fn count_dropped(&self, reason: DropReason, run: &Run<'_>) {
         self.dropped.set(self.dropped.get() + run.entries.len() as u64);
+        if matches!(reason, DropReason::LeafFull | DropReason::LeafPayload) {
+            self.account.trace_drops(reason, run);
+        }
         self.account.report_drop(reason, run.subject, run.entries.len());
     }
 }

@@ -37,14 +37,17 @@ impl HttpContext {
         };
         let state = states.join(&b',');
         let state = state.trim_ascii();
-        let is_usable = context.is_some()
-            && state.len() <= MAX_STATE_BYTES
-            && state.iter().all(|byte| (b' '..=b'~').contains(byte));
+        let is_usable = context.is_some() && is_usable_state(state);
         Self {
             context,
             state: String::from_utf8_lossy(if is_usable { state } else { b"" }).into_owned(),
         }
     }
+}
+
+/// Whether a `tracestate` is printable and short enough to pass on.
+pub(super) fn is_usable_state(state: &[u8]) -> bool {
+    state.len() <= MAX_STATE_BYTES && state.iter().all(|byte| (b' '..=b'~').contains(byte))
 }
 
 impl SpanBuilder {

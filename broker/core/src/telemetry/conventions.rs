@@ -3,6 +3,18 @@
 /// The value of `messaging.system`.
 pub const MESSAGING_SYSTEM: &str = "mainstem";
 
+/// The values of [`Text::Reason`] that several protocols share. Where RabbitMQ's `x-death` has a name, they use it.
+pub mod reason {
+    pub const UNROUTABLE: &str = "unroutable";
+    pub const EXPIRED: &str = "expired";
+    pub const MAX_LENGTH: &str = "maxlen";
+    pub const REJECTED: &str = "rejected";
+    pub const TOO_LARGE: &str = "too_large";
+    pub const NOT_FOUND: &str = "destination_not_found";
+    pub const INVALID_DESTINATION: &str = "invalid_destination";
+    pub const PERMISSION_DENIED: &str = "permission_denied";
+}
+
 /// What the broker did with a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
@@ -16,6 +28,8 @@ pub enum Operation {
     /// The recipient refuses the message for good.
     Reject,
     DeadLetter,
+    /// The broker discards a message that a recipient has yet to get.
+    Drop,
 }
 
 /// OpenTelemetry's span kinds, as far as the broker uses them.
@@ -37,14 +51,15 @@ impl Operation {
             Self::Nack => "nack",
             Self::Reject => "reject",
             Self::DeadLetter => "dead_letter",
+            Self::Drop => "drop",
         }
     }
 
-    /// The value of `messaging.operation.type`. The conventions have none for storing a message.
+    /// The value of `messaging.operation.type`. The conventions have none for storing or dropping a message.
     pub fn operation_type(self) -> Option<&'static str> {
         match self {
             Self::Receive => Some("receive"),
-            Self::Commit => None,
+            Self::Commit | Self::Drop => None,
             Self::Deliver | Self::DeadLetter => Some("send"),
             Self::Ack | Self::Nack | Self::Reject => Some("settle"),
         }
@@ -54,7 +69,7 @@ impl Operation {
         match self {
             Self::Receive => SpanKind::Consumer,
             Self::Deliver | Self::DeadLetter => SpanKind::Producer,
-            Self::Commit | Self::Ack | Self::Nack | Self::Reject => SpanKind::Internal,
+            Self::Commit | Self::Ack | Self::Nack | Self::Reject | Self::Drop => SpanKind::Internal,
         }
     }
 }
@@ -90,13 +105,15 @@ keys! {
         Subscription = "messaging.destination.subscription.name",
         /// A queue group or consumer group.
         ConsumerGroup = "messaging.consumer.group.name",
+        MessageId = "messaging.message.id",
+        KafkaKey = "messaging.kafka.message.key",
         ClientId = "messaging.client.id",
         ClientAddress = "client.address",
         User = "user.name",
         /// The message's subject, for spans whose destination is not a subject but, for example, a stream.
         Subject = "mainstem.subject",
         Stream = "mainstem.stream",
-        /// Why a message was dead-lettered.
+        /// Why a message was refused, dropped or dead-lettered.
         Reason = "mainstem.reason",
         /// A result that is not an error, such as `duplicate`.
         Outcome = "mainstem.outcome",

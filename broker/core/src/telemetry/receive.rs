@@ -1,10 +1,14 @@
 //! Traces a message's arrival from a client: records its `receive` span, and may add a trace context if the message has none.
 
+use std::sync::Arc;
+
+use super::labels::Labels;
 use super::{
-    Client, Number, Operation, Ratio, SpanBuilder, TRACEPARENT, Text, TraceContext, added, find_traceparent,
-    is_enabled, peek_settings, recent,
+    Client, MessageTrace, Number, Operation, Ratio, SpanBuilder, TRACEPARENT, Text, TraceContext, added,
+    find_traceparent, is_enabled, peek_settings, reason, recent,
 };
 use crate::conn::Conn;
+use crate::imports::DropReason;
 use crate::worker::Worker;
 
 /// The largest headers to which the broker adds a trace context. The result still fits in AMQP's smallest frame.
@@ -17,6 +21,8 @@ pub struct Arrival<'a> {
     pub(crate) traceparent: Option<&'a [u8]>,
     /// Whether a trace context can be added to the message's headers.
     pub(crate) has_room: bool,
+    /// The message's NATS header block, or empty if its headers have another form.
+    block: &'a [u8],
     payload: &'a [u8],
 }
 
@@ -31,6 +37,7 @@ impl<'a> Arrival<'a> {
                 find_traceparent(block)
             },
             has_room: block.len() <= MAX_HEADER_BYTES && added::is_extensible(block),
+            block,
             payload,
         }
     }
@@ -45,6 +52,7 @@ impl<'a> Arrival<'a> {
         Self {
             traceparent: found.map(|(_, value)| value),
             has_room: header_bytes <= MAX_HEADER_BYTES,
+            block: b"",
             payload,
         }
     }
@@ -52,7 +60,7 @@ impl<'a> Arrival<'a> {
 
 /// Why a message was refused: the `error.type` of its span.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReceiveError {
+enum ReceiveError {
     PermissionDenied,
     /// The message was refused for a reason other than permissions.
     Refused,
@@ -67,6 +75,10 @@ struct Traced {
     span: Option<SpanBuilder>,
     added: Option<AddedContext>,
     outcome: Result<(), ReceiveError>,
+    /// Why the message was refused, or empty.
+    refusal: &'static str,
+    /// Finishes the span of an accepted message that may have no recipient.
+    finisher: Option<Box<dyn FnOnce(SpanBuilder) + Send + Sync>>,
 }
 
 /// The `traceparent` and `tracestate` that the broker adds to a message.
@@ -133,7 +145,12 @@ impl Receive {
         message: Arrival<'_>,
     ) -> Self {
         Self(
-            SpanBuilder::start(Operation::Receive, account, context).map(|span| {
+            SpanBuilder::start(
+                Operation::Receive,
+                account,
+                &MessageTrace::new(context, message.block),
+            )
+            .map(|span| {
                 recent::remember_receive(&context, message.payload, span.context().span);
                 Traced::new(Some(describe(span, conn, subject, message)))
             }),
@@ -145,8 +162,13 @@ impl Receive {
     pub(crate) fn root(account: &str, conn: &Conn, subject: &[u8], message: Arrival<'_>) -> Self {
         let context = TraceContext::generate();
         Self(
-            SpanBuilder::start_root(Operation::Receive, account, context).map(|span| {
-                let mut traced = Traced::new(Some(describe(span, conn, subject, message)));
+            SpanBuilder::start(
+                Operation::Receive,
+                account,
+                &MessageTrace::new(context, message.block),
+            )
+            .map(|span| {
+                let mut traced = Traced::new(Some(describe(span.into_root(), conn, subject, message)));
                 traced.added = Some(AddedContext {
                     context,
                     state: String::new(),
@@ -169,6 +191,51 @@ impl Receive {
         self.extended(&block).unwrap_or(block)
     }
 
+    /// Whether the message has a span.
+    #[inline]
+    pub fn is_recording(&self) -> bool {
+        self.0.as_ref().is_some_and(|traced| traced.span.is_some())
+    }
+
+    /// Takes the `tracestate`, ID and key from the headers of a message that [has no header block](Arrival::of_fields).
+    pub fn labelled<'a>(mut self, fields: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> Self {
+        if let Some(traced) = &mut self.0
+            && let Some(span) = &mut traced.span
+        {
+            *span.labels_mut() = Labels::read(fields);
+        }
+        self
+    }
+
+    /// Records the [`reason`] for which the message is refused.
+    pub fn explain(&mut self, reason: &'static str) {
+        if let Some(traced) = &mut self.0 {
+            traced.refusal = reason;
+        }
+    }
+
+    /// Fails the span even if the message is accepted, because nobody gets it. The first [`reason`] counts.
+    #[inline]
+    pub fn lose(&mut self, reason: &'static str) {
+        self.finish_with(move |span| span.lost(reason).finish());
+    }
+
+    /// Accepts a message that a weighted mapping drops.
+    pub fn lose_to_mapping(&mut self) {
+        self.accept();
+        self.lose(DropReason::MappingLoss.name());
+    }
+
+    /// Passes the ended span of an accepted message to `finisher` instead of finishing it. The first finisher counts.
+    #[inline]
+    pub fn finish_with(&mut self, finisher: impl FnOnce(SpanBuilder) + Send + Sync + 'static) {
+        if let Some(traced) = &mut self.0
+            && traced.finisher.is_none()
+        {
+            traced.finisher = Some(Box::new(finisher));
+        }
+    }
+
     #[inline]
     pub fn accept(&mut self) {
         self.settle(Ok(()));
@@ -186,7 +253,7 @@ impl Receive {
     }
 
     #[inline]
-    pub fn settle(&mut self, outcome: Result<(), ReceiveError>) {
+    fn settle(&mut self, outcome: Result<(), ReceiveError>) {
         if let Some(traced) = &mut self.0 {
             traced.outcome = outcome;
         }
@@ -212,18 +279,31 @@ impl Traced {
             span,
             added: None,
             outcome: Err(ReceiveError::Refused),
+            refusal: "",
+            finisher: None,
         })
     }
 }
 
 impl Drop for Traced {
     fn drop(&mut self) {
-        let Some(span) = self.span.take() else { return };
-        match self.outcome {
-            Ok(()) => span,
-            Err(ReceiveError::PermissionDenied) => span.error("permission_denied"),
-            Err(ReceiveError::Refused) => span.error("refused"),
+        let Some(mut span) = self.span.take() else { return };
+        // An HTTP request's `tracestate` applies unless the message has its own.
+        if let Some(added) = self.added.take()
+            && !added.state.is_empty()
+        {
+            let labels = Arc::make_mut(span.labels_mut().get_or_insert_default());
+            if labels.state.is_empty() {
+                labels.state = added.state;
+            }
         }
-        .finish();
+        match (self.outcome, self.finisher.take()) {
+            (Ok(()), None) => span.finish(),
+            (Ok(()), Some(finisher)) => finisher(span.ended()),
+            (Err(ReceiveError::PermissionDenied), _) => span.lost(reason::PERMISSION_DENIED).finish(),
+            (Err(ReceiveError::Refused), _) => {
+                span.text(Text::Reason, self.refusal).error("refused").finish()
+            }
+        }
     }
 }

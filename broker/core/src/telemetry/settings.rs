@@ -18,6 +18,8 @@ pub struct TraceSettings {
     pub rules: Vec<SamplingRule>,
     /// The address of a trace in the user's trace viewer: an `http` or `https` URL that contains [`TRACE_ID_PLACEHOLDER`].
     pub viewer_url: Option<String>,
+    /// Whether spans include the keys of Kafka records.
+    pub record_keys: bool,
 }
 
 impl Default for TraceSettings {
@@ -28,6 +30,7 @@ impl Default for TraceSettings {
             batch_size: 512,
             rules: Vec::new(),
             viewer_url: None,
+            record_keys: true,
         }
     }
 }

@@ -1,8 +1,10 @@
 //! Builds spans.
 
+use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use super::{Number, Operation, SpanId, Text, TraceContext, TraceId, cap, queue};
+use super::labels::Labels;
+use super::{MessageTrace, Number, Operation, SpanId, Text, TraceContext, TraceId, cap, queue, reason};
 
 /// The length at which the text of an attribute is truncated.
 const MAX_TEXT_BYTES: usize = 256;
@@ -27,10 +29,13 @@ pub struct SpanRecord {
     pub trace: TraceId,
     pub id: SpanId,
     pub parent: Option<SpanId>,
+    /// The W3C trace flags of the message's context.
+    pub flags: u8,
     pub start: u64,
     pub end: u64,
     pub attributes: Vec<Attribute>,
     names_destination: bool,
+    labels: Option<Arc<Labels>>,
 }
 
 impl SpanRecord {
@@ -40,6 +45,11 @@ impl SpanRecord {
             Some(destination) if self.names_destination => format!("{operation} {destination}"),
             _ => operation.to_owned(),
         }
+    }
+
+    /// The message's `tracestate`, or an empty string.
+    pub fn trace_state(&self) -> &str {
+        self.labels.as_ref().map_or("", |labels| &labels.state)
     }
 
     pub fn text(&self, wanted: Text) -> Option<&str> {
@@ -55,14 +65,17 @@ impl SpanRecord {
 #[must_use]
 pub struct SpanBuilder {
     record: Box<SpanRecord>,
-    flags: u8,
 }
 
 impl SpanBuilder {
     /// Starts a child of `parent`, with a random ID. Returns `None` if tracing is off, `parent` is not sampled, or the account is
     /// at its span rate limit, which is counted as a drop.
     #[cold]
-    pub fn start(operation: Operation, account: &str, parent: TraceContext) -> Option<Self> {
+    pub fn start(operation: Operation, account: &str, parent: &MessageTrace) -> Option<Self> {
+        let MessageTrace {
+            context: parent,
+            labels,
+        } = parent;
         if !super::is_enabled() || !parent.is_sampled() || !cap::admit(account, parent.trace) {
             return None;
         }
@@ -71,18 +84,19 @@ impl SpanBuilder {
             trace: parent.trace,
             id: SpanId::random(),
             parent: Some(parent.span),
+            flags: parent.flags,
             start: now(),
             end: 0,
             attributes: Vec::with_capacity(10),
             names_destination: false,
+            labels: labels.clone(),
         });
-        let flags = parent.flags;
-        Some(Self { record, flags }.text(Text::Account, account))
-    }
-
-    /// Like [`start`](Self::start), but starts a root span, with the span ID of a [generated](TraceContext::generate) context.
-    pub fn start_root(operation: Operation, account: &str, context: TraceContext) -> Option<Self> {
-        Self::start(operation, account, context).map(Self::into_root)
+        let span = Self { record }.text(Text::Account, account);
+        Some(if operation == Operation::Reject {
+            span.lost(reason::REJECTED)
+        } else {
+            span
+        })
     }
 
     /// Makes this span the root of its trace. It takes its parent's ID, which must come from a generated context.
@@ -91,24 +105,30 @@ impl SpanBuilder {
         self
     }
 
-    /// The trace context with which to start this span's children.
+    /// This span's position in its trace.
     pub fn context(&self) -> TraceContext {
         TraceContext {
             trace: self.record.trace,
             span: self.record.id,
-            flags: self.flags,
+            flags: self.record.flags,
         }
+    }
+
+    /// The parent with which to start this span's children.
+    pub fn as_parent(&self) -> MessageTrace {
+        MessageTrace {
+            context: self.context(),
+            labels: self.record.labels.clone(),
+        }
+    }
+
+    pub(super) fn labels_mut(&mut self) -> &mut Option<Arc<Labels>> {
+        &mut self.record.labels
     }
 
     /// Replaces the span's random ID with one that other nodes can derive.
     pub fn id(mut self, id: SpanId) -> Self {
         self.record.id = id;
-        self
-    }
-
-    /// Replaces the parent with another span of the trace.
-    pub(crate) fn child_of(mut self, parent: SpanId) -> Self {
-        self.record.parent = Some(parent);
         self
     }
 
@@ -118,7 +138,7 @@ impl SpanBuilder {
         self
     }
 
-    /// Adds an attribute, unless `value` is empty. It must not come from a payload, a header or a credential.
+    /// Adds an attribute, unless `value` is empty. It must not come from a payload or a credential.
     pub fn text(mut self, key: Text, value: impl AsRef<[u8]>) -> Self {
         let value = value.as_ref();
         if !value.is_empty() {
@@ -144,14 +164,31 @@ impl SpanBuilder {
         self.text(Text::ErrorType, error_type)
     }
 
-    /// Ends the span now and queues it, or counts it as dropped. Never waits.
+    /// Marks the span as failed, because the message ends here for this [`reason`].
+    pub fn lost(self, reason: &str) -> Self {
+        self.text(Text::Reason, reason).error(reason)
+    }
+
+    /// Sets the span's end time to now, unless it has one, without queuing the span.
+    pub fn ended(mut self) -> Self {
+        if self.record.end == 0 {
+            self.record.end = now().max(self.record.start);
+        }
+        self
+    }
+
+    /// [Ends](Self::ended) the span and queues it, or counts it as dropped. Never waits.
     pub fn finish(mut self) {
-        self.record.end = now().max(self.record.start);
-        queue::push(self.record);
+        if let Some(labels) = self.record.labels.clone() {
+            self = self
+                .text(Text::MessageId, &labels.id)
+                .text(Text::KafkaKey, &labels.key);
+        }
+        queue::push(self.ended().record);
     }
 }
 
-fn bounded(value: &[u8]) -> String {
+pub(super) fn bounded(value: &[u8]) -> String {
     let mut text = String::from_utf8_lossy(&value[..value.len().min(MAX_TEXT_BYTES)]).into_owned();
     text.truncate(text.floor_char_boundary(MAX_TEXT_BYTES));
     text

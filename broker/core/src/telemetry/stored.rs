@@ -4,14 +4,14 @@
 //! other nodes, so they refer to each other by derived IDs.
 
 use super::recent::{find_receive, remember_receive, unused_id};
-use super::{Number, Operation, SpanBuilder, Text, TraceContext, now};
+use super::{MessageTrace, Number, Operation, SpanBuilder, Text, TraceContext, now};
 use crate::account::Account;
 use crate::conn::Conn;
 
 impl SpanBuilder {
     /// Gives the span a deterministic ID, which other nodes can compute to use the span as a parent.
-    pub fn known_as(self, context: TraceContext) -> Self {
-        self.id(unused_id(context.span))
+    pub fn known_as(self, derived: &MessageTrace) -> Self {
+        self.id(unused_id(derived.context.span))
     }
 
     /// Adds the time that has passed since the message was stored.
@@ -53,7 +53,7 @@ pub(crate) fn note_relayed(context: &TraceContext, reply: &[u8]) {
 /// Makes the span of a consumer's delivery to `recipient`. Returns false if the message is not one of this cluster's deliveries.
 pub fn deliver_acked(
     account: &Account,
-    context: &TraceContext,
+    trace: &MessageTrace,
     subject: &[u8],
     reply: &[u8],
     recipient: &Conn,
@@ -62,15 +62,15 @@ pub fn deliver_acked(
         return false;
     };
     // A delivery that arrived over a leaf link has its span in the other cluster.
-    if find_receive(context, reply).is_some() {
+    if find_receive(&trace.context, reply).is_some() {
         return false;
     }
     // If the acknowledgement subject is an imported service, the stream belongs to the exporting account.
     let exporter = account.service_exporter(reply);
     let owner = exporter.as_deref().unwrap_or(account);
-    let commit = context.commit(&owner.name, delivery.stream, delivery.sequence);
-    if let Some(span) = SpanBuilder::start(Operation::Deliver, &account.name, commit) {
-        span.known_as(commit.delivery(delivery.consumer, delivery.count))
+    let commit = trace.commit(&owner.name, delivery.stream, delivery.sequence);
+    if let Some(span) = SpanBuilder::start(Operation::Deliver, &account.name, &commit) {
+        span.known_as(&commit.delivery(delivery.consumer, delivery.count))
             .named_destination(delivery.stream)
             .text(Text::Stream, delivery.stream)
             .text(Text::Subject, subject)

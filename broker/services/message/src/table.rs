@@ -2,7 +2,8 @@
 //!
 //! Common names are those of RabbitMQ's STOMP plugin. MQTT's fields are stored under their own names and converted on read.
 
-use mainstem_core::telemetry::{TRACEPARENT, TRACESTATE};
+pub(crate) use mainstem_core::telemetry::{KAFKA_KEY, MESSAGE_ID};
+use mainstem_core::telemetry::{NATS_MESSAGE_ID, TRACEPARENT, TRACESTATE};
 
 use crate::block::{self, Header, Tag};
 
@@ -11,10 +12,8 @@ pub(crate) const CORRELATION_ID: &str = "correlation-id";
 pub(crate) const REPLY_TO: &str = "reply-to";
 /// In milliseconds.
 pub(crate) const EXPIRATION: &str = "expiration";
-pub(crate) const MESSAGE_ID: &str = "message-id";
 pub(crate) const PRIORITY: &str = "priority";
 pub(crate) const USER_ID: &str = "user-id";
-pub(crate) const KAFKA_KEY: &str = "Kafka-Key";
 /// The ID of a topic that has forwarded the message; one line for each.
 pub(crate) const VIA: &str = "Mainstem-Via";
 
@@ -46,7 +45,6 @@ pub const DELAY: &str = "x-delay";
 pub const OFFSET: &str = "x-stream-offset";
 
 pub(crate) const STOMP_MESSAGE_ID: &str = "amqp-message-id";
-const NATS_MESSAGE_ID: &str = "Nats-Msg-Id";
 
 /// Properties that the broker acts on or vouches for. A user header never sets them.
 const PROTECTED_PROPERTIES: [&str; 5] = [EXPIRATION, PRIORITY, USER_ID, DEATHS, VIA];

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use mainstem_core::address;
 use mainstem_core::auth::Principal;
 use mainstem_core::telemetry::without_added;
-use mainstem_core::telemetry::{DropReason, TraceContext};
+use mainstem_core::telemetry::{DropReason, MessageTrace};
 use mainstem_message::{mqtt, reply};
 use mainstem_record::{Reader, Truncated, Writer};
 use mainstem_streams::{StoredMessage, TrustedClock};
@@ -56,7 +56,7 @@ pub struct Message {
 /// What the spans of a message's deliveries need.
 #[derive(Debug)]
 pub struct Sampled {
-    pub context: TraceContext,
+    pub context: MessageTrace,
     pub stored_ns: u64,
     deliveries: AtomicU32,
 }
@@ -102,7 +102,7 @@ impl Message {
             own_properties: without_added(&stored.headers)
                 .map(|block| mqtt::decode(&block, b"").properties.into()),
             payload: stored.payload.clone(),
-            sampled: TraceContext::sampled(&stored.headers)
+            sampled: MessageTrace::sampled(&stored.headers)
                 .filter(|_| !is_retained)
                 .map(|context| {
                     Arc::new(Sampled {

@@ -71,7 +71,7 @@ impl Store {
             stored => {
                 let mut stored = stored?;
                 if let Some(stored) = &mut stored {
-                    self.limit_backlog_on_resume(&account.name, &mut stored.record)
+                    self.limit_backlog_on_resume(&account_streams, client_id, &mut stored.record)
                         .await;
                 }
                 Ok((account_streams, stored))

@@ -17,8 +17,8 @@ use crate::link::Link;
 use crate::request::quote;
 use crate::resource::{number, scope, text};
 
-/// The W3C Trace Context "sampled" bit in a span's `flags`.
-const SAMPLED: u32 = 1;
+/// OTLP's `CONTEXT_HAS_IS_REMOTE` and `CONTEXT_IS_REMOTE` bits in a span's `flags`.
+const REMOTE_PARENT: u32 = 0x300;
 
 pub(crate) async fn run(mut link: Link, counts: Arc<Counts>) {
     loop {
@@ -76,6 +76,12 @@ async fn export(link: &mut Link, batch: Vec<SpanRecord>, counts: &Counts) {
 fn convert(record: SpanRecord) -> Span {
     let operation = record.operation;
     let name = record.name();
+    let trace_state = record.trace_state().to_owned();
+    let mut flags = u32::from(record.flags);
+    // The parent of a `receive` span is the publisher's. Other spans derive their parent's ID, and do not know its node.
+    if operation.kind() == SpanKind::Consumer && record.parent.is_some() {
+        flags |= REMOTE_PARENT;
+    }
     let status = record.text(Text::ErrorType).map(|error| Status {
         message: error.to_owned(),
         code: StatusCode::Error.into(),
@@ -104,7 +110,8 @@ fn convert(record: SpanRecord) -> Span {
             .parent
             .map(|id| id.0.to_be_bytes().into())
             .unwrap_or_default(),
-        flags: SAMPLED,
+        flags,
+        trace_state,
         name,
         kind: kind.into(),
         start_time_unix_nano: record.start,

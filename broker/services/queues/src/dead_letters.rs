@@ -29,7 +29,7 @@ use crate::arguments::{Arguments, DEAD_LETTER_EXCHANGE, DEAD_LETTER_ROUTING_KEY}
 use crate::delays::{self, Delay};
 use crate::priorities::subject_by_priority;
 use crate::queues::Queues;
-use crate::spans::DeadLetterSource;
+use crate::spans::{DeadLetterSource, trace_unroutable_delayed};
 use crate::topics::Subjects;
 use crate::{MAX_COPIED_BYTES, names, permissions, suspension, topics};
 
@@ -238,6 +238,9 @@ impl Queues {
             };
             let id = format!("{}.{}.{}", source.id_prefix(), queue.id().0, letter.seq);
             let is_dropped = routed.copies.is_empty() && routed.subjects.count() == 0;
+            if is_dropped {
+                trace_unroutable_delayed(queue, letter);
+            }
             let span = source.start_span(queue, letter);
             let span = span.map(|span| span.text(Text::Outcome, if is_dropped { "dropped" } else { "" }));
             let mut publications = Vec::new();
@@ -261,16 +264,10 @@ impl Queues {
                 .copies
                 .iter()
                 .map(|copy| self.publish_copy(&mut batch, (letter, copy), &id));
-            stored.push((
-                letter.seq,
-                outcomes.collect::<Vec<_>>(),
-                publications,
-                is_done,
-                span,
-            ));
+            stored.push((letter, outcomes.collect::<Vec<_>>(), publications, is_done, span));
         }
         batch.send();
-        for (seq, outcomes, mut publications, mut is_done, span) in stored {
+        for (letter, outcomes, mut publications, mut is_done, span) in stored {
             for publication in &mut publications {
                 is_done &= publication.stored().await.is_ok();
             }
@@ -281,7 +278,7 @@ impl Queues {
                 };
             }
             match span {
-                Some(span) if is_done => span.finish(),
+                Some(span) if is_done => span.error(letter.cause.reason()).finish(),
                 Some(span) => span.error("not_stored").finish(),
                 None => {}
             }
@@ -289,7 +286,7 @@ impl Queues {
                 for publication in publications {
                     publication.publish_live();
                 }
-                done.push(seq);
+                done.push(letter.seq);
             }
         }
         done

@@ -40,6 +40,11 @@ pub trait Sessions: Send + Sync + 'static {
     /// The exact check against stored sessions. Reads from disk.
     fn matches<'a>(&'a self, subject: &'a [u8]) -> BoxFuture<'a, Result<bool, Error>>;
 
+    /// Runs [`matches`](Self::matches) in the background, for a span. `then` gets true if the answer is unknown.
+    fn check_later(self: Arc<Self>, subject: &[u8], then: Box<dyn FnOnce(bool) + Send>) {
+        then(self.may_match(subject));
+    }
+
     /// The copy for the sessions' stream; `None` if that stream does not exist.
     fn target(&self, subject: &[u8]) -> Option<Target>;
 }

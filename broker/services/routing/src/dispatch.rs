@@ -6,7 +6,7 @@ use std::sync::{Arc, LazyLock};
 use bytes::Bytes;
 use mainstem_core::Collector;
 use mainstem_core::imports::DropReason;
-use mainstem_core::telemetry::{Operation, SpanBuilder, Text};
+use mainstem_core::telemetry::{Operation, SpanBuilder, Text, trace_drop};
 use mainstem_record::{Native, Origin, Record};
 use mainstem_streams::command::{Conditions, Publish};
 use mainstem_streams::{
@@ -87,6 +87,13 @@ impl Routes {
             for _ in targets.extract_if(.., |target| target.stream.is_full()) {
                 self.account
                     .report_drop(DropReason::ImporterFull, message.subject, 1);
+                trace_drop(
+                    &self.account.name,
+                    message.subject,
+                    message.headers,
+                    message.payload,
+                    DropReason::ImporterFull.name(),
+                );
             }
         }
         if targets.is_empty() {
@@ -126,7 +133,7 @@ impl Routes {
     /// Makes the failed commit span of a sampled message that was refused before a stream was chosen.
     fn trace_refusal(&self, message: &Message<'_>, error: &Error) {
         if let Some(parent) = commit_parent(message.headers, message.payload)
-            && let Some(span) = SpanBuilder::start(Operation::Commit, &self.account.name, parent)
+            && let Some(span) = SpanBuilder::start(Operation::Commit, &self.account.name, &parent)
         {
             span.text(Text::Subject, message.subject)
                 .error(&error_type(error))

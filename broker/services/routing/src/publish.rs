@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mainstem_core::account::Account;
 use mainstem_core::imports::Requester;
+use mainstem_core::telemetry::{Receive, reason};
 use mainstem_core::{Conn, Forbidden, Injection, Node, Publisher, Worker};
 use mainstem_streams::{Error, FrontId};
 use tokio::sync::oneshot;
@@ -40,6 +41,31 @@ impl<'a> Sender<'a> {
             routes,
             buffer: None,
             is_delegated: false,
+        }
+    }
+
+    /// Fails the `receive` span of a message if nothing takes its subject. Call it before publishing, which can end a subscription.
+    pub fn trace_unroutable(self, receive: &mut Receive, subject: &[u8], at_least_once: bool) {
+        if !receive.is_recording() || self.worker.has_recipient(self.conn, subject) {
+            return;
+        }
+        if at_least_once
+            && let Some(routes) = self.routes
+            && let Some(sessions) = routes.table.load().sessions.clone()
+        {
+            let subject = subject.to_vec();
+            receive.finish_with(move |span| {
+                let finish = move |has_session| {
+                    if has_session {
+                        span.finish();
+                    } else {
+                        span.lost(reason::UNROUTABLE).finish();
+                    }
+                };
+                sessions.check_later(&subject, Box::new(finish));
+            });
+        } else {
+            receive.lose(reason::UNROUTABLE);
         }
     }
 

@@ -165,6 +165,9 @@ impl Topics {
         self.streams
             .cluster()
             .serve_call(self, crate::groups::fetch::serve);
+        self.streams
+            .cluster()
+            .serve_call(self, crate::groups::spans::serve);
         tasks.spawn(forwarder::supervise(Arc::clone(self)));
         tasks
     }

@@ -1,7 +1,7 @@
 //! Queue policies, and the dead letters that the engine passes to the frontend for dead-lettering.
 
 use bytes::Bytes;
-use mainstem_core::telemetry::TraceContext;
+use mainstem_core::telemetry::{MessageTrace, reason};
 use mainstem_record::Origin;
 
 use crate::delivery::{ConsumerKey, EngineInbox};
@@ -58,9 +58,9 @@ impl DeadLetterCause {
     /// RabbitMQ's name for it, as in `x-death`.
     pub const fn reason(self) -> &'static str {
         match self {
-            Self::Rejected => "rejected",
-            Self::Expired => "expired",
-            Self::MaxLength => "maxlen",
+            Self::Rejected => reason::REJECTED,
+            Self::Expired => reason::EXPIRED,
+            Self::MaxLength => reason::MAX_LENGTH,
             Self::DeliveryLimit => "delivery_limit",
         }
     }
@@ -84,7 +84,7 @@ pub struct DeadLetters {
     stream: StreamRef,
     letters: Vec<DeadLetter>,
     /// The last deliveries of the sampled letters, by sequence.
-    deliveries: Vec<(u64, TraceContext)>,
+    deliveries: Vec<(u64, MessageTrace)>,
     settled: Vec<u64>,
     reply_to: (EngineInbox, ConsumerKey),
 }
@@ -93,7 +93,7 @@ impl DeadLetters {
     pub(crate) fn new(
         stream: StreamRef,
         letters: Vec<DeadLetter>,
-        deliveries: Vec<(u64, TraceContext)>,
+        deliveries: Vec<(u64, MessageTrace)>,
         reply_to: (EngineInbox, ConsumerKey),
     ) -> Self {
         Self {
@@ -114,9 +114,9 @@ impl DeadLetters {
     }
 
     /// The context of a sampled letter's last delivery, if this leader made one.
-    pub fn last_delivery(&self, seq: u64) -> Option<TraceContext> {
+    pub fn last_delivery(&self, seq: u64) -> Option<MessageTrace> {
         let (_, delivery) = self.deliveries.iter().find(|(delivered, _)| *delivered == seq)?;
-        Some(*delivery)
+        Some(delivery.clone())
     }
 
     /// Allows the message to leave the queue, because it is stored elsewhere or has no destination.

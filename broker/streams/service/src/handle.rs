@@ -20,6 +20,7 @@ use crate::kind::{StreamKind, TOPIC_KEY};
 use crate::limits::{account_limit, node_limit};
 use crate::meta::StreamRecord;
 use crate::proposer::ProposalQueue;
+use crate::spans::CommitFilter;
 
 /// Upper bound on what a command adds to the size of its payload, other than headers.
 const MAX_COMMAND_OVERHEAD_BYTES: usize = 8 << 10;
@@ -64,6 +65,7 @@ struct Handle {
     /// The queue that publishes are submitted to. After a move, it follows `location` only once earlier publishes have been
     /// transferred, which preserves each connection's order.
     ingress: StreamIngress,
+    commit_filter: std::sync::OnceLock<CommitFilter>,
 }
 
 /// The data group that holds a stream, with its proposal queue and engine inbox.
@@ -110,9 +112,19 @@ impl StreamRef {
             usage,
             node_usage: node,
             ingress: StreamIngress::new(redirect_lock, proposals),
+            commit_filter: std::sync::OnceLock::new(),
         }));
         stream.reconfigure(&record.config);
         stream
+    }
+
+    /// Lets `filter` decide which of the stream's successful commits have a span. Only the first call has an effect.
+    pub fn set_commit_filter(&self, filter: CommitFilter) {
+        self.0.commit_filter.get_or_init(|| filter);
+    }
+
+    pub(crate) fn commit_filter(&self) -> Option<&CommitFilter> {
+        self.0.commit_filter.get()
     }
 
     pub fn account(&self) -> &Arc<str> {

@@ -5,12 +5,12 @@
 use std::ops::Range;
 
 use mainstem_core::reserved::{MQTT_MESSAGES, QUEUE_PREFIX, UNDELIVERABLE};
-use mainstem_core::telemetry::{self, Number, Operation, SpanBuilder, Text, TraceContext, recent};
+use mainstem_core::telemetry::{self, MessageTrace, Number, Operation, SpanBuilder, Text, reason};
 use mainstem_record::{Native, Record};
 use mainstem_text::url::percent_decode_stored;
 
 use crate::command::{Decoded, Outcome, share};
-use crate::error::Error;
+use crate::error::{Error, StoreRefusal};
 use crate::events::Stored;
 use crate::handle::StreamRef;
 use crate::kind::StreamKind;
@@ -19,9 +19,12 @@ use crate::machine::Commands;
 /// Prefixes of broker-generated queue names, which are left out of span names to limit cardinality.
 const GENERATED_QUEUE_PREFIXES: [&str; 2] = ["amq.", "stomp-subscription-"];
 
+/// Gets a stored message's subject and its ended commit span, and finishes the span if it is wanted. Must not block.
+pub(crate) type CommitFilter = Box<dyn Fn(&[u8], SpanBuilder) + Send + Sync>;
+
 impl StreamRef {
     /// Starts a span whose destination is this stream, under the name that users know it by. `sequence` is 0 if there is none.
-    pub fn span(&self, operation: Operation, parent: TraceContext, sequence: u64) -> Option<SpanBuilder> {
+    pub fn span(&self, operation: Operation, parent: &MessageTrace, sequence: u64) -> Option<SpanBuilder> {
         let name = &**self.name();
         let mut span = SpanBuilder::start(operation, self.account(), parent)?.text(Text::Stream, name);
         if sequence > 0 {
@@ -53,43 +56,66 @@ impl StreamRef {
     }
 
     /// Derives the trace context of the commit span for the message at `sequence`.
-    pub fn commit_context(&self, trace: TraceContext, sequence: u64) -> TraceContext {
+    pub fn commit_context(&self, trace: &MessageTrace, sequence: u64) -> MessageTrace {
         trace.commit(self.account(), self.name(), sequence)
     }
 
     /// Starts the span of a delivery, as a child of the message's commit.
-    pub fn delivery_span(&self, trace: TraceContext, sequence: u64, stored_ns: u64) -> Option<SpanBuilder> {
-        let span = self.span(Operation::Deliver, self.commit_context(trace, sequence), sequence)?;
+    pub fn delivery_span(&self, trace: &MessageTrace, sequence: u64, stored_ns: u64) -> Option<SpanBuilder> {
+        let span = self.span(
+            Operation::Deliver,
+            &self.commit_context(trace, sequence),
+            sequence,
+        )?;
         Some(span.waited_since(stored_ns))
     }
 
     /// Makes the span of a commit that was submitted at `started_ns` and has just ended.
-    pub fn trace_commit(&self, parent: TraceContext, started_ns: u64, result: Result<Stored, &Error>) {
+    pub fn trace_commit(&self, parent: &MessageTrace, started_ns: u64, result: Result<Stored, &Error>) {
+        if let Some(span) = self.commit_span(parent, started_ns, result) {
+            span.finish();
+        }
+    }
+
+    fn commit_span(
+        &self,
+        parent: &MessageTrace,
+        started_ns: u64,
+        result: Result<Stored, &Error>,
+    ) -> Option<SpanBuilder> {
         let sequence = result.map_or(0, |stored| stored.seq);
-        let Some(span) = self.span(Operation::Commit, parent, sequence) else {
-            return;
-        };
+        let span = self.span(Operation::Commit, parent, sequence)?;
         let span = match result {
             Ok(stored) if stored.duplicate => span.text(Text::Outcome, "duplicate"),
-            Ok(_) => span.known_as(self.commit_context(parent, sequence)),
-            Err(error) => span.error(&error_type(error)),
+            Ok(_) => span.known_as(&self.commit_context(parent, sequence)),
+            Err(error) => span
+                .error(&error_type(error))
+                .text(Text::Reason, exceeded_limit(error)),
         };
-        span.since(started_ns).finish();
+        Some(span.since(started_ns).ended())
     }
 
     /// Makes the failed commit span of a message that is refused before it is submitted, if it is sampled.
     pub fn trace_refusal(&self, headers: &[u8], payload: &[u8], error: &Error) {
         if let Some(parent) = commit_parent(headers, payload) {
-            self.trace_commit(parent, telemetry::now(), Err(error));
+            self.trace_commit(&parent, telemetry::now(), Err(error));
         }
     }
 }
 
 /// The parent for a sampled message's commit spans: its receive span if this node remembers it, or else the
 /// context in its headers.
-pub fn commit_parent(headers: &[u8], payload: &[u8]) -> Option<TraceContext> {
-    let context = TraceContext::sampled(headers)?;
-    Some(context.with_span(recent::find_receive(&context, payload).unwrap_or(context.span)))
+pub fn commit_parent(headers: &[u8], payload: &[u8]) -> Option<MessageTrace> {
+    Some(MessageTrace::sampled(headers)?.received(payload))
+}
+
+/// The `mainstem.reason` of a refusal by one of the stream's limits. Empty for other errors.
+fn exceeded_limit(error: &Error) -> &'static str {
+    match error {
+        Error::MessageTooLarge | Error::StoreFailed(StoreRefusal::TooLarge) => reason::TOO_LARGE,
+        Error::StoreFailed(_) => reason::MAX_LENGTH,
+        _ => "",
+    }
 }
 
 /// The `error.type` span attribute: the variant's name in snake case. The error's message is omitted, as it can quote a header.
@@ -115,7 +141,8 @@ struct PendingCommit {
     /// The command's index among the commands that were submitted together.
     ordinal: usize,
     stream: StreamRef,
-    parent: TraceContext,
+    parent: MessageTrace,
+    subject: Box<[u8]>,
     started_ns: u64,
 }
 
@@ -137,7 +164,7 @@ impl PendingCommits {
             return;
         };
         let parent = if is_copy {
-            TraceContext::sampled(message.headers)
+            MessageTrace::sampled(message.headers)
         } else {
             commit_parent(message.headers, message.payload)
         };
@@ -151,6 +178,7 @@ impl PendingCommits {
                 ordinal,
                 stream: stream.clone(),
                 parent,
+                subject: message.subject.into(),
                 started_ns: telemetry::now(),
             });
         }
@@ -175,9 +203,15 @@ impl PendingCommits {
                 Ok(Some(_)) => continue,
                 Ok(None) => Err(&Error::OutcomeUnknown),
             };
-            commit
+            if let Some(span) = commit
                 .stream
-                .trace_commit(commit.parent, commit.started_ns, result);
+                .commit_span(&commit.parent, commit.started_ns, result)
+            {
+                match commit.stream.commit_filter() {
+                    Some(filter) if result.is_ok() => filter(&commit.subject, span),
+                    _ => span.finish(),
+                }
+            }
         }
     }
 

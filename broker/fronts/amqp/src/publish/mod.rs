@@ -206,7 +206,7 @@ fn add_frame(
     match complete.flatten() {
         Some(mut content) => {
             content.receive = spans::receive(connection, conn, &content);
-            check_user(connection, &content)?;
+            check_user(connection, &content).inspect_err(|_| content.receive.explain("wrong_user_id"))?;
             blocked::publish(connection, conn, number, content)
         }
         None => Ok(()),
@@ -244,6 +244,9 @@ pub(crate) fn on_routed(
         + content.subjects.copies.len() * content.received_bytes();
     check_copy_limit(copied)?;
     content.receive.accept();
+    if content.receive.is_recording() && queues.is_empty() && !content.has_receiver {
+        spans::on_unroutable(connection, conn, number, &mut content);
+    }
     let parts = content.outcome_count(&queues);
     let mut content = Some(content);
     let awaited = connection.with_client(|client| {

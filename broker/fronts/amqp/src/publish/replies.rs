@@ -4,6 +4,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use mainstem_core::account::Account;
+use mainstem_core::telemetry::reason;
 use mainstem_core::{Conn, Injection, Run, RunSelection};
 use mainstem_message::amqp::{self, DecodedMessage};
 use mainstem_message::reply::{self, DIRECT_REPLY_INBOX_PREFIX};
@@ -139,7 +140,7 @@ pub(crate) fn publish_reply(
     connection: &Connection,
     conn: &Rc<Conn>,
     number: u16,
-    content: &Content,
+    content: &mut Content,
 ) -> Result<(), Refusal> {
     let account = connection.with_client(|client| Arc::clone(client.principal.account()));
     let (Some(account), Some(inbox_id)) = (account, inbox_id_of(&content.key)) else {
@@ -164,6 +165,7 @@ pub(crate) fn publish_reply(
         connection.local.front.node.inject(injection);
         connection.count_traffic(|traffic| traffic.in_msgs += 1);
     } else {
+        content.receive.lose(reason::UNROUTABLE);
         publish::send(connection, conn, number, content, &[], None);
     }
     connection.with_client(|client| {

@@ -4,6 +4,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use mainstem_core::Conn;
+use mainstem_core::telemetry::reason;
 use mainstem_exchanges::{Delays, Held, Message, Topology};
 use mainstem_queues::{Backend, operations, stream_name_of, topics};
 use mainstem_streams::StreamRef;
@@ -33,7 +34,7 @@ pub(crate) fn publish(
     replies::set_reply_address(conn, number, &mut content)?;
     replies::resolve_subject(&mut content);
     if content.exchange.is_empty() && replies::is_reply(&content.key) {
-        let published = replies::publish_reply(connection, conn, number, &content);
+        let published = replies::publish_reply(connection, conn, number, &mut content);
         content.receive.authorize(published.is_ok());
         return published;
     }
@@ -41,6 +42,7 @@ pub(crate) fn publish(
         content.extra_routing_keys = extract_extra_keys(&mut content)?;
     }
     if &*content.exchange == topics::EXCHANGE && !topic::map_keys(connection, &mut content)? {
+        content.receive.lose_to_mapping();
         return publish::on_routed(connection, conn, number, content, Vec::new());
     }
     if let Err(refusal) = authorization::check_publish(connection, &content) {
@@ -133,7 +135,7 @@ fn route_by_exchange(
     connection: &Connection,
     conn: &Rc<Conn>,
     number: u16,
-    content: Content,
+    mut content: Content,
     topology: &Arc<Topology>,
 ) -> Result<(), Refusal> {
     let vhost = || {
@@ -142,6 +144,7 @@ fn route_by_exchange(
             .unwrap_or_default()
     };
     if topology.is_internal(&content.exchange) {
+        content.receive.explain(reason::INVALID_DESTINATION);
         let text = format!(
             "cannot publish to internal exchange '{}' in vhost '{}'",
             content.exchange,
@@ -193,7 +196,12 @@ fn route_by_exchange(
             };
             run_task(connection, (number, publish::BASIC_PUBLISH), work, then)
         }
-        Err(refusal) => Err(operations::from_topology_refusal(&refusal, &vhost()).into()),
+        Err(refusal) => {
+            if matches!(refusal, mainstem_exchanges::Refusal::NoExchange(_)) {
+                content.receive.explain(reason::NOT_FOUND);
+            }
+            Err(operations::from_topology_refusal(&refusal, &vhost()).into())
+        }
     }
 }
 

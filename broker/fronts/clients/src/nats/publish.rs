@@ -75,8 +75,7 @@ impl Client {
                 if is_mapped {
                     publisher = publisher.already_mapped();
                 }
-                let result = publisher.publish(&subject, reply, header_len, body);
-                receive.authorize(result.is_ok());
+                let result = publisher.publish_received(&mut receive, &subject, reply, header_len, body);
                 result.map_err(|_| denied(&subject))?;
                 drop(publisher);
                 Ok(worker.is_stalled(conn))
@@ -157,6 +156,7 @@ impl Client {
                     bypasses_taps: true,
                     ..Message::default()
                 };
+                sender.trace_unroutable(&mut receive, &subject, true);
                 let authorized = publish_live(sender, &message);
                 receive.authorize(authorized.is_ok());
                 Ok(authorized

@@ -10,6 +10,7 @@ use front_common::Progress;
 use mainstem_core::account::Account;
 use mainstem_core::auth::Connected;
 use mainstem_core::limits::Limit;
+use mainstem_core::telemetry::{reason, trace_drop};
 use mainstem_core::{Conn, Entry, Run, RunSelection, Span};
 use mainstem_mqtt_store::outcomes::{TicketKind, TicketOutcome};
 use mainstem_mqtt_store::subscription::Options;
@@ -354,7 +355,15 @@ pub(crate) fn select_live_messages(
         if encoder.write_one(out, (run, entry), id, &mut aliases, client.max_packet_bytes) {
             written += 1;
         } else {
-            count(&connection.local.front.counts.dropped)
+            count(&connection.local.front.counts.dropped);
+            let (headers, payload) = run.body(entry).split_at(entry.header_len as usize);
+            trace_drop(
+                &client.principal.account().name,
+                run.subject,
+                headers,
+                payload,
+                reason::TOO_LARGE,
+            );
         }
     }
     RunSelection::Written(written)

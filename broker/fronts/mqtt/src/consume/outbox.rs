@@ -237,7 +237,7 @@ pub(crate) fn pump(connection: &Connection, conn: &Rc<Conn>) {
                 client.outbox.in_flight.pop_back();
                 client.replays.on_completed(id);
             });
-            spans::on_undeliverable(connection, &message, &delivery);
+            spans::on_undeliverable(connection, conn, &message, &delivery, None);
             shared::acknowledge(connection, id);
         } else if is_saved_first {
             persistence::save(
@@ -309,8 +309,8 @@ pub(crate) fn write(
             written
         });
     });
-    if let Some(Err(_)) = outcome {
-        spans::on_undeliverable(connection, message, delivery);
+    if let Some(Err(cause)) = outcome {
+        spans::on_undeliverable(connection, conn, message, delivery, Some(cause));
     }
     match outcome {
         None => {}

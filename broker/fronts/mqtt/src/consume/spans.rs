@@ -2,8 +2,8 @@
 
 use mainstem_core::Conn;
 use mainstem_core::telemetry::recent::Unsettled;
-use mainstem_core::telemetry::{self, Number, Operation, SpanBuilder, Text, TraceContext};
-use mainstem_mqtt_store::message::{Message, SHARED_FLAG, Sampled};
+use mainstem_core::telemetry::{self, MessageTrace, Number, Operation, SpanBuilder, Text, reason};
+use mainstem_mqtt_store::message::{Message, SHARED_FLAG, Sampled, Undeliverable};
 use mainstem_streams::StreamRef;
 use wire_mqtt::ReasonCode;
 
@@ -12,10 +12,26 @@ use crate::consume::message::DeliveryOptions;
 use crate::consume::shared::SharedDelivery;
 
 /// The trace context and stream sequence of a worker's unacknowledged sampled deliveries, by connection and packet ID.
-pub(crate) type TracedDeliveries = Unsettled<(u64, u16), (TraceContext, u64)>;
+pub(crate) type TracedDeliveries = Unsettled<(u64, u16), (MessageTrace, u64)>;
 
 fn stream_of(connection: &Connection) -> Option<StreamRef> {
     connection.with_client(|client| Some(client.account_streams.as_ref()?.messages.clone()))?
+}
+
+/// The parent of a delivery's span. Only persistent sessions and shared subscriptions give a message a commit span, so other
+/// clients' deliveries are traced like live ones.
+fn parent_of(
+    connection: &Connection,
+    stream: &StreamRef,
+    message: &Message,
+    sampled: &Sampled,
+    delivery: &DeliveryOptions,
+) -> MessageTrace {
+    if delivery.share.is_some() || connection.with_client(|client| client.expiry_s > 0) == Some(true) {
+        stream.commit_context(&sampled.context, message.seq & !SHARED_FLAG)
+    } else {
+        sampled.context.received(&message.payload)
+    }
 }
 
 /// Makes the span of a PUBLISH that was written with packet ID `id`.
@@ -31,18 +47,20 @@ pub(crate) fn on_written(
         return;
     };
     let seq = message.seq & !SHARED_FLAG;
-    let Some(span) = stream.delivery_span(sampled.context, seq, sampled.stored_ns) else {
+    let parent = parent_of(connection, &stream, message, sampled, delivery);
+    let Some(span) = stream.span(Operation::Deliver, &parent, seq) else {
         return;
     };
     let span = span
         .client(conn)
+        .waited_since(sampled.stored_ns)
         .text(Text::Subject, &message.subject)
         .text(Text::ConsumerGroup, delivery.group.as_deref().unwrap_or_default());
     if let Some(share) = &delivery.share {
         finish_shared(span, &stream, sampled, share);
     } else {
         let mut traced = connection.local.state.traced_deliveries.borrow_mut();
-        traced.insert((conn.id(), id), (span.context(), seq));
+        traced.insert((conn.id(), id), (span.as_parent(), seq));
         // An MQTT session keeps no delivery count, so every redelivery is reported as the second delivery.
         span.number(Number::DeliveryCount, 1 + u64::from(is_resent))
             .finish();
@@ -51,8 +69,8 @@ pub(crate) fn on_written(
 
 /// Finishes the span of a shared subscription's delivery. The leader of the group's consumer traces the acknowledgement.
 fn finish_shared(span: SpanBuilder, stream: &StreamRef, sampled: &Sampled, share: &SharedDelivery) {
-    let commit = stream.commit_context(sampled.context, share.seq);
-    span.known_as(commit.delivery(&share.consumer, share.delivered))
+    let commit = stream.commit_context(&sampled.context, share.seq);
+    span.known_as(&commit.delivery(&share.consumer, share.delivered))
         .number(Number::DeliveryCount, share.delivered)
         .finish();
 }
@@ -60,7 +78,7 @@ fn finish_shared(span: SpanBuilder, stream: &StreamRef, sampled: &Sampled, share
 /// Records a span for a skipped delivery of a shared subscription, so that the acknowledgement's span has a parent.
 pub(crate) fn on_skipped(stream: &StreamRef, message: &Message, share: &SharedDelivery) {
     if let Some(sampled) = &message.sampled
-        && let Some(span) = stream.delivery_span(sampled.context, share.seq, sampled.stored_ns)
+        && let Some(span) = stream.delivery_span(&sampled.context, share.seq, sampled.stored_ns)
     {
         let span = span
             .text(Text::Subject, &message.subject)
@@ -69,12 +87,36 @@ pub(crate) fn on_skipped(stream: &StreamRef, message: &Message, share: &SharedDe
     }
 }
 
-/// Like [`on_skipped`], for any message that has left the outbox unsent.
-pub(crate) fn on_undeliverable(connection: &Connection, message: &Message, delivery: &DeliveryOptions) {
-    if let (Some(_), Some(share)) = (&message.sampled, &delivery.share)
-        && let Some(stream) = stream_of(connection)
-    {
+/// Makes the spans of a message that has left the outbox unsent. Without a `cause`, it has expired.
+pub(crate) fn on_undeliverable(
+    connection: &Connection,
+    conn: &Conn,
+    message: &Message,
+    delivery: &DeliveryOptions,
+    cause: Option<Undeliverable>,
+) {
+    let Some(sampled) = &message.sampled else { return };
+    let Some(stream) = stream_of(connection) else {
+        return;
+    };
+    if let Some(share) = &delivery.share {
         on_skipped(&stream, message, share);
+    }
+    let reason = match cause {
+        None => reason::EXPIRED,
+        Some(Undeliverable::TooLarge) => reason::TOO_LARGE,
+        Some(Undeliverable::NoTopic) => reason::INVALID_DESTINATION,
+        // The client's permissions filter its subscription, so the message was never meant for it.
+        Some(Undeliverable::Denied) => return,
+    };
+    let parent = parent_of(connection, &stream, message, sampled, delivery);
+    if sampled.admit_delivery()
+        && let Some(span) = stream.span(Operation::Drop, &parent, message.seq & !SHARED_FLAG)
+    {
+        span.client(conn)
+            .text(Text::Subject, &message.subject)
+            .lost(reason)
+            .finish();
     }
 }
 
@@ -96,7 +138,7 @@ pub(crate) fn on_acknowledged(connection: &Connection, conn: &Conn, id: u16, cod
         Operation::Ack
     };
     for (_, (delivery, seq)) in found {
-        if let Some(span) = stream_of(connection).and_then(|stream| stream.span(operation, delivery, seq)) {
+        if let Some(span) = stream_of(connection).and_then(|stream| stream.span(operation, &delivery, seq)) {
             span.client(conn).finish();
         }
     }

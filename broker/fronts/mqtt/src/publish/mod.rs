@@ -14,6 +14,7 @@ use front_common::address;
 use mainstem_core::auth::Principal;
 use mainstem_core::imports::{Mapped, seed_of};
 use mainstem_core::limits::Limit;
+use mainstem_core::telemetry::reason;
 use mainstem_core::{Conn, Publisher, subject};
 use mainstem_message::mqtt::{self, Envelope};
 use mainstem_mqtt_store::publish::{API_PREFIX, is_reserved};
@@ -196,6 +197,12 @@ pub(crate) fn publish(
     let Some(checked) = checked else {
         return Ok(());
     };
+    // These two checks are the only refusals besides permissions.
+    receive.explain(if checked.is_err() {
+        reason::TOO_LARGE
+    } else {
+        reason::INVALID_DESTINATION
+    });
     let subject = match checked.and_then(|()| subject_of(connection, &topic)) {
         Ok(subject) => subject,
         // Refuse only this message for a bridge: if disconnected, it would send the same message again and never get past it.
@@ -210,7 +217,7 @@ pub(crate) fn publish(
         Mapped::Same => subject,
         Mapped::To(mapped) => mapped,
         Mapped::Dropped => {
-            receive.accept();
+            receive.lose_to_mapping();
             refuse(connection, conn, packet, ReasonCode::SUCCESS);
             return Ok(());
         }
@@ -232,6 +239,10 @@ pub(crate) fn publish(
     };
     let headers = receive.extend(mqtt::encode(envelope, packet.properties.iter()));
     receive.accept();
+    if receive.is_recording() && !packet.retain {
+        let sender = storing::sender(connection, conn, account_streams.as_deref());
+        sender.trace_unroutable(&mut receive, &subject, packet.qos != QoS::AtMostOnce);
+    }
     let code = if packet.qos == QoS::AtLeastOnce
         && account_streams
             .as_ref()

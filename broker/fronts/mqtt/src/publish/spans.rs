@@ -17,14 +17,17 @@ pub(super) fn receive(
     if !connection.info.may_be_traced() {
         return Receive::default();
     }
-    let fields = packet.properties.iter().filter_map(|property| match property {
-        Property::User(name, value) => Some((name.as_bytes(), value.as_bytes())),
-        _ => None,
-    });
-    let message = Arrival::of_fields(fields, summary.bytes - packet.payload.len(), packet.payload);
+    let fields = || {
+        packet.properties.iter().filter_map(|property| match property {
+            Property::User(name, value) => Some((name.as_bytes(), value.as_bytes())),
+            _ => None,
+        })
+    };
+    let message = Arrival::of_fields(fields(), summary.bytes - packet.payload.len(), packet.payload);
     Receive::begin(&connection.local.worker, conn, message, || {
         let mut subject = Vec::with_capacity(topic.len());
         address::to_subject(topic.as_bytes(), &mut subject);
         subject
     })
+    .labelled(fields())
 }

@@ -1,6 +1,6 @@
 //! The spans of a queue's sampled deliveries. The queue's leader records the acknowledgement spans.
 
-use mainstem_core::telemetry::{Number, SpanBuilder, Text, TraceContext};
+use mainstem_core::telemetry::{MessageTrace, Number, SpanBuilder, Text};
 use mainstem_queues::CONSUMER;
 
 use super::{ConsumerHost, Delivery};
@@ -14,7 +14,7 @@ pub(super) fn start<H: ConsumerHost>(
     stored_ns: u64,
     is_written: bool,
 ) -> Option<SpanBuilder> {
-    let context = TraceContext::sampled(delivery.headers)?;
+    let context = MessageTrace::sampled(delivery.headers)?;
     let reader = session.readers()?.0.all.get_mut(&reader)?.as_mut();
     if !is_written && (reader.is_stream_queue() || reader.is_unseen(delivery.delivery_id)) {
         return None;
@@ -23,13 +23,13 @@ pub(super) fn start<H: ConsumerHost>(
     let seq = delivery.delivery_id.seq;
     let count = delivery.delivery_id.delivery_count;
     let span = queue
-        .delivery_span(context, seq, stored_ns)?
+        .delivery_span(&context, seq, stored_ns)?
         .number(Number::DeliveryCount, count)
         .text(Text::Outcome, if is_written { "" } else { "skipped" });
     // Every reader of a stream queue gets the message, and none settles it.
     Some(if reader.is_stream_queue() {
         span
     } else {
-        span.known_as(queue.commit_context(context, seq).delivery(CONSUMER, count))
+        span.known_as(&queue.commit_context(&context, seq).delivery(CONSUMER, count))
     })
 }

@@ -9,6 +9,7 @@ use front_common::address;
 use mainstem_core::Conn;
 use mainstem_core::imports::Mapped;
 use mainstem_core::limits::Limit;
+use mainstem_core::telemetry::reason;
 use mainstem_message::reply::{self, CorrelatedReply};
 use mainstem_message::{stomp, with_route};
 use mainstem_queues::topics::{is_reserved, map_key, routed_subject};
@@ -92,7 +93,7 @@ pub(crate) fn send(
         Mapped::Same => None,
         Mapped::To(name) => Some(format!("{TOPIC_PREFIX}{}", String::from_utf8_lossy(&name))),
         Mapped::Dropped => {
-            begin().accept();
+            begin().lose_to_mapping();
             return Ok(complete_frame(connection, conn, frame));
         }
         Mapped::Refused => {
@@ -102,14 +103,31 @@ pub(crate) fn send(
     };
     let text = mapped.as_deref().unwrap_or(&text);
     let resolved = resolve_message(connection, conn, frame, text)
-        .inspect_err(|refusal| begin().settle(Err(spans::error(refusal))))?;
+        .inspect_err(|refusal| spans::refuse(begin(), refusal))?;
     let Some(mut message) = resolved else {
         return Ok(FrameStatus::Retry);
     };
     let mut receive = begin();
     message.headers = receive.extend(message.headers);
+    if receive.is_recording() && message.queues.is_empty() {
+        match &message.subject {
+            Some(subject) => {
+                let may_be_confirmed =
+                    frame.receipt().is_some() || frame.headers.get("transaction").is_some();
+                Sender::new(&connection.local.worker, conn, routes(connection).as_ref()).trace_unroutable(
+                    &mut receive,
+                    subject,
+                    may_be_confirmed,
+                );
+            }
+            None => receive.lose(reason::UNROUTABLE),
+        }
+    }
     let status = send_resolved(connection, conn, (frame, buffer), text, message);
-    receive.settle(status.as_ref().map(|_| ()).map_err(spans::error));
+    match &status {
+        Ok(_) => receive.accept(),
+        Err(refusal) => spans::refuse(receive, refusal),
+    }
     status
 }
 

@@ -1,5 +1,5 @@
-//! An index of the stored sessions that subscribe to a subject. Only AMQP's `mandatory` flag and the flow view need it, so it is
-//! built on first use.
+//! An index of the stored sessions that subscribe to a subject. Only AMQP's `mandatory` flag, the flow view and spans need it,
+//! so it is built on first use.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -5,6 +5,7 @@ mod exact;
 mod levels;
 mod links;
 mod prune;
+mod readers;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -52,6 +53,7 @@ pub struct SessionRoute {
     announcements: Mutex<HashMap<Box<[u8]>, Arc<Announcement>>>,
     announcement_rows: Mutex<HashMap<Box<[u8]>, AnnouncementRow>>,
     exact: tokio::sync::Mutex<exact::Index>,
+    reader_checks: Mutex<readers::ReaderChecks>,
 }
 
 #[derive(Default)]
@@ -91,6 +93,7 @@ impl SessionRoutes {
                 announcements: Mutex::default(),
                 announcement_rows: Mutex::default(),
                 exact: tokio::sync::Mutex::default(),
+                reader_checks: Mutex::default(),
             });
             routes.set_sessions(Arc::<SessionRoute>::clone(&route));
             route
@@ -100,8 +103,10 @@ impl SessionRoutes {
 
     pub(crate) fn stream_changed(&self, stream: &StreamRef, exists: bool) {
         if &**stream.name() == MESSAGES.name {
+            let route = self.for_account(stream.account());
+            route.filter_commit_spans(stream);
             // A new stream with the same name may be reported before the old one's removal.
-            self.for_account(stream.account()).messages.rcu(|current| {
+            route.messages.rcu(|current| {
                 if exists {
                     Some(Arc::new(stream.clone()))
                 } else {
@@ -268,6 +273,10 @@ impl Sessions for SessionRoute {
 
     fn matches<'a>(&'a self, subject: &'a [u8]) -> BoxFuture<'a, Result<bool, Error>> {
         Box::pin(async move { Ok(!self.find(subject, 1).await?.is_empty()) })
+    }
+
+    fn check_later(self: Arc<Self>, subject: &[u8], then: Box<dyn FnOnce(bool) + Send>) {
+        self.queue_check(subject, then);
     }
 
     fn target(&self, subject: &[u8]) -> Option<Target> {

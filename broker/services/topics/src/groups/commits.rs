@@ -3,8 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use mainstem_core::telemetry;
-use mainstem_streams::command::StreamId;
 use wire_kafka::ErrorCode;
 use wire_kafka::messages::{
     CommitPartition, CommitTopic, CommittedPartition, CommittedTopic, FoundOffset, FoundOffsetsTopic,
@@ -14,6 +12,7 @@ use wire_kafka::messages::{
 use super::fetch::{self, Committed};
 use super::group::MemberRef;
 use super::offsets::{CommittedOffset, Partition};
+use super::spans::TracedCommit;
 use crate::records::epochs;
 use crate::scope::Scope;
 use crate::topic::Topic;
@@ -46,17 +45,10 @@ impl Scope<'_> {
             entry
                 .members()
                 .may_commit(member_ref, request.generation, Instant::now())?;
-            let traced = telemetry::is_enabled().then(|| {
-                let offsets = commits
-                    .values()
-                    .map(|commit| (StreamId(commit.stream), commit.offset));
-                (Vec::from_iter(offsets), telemetry::now())
-            });
+            let traced = TracedCommit::start(self, &request.group, &commits);
             entry.commit(self.store, commits, u64::MAX).await?;
-            if let Some((offsets, started_ns)) = traced {
-                for (partition, offset) in offsets {
-                    self.trace_offset_commit(&request.group, partition, offset, started_ns);
-                }
+            if let Some(traced) = traced {
+                traced.finish(self.store);
             }
             Ok(())
         };

@@ -15,6 +15,7 @@ mod new_topics;
 pub(crate) mod offsets;
 pub mod progress;
 mod requests;
+pub(crate) mod spans;
 mod stored;
 
 use std::sync::Arc;

@@ -7,14 +7,17 @@ use foldhash::fast::FixedState;
 use futures_util::future::BoxFuture;
 use mainstem_core::telemetry::recent::Unsettled;
 use mainstem_core::telemetry::{
-    self, DropReason, Number, Operation, SpanBuilder, TRACEPARENT, Text, TraceContext,
+    self, DropReason, KAFKA_KEY, MessageTrace, Number, Operation, SpanBuilder, TRACEPARENT, Text,
+    TraceContext,
 };
+use mainstem_rpc::topics::TraceCommitRequest;
 use mainstem_streams::command::StreamId;
 use mainstem_streams::{Error, FetchedRecord, RecordContent, Stored, StreamRef};
 use wire_kafka::NextRecord;
 
 use super::{Cursor, Fetch, PartitionRecords, Refusal, decode};
 use crate::scope::Scope;
+use crate::service::Topics;
 use crate::settings;
 use crate::topic::Topic;
 
@@ -23,12 +26,12 @@ pub(super) const MAX_SAMPLED_RECORDS: usize = 1024;
 
 /// The sampled deliveries whose offsets are not committed yet, by partition, hash of the client ID and sequence. A fetch does not
 /// name its group, so the client ID relates it to a commit.
-pub(crate) type TracedFetches = Unsettled<(StreamId, u64, u64), TraceContext>;
+pub(crate) type TracedFetches = Unsettled<(StreamId, u64, u64), MessageTrace>;
 
 /// The protocol and identity of a [`Scope`]'s client, for span attributes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Client<'a> {
-    pub(crate) protocol: &'static str,
+    pub(crate) protocol: &'a str,
     pub(crate) id: &'a str,
     /// The root span ID of the trace contexts that the broker generated for the client's records.
     pub(crate) root: Option<telemetry::SpanId>,
@@ -52,25 +55,33 @@ pub(crate) fn is_traced(topic: &Topic) -> bool {
     telemetry::is_enabled() && settings::asks_for_tracing(&topic.config)
 }
 
-/// The context in the first `traceparent` of these headers, if it is sampled.
-fn sampled_context<'a>(
-    mut headers: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>,
-) -> Option<TraceContext> {
-    let (_, value) = headers.find(|(name, _)| name.eq_ignore_ascii_case(TRACEPARENT.as_bytes()))?;
-    TraceContext::parse(value?).filter(TraceContext::is_sampled)
+/// The trace of a record, if its first `traceparent` is sampled.
+fn sampled_context<'a, H>(key: Option<&'a [u8]>, headers: impl Fn() -> H) -> Option<MessageTrace>
+where
+    H: Iterator<Item = (&'a [u8], Option<&'a [u8]>)>,
+{
+    let (_, value) = headers().find(|(name, _)| name.eq_ignore_ascii_case(TRACEPARENT.as_bytes()))?;
+    let context = TraceContext::parse_sampled(value?)?;
+    let fields = std::iter::once((KAFKA_KEY.as_bytes(), key)).chain(headers());
+    Some(MessageTrace::of_fields(
+        context,
+        fields.map(|(name, value)| (name, value.unwrap_or_default())),
+    ))
 }
 
 /// The sampled records of a batch.
 #[derive(Default)]
 pub(crate) struct SampledRecords {
     /// Each sampled record's index in the batch, trace context and value size.
-    records: Vec<(u32, TraceContext, usize)>,
+    records: Vec<(u32, MessageTrace, usize)>,
     omitted: u64,
 }
 
 impl SampledRecords {
     pub(crate) fn inspect(&mut self, index: u32, record: &wire_kafka::Record<'_>) {
-        match sampled_context(record.headers().map(|header| (header.name, header.value))) {
+        match sampled_context(record.key, || {
+            record.headers().map(|header| (header.name, header.value))
+        }) {
             Some(context) if self.records.len() < MAX_SAMPLED_RECORDS => {
                 self.records
                     .push((index, context, record.value.map_or(0, <[u8]>::len)));
@@ -100,14 +111,14 @@ impl TracedBatch {
     }
 
     /// Emits the receive spans. Returns each sampled record's index, with the parent context for its commit span.
-    fn receive(&self, client: Client<'_>) -> Vec<(u32, TraceContext)> {
+    fn receive(&self, client: Client<'_>) -> Vec<(u32, MessageTrace)> {
         DropReason::FanOut.report(self.sampled.omitted);
-        let receive = |&(index, context, bytes): &(u32, TraceContext, usize)| {
-            let mut span = client.describe(self.stream.span(Operation::Receive, context, 0)?);
-            if client.root == Some(context.span) {
+        let receive = |&(index, ref trace, bytes): &(u32, MessageTrace, usize)| {
+            let mut span = client.describe(self.stream.span(Operation::Receive, trace, 0)?);
+            if client.root == Some(trace.context.span) {
                 span = span.into_root();
             }
-            let parent = span.context();
+            let parent = span.as_parent();
             span.since(self.received_ns)
                 .number(Number::BodySize, bytes as u64)
                 .finish();
@@ -121,7 +132,7 @@ impl TracedBatch {
             return;
         }
         for (_, parent) in self.receive(client) {
-            if let Some(span) = self.stream.span(Operation::Commit, parent, 0) {
+            if let Some(span) = self.stream.span(Operation::Commit, &parent, 0) {
                 span.error(&format!("kafka_{}", refusal.error.0)).finish();
             }
         }
@@ -149,7 +160,7 @@ impl TracedBatch {
                     seq: (last.seq + 1 + u64::from(index)).saturating_sub(count),
                     ..*last
                 });
-                stream.trace_commit(parent, started_ns, result);
+                stream.trace_commit(&parent, started_ns, result);
             }
             outcome
         });
@@ -170,7 +181,7 @@ pub struct SampledDelivery {
     stream: StreamRef,
     seq: u64,
     stored_ns: u64,
-    context: TraceContext,
+    context: MessageTrace,
 }
 
 impl SampledDelivery {
@@ -235,7 +246,7 @@ impl Scope<'_> {
         match &record.content {
             RecordContent::Message { headers, payload, .. } => SampledRecords {
                 records: Vec::from_iter(
-                    TraceContext::sampled(headers).map(|context| (0, context, payload.len())),
+                    MessageTrace::sampled(headers).map(|context| (0, context, payload.len())),
                 ),
                 omitted: 0,
             },
@@ -254,9 +265,11 @@ impl Scope<'_> {
             return Vec::new();
         };
         let mut sampled = found.records.iter().filter_map(|record| {
-            let headers = record.headers.iter();
+            let headers = || record.headers.iter();
             Some(SampledDelivery {
-                context: sampled_context(headers.map(|header| (&header.name[..], header.value.as_deref())))?,
+                context: sampled_context(record.key.as_deref(), || {
+                    headers().map(|header| (&header.name[..], header.value.as_deref()))
+                })?,
                 stream: stream.clone(),
                 seq: record.offset as u64 + 1,
                 // Use the record's timestamp, because only the partition's leader knows the commit time.
@@ -272,27 +285,35 @@ impl Scope<'_> {
     /// Makes the span of a delivery to this scope's client. `group` is empty if it is unknown.
     pub fn trace_delivery(&self, delivery: &SampledDelivery, group: &str) {
         let SampledDelivery { stream, seq, .. } = delivery;
-        if let Some(span) = stream.delivery_span(delivery.context, *seq, delivery.stored_ns) {
+        if let Some(span) = stream.delivery_span(&delivery.context, *seq, delivery.stored_ns) {
             let key = self.client.key(stream.id(), *seq);
-            self.store.traced_fetches.lock().insert(key, span.context());
+            self.store.traced_fetches.lock().insert(key, span.as_parent());
             self.client
                 .describe(span)
                 .text(Text::ConsumerGroup, group)
                 .finish();
         }
     }
+}
 
-    /// Makes an acknowledgement span for each record below a committed offset that this node has delivered to the client.
-    pub(crate) fn trace_offset_commit(&self, group: &str, partition: StreamId, offset: i64, started_ns: u64) {
-        let (Some(stream), Ok(last_seq)) = (self.store.streams.by_id(partition), u64::try_from(offset))
-        else {
-            return;
+/// Makes an acknowledgement span for each record below a committed offset that this node has delivered to the client.
+pub(crate) fn trace_offset_commit(store: &Topics, commit: &TraceCommitRequest) {
+    let client = Client {
+        protocol: &commit.protocol,
+        id: &commit.client_id,
+        ..Client::default()
+    };
+    let started_ns = telemetry::now().saturating_sub(commit.duration_ns);
+    for (&partition, &offset) in &commit.offsets {
+        let partition = StreamId(partition);
+        let (Some(stream), Ok(last_seq)) = (store.streams.by_id(partition), u64::try_from(offset)) else {
+            continue;
         };
-        let keys = self.client.key(partition, 0)..=self.client.key(partition, last_seq);
-        let settled = self.store.traced_fetches.lock().take(keys);
+        let keys = client.key(partition, 0)..=client.key(partition, last_seq);
+        let settled = store.traced_fetches.lock().take(keys);
         for ((_, _, seq), delivery) in settled {
-            if let Some(span) = stream.span(Operation::Ack, delivery, seq) {
-                let span = self.client.describe(span).text(Text::ConsumerGroup, group);
+            if let Some(span) = stream.span(Operation::Ack, &delivery, seq) {
+                let span = client.describe(span).text(Text::ConsumerGroup, &commit.group);
                 span.since(started_ns).finish();
             }
         }

@@ -72,13 +72,16 @@ impl ConsumerEngine {
     /// Processes the state machine's changes since the last call.
     pub(crate) fn process_changes(&mut self) {
         let machine = Arc::clone(&self.parts.machine);
+        let mut losses = Vec::new();
         let changed = machine.with(|view| {
             self.parts.registry.record_usage(view);
+            losses = view.take_losses(true);
             view.take_changes(|id, stream| {
                 let current = stream.map(|(stream, change)| (StreamStatus::new(stream, &change), change));
                 (id, current)
             })
         });
+        self.trace_losses(losses);
         for (stream, current) in changed {
             match current {
                 Some((status, change)) => self.on_stream_changed(stream, change, &status),

@@ -12,7 +12,7 @@ use mainstem_storage::StorageError;
 use super::consumer::Consumer;
 use super::picks::{Pick, count_undelivered};
 use crate::dead_letters::{DeadLetterCause, QueuePolicy};
-use crate::machine::{Padding, View};
+use crate::machine::{Loss, Padding, View};
 use crate::trusted_time::TrustedClock;
 use crate::types::{Ack, AckKind};
 
@@ -56,6 +56,8 @@ pub(super) struct DeadLetterState {
     pub(super) last_use: (u64, bool),
     /// Dead messages per cause since the last report.
     pub(super) death_counts: Vec<(DeadLetterCause, u64)>,
+    /// The ready messages that were dropped in this turn, while tracing is on.
+    pub(super) losses: Vec<Loss>,
 }
 
 /// A dead message that awaits dead-lettering.
@@ -421,6 +423,15 @@ impl Consumer {
             .dead_letters
             .as_ref()
             .is_some_and(|dead| dead.policy.has_dead_letter_target);
+        if !keeps && let Some(dead) = &mut self.dead_letters {
+            let loss = Loss {
+                stream: self.key.0,
+                position: pick.position,
+                reason: cause.reason(),
+                consumer: None,
+            };
+            loss.add_to(&mut dead.losses);
+        }
         if !pick.is_new {
             return self.discard_pending(seq, cause, None);
         }

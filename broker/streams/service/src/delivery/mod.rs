@@ -16,6 +16,7 @@ mod delayed_retry;
 mod info;
 mod input;
 mod jobs;
+mod losses;
 mod moves;
 mod owners;
 mod peek;
@@ -128,6 +129,7 @@ pub(crate) struct ConsumerEngine {
     /// Round-robin queue of consumers that may have messages to deliver.
     ready: VecDeque<ConsumerKey>,
     reads: DiskReads,
+    losses: losses::UntracedLosses,
     deadline_rounds: deadlines::DeadlineRounds,
     /// Proposes the steps of the group's jobs, while it has any.
     jobs: Option<futures_util::future::BoxFuture<'static, ()>>,
@@ -157,6 +159,7 @@ impl ConsumerEngine {
             leaving_streams: HashSet::new(),
             ready: VecDeque::new(),
             reads: DiskReads::default(),
+            losses: losses::UntracedLosses::default(),
             deadline_rounds: deadlines::DeadlineRounds::default(),
             jobs: None,
             time: time::GroupTime::new(),

@@ -40,6 +40,9 @@ impl ConsumerEngine {
                 self.deliver(key, read);
             }
         }
+        if mainstem_core::telemetry::is_enabled() {
+            self.trace_dropped(key);
+        }
         self.arm_timer(key);
     }
 

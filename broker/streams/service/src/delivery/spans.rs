@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use mainstem_core::telemetry::{DropReason, Number, Operation, SpanBuilder, Text, TraceContext};
+use mainstem_core::telemetry::{DropReason, MessageTrace, Number, Operation, SpanBuilder, Text};
 
 use super::ConsumerEngine;
 use super::consumer::Consumer;
@@ -19,7 +19,7 @@ use crate::types::{Ack, AckKind};
 const MAX_TRACED_DELIVERIES: usize = 4096;
 
 /// A consumer's unacknowledged sampled messages by sequence, each with its trace context and delivery count.
-pub(super) type TracedDeliveries = BTreeMap<u64, (TraceContext, u64)>;
+pub(super) type TracedDeliveries = BTreeMap<u64, (MessageTrace, u64)>;
 
 impl Consumer {
     /// Remembers the sampled deliveries that a client will acknowledge.
@@ -28,7 +28,7 @@ impl Consumer {
             return;
         }
         for delivery in deliveries {
-            let Some(context) = TraceContext::sampled(delivery.headers) else {
+            let Some(context) = MessageTrace::sampled(delivery.headers) else {
                 continue;
             };
             self.traced
@@ -56,23 +56,23 @@ impl Consumer {
     }
 
     /// The context of the last delivery of a sampled message, if this leader made it.
-    pub(super) fn last_delivery(&self, seq: u64) -> Option<TraceContext> {
-        let &(context, count) = self.traced.get(&seq)?;
-        Some(self.delivery_context(context, seq, count))
+    pub(super) fn last_delivery(&self, seq: u64) -> Option<MessageTrace> {
+        let (context, count) = self.traced.get(&seq)?;
+        Some(self.delivery_context(context, seq, *count))
     }
 
     /// Emits the span of a message that has reached its delivery limit and has no dead-letter destination.
     pub(super) fn trace_exhausted(&mut self, seq: u64) {
-        if let Some(sampled) = self.traced.remove(&seq)
-            && let Some(span) = self.settling_span(Operation::DeadLetter, seq, sampled)
+        if let Some((context, count)) = self.traced.remove(&seq)
+            && let Some(span) = self.settling_span(Operation::DeadLetter, seq, &context, count)
         {
-            span.text(Text::Reason, DeadLetterCause::DeliveryLimit.reason())
+            span.lost(DeadLetterCause::DeliveryLimit.reason())
                 .text(Text::Outcome, "dropped")
                 .finish();
         }
     }
 
-    fn delivery_context(&self, context: TraceContext, seq: u64, count: u64) -> TraceContext {
+    fn delivery_context(&self, context: &MessageTrace, seq: u64, count: u64) -> MessageTrace {
         let commit = self.handle.stream().commit_context(context, seq);
         commit.delivery(self.handle.name(), count)
     }
@@ -81,10 +81,11 @@ impl Consumer {
         &self,
         operation: Operation,
         seq: u64,
-        (context, count): (TraceContext, u64),
+        context: &MessageTrace,
+        count: u64,
     ) -> Option<SpanBuilder> {
         let stream = self.handle.stream();
-        let span = stream.span(operation, self.delivery_context(context, seq, count), seq)?;
+        let span = stream.span(operation, &self.delivery_context(context, seq, count), seq)?;
         // Omit the consumer's name for queues and MQTT shared subscriptions, whose consumers are internal.
         let consumer = match stream.kind() {
             StreamKind::Plain | StreamKind::Partition => &**self.handle.name(),
@@ -118,7 +119,7 @@ impl ConsumerEngine {
         }
         let is_cumulative = consumer.config.ack_policy == AckPolicy::All && operation != Operation::Nack;
         let first = if is_cumulative { 0 } else { ack.stream_seq };
-        for (&seq, &(context, last_count)) in consumer.traced.range(first..=ack.stream_seq) {
+        for (&seq, &(ref context, last_count)) in consumer.traced.range(first..=ack.stream_seq) {
             let unacked = consumer.pending.get(seq).filter(|_| !consumer.is_dead(seq));
             if unacked.is_none_or(|unacked| operation == Operation::Nack && unacked.is_queued()) {
                 continue;
@@ -131,7 +132,7 @@ impl ConsumerEngine {
             } else {
                 (operation, last_count)
             };
-            if let Some(span) = consumer.settling_span(operation, seq, (context, count)) {
+            if let Some(span) = consumer.settling_span(operation, seq, context, count) {
                 span.finish();
             }
         }

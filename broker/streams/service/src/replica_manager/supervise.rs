@@ -127,6 +127,7 @@ async fn run_as_follower(replica: &Replica, registry: &Registry, forwarder: &Ack
         forwarder.drain(replica, registry);
         replica.machine.with(|view| {
             view.take_changes(|_, _| ());
+            view.take_losses(false);
             registry.record_usage(view);
         });
         if replica.inbox.is_closed() {

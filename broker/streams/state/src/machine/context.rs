@@ -13,6 +13,7 @@ use super::damage::IndexedSubjects;
 use super::erasure;
 use super::jobs::Jobs;
 use super::live_bytes::LiveBytes;
+use super::losses::Loss;
 use super::rows::Rows;
 use super::usage::UsageTracker;
 use super::wildcard_condition::Searches;
@@ -26,6 +27,9 @@ pub(crate) struct Context {
     pub(super) jobs: Jobs,
     pub(super) searches: Searches,
     pub(crate) changed: Changed,
+    pub(super) losses: Vec<Loss>,
+    /// Whether this node leads the group, and so takes `losses`.
+    pub(super) notes_losses: bool,
     /// Estimated checkpoint size of the changes to streams and subjects.
     pub(crate) changed_bytes: usize,
     /// Whether the group has had a counter stream since it was opened.
@@ -79,6 +83,8 @@ impl Context {
             live: LiveBytes::default(),
             usage: UsageTracker::default(),
             changed: Changed::new(),
+            losses: Vec::new(),
+            notes_losses: false,
             changed_bytes: 0,
             has_counters: false,
             stale_entry: None,

@@ -61,7 +61,7 @@ impl StreamState {
             if !budget.spend() {
                 return Ok(false);
             }
-            self.remove_first(cx)?;
+            self.remove_first(cx, None)?;
         }
         Ok(true)
     }
@@ -99,6 +99,9 @@ impl StreamState {
         {
             if !budget.spend() {
                 return Ok(false);
+            }
+            if summary.count > limit_or_unlimited(self.config.max_msgs_per_subject) {
+                self.note_replacement(cx, summary.first_seq);
             }
             self.remove_of_subject(cx, summary.first_seq, subject)?;
         }

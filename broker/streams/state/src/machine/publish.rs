@@ -1,11 +1,13 @@
 //! Applies publishes: checks their conditions and limits, and indexes their messages.
 
 use bytes::Bytes;
+use mainstem_core::telemetry::TraceContext;
 use mainstem_record::Record;
 use mainstem_storage::StorageError;
 
 use super::context::Context;
 use super::jobs::Budget;
+use super::losses::Loss;
 use super::remove::limit_or_unlimited;
 use super::stream::StreamState;
 use super::subjects::PushResult;
@@ -366,6 +368,7 @@ impl StreamState {
             // Fast path: usually the subject's only previous message is replaced, and its position is already known.
             let mut count = pushed.count;
             if let Some(replaced) = pushed.replaced {
+                self.note_replacement(cx, replaced.seq);
                 self.remove_known(cx, &replaced, message.subject)?;
                 count -= 1;
             }
@@ -520,6 +523,21 @@ impl StreamState {
         self.state_changed = true;
         let seq = self.last_seq;
         self.record_msg_id(cx, slot, conditions, seq);
+        if cx.traces_losses() && TraceContext::sampled(message.headers).is_some() {
+            let position = Position {
+                seq,
+                index: slot.index,
+                ordinal: slot.ordinal,
+                ..Position::default()
+            };
+            let loss = Loss {
+                stream: self.id,
+                position,
+                reason: "no_interest",
+                consumer: None,
+            };
+            loss.add_to(&mut cx.losses);
+        }
         self.roll_up_for(cx, conditions, message.subject, seq, 0)
     }
 

@@ -5,6 +5,7 @@ use std::ops::ControlFlow;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use mainstem_core::telemetry::reason;
 use mainstem_storage::StorageError;
 
 use super::context::Context;
@@ -210,9 +211,18 @@ impl StreamState {
         })
     }
 
-    /// Removes the first message.
-    pub(super) fn remove_first(&mut self, cx: &mut Context) -> Result<(), StorageError> {
+    /// Removes the first message. It is traced as lost for the reason `loss`, or else if the stream exceeds its limits.
+    pub(super) fn remove_first(
+        &mut self,
+        cx: &mut Context,
+        loss: Option<&'static str>,
+    ) -> Result<(), StorageError> {
         self.load_deletions_near(&cx.rows, self.first_seq)?;
+        if let Some(reason) = loss {
+            self.note_loss(cx, self.first_seq, reason);
+        } else if cx.traces_losses() && !self.is_within_limits() {
+            self.note_loss(cx, self.first_seq, reason::MAX_LENGTH);
+        }
         if self.remove(cx, self.first_seq)? {
             Ok(())
         } else {
@@ -238,7 +248,7 @@ impl StreamState {
 
     /// Removes the oldest messages while the stream exceeds its limits, up to the per-command limit.
     pub(super) fn enforce_limits(&mut self, cx: &mut Context) -> Result<Removal, StorageError> {
-        self.remove_while(cx, MAX_MESSAGES_PER_COMMAND, |stream, _| {
+        self.remove_while(cx, MAX_MESSAGES_PER_COMMAND, None, |stream, _| {
             Ok(!stream.is_within_limits())
         })
     }
@@ -272,11 +282,12 @@ impl StreamState {
         Ok(())
     }
 
-    /// Removes the first message while `should_remove` holds, at most `max` times.
+    /// Removes the first message while `should_remove` holds, at most `max` times. `loss` is as in [`Self::remove_first`].
     fn remove_while(
         &mut self,
         cx: &mut Context,
         max: u64,
+        loss: Option<&'static str>,
         mut should_remove: impl FnMut(&mut Self, &Context) -> Result<bool, StorageError>,
     ) -> Result<Removal, StorageError> {
         let mut removed = 0;
@@ -287,7 +298,7 @@ impl StreamState {
                     is_complete: false,
                 });
             }
-            self.remove_first(cx)?;
+            self.remove_first(cx, loss)?;
             removed += 1;
         }
         Ok(Removal::complete(removed))
@@ -309,6 +320,7 @@ impl StreamState {
             if count <= max {
                 break;
             }
+            self.note_replacement(cx, first);
             if first == last.seq {
                 self.remove_known(cx, &last, subject)?;
             } else {
@@ -357,7 +369,7 @@ impl StreamState {
         } else {
             MAX_MESSAGES_PER_COMMAND
         };
-        let removal = self.remove_while(cx, max, |stream, cx| {
+        let removal = self.remove_while(cx, max, Some(reason::EXPIRED), |stream, cx| {
             match stream.position(&cx.rows, stream.first_seq)? {
                 Some(position) => Ok(position.timestamp_ns < before_ns),
                 None => Err(cx.missing_from_index(stream.id, stream.first_seq)),
@@ -400,7 +412,7 @@ impl StreamState {
             return self.remove_all(cx, below_seq - 1).map(Removal::complete);
         }
         if below_seq > 0 {
-            let removal = self.remove_while(cx, MAX_MESSAGES_PER_COMMAND, |stream, _| {
+            let removal = self.remove_while(cx, MAX_MESSAGES_PER_COMMAND, None, |stream, _| {
                 Ok(stream.first_seq < below_seq)
             })?;
             self.advance_start(below_seq.min(self.first_seq));
@@ -408,7 +420,9 @@ impl StreamState {
         }
         match keep {
             0 => self.remove_all(cx, self.last_seq).map(Removal::complete),
-            _ => self.remove_while(cx, MAX_MESSAGES_PER_COMMAND, |stream, _| Ok(stream.msgs > keep)),
+            _ => self.remove_while(cx, MAX_MESSAGES_PER_COMMAND, None, |stream, _| {
+                Ok(stream.msgs > keep)
+            }),
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use mainstem_core::telemetry::reason;
 use mainstem_record::{Record, headers};
 use mainstem_storage::StorageError;
 
@@ -205,6 +206,7 @@ impl StreamState {
         let subject = self.subject_at(cx, position)?;
         let summary = self.subjects.summary(&cx.rows, self.id, &subject)?;
         let is_last = summary.is_some_and(|summary| summary.count == 1);
+        self.note_loss(cx, position.seq, reason::EXPIRED);
         let Some((record, marker)) = marker else {
             return self.remove_known(cx, position, &subject);
         };

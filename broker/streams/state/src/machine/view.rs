@@ -97,7 +97,7 @@ impl View {
     }
 
     pub(super) fn is_changed(&self) -> bool {
-        !self.cx.changed.is_empty() || self.cx.usage.is_changed()
+        !self.cx.changed.is_empty() || !self.cx.losses.is_empty() || self.cx.usage.is_changed()
     }
 
     /// Takes the changes in account usage since the last call.
