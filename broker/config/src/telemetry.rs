@@ -4,7 +4,7 @@
 //! source has set, and a bad one is a warning.
 
 use mainstem_otlp::Plan;
-use mainstem_otlp::config::Signal;
+use mainstem_otlp::config::{Protocol, Signal, TelemetryConfig, TlsFiles};
 use percent_encoding::percent_decode_str;
 
 use crate::key_table::telemetry::ATTRIBUTE;
@@ -14,6 +14,8 @@ use crate::variables::Variables;
 
 pub const VARIABLE_PREFIX: &str = "OTEL_";
 const RESOURCE_ATTRIBUTES: &str = "OTEL_RESOURCE_ATTRIBUTES";
+const ALWAYS_OFF: &str = "always_off";
+const SIGNALS: [Signal; 2] = [Signal::Traces, Signal::Metrics];
 
 /// How an environment variable's value is converted to the value of its configuration key.
 #[derive(Clone, Copy)]
@@ -29,28 +31,17 @@ enum Form {
     Enables,
     /// The variable is a list of exporters, and turns the configuration key on if it includes `otlp`.
     Exporters,
+    /// The variable names a sampler. `always_off` turns the configuration key off, and no other is supported.
+    Sampler,
 }
 
 /// Maps each environment variable, without `OTEL_`, to its key in `telemetry`. A later row overrides an earlier one.
 const VARIABLES: &[(&str, &str, Form)] = &[
     ("SDK_DISABLED", "enabled", Form::Disables),
     ("SERVICE_NAME", "service_name", Form::Same),
-    ("EXPORTER_OTLP_ENDPOINT", "endpoint", Form::Url),
-    ("EXPORTER_OTLP_PROTOCOL", "protocol", Form::Word),
-    ("EXPORTER_OTLP_HEADERS", "headers", Form::Same),
-    ("EXPORTER_OTLP_COMPRESSION", "compression", Form::Word),
-    ("EXPORTER_OTLP_TIMEOUT", "timeout", Form::Milliseconds),
-    ("EXPORTER_OTLP_CERTIFICATE", "tls.ca_file", Form::Same),
-    ("EXPORTER_OTLP_CLIENT_CERTIFICATE", "tls.cert_file", Form::Same),
-    ("EXPORTER_OTLP_CLIENT_KEY", "tls.key_file", Form::Same),
-    ("EXPORTER_OTLP_TRACES_ENDPOINT", "traces.endpoint", Form::Url),
-    ("EXPORTER_OTLP_TRACES_PROTOCOL", "traces.protocol", Form::Word),
-    ("EXPORTER_OTLP_TRACES_HEADERS", "traces.headers", Form::Same),
-    ("EXPORTER_OTLP_METRICS_ENDPOINT", "metrics.endpoint", Form::Url),
     ("EXPORTER_OTLP_METRICS_ENDPOINT", "metrics.enabled", Form::Enables),
-    ("EXPORTER_OTLP_METRICS_PROTOCOL", "metrics.protocol", Form::Word),
-    ("EXPORTER_OTLP_METRICS_HEADERS", "metrics.headers", Form::Same),
     ("TRACES_EXPORTER", "traces.enabled", Form::Exporters),
+    ("TRACES_SAMPLER", "traces.enabled", Form::Sampler),
     ("METRICS_EXPORTER", "metrics.enabled", Form::Exporters),
     ("BSP_SCHEDULE_DELAY", "traces.batch_delay", Form::Milliseconds),
     ("BSP_EXPORT_TIMEOUT", "retry_timeout", Form::Milliseconds),
@@ -59,9 +50,81 @@ const VARIABLES: &[(&str, &str, Form)] = &[
     ("METRIC_EXPORT_INTERVAL", "metrics.interval", Form::Milliseconds),
 ];
 
+/// Maps each exporter option to its key. An option has a variable and a key for all signals, and another pair for each signal.
+const EXPORTER_OPTIONS: &[(&str, &str, Form)] = &[
+    ("ENDPOINT", "endpoint", Form::Url),
+    ("PROTOCOL", "protocol", Form::Word),
+    ("HEADERS", "headers", Form::Same),
+    ("COMPRESSION", "compression", Form::Word),
+    ("TIMEOUT", "timeout", Form::Milliseconds),
+    ("CERTIFICATE", "tls.ca_file", Form::Same),
+    ("CLIENT_CERTIFICATE", "tls.cert_file", Form::Same),
+    ("CLIENT_KEY", "tls.key_file", Form::Same),
+];
+/// The exporter option that has no key: it chooses the scheme of an endpoint that lacks one.
+const INSECURE: &str = "INSECURE";
+
+/// An environment variable that stands for a key.
+struct Variable {
+    name: String,
+    /// The key in `telemetry`, or in the section of `signal`.
+    setting: &'static str,
+    signal: Option<Signal>,
+    form: Form,
+}
+
+impl Variable {
+    fn all() -> Vec<Self> {
+        let mut all = Vec::new();
+        all.extend(VARIABLES.iter().map(|&(name, setting, form)| Self {
+            name: format!("{VARIABLE_PREFIX}{name}"),
+            setting,
+            signal: None,
+            form,
+        }));
+        for signal in [None, Some(Signal::Traces), Some(Signal::Metrics)] {
+            all.extend(EXPORTER_OPTIONS.iter().map(|&(option, setting, form)| Self {
+                name: exporter_variable(signal, option),
+                setting,
+                signal,
+                form,
+            }));
+        }
+        all
+    }
+
+    fn key(&self) -> String {
+        match self.signal {
+            Some(signal) => format!("telemetry.{}.{}", signal.name(), self.setting),
+            None => format!("telemetry.{}", self.setting),
+        }
+    }
+
+    /// Whether another configuration source has set the variable's key, or the setting for all signals that it would override.
+    fn is_taken(&self, report: &Report) -> bool {
+        report.is_given(&self.key())
+            || report.is_given(&format!("telemetry.{}", self.setting))
+            || (self.setting == "headers" && report.is_given("telemetry.headers_file"))
+    }
+}
+
+/// The name of an exporter option's variable, for one signal or for all.
+fn exporter_variable(signal: Option<Signal>, option: &str) -> String {
+    match signal {
+        Some(signal) => format!(
+            "OTEL_EXPORTER_OTLP_{}_{option}",
+            signal.name().to_ascii_uppercase()
+        ),
+        None => format!("OTEL_EXPORTER_OTLP_{option}"),
+    }
+}
+
 /// Applies the `OTEL_*` variables, and validates the result. `report` records the keys that other sources have set.
 pub fn resolve(environment: &[(String, String)], options: &mut Options, report: &mut Report) {
     read_variables(environment, options, report);
+    if !report.is_given("telemetry.endpoint") {
+        apply_signal_schemes(environment, &mut options.telemetry);
+    }
     add_resource_attributes(environment, options);
     if let Err(error) = Plan::load(&options.telemetry) {
         if report.is_given("telemetry") {
@@ -81,43 +144,62 @@ fn value<'a>(environment: &'a [(String, String)], name: &str) -> Option<&'a str>
     Some(value.trim()).filter(|value| !value.is_empty())
 }
 
-/// Whether another configuration source has set `key`, or the setting for all signals that `key` would override.
-fn is_taken(key: &str, report: &Report) -> bool {
-    let is_given = |key: &str| report.is_given(&format!("telemetry.{key}"));
-    match key.rsplit('.').next() {
-        _ if is_given(key) => true,
-        Some("headers") => is_given("headers") || is_given("headers_file"),
-        Some(shared @ ("endpoint" | "protocol")) => is_given(shared),
-        _ => false,
+/// Adds to an endpoint without a scheme the one that the `INSECURE` variables choose.
+fn with_scheme(environment: &[(String, String)], signal: Option<Signal>, endpoint: &str) -> String {
+    if endpoint.contains("://") {
+        return endpoint.to_owned();
+    }
+    let is_insecure = [signal, None]
+        .into_iter()
+        .find_map(|signal| value(environment, &exporter_variable(signal, INSECURE)))
+        .is_some_and(|text| text.eq_ignore_ascii_case("true"));
+    format!("{}://{endpoint}", if is_insecure { "http" } else { "https" })
+}
+
+/// Gives a signal its own endpoint if its `INSECURE` variable chooses another scheme for the shared endpoint.
+fn apply_signal_schemes(environment: &[(String, String)], config: &mut TelemetryConfig) {
+    let (Some(text), Some(shared)) = (
+        value(environment, &exporter_variable(None, "ENDPOINT")),
+        &config.endpoint,
+    ) else {
+        return;
+    };
+    for (signal, own) in SIGNALS.into_iter().zip([&mut config.traces, &mut config.metrics]) {
+        let endpoint = with_scheme(environment, Some(signal), text);
+        if own.endpoint.is_none() && !text.contains("://") && endpoint != *shared {
+            own.endpoint = Some(match own.protocol.unwrap_or(config.protocol) {
+                Protocol::Grpc => endpoint,
+                Protocol::Http => signal.http_url(&endpoint),
+            });
+        }
     }
 }
 
 fn read_variables(environment: &[(String, String)], options: &mut Options, report: &Report) {
-    let is_insecure = value(environment, "OTEL_EXPORTER_OTLP_INSECURE")
-        .is_some_and(|text| text.eq_ignore_ascii_case("true"));
-    for (name, key, form) in VARIABLES {
-        let name = format!("{VARIABLE_PREFIX}{name}");
-        let Some(text) = value(environment, &name).filter(|_| !is_taken(key, report)) else {
+    for variable in Variable::all() {
+        let Some(text) = value(environment, &variable.name) else {
             continue;
         };
+        if variable.is_taken(report) {
+            continue;
+        }
         let lowercase = text.to_ascii_lowercase();
-        let text = match form {
-            Form::Url if !text.contains("://") => {
-                format!("{}://{text}", if is_insecure { "http" } else { "https" })
-            }
-            Form::Same | Form::Url => text.to_owned(),
+        let text = match variable.form {
+            Form::Url => with_scheme(environment, variable.signal, text),
+            Form::Same => text.to_owned(),
             Form::Word => lowercase,
             Form::Milliseconds => format!("{text}ms"),
             Form::Disables => (lowercase != "true").to_string(),
             Form::Enables => true.to_string(),
             Form::Exporters => lowercase.split(',').any(|name| name.trim() == "otlp").to_string(),
+            Form::Sampler if lowercase == ALWAYS_OFF => false.to_string(),
+            Form::Sampler => continue,
         };
         let mut problems = Report::default();
-        let key = format!("telemetry.{key}");
         crate::set_key(
-            &key,
+            &variable.key(),
             &text,
-            Origin::Environment(name),
+            Origin::Environment(variable.name),
             &mut Variables::new(environment),
             options,
             &mut problems,
@@ -160,7 +242,7 @@ fn add_resource_attributes(environment: &[(String, String)], options: &mut Optio
 /// Warns of settings that have no effect.
 fn add_warnings(environment: &[(String, String)], options: &mut Options, report: &Report) {
     let config = &options.telemetry;
-    let endpoints = [Signal::Traces, Signal::Metrics].map(|signal| config.endpoint_of(signal));
+    let endpoints = SIGNALS.map(|signal| config.endpoint_of(signal));
     let mut warn = |is_due: bool, text: &str| options.warnings.extend(is_due.then(|| text.to_owned()));
     warn(
         config.metrics.endpoint.is_some()
@@ -176,6 +258,18 @@ fn add_warnings(environment: &[(String, String)], options: &mut Options, report:
         config.tls != Default::default() && endpoints.iter().flatten().all(|url| url.starts_with("http://")),
         "telemetry.tls has no effect, because the endpoint starts with http://",
     );
+    for signal in SIGNALS {
+        warn(
+            config.signal(signal).tls != TlsFiles::default()
+                && config
+                    .endpoint_of(signal)
+                    .is_some_and(|url| url.starts_with("http://")),
+            &format!(
+                "telemetry.{}.tls has no effect, because the endpoint starts with http://",
+                signal.name()
+            ),
+        );
+    }
     for subject in config.trace_settings.rules.iter().map(|rule| &rule.subject) {
         warn(
             subject.split('/').any(|level| matches!(level, "#" | "+")),
@@ -183,6 +277,22 @@ fn add_warnings(environment: &[(String, String)], options: &mut Options, report:
                 "telemetry.traces.sample: {subject:?} looks like an MQTT filter, but a rule takes a subject such as \"sensors.>\""
             ),
         );
+    }
+    warn(
+        value(environment, "OTEL_TRACES_SAMPLER").is_some_and(|name| !name.eq_ignore_ascii_case(ALWAYS_OFF)),
+        "OTEL_TRACES_SAMPLER is ignored unless it is always_off; use telemetry.traces.sample",
+    );
+    let mut known: Vec<_> = Variable::all()
+        .into_iter()
+        .map(|variable| variable.name)
+        .collect();
+    for signal in [None, Some(Signal::Traces), Some(Signal::Metrics)] {
+        let name = exporter_variable(signal, INSECURE);
+        warn(
+            value(environment, &name).is_some_and(|text| text.to_ascii_lowercase().parse::<bool>().is_err()),
+            &format!("{name} is neither true nor false, and counts as false"),
+        );
+        known.push(name);
     }
     for (name, _) in environment {
         let own = name.strip_prefix(VARIABLE_PREFIX).unwrap_or_default();
@@ -194,7 +304,7 @@ fn add_warnings(environment: &[(String, String)], options: &mut Options, report:
         .iter()
         .any(|prefix| own.starts_with(prefix));
         warn(
-            matters && VARIABLES.iter().all(|(known, ..)| *known != own),
+            matters && !known.contains(name),
             &format!("{name} is not supported and is ignored"),
         );
     }

@@ -1,7 +1,7 @@
 """An OTLP receiver of traces and metrics, over gRPC and HTTP, that prints what it gets as JSON lines.
 
-The first line has the ports. A line on stdin sets the mode: accept, stall, refuse, reject or partial.
-It exits when stdin ends.
+The first line has the ports. A line on stdin sets the mode: accept, discard, stall, refuse, throttle,
+reject or partial. It exits when stdin ends.
 """
 
 import argparse
@@ -18,6 +18,7 @@ from pathlib import Path
 
 import grpc
 from google.protobuf.json_format import MessageToDict
+from google.rpc import error_details_pb2, status_pb2
 from opentelemetry.proto.collector.metrics.v1 import metrics_service_pb2 as metrics_service
 from opentelemetry.proto.collector.trace.v1 import trace_service_pb2 as trace_service
 from opentelemetry.proto.trace.v1.trace_pb2 import Span, Status
@@ -25,13 +26,23 @@ from opentelemetry.proto.trace.v1.trace_pb2 import Span, Status
 # The HTTP and gRPC status of each mode. A client may retry after `refuse`, but not after `reject`.
 STATUS = {
     "accept": (200, grpc.StatusCode.OK),
+    "discard": (200, grpc.StatusCode.OK),
     "refuse": (503, grpc.StatusCode.UNAVAILABLE),
+    "throttle": (503, grpc.StatusCode.UNAVAILABLE),
     "reject": (400, grpc.StatusCode.INVALID_ARGUMENT),
     "partial": (200, grpc.StatusCode.OK),
 }
 PARTIAL = trace_service.ExportTraceServiceResponse(
     partial_success={"rejected_spans": 1, "error_message": "one too many"}
 ).SerializeToString()
+PAUSE_SECONDS = 3600
+throttled = status_pb2.Status(code=14)
+throttled.details.add().Pack(error_details_pb2.RetryInfo(retry_delay={"seconds": PAUSE_SECONDS}))
+BODIES = {
+    "partial": PARTIAL,
+    "reject": status_pb2.Status(code=3, message="the tenant is missing").SerializeToString(),
+    "throttle": throttled.SerializeToString(),
+}
 changed = threading.Condition()
 mode = "accept"
 
@@ -116,7 +127,7 @@ def export(signal, body, **details):
         changed.wait_for(lambda: mode != "stall")
         if mode == "accept":
             emit_items(request.FromString(body))
-        return *STATUS[mode], PARTIAL if mode == "partial" else b""
+        return *STATUS[mode], BODIES.get(mode, b"")
 
 
 class Http(BaseHTTPRequestHandler):
@@ -137,6 +148,8 @@ class Http(BaseHTTPRequestHandler):
         self.send_response(status)
         self.send_header("content-type", "application/x-protobuf")
         self.send_header("content-length", str(len(response)))
+        if response == BODIES["throttle"]:
+            self.send_header("retry-after", str(PAUSE_SECONDS))
         self.end_headers()
         self.wfile.write(response)
 
@@ -162,6 +175,9 @@ def export_grpc(signal, body, context):
     headers = {name: value for name, value in context.invocation_metadata() if isinstance(value, str)}
     _, code, response = export(signal, body, transport="grpc", headers=headers)
     context.set_code(code)
+    if response and code != grpc.StatusCode.OK:
+        context.set_details(status_pb2.Status.FromString(response).message)
+        context.set_trailing_metadata([("grpc-status-details-bin", response)])
     return response
 
 

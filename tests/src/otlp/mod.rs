@@ -21,10 +21,14 @@ use crate::process::{Process, Timed as _};
 #[derive(Clone, Copy, Debug)]
 pub enum Mode {
     Accept,
+    /// The receiver accepts requests, but does not record their spans or metrics.
+    Discard,
     /// The receiver leaves export requests unanswered until its mode changes.
     Stall,
     /// The receiver answers with HTTP 503 or gRPC `UNAVAILABLE`, which an exporter may retry.
     Refuse,
+    /// Like `Refuse`, but the receiver asks for a pause of an hour, with `Retry-After` or `RetryInfo`.
+    Throttle,
     /// The receiver answers with HTTP 400 or gRPC `INVALID_ARGUMENT`.
     Reject,
     /// The receiver answers with an OTLP partial success that rejects one span, and records no spans.

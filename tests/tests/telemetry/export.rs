@@ -196,6 +196,79 @@ async fn transient_failures_are_retried_and_rejections_are_counted() -> Result<(
 }
 
 #[tokio::test]
+async fn a_refusals_reason_is_logged_and_a_pause_holds_back_all_batches_until_a_reload() -> Result<()> {
+    let mut receiver = Receiver::start()?;
+    for (protocol, endpoint) in transports(&receiver) {
+        let keys = format!("protocol: {protocol}, retry_timeout: 400ms");
+        let server = watch::start_with_yaml(&yaml(&endpoint, &keys, ""))?;
+        // The third span would be exported if the broker sent it during the pause.
+        for (count, mode) in (1..).zip([Mode::Reject, Mode::Throttle, Mode::Accept]) {
+            receiver.set_mode(mode).await?;
+            publish(&server, count).await?;
+            until_metric(&server, &dropped("export_failed"), count).await?;
+        }
+        server.await_log("the tenant is missing")?;
+        reload(&server, &yaml(&endpoint, &keys, "batch_size: 1")).await?;
+        publish(&server, 4).await?;
+        until_metric(&server, EXPORTED, 1).await?;
+    }
+    receiver.await_spans(2, of_trace(4)).await?;
+    assert_eq!(receiver.requests().len(), 6);
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_largest_batch_fits_a_grpc_servers_default_limit() -> Result<()> {
+    const SPANS: u32 = 16_384;
+    let mut receiver = Receiver::start()?;
+    receiver.set_mode(Mode::Discard).await?;
+    let traces = format!("batch_delay: 1h, batch_size: {SPANS}, max_spans_per_second: 100000");
+    let endpoint = receiver.grpc_endpoint();
+    let server = watch::start_with_yaml(&format!(
+        "telemetry: {{endpoint: '{endpoint}', protocol: grpc, traces: {{{traces}}}}}"
+    ))?;
+    publish_as(&server, "", 1..SPANS + 1).await?;
+    until_metric(&server, EXPORTED, SPANS).await?;
+    until_metric(&server, "mainstem_spans_queued", 0).await?;
+    until("the batch arrives in several requests", async || {
+        Ok((receiver.requests().len() > 1).then_some(()))
+    })
+    .await
+}
+
+#[tokio::test]
+async fn each_signal_has_its_own_variables() -> Result<()> {
+    let authority = CertificateAuthority::new()?;
+    let [ca, cert, key] = ["ca.pem", "server.pem", "server.key"].map(|name| authority.path(name));
+    let secure = Receiver::start_tls(&cert, &key, Some(&ca))?;
+    let plain = Receiver::start()?;
+    let server = Launch::serve(&binaries::broker()?, "streams: {enabled: false}")?
+        .env("OTEL_BSP_SCHEDULE_DELAY", "10")
+        .env("OTEL_METRIC_EXPORT_INTERVAL", "200")
+        .env("OTEL_EXPORTER_OTLP_CERTIFICATE", "missing.pem")
+        .env(
+            "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT",
+            plain.grpc_endpoint().replace("http://", ""),
+        )
+        .env("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "grpc")
+        .env("OTEL_EXPORTER_OTLP_TRACES_INSECURE", "true")
+        .env(
+            "OTEL_EXPORTER_OTLP_METRICS_ENDPOINT",
+            secure.http_endpoint() + "/v1/metrics",
+        )
+        .env("OTEL_EXPORTER_OTLP_METRICS_COMPRESSION", "gzip")
+        .env("OTEL_EXPORTER_OTLP_METRICS_CERTIFICATE", &ca)
+        .env("OTEL_EXPORTER_OTLP_METRICS_CLIENT_CERTIFICATE", &cert)
+        .env("OTEL_EXPORTER_OTLP_METRICS_CLIENT_KEY", &key)
+        .start()?;
+    publish(&server, 1).await?;
+    plain.await_span(of_trace(1)).await?;
+    let request = secure.await_request(|_| true).await?;
+    assert_eq!(request["headers"]["content-encoding"], "gzip");
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_stalled_collector_delays_neither_messages_nor_shutdown() -> Result<()> {
     let mut receiver = Receiver::start()?;
     receiver.set_mode(Mode::Stall).await?;
@@ -266,6 +339,11 @@ async fn metrics_are_pushed_over_both_transports() -> Result<()> {
         assert!(
             gauge["type"] == "gauge" && gauge["value"].as_f64() > Some(0.0),
             "{gauge}"
+        );
+        let time = named("process_cpu_seconds_total").await?;
+        assert_eq!(
+            [&counter, &histogram, &gauge, &time].map(|point| &point["unit"]),
+            ["", "By", "By", "s"]
         );
     }
     receiver

@@ -134,11 +134,11 @@ macro_rules! empty_is_unset {
 
 /// Builds the [`Section`](crate::schema::Section) for a field that has nested keys: `section!(Options, log, LOG)`.
 macro_rules! section {
-    ($owner:ty, $field:ident, $keys:expr) => {
+    ($owner:ty, $($field:ident).+, $keys:expr) => {
         &$crate::schema::Section {
             keys: $keys,
-            get: |owner: &$owner| Some(owner.$field.clone()),
-            put: |owner, section| owner.$field = section,
+            get: |owner: &$owner| Some(owner.$($field).+.clone()),
+            put: |owner, section| owner.$($field).+ = section,
             fresh: Default::default,
         }
     };

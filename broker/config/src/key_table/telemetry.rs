@@ -1,13 +1,13 @@
 //! Configuration keys for exporting OpenTelemetry spans and metrics.
 
 use mainstem_core::telemetry::{Ratio, SamplingRule, TRACE_ID_PLACEHOLDER};
-use mainstem_otlp::config::{Protocol, TelemetryConfig, TlsFiles};
+use mainstem_otlp::config::{Compression, Protocol, TelemetryConfig, TlsFiles};
 
 use super::HOUR_MS;
 use super::fields::{FieldValue, at, section};
 use super::rules::{FILE, SUBJECT, TEXT, WORD, host_of_url};
 use crate::kind::{Kind, Rule, Value};
-use crate::schema::{Field, Key, KeyError, Records, Section};
+use crate::schema::{Key, KeyError, Records, Section};
 
 const ENDPOINT: Rule = Rule {
     allowed: "an https or http URL, without credentials, a query or a fragment",
@@ -30,6 +30,21 @@ pub const ATTRIBUTE: Rule = Rule {
 };
 
 const PROTOCOL: Kind = Kind::Choice(&["http/protobuf", "grpc"]);
+const COMPRESSION: Kind = Kind::Choice(&["none", "gzip"]);
+const TIMEOUT: Kind = Kind::Duration { min: 1, max: HOUR_MS };
+
+impl FieldValue for Compression {
+    fn load(&self) -> Value {
+        Value::Text(if *self == Self::Gzip { "gzip" } else { "none" }.to_owned())
+    }
+    fn store(&mut self, value: Value) {
+        *self = if value.as_text() == "gzip" {
+            Self::Gzip
+        } else {
+            Self::None
+        };
+    }
+}
 
 impl FieldValue for Protocol {
     fn load(&self) -> Value {
@@ -104,16 +119,13 @@ pub static TELEMETRY: &[Key<TelemetryConfig>] = &[
     ),
     Key::value(
         "compression",
-        Kind::Choice(&["none", "gzip"]),
-        Field {
-            get: |config: &TelemetryConfig| Value::Text(if config.gzip { "gzip" } else { "none" }.to_owned()),
-            set: |config: &mut TelemetryConfig, value: Value| config.gzip = value.as_text() == "gzip",
-        },
+        COMPRESSION,
+        at!(TelemetryConfig, compression),
         "Compression of requests.",
     ),
     Key::value(
         "timeout",
-        Kind::Duration { min: 1, max: HOUR_MS },
+        TIMEOUT,
         at!(TelemetryConfig, timeout),
         "Timeout of one request, including connecting.",
     ),
@@ -169,6 +181,30 @@ static TLS: &[Key<TlsFiles>] = &[
     ),
 ];
 
+static SIGNAL_TLS: &[Key<TlsFiles>] = &[
+    Key::optional(
+        "ca_file",
+        Kind::Text(FILE),
+        at!(TlsFiles, ca_file),
+        "telemetry.tls.ca_file",
+        "CA certificates for this signal only.",
+    ),
+    Key::optional(
+        "cert_file",
+        Kind::Text(FILE),
+        at!(TlsFiles, cert_file),
+        "telemetry.tls.cert_file",
+        "Client certificate chain for this signal only.",
+    ),
+    Key::optional(
+        "key_file",
+        Kind::Text(FILE),
+        at!(TlsFiles, key_file),
+        "telemetry.tls.key_file",
+        "Private key for this signal only.",
+    ),
+];
+
 /// Builds the configuration keys of a signal (traces or metrics): the keys common to both, followed by `$own`.
 macro_rules! signal_keys {
     ($signal:ident, $enabled:literal, $($own:expr,)*) => {
@@ -194,6 +230,25 @@ macro_rules! signal_keys {
                 at!(TelemetryConfig, $signal.headers),
                 "telemetry.headers and telemetry.headers_file",
                 "Headers for this signal only.",
+            ),
+            Key::optional(
+                "compression",
+                COMPRESSION,
+                at!(TelemetryConfig, $signal.compression),
+                "telemetry.compression",
+                "Compression for this signal only.",
+            ),
+            Key::optional(
+                "timeout",
+                TIMEOUT,
+                at!(TelemetryConfig, $signal.timeout),
+                "telemetry.timeout",
+                "Timeout for this signal only.",
+            ),
+            Key::tree(
+                "tls",
+                section!(TelemetryConfig, $signal.tls, SIGNAL_TLS),
+                "Certificates for this signal only.",
             ),
             $($own,)*
         ]

@@ -53,6 +53,46 @@ fn variables_select_the_signals() {
 }
 
 #[test]
+fn always_off_stops_only_spans() {
+    let variables = [
+        ENDPOINT,
+        ("OTEL_TRACES_SAMPLER", "ALWAYS_OFF"),
+        ("OTEL_TRACES_EXPORTER", "otlp"),
+        ("OTEL_METRICS_EXPORTER", "otlp"),
+    ];
+    assert_eq!(exported(&variables), [false, true]);
+    assert_eq!(with_variables("", &variables).warnings, [""; 0]);
+}
+
+#[test]
+fn a_signals_variable_overrides_the_shared_variable_but_not_the_shared_key() {
+    let variables = [
+        (ENDPOINT.0, "localhost:1"),
+        ("OTEL_EXPORTER_OTLP_TRACES_INSECURE", "true"),
+        ("OTEL_EXPORTER_OTLP_TIMEOUT", "250"),
+        ("OTEL_EXPORTER_OTLP_TRACES_TIMEOUT", "5"),
+    ];
+    let options = with_variables("", &variables);
+    assert_eq!(options.warnings, [""; 0]);
+    assert_eq!(
+        load(&effective_yaml(&options)).unwrap().telemetry,
+        options.telemetry
+    );
+    let config = options.telemetry;
+    assert_eq!(config.endpoint.unwrap(), "https://localhost:1");
+    assert_eq!(config.traces.endpoint.unwrap(), "http://localhost:1/v1/traces");
+    assert_eq!(config.traces.timeout, Some(Duration::from_millis(5)));
+    assert_eq!((config.metrics.endpoint, config.metrics.timeout), (None, None));
+
+    let config = with_variables(
+        "telemetry: {endpoint: 'http://localhost:2', timeout: 1s}",
+        &variables,
+    )
+    .telemetry;
+    assert_eq!((config.traces.endpoint, config.traces.timeout), (None, None));
+}
+
+#[test]
 fn keys_win_over_standard_variables() {
     let options = with_variables(
         "telemetry: {endpoint: 'http://localhost:3', resource_attributes: [a=key]}",
@@ -84,7 +124,13 @@ fn a_bad_standard_variable_is_a_warning_without_secrets() {
         (("OTEL_BSP_MAX_QUEUE_SIZE", "-1"), true),
         (("OTEL_RESOURCE_ATTRIBUTES", "a"), true),
         (("OTEL_SERVICE_NAME", "${NOT_SET}"), true),
-        (("OTEL_EXPORTER_OTLP_TRACES_TIMEOUT", "5"), true),
+        (("OTEL_EXPORTER_OTLP_TRACES_TIMEOUT", "soon"), true),
+        (("OTEL_EXPORTER_OTLP_TRACES_INSECURE", "yes"), true),
+        (
+            ("OTEL_EXPORTER_OTLP_METRICS_TEMPORALITY_PREFERENCE", "delta"),
+            true,
+        ),
+        (("OTEL_TRACES_SAMPLER", "traceidratio"), true),
         (
             ("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "http://u:s3cret@localhost"),
             true,
@@ -127,6 +173,10 @@ fn a_bad_key_is_an_error() {
         (
             "endpoint: 'https://localhost', tls: {ca_file: $DIR/missing.pem}",
             "telemetry.tls.ca_file",
+        ),
+        (
+            "endpoint: 'https://localhost', traces: {tls: {ca_file: $DIR/missing.pem}}",
+            "telemetry.traces.tls.ca_file",
         ),
         (
             "traces: {viewer_url: 'javascript:alert({trace_id})'}",

@@ -16,7 +16,7 @@ pub struct TelemetryConfig {
     pub headers: Option<String>,
     /// A file with more request headers, separated by commas or newlines.
     pub headers_file: Option<PathBuf>,
-    pub gzip: bool,
+    pub compression: Compression,
     /// Timeout for one export request.
     pub timeout: Duration,
     /// Total time allowed for exporting one batch, including retries.
@@ -41,6 +41,10 @@ pub struct SignalConfig {
     pub endpoint: Option<String>,
     pub protocol: Option<Protocol>,
     pub headers: Option<String>,
+    pub compression: Option<Compression>,
+    pub timeout: Option<Duration>,
+    /// The signal's certificates. Each file overrides the shared one separately.
+    pub tls: TlsFiles,
 }
 
 /// PEM files for `https` endpoints.
@@ -59,6 +63,14 @@ pub enum Protocol {
     Http,
 }
 
+/// The compression of export requests.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Compression {
+    #[default]
+    None,
+    Gzip,
+}
+
 /// A kind of telemetry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Signal {
@@ -74,10 +86,24 @@ impl Signal {
             Self::Metrics => "metrics",
         }
     }
+
+    /// The key of `setting` within `telemetry`: the signal's if `is_overridden`, and otherwise the shared one.
+    pub(crate) fn key(self, setting: &str, is_overridden: bool) -> String {
+        if is_overridden {
+            format!("{}.{setting}", self.name())
+        } else {
+            setting.to_owned()
+        }
+    }
+
+    /// The signal's HTTP URL at a collector that takes all signals.
+    pub fn http_url(self, endpoint: &str) -> String {
+        format!("{}/v1/{}", endpoint.trim_end_matches('/'), self.name())
+    }
 }
 
 impl TelemetryConfig {
-    pub(crate) fn signal(&self, signal: Signal) -> &SignalConfig {
+    pub fn signal(&self, signal: Signal) -> &SignalConfig {
         match signal {
             Signal::Traces => &self.traces,
             Signal::Metrics => &self.metrics,
@@ -93,13 +119,10 @@ impl TelemetryConfig {
 
     /// The header and TLS files, which a configuration reload reads again.
     pub fn files(&self) -> impl Iterator<Item = &Path> {
-        let TlsFiles {
-            ca_file,
-            cert_file,
-            key_file,
-        } = &self.tls;
-        [&self.headers_file, ca_file, cert_file, key_file]
+        [&self.tls, &self.traces.tls, &self.metrics.tls]
             .into_iter()
+            .flat_map(|tls| [&tls.ca_file, &tls.cert_file, &tls.key_file])
+            .chain([&self.headers_file])
             .filter_map(Option::as_deref)
     }
 }
@@ -112,7 +135,7 @@ impl Default for TelemetryConfig {
             protocol: Protocol::default(),
             headers: None,
             headers_file: None,
-            gzip: false,
+            compression: Compression::default(),
             timeout: Duration::from_secs(10),
             retry_timeout: Duration::from_secs(30),
             tls: TlsFiles::default(),

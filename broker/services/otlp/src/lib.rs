@@ -5,6 +5,8 @@
 
 pub mod config;
 mod counts;
+mod envelope;
+mod failure;
 mod link;
 mod metrics;
 mod plan;

@@ -11,11 +11,14 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::config::{Protocol, Signal};
+use crate::failure::Failure;
 use crate::plan::Plan;
-use crate::request::{self, Failure};
+use crate::request;
 use crate::resource::NodeInfo;
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
+/// The longest pause that a collector can ask for, so that one wrong response does not end the export.
+const MAX_PAUSE: Duration = Duration::from_secs(300);
 /// Minimum time between export warnings, separately for traces and for metrics.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -33,6 +36,8 @@ pub(crate) struct Link {
     orders: watch::Receiver<Orders>,
     /// The cached HTTP client, and the configuration that it was built from.
     client: Option<(Arc<Plan>, Client)>,
+    /// The end of the pause that the collector asked for. It also holds back later requests, until a reload or shutdown.
+    paused_until: Option<Instant>,
     warnings: LogThrottle,
     /// Whether an export failure was logged, and no recovery since.
     is_logged_as_failing: bool,
@@ -45,6 +50,7 @@ impl Link {
             node,
             orders,
             client: None,
+            paused_until: None,
             warnings: LogThrottle::default(),
             is_logged_as_failing: false,
         }
@@ -54,7 +60,10 @@ impl Link {
     pub(crate) fn orders(&mut self) -> Orders {
         let mut orders = self.orders.borrow_and_update().clone();
         orders.is_stopping |= self.orders.has_changed().is_err();
-        self.client.take_if(|(plan, _)| !Arc::ptr_eq(plan, &orders.plan));
+        let outdated = self.client.take_if(|(plan, _)| !Arc::ptr_eq(plan, &orders.plan));
+        if outdated.is_some() || orders.is_stopping {
+            self.paused_until = None;
+        }
         orders
     }
 
@@ -77,6 +86,16 @@ impl Link {
         let mut backoff = BACKOFF;
         loop {
             let orders = self.orders();
+            if let Some(until) = self.paused_until
+                && until > Instant::now()
+            {
+                if self.wait(sleep_until(until.min(deadline))).await && until > deadline {
+                    return Err(Failure::permanent(
+                        "the collector has asked for a pause".to_owned(),
+                    ));
+                }
+                continue;
+            }
             let failure = match self.attempt(&orders.plan, &message).await {
                 Ok(response) => {
                     if std::mem::take(&mut self.is_logged_as_failing) {
@@ -90,8 +109,9 @@ impl Link {
             let Some(least) = failure.retry_after.filter(|_| !orders.is_stopping) else {
                 return Err(failure);
             };
-            let retry_at = Instant::now() + least.max(jitter(backoff.next_delay()));
-            // Giving up early would send the next batch to a collector that has asked for a pause.
+            let paused_until = Instant::now() + least.min(MAX_PAUSE);
+            self.paused_until = Some(paused_until);
+            let retry_at = paused_until.max(Instant::now() + jitter(backoff.next_delay()));
             if self.wait(sleep_until(retry_at.min(deadline))).await && retry_at >= deadline {
                 return Err(failure);
             }
@@ -105,14 +125,15 @@ impl Link {
         let (_, client) = self
             .client
             .get_or_insert_with(|| (Arc::clone(plan), request::client(target)));
-        let sending = request::send(client, target, message, plan.config.gzip);
-        let outcome = timeout(plan.config.timeout, sending).await;
+        let sending = request::send(client, target, message);
+        let outcome = timeout(target.timeout, sending).await;
         outcome.unwrap_or_else(|_| {
             // After a timeout the connection may be dead, so the next attempt opens a new one.
             self.client = None;
-            Err(Failure::transient(
-                "no response within telemetry.timeout".to_owned(),
-            ))
+            let key = self
+                .signal
+                .key("timeout", plan.config.signal(self.signal).timeout.is_some());
+            Err(Failure::transient(format!("no response within telemetry.{key}")))
         })
     }
 
@@ -178,6 +199,15 @@ mod tests {
         let response = "HTTP/1.1 429 Busy\r\nretry-after: 3600\r\ncontent-length: 0\r\n\r\n";
         assert!(fail_with(response.to_owned()).await.cause.contains("429"));
         assert!(started.elapsed() >= RETRY_TIMEOUT);
+    }
+
+    #[tokio::test]
+    async fn an_error_keeps_its_status_if_its_body_is_oversized_or_never_arrives() {
+        for body in ["x".repeat(100_000), String::new()] {
+            let response = format!("HTTP/1.1 400 Bad Request\r\ncontent-length: 100000\r\n\r\n{body}");
+            let expected = Failure::permanent("HTTP status 400 Bad Request".to_owned());
+            assert_eq!(fail_with(response).await, expected);
+        }
     }
 
     #[tokio::test]

@@ -5,14 +5,12 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use mainstem_core::telemetry::now;
 use mainstem_monitoring::metrics::{Family, Gatherer, Kind, Sample, Value};
-use opentelemetry_proto::tonic::collector::metrics::v1::{
-    ExportMetricsServiceRequest, ExportMetricsServiceResponse,
-};
+use opentelemetry_proto::tonic::collector::metrics::v1::ExportMetricsServiceResponse;
 use opentelemetry_proto::tonic::common::v1::KeyValue;
 use opentelemetry_proto::tonic::metrics::v1::metric::Data;
 use opentelemetry_proto::tonic::metrics::v1::{
-    AggregationTemporality, Gauge, Histogram, HistogramDataPoint, Metric, NumberDataPoint, ResourceMetrics,
-    ScopeMetrics, Sum, number_data_point,
+    AggregationTemporality, Gauge, Histogram, HistogramDataPoint, Metric, NumberDataPoint, Sum,
+    number_data_point,
 };
 use prost::Message as _;
 use tokio::sync::watch;
@@ -20,11 +18,12 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::config::Signal;
 use crate::counts::Counts;
+use crate::envelope::{Encoded, MAX_CONTENT_BYTES, pack};
+use crate::failure::quote;
 use crate::link::Link;
-use crate::request::quote;
-use crate::resource::{scope, signed, text};
+use crate::resource::{signed, text};
 
-/// Keeps requests below the 4 MiB that gRPC servers accept by default.
+/// The maximum number of data points that are converted and sent at once.
 const POINTS_PER_REQUEST: usize = 2_000;
 
 /// The time range that cumulative metric values cover, in nanoseconds since the Unix epoch.
@@ -69,40 +68,31 @@ pub(crate) async fn run(
 
 async fn push(link: &mut Link, families: &[Family], period: Period, counts: &Counts) {
     let mut unsent: u64 = families.iter().map(|family| family.samples.len() as u64).sum();
-    for parts in split(families) {
-        let points: u64 = parts.iter().map(|(_, samples)| samples.len() as u64).sum();
-        let message = ExportMetricsServiceRequest {
-            resource_metrics: vec![ResourceMetrics {
-                resource: Some(link.resource()),
-                scope_metrics: vec![ScopeMetrics {
-                    scope: Some(scope()),
-                    metrics: parts
-                        .iter()
-                        .map(|(family, samples)| convert(family, samples, period))
-                        .collect(),
-                    ..ScopeMetrics::default()
-                }],
-                ..ResourceMetrics::default()
-            }],
+    'push: for parts in split(families) {
+        let mut metrics = Vec::new();
+        for (family, samples) in parts {
+            encode(family, samples, period, &mut metrics);
         }
-        .encode_to_vec();
-        // After a failure, skip the remaining requests: the values are cumulative, so the next push makes up for them.
-        let Ok(response) = link.send(message.into()).await else {
-            break;
-        };
-        let response = ExportMetricsServiceResponse::decode(response).unwrap_or_default();
-        let partial = response.partial_success.unwrap_or_default();
-        let rejected = u64::try_from(partial.rejected_data_points)
-            .unwrap_or(0)
-            .min(points);
-        if rejected > 0 {
-            link.warn(&format!(
-                "it rejected {rejected} data points: {}",
-                quote(&partial.error_message)
-            ));
+        for request in pack(link.resource(), metrics) {
+            let points = request.count;
+            // After a failure, skip the remaining requests: the values are cumulative, so the next push makes up for them.
+            let Ok(response) = link.send(request.bytes.into()).await else {
+                break 'push;
+            };
+            let response = ExportMetricsServiceResponse::decode(response).unwrap_or_default();
+            let partial = response.partial_success.unwrap_or_default();
+            let rejected = u64::try_from(partial.rejected_data_points)
+                .unwrap_or(0)
+                .min(points);
+            if rejected > 0 {
+                link.warn(&format!(
+                    "it rejected {rejected} data points: {}",
+                    quote(&partial.error_message)
+                ));
+            }
+            counts.points_exported.fetch_add(points - rejected, Relaxed);
+            unsent -= points - rejected;
         }
-        counts.points_exported.fetch_add(points - rejected, Relaxed);
-        unsent -= points - rejected;
     }
     counts.points_dropped.fetch_add(unsent, Relaxed);
 }
@@ -124,6 +114,28 @@ fn split(families: &[Family]) -> Vec<Vec<(&Family, &[Sample])>> {
         }
     }
     requests
+}
+
+/// Appends `samples` to `metrics` as one metric, or as several if long labels would fill most of a request.
+fn encode(family: &Family, samples: &[Sample], period: Period, metrics: &mut Vec<Encoded>) {
+    let metric = convert(family, samples, period);
+    if samples.len() == 1 || metric.encoded_len() <= MAX_CONTENT_BYTES / 2 {
+        return metrics.push(Encoded::new(&metric, samples.len() as u64));
+    }
+    drop(metric);
+    for half in samples.chunks(samples.len().div_ceil(2)) {
+        encode(family, half, period, metrics);
+    }
+}
+
+/// The UCUM code of the unit in a metric's name. A count has none: Prometheus appends `_ratio` to gauges with the unit `1`.
+fn unit(name: &str) -> Option<&'static str> {
+    name.rsplit('_').find_map(|word| match word {
+        "bytes" => Some("By"),
+        "seconds" => Some("s"),
+        "microseconds" => Some("us"),
+        _ => None,
+    })
 }
 
 fn convert(family: &Family, samples: &[Sample], period: Period) -> Metric {
@@ -154,6 +166,7 @@ fn convert(family: &Family, samples: &[Sample], period: Period) -> Metric {
     Metric {
         name: family.name.to_string(),
         description: family.help.to_string(),
+        unit: unit(&family.name).unwrap_or_default().to_owned(),
         data: Some(data),
         ..Metric::default()
     }
@@ -215,7 +228,27 @@ fn histogram_point(sample: &Sample, period: Period) -> Option<HistogramDataPoint
 
 #[cfg(test)]
 mod tests {
+    use opentelemetry_proto::tonic::resource::v1::Resource;
+
     use super::*;
+
+    #[test]
+    fn long_labels_do_not_make_a_request_too_large() {
+        let label = "x".repeat(30_000);
+        let family = (0..301).fold(Family::gauge("g", ""), |family, _| {
+            family.with(&[("group", &label)], 1_u64)
+        });
+        let mut metrics = Vec::new();
+        encode(
+            &family,
+            &family.samples,
+            Period { start: 1, end: 2 },
+            &mut metrics,
+        );
+        let requests: Vec<_> = pack(Resource::default(), metrics).collect();
+        assert!(requests.iter().all(|request| request.bytes.len() < 4 << 20));
+        assert_eq!(requests.iter().map(|request| request.count).sum::<u64>(), 301);
+    }
 
     #[test]
     fn buckets_count_only_their_own_values() {

@@ -1,12 +1,13 @@
 //! Validates the telemetry configuration, and resolves it to the URL, headers and TLS settings of export requests.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::{HeaderMap, Uri};
 use mainstem_net::tls::ClientConfig;
 
-use crate::config::{Protocol, Signal, TelemetryConfig, TlsFiles};
+use crate::config::{Compression, Protocol, Signal, TelemetryConfig};
 
 /// An invalid telemetry setting. The error text never includes a header's value, which may be secret.
 #[derive(Debug, thiserror::Error)]
@@ -37,6 +38,8 @@ pub(crate) struct Target {
     pub(crate) url: Uri,
     pub(crate) protocol: Protocol,
     pub(crate) headers: HeaderMap,
+    pub(crate) gzip: bool,
+    pub(crate) timeout: Duration,
     pub(crate) tls: Option<Arc<ClientConfig>>,
 }
 
@@ -68,12 +71,11 @@ impl Plan {
 impl Target {
     fn load(config: &TelemetryConfig, signal: Signal, endpoint: &str) -> Result<Self, BadSetting> {
         let own = config.signal(signal);
-        let own_key = |name: &str| format!("{}.{name}", signal.name());
         let protocol = own.protocol.unwrap_or(config.protocol);
         let base = endpoint.trim_end_matches('/');
         let url = match (protocol, signal) {
             (Protocol::Http, _) if own.endpoint.is_some() => endpoint.to_owned(),
-            (Protocol::Http, _) => format!("{base}/v1/{}", signal.name()),
+            (Protocol::Http, _) => signal.http_url(endpoint),
             (Protocol::Grpc, Signal::Traces) => {
                 format!("{base}/opentelemetry.proto.collector.trace.v1.TraceService/Export")
             }
@@ -81,11 +83,7 @@ impl Target {
                 format!("{base}/opentelemetry.proto.collector.metrics.v1.MetricsService/Export")
             }
         };
-        let url_key = if own.endpoint.is_some() {
-            own_key("endpoint")
-        } else {
-            "endpoint".to_owned()
-        };
+        let url_key = signal.key("endpoint", own.endpoint.is_some());
         let url: Uri = url.parse().map_err(|error| BadSetting::new(&url_key, error))?;
 
         let file = config
@@ -96,7 +94,7 @@ impl Target {
             .transpose()
             .map_err(|error| BadSetting::new("headers_file", error))?;
         let lists = match &own.headers {
-            Some(list) => vec![(own_key("headers"), Some(list))],
+            Some(list) => vec![(signal.key("headers", true), Some(list))],
             None => vec![
                 ("headers".to_owned(), config.headers.as_ref()),
                 ("headers_file".to_owned(), file.as_ref()),
@@ -109,13 +107,15 @@ impl Target {
         }
 
         let tls = match url.scheme_str() {
-            Some("https") => Some(load_tls(&config.tls)?),
+            Some("https") => Some(load_tls(config, signal)?),
             _ => None,
         };
         Ok(Self {
             url,
             protocol,
             headers,
+            gzip: own.compression.unwrap_or(config.compression) == Compression::Gzip,
+            timeout: own.timeout.unwrap_or(config.timeout),
             tls,
         })
     }
@@ -153,14 +153,25 @@ fn add_headers(headers: &mut HeaderMap, list: &str) -> Result<(), String> {
     Ok(())
 }
 
-fn load_tls(files: &TlsFiles) -> Result<Arc<ClientConfig>, BadSetting> {
-    let identity = match (files.cert_file.as_deref(), files.key_file.as_deref()) {
-        (Some(_), None) => return Err(BadSetting::new("tls.cert_file", "also requires key_file")),
-        (None, Some(_)) => return Err(BadSetting::new("tls.key_file", "also requires cert_file")),
-        (cert, key) => cert.zip(key),
+fn load_tls(config: &TelemetryConfig, signal: Signal) -> Result<Arc<ClientConfig>, BadSetting> {
+    let own = &config.signal(signal).tls;
+    let key_of = |setting: &str| {
+        let file = match setting {
+            "cert_file" => &own.cert_file,
+            "key_file" => &own.key_file,
+            _ => &own.ca_file,
+        };
+        signal.key(&format!("tls.{setting}"), file.is_some())
     };
-    mainstem_net::tls::client_config(files.ca_file.as_deref(), identity)
-        .map_err(|error| BadSetting::new(&format!("tls.{}", error.setting()), error))
+    let ca = own.ca_file.as_deref().or(config.tls.ca_file.as_deref());
+    let cert = own.cert_file.as_deref().or(config.tls.cert_file.as_deref());
+    let key = own.key_file.as_deref().or(config.tls.key_file.as_deref());
+    match (cert, key) {
+        (Some(_), None) => Err(BadSetting::new(&key_of("cert_file"), "also requires key_file")),
+        (None, Some(_)) => Err(BadSetting::new(&key_of("key_file"), "also requires cert_file")),
+        _ => mainstem_net::tls::client_config(ca, cert.zip(key))
+            .map_err(|error| BadSetting::new(&key_of(error.setting()), error)),
+    }
 }
 
 #[cfg(test)]

@@ -9,45 +9,20 @@ use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
-use hyper::header::{CONTENT_ENCODING, CONTENT_TYPE, RETRY_AFTER, TE, USER_AGENT};
-use hyper::{HeaderMap, Request, StatusCode};
+use hyper::Request;
+use hyper::header::{CONTENT_ENCODING, CONTENT_TYPE, TE, USER_AGENT};
 use mainstem_net::http::{Client, Mode, describe};
+use tokio::time::timeout;
 
 use crate::config::Protocol;
+use crate::failure::{Failure, check_grpc_status, http_failure, quote, text};
 use crate::plan::Target;
 
 const MAX_RESPONSE_BYTES: usize = 64 << 10;
-/// A collector's explanation is cut to this length for the log.
-const MAX_MESSAGE_CHARS: usize = 200;
+/// How long to wait for the body of an error response, which only explains the status.
+const ERROR_BODY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Size of the compression flag and the length that precede a gRPC message.
 const GRPC_PREFIX_BYTES: usize = 5;
-/// The gRPC statuses that are retried: CANCELLED, DEADLINE_EXCEEDED, ABORTED, OUT_OF_RANGE, UNAVAILABLE and DATA_LOSS.
-const TRANSIENT_GRPC_CODES: [&str; 6] = ["1", "4", "10", "11", "14", "15"];
-const RESOURCE_EXHAUSTED: &str = "8";
-
-/// Why a collector did not take a request.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Failure {
-    pub(crate) cause: String,
-    /// The minimum delay before a retry; `None` if the failure is permanent.
-    pub(crate) retry_after: Option<Duration>,
-}
-
-impl Failure {
-    pub(crate) fn transient(cause: String) -> Self {
-        Self {
-            cause,
-            retry_after: Some(Duration::ZERO),
-        }
-    }
-
-    pub(crate) fn permanent(cause: String) -> Self {
-        Self {
-            cause,
-            retry_after: None,
-        }
-    }
-}
 
 /// Returns an HTTP client that keeps its connection to the collector open, with no idle timer.
 pub(crate) fn client(target: &Target) -> Client {
@@ -59,20 +34,17 @@ pub(crate) fn client(target: &Target) -> Client {
 }
 
 /// Sends an encoded message, and returns the encoded response. Follows no redirects.
-pub(crate) async fn send(
-    client: &Client,
-    target: &Target,
-    message: &Bytes,
-    gzip: bool,
-) -> Result<Bytes, Failure> {
+pub(crate) async fn send(client: &Client, target: &Target, message: &Bytes) -> Result<Bytes, Failure> {
     let exchange = async {
-        let response = client.request(build(target, message, gzip)?).await?;
+        let response = client.request(build(target, message)?).await?;
         let (head, body) = response.into_parts();
-        // Skip the body of an error response, which may be a large page.
+        let reading = Limited::new(body, MAX_RESPONSE_BYTES).collect();
         let body = if head.status.is_success() {
-            Some(Limited::new(body, MAX_RESPONSE_BYTES).collect().await?)
+            reading.await?
         } else {
-            None
+            // The status decides about a retry, even if the body is too large, cut off or late.
+            let body = timeout(ERROR_BODY_TIMEOUT, reading).await;
+            body.ok().and_then(Result::ok).unwrap_or_default()
         };
         Ok::<_, Box<dyn Error + Send + Sync>>((head, body))
     };
@@ -93,9 +65,9 @@ pub(crate) async fn send(
             Failure::transient(quote(&describe(&*error)))
         }
     })?;
-    let Some(body) = body else {
-        return Err(http_failure(head.status, &head.headers));
-    };
+    if !head.status.is_success() {
+        return Err(http_failure(head.status, &head.headers, &body.to_bytes()));
+    }
     // Detect an endpoint that points at a trace viewer's web UI, which answers any path with an HTML page.
     if text(&head.headers, CONTENT_TYPE.as_str()).is_some_and(|kind| kind.starts_with("text/html")) {
         return Err(Failure::permanent("the response is a web page".to_owned()));
@@ -108,11 +80,8 @@ pub(crate) async fn send(
     Ok(grpc_message(&body.to_bytes()).unwrap_or_default())
 }
 
-fn build(
-    target: &Target,
-    message: &Bytes,
-    gzip: bool,
-) -> Result<Request<Full<Bytes>>, Box<dyn Error + Send + Sync>> {
+fn build(target: &Target, message: &Bytes) -> Result<Request<Full<Bytes>>, Box<dyn Error + Send + Sync>> {
+    let gzip = target.gzip;
     let mut body = message.clone();
     if gzip {
         let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
@@ -145,32 +114,6 @@ fn build(
     Ok(request)
 }
 
-fn http_failure(status: StatusCode, headers: &HeaderMap) -> Failure {
-    let seconds = text(headers, RETRY_AFTER.as_str()).and_then(|seconds| seconds.parse::<u32>().ok());
-    Failure {
-        cause: format!("HTTP status {status}"),
-        retry_after: matches!(status.as_u16(), 429 | 502..=504)
-            .then(|| Duration::from_secs(seconds.unwrap_or(0).into())),
-    }
-}
-
-fn check_grpc_status(headers: &HeaderMap) -> Result<(), Failure> {
-    let code = match text(headers, "grpc-status") {
-        Some("0") => return Ok(()),
-        Some(code) => code,
-        None => return Err(Failure::permanent("the response has no gRPC status".to_owned())),
-    };
-    let message = percent_encoding::percent_decode_str(text(headers, "grpc-message").unwrap_or_default());
-    let cause = quote(&format!("gRPC status {code} {}", message.decode_utf8_lossy()));
-    // `RESOURCE_EXHAUSTED` with details (`RetryInfo`) means throttling. Without details, the request is too large.
-    let is_throttled = code == RESOURCE_EXHAUSTED && headers.contains_key("grpc-status-details-bin");
-    if is_throttled || TRANSIENT_GRPC_CODES.contains(&code) {
-        Err(Failure::transient(cause))
-    } else {
-        Err(Failure::permanent(cause))
-    }
-}
-
 /// Extracts the message from a gRPC response body. The server may have compressed it if the request was compressed.
 fn grpc_message(body: &[u8]) -> Option<Bytes> {
     let (prefix, message) = body.split_at_checked(GRPC_PREFIX_BYTES)?;
@@ -183,65 +126,4 @@ fn grpc_message(body: &[u8]) -> Option<Bytes> {
         .read_to_end(&mut plain)
         .ok()?;
     Some(plain.into())
-}
-
-fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
-    headers.get(name)?.to_str().ok()
-}
-
-/// Makes a collector's text safe for the log.
-pub(crate) fn quote(text: &str) -> String {
-    let printable = |c: char| if c.is_control() { ' ' } else { c };
-    text.trim()
-        .chars()
-        .take(MAX_MESSAGE_CHARS)
-        .map(printable)
-        .collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn headers(pairs: &[(&'static str, &str)]) -> HeaderMap {
-        pairs
-            .iter()
-            .map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()))
-            .collect()
-    }
-
-    #[test]
-    fn only_transient_statuses_are_retried() {
-        let http = |status, after| {
-            http_failure(
-                StatusCode::from_u16(status).unwrap(),
-                &headers(&[("retry-after", after)]),
-            )
-            .retry_after
-        };
-        assert_eq!(http(429, "7"), Some(Duration::from_secs(7)));
-        assert_eq!(http(503, "99999999999999999999"), Some(Duration::ZERO));
-        assert_eq!([http(302, "1"), http(400, "1"), http(500, "1")], [None; 3]);
-
-        let is_retried = |pairs: &[_]| {
-            check_grpc_status(&headers(pairs))
-                .unwrap_err()
-                .retry_after
-                .is_some()
-        };
-        assert!(is_retried(&[("grpc-status", "14")]));
-        assert!(is_retried(&[
-            ("grpc-status", "8"),
-            ("grpc-status-details-bin", "AA")
-        ]));
-        assert!(
-            !is_retried(&[("grpc-status", "8")]) && !is_retried(&[("grpc-status", "3")]) && !is_retried(&[])
-        );
-    }
-
-    #[test]
-    fn a_collectors_text_stays_on_one_line() {
-        let failure = check_grpc_status(&headers(&[("grpc-status", "3"), ("grpc-message", "a%0Ab%1B")]));
-        assert_eq!(failure.unwrap_err().cause, "gRPC status 3 a b ");
-    }
 }

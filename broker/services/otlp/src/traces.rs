@@ -4,18 +4,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use mainstem_core::telemetry::{Attribute, DropReason, MESSAGING_SYSTEM, SpanKind, SpanRecord, Text, queue};
-use opentelemetry_proto::tonic::collector::trace::v1::{
-    ExportTraceServiceRequest, ExportTraceServiceResponse,
-};
+use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceResponse;
 use opentelemetry_proto::tonic::trace::v1::status::StatusCode;
-use opentelemetry_proto::tonic::trace::v1::{ResourceSpans, ScopeSpans, Span, Status, span};
+use opentelemetry_proto::tonic::trace::v1::{Span, Status, span};
 use prost::Message as _;
 use tokio::time::timeout;
 
 use crate::counts::Counts;
+use crate::envelope::{Encoded, pack};
+use crate::failure::quote;
 use crate::link::Link;
-use crate::request::quote;
-use crate::resource::{number, scope, text};
+use crate::resource::{number, text};
 
 /// OTLP's `CONTEXT_HAS_IS_REMOTE` and `CONTEXT_IS_REMOTE` bits in a span's `flags`.
 const REMOTE_PARENT: u32 = 0x300;
@@ -46,21 +45,20 @@ pub(crate) async fn run(mut link: Link, counts: Arc<Counts>) {
 }
 
 async fn export(link: &mut Link, batch: Vec<SpanRecord>, counts: &Counts) {
-    let spans = batch.len() as u64;
-    counts.spans_in_flight.store(spans, Relaxed);
-    let message = ExportTraceServiceRequest {
-        resource_spans: vec![ResourceSpans {
-            resource: Some(link.resource()),
-            scope_spans: vec![ScopeSpans {
-                scope: Some(scope()),
-                spans: batch.into_iter().map(convert).collect(),
-                ..ScopeSpans::default()
-            }],
-            ..ResourceSpans::default()
-        }],
+    counts.spans_in_flight.store(batch.len() as u64, Relaxed);
+    // Encoding each span right after its conversion lets the next one reuse its many small allocations.
+    let spans = batch
+        .into_iter()
+        .map(|record| Encoded::new(&convert(record), 1))
+        .collect();
+    for request in pack(link.resource(), spans) {
+        send(link, request, counts).await;
     }
-    .encode_to_vec();
-    match link.send(message.into()).await {
+}
+
+async fn send(link: &mut Link, request: Encoded, counts: &Counts) {
+    let spans = request.count;
+    match link.send(request.bytes.into()).await {
         Ok(response) => {
             let response = ExportTraceServiceResponse::decode(response).unwrap_or_default();
             let partial = response.partial_success.unwrap_or_default();
@@ -70,7 +68,7 @@ async fn export(link: &mut Link, batch: Vec<SpanRecord>, counts: &Counts) {
         }
         Err(failure) => DropReason::ExportFailed.report_with(spans, Some(&failure.cause)),
     }
-    counts.spans_in_flight.store(0, Relaxed);
+    counts.spans_in_flight.fetch_sub(spans, Relaxed);
 }
 
 fn convert(record: SpanRecord) -> Span {
