@@ -62,6 +62,33 @@ telemetrySecrets: {}
 # Existing Secrets with credentials and certificates for config.leafnodes, each mounted at /etc/mainstem/leaf/NAME.
 leafSecrets: []
 
+# A Job runs `mainstem apply` (docs/operate/apply.md) after each install, upgrade and rollback, if there are resources or `prune` is on.
+apply:
+  # Lists of topics, queues, streams, users and other resources, for example {topics: [{name: orders, partitions: 6}]}
+  resources: {}
+  # More resource files by name, each a map or text, for example from --set-file apply.files.shop=shop.yaml
+  files: {}
+  # The account of documents that name none.
+  account: $G
+  # Existing Secrets for the users' `password_file`, each mounted at /etc/mainstem/secrets/NAME.
+  secrets: []
+  # The named set that owns what the Job creates.
+  set: helm
+  # Delete the set's resources that are no longer declared.
+  prune: false
+  # Allow changes and deletions that can delete messages.
+  allowDataLoss: false
+  # How long the Job retries. Keep it below Helm's --timeout.
+  timeoutSeconds: 270
+  # The administrator that the Job logs in as. Empty for a token or a client certificate.
+  user: sys
+  # The key of an existing Secret with its password or token, for example {name: deployer, key: password}. Defaults to the users Secret.
+  password: {}
+  # An existing Secret with tls.crt and tls.key, if the console port verifies client certificates.
+  certificateSecret: ""
+  # The URL of the console port. Required if its certificate lacks the Services' names.
+  url: ""
+
 persistence:
   # false uses an emptyDir: a replaced pod loses its data and recovers only what other nodes replicate.
   enabled: true
@@ -223,7 +250,7 @@ merge:
   podMetadata: {}
   # env, volumeMounts.
   container: {}
-  # resources and securityContext of the init container, the upgrade guard and the test.
+  # resources and securityContext of the init container, the Jobs and the test.
   helperContainer: {}
   statefulSet: {}
   service: {}

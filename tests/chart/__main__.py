@@ -23,6 +23,7 @@ import disks
 import kafka_access
 import leafnodes
 import quorum
+import resources
 import scale
 import upgrade
 import values
@@ -45,6 +46,7 @@ QUICK: dict[str, Callable[[World], None]] = {
     "every_values_file_works": values.every_file_works,
     "an_upgrade_waits_for_a_pod": quorum.upgrade_waits,
     "kafka_works_inside_and_outside": kafka_access.named_load_balancers,
+    "resources_follow_the_values": resources.follow_the_values,
     "every_node_serves_five_protocols": clients.every_node_serves_five_protocols,
     "conventions_hold": conventions.conventions_hold,
     "ports_can_be_off": values.ports_can_be_off,
@@ -57,6 +59,8 @@ CASES = QUICK | {
     "the_guard_allows_repairs": quorum.guard_allows_repairs,
     "the_policy_holds_a_restart": quorum.policy_holds_a_restart,
     "an_unguarded_rollout_stops_two_pods": quorum.unguarded_rollout_stops_two,
+    "resources_with_tls_and_failures": resources.tls_and_failures,
+    "resources_wait_for_a_rolling_upgrade": resources.wait_for_a_rolling_upgrade,
     "volumes_grow": disks.volumes_grow,
     "a_leaf_links_to_a_hub": leafnodes.a_leaf_links_to_a_hub,
     "kafka_discovers_load_balancers": kafka_access.discovered_load_balancers,

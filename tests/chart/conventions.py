@@ -24,6 +24,7 @@ broker:
   image: {repository: ghcr.io/shop/mainstem, tag: 20240101, pullSecrets: [own]}
   externalKafka: {enabled: true}
   zone: {nodeLabel: rack}
+  apply: {resources: {queues: [{name: jobs}]}}
   upgradeGuard: {admissionPolicy: true}
   ingress: {enabled: true, hosts: {console: mq.example.com}}
 """
@@ -101,7 +102,10 @@ def _as_a_dependency(world: World) -> None:
         openshift = "--api-versions=security.openshift.io/v1"
         objects, again = (_render(world, EVERYTHING, openshift, chart=parent) for _ in range(2))
     assert objects == again, "Argo CD would never be in sync"
-    pods = [objects[name]["spec"]["template"] for name in ("StatefulSet/bus", "Job/bus-upgrade-guard")]
+    pods = [objects[name]["spec"]["template"] for name in ("StatefulSet/bus", "Job/bus-upgrade-guard", "Job/bus-apply")]
+    rules = objects["NetworkPolicy/bus"]["spec"]["ingress"]
+    (source,) = next(rule["from"] for rule in rules if rule["ports"] == [{"port": "console"}])
+    assert source["podSelector"]["matchLabels"].items() <= pods[-1]["metadata"]["labels"].items(), source
     for item in [*objects.values(), *pods]:
         assert item["metadata"]["labels"]["team"] == "12345678", item
         assert item["metadata"].get("name", "bus").startswith("bus"), item

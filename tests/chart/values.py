@@ -33,6 +33,11 @@ REFUSED = {
     "externalKafka.enabled=true,externalKafka.host=kafka.example.com": "must contain {index}",
     "externalKafka.enabled=true,tls.clients.issuer.name=ca": "host is required",
     "config.auth.users[0].name=a,config.auth.users[0].quota.messages_per_second=0": "messages_per_second",
+    "apply.prune=true,config.console.port=off": "requires the console port",
+    "apply.prune=true,config.auth.users=null": "has no password for",
+    "apply.prune=true,tls.clients.secret=a,config.console.tls.verify=true": "certificateSecret is required",
+    "apply.prune=true,tls.clients.secret=a,tls.clients.serverName=b": "apply.url is required",
+    "apply.password.name=a": "key",
     "issuerSecrets.a.ca.name=b": "key",
     "issuerSecrets.a.ca.name=b,issuerSecrets.a.ca.key=c": "not a name from config.auth.issuers",
     "issuerSecrets.a.ca.name=b,issuerSecrets.a.ca.key=c,config.auth.issuers[0].name=a,"

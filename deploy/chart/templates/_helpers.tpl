@@ -56,6 +56,12 @@ app.kubernetes.io/name: {{ $root.Values.nameOverride | default $root.Chart.Name 
 app.kubernetes.io/instance: {{ $root.Release.Name | quote }}
 {{- end }}
 
+{{- /* (list ROOT COMPONENT): labels of a hook pod that connects to the brokers, and therefore joins their service mesh. */}}
+{{- define "mainstem.clientHookLabels" -}}
+{{- $mesh := pick (((index . 0).Values.merge.podMetadata).labels | default dict) "sidecar.istio.io/inject" "istio.io/rev" "istio.io/dataplane-mode" -}}
+{{ merge (include "mainstem.hookSelector" . | fromYaml) $mesh | toYaml }}
+{{- end }}
+
 {{- define "mainstem.labels" -}}
 {{- $chart := dict
   "app.kubernetes.io/version" .Chart.AppVersion

@@ -21,6 +21,13 @@ spec:
       from:
         - podSelector:
             matchLabels: {{ include "mainstem.hookSelector" (list . "test") | fromYaml | toJson }}
+    {{- if include "mainstem.applies" . }}
+    - ports:
+        - port: console
+      from:
+        - podSelector:
+            matchLabels: {{ include "mainstem.hookSelector" (list . "apply") | fromYaml | toJson }}
+    {{- end }}
     {{- $clientPorts := include "mainstem.clientPorts" . | fromYaml }}
     {{- with and $clientPorts.leafnodes .Values.networkPolicy.leafnodesFrom }}
     {{- $_ := unset $clientPorts "leafnodes" }}

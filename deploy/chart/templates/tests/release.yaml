@@ -38,8 +38,7 @@
 {{- end }}
 {{- /* The pod stays for `helm test --logs`. Only a native sidecar lets it finish in a mesh. */}}
 {{- $annotations := dict "helm.sh/hook" "test" "helm.sh/hook-delete-policy" "before-hook-creation" "sidecar.istio.io/nativeSidecar" "true" }}
-{{- $mesh := pick ((.Values.merge.podMetadata).labels | default dict) "sidecar.istio.io/inject" "istio.io/rev" "istio.io/dataplane-mode" }}
-{{- $labels := merge (include "mainstem.hookSelector" (list . "test") | fromYaml) $mesh }}
+{{- $labels := include "mainstem.clientHookLabels" (list . "test") | fromYaml }}
 apiVersion: v1
 kind: Pod
 metadata:
