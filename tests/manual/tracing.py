@@ -4,6 +4,7 @@ import difflib
 import json
 import os
 import shlex
+import shutil
 import subprocess
 import sys
 import threading
@@ -137,11 +138,14 @@ def from_jaeger(span: dict, processes: dict) -> dict:
 def place_order(endpoint: str) -> str:
     """Starts the example on a cluster, and does what its page does. Returns the order's trace ID."""
     os.environ.update(OTEL_EXPORTER_OTLP_ENDPOINT=endpoint, OTEL_BSP_SCHEDULE_DELAY="100")
-    os.environ.update(MAINSTEM_FIXTURES_DIR=str(EXAMPLE / "fixtures"))
-    users = [{"name": "guest", "password": "guest"}, {"name": "page", "password": PASSWORD}]
+    os.mkdir("traffic")
+    os.environ.update(MAINSTEM_FIXTURES_DIR=os.path.abspath("traffic"))
+    guest = {"name": "guest", "password": "guest", "admin_role": "administrator"}
+    users = [guest, {"name": "page", "password": PASSWORD}]
     auth = {"no_auth_user": "guest", "users": users}
     start_cluster(yaml.dump({"auth": auth}) + (EXAMPLE / "mainstem.yaml").read_text())
-    # The fixtures publish once they have declared everything.
+    assert Job(f"bin/mainstem apply -f '{EXAMPLE}/resources.yaml' --url http://127.0.0.1:14900").wait() == 0
+    shutil.copytree(EXAMPLE / "fixtures", "traffic", dirs_exist_ok=True)
     assert Job("bin/mainstem sub 'shop.orders.*' -n 1 --server 127.0.0.1:14000").wait() == 0
     services = [Job(f"{port} python3 -B '{EXAMPLE}/services/{name}.py'") for name, port in SERVICES.items()]
     for service in services:

@@ -1,4 +1,4 @@
-"""Starts a broker with the example's fixtures, the services and the page, until Ctrl-C."""
+"""Starts a broker with the example's resources and fixtures, the services and the page, until Ctrl-C."""
 
 import argparse
 import json
@@ -34,7 +34,8 @@ def start(stack: ExitStack, command: list[str], **options: Any) -> subprocess.Po
 
 
 def start_broker(stack: ExitStack, binary: str, directory: Path, origin: str, free_ports: bool) -> dict[str, str]:
-    """Returns the ports by protocol, once the fixtures are running."""
+    """Returns the ports by protocol, once the broker is ready. Its fixtures directory is still empty."""
+    (directory / "fixtures").mkdir()
     settings = {
         "server_name": "demo",
         "data_dir": directory / "data",
@@ -46,7 +47,7 @@ def start_broker(stack: ExitStack, binary: str, directory: Path, origin: str, fr
         **{f"{name}.enabled": "false" for name in ("http", "rest", "registry")},
         **{f"{name}.port": 0 if free_ports else port for name, port in PORTS.items()},
     }
-    command = [binary, "serve", f"--config={HERE / 'mainstem.yaml'}", f"--fixtures={HERE / 'fixtures'}"]
+    command = [binary, "serve", f"--config={HERE / 'mainstem.yaml'}", f"--fixtures={directory / 'fixtures'}"]
     command += ["--log-level=warn", "--drain-timeout=0"]
     broker = start(stack, command + [f"--set={key}={value}" for key, value in settings.items()])
     while broker.poll() is None:
@@ -55,6 +56,14 @@ def start_broker(stack: ExitStack, binary: str, directory: Path, origin: str, fr
             return {name: found[0].rpartition(":")[2] for name, found in urls.items() if found}
         time.sleep(0.05)
     sys.exit("The broker did not start. If a port is in use, run: make demo ARGS=--free-ports")
+
+
+def apply_resources(binary: str, console_port: str) -> None:
+    command = [binary, "apply", f"--file={HERE / 'resources.yaml'}", "--set=event-bus"]
+    # The shell may hold the credentials of another broker.
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("NATS_")}
+    if subprocess.call([*command, f"--url=http://127.0.0.1:{console_port}"], env=environment):
+        sys.exit("The resources could not be applied.")
 
 
 def run(stack: ExitStack, binary: str, free_ports: bool) -> None:
@@ -66,6 +75,9 @@ def run(stack: ExitStack, binary: str, free_ports: bool) -> None:
         page = ThreadingHTTPServer(("127.0.0.1", 0), handler)
     origin = f"http://127.0.0.1:{page.server_port}"
     ports = start_broker(stack, binary, directory, origin, free_ports)
+    apply_resources(binary, ports["console"])
+    # The traffic starts only now, because it would create its topics without their routes.
+    (directory / "fixtures/shop").symlink_to(HERE / "fixtures")
     (directory / "web/broker.json").write_text(json.dumps({"url": f"ws://127.0.0.1:{ports['stomp_websocket']}/ws"}))
     threading.Thread(target=page.serve_forever, daemon=True).start()
 
