@@ -20,7 +20,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-pub use self::section::{Section, parse};
+pub use self::section::{Section, parse, parse_with};
 
 type Result<T, E = Problem> = std::result::Result<T, E>;
 

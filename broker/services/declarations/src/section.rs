@@ -91,11 +91,16 @@ impl Section {
 
 /// Parses and validates one entry of a section.
 pub fn parse<D: Declaration>(entry: &Field<'_>) -> Result<D> {
+    parse_with(entry, D::validate)
+}
+
+/// Like [`parse`], with another validation.
+pub fn parse_with<D: Declaration>(entry: &Field<'_>, validate: fn(&D) -> Result<(), Invalid>) -> Result<D> {
     let declaration = D::deserialize(entry).map_err(|error| error.locate(entry))?;
     for key in D::REQUIRED {
         entry.required(key)?;
     }
-    declaration.validate().map_err(|invalid| locate(entry, invalid))?;
+    validate(&declaration).map_err(|invalid| locate(entry, invalid))?;
     Ok(declaration)
 }
 

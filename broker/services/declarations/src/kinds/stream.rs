@@ -174,13 +174,34 @@ impl Stream {
             .is_some_and(|mirror| mirror.external.is_some() || mirror.domain.is_some())
     }
 
-    fn check_subjects_and_origins(&self) -> Result<(), Invalid> {
-        let has_input = !self.subjects.is_empty() || self.origins().next().is_some();
+    /// The part of the validation that fixtures apply when they load a file. They leave the rest to the broker.
+    pub fn check_keys(&self) -> Result<(), Invalid> {
+        check_name(&self.name, &["name"], "stream name")?;
         require(
-            has_input || self.metadata.contains_key(CAPTURES_KEY),
-            &["subjects"],
-            "set subjects, sources or mirror",
+            StreamKind::from_reserved_name(&self.name).is_none(),
+            &["name"],
+            "has a reserved prefix",
         )?;
+        self.check_subjects_and_origins()?;
+        require(
+            matches!(self.replicas, None | Some(1..=5)),
+            &["replicas"],
+            "must be between 1 and 5",
+        )?;
+        check_limit("max_messages", self.max_messages)?;
+        check_limit("max_messages_per_subject", self.max_messages_per_subject)?;
+        check_limit("max_consumers", self.max_consumers)?;
+        check_metadata(&self.metadata)?;
+        let needs_purge =
+            self.allow_message_schedules || self.subject_delete_marker_ttl.is_some_and(|ttl| ttl.0 > 0);
+        require(
+            self.sealed || !(self.deny_purge && needs_purge),
+            &["deny_purge"],
+            "delete markers and schedules need to purge",
+        )
+    }
+
+    fn check_subjects_and_origins(&self) -> Result<(), Invalid> {
         for (index, subject) in self.subjects.iter().enumerate() {
             check_filter(subject, &["subjects", &index.to_string()])?;
         }
@@ -215,22 +236,13 @@ impl Declaration for Stream {
     }
 
     fn validate(&self) -> Result<(), Invalid> {
-        check_name(&self.name, &["name"], "stream name")?;
+        self.check_keys()?;
+        let has_input = !self.subjects.is_empty() || self.origins().next().is_some();
         require(
-            StreamKind::from_reserved_name(&self.name).is_none(),
-            &["name"],
-            "has a reserved prefix",
+            has_input || self.metadata.contains_key(CAPTURES_KEY),
+            &["subjects"],
+            "set subjects, sources or mirror",
         )?;
-        self.check_subjects_and_origins()?;
-        require(
-            matches!(self.replicas, None | Some(1..=5)),
-            &["replicas"],
-            "must be between 1 and 5",
-        )?;
-        check_limit("max_messages", self.max_messages)?;
-        check_limit("max_messages_per_subject", self.max_messages_per_subject)?;
-        check_limit("max_consumers", self.max_consumers)?;
-        check_metadata(&self.metadata)?;
         let limits = StreamLimits {
             clustered: true,
             ..StreamLimits::default()
@@ -238,11 +250,6 @@ impl Declaration for Stream {
         let mut config = self.config();
         config
             .validate(&limits, false)
-            .map_err(|error| Invalid::at(&[], error))?;
-        require(
-            config.deny_purge == self.deny_purge,
-            &["deny_purge"],
-            "delete markers and schedules need to purge",
-        )
+            .map_err(|error| Invalid::at(&[], error))
     }
 }
