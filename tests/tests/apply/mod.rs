@@ -1,6 +1,7 @@
 //! `mainstem apply` and `mainstem export`.
 
 mod command;
+mod identity;
 
 use std::io::{Seek as _, Write as _};
 use std::process::{Command, Stdio};

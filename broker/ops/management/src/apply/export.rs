@@ -24,6 +24,21 @@ impl Service {
                     .await?;
             }
         }
+        // An account that the export does not declare can have omissions too.
+        if actor.role() == Role::Administrator {
+            for existing in
+                (operations(ResourceKind::Account)?.list)(Context { service: self, actor }).await?
+            {
+                let name = existing.declaration.name;
+                let is_declared = all_accounts && actor.sees_all_accounts() && !existing.is_read_only;
+                if !is_declared && (all_accounts || name.name == actor.account().name) {
+                    let omissions = existing.omissions.iter();
+                    export
+                        .warnings
+                        .extend(omissions.map(|omission| format!("{name} is incomplete: {omission}")));
+                }
+            }
+        }
         for account in accounts {
             for section in Section::all() {
                 if section.kind != ResourceKind::Account {

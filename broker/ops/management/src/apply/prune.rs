@@ -88,6 +88,7 @@ impl Planner<'_> {
                 Ok(())
             }
             ResourceKind::Role => self.load(id, ResourceKind::User).await,
+            ResourceKind::User => self.load(id, ResourceKind::Quota).await,
             ResourceKind::Stream | ResourceKind::Bucket => self.load(id, ResourceKind::Consumer).await,
             ResourceKind::Exchange | ResourceKind::Queue => self.load(id, ResourceKind::Binding).await,
             _ => Ok(()),

@@ -1,8 +1,8 @@
 //! Accounts. On a broker without authentication they are virtual hosts, which have no row in the directory.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use mainstem_auth::Authenticator;
+use mainstem_auth::{Authenticator, QuotaKey};
 use mainstem_declarations::kinds::access::Account;
 use mainstem_declarations::units::ByteSize;
 use mainstem_identity::{Change, Rows, model};
@@ -25,11 +25,18 @@ impl Handler for Account {
             if !configured.is_required() {
                 names.extend(store.streams.accounts().iter().map(ToString::to_string));
             }
-            Vec::from_iter(
-                names
-                    .iter()
-                    .filter_map(|name| describe(&store, configured, rows, name)),
-            )
+            let mut found = BTreeMap::new();
+            for name in &names {
+                found.extend(describe(&store, configured, rows, name).map(|account| (name, account)));
+            }
+            for (account, user) in missing_users(configured, rows) {
+                if let Some(account) = found.get_mut(account) {
+                    account
+                        .omissions
+                        .push(format!("{user:?} has ACLs or a quota, but is not a user"));
+                }
+            }
+            found.into_values().collect()
         })
     }
 
@@ -56,7 +63,7 @@ impl Handler for Account {
             return Err(Kind::Invalid.with("a broker without authentication cannot delete an account"));
         }
         let mut assessment = dry_run(context, |_| Change::Account(self.name.clone(), Some(row(self))))?;
-        let loss = "all of its streams, queues, topics and users are deleted, whoever created them";
+        let loss = "all messages in the account are deleted";
         assessment.data_loss.push(loss.to_owned());
         Ok(assessment)
     }
@@ -123,17 +130,23 @@ fn describe(store: &Store, configured: &Authenticator, rows: &Rows, name: &str) 
     let mut existing = Existing::new(account, version, row.created_ns);
     existing.is_read_only = !is_managed;
     if !is_managed && queue_type != DEFAULT_QUEUE_TYPE {
-        existing.omissions.push("its default queue type".to_owned());
-    }
-    let acls = rows.acls.range((name.to_owned(), String::new())..);
-    for ((_, user), _) in acls.take_while(|((account, _), _)| account == name) {
-        if !has_user(configured, rows, name, user) {
-            existing
-                .omissions
-                .push(format!("the Kafka ACLs of {user:?}, which is not a user"));
-        }
+        existing
+            .omissions
+            .push("the default queue type of a configured account cannot be declared".to_owned());
     }
     Some(existing)
+}
+
+/// The accounts and names that have ACLs or a quota, but no user. Kafka's API can set both before it creates the user.
+fn missing_users<'a>(configured: &Authenticator, rows: &'a Rows) -> BTreeSet<(&'a String, &'a String)> {
+    let mut names = BTreeSet::from_iter(rows.acls.keys().map(|(account, user)| (account, user)));
+    for key in rows.quotas.keys() {
+        if let QuotaKey::User { account, user } = key {
+            names.insert((account, user));
+        }
+    }
+    names.retain(|(account, user)| !has_user(configured, rows, account, user));
+    names
 }
 
 fn check_version(

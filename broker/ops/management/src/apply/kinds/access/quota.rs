@@ -55,13 +55,13 @@ fn select(context: Context<'_>, is_wanted: impl Fn(&QuotaKey) -> bool) -> Result
     read(context, |configured, rows| {
         let mut found = BTreeMap::new();
         for (key, rates) in rows.quotas.iter().filter(|(key, _)| is_wanted(key)) {
-            let mut quota = Existing::new(declare(key, (*rates).into()), version::quota(rows, key), 0);
-            // Kafka's API can set a quota before its user exists.
+            // Kafka's API can set a quota before its user exists. The account reports it as an omission.
             if let QuotaKey::User { account, user } = key
                 && !has_user(configured, rows, account, user)
             {
-                quota.omissions.push("its user, which does not exist".to_owned());
+                continue;
             }
+            let quota = Existing::new(declare(key, (*rates).into()), version::quota(rows, key), 0);
             found.insert(key.clone(), quota);
         }
         for (key, rates) in configured_quotas(configured).filter(|(key, _)| is_wanted(key)) {

@@ -18,7 +18,8 @@ impl Handler for Role {
     }
 
     async fn assess(&mut self, context: Context<'_>, current: Option<&Self>) -> Result<Assessment> {
-        if current == Some(self) {
+        // A configured role is listed without its settings, and must not count as matching.
+        if current == Some(self) && !context.service.role(context.actor, &self.name)?.read_only {
             return Ok(Assessment::default());
         }
         dry_run(context, |_| change(context, self))

@@ -37,7 +37,14 @@ impl Handler for User {
 
     async fn assess(&mut self, context: Context<'_>, current: Option<&Self>) -> Result<Assessment> {
         let mut assessment = Assessment::default();
-        if current == Some(self) {
+        // A configured user is listed without its settings, and must not count as matching.
+        let is_configured = context
+            .service
+            .access
+            .users()
+            .configured_user(&self.name)
+            .is_some();
+        if current == Some(self) && !is_configured {
             return Ok(assessment);
         }
         if self.password_env.is_some() || self.password_file.is_some() {
