@@ -2,6 +2,7 @@
 
 mod command;
 mod identity;
+mod property;
 
 use std::io::{Seek as _, Write as _};
 use std::process::{Command, Stdio};
