@@ -25,3 +25,4 @@ mod sharing;
 mod stuck;
 pub mod support;
 mod verbs;
+mod versions;

@@ -19,6 +19,8 @@ pub enum Kind {
     NotFound,
     /// The request conflicts with existing state.
     Conflict,
+    /// The resource does not have the expected version.
+    Modified,
     TooLarge,
     /// A destination will never accept the message.
     Rejected,

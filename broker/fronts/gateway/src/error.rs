@@ -65,6 +65,7 @@ impl From<front_clients::Error> for Error {
             Kind::Forbidden => StatusCode::FORBIDDEN,
             Kind::NotFound => StatusCode::NOT_FOUND,
             Kind::Conflict => StatusCode::CONFLICT,
+            Kind::Modified => StatusCode::PRECONDITION_FAILED,
             Kind::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
             Kind::Rejected => StatusCode::UNPROCESSABLE_ENTITY,
             Kind::Limit => StatusCode::TOO_MANY_REQUESTS,

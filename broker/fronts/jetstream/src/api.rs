@@ -45,6 +45,8 @@ pub(crate) struct Request {
     pub(crate) body: Bytes,
     /// Whether the request requires a newer API level than this server supports.
     pub(crate) requires_newer_api: bool,
+    /// The version that the stream or consumer must have.
+    pub(crate) expected_version: Option<u64>,
     /// Whether the account has JetStream.
     pub(crate) enabled: bool,
     pub(crate) counts: Arc<ApiCounters>,

@@ -25,6 +25,8 @@ const FLAG_REQUIRES_NEWER_API: u8 = 1;
 const FLAG_JETSTREAM_ENABLED: u8 = 2;
 /// Flag: a user name follows the subject. It is the owner to record, or the reading user if that user has deny rules.
 const FLAG_HAS_OWNER: u8 = 4;
+/// Flag: an expected version precedes the body. Format 7.
+const FLAG_HAS_VERSION: u8 = 8;
 
 /// Handles a request here or on the leader. Retries it if it had no effect because of a leader change.
 pub(crate) async fn dispatch(jetstream: &Arc<JetStream>, request: &Request) -> ApiResponse {
@@ -47,6 +49,11 @@ pub(crate) async fn dispatch(jetstream: &Arc<JetStream>, request: &Request) -> A
 
 async fn dispatch_once(jetstream: &Arc<JetStream>, streams: &Streams, request: &Request) -> ApiResponse {
     let cluster = streams.cluster();
+    if request.expected_version.is_some()
+        && let Err(error) = check_conditional(streams, request).await
+    {
+        return ops::refuse(&error.into());
+    }
     let node = match remote_leader(streams, request).await {
         Ok(Some(node)) => node,
         Ok(None) => return ops::execute(jetstream, request).await,
@@ -63,6 +70,24 @@ async fn dispatch_once(jetstream: &Arc<JetStream>, streams: &Streams, request: &
         }
         Err(error) => ops::refuse(&error.into()),
     }
+}
+
+/// Refuses an expected version that the operation, or an older leader, would ignore.
+async fn check_conditional(streams: &Streams, request: &Request) -> Result<(), Error> {
+    let is_supported = matches!(
+        Op::parse(&request.subject),
+        Some(
+            Op::StreamInfo { .. }
+                | Op::StreamUpdate { .. }
+                | Op::StreamDelete { .. }
+                | Op::ConsumerCreate(_)
+                | Op::ConsumerDelete { .. }
+        )
+    );
+    if !is_supported || streams.cluster().require_format_7().await?.is_none() {
+        return Err(Error::BadRequest);
+    }
+    Ok(())
 }
 
 /// Returns the node that must handle the request, or `None` for this node.
@@ -139,12 +164,16 @@ fn encode_request(request: &Request) -> Bytes {
     out.put_u8(
         flag(request.requires_newer_api, FLAG_REQUIRES_NEWER_API)
             | flag(request.enabled, FLAG_JETSTREAM_ENABLED)
-            | flag(user.is_some(), FLAG_HAS_OWNER),
+            | flag(user.is_some(), FLAG_HAS_OWNER)
+            | flag(request.expected_version.is_some(), FLAG_HAS_VERSION),
     );
     out.put_bytes(request.account.name.as_bytes());
     out.put_bytes(request.subject.as_bytes());
     if let Some(user) = user {
         out.put_bytes(user.as_bytes());
+    }
+    if let Some(version) = request.expected_version {
+        out.put_u64(version);
     }
     out.extend_from_slice(&request.body);
     out.into()
@@ -174,6 +203,10 @@ fn decode_request(jetstream: &JetStream, encoded_request: &Bytes) -> Result<Requ
         0 => None,
         _ => Some(std::str::from_utf8(bytes.bytes()?)?),
     };
+    let expected_version = match flags & FLAG_HAS_VERSION {
+        0 => None,
+        _ => Some(bytes.u64()?),
+    };
     let reader = user
         .take_if(|_| Op::parse(subject).is_some_and(guard::needs_reader))
         .map(|user| attribution::named_reader(jetstream, &account, user));
@@ -193,6 +226,7 @@ fn decode_request(jetstream: &JetStream, encoded_request: &Bytes) -> Result<Requ
         reply: Bytes::new(),
         body: encoded_request.slice_ref(bytes.rest()),
         requires_newer_api: flags & FLAG_REQUIRES_NEWER_API != 0,
+        expected_version,
         enabled: flags & FLAG_JETSTREAM_ENABLED != 0,
         counts: Arc::<ApiCounters>::default(),
     })

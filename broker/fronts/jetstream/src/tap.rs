@@ -231,6 +231,7 @@ impl Tap for ApiTap {
                 import,
                 reply: run.reply(entry),
                 requires_newer_api: requires_newer_api_level(block),
+                expected_version: expected_version(block),
                 is_redirected: redirected.is_some(),
                 body,
             };
@@ -259,6 +260,7 @@ struct IncomingRequest<'a> {
     reply: &'a [u8],
     /// Whether it requires a newer API level than this server supports.
     requires_newer_api: bool,
+    expected_version: Option<u64>,
     /// Whether this direct get was redirected from an origin to its mirror.
     is_redirected: bool,
     body: &'a [u8],
@@ -387,6 +389,7 @@ impl ApiTap {
             reply: Bytes::copy_from_slice(incoming.reply),
             body: Bytes::copy_from_slice(incoming.body),
             requires_newer_api: incoming.requires_newer_api,
+            expected_version: incoming.expected_version,
             enabled: self.is_enabled(),
             counts: Arc::clone(&self.counts),
         };
@@ -422,6 +425,12 @@ impl ApiTap {
         self.jetstream
             .send_no_responders(&self.account, incoming.requester, incoming.reply);
     }
+}
+
+/// The version that the headers expect. A malformed one matches no resource.
+fn expected_version(block: &[u8]) -> Option<u64> {
+    let value = headers::value(block, mainstem_streams::version::HEADER)?;
+    Some(String::from_utf8_lossy(value).parse().unwrap_or(u64::MAX))
 }
 
 pub(super) const REQUIRED_API_LEVEL: &str = "Nats-Required-Api-Level";

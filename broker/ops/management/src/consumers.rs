@@ -14,7 +14,7 @@ use crate::calls::NodeCall;
 use crate::catalog::EntryClass;
 use crate::message_ops::parse_time;
 use crate::model::{Consumer, ListQuery, Page, U64, time};
-use crate::{Kind, Result, Service};
+use crate::{Kind, Result, Service, version};
 
 const SORT_KEYS: [&str; 3] = ["name", "lag", "unacknowledged"];
 /// Number of consumers whose info is requested at once. The requests delay message delivery, so batches are small.
@@ -150,9 +150,40 @@ impl Service {
         {
             return Err(Kind::Conflict.with(format!("the broker manages the consumers of stream {stream:?}")));
         }
-        self.call_jetstream(actor, operation, &[stream, name], body)
-            .await
+        // A pause is not part of the version, so it cannot overwrite an edit.
+        let condition = match operation {
+            "CONSUMER.PAUSE" => None,
+            _ => self.store()?.condition(actor).await?,
+        };
+        if actor.expected_version().is_some() && condition.is_none() {
+            version::check(
+                actor,
+                "consumer",
+                name,
+                self.current_consumer_version(actor, stream, name).await?,
+            )?;
+        }
+        let changed = self
+            .call_jetstream_if(actor, operation, &[stream, name], body, condition)
+            .await;
+        changed
             .map(drop)
+            .map_err(|error| version::explain(actor, "consumer", name, error))
+    }
+
+    async fn current_consumer_version(&self, actor: &Actor, stream: &str, name: &str) -> Result<u64> {
+        match self
+            .consumer(actor, stream, name)
+            .await
+            .map(|found| found.version)
+        {
+            Ok(Some(version)) => Ok(version.0),
+            Ok(None) => {
+                Err(Kind::Unavailable.with("the stream's leader cannot check versions until it is upgraded"))
+            }
+            Err(error) if error.kind == Kind::NotFound => Ok(version::ABSENT),
+            Err(error) => Err(error),
+        }
     }
 }
 
@@ -245,6 +276,7 @@ fn consumer(info: &ConsumerInfo, now_ns: u64) -> Consumer {
         paused,
         paused_until: paused.then(|| time(info.config.pause_until_ns)),
         filters: info.config.filters().map(str::to_owned).collect(),
+        version: Some(U64(version::consumer(info.created_ns, &info.config))),
         lag: info.num_pending,
         unacknowledged: info.num_ack_pending as u64,
         redelivered: info.num_redelivered as u64,

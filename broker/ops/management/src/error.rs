@@ -133,6 +133,7 @@ impl From<front_clients::Error> for Error {
             K::Forbidden => Kind::Forbidden,
             K::NotFound => Kind::NotFound,
             K::Conflict => Kind::Conflict,
+            K::Modified => Kind::Modified,
             K::TooLarge => Kind::TooLarge,
             K::Limit => Kind::Limit,
             K::Unavailable => Kind::Unavailable,
@@ -152,6 +153,7 @@ impl From<mainstem_streams::Error> for Error {
             E::StreamNameInUse | E::SubjectsOverlap => Kind::Conflict.with(error),
             E::BadRequest | E::InvalidStream(_) => Kind::Invalid.with(error),
             E::MaximumStreams | E::StorageExceeded | E::MemoryExceeded => Kind::Limit.with(error),
+            _ if error == mainstem_streams::version::MODIFIED => Kind::Modified.with(error),
             _ => front_clients::Error::from(error).into(),
         }
     }
@@ -205,6 +207,7 @@ impl From<mainstem_topics::error::Refused> for Error {
             ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::GROUP_ID_NOT_FOUND => Kind::NotFound,
             ErrorCode::TOPIC_AUTHORIZATION_FAILED | ErrorCode::GROUP_AUTHORIZATION_FAILED => Kind::Forbidden,
             ErrorCode::TOPIC_ALREADY_EXISTS | ErrorCode::NON_EMPTY_GROUP => Kind::Conflict,
+            mainstem_topics::error::MODIFIED => Kind::Modified,
             ErrorCode::MESSAGE_TOO_LARGE => Kind::TooLarge,
             ErrorCode::REQUEST_TIMED_OUT => Kind::Timeout,
             ErrorCode::LEADER_NOT_AVAILABLE

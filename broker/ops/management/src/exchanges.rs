@@ -13,10 +13,10 @@ use tokio::time::timeout;
 use wire_amqp::Table;
 
 use crate::calls::READ_TIMEOUT;
-use crate::model::{Binding, BindingFilter, DestinationType, Exchange, ListQuery, Page};
+use crate::model::{Binding, BindingFilter, DestinationType, Exchange, ListQuery, Page, U64};
 use crate::paging::MAX_LIMIT;
 use crate::queues::require_name;
-use crate::{Error, Kind, Result, Service, table};
+use crate::{Error, Kind, Result, Service, table, version};
 
 /// Number of bindings read per lock acquisition.
 pub(crate) const BINDINGS_PER_READ: usize = 2_048;
@@ -95,6 +95,7 @@ impl Service {
     ) -> Result<()> {
         let work = async {
             let name = require_name(&new.name)?;
+            self.check_exchange_version(actor, name).await?;
             let exchange = topology::Exchange {
                 kind: new.kind.as_str().into(),
                 durable: new.durable,
@@ -115,6 +116,7 @@ impl Service {
 
     pub async fn delete_exchange(&self, actor: &Actor, name: &str, if_unused: bool) -> Result<()> {
         let work = async {
+            self.check_exchange_version(actor, name).await?;
             // In AMQP, deleting a missing exchange succeeds. Report it here, because an operator has probably mistyped the name.
             self.exchange(actor, require_name(name)?).await?;
             Ok(self
@@ -124,6 +126,17 @@ impl Service {
                 .await?)
         };
         actor.change(Right::Topology, "exchange.delete", name, work).await
+    }
+
+    async fn check_exchange_version(&self, actor: &Actor, name: &str) -> Result<()> {
+        if actor.expected_version().is_some() {
+            let current = match self.exchange(actor, name).await {
+                Err(error) if error.kind == Kind::NotFound => version::ABSENT,
+                found => found?.version.0,
+            };
+            version::check(actor, "exchange", name, current)?;
+        }
+        Ok(())
     }
 
     pub async fn bindings(
@@ -320,6 +333,7 @@ pub(crate) fn parse_table(raw: &[u8]) -> Result<Table<'_>> {
 fn exchange(name: &str, found: topology::Exchange) -> Exchange {
     Exchange {
         name: name.to_owned(),
+        version: U64(version::exchange(&found)),
         arguments: table::read(&found.arguments()),
         kind: found.kind.into(),
         durable: found.durable,

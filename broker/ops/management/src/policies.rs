@@ -8,9 +8,9 @@ use mainstem_core::auth::{Right, Role};
 use mainstem_queues::{Policy, PolicyError, applied_policy};
 
 use crate::catalog::EntryClass;
-use crate::model::{ListQuery, Page, PolicySettings, QueuePolicy};
+use crate::model::{ListQuery, Page, PolicySettings, QueuePolicy, U64};
 use crate::queues::require_name;
-use crate::{Error, Kind, Result, Service, WriteMode, identity};
+use crate::{Error, Kind, Result, Service, WriteMode, identity, version};
 
 impl Service {
     /// The policies in RabbitMQ's definitions format.
@@ -54,7 +54,11 @@ impl Service {
             let queues = Arc::clone(&self.store()?.queues);
             let principal = actor.principal().clone();
             let owned = require_name(name)?.to_owned();
-            let existed = run_detached(async move { queues.remove_policy(&principal, &owned).await }).await?;
+            let condition = self.check_policy_version(actor, name).await?;
+            let existed =
+                run_detached(async move { queues.remove_policy(&principal, &owned, condition).await })
+                    .await
+                    .map_err(|error| version::explain(actor, "policy", name, error))?;
             if !existed {
                 return Err(Error::not_found("policy", name));
             }
@@ -80,6 +84,7 @@ impl Service {
         let name = policy.name.clone();
         let work = async {
             let store = self.store()?;
+            let condition = self.check_policy_version(actor, &name).await?;
             if mode == WriteMode::Create {
                 store.streams.cluster().refresh().await?;
                 let exists = self.policies(actor)?.iter().any(|other| other.name == name);
@@ -87,9 +92,30 @@ impl Service {
             }
             let queues = Arc::clone(&store.queues);
             let principal = actor.principal().clone();
-            run_detached(async move { queues.set_policy(&principal, &policy).await }).await
+            run_detached(async move { queues.set_policy(&principal, &policy, condition).await })
+                .await
+                .map_err(|error| version::explain(actor, "policy", &name, error))
         };
         actor.change(Right::Policies, "policy.set", &name, work).await
+    }
+
+    /// Checks the actor's expected version, and returns the one for the leader to check again.
+    async fn check_policy_version(&self, actor: &Actor, name: &str) -> Result<Option<u64>> {
+        let store = self.store()?;
+        if actor.expected_version().is_some() {
+            store.streams.cluster().refresh().await?;
+            let found = self
+                .policies(actor)?
+                .into_iter()
+                .find(|policy| &*policy.name == name);
+            version::check(
+                actor,
+                "policy",
+                name,
+                found.as_ref().map_or(version::ABSENT, version::policy),
+            )?;
+        }
+        store.condition(actor).await
     }
 
     /// Returns the account's queue policies by name, each with the number of queues that it applies to.
@@ -118,6 +144,7 @@ impl Service {
 
 fn describe(policy: Policy) -> QueuePolicy {
     QueuePolicy {
+        version: U64(version::policy(&policy)),
         name: policy.name.into(),
         pattern: policy.pattern.into(),
         apply_to: policy.apply_to.into(),

@@ -9,8 +9,8 @@ use mainstem_queues::{
 use mainstem_streams::config::StreamConfig;
 
 use crate::catalog::{CatalogEntry, EntryClass, StatsByStream};
-use crate::model::{ListQuery, NewQueue, Page, Queue};
-use crate::{Kind, Result, Service};
+use crate::model::{ListQuery, NewQueue, Page, Queue, U64};
+use crate::{Kind, Result, Service, version};
 
 impl Service {
     pub async fn queues(&self, actor: &Actor, query: &ListQuery) -> Result<Page<Queue>> {
@@ -79,6 +79,14 @@ impl Service {
                 ..declaration_of(new)?
             };
             permissions::declare_queue(actor.principal(), &declaration)?;
+            self.store()?
+                .check_version(
+                    actor,
+                    "queue",
+                    &new.name,
+                    &mainstem_queues::stream_name_of(&new.name),
+                )
+                .await?;
             operations::declare_queue(
                 &QueueRequester::operator(actor.principal()),
                 &self.store()?.backend,
@@ -117,6 +125,9 @@ impl Service {
         let work = async {
             permissions::delete_queue(actor.principal(), &QueueDeclaration::named(require_name(name)?))?;
             let store = self.store()?;
+            store
+                .check_version(actor, "queue", name, &mainstem_queues::stream_name_of(name))
+                .await?;
             let requester = QueueRequester::operator(actor.principal());
             // In AMQP, deleting a missing queue succeeds. Report it here, because an operator has probably mistyped the name.
             requester.find(&store.backend, name).await?;
@@ -170,7 +181,7 @@ pub(crate) fn declaration_of(new: &NewQueue) -> Result<QueueDeclaration> {
     })
 }
 
-/// Describes a queue from its stream configuration, without statistics.
+/// Describes a queue from its stream configuration, without its statistics and version.
 pub(crate) fn queue_from_config(config: &StreamConfig) -> Queue {
     let life = Lifetime::from_metadata(&config.metadata);
     let arguments = Arguments::from_metadata(&config.metadata).unwrap_or_default();
@@ -196,6 +207,7 @@ pub(crate) fn queue_from_config(config: &StreamConfig) -> Queue {
         replicas: config.num_replicas.max(1),
         stats: None,
         counts: None,
+        version: U64(version::ABSENT),
     }
 }
 
@@ -203,6 +215,7 @@ fn queue(CatalogEntry { stream, .. }: &CatalogEntry, by_stream: &StatsByStream) 
     Queue {
         stats: by_stream.stats(stream.id).cloned(),
         counts: by_stream.counts(stream.id).cloned(),
+        version: U64(version::queue(stream)),
         ..queue_from_config(&stream.config)
     }
 }

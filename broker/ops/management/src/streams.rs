@@ -12,9 +12,11 @@ use crate::catalog::{CatalogEntry, EntryClass, StatsByStream};
 use crate::model::{
     Bucket, BucketKind, ListQuery, NewBucket, NewStream, Page, Stream, StreamChange, U64, time,
 };
-use crate::{Error, Kind, Result, Service};
+use crate::{Error, Kind, Result, Service, version};
 
 const MAX_HISTORY: u8 = 64;
+/// Maximum attempts of an unconditional update that other updates keep overtaking.
+const MAX_UPDATE_ATTEMPTS: usize = 32;
 
 impl BucketKind {
     pub(crate) fn prefix(self) -> &'static str {
@@ -75,21 +77,34 @@ impl Service {
     /// Reads the stream's configuration, and writes it back with the fields of `change`.
     pub async fn update_stream(&self, actor: &Actor, name: &str, change: &StreamChange) -> Result<()> {
         let work = async {
-            self.require_class(actor, EntryClass::Stream, name).await?;
-            let mut info = self
-                .call_jetstream(actor, "STREAM.INFO", &[name], &Value::Null)
-                .await?;
-            let config = &mut info["config"];
-            for (key, value) in changed_fields(change) {
-                config[key] = value;
+            for _ in 0..MAX_UPDATE_ATTEMPTS {
+                let entry = self.require_class(actor, EntryClass::Stream, name).await?;
+                let writer = actor.expecting(
+                    actor
+                        .expected_version()
+                        .unwrap_or_else(|| version::stream(&entry.stream)),
+                );
+                match self.patch_stream(&writer, name, change).await {
+                    Err(error) if error.kind == Kind::Modified && actor.expected_version().is_none() => {}
+                    updated => return updated,
+                }
             }
-            self.call_jetstream(actor, "STREAM.UPDATE", &[name], config)
-                .await
-                .map(drop)
+            Err(Kind::Unavailable.with("too many concurrent changes: try again"))
         };
         actor
             .change(Role::Administrator, "stream.update", name, work)
             .await
+    }
+
+    async fn patch_stream(&self, actor: &Actor, name: &str, change: &StreamChange) -> Result<()> {
+        let mut info = self.call_stream(actor, "STREAM.INFO", name, &Value::Null).await?;
+        let config = &mut info["config"];
+        for (key, value) in changed_fields(change) {
+            config[key] = value;
+        }
+        self.call_stream(actor, "STREAM.UPDATE", name, config)
+            .await
+            .map(drop)
     }
 
     /// Replaces the configuration of a stream, or of a bucket's stream. `config` is in the format of the JetStream API.
@@ -104,7 +119,7 @@ impl Service {
         };
         let work = async {
             self.require_class(actor, class, name).await?;
-            self.call_jetstream(actor, "STREAM.UPDATE", &[name], config)
+            self.call_stream(actor, "STREAM.UPDATE", name, config)
                 .await
                 .map(drop)
         };
@@ -117,7 +132,7 @@ impl Service {
                 Role::Operator,
                 "stream.purge",
                 name,
-                self.purge_or_delete(actor, "PURGE", EntryClass::Stream, name),
+                self.purge_of_class(actor, EntryClass::Stream, name),
             )
             .await
     }
@@ -128,10 +143,9 @@ impl Service {
                 Role::Administrator,
                 "stream.delete",
                 name,
-                self.purge_or_delete(actor, "DELETE", EntryClass::Stream, name),
+                self.delete_of_class(actor, EntryClass::Stream, name),
             )
             .await
-            .map(drop)
     }
 
     pub async fn buckets(&self, actor: &Actor, query: &ListQuery) -> Result<Page<Bucket>> {
@@ -173,7 +187,7 @@ impl Service {
                 Role::Operator,
                 "bucket.purge",
                 &stream,
-                self.purge_or_delete(actor, "PURGE", EntryClass::Bucket(kind), &stream),
+                self.purge_of_class(actor, EntryClass::Bucket(kind), &stream),
             )
             .await
     }
@@ -185,10 +199,9 @@ impl Service {
                 Role::Administrator,
                 "bucket.delete",
                 &stream,
-                self.purge_or_delete(actor, "DELETE", EntryClass::Bucket(kind), &stream),
+                self.delete_of_class(actor, EntryClass::Bucket(kind), &stream),
             )
             .await
-            .map(drop)
     }
 
     /// Calls `$JS.API.<operation>.<names>`.
@@ -198,6 +211,18 @@ impl Service {
         operation: &str,
         names: &[&str],
         body: &Value,
+    ) -> Result<Value> {
+        self.call_jetstream_if(actor, operation, names, body, None).await
+    }
+
+    /// Like [`call_jetstream`](Self::call_jetstream), with a version for the leader to check.
+    pub(crate) async fn call_jetstream_if(
+        &self,
+        actor: &Actor,
+        operation: &str,
+        names: &[&str],
+        body: &Value,
+        condition: Option<u64>,
     ) -> Result<Value> {
         let is_invalid = |name: &&&str| {
             name.is_empty() || name.contains(|c: char| ".*>".contains(c) || c.is_ascii_whitespace())
@@ -209,7 +234,7 @@ impl Service {
         }
         let client = Client::connect(&self.clients, actor.principal());
         Ok(client
-            .api(&format!("{operation}.{}", names.join(".")), body)
+            .api_if(&format!("{operation}.{}", names.join(".")), body, condition)
             .await?)
     }
 
@@ -221,6 +246,7 @@ impl Service {
         mut config: Value,
     ) -> Result<()> {
         let store = self.store()?;
+        store.check_version(actor, "stream", name, name).await?;
         config["name"] = name.into();
         config["num_replicas"] = replicas.into();
         if replicas.is_none() {
@@ -240,19 +266,38 @@ impl Service {
     }
 
     /// Fails if a stream is not of `class`, because changing it would damage a topic, a queue or the broker's own state.
-    async fn require_class(&self, actor: &Actor, class: EntryClass, name: &str) -> Result<()> {
-        if self.store()?.entry(actor, name, ("stream", name)).await?.class != class {
+    /// Also fails if the actor expects another version.
+    async fn require_class(&self, actor: &Actor, class: EntryClass, name: &str) -> Result<CatalogEntry> {
+        let store = self.store()?;
+        store.check_version(actor, "stream", name, name).await?;
+        let entry = store.entry(actor, name, ("stream", name)).await?;
+        if entry.class != class {
             return Err(Kind::Conflict.with(format!(
                 "stream {name:?} is internal, or belongs to a queue, topic or bucket"
             )));
         }
-        Ok(())
+        Ok(entry)
     }
 
-    async fn purge_or_delete(&self, actor: &Actor, verb: &str, class: EntryClass, name: &str) -> Result<u64> {
+    /// Reads, updates or deletes a stream, if it still has the version that the actor expects.
+    async fn call_stream(&self, actor: &Actor, operation: &str, name: &str, body: &Value) -> Result<Value> {
+        let condition = self.store()?.condition(actor).await?;
+        self.call_jetstream_if(actor, operation, &[name], body, condition)
+            .await
+            .map_err(|error| version::explain(actor, "stream", name, error))
+    }
+
+    async fn delete_of_class(&self, actor: &Actor, class: EntryClass, name: &str) -> Result<()> {
+        self.require_class(actor, class, name).await?;
+        self.call_stream(actor, "STREAM.DELETE", name, &Value::Null)
+            .await
+            .map(drop)
+    }
+
+    async fn purge_of_class(&self, actor: &Actor, class: EntryClass, name: &str) -> Result<u64> {
         self.require_class(actor, class, name).await?;
         let response = self
-            .call_jetstream(actor, &format!("STREAM.{verb}"), &[name], &Value::Null)
+            .call_jetstream(actor, "STREAM.PURGE", &[name], &Value::Null)
             .await?;
         Ok(response["purged"].as_u64().unwrap_or_default())
     }
@@ -349,6 +394,7 @@ fn stream(entry: &CatalogEntry, by_stream: &StatsByStream) -> Stream {
             "new"
         }
         .to_owned(),
+        version: U64(version::stream(&entry.stream)),
         created: time(entry.stream.created_ns),
         stats: by_stream.stats(entry.stream.id).cloned(),
     }
@@ -369,6 +415,7 @@ fn bucket(entry: &CatalogEntry, by_stream: &StatsByStream) -> Bucket {
         storage: stream.storage,
         replicas: stream.replicas,
         stats: stream.stats,
+        version: stream.version,
     }
 }
 

@@ -1,5 +1,6 @@
 //! Kafka topics.
 
+use futures_util::TryFutureExt as _;
 use futures_util::future::join_all;
 use mainstem_auth::Actor;
 use mainstem_core::auth::Role;
@@ -11,7 +12,7 @@ use wire_kafka::ErrorCode;
 use crate::catalog::{CatalogEntry, EntryClass, StatsByStream};
 use crate::model::{ListQuery, NewTopic, Page, Partition, Stats, Topic, TopicChange, U64};
 use crate::partitions::describe_leaderless;
-use crate::{Error, Result, Service};
+use crate::{Error, Result, Service, version};
 
 /// Kafka's config source code for a setting that the topic overrides.
 const TOPIC_CONFIG_SOURCE: i8 = 1;
@@ -76,13 +77,14 @@ impl Service {
 
     pub(crate) async fn create_topic_from(&self, actor: &Actor, spec: &TopicSpec<'_>) -> Result<()> {
         let work = async {
-            Ok(self
-                .store()?
-                .topics
-                .scope(actor.principal())
-                .create_topic(spec, false)
-                .await
-                .map(drop)?)
+            let store = self.store()?;
+            let scope = store.topics.scope(actor.principal());
+            if scope.may_create(spec.name) {
+                store
+                    .check_version(actor, "topic", spec.name, &stream_of(spec.name, 0))
+                    .await?;
+            }
+            Ok(scope.create_topic(spec, false).await.map(drop)?)
         };
         actor
             .change(Role::Administrator, "topic.create", spec.name, work)
@@ -103,17 +105,24 @@ impl Service {
     pub(crate) async fn update_topic(&self, actor: &Actor, spec: &TopicSpec<'_>) -> Result<()> {
         let work = async {
             let store = self.store()?;
-            let scope = store.topics.scope(actor.principal());
+            let scope = |expected| store.topics.scope(actor.principal()).expecting(expected);
             for validate_only in [true, false] {
-                scope
-                    .configure_topic(spec.name, spec.settings.clone(), false, validate_only)
-                    .await?;
+                // Only the first step checks the version, because it changes it.
+                let mut expected = actor.expected_version();
+                if !spec.settings.is_empty() || spec.partitions.is_none() {
+                    scope(expected.take())
+                        .configure_topic(spec.name, spec.settings.clone(), false, validate_only)
+                        .await?;
+                }
                 if let Some(partitions) = spec.partitions {
-                    scope.grow_topic(spec.name, partitions, validate_only).await?;
+                    scope(expected)
+                        .grow_topic(spec.name, partitions, validate_only)
+                        .await?;
                 }
             }
             Ok(())
         };
+        let work = work.map_err(|error| version::explain(actor, "topic", spec.name, error));
         actor
             .change(Role::Administrator, "topic.update", spec.name, work)
             .await
@@ -158,9 +167,11 @@ impl Service {
                 .store()?
                 .topics
                 .scope(actor.principal())
+                .expecting(actor.expected_version())
                 .delete_topic(name)
                 .await?)
         };
+        let work = work.map_err(|error| version::explain(actor, "topic", name, error));
         actor
             .change(Role::Administrator, "topic.delete", name, work)
             .await
@@ -212,6 +223,7 @@ fn topic(entry: &CatalogEntry, by_stream: &StatsByStream) -> Topic {
             .filter_map(|(name, value)| Some((name, value?)))
             .collect(),
         warnings: warnings(entry, by_stream),
+        version: U64(version::stream(&entry.stream)),
         messages: sum(|stats| stats.messages),
         bytes: sum(|stats| stats.bytes),
         produced: sum(|stats| stats.last_sequence.0).map(U64),

@@ -15,7 +15,7 @@ use mainstem_streams::StreamDefinition;
 pub use mainstem_streams::version::consumer;
 use serde::Serialize;
 
-use crate::{Error, Kind};
+use crate::{Error, Kind, Result, Store};
 
 /// The version of a stream or bucket, or of the topic whose partition 0 this is.
 pub fn stream(stream: &StreamDefinition) -> u64 {
@@ -124,4 +124,52 @@ pub fn check(actor: &Actor, noun: &'static str, name: &str, current: u64) -> Res
         name: name.to_owned(),
         event,
     })
+}
+
+/// Names the resource in a lower layer's refusal of a version, and reports a missing resource as one if a version was expected.
+pub(crate) fn explain(actor: &Actor, noun: &'static str, name: &str, error: Error) -> Error {
+    let current = match (error.kind, actor.expected_version()) {
+        (Kind::NotFound, _) => ABSENT,
+        (Kind::Modified, Some(expected)) => {
+            let event = if expected == ABSENT { "created" } else { "changed" };
+            return Modified {
+                noun,
+                name: name.to_owned(),
+                event,
+            }
+            .into();
+        }
+        _ => return error,
+    };
+    check(actor, noun, name, current).map_or_else(Error::from, |()| error)
+}
+
+impl Store {
+    /// The version for a leader to check as it commits. Before format 7 there is none, and only the caller's check applies.
+    pub(crate) async fn condition(&self, actor: &Actor) -> Result<Option<u64>> {
+        if actor.expected_version().is_none() || self.streams.cluster().require_format_7().await?.is_none() {
+            return Ok(None);
+        }
+        Ok(actor.expected_version())
+    }
+
+    /// Checks the actor's expected version against the resource that `stream` holds.
+    pub(crate) async fn check_version(
+        &self,
+        actor: &Actor,
+        noun: &'static str,
+        name: &str,
+        stream: &str,
+    ) -> Result<()> {
+        if actor.expected_version().is_none() {
+            return Ok(());
+        }
+        self.streams.cluster().refresh().await?;
+        let current = match self.streams.definition(&actor.account().name, stream) {
+            None => ABSENT,
+            Some(found) if mainstem_queues::queue_of(stream).is_some() => queue(&found),
+            Some(found) => self::stream(&found),
+        };
+        Ok(check(actor, noun, name, current)?)
+    }
 }

@@ -22,6 +22,9 @@ pub enum QueueCommand {
     StorePolicy,
     /// Adds the named user to the owners; without a name, removes them all (format 4).
     AddOwner,
+    /// Like `StorePolicy`. The second argument is the expected version, then a space and the JSON if there is any (format 7).
+    /// The response is empty unless the version differs.
+    StorePolicyIf,
 }
 
 /// A decoded command for one stream.
@@ -55,6 +58,7 @@ pub(crate) fn decode_request(request: &[u8]) -> Result<QueueRequest<'_>, Truncat
         4 => QueueCommand::ApplyPolicy,
         5 => QueueCommand::StorePolicy,
         6 => QueueCommand::AddOwner,
+        7 => QueueCommand::StorePolicyIf,
         _ => return Err(Truncated),
     };
     let mut text = || std::str::from_utf8(reader.bytes()?).map_err(|_| Truncated);

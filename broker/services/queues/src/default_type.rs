@@ -47,7 +47,7 @@ impl Queues {
             return Err(PolicyError::NeedsUpgrade("default_queue_type"));
         }
         let stream = self
-            .store_in_policy_stream(account, DEFAULT_TYPE_KEY, name)
+            .store_in_policy_stream(account, DEFAULT_TYPE_KEY, name, None)
             .await?;
         streams.cluster().enforce(stream.id(), Instant::now()).await;
         Ok(())

@@ -354,12 +354,17 @@ impl Queues {
         metadata.iter().flat_map(parse_policies).collect()
     }
 
-    /// Creates or replaces a policy, and reapplies policies to all queues.
+    /// Creates or replaces a policy, and reapplies policies to all queues. An `expected` version needs format 7.
     ///
     /// # Errors
     /// The policy is invalid, or cannot be stored now.
     #[crate::boxed]
-    pub async fn set_policy(&self, principal: &Principal, policy: &Policy) -> Result<(), PolicyError> {
+    pub async fn set_policy(
+        &self,
+        principal: &Principal,
+        policy: &Policy,
+        expected: Option<u64>,
+    ) -> Result<(), PolicyError> {
         permissions::change_policies(principal)?;
         let account = &principal.account().name;
         let arguments = policy.validate()?.arguments;
@@ -375,7 +380,9 @@ impl Queues {
         };
         // Strings and numbers always serialize.
         let text = serde_json::to_string(policy).unwrap_or_default();
-        let stream = self.store_in_policy_stream(account, &policy.name, &text).await?;
+        let stream = self
+            .store_in_policy_stream(account, &policy.name, &text, expected)
+            .await?;
         Ok(self.apply_policies_to_all(&stream).await?)
     }
 
@@ -385,6 +392,7 @@ impl Queues {
         account: &str,
         key: &str,
         text: &str,
+        expected: Option<u64>,
     ) -> Result<StreamRef, Error> {
         let config = StreamConfig {
             name: POLICY_STREAM.into(),
@@ -393,13 +401,29 @@ impl Queues {
             ..StreamConfig::default()
         };
         let stream = self.streams()?.get_or_create(account, &config).await?;
-        self.call_with(
-            &stream,
-            QueueCommand::StorePolicy,
-            &[key.as_bytes(), text.as_bytes()],
-        )
-        .await?;
+        self.send_policy(&stream, key, Some(text), expected).await?;
         Ok(stream)
+    }
+
+    /// Asks the leader of the policy stream to store a key, or to remove it if `text` is `None`.
+    async fn send_policy(
+        &self,
+        stream: &StreamRef,
+        key: &str,
+        text: Option<&str>,
+        expected: Option<u64>,
+    ) -> Result<(), Error> {
+        let (command, text) = match (expected, text) {
+            (None, text) => (QueueCommand::StorePolicy, text.map(str::to_owned)),
+            (Some(version), None) => (QueueCommand::StorePolicyIf, Some(version.to_string())),
+            (Some(version), Some(text)) => (QueueCommand::StorePolicyIf, Some(format!("{version} {text}"))),
+        };
+        let mut arguments = vec![key.as_bytes()];
+        arguments.extend(text.as_deref().map(str::as_bytes));
+        if !self.call_with(stream, command, &arguments).await?.is_empty() {
+            return Err(version::MODIFIED);
+        }
+        Ok(())
     }
 
     /// Removes a policy and reapplies policies to all queues. Returns whether it existed.
@@ -407,7 +431,12 @@ impl Queues {
     /// # Errors
     /// The policy stream or a queue is unavailable.
     #[crate::boxed]
-    pub async fn remove_policy(&self, principal: &Principal, name: &str) -> Result<bool, PolicyError> {
+    pub async fn remove_policy(
+        &self,
+        principal: &Principal,
+        name: &str,
+        expected: Option<u64>,
+    ) -> Result<bool, PolicyError> {
         permissions::change_policies(principal)?;
         let account = &principal.account().name;
         let stream = match self.streams()?.look_up(account, POLICY_STREAM).await {
@@ -418,8 +447,7 @@ impl Queues {
             return Ok(false);
         }
         let existed = self.policies(account).iter().any(|policy| &*policy.name == name);
-        self.call_with(&stream, QueueCommand::StorePolicy, &[name.as_bytes()])
-            .await?;
+        self.send_policy(&stream, name, None, expected).await?;
         self.apply_policies_to_all(&stream).await?;
         Ok(existed)
     }
@@ -495,17 +523,32 @@ impl Queues {
         account: &str,
         stream: &str,
         (name, text): (&str, Option<&str>),
+        expected: Option<u64>,
     ) -> Result<(), Error> {
         let _guard = self.config_update_lock.lock().await;
         let streams = self.streams()?;
         streams.cluster().refresh().await?;
-        let config = streams.config(account, stream).ok_or(Error::StreamNotFound)?;
-        let mut config = (*config).clone();
+        let before = streams.definition(account, stream).ok_or(Error::StreamNotFound)?;
+        let mut config = (*before.config).clone();
+        // A command that is repeated after a leader change may find its own result.
+        if config.metadata.get(name).map(|stored| &**stored) != text {
+            version::check(expected, || {
+                let stored = parse_policies(&config.metadata).find(|policy| &*policy.name == name);
+                stored.map_or(version::ABSENT, |policy| policy.version())
+            })?;
+        }
         match text {
             Some(text) => config.metadata.insert(name.into(), text.into()),
             None => config.metadata.remove(name),
         };
-        streams.update_stream(account, config, false).await.map(drop)
+        match streams
+            .update_stream_if(account, config, version::stream(before.id, &before.config))
+            .await
+        {
+            // Another leader has stored a policy meanwhile. The sender retries.
+            Err(error) if error == version::MODIFIED => Err(Error::NotAvailable),
+            updated => updated,
+        }
     }
 }
 

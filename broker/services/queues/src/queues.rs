@@ -473,7 +473,25 @@ impl Queues {
             QueueCommand::AddOwner => self.add_owner_on_leader(account, stream, request.name).await?,
             QueueCommand::StorePolicy => {
                 let policy = (request.name.ok_or(Error::BadRequest)?, request.text);
-                self.store_policy_on_leader(account, stream, policy).await?;
+                self.store_policy_on_leader(account, stream, policy, None).await?;
+            }
+            QueueCommand::StorePolicyIf => {
+                let mut parts = request.text.unwrap_or_default().splitn(2, ' ');
+                let expected = parts
+                    .next()
+                    .and_then(|version| version.parse().ok())
+                    .ok_or(Error::BadRequest)?;
+                let policy = (request.name.ok_or(Error::BadRequest)?, parts.next());
+                match self
+                    .store_policy_on_leader(account, stream, policy, Some(expected))
+                    .await
+                {
+                    // An error would reach another node only as a request to retry.
+                    Err(error) if error == mainstem_streams::version::MODIFIED => {
+                        return Ok(Bytes::from_static(b"modified"));
+                    }
+                    stored => stored?,
+                }
             }
         }
         Ok(Bytes::new())

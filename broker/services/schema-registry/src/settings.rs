@@ -4,7 +4,7 @@ use crate::access::Right;
 use crate::model::split_context;
 use crate::row::{Row, Subject};
 use crate::state::State;
-use crate::{Code, Config, Error, Mode, Scope};
+use crate::{Code, Compatibility, Config, Error, Mode, Scope};
 
 const MAX_GROUP_BYTES: usize = 255;
 
@@ -26,11 +26,21 @@ impl Scope {
         .await
     }
 
-    /// Makes a subject inherit its compatibility level, and keeps its other settings.
-    pub async fn inherit_compatibility(&self, subject: &str) -> Result<(), Error> {
-        self.configure(subject, |state, name, subject| {
-            subject.config.compatibility = None;
-            state.check_writable(name)
+    /// Sets a subject's own compatibility level; `None` makes it inherit one. `check` sees the level that is being replaced, and its
+    /// error cancels the change.
+    pub async fn replace_compatibility<E: Send + 'static>(
+        &self,
+        subject: &str,
+        level: Option<Compatibility>,
+        check: impl Fn(Option<Compatibility>) -> Result<(), E> + Send + Sync + 'static,
+    ) -> Result<Result<(), E>, Error> {
+        self.configure(subject, move |state, name, subject| {
+            state.check_writable(name)?;
+            let checked = check(subject.config.compatibility);
+            if checked.is_ok() {
+                subject.config.compatibility = level;
+            }
+            Ok(checked)
         })
         .await
     }

@@ -7,6 +7,7 @@ use futures_util::future::join_all;
 use mainstem_core::address;
 use mainstem_core::limits::Limit;
 use mainstem_streams::config::{SOFT_LIMIT_KEY, StreamConfig};
+use mainstem_streams::version::{self, PROPAGATING_KEY};
 use mainstem_streams::{CAPTURES_KEY, Error, StreamRef};
 use tokio::time::{Instant, timeout};
 use wire_kafka::ErrorCode;
@@ -115,6 +116,9 @@ impl Scope<'_> {
         // After a failure or a timeout, the client sees a partition without a leader and retries.
         if topic.is_created_as_topic() && self.may_create(name) {
             let _ = timeout(LEADER_TIMEOUT, self.finish_creation(&topic)).await;
+        }
+        if topic.config.metadata.contains_key(PROPAGATING_KEY) {
+            let _ = timeout(LEADER_TIMEOUT, self.propagate_settings(name)).await;
         }
         if let Some(stream) = self.partition_stream(&topic, 0) {
             let _ = timeout(
@@ -233,13 +237,16 @@ impl Scope<'_> {
         if self.is_unfinished(&topic) {
             self.finish_creation(&topic).await?;
         }
-        let command = PartitionCommand::ConfigChange(change);
-        // Clients see the settings of partition 0, so update it last.
-        for partition in (0..topic.partitions).rev() {
+        let condition = self.condition().await?;
+        let command = PartitionCommand::ConfigChange(change).expecting(condition);
+        // Clients see the settings of partition 0, so update it last. A conditional change updates only that one, and is then copied.
+        let count = if condition.is_some() { 1 } else { topic.partitions };
+        for partition in (0..count).rev() {
             if let Some(stream) = self.partition_stream(&topic, partition) {
                 command.send(self.store, &stream, topic.mark()).await?;
             }
         }
+        self.propagate_settings(name).await?;
         self.await_config_on_all_nodes(&topic, &config).await;
         self.log_warning(name, &config);
         Ok(())
@@ -285,8 +292,12 @@ impl Scope<'_> {
             return Err(refused);
         }
         PartitionCommand::ConfigChange(change)
+            .expecting(self.condition().await?)
             .send(self.store, &first, topic.mark())
             .await?;
+        self.finish_creation(&topic).await?;
+        // The settings may have changed since the new partitions were created.
+        self.propagate_settings(name).await?;
         self.await_config_on_all_nodes(&topic, &topic.config).await;
         self.store.streams.cluster().refresh().await.map_err(refused)
     }
@@ -296,7 +307,8 @@ impl Scope<'_> {
     pub async fn delete_topic(&self, name: &str) -> Result<(), Refused> {
         match self.look_up_for_admin(name, Operation::Delete).await {
             Ok(_) | Err((ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, _)) => {
-                self.delete_streams(&self.existing_partitions(name, 0)).await
+                self.delete_streams(&self.existing_partitions(name, 0), self.condition().await?)
+                    .await
             }
             Err(refused) => Err(refused),
         }
@@ -305,6 +317,7 @@ impl Scope<'_> {
     /// Whether the topic's creation or a change of its settings is incomplete. [`configure_topic`](Self::configure_topic) finishes both.
     pub fn is_unfinished(&self, topic: &Topic) -> bool {
         topic.config.metadata.contains_key(rules::INCOMPLETE)
+            || topic.config.metadata.contains_key(PROPAGATING_KEY)
             || (topic.is_created_as_topic()
                 && (1..topic.partitions).any(|partition| self.partition_stream(topic, partition).is_none()))
     }
@@ -330,7 +343,7 @@ impl Scope<'_> {
         }
     }
 
-    fn partition_stream(&self, topic: &Topic, partition: u32) -> Option<StreamRef> {
+    pub(crate) fn partition_stream(&self, topic: &Topic, partition: u32) -> Option<StreamRef> {
         topic.partition(&self.store.streams, self.account(), partition as i32)
     }
 
@@ -349,7 +362,25 @@ impl Scope<'_> {
     async fn look_up_for_admin(&self, name: &str, operation: Operation) -> Result<Topic, Refused> {
         check_name(name)?;
         authorize(self.may_administer(operation, &topic::stream_of(name, 0)))?;
+        if self.expected_version.is_some() {
+            let streams = &self.store.streams;
+            streams.cluster().refresh().await.map_err(refused)?;
+            let first = streams.definition(self.account(), &topic::stream_of(name, 0));
+            version::check(self.expected_version, || {
+                first.map_or(version::ABSENT, |first| version::stream(first.id, &first.config))
+            })
+            .map_err(refused)?;
+        }
         self.look_up(name).await
+    }
+
+    /// The version for the leader of partition 0 to check. Before format 7, only the lookup checks it.
+    async fn condition(&self) -> Result<Option<u64>, Refused> {
+        let cluster = self.store.streams.cluster();
+        if self.expected_version.is_none() || cluster.require_format_7().await.map_err(refused)?.is_none() {
+            return Ok(None);
+        }
+        Ok(self.expected_version)
     }
 
     /// A new topic with default settings and no ID yet.
@@ -489,7 +520,7 @@ impl Scope<'_> {
         );
         if is_rejected
             && !created.is_empty()
-            && let Err((_, error)) = self.delete_streams(&created).await
+            && let Err((_, error)) = self.delete_streams(&created, None).await
         {
             tracing::warn!(
                 account = self.account(),
@@ -522,13 +553,18 @@ impl Scope<'_> {
         found.into_iter().map(|(_, marked)| marked).collect()
     }
 
-    async fn delete_streams(&self, streams: &[MarkedStream]) -> Result<(), Refused> {
+    /// Deletes partitions. `condition` is the version that the first one must have.
+    async fn delete_streams(
+        &self,
+        streams: &[MarkedStream],
+        mut condition: Option<u64>,
+    ) -> Result<(), Refused> {
         // Once partition 0 is gone, clients no longer reach the others.
         let (first, others) = streams
             .split_at_checked(1)
             .ok_or_else(|| refused(Error::StreamNotFound))?;
         for chunk in std::iter::once(first).chain(others.chunks(MAX_CONCURRENT_PARTITIONS)) {
-            let command = PartitionCommand::Delete;
+            let command = PartitionCommand::Delete.expecting(condition.take());
             let deletions: Vec<_> = chunk
                 .iter()
                 .map(|(stream, mark)| command.send(self.store, stream, mark.as_deref()))

@@ -5,12 +5,13 @@ use std::hash::BuildHasher as _;
 use foldhash::fast::FixedState;
 use mainstem_record::{Reader, Truncated, Writer};
 use mainstem_streams::config::StreamConfig;
-use mainstem_streams::{Error, LeaderLocation, StreamRef};
+use mainstem_streams::version::{self, PROPAGATING_KEY};
+use mainstem_streams::{Error, LeaderLocation, StreamRef, Streams};
 use tokio::sync::Mutex;
 use wire_kafka::ErrorCode;
 
 use crate::calls::{self, read_text};
-use crate::error::{Refused, refused};
+use crate::error::{MODIFIED, Refused, refused};
 use crate::service::Topics;
 use crate::settings;
 use crate::topic::{self, MARK_KEY, PARTITIONS_KEY};
@@ -19,6 +20,13 @@ use crate::topic::{self, MARK_KEY, PARTITIONS_KEY};
 pub(crate) enum PartitionCommand {
     Delete,
     ConfigChange(ConfigChange),
+    /// Gives the partition the settings of partition 0. On partition 0 itself, removes [`PROPAGATING_KEY`]. Format 7.
+    CopySettings,
+    /// Runs an unconditional command if the stream has this version. Format 7.
+    If {
+        version: u64,
+        command: Box<Self>,
+    },
 }
 
 /// A change to a partition stream's configuration.
@@ -50,6 +58,11 @@ impl StripedLock {
 
 const DELETE_TAG: u8 = 0;
 const CONFIG_CHANGE_TAG: u8 = 1;
+const COPY_SETTINGS_TAG: u8 = 2;
+const IF_TAG: u8 = 3;
+
+/// Maximum attempts of a change that other updates keep overtaking.
+const MAX_ATTEMPTS: usize = 32;
 
 impl PartitionCommand {
     /// Runs the command on the stream's leader. The stream must belong to the topic incarnation `mark`.
@@ -72,7 +85,7 @@ impl PartitionCommand {
             // Deleting needs only the metadata group.
             Err(Error::NotAvailable)
                 if streams.cluster().leader_location(stream) == LeaderLocation::Unknown
-                    && *self == Self::Delete =>
+                    && *self.unconditional() == Self::Delete =>
             {
                 self.execute(store, (account, name), mark).await
             }
@@ -87,27 +100,93 @@ impl PartitionCommand {
         stream: (&str, &str),
         mark: Option<&str>,
     ) -> Result<(), Refused> {
-        let streams = &store.streams;
         let _guard = store.config_locks.lock_for(stream).lock().await;
-        streams.cluster().refresh().await.map_err(refused)?;
         let (account, name) = stream;
-        let config = streams.config(account, name);
-        let config = config.filter(|config| topic::mark(config) == mark);
-        let config = config.ok_or_else(|| refused(Error::StreamNotFound))?;
-        let result = match self {
-            Self::Delete => streams.delete_stream(account, name).await,
-            Self::ConfigChange(change) => {
-                let changed = change.apply(&config)?;
-                streams.update_stream(account, changed, false).await.map(drop)
+        for _ in 0..MAX_ATTEMPTS {
+            match self.execute_once(&store.streams, account, name, mark).await {
+                // An update through the JetStream API came between the read and the write.
+                Err((MODIFIED, _)) if !matches!(self, Self::If { .. }) => {}
+                result => return result,
             }
+        }
+        Err(refused(Error::NotAvailable))
+    }
+
+    async fn execute_once(
+        &self,
+        streams: &Streams,
+        account: &str,
+        name: &str,
+        mark: Option<&str>,
+    ) -> Result<(), Refused> {
+        streams.cluster().refresh().await.map_err(refused)?;
+        let find = |name: &str| match streams.definition(account, name) {
+            Some(stream) if topic::mark(&stream.config) == mark => Ok(stream),
+            _ => Err(refused(Error::StreamNotFound)),
         };
-        result.map_err(refused)
+        let stream = find(name)?;
+        let current = version::stream(stream.id, &stream.config);
+        let expected = match self {
+            Self::If { version, .. } => Some(*version),
+            _ => None,
+        };
+        version::check(expected, || current).map_err(refused)?;
+        let changed = match self.unconditional() {
+            Self::Delete => {
+                return streams
+                    .delete_stream_if(account, name, expected)
+                    .await
+                    .map_err(refused);
+            }
+            Self::ConfigChange(change) => {
+                let mut changed = change.apply(&stream.config)?;
+                if expected.is_some() && topic::partitions_of(&changed) > 1 {
+                    changed.metadata.insert(PROPAGATING_KEY.into(), "true".into());
+                }
+                changed
+            }
+            Self::CopySettings => {
+                let (topic, _) = topic::partition_of(name).unwrap_or_default();
+                let mut changed =
+                    settings::copied(&find(&topic::stream_of(&topic, 0))?.config, &stream.config);
+                changed.metadata.remove(PROPAGATING_KEY);
+                changed
+            }
+            Self::If { .. } => return Err(refused(Error::BadRequest)),
+        };
+        streams
+            .update_stream_if(account, changed, current)
+            .await
+            .map_err(refused)
+    }
+
+    pub(crate) fn expecting(self, version: Option<u64>) -> Self {
+        match version {
+            Some(version) => Self::If {
+                version,
+                command: Box::new(self),
+            },
+            None => self,
+        }
+    }
+
+    fn unconditional(&self) -> &Self {
+        match self {
+            Self::If { command, .. } => command,
+            command => command,
+        }
     }
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        let Self::ConfigChange(change) = self else {
-            out.push(DELETE_TAG);
-            return;
+        let change = match self {
+            Self::Delete => return out.push(DELETE_TAG),
+            Self::CopySettings => return out.push(COPY_SETTINGS_TAG),
+            Self::If { version, command } => {
+                out.push(IF_TAG);
+                out.put_u64(*version);
+                return command.encode(out);
+            }
+            Self::ConfigChange(change) => change,
         };
         out.push(CONFIG_CHANGE_TAG);
         out.push(change.replaces_all.into());
@@ -122,6 +201,17 @@ impl PartitionCommand {
 
     pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self, Truncated> {
         match reader.u8()? {
+            IF_TAG => {
+                let version = reader.u64()?;
+                Ok(Self::decode_unconditional(reader.u8()?, reader)?.expecting(Some(version)))
+            }
+            tag => Self::decode_unconditional(tag, reader),
+        }
+    }
+
+    fn decode_unconditional(tag: u8, reader: &mut Reader<'_>) -> Result<Self, Truncated> {
+        match tag {
+            COPY_SETTINGS_TAG => return Ok(Self::CopySettings),
             DELETE_TAG => return Ok(Self::Delete),
             CONFIG_CHANGE_TAG => {}
             _ => return Err(Truncated),
@@ -185,7 +275,11 @@ mod tests {
             settings: settings.into(),
             partitions: 300,
         };
-        for command in [PartitionCommand::Delete, PartitionCommand::ConfigChange(change)] {
+        for command in [
+            PartitionCommand::Delete,
+            PartitionCommand::CopySettings.expecting(Some(7)),
+            PartitionCommand::ConfigChange(change),
+        ] {
             let mut out = Vec::new();
             command.encode(&mut out);
             assert_eq!(PartitionCommand::decode(&mut Reader::new(&out)), Ok(command));

@@ -7,6 +7,9 @@ use wire_kafka::ErrorCode;
 /// A Kafka error code and message for the client. The message may be empty.
 pub type Refused = (ErrorCode, String);
 
+/// The topic does not have the expected version. This is Kafka's `INVALID_UPDATE_VERSION`.
+pub const MODIFIED: ErrorCode = ErrorCode(95);
+
 /// Describes a refusal for clients that do not know Kafka's error codes.
 pub fn describe((code, reason): Refused) -> String {
     match code {
@@ -52,6 +55,7 @@ pub(crate) fn kafka_code(error: &Error) -> ErrorCode {
         | Error::MaximumStreams
         | Error::StorageExceeded
         | Error::MemoryExceeded => ErrorCode::POLICY_VIOLATION,
+        _ if *error == mainstem_streams::version::MODIFIED => MODIFIED,
         _ => ErrorCode::UNKNOWN_SERVER_ERROR,
     }
 }

@@ -12,6 +12,7 @@ pub mod calls;
 mod commands;
 pub mod error;
 pub mod groups;
+mod propagation;
 pub mod records;
 pub mod routes;
 mod schemas;

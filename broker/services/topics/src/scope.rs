@@ -17,9 +17,19 @@ pub struct Scope<'a> {
     /// Whether streams are enabled for the account. If not, its existing topics are inaccessible too.
     pub(crate) is_enabled: bool,
     pub(crate) client: Client<'a>,
+    pub(crate) expected_version: Option<u64>,
 }
 
 impl<'a> Scope<'a> {
+    /// Makes a change or deletion of a topic fail with [`MODIFIED`](crate::error::MODIFIED) unless it has this version.
+    #[must_use]
+    pub fn expecting(self, expected_version: Option<u64>) -> Self {
+        Self {
+            expected_version,
+            ..self
+        }
+    }
+
     /// Names the client in the spans of its records.
     #[must_use]
     pub fn serving(self, protocol: &'static str, id: &'a str) -> Self {

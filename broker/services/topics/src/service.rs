@@ -179,6 +179,7 @@ impl Topics {
             principal,
             is_enabled: self.streams.is_enabled(&principal.account().name),
             client: spans::Client::default(),
+            expected_version: None,
         }
     }
 

@@ -11,6 +11,12 @@ use crate::metadata::replication::{WANTED_REPLICAS_KEY, wanted_replicas};
 /// Metadata key of a topic whose partitions are still being created.
 pub const INCOMPLETE_KEY: &str = "mainstem.incomplete";
 
+/// Metadata key of a topic whose other partitions may still lack the settings of partition 0.
+pub const PROPAGATING_KEY: &str = "mainstem.propagating";
+
+/// The header with the version that a JetStream API request expects. Format 7.
+pub const HEADER: &str = "Mainstem-Expected-Version";
+
 /// The refusal of a change that expects another version.
 pub const MODIFIED: Error = Error::Api {
     status: 412,
@@ -47,6 +53,7 @@ pub fn check(expected: Option<u64>, current: impl FnOnce() -> u64) -> Result<(),
 
 fn remove_bookkeeping(metadata: &mut Metadata) {
     metadata.retain(|key, _| {
-        !key.starts_with("_nats.") && ![INTENT_KEY, WANTED_REPLICAS_KEY, INCOMPLETE_KEY].contains(&&**key)
+        !key.starts_with("_nats.")
+            && ![INTENT_KEY, WANTED_REPLICAS_KEY, INCOMPLETE_KEY, PROPAGATING_KEY].contains(&&**key)
     });
 }

@@ -205,6 +205,13 @@ impl Client {
     /// Calls `$JS.API.<operation>`. A null body is sent as an empty one.
     #[crate::boxed]
     pub async fn api(&self, operation: &str, body: &Value) -> Result<Value> {
+        self.api_if(operation, body, None).await
+    }
+
+    /// Like [`api`](Self::api), for a change that can expect a version of its stream or consumer.
+    pub async fn api_if(&self, operation: &str, body: &Value, expected: Option<u64>) -> Result<Value> {
+        let header =
+            expected.map(|version| (mainstem_streams::version::HEADER.to_owned(), version.to_string()));
         let payload = if body.is_null() {
             String::new()
         } else {
@@ -212,6 +219,7 @@ impl Client {
         };
         let request = Publish {
             subject: &format!("$JS.API.{operation}"),
+            headers: header.as_slice(),
             payload: payload.as_bytes(),
             ..Publish::default()
         };
@@ -335,6 +343,7 @@ fn parse_response(response: &Message) -> Result<Value> {
         (_, 10054 | 10097) => Kind::TooLarge,
         (_, 10002 | 10023 | 10026..=10028 | 10047 | 10077 | 10167) => Kind::Limit,
         (_, 10013 | 10058 | 10060 | 10065 | 10070 | 10071 | 10148) => Kind::Conflict,
+        (Some(412), 10003) => Kind::Modified,
         (Some(403), _) => Kind::Forbidden,
         (Some(404), _) => Kind::NotFound,
         (Some(503), _) => Kind::Unavailable,

@@ -58,7 +58,14 @@ pub(super) async fn create(
     let info = context
         .streams
         .consumers()
-        .create(context.account, stream, config, action, pedantic)
+        .create_if(
+            context.account,
+            stream,
+            config,
+            action,
+            pedantic,
+            context.request.expected_version,
+        )
         .await?;
     let mut info = ConsumerInfo::new(info, InfoDetail::WithVersions, context.streams.wall_ns());
     if is_for_remote_copy {

@@ -94,7 +94,12 @@ pub(super) async fn delete(context: &Context<'_>, stream: &str, consumer: &str) 
     context
         .streams
         .consumers()
-        .delete(context.account, stream, consumer)
+        .delete_if(
+            context.account,
+            stream,
+            consumer,
+            context.request.expected_version,
+        )
         .await?;
     Ok(Success::DONE)
 }

@@ -66,7 +66,13 @@ pub(super) async fn update(context: &Context<'_>, stream: &str) -> Result<Option
     let rewind = rewind_added_sources(context.streams, context.account, &config);
     let info = context
         .streams
-        .update_stream_after(context.account, config.clone(), pedantic, rewind)
+        .update_stream_after(
+            context.account,
+            config.clone(),
+            pedantic,
+            context.request.expected_version,
+            rewind,
+        )
         .await?;
     let mut info = context
         .jetstream

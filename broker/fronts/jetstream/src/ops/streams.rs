@@ -2,6 +2,7 @@
 
 use mainstem_core::auth::importer_of;
 use mainstem_streams::InfoOptions;
+use mainstem_streams::version;
 use serde::Serialize;
 
 use super::{Context, LIST_PAGE_SIZE, NAMES_PAGE_SIZE};
@@ -112,10 +113,22 @@ pub(super) async fn info(context: &Context<'_>, stream: &str) -> Result<StreamIn
         reader: context.request.reader.clone(),
         ..options.into()
     };
-    let info = context
+    let mut info = context
         .streams
         .stream_info(context.account, stream, &options)
         .await?;
+    if context.request.expected_version.is_some() {
+        // A version describes the metadata group's record, which a replica's configuration can trail.
+        context.streams.cluster().refresh().await?;
+        let record = context
+            .streams
+            .definition(context.account, stream)
+            .ok_or(version::MODIFIED)?;
+        version::check(context.request.expected_version, || {
+            version::stream(record.id, &record.config)
+        })?;
+        info.config = (*record.config).clone();
+    }
     let paged = match &info.subjects {
         Some(page) if page.total > 0 => Paged {
             total: page.total,
@@ -138,7 +151,10 @@ pub(super) async fn info(context: &Context<'_>, stream: &str) -> Result<StreamIn
 
 pub(super) async fn delete(context: &Context<'_>, stream: &str) -> Result<Success, ApiError> {
     context.expect_empty()?;
-    context.streams.delete_stream(context.account, stream).await?;
+    context
+        .streams
+        .delete_stream_if(context.account, stream, context.request.expected_version)
+        .await?;
     Ok(Success::DONE)
 }
 

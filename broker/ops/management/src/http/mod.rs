@@ -8,6 +8,7 @@ mod identity;
 mod integrity;
 mod json;
 mod policies;
+mod preconditions;
 mod queues;
 mod schemas;
 mod streams;
@@ -19,7 +20,7 @@ use axum::Router;
 use axum::extract::{FromRequestParts, Query};
 use axum::http::header::CONTENT_TYPE;
 use axum::http::request;
-use axum::middleware::from_fn_with_state;
+use axum::middleware::{from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use bytes::Bytes;
@@ -94,6 +95,7 @@ pub fn router(service: Arc<Service>) -> Router {
     let parameters = Arc::new(warnings::Parameters::from_openapi(&document));
     let document = Bytes::from(document.to_string());
     router
+        .route_layer(from_fn(preconditions::expect_version))
         .route_layer(from_fn_with_state(parameters, warnings::warn))
         .route(
             "/api/v1/openapi.json",
@@ -142,8 +144,9 @@ fn add_shared_openapi_fields(mut document: Value) -> Value {
         json!({ "basic": scheme("basic"), "bearer": scheme("bearer") });
     document["components"]["schemas"]["Problem"] = json!(Problem::schema());
     let problem = json!({ "application/json": { "schema": { "$ref": "#/components/schemas/Problem" } } });
-    for (_, item) in document["paths"].as_object_mut().into_iter().flatten() {
-        for (_, operation) in item.as_object_mut().into_iter().flatten() {
+    for (path, item) in document["paths"].as_object_mut().into_iter().flatten() {
+        for (method, operation) in item.as_object_mut().into_iter().flatten() {
+            preconditions::document(method, path, operation);
             operation["responses"]["default"] = json!({ "description": "An error", "content": problem });
         }
         item["parameters"] = json!([{ "name": "account", "in": "query", "description": "By default the user's own.", "schema": { "type": "string" } }]);

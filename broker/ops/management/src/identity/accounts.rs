@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 use super::{WriteMode, not_found, not_managed, page};
 use crate::access::audit::ACCOUNT_DELETION;
 use crate::calls::NodeCall;
-use crate::model::{AccountInfo, AccountSettings, IdentitySource, ListQuery, Page};
-use crate::{Kind, Result, Service};
+use crate::model::{AccountInfo, AccountSettings, IdentitySource, ListQuery, Page, U64};
+use crate::{Kind, Result, Service, version};
 
 const MAX_CONCURRENT_DELETIONS: usize = 16;
 
@@ -66,7 +66,10 @@ impl Service {
             let before = rows.accounts.get(name);
             // Report a conflict only to system account users. Other actors are refused later, and must not learn whether the
             // account exists.
-            mode.check(before.is_some() && actor.sees_all_accounts(), "account", name)?;
+            if actor.sees_all_accounts() {
+                version::check(actor, "account", name, version::account(rows, name))?;
+                mode.check(before.is_some(), "account", name)?;
+            }
             let account = Account {
                 description: settings.description.clone(),
                 max_connections: settings.max_connections,
@@ -92,6 +95,7 @@ impl Service {
                 // Rewrite the account's record unchanged, so that the user directory checks that the caller may manage it.
                 let mut changes = vec![Change::Account(name.to_owned(), rows.accounts.get(name).cloned())];
                 if actor.sees_all_accounts() {
+                    version::check(actor, "account", name, version::account(rows, name))?;
                     self.check_removal(rows, name, (!force).then(streams))?;
                     changes.extend(rows.clear_account(name));
                 }
@@ -231,6 +235,7 @@ fn describe(configured: &Authenticator, rows: &Rows, name: &str) -> Option<Accou
             name: name.to_owned(),
             source: IdentitySource::Managed,
             read_only: false,
+            version: U64(version::account(rows, name)),
             description: account.description.clone(),
             max_connections: account.max_connections,
             max_subscriptions: account.max_subscriptions,
@@ -250,6 +255,7 @@ fn describe(configured: &Authenticator, rows: &Rows, name: &str) -> Option<Accou
             None => IdentitySource::File,
         },
         read_only: true,
+        version: U64(version::ABSENT),
         description: configured
             .account_jwt(name)
             .map(|jwt| jwt.name.clone())

@@ -12,8 +12,8 @@ use super::revocations::grants_account;
 use super::users::grants;
 use super::{accounts, invalid, not_found, not_managed, users};
 use crate::calls::NodeCall;
-use crate::model::{IdentitySource, ListQuery, Page, QuotaInfo, QuotaScope};
-use crate::{Result, Service};
+use crate::model::{IdentitySource, ListQuery, Page, QuotaInfo, QuotaScope, U64};
+use crate::{Result, Service, version};
 
 struct QuotaReport {
     items: Vec<QuotaInfo>,
@@ -71,6 +71,7 @@ impl Service {
         let target = scope.label(user);
         let plan = |rows: &Rows| {
             let key = key_of(actor, scope, user)?;
+            version::check(actor, "quota", &target, version::quota(rows, &key))?;
             let configured = self.access.users();
             if quota.is_none() && !rows.quotas.contains_key(&key) {
                 let is_configured = configured_quotas(&configured).any(|(other, _)| other == key);
@@ -107,7 +108,11 @@ impl Service {
         let mut all: BTreeMap<QuotaKey, QuotaInfo> = self.directory.read(|rows| {
             let managed = rows.quotas.iter().filter(|(key, _)| is_wanted(key));
             managed
-                .map(|(key, quota)| (key.clone(), describe(key, *quota, Some(IdentitySource::Managed))))
+                .map(|(key, quota)| {
+                    let mut info = describe(key, *quota, Some(IdentitySource::Managed));
+                    info.version = U64(version::quota(rows, key));
+                    (key.clone(), info)
+                })
                 .collect()
         });
         for (key, quota) in configured_quotas(&self.access.users()).filter(|(key, _)| is_wanted(key)) {
@@ -249,6 +254,7 @@ fn describe(key: &QuotaKey, quota: Quota, source: Option<IdentitySource>) -> Quo
         read_only: source == Some(IdentitySource::File),
         quota,
         throttled: false,
+        version: U64(version::ABSENT),
         throttled_nodes: Vec::new(),
         throttled_seconds: 0.0,
     }

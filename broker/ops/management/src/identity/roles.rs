@@ -7,8 +7,8 @@ use mainstem_identity::model::Role;
 use mainstem_identity::{Applied, Change, Rows};
 
 use super::{WriteMode, not_found, not_managed, page};
-use crate::model::{IdentitySource, ListQuery, Page, RoleInfo, RoleSettings};
-use crate::{Result, Service};
+use crate::model::{IdentitySource, ListQuery, Page, RoleInfo, RoleSettings, U64};
+use crate::{Result, Service, version};
 
 impl Service {
     /// Lists the roles of the actor's account; in the system account, those of all accounts.
@@ -49,6 +49,7 @@ impl Service {
     ) -> Result<Applied> {
         let key = (actor.account().name.clone(), name.to_owned());
         let plan = |rows: &Rows| {
+            version::check(actor, "role", name, version::role(rows, &key.0, name))?;
             mode.check(rows.roles.contains_key(&key), "role", name)?;
             let role = Role {
                 admin_role: settings.admin_role,
@@ -64,6 +65,7 @@ impl Service {
     pub async fn remove_role(&self, actor: &Actor, name: &str) -> Result<Applied> {
         let key = (actor.account().name.clone(), name.to_owned());
         let plan = |rows: &Rows| {
+            version::check(actor, "role", name, version::role(rows, &key.0, name))?;
             if !rows.roles.contains_key(&key) {
                 return Err(not_managed(
                     "role",
@@ -93,6 +95,7 @@ pub(super) fn describe(
             name: name.to_owned(),
             source: IdentitySource::File,
             read_only: true,
+            version: U64(version::ABSENT),
             account: None,
             admin_role: role.admin_role.map(Into::into),
             full_access: role.permissions.is_none(),
@@ -105,6 +108,7 @@ pub(super) fn describe(
         name: name.to_owned(),
         source: IdentitySource::Managed,
         read_only: false,
+        version: U64(version::role(rows, account, name)),
         account: Some(account.to_owned()),
         admin_role: role.admin_role,
         full_access: role.full_access,

@@ -10,8 +10,8 @@ use mainstem_identity::{Applied, Change, Error as DirectoryError, Rows};
 use serde_json::json;
 
 use super::{Visibility, WriteMode, invalid, not_found, not_managed, page};
-use crate::model::{IdentitySource, ListQuery, Page, UserAccess, UserInfo, UserSettings};
-use crate::{Result, Service};
+use crate::model::{IdentitySource, ListQuery, Page, U64, UserAccess, UserInfo, UserSettings};
+use crate::{Result, Service, version};
 
 /// Maximum plaintext passwords in one request. Each takes milliseconds to hash, on threads that logins also need.
 const MAX_PASSWORDS_PER_REQUEST: usize = 1_000;
@@ -77,6 +77,7 @@ impl Service {
 
     pub async fn remove_user(&self, actor: &Actor, name: &str) -> Result<Applied> {
         let plan = |rows: &Rows| {
+            self.check_user_version(actor, rows, name)?;
             self.managed_user(actor, rows, name)?;
             Ok(rows.remove_user(name))
         };
@@ -88,6 +89,7 @@ impl Service {
     pub async fn remove_user_access(&self, actor: &Actor, name: &str) -> Result<Applied> {
         let account = &actor.account().name;
         let plan = |rows: &Rows| {
+            self.check_user_version(actor, rows, name)?;
             let mut user = self.managed_user(actor, rows, name)?.clone();
             if user.access.remove(account).is_none() && user.account != *account {
                 return Err(DirectoryError::NotFound(format!(
@@ -104,6 +106,17 @@ impl Service {
             .directory
             .change(actor, "user.access.delete", name, plan)
             .await?)
+    }
+
+    /// Checks the actor's expected version. A user that the actor may not see counts as absent, and the directory refuses to change it.
+    fn check_user_version(&self, actor: &Actor, rows: &Rows, name: &str) -> Result<(), DirectoryError> {
+        if actor.expected_version().is_some() {
+            let current = self
+                .managed_user(actor, rows, name)
+                .map_or(version::ABSENT, |_| version::user(rows, name));
+            version::check(actor, "user", name, current)?;
+        }
+        Ok(())
     }
 
     /// Looks up an API-managed user by name. Fails if the user does not exist or the caller may not see it.
@@ -141,6 +154,7 @@ impl Service {
         let plan = |rows: &Rows| {
             let mut changes = Vec::new();
             for user in prepared.as_ref().map_err(Clone::clone)? {
+                self.check_user_version(actor, rows, user.name)?;
                 mode.check(rows.users.contains_key(user.name), "user", user.name)?;
                 user.plan(rows, account, &mut changes);
             }
@@ -263,6 +277,7 @@ fn describe(
         name: name.to_owned(),
         source: IdentitySource::File,
         read_only: true,
+        version: U64(version::ABSENT),
         shadowed: managed.is_some(),
         account: Some(user.account.clone()),
         has_password: matches!(user.credential, Credential::Password(_)),
@@ -297,6 +312,7 @@ fn describe(
         name: name.to_owned(),
         source: IdentitySource::Managed,
         read_only: false,
+        version: U64(version::user(rows, name)),
         shadowed: config.is_some(),
         account: Some(user.account.clone()),
         has_password: !user.hashes.is_empty(),

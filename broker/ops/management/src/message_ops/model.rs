@@ -425,6 +425,8 @@ pub struct SchemaSubject {
     pub compatibility: mainstem_schema_registry::Compatibility,
     /// The subject has no compatibility level of its own, and follows that of its context or the registry.
     pub inherits_compatibility: bool,
+    /// The version of the subject's own compatibility level, for `If-Match`. 0 if it inherits the level.
+    pub compatibility_version: U64,
 }
 
 #[derive(Debug, Serialize, ToSchema)]

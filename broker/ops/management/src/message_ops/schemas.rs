@@ -3,15 +3,15 @@
 use mainstem_auth::Actor;
 use mainstem_core::auth::Role;
 use mainstem_schema_registry::{
-    self as registry, Code, Config, Definition, Deleted, Submission, Version, VersionId, View,
+    self as registry, Code, Definition, Deleted, Submission, Version, VersionId, View,
 };
 
 use super::model::{
     DeletedSchemas, NewSchema, RegisteredSchema, SchemaCheck, SchemaCompatibility, SchemaQuery,
     SchemaSubject, SchemaVersion,
 };
-use crate::model::{ListQuery, Page};
-use crate::{Error, Kind, Result, Service};
+use crate::model::{ListQuery, Page, U64};
+use crate::{Error, Kind, Result, Service, version};
 
 /// The prefix that selects the subjects of every context.
 pub(crate) const ALL_CONTEXTS: &str = ":*:";
@@ -103,15 +103,20 @@ impl Service {
         } = change;
         let work = async {
             let scope = self.schema_registry(actor)?;
-            let config = Config {
-                compatibility: *compatibility,
-                ..Config::default()
+            let checker = actor.clone();
+            let name = subject.clone();
+            let check = move |own| {
+                version::check(
+                    &checker,
+                    "the compatibility level of",
+                    &name,
+                    version::compatibility(own),
+                )
             };
-            match compatibility {
-                Some(_) => scope.set_config(subject, config).await,
-                None => scope.inherit_compatibility(subject).await,
-            }
-            .map_err(change_error)
+            Ok(scope
+                .replace_compatibility(subject, *compatibility, check)
+                .await
+                .map_err(change_error)??)
         };
         actor
             .change(Role::Administrator, "schema.configure", subject, work)
@@ -189,6 +194,10 @@ pub(crate) fn change_error(error: registry::Error) -> Error {
 }
 
 fn summarize(view: &View, version: &Version) -> Result<SchemaSubject, registry::Error> {
+    let own = view
+        .config(&version.subject, false)
+        .ok()
+        .and_then(|own| own.compatibility);
     Ok(SchemaSubject {
         subject: version.subject.clone(),
         format: version.definition.format.to_string(),
@@ -203,9 +212,8 @@ fn summarize(view: &View, version: &Version) -> Result<SchemaSubject, registry::
             .config(&version.subject, true)?
             .compatibility
             .unwrap_or_default(),
-        inherits_compatibility: !view
-            .config(&version.subject, false)
-            .is_ok_and(|own| own.compatibility.is_some()),
+        inherits_compatibility: own.is_none(),
+        compatibility_version: U64(version::compatibility(own)),
     })
 }
 

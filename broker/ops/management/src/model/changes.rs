@@ -87,4 +87,6 @@ pub struct QueuePolicy {
     pub definition: BTreeMap<String, Value>,
     /// The number of queues that the policy applies to.
     pub queues: usize,
+    /// The version of the settings, for `If-Match`.
+    pub version: U64,
 }

@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
 
+use super::U64;
+
 /// Where a user, role, account or quota is defined: in the configuration (`file`), through an API (`managed`), by a token's
 /// issuer (`oidc`), in a NATS JWT (`jwt`), or by an auth callout (`callout`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
@@ -62,6 +64,8 @@ pub struct UserInfo {
     pub allowed_connection_types: Option<Vec<String>>,
     /// The user's grants in each of its accounts that the caller has access to.
     pub access: Vec<UserAccess>,
+    /// The version of the settings, for `If-Match`. 0 unless `source` is `managed`.
+    pub version: U64,
 }
 
 /// What a user may do in one account: the union of these grants, in which any deny rule wins.
@@ -118,6 +122,8 @@ pub struct RoleInfo {
     /// The role's permissions. Null if the role has `full_access`.
     pub permissions: Option<Permissions>,
     pub quota: Quota,
+    /// The version of the settings, for `If-Match`. 0 unless `source` is `managed`.
+    pub version: U64,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, ToSchema)]
@@ -141,6 +147,8 @@ pub struct AccountInfo {
     pub max_subscriptions: Option<u32>,
     pub max_payload: Option<u32>,
     pub quota: Quota,
+    /// The version of the settings, for `If-Match`. 0 unless `source` is `managed`.
+    pub version: U64,
 }
 
 /// A managed account. Its limits apply on each node, and an omitted one is unlimited.
@@ -171,6 +179,8 @@ pub struct QuotaInfo {
     pub throttled_nodes: Vec<String>,
     /// The time for which clients were paused since the quota was set, summed over the nodes.
     pub throttled_seconds: f64,
+    /// The version of the settings, for `If-Match`. 0 unless `source` is `managed`.
+    pub version: U64,
 }
 
 #[derive(Clone, Debug, Serialize, ToSchema)]

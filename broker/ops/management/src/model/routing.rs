@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::{IntoParams, ToSchema};
 
-use super::yes;
+use super::{U64, yes};
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -22,6 +22,10 @@ pub struct Exchange {
     pub internal: bool,
     #[serde(default)]
     pub arguments: BTreeMap<String, Value>,
+    /// The version of the settings, for `If-Match`.
+    #[serde(default)]
+    #[schema(read_only)]
+    pub version: U64,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]

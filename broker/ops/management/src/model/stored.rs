@@ -59,6 +59,9 @@ pub struct Stream {
     pub discard: String,
     pub created: String,
     pub stats: Option<Stats>,
+    /// The version of the settings, for `If-Match`.
+    #[serde(default)]
+    pub version: U64,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
@@ -98,6 +101,9 @@ pub struct Bucket {
     pub replicas: i32,
     /// For a key-value bucket, `subjects` counts its keys, including deleted ones.
     pub stats: Option<Stats>,
+    /// The version of the settings, for `If-Match`.
+    #[serde(default)]
+    pub version: U64,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
@@ -132,6 +138,9 @@ pub struct Topic {
     pub warnings: Vec<String>,
     /// The topic's partitions. Empty in lists.
     pub partition_list: Vec<Partition>,
+    /// The version of the settings, for `If-Match`.
+    #[serde(default)]
+    pub version: U64,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
@@ -169,6 +178,9 @@ pub struct Queue {
     pub replicas: i32,
     pub stats: Option<Stats>,
     pub counts: Option<QueueCounts>,
+    /// The version of the settings, for `If-Match`.
+    #[serde(default)]
+    pub version: U64,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]

@@ -69,6 +69,7 @@ impl Change {
             auto_delete: self.auto_delete,
             internal: self.internal,
             arguments: self.arguments,
+            ..Exchange::default()
         }
     }
 

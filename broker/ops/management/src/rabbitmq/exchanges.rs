@@ -51,6 +51,7 @@ pub(super) fn parse(name: &str, fields: &Fields) -> Result<Exchange> {
         auto_delete: fields.flag("auto_delete")?,
         internal: fields.flag("internal")?,
         arguments: fields.arguments()?,
+        ..Exchange::default()
     })
 }
 

@@ -132,6 +132,28 @@ fn export_limits(config: &mut StreamConfig) {
     config.max_msg_size = message_bytes.try_into().unwrap_or(i32::MAX);
 }
 
+/// Returns the configuration of a partition with the settings of partition 0.
+pub(crate) fn copied(first: &StreamConfig, partition: &StreamConfig) -> StreamConfig {
+    let is_setting = |key: &str| {
+        [PREFIX, SOFT_LIMIT_KEY, rules::FROM, rules::TO, rules::PARTITIONER]
+            .iter()
+            .any(|prefix| key.starts_with(prefix))
+    };
+    let own = partition.metadata.iter().filter(|(key, _)| !is_setting(key));
+    let shared = first.metadata.iter().filter(|(key, _)| is_setting(key));
+    StreamConfig {
+        metadata: own
+            .chain(shared)
+            .map(|(key, value)| (key.clone(), value.clone()))
+            .collect(),
+        max_age_ns: first.max_age_ns,
+        max_bytes: first.max_bytes,
+        max_msg_size: first.max_msg_size,
+        duplicate_window_ns: first.duplicate_window_ns,
+        ..partition.clone()
+    }
+}
+
 /// Gives a new topic the broker's default retention.
 pub(crate) fn inherit(config: &mut StreamConfig, options: &Options) {
     for (setting, value) in [

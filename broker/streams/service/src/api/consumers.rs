@@ -18,16 +18,24 @@ use crate::machine::{Scan, StreamState, View};
 use crate::matching::Filters;
 use crate::meta::StreamRecord;
 use crate::metadata::reconcile::into_result;
+use crate::proposer::ProposalQueue;
 use crate::replica_manager::replica::Replica;
 use crate::types::{Action, ConsumerInfo};
-use crate::{Consumers, from_storage};
+use crate::{Consumers, from_storage, version};
 
 /// Length of a generated consumer name.
 const GENERATED_NAME_LEN: usize = 8;
 
+/// The state that a conditional change was compared with.
+#[derive(Clone, Copy)]
+struct Comparison {
+    is_expected_version: bool,
+    /// The change must commit in this term, because another leader does not hold this node's lock.
+    term: u64,
+}
+
 impl<'a> Consumers<'a> {
     /// Creates a consumer, or updates the existing one of that name.
-    #[crate::boxed]
     pub async fn create(
         self,
         account: &'a str,
@@ -36,10 +44,25 @@ impl<'a> Consumers<'a> {
         action: Action,
         pedantic: bool,
     ) -> Result<ConsumerInfo, Error> {
+        self.create_if(account, stream, config, action, pedantic, None)
+            .await
+    }
+
+    /// Like [`create`](Self::create), but fails with [`version::MODIFIED`] if another version is expected.
+    #[crate::boxed]
+    pub async fn create_if(
+        self,
+        account: &'a str,
+        stream: &str,
+        config: ConsumerConfig,
+        action: Action,
+        pedantic: bool,
+        expected: Option<u64>,
+    ) -> Result<ConsumerInfo, Error> {
         // A new consumer must not receive what an earlier operation is still removing.
         self.finish_consumer_jobs(account, stream).await?;
         let info = self
-            .put_consumer(account, stream, config, action, pedantic)
+            .put_consumer(account, stream, config, action, pedantic, expected)
             .await?;
         self.finish_consumer_jobs(account, stream).await?;
         Ok(info)
@@ -65,6 +88,7 @@ impl<'a> Consumers<'a> {
         mut config: ConsumerConfig,
         action: Action,
         pedantic: bool,
+        expected: Option<u64>,
     ) -> Result<ConsumerInfo, Error> {
         let scanned = self.scan_before_lock(account, stream, &config, pedantic).await?;
         let guard = self.streams.stream_locks.lock(account, stream).await;
@@ -76,6 +100,7 @@ impl<'a> Consumers<'a> {
         if !config.durable.is_empty() {
             config.name = config.durable.clone();
         }
+        let comparison = self.compare(&replica, record.id, &config.name, expected).await?;
         let is_named = !config.name.is_empty();
         let existing = if is_named {
             self.find_consumer(&replica, record.id, &config.name)
@@ -92,7 +117,7 @@ impl<'a> Consumers<'a> {
                 return Err(Error::ConsumerAlreadyExists);
             }
             Some((id, before)) => {
-                self.update_consumer(&replica, &record, (id, &before), config, action)
+                self.update_consumer(&replica, &record, (id, &before), config, action, comparison)
                     .await?;
                 if before.pause_until_ns > self.streams.clock.wall_ns() {
                     self.announce_pause(record.id, &name, before.pause_until_ns);
@@ -103,6 +128,9 @@ impl<'a> Consumers<'a> {
                 (record.id, id)
             }
             None if action == Action::Update => return Err(Error::ConsumerDoesNotExist),
+            None if comparison.is_some_and(|found| !found.is_expected_version) => {
+                return Err(version::MODIFIED);
+            }
             None => {
                 let scanned_seq = scanned.filter(|(id, _)| *id == record.id).map(|(_, seq)| seq);
                 self.new_consumer(account, &replica, &record, config, scanned_seq)
@@ -267,6 +295,7 @@ impl<'a> Consumers<'a> {
         (id, before): (ConsumerId, &ConsumerConfig),
         mut config: ConsumerConfig,
         action: Action,
+        comparison: Option<Comparison>,
     ) -> Result<(), Error> {
         config.is_unnamed = before.is_unnamed;
         // Keep the pause deadline: only a pause request changes it.
@@ -291,15 +320,69 @@ impl<'a> Consumers<'a> {
             consumer: id,
             config,
         };
-        into_result(self.streams.propose_to_stream(record.id, &command).await?)?;
+        self.commit(replica, record.id, &command, comparison).await?;
         replica.inbox.run(move |engine| engine.reconfigure(key));
         Ok(())
     }
 
-    #[crate::boxed]
+    /// Compares a consumer's version with the expected one, if any. The caller holds the stream's lock until it has committed.
+    async fn compare(
+        self,
+        replica: &Replica,
+        stream: StreamId,
+        name: &str,
+        expected: Option<u64>,
+    ) -> Result<Option<Comparison>, Error> {
+        let Some(expected) = expected else { return Ok(None) };
+        let term = replica.group.role().borrow().term;
+        self.streams.cluster().replica_barrier(replica).await?;
+        let current = replica.machine.with(|view| {
+            let consumer = view.stream(stream)?.consumer_named(name)?;
+            Some(version::consumer(consumer.created_ns, &consumer.config))
+        });
+        Ok(Some(Comparison {
+            is_expected_version: current.unwrap_or(version::ABSENT) == expected,
+            term,
+        }))
+    }
+
+    async fn commit(
+        self,
+        replica: &Replica,
+        stream: StreamId,
+        command: &Command,
+        comparison: Option<Comparison>,
+    ) -> Result<(), Error> {
+        let Some(comparison) = comparison else {
+            return into_result(self.streams.propose_to_stream(stream, command).await?);
+        };
+        if !comparison.is_expected_version {
+            return Err(version::MODIFIED);
+        }
+        let submitted = replica.proposals.submit_in_term(command, comparison.term);
+        match into_result(ProposalQueue::outcome(submitted).await?) {
+            // The stream's new group must compare again.
+            Err(Error::Moving | Error::StreamNotFound) => Err(Error::NotAvailable),
+            committed => committed,
+        }
+    }
+
     pub async fn delete(self, account: &'a str, stream: &str, name: &str) -> Result<(), Error> {
+        self.delete_if(account, stream, name, None).await
+    }
+
+    /// Deletes a consumer, or fails with [`version::MODIFIED`] if another version is expected.
+    #[crate::boxed]
+    pub async fn delete_if(
+        self,
+        account: &'a str,
+        stream: &str,
+        name: &str,
+        expected: Option<u64>,
+    ) -> Result<(), Error> {
         let guard = self.streams.stream_locks.lock(account, stream).await;
         let (record, replica) = self.streams.locate_arrived(account, stream).await?;
+        let comparison = self.compare(&replica, record.id, name, expected).await?;
         let (consumer, _) = self
             .find_consumer(&replica, record.id, name)
             .ok_or(Error::ConsumerNotFound)?;
@@ -307,7 +390,7 @@ impl<'a> Consumers<'a> {
             stream: record.id,
             consumer,
         };
-        into_result(self.streams.propose_to_stream(record.id, &command).await?)?;
+        self.commit(&replica, record.id, &command, comparison).await?;
         // Stop the consumer before responding. If leadership has moved, the new leader's engine starts without it.
         let _ = query_engine(&replica, ConsumerEngine::process_changes).await;
         self.announce_consumer_deleted(account, stream, name);

@@ -21,7 +21,7 @@ use crate::metadata::reconcile::into_result;
 use crate::proposer::Leader;
 use crate::replica_manager::replica::Replica;
 use crate::types::{AccountInfo, InfoOptions, Page, PurgeOptions, StreamInfo, StreamSummary};
-use crate::{Streams, from_storage};
+use crate::{Streams, from_storage, version};
 
 /// Maximum subjects in one stream info response.
 const MAX_SUBJECTS: usize = 100_000;
@@ -55,8 +55,21 @@ impl Streams {
         config: StreamConfig,
         pedantic: bool,
     ) -> Result<StreamInfo, Error> {
-        self.update_stream_after(account, config, pedantic, async { Ok(()) })
+        self.update_stream_after(account, config, pedantic, None, async { Ok(()) })
             .await
+    }
+
+    /// Updates a stream, or fails with [`version::MODIFIED`] unless it has the expected version.
+    #[crate::boxed]
+    pub async fn update_stream_if(
+        &self,
+        account: &str,
+        config: StreamConfig,
+        expected: u64,
+    ) -> Result<(), Error> {
+        self.update_stream_after(account, config, false, Some(expected), async { Ok(()) })
+            .await
+            .map(drop)
     }
 
     /// Like [`update_stream`](Self::update_stream). `prepare` runs after validation, while other changes of the stream wait.
@@ -65,13 +78,21 @@ impl Streams {
         account: &str,
         mut config: StreamConfig,
         pedantic: bool,
+        expected_version: Option<u64>,
         prepare: impl Future<Output = Result<(), Error>> + Send,
     ) -> Result<StreamInfo, Error> {
         self.controller.await_nodes(&config).await;
         let guard = self.stream_locks.lock(account, &config.name).await;
+        if expected_version.is_some() {
+            self.cluster().barrier().await?;
+        }
         let (before, replica) = self.locate(account, &config.name)?;
         self.prepare_config(account, &mut config, pedantic)?;
         check_stream_update(&before.config, &mut config)?;
+        // A request that is repeated after a leader change may find its own result.
+        if config != *before.config {
+            version::check(expected_version, || version::stream(before.id, &before.config))?;
+        }
         self.controller.check_placement(&config)?;
         check_consumers_within_limits(&replica, &before, &config)?;
         self.check_capacity(account, &config, before.config.max_bytes.max(0))?;
@@ -82,12 +103,15 @@ impl Streams {
             return Err(Error::SubjectsOverlap);
         }
         prepare.await?;
-        let record = self
-            .change_stream(&MetaCommand::Update {
-                id: before.id,
-                config,
-            })
-            .await?;
+        let id = before.id;
+        let command = if expected_version.is_some() {
+            // The lock excludes only this node's changes, so the metadata group compares again.
+            let expected = Box::new(StreamConfig::clone(&before.config));
+            MetaCommand::UpdateIf { id, expected, config }
+        } else {
+            MetaCommand::Update { id, config }
+        };
+        let record = self.change_stream(&command).await?;
         if let Err(error) = self.apply_newest_config(Arc::clone(&record)).await {
             if self.peers.is_some() {
                 // The recorded configuration will take effect: the group's next leader reconciles it.
@@ -153,6 +177,30 @@ impl Streams {
     /// Deletes a stream. If its group has no leader, the data is removed once it has one.
     pub async fn delete_stream(&self, account: &str, name: &str) -> Result<(), Error> {
         self.delete(account, name, None).await
+    }
+
+    /// Deletes a stream, or fails with [`version::MODIFIED`] if another version is expected.
+    pub async fn delete_stream_if(
+        &self,
+        account: &str,
+        name: &str,
+        expected: Option<u64>,
+    ) -> Result<(), Error> {
+        if expected.is_none() {
+            return self.delete_stream(account, name).await;
+        }
+        loop {
+            self.cluster().barrier().await?;
+            let find = || self.meta.with(|catalog| catalog.find(account, name));
+            let record = find().ok_or(Error::StreamNotFound)?;
+            version::check(expected, || version::stream(record.id, &record.config))?;
+            let intent = DeletionIntent(record);
+            match self.delete(account, name, Some(&intent)).await {
+                // An update came first.
+                Err(Error::NotAvailable) if find().is_some_and(|now| now.config != intent.0.config) => {}
+                deleted => return deleted,
+            }
+        }
     }
 
     #[crate::boxed]
