@@ -55,6 +55,32 @@ def edit_stream(console: Console) -> None:
     delete(console, "stream", SHORT_MARKUP)
 
 
+def concurrent_edit(console: Console) -> None:
+    def write(method: str, noun: str, **body: object) -> None:
+        url = f"{console.url}api/v1/{noun}?name=RACED"
+        assert console.page.request.fetch(url, method=method, data=body, headers={"X-Mainstem-Console": "1"}).ok
+
+    console.post("streams", name="RACED")
+    write("PUT", "policy", pattern="^$", definition={})
+    for noun, label, method, theirs in [
+        ("stream", "Description", "PATCH", {"description": "theirs"}),
+        ("policy", "Pattern", "PUT", {"pattern": "theirs", "definition": {}}),
+    ]:
+        console.visit(noun, name="RACED")
+        console.begin("Edit", {label: "mine"})
+        write(method, noun, **theirs)
+        fails(console, "was changed since it was read")
+        field = console.dialog.get_by_label(label, exact=True)
+        expect(console.button("Reload")).to_be_enabled()
+        expect(field).to_have_value("mine")
+        console.screenshot(f"concurrent-{noun}")
+        console.button("Reload").click()
+        expect(field).to_have_value("theirs")
+        field.fill("merged")
+        console.finish()
+        write("DELETE", noun)
+
+
 def pause_consumer(console: Console) -> None:
     console.create("stream", "PAUSED")
     create_consumer(console, "PAUSED", SHORT_MARKUP)
@@ -235,4 +261,4 @@ def viewer_cannot_edit(console: Console) -> None:
             expect(console.button(action)).to_have_count(0)
 
 
-STEPS = [edit_stream, pause_consumer, edit_topic, policies, edit_schemas]
+STEPS = [edit_stream, concurrent_edit, pause_consumer, edit_topic, policies, edit_schemas]

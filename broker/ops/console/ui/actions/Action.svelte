@@ -23,6 +23,8 @@
     variant?: "primary" | "danger";
     /** Returns the success message, or nothing to keep the form open. Closing the form aborts the signal. */
     run: (form: Form, signal: AbortSignal) => Promise<string | undefined>;
+    /** The current version of the resource that the form edits. */
+    version?: string;
     onopen?: () => void;
     onedit?: () => void;
     children: Snippet;
@@ -36,6 +38,7 @@
     icon,
     variant,
     run,
+    version,
     onopen,
     onedit,
     children,
@@ -44,10 +47,14 @@
   let open = $state(false);
   let running = $state.raw<AbortController>();
   let error = $state("");
+  let openedVersion = $state<string>();
+  let isOutdated = $state(false);
 
   function show() {
     open = true;
     error = "";
+    isOutdated = false;
+    openedVersion = version;
     onopen?.();
   }
 
@@ -59,7 +66,7 @@
   }
 
   async function submit(event: SubmitEvent) {
-    const form = new Form(event);
+    const form = new Form(event, openedVersion);
     running = new AbortController();
     error = "";
     try {
@@ -70,10 +77,11 @@
       }
     } catch (thrown) {
       error = asError(thrown).message;
+      isOutdated = asError(thrown).status === 412;
       if (!open) notify(`${label} failed: ${error}`);
     }
     running = undefined;
-    if (!open) live.changes++;
+    if (!open || isOutdated) live.changes++;
   }
 </script>
 
@@ -90,10 +98,13 @@
   <Dialog label={title} onclose={close}>
     <form class="stack" onsubmit={submit} oninput={onedit}>
       <h2>{title}</h2>
-      {@render children()}
-      {#if error}<Notice tone="critical">{error}</Notice>{/if}
+      {#key openedVersion}{@render children()}{/key}
+      {#if error}<Notice tone="critical">
+          {isOutdated ? `${error}. Nothing was saved. Reload replaces your input with the current settings.` : error}
+        </Notice>{/if}
       <footer class="row">
         <button type="button" onclick={close}>{running ? "Close" : "Cancel"}</button>
+        {#if isOutdated}<button type="button" disabled={version === openedVersion} onclick={show}>Reload</button>{/if}
         <button type="submit" class={["primary", variant]} disabled={!!running}>
           {running ? "Working…" : confirm}
         </button>

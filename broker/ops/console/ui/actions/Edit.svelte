@@ -1,5 +1,5 @@
 <!-- @component Creates an item, or edits one. The form keeps the item as it was when it opened, while the page refreshes. -->
-<script lang="ts" generics="T">
+<script lang="ts" generics="T extends { version: string }">
   import type { Snippet } from "svelte";
   import type { Form } from "../lib/form";
   import { RIGHT_TO_CHANGE } from "../lib/session.svelte";
@@ -31,6 +31,7 @@
     needs="administrator"
     right={RIGHT_TO_CHANGE[noun]}
     {run}
+    version={item.version}
     onopen={() => (opened = item)}
   >
     {@render fields(opened)}

@@ -32,17 +32,33 @@ export function api(path: string, params: Params = {}): string {
   return withQuery(`api/v1/${path}`, { account: route.params.account, ...params });
 }
 
-export async function request<T>(method: string, url: string, body?: object, signal?: AbortSignal): Promise<T> {
+export async function request<T>(
+  method: string,
+  url: string,
+  body?: object,
+  signal?: AbortSignal,
+  version?: string,
+): Promise<T> {
   const timeout = AbortSignal.timeout(TIMEOUT_MS);
-  const response = await send(method, url, body, signal ? AbortSignal.any([signal, timeout]) : timeout);
+  const response = await send(method, url, body, signal ? AbortSignal.any([signal, timeout]) : timeout, version);
   return (response.status === 204 ? undefined : await response.json()) as T;
 }
 
 /** Returns a successful response with its body unread. It has no timeout. */
-export async function send(method: string, url: string, body: object | undefined, signal: AbortSignal) {
+export async function send(
+  method: string,
+  url: string,
+  body: object | undefined,
+  signal: AbortSignal,
+  version?: string,
+) {
   const response = await fetch(url, {
     method,
-    headers: { "X-Mainstem-Console": "1", ...(body && { "Content-Type": "application/json" }) },
+    headers: {
+      "X-Mainstem-Console": "1",
+      ...(body && { "Content-Type": "application/json" }),
+      ...(version && { "If-Match": `"${version}"` }),
+    },
     body: body && JSON.stringify(body),
     signal,
   }).catch(() => {
@@ -57,4 +73,7 @@ export async function send(method: string, url: string, body: object | undefined
 
 export const get = <T>(url: string, signal?: AbortSignal) => request<T>("GET", url, undefined, signal);
 export const post = <T = undefined>(url: string, body?: object) => request<T>("POST", url, body);
+/** With a `version`, fails with status 412 if the resource has another one. */
+export const write = <T = undefined>(method: string, url: string, body?: object, version?: string) =>
+  request<T>(method, url, body, undefined, version);
 export const remove = (url: string) => request<undefined>("DELETE", url);

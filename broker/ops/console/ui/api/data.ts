@@ -93,6 +93,7 @@ export interface Schema {
   versions: number[];
   compatibility: string;
   inherits_compatibility: boolean;
+  compatibility_version: string;
 }
 
 export interface SchemaCheck {

@@ -23,6 +23,7 @@ export interface UserAccess extends Grant {
 }
 
 interface Defined {
+  version: string;
   name: string;
   source: Source;
   read_only: boolean;
@@ -51,6 +52,7 @@ export interface Account extends Defined {
 }
 
 export interface QuotaUse {
+  version: string;
   account: string;
   scope: "account" | "default_user" | "user";
   user: string | null;

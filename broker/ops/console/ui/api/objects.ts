@@ -25,6 +25,7 @@ export interface Stats {
 }
 
 export interface Stream {
+  version: string;
   name: string;
   description: string;
   internal: boolean;
@@ -57,6 +58,7 @@ export interface Bucket {
 }
 
 export interface Topic {
+  version: string;
   name: string;
   partitions: number;
   replicas: number;
@@ -90,6 +92,7 @@ export interface Queue {
 }
 
 export interface Policy {
+  version: string;
   name: string;
   pattern: string;
   apply_to: string;

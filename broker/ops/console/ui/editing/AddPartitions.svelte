@@ -1,6 +1,6 @@
 <script lang="ts">
   import Action from "../actions/Action.svelte";
-  import { api, request } from "../api/client";
+  import { api, write } from "../api/client";
   import type { Topic } from "../api/objects";
   import Field from "../components/Field.svelte";
   import Notice from "../components/Notice.svelte";
@@ -12,13 +12,13 @@
 
   async function run(form: Form) {
     const partitions = form.number("partitions") ?? 0;
-    await request("PATCH", api("topic", { name: topic.name }), { partitions });
+    await write("PATCH", api("topic", { name: topic.name }), { partitions }, form.version);
     return `Topic ${topic.name} has ${plural(partitions, "partition")}`;
   }
 </script>
 
 <Editing>
-  <Action label="Add partitions" needs="administrator" icon="plus" {run}>
+  <Action label="Add partitions" needs="administrator" icon="plus" {run} version={topic.version}>
     <Field
       name="partitions"
       label="New total"

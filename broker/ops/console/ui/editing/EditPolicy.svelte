@@ -1,6 +1,6 @@
 <script lang="ts">
   import Edit from "../actions/Edit.svelte";
-  import { api, request } from "../api/client";
+  import { api, write } from "../api/client";
   import type { Policy } from "../api/objects";
   import { argumentText, type Form } from "../lib/form";
   import { navigate } from "../lib/route.svelte";
@@ -14,12 +14,17 @@
     // The form cannot express lists and tables, so a value that was not edited is sent as it came.
     const typed = Object.fromEntries(form.pairs("definition"));
     const kept = Object.entries(before?.definition ?? {}).filter(([key, value]) => typed[key] === argumentText(value));
-    await request("PUT", api("policy", { name, create_only: !before }), {
-      pattern: form.text("pattern") ?? "",
-      apply_to: form.text("apply_to"),
-      priority: form.number("priority"),
-      definition: { ...form.arguments("definition"), ...Object.fromEntries(kept) },
-    });
+    await write(
+      "PUT",
+      api("policy", { name, create_only: !before }),
+      {
+        pattern: form.text("pattern") ?? "",
+        apply_to: form.text("apply_to"),
+        priority: form.number("priority"),
+        definition: { ...form.arguments("definition"), ...Object.fromEntries(kept) },
+      },
+      form.version,
+    );
     if (!before) navigate("policy", { name });
   }
 </script>

@@ -1,10 +1,11 @@
 <script lang="ts">
   import Action from "../actions/Action.svelte";
-  import { api, request } from "../api/client";
+  import { api, write } from "../api/client";
   import type { Stream } from "../api/objects";
   import DurationField from "../components/DurationField.svelte";
   import Field from "../components/Field.svelte";
   import Notice from "../components/Notice.svelte";
+  import type { Form } from "../lib/form";
   import { readSubjects, SUBJECTS_HINT, subjectsText } from "../lib/subjects";
   import DataLoss from "./DataLoss.svelte";
   import Editing from "./Editing.svelte";
@@ -55,16 +56,24 @@
     return text && (name === "replicas" || name.endsWith("_seconds")) ? Number(text) : text;
   }
 
-  async function run() {
+  async function run(form: Form) {
     const after = lowersWindow ? { ...values, duplicate_window_seconds: values.max_age_seconds ?? "" } : values;
     const changes = Object.entries(difference(before, after)).map(([name, text]) => [name, typed(name, text)]);
-    await request("PATCH", api("stream", { name: stream.name }), Object.fromEntries(changes));
+    await write("PATCH", api("stream", { name: stream.name }), Object.fromEntries(changes), form.version);
     return `Saved stream ${stream.name}`;
   }
 </script>
 
 <Editing>
-  <Action label="Edit" title="Edit stream {stream.name}" confirm="Save" needs="administrator" {run} onopen={open}>
+  <Action
+    label="Edit"
+    title="Edit stream {stream.name}"
+    confirm="Save"
+    needs="administrator"
+    {run}
+    version={stream.version}
+    onopen={open}
+  >
     <Field name="description" label="Description" bind:value={values.description} />
     <Field name="subjects" label="Subjects" hint={SUBJECTS_HINT} multiline bind:value={values.subjects} />
     <div class="fields">

@@ -1,11 +1,11 @@
 <script lang="ts">
   import Action from "../actions/Action.svelte";
-  import { api, request } from "../api/client";
+  import { api, write } from "../api/client";
   import type { Topic } from "../api/objects";
   import DurationField from "../components/DurationField.svelte";
   import Field from "../components/Field.svelte";
   import Pairs, { type Pair } from "../components/Pairs.svelte";
-  import { settingValue } from "../lib/form";
+  import { type Form, settingValue } from "../lib/form";
   import { bytes, duration } from "../lib/format";
   import DataLoss from "./DataLoss.svelte";
   import Editing from "./Editing.svelte";
@@ -56,14 +56,22 @@
     others = Object.entries(before).flatMap(([name, value]) => (COMMON.includes(name) ? [] : { name, value }));
   }
 
-  async function run() {
-    await request("PATCH", api("topic", { name: topic.name }), { settings: difference(before, after) });
+  async function run(form: Form) {
+    await write("PATCH", api("topic", { name: topic.name }), { settings: difference(before, after) }, form.version);
     return `Saved topic ${topic.name}`;
   }
 </script>
 
 <Editing>
-  <Action label="Edit" title="Edit topic {topic.name}" confirm="Save" needs="administrator" {run} onopen={open}>
+  <Action
+    label="Edit"
+    title="Edit topic {topic.name}"
+    confirm="Save"
+    needs="administrator"
+    {run}
+    version={topic.version}
+    onopen={open}
+  >
     <p class="muted">Empty a field, or remove a setting, to restore its default.</p>
     <div class="fields">
       {#each Object.keys(NUMBERS) as (keyof typeof NUMBERS)[] as name (name)}

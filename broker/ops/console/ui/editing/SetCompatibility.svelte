@@ -1,8 +1,9 @@
 <script lang="ts">
   import Action from "../actions/Action.svelte";
-  import { api, request } from "../api/client";
+  import { api, write } from "../api/client";
   import type { Schema } from "../api/data";
   import Field from "../components/Field.svelte";
+  import type { Form } from "../lib/form";
   import Editing from "./Editing.svelte";
 
   const { schema }: { schema: Schema } = $props();
@@ -19,8 +20,13 @@
   const options = Object.fromEntries(Object.keys(MEANINGS).map((level) => [level, level || "Inherited"]));
   let level = $state("");
 
-  async function run() {
-    await request("PUT", api("schemas/compatibility"), { subject: schema.subject, compatibility: level || null });
+  async function run(form: Form) {
+    await write(
+      "PUT",
+      api("schemas/compatibility"),
+      { subject: schema.subject, compatibility: level || null },
+      form.version,
+    );
     return `Saved the compatibility level of ${schema.subject}`;
   }
 </script>
@@ -32,6 +38,7 @@
     confirm="Save"
     needs="administrator"
     {run}
+    version={schema.compatibility_version}
     onopen={() => (level = schema.inherits_compatibility ? "" : schema.compatibility)}
   >
     <p class="muted">The level applies to new versions. Existing ones are not checked again.</p>

@@ -15,11 +15,16 @@
   ] as const;
 
   const save = (form: Form, before?: Account) =>
-    change("PUT", itemUrl("accounts", before?.name ?? form.text("name") ?? "", { create_only: !before }), {
-      ...Object.fromEntries(LIMITS.map(([limit]) => [limit, form.number(limit)])),
-      description: form.text("description"),
-      quota: readQuota(form),
-    });
+    change(
+      "PUT",
+      itemUrl("accounts", before?.name ?? form.text("name") ?? "", { create_only: !before }),
+      {
+        ...Object.fromEntries(LIMITS.map(([limit]) => [limit, form.number(limit)])),
+        description: form.text("description"),
+        quota: readQuota(form),
+      },
+      form.version,
+    );
 </script>
 
 <Edit noun="account" item={account} name={account?.name} {save}>

@@ -14,7 +14,7 @@
   async function save(form: Form, before?: NamedRole) {
     const name = before?.name ?? form.text("name") ?? "";
     const account = before?.account ?? form.text("account");
-    await change("PUT", itemUrl("roles", name, { account, create_only: !before }), readGrant(form));
+    await change("PUT", itemUrl("roles", name, { account, create_only: !before }), readGrant(form), form.version);
     if (!before) navigate("role", { name, in: account });
   }
 </script>

@@ -17,12 +17,17 @@
       ?.toUpperCase()
       .match(/[^\s,]+/g);
     const hadNone = before?.allowed_connection_types?.length === 0;
-    await change("PUT", itemUrl("users", name, { account, create_only: !before }), {
-      ...readGrant(form),
-      password: form.text("password"),
-      allowed_connection_types: types ?? (hadNone ? [] : null),
-      roles: form.data.getAll("roles"),
-    });
+    await change(
+      "PUT",
+      itemUrl("users", name, { account, create_only: !before }),
+      {
+        ...readGrant(form),
+        password: form.text("password"),
+        allowed_connection_types: types ?? (hadNone ? [] : null),
+        roles: form.data.getAll("roles"),
+      },
+      form.version,
+    );
     if (!before) navigate("user", { name });
   }
 </script>

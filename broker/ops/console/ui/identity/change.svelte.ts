@@ -1,4 +1,4 @@
-import { api, request } from "../api/client";
+import { api, write } from "../api/client";
 import type { Params } from "../lib/query";
 import { route } from "../lib/route.svelte";
 import { session } from "../lib/session.svelte";
@@ -9,8 +9,8 @@ export const unconfirmed = $state({ nodes: [] as string[] });
 export const itemUrl = (list: string, name: string, params?: Params) =>
   api(`${list}/${encodeURIComponent(name)}`, params);
 
-export async function change(method: "PUT" | "DELETE", url: string, body?: object) {
-  unconfirmed.nodes = (await request<{ missing: string[] }>(method, url, body)).missing;
+export async function change(method: "PUT" | "DELETE", url: string, body?: object, version?: string) {
+  unconfirmed.nodes = (await write<{ missing: string[] }>(method, url, body, version)).missing;
 }
 
 /** The account that forms propose. Nothing should be granted in the system account by accident. */

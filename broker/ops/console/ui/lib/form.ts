@@ -6,7 +6,11 @@ import { preferences } from "./preferences.svelte";
 export class Form {
   readonly data: FormData;
 
-  constructor(event: SubmitEvent) {
+  /** `version` is that of the edited resource when the form was filled in. */
+  constructor(
+    event: SubmitEvent,
+    readonly version?: string,
+  ) {
     event.preventDefault();
     this.data = new FormData(event.target as HTMLFormElement);
   }

@@ -41,7 +41,7 @@
     const quota = readQuota(form);
     if (!quota) throw new Error("Enter at least one rate.");
     const params = { account: form.text("account"), user: form.text("user") };
-    await change("PUT", before ? urlOf(before) : itemUrl("quotas", scope, params), quota);
+    await change("PUT", before ? urlOf(before) : itemUrl("quotas", scope, params), quota, form.version);
   }
 </script>
 
