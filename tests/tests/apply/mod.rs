@@ -3,6 +3,7 @@
 mod command;
 mod identity;
 mod property;
+mod streams;
 
 use std::io::{Seek as _, Write as _};
 use std::process::{Command, Stdio};

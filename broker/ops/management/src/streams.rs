@@ -4,6 +4,7 @@ use front_clients::nats::Client;
 use mainstem_auth::Actor;
 use mainstem_core::address::mqtt_filter_warning;
 use mainstem_core::auth::Role;
+use mainstem_declarations::kinds::bucket::Bucket as DeclaredBucket;
 use mainstem_streams::WANTED_REPLICAS_KEY;
 use mainstem_streams::config::{Discard, Retention, Storage, StreamConfig};
 use serde_json::{Value, json};
@@ -338,21 +339,13 @@ fn bucket_config(new: &NewBucket) -> Result<Value> {
     if !(1..=MAX_HISTORY).contains(&history) {
         return Err(Kind::Invalid.with(format!("history must be between 1 and {MAX_HISTORY}")));
     }
-    let (subjects, history) = match new.kind {
-        BucketKind::Kv => (vec![format!("$KV.{name}.>")], Some(history)),
-        BucketKind::Object => (vec![format!("$O.{name}.C.>"), format!("$O.{name}.M.>")], None),
-    };
-    Ok(json!({
-        "subjects": subjects,
-        "max_msgs_per_subject": history,
-        "deny_delete": new.kind == BucketKind::Kv,
-        "discard": "new",
-        "allow_rollup_hdrs": true,
-        "allow_direct": true,
-        "storage": new.storage,
-        "max_bytes": new.max_bytes.map(|limit| limit.0),
-        "max_age": nanoseconds(new.ttl_seconds),
-    }))
+    let mut bucket = DeclaredBucket::stored_in(&new.kind.stream(name)).unwrap_or_default();
+    bucket.history = Some(history.into());
+    let mut config = bucket.to_stream(None).api_config();
+    config["storage"] = json!(new.storage);
+    config["max_bytes"] = json!(new.max_bytes.map(|limit| limit.0));
+    config["max_age"] = json!(nanoseconds(new.ttl_seconds));
+    Ok(config)
 }
 
 fn stream(entry: &CatalogEntry, by_stream: &StatsByStream) -> Stream {

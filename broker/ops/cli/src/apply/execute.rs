@@ -3,6 +3,7 @@
 use anyhow::{Result, bail};
 use hyper::Method;
 use indicatif::ProgressBar;
+use mainstem_declarations::ResourceKind;
 use mainstem_declarations::plan::{ChangeAction, ChangeRequest, ChangeResponse, PlanRequest};
 
 use super::report::{Report, Status};
@@ -23,7 +24,7 @@ pub(super) async fn run(
     let route = Route::new(&["apply", "change"]);
     let progress = ProgressBar::new(report.changes.len() as u64);
     let stages = report.changes.chunk_by_mut(|one, next| {
-        one.change.kind == next.change.kind
+        stage_of(one.change.kind) == stage_of(next.change.kind)
             && (one.change.action == ChangeAction::Delete) == (next.change.action == ChangeAction::Delete)
     });
     for stage in stages {
@@ -69,4 +70,12 @@ pub(super) async fn run(
         }
     }
     Ok(())
+}
+
+/// Streams and their consumers change together, because a stream's limits can be lowered only after its consumers' are.
+fn stage_of(kind: ResourceKind) -> ResourceKind {
+    match kind {
+        ResourceKind::Bucket | ResourceKind::Consumer => ResourceKind::Stream,
+        other => other,
+    }
 }

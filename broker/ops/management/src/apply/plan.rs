@@ -108,7 +108,17 @@ impl Planner<'_> {
     }
 
     async fn plan_writes(&mut self, declared: &BTreeMap<ResourceId, Declared>) -> Result<()> {
-        let sorted = Vec::from_iter(declared);
+        let mut sorted = Vec::from_iter(declared);
+        // The consumers of a topic's partitions come after the topics.
+        sorted.sort_by_key(|(_, entry)| {
+            let Untyped {
+                name, dependencies, ..
+            } = &entry.resource;
+            name.kind == ResourceKind::Consumer
+                && dependencies
+                    .iter()
+                    .any(|needed| needed.kind == ResourceKind::Topic)
+        });
         // A batch has one kind, so that the new accounts are known before their resources are compared.
         let kinds = sorted.chunk_by(|(one, _), (next, _)| one.name.kind == next.name.kind);
         for batch in Vec::from_iter(kinds.flat_map(|resources| resources.chunks(BATCH_SIZE))) {

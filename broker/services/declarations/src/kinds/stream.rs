@@ -152,6 +152,12 @@ impl Stream {
         for source in stream.mirror.iter_mut().chain(&mut stream.sources) {
             source.expand_domain();
         }
+        if stream.sealed {
+            // Sealing implies these, and an update of a sealed stream must repeat them.
+            stream.deny_delete = true;
+            stream.deny_purge = true;
+            stream.allow_rollup = false;
+        }
         stream.to_stored()
     }
 

@@ -74,7 +74,7 @@ fn describe(stream: &Existing<Stream>) -> Option<Existing<Bucket>> {
         let implied = json!(implied);
         for (key, value) in json!(actual).as_object().into_iter().flatten() {
             if *value != implied[key] {
-                existing.omissions.push(format!("its stream's {key}: {value}"));
+                existing.omissions.push(format!("its stream has {key}: {value}"));
             }
         }
     }

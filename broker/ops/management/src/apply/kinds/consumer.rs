@@ -1,9 +1,8 @@
 //! Durable JetStream consumers.
 
-use std::sync::Arc;
-
 use mainstem_declarations::kinds::consumer::Consumer;
 use mainstem_declarations::kinds::jetstream::{Setting, is_broker_metadata};
+use mainstem_declarations::kinds::stream::ConsumerLimits;
 use mainstem_streams::StreamDefinition;
 use mainstem_streams::config::{ConsumerConfig, Retention, StreamConfig};
 use mainstem_streams::matching::is_subset;
@@ -98,14 +97,22 @@ async fn read(
     definitions: &[StreamDefinition],
     name: Option<&str>,
 ) -> Result<Vec<Existing<Consumer>>> {
-    let streams = Arc::clone(&context.service.store()?.streams);
+    let streams = &context.service.store()?.streams;
     let mut handles = Vec::new();
     for stream in definitions {
         if !matches!(
             EntryClass::of(&stream.config),
             EntryClass::Queue | EntryClass::Internal
         ) {
-            handles.extend(streams.by_id(stream.id));
+            match streams.by_id(stream.id) {
+                Some(handle) => handles.push(handle),
+                None if definition(context, &stream.config.name)?.is_none() => {}
+                None => {
+                    return Err(
+                        Kind::Unavailable.with(format!("stream {:?} is not ready", stream.config.name))
+                    );
+                }
+            }
         }
     }
     let mut found = Vec::new();
@@ -122,7 +129,7 @@ async fn read(
             consumer.created_ns,
         );
         if is_paused {
-            existing.omissions.push("its pause".into());
+            existing.omissions.push("it is paused".into());
         }
         found.push(existing);
     }
@@ -137,6 +144,14 @@ fn describe(context: Context<'_>, stream: &StreamConfig, config: ConsumerConfig)
         .consumers()
         .consumer_limits(&context.actor.account().name);
     let mut consumer = Consumer::from_stored(&config.without_defaults(stream, &limits)?);
+    // Inherited limits are explicit, so that a consumer's description stays the same when a plan changes its stream.
+    let inherited = ConsumerLimits::from_stored(&stream.consumer_limits);
+    consumer.max_ack_pending = consumer
+        .max_ack_pending
+        .or(inherited.max_ack_pending.filter(|limit| *limit > 0));
+    consumer.inactive_threshold = consumer
+        .inactive_threshold
+        .or(inherited.inactive_threshold.filter(|limit| limit.0 > 0));
     consumer.stream = stream.name.to_string();
     if EntryClass::of(stream) == EntryClass::Topic {
         consumer.topic = mainstem_topics::partition_of(&stream.name).map(|(topic, _)| topic);
