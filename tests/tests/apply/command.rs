@@ -177,6 +177,7 @@ fn sets_of_one_name_in_different_accounts_are_separate() -> Result<()> {
     let cli = Cli::new(&server)?;
     let [sys, a, viewer] = ["sys", "a", "viewer"].map(|user| cli.clone().login(user));
     viewer.expect(STREAM, "", 1, "requires the administrator role")?;
+    sys.expect(STREAM, "--dry-run", 1, "stores no messages")?;
     a.apply(STREAM, PRUNE)?;
     let in_b = format!("account: B\n{QUEUE}");
     sys.expect(&in_b, PRUNE, 0, "select \"A\" with --account")?;
@@ -196,5 +197,24 @@ fn a_subject_moves_between_streams_in_any_order() -> Result<()> {
     cli.apply("streams: [{name: A, subjects: a}, {name: B, subjects: b}]", "")?;
     cli.expect("streams: [{name: C, subjects: a}]", "", 1, "overlap")?;
     cli.check_round_trip(&Cli::new(&start("")?)?)?;
+    Ok(())
+}
+
+#[test]
+fn a_plan_points_out_likely_mistakes() -> Result<()> {
+    let server = start("")?;
+    let cli = Cli::new(&server)?;
+    for (yaml, code, text) in [
+        ("streams: [{name: A, subjects: a/+}]", 0, "write \"a.*\""),
+        ("streams: [{name: A, subjects: [*.a]}]", 78, "put quotes"),
+        ("{accounts: [{name: new}], account: new, buckets: [{name: b, replicas: 3}]}", 1, "omit replicas"),
+        ("topics: [{name: t, config: {retention.ms: 1h}}]", 0, "3600000"),
+    ] {
+        cli.expect(yaml, "--dry-run", code, text)?;
+    }
+    let queue = "queues: [{name: q, arguments: {x-dead-letter-exchange: dlx}}]\n";
+    cli.expect(queue, "--set two", 0, "exchange \"dlx\" neither exists nor is declared")?;
+    cli.apply("exchanges: [{name: dlx, type: fanout}]", PRUNE)?;
+    cli.expect("{}", PRUNE, 1, "cannot be pruned while queue \"q\"")?;
     Ok(())
 }

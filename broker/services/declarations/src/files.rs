@@ -70,7 +70,10 @@ impl Files {
 
     fn read(&mut self, path: &Path, input: &mut dyn Read) -> io::Result<()> {
         let text = read_text(input, MAX_FILE_BYTES)?;
-        let documents = parse_documents(&path.to_string_lossy(), &text, MAX_VALUES_PER_FILE);
+        let mut documents = parse_documents(&path.to_string_lossy(), &text, MAX_VALUES_PER_FILE);
+        if let Err(problem) = &mut documents && problem.text.contains("anchor") {
+            problem.text += "; put quotes around a value that starts with *";
+        }
         for document in self.or_report(documents) {
             self.documents += 1;
             self.add_document(&Field::root(&document), path.parent().unwrap_or(path));
@@ -111,6 +114,7 @@ impl Files {
         directory: &Path,
     ) -> Result<()> {
         let entry = (section.read)(field, directory)?;
+self.warnings.extend(entry.warnings.iter().map(|text| field.error(text).to_string()));
         match self
             .indexes
             .entry((account.clone(), section.kind.named(entry.name)))

@@ -96,6 +96,16 @@ pub trait Declaration: Default + Serialize + DeserializeOwned + ToSchema + Send 
         Vec::new()
     }
 
+    /// The dead-letter and alternate exchanges of this resource. They need not exist, but messages are dropped without them.
+    fn fallback_exchanges(&self) -> Vec<ResourceName> {
+        Vec::new()
+    }
+
+    /// The subjects and filters that select this resource's messages.
+    fn subjects(&self) -> Vec<&str> {
+        Vec::new()
+    }
+
     /// Replaces references to environment variables, and to files relative to `directory`, by their content. Only the command
     /// line calls this: a broker never reads them for a client.
     fn read_external(&mut self, _directory: &Path) -> Result<(), Invalid> {

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use mainstem_core::address::mqtt_filter_warning;
 use mainstem_text::Problem;
 use serde_json::{Value, json};
 
@@ -25,6 +26,7 @@ pub struct Section {
 pub struct Entry {
     pub name: String,
     pub settings: Value,
+    pub warnings: Vec<String>,
 }
 
 impl Section {
@@ -43,6 +45,7 @@ impl Section {
                 Ok(Entry {
                     name: declaration.name(),
                     settings: json!(declaration),
+warnings: declaration.subjects().into_iter().filter_map(mqtt_filter_warning).collect(),
                 })
             },
             merge: |first, later| {

@@ -8,6 +8,7 @@ use mainstem_declarations::plan::{ChangeAction, ChangeRequest, ChangeResponse, P
 
 use super::report::{Report, Status};
 use crate::describe;
+use crate::http::Unreachable;
 use crate::identity::api::{Api, Refusal, Route};
 
 /// Makes the report's changes, and records the status of each.
@@ -59,7 +60,8 @@ pub(super) async fn run(
                                 ..
                             })
                         ) {
-                            return Err(error.context("stopped before the remaining changes"));
+                            if error.is::<Unreachable>() { return Err(error); }
+bail!("stopped before the remaining changes");
                         }
                     }
                 }

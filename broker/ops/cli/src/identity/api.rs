@@ -247,7 +247,7 @@ impl Api {
                 return Err(anyhow!(error).context(Unreachable(self.args.url.clone())));
             }
             response => {
-                response.context("no response from the admin API: --url must name the console's port")?
+                response.context("no response from the admin API: the node has stopped, or --url must name the console's port")?
             }
         };
         let status = response.status();

@@ -5,7 +5,6 @@ mod consume;
 use anyhow::{Context as _, Result, anyhow};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use clap::{Args, Subcommand};
-use mainstem_text::units;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -91,12 +90,7 @@ pub struct Settings {
 
 fn setting(text: &str) -> Result<(String, Option<String>)> {
     let (name, value) = text.split_once('=').context("expected name=value")?;
-    let number = match name.rsplit_once('.') {
-        Some((_, "ms")) => units::parse_duration_ms(value).ok(),
-        Some((_, "bytes")) => units::parse_size(value).ok(),
-        _ => None,
-    };
-    let value = number.map_or_else(|| value.to_owned(), |number| number.to_string());
+    let value = mainstem_declarations::kinds::topic::expand_unit(name, value);
     Ok((name.into(), Some(value).filter(|value| !value.is_empty())))
 }
 

@@ -95,6 +95,7 @@ pub(super) trait Handler: Declaration {
 pub(super) struct Untyped {
     pub(super) name: ResourceName,
     pub(super) dependencies: Vec<ResourceName>,
+    pub(super) fallback_exchanges: Vec<ResourceName>,
     /// All settings, including those with default values.
     pub(super) settings: Value,
 }
@@ -166,6 +167,7 @@ fn untyped<D: Declaration>(declaration: &D) -> Untyped {
     Untyped {
         name: D::KIND.named(declaration.name()),
         dependencies: declaration.dependencies(),
+fallback_exchanges: declaration.fallback_exchanges(),
         settings: json!(declaration),
     }
 }

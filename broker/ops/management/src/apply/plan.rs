@@ -38,6 +38,8 @@ pub(super) struct Planner<'a> {
     listed: BTreeSet<(Option<String>, ResourceKind)>,
     /// The accounts that the plan creates.
     new_accounts: BTreeSet<String>,
+    /// The other sets that created a declared resource. Each gets one warning.
+    other_sets: BTreeSet<String>,
 }
 
 impl Service {
@@ -57,6 +59,7 @@ impl Service {
             existing: BTreeMap::new(),
             listed: BTreeSet::new(),
             new_accounts: BTreeSet::new(),
+other_sets: BTreeSet::new(),
         };
         let declared = planner.validate(&request.resources).await;
         if planner.plan.errors.is_empty() {
@@ -149,16 +152,46 @@ impl Planner<'_> {
         declared: &BTreeMap<ResourceId, Declared>,
     ) -> Result<()> {
         self.load(id, id.name.kind).await?;
+        if !self.existing.contains_key(id) {
+            self.check_storage(id, &entry.resource.settings)?;
+        }
         for name in &entry.resource.dependencies {
-            let dependency = id.sibling(name);
-            if !declared.contains_key(&dependency) {
-                self.load(id, name.kind).await?;
-                if !self.existing.contains_key(&dependency) {
-                    return Err(
-                        Kind::Invalid.with(format!("needs {name}, which neither exists nor is declared"))
-                    );
-                }
+            if self.is_missing(&id.sibling(name), declared).await? {
+                return Err(Kind::Invalid.with(format!("needs {name}, which neither exists nor is declared")));
             }
+        }
+        for name in &entry.resource.fallback_exchanges {
+            if self.is_missing(&id.sibling(name), declared).await? {
+                let text = format!("{name} neither exists nor is declared, so the messages for it are dropped");
+                self.plan.warnings.push(message(id, Some(entry.index), &text));
+            }
+        }
+        Ok(())
+    }
+
+    async fn is_missing(&mut self, id: &ResourceId, declared: &BTreeMap<ResourceId, Declared>) -> Result<bool> {
+        if declared.contains_key(id) {
+            return Ok(false);
+        }
+        self.load(id, id.name.kind).await?;
+        Ok(!self.existing.contains_key(id))
+    }
+
+    /// Fails if a new resource has no place: its account has no streams, or the cluster has too few nodes.
+    fn check_storage(&self, id: &ResourceId, settings: &Value) -> Result<()> {
+        let streams = &self.service.store()?.streams;
+        if let Some(account) = &id.account
+            && !matches!(id.name.kind, ResourceKind::Role | ResourceKind::User | ResourceKind::Quota)
+            && !self.new_accounts.contains(account)
+            && !streams.is_enabled(account)
+        {
+            return Err(Kind::Invalid.with(format!("account {account:?} stores no messages: choose another with the key account, or with --account")));
+        }
+        if matches!(id.name.kind, ResourceKind::Stream | ResourceKind::Bucket)
+            && let Some(replicas) = settings["replicas"].as_u64()
+            && replicas > streams.cluster().known_nodes().len() as u64
+        {
+            return Err(Kind::Invalid.with(format!("{replicas} replicas need as many nodes: lower or omit replicas")));
         }
         Ok(())
     }
@@ -215,9 +248,10 @@ impl Planner<'_> {
             && let Some(record) = self.service.ownership(id)
             && record.set != self.set
             && covers(&record, current)
+&& self.other_sets.insert(record.set.clone())
         {
             assessment.warnings.push(format!(
-                "created by the set {:?}, which alone can prune it",
+                "created by the set {:?}, which alone can prune its resources",
                 record.set
             ));
         }

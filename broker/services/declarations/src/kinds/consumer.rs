@@ -119,6 +119,10 @@ impl Declaration for Consumer {
         format!("{}/{}", self.stream, self.name)
     }
 
+fn subjects(&self) -> Vec<&str> {
+self.filter_subjects.iter().chain([&self.filter_subject]).map(String::as_str).collect()
+}
+
     fn validate(&self) -> Result<(), Invalid> {
         check_name(&self.stream, &["stream"], "stream name")?;
         check_name(&self.name, &["name"], "consumer name")?;

@@ -9,7 +9,7 @@ use serde_json::Value;
 use utoipa::ToSchema;
 use wire_amqp::{MAX_SHORT_STRING_BYTES, Table, Value as Field};
 
-use crate::{Declaration, Invalid, ResourceKind};
+use crate::{Declaration, Invalid, ResourceKind, ResourceName};
 
 /// An AMQP exchange. Its settings cannot change.
 #[derive(Clone, Deserialize, Serialize, ToSchema)]
@@ -51,6 +51,10 @@ impl Declaration for Exchange {
         self.name.clone()
     }
 
+fn fallback_exchanges(&self) -> Vec<ResourceName> {
+named_exchanges(&self.arguments)
+}
+
     fn validate(&self) -> Result<(), Invalid> {
         check_name(&self.name)?;
         // The arguments that define a type are all strings, so other values need no encoding here.
@@ -83,4 +87,14 @@ pub(super) fn check_length(key: &str, text: &str) -> Result<(), Invalid> {
         return Err(Invalid::at(&[key], "an AMQP name or key has at most 255 bytes"));
     }
     Ok(())
+}
+
+/// The exchanges that arguments or a policy's definition name, except built-in ones.
+pub(super) fn named_exchanges(arguments: &BTreeMap<String, Value>) -> Vec<ResourceName> {
+    ["x-dead-letter-exchange", "dead-letter-exchange", "alternate-exchange"]
+        .iter()
+        .filter_map(|key| arguments.get(*key)?.as_str())
+        .filter(|name| !is_reserved(name))
+        .map(|name| ResourceKind::Exchange.named(name))
+        .collect()
 }

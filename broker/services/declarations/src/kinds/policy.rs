@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
 
-use crate::{Declaration, Invalid, ResourceKind};
+use crate::{Declaration, Invalid, ResourceKind, ResourceName};
 
 /// Settings for the queues and exchanges whose names match a pattern.
 #[derive(Clone, PartialEq, Deserialize, Serialize, ToSchema)]
@@ -57,6 +57,10 @@ impl Declaration for Policy {
     fn name(&self) -> String {
         self.name.clone()
     }
+
+fn fallback_exchanges(&self) -> Vec<ResourceName> {
+super::exchange::named_exchanges(&self.definition)
+}
 
     fn validate(&self) -> Result<(), Invalid> {
         self.request().check().map_err(|error| {

@@ -8,7 +8,7 @@ use serde_json::Value;
 use utoipa::ToSchema;
 
 use super::exchange::check_name;
-use crate::{Declaration, Invalid, ResourceKind};
+use crate::{Declaration, Invalid, ResourceKind, ResourceName};
 
 /// A queue for AMQP and STOMP. Its settings cannot change, so put limits in a policy.
 #[derive(Clone, Deserialize, Serialize, ToSchema)]
@@ -58,6 +58,10 @@ impl Declaration for Queue {
     fn name(&self) -> String {
         self.name.clone()
     }
+
+fn fallback_exchanges(&self) -> Vec<ResourceName> {
+super::exchange::named_exchanges(&self.arguments)
+}
 
     fn validate(&self) -> Result<(), Invalid> {
         check_name(&self.name)?;

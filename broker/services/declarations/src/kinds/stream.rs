@@ -241,6 +241,10 @@ impl Declaration for Stream {
         self.name.clone()
     }
 
+fn subjects(&self) -> Vec<&str> {
+self.subjects.iter().map(String::as_str).collect()
+}
+
     fn validate(&self) -> Result<(), Invalid> {
         self.check_keys()?;
         let has_input = !self.subjects.is_empty() || self.origins().next().is_some();

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use mainstem_topics::{MAX_PARTITIONS, MAX_REPLICAS, TopicSpec, is_valid_name, settings};
+use mainstem_text::units;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -27,7 +28,7 @@ impl Topic {
     pub fn spec(&self) -> TopicSpec<'_> {
         let settings = self.config.iter().map(|(name, value)| match &**value {
             "True" | "TRUE" | "False" | "FALSE" => (name.clone(), Some(value.to_ascii_lowercase())),
-            _ => (name.clone(), Some(value.clone())),
+            _ => (name.clone(), Some(expand_unit(name, value))),
         });
         TopicSpec {
             name: &self.name,
@@ -46,6 +47,10 @@ impl Declaration for Topic {
         self.name.clone()
     }
 
+fn subjects(&self) -> Vec<&str> {
+self.config.get("mainstem.from").into_iter().flat_map(|filters| filters.split(',')).map(str::trim).collect()
+}
+
     fn validate(&self) -> Result<(), Invalid> {
         if !is_valid_name(&self.name) {
             return Err(Invalid::at(
@@ -60,7 +65,7 @@ impl Declaration for Topic {
         )?;
         check_count("replicas", self.replicas.map(i64::from), MAX_REPLICAS.into())?;
         for (name, value) in &self.config {
-            settings::check(name, value).map_err(|error| Invalid::at(&["config", name], error))?;
+            settings::check(name, &expand_unit(name, value)).map_err(|error| Invalid::at(&["config", name], error))?;
         }
         Ok(())
     }
@@ -74,4 +79,14 @@ pub(super) fn check_count(key: &str, count: Option<i64>, max: i64) -> Result<(),
         )),
         _ => Ok(()),
     }
+}
+
+/// Converts a topic setting's duration or size, such as `7d`, to the number that Kafka uses. Other values stay as they are.
+pub fn expand_unit(name: &str, value: &str) -> String {
+    let number = match name.rsplit_once('.') {
+        Some((_, "ms")) => units::parse_duration_ms(value).ok(),
+        Some((_, "bytes")) => units::parse_size(value).ok(),
+        _ => None,
+    };
+    number.map_or_else(|| value.to_owned(), |number| number.to_string())
 }
