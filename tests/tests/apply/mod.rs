@@ -3,6 +3,7 @@
 mod command;
 mod identity;
 mod property;
+mod queues;
 mod streams;
 
 use std::io::{Seek as _, Write as _};

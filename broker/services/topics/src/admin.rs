@@ -306,6 +306,11 @@ impl Scope<'_> {
     #[crate::boxed]
     pub async fn delete_topic(&self, name: &str) -> Result<(), Refused> {
         match self.look_up_for_admin(name, Operation::Delete).await {
+            // Only partition 0 has the topic's version, so the partitions that outlive it are deleted without a condition.
+            Err((ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, _)) if self.topic(name).is_none() => {
+                self.delete_streams(&self.existing_partitions(name, 1), None)
+                    .await
+            }
             Ok(_) | Err((ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, _)) => {
                 self.delete_streams(&self.existing_partitions(name, 0), self.condition().await?)
                     .await

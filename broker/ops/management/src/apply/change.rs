@@ -60,6 +60,7 @@ impl Service {
             }
             ChangeAction::Delete => change.delete().await?,
             ChangeAction::Forget => {
+                change.finish_deletion().await?;
                 let target = change.id.name.to_string();
                 actor
                     .change(Role::Administrator, "apply.forget", &target, change.forget())
@@ -172,8 +173,34 @@ impl Change<'_> {
                 },
             )
             .await?;
+        } else {
+            self.finish_deletion().await?;
         }
         self.forget().await
+    }
+
+    /// Removes what an interrupted deletion can leave behind: a policy's settings on queues, or a topic's other partitions.
+    async fn finish_deletion(&self) -> Result<()> {
+        if self.own_record().is_none()
+            || !matches!(self.id.name.kind, ResourceKind::Policy | ResourceKind::Topic)
+        {
+            return Ok(());
+        }
+        let actor = &self.context.actor.expecting(version::ABSENT);
+        let settings = serde_json::json!({"name": self.id.name.name});
+        match (self.operations.delete)(
+            &settings,
+            Context {
+                actor,
+                ..self.context
+            },
+        )
+        .await
+        {
+            // Nothing was left, or the name belongs to another resource now.
+            Err(error) if matches!(error.kind, Kind::NotFound | Kind::Modified) => Ok(()),
+            outcome => outcome,
+        }
     }
 
     async fn forget(&self) -> Result<()> {
