@@ -279,3 +279,32 @@ fn any_node_applies_and_exports_without_a_minority() -> Result<()> {
     assert_eq!(retry(WAIT_TIMEOUT, || cli.export())?, export);
     Ok(())
 }
+
+#[test]
+fn a_stream_without_a_leader_stops_no_unrelated_change() -> Result<()> {
+    let servers = kafka::start_cluster()?;
+    let mut names = Vec::new();
+    for server in &servers {
+        retry(WAIT_TIMEOUT, || watch::get_text(server, "/readyz"))?;
+        let varz: serde_json::Value = serde_json::from_str(&watch::get_text(server, "/varz")?)?;
+        names.push(varz["server_name"].clone());
+    }
+    let cli = Cli::new(&servers[0])?;
+    cli.apply(&(stream("replicas: 3") + &consumer("description: old")), "")?;
+    cli.apply("streams: [{name: single, subjects: single, replicas: 1}]", "")?;
+    let api = crate::management::support::Api::new(&servers[0])?;
+    let holder = retry(WAIT_TIMEOUT, || {
+        let found = api.get("stream?name=single")?;
+        let holder = names.iter().position(|name| *name == found["stats"]["leader"]);
+        holder.ok_or_else(|| anyhow::anyhow!("no leader in {found}"))
+    })?;
+    servers[holder].signal(Signal::KILL)?;
+    let cli = Cli::new(&servers[(holder + 1) % servers.len()])?;
+    retry(WAIT_TIMEOUT, || cli.report(&consumer("description: new"), ""))?;
+    let export = cli.run("export", "")?;
+    assert!(
+        export.code == Some(1) && export.stderr.contains("single"),
+        "{export:?}"
+    );
+    Ok(())
+}

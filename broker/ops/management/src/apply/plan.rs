@@ -40,6 +40,7 @@ pub(super) struct Planner<'a> {
     new_accounts: BTreeSet<String>,
     /// The other sets that created a declared resource. Each gets one warning.
     other_sets: BTreeSet<String>,
+    can_list_consumers: bool,
 }
 
 impl Service {
@@ -59,7 +60,8 @@ impl Service {
             existing: BTreeMap::new(),
             listed: BTreeSet::new(),
             new_accounts: BTreeSet::new(),
-other_sets: BTreeSet::new(),
+            other_sets: BTreeSet::new(),
+            can_list_consumers: true,
         };
         let declared = planner.validate(&request.resources).await;
         if planner.plan.errors.is_empty() {
@@ -151,7 +153,7 @@ impl Planner<'_> {
         entry: &Declared,
         declared: &BTreeMap<ResourceId, Declared>,
     ) -> Result<()> {
-        self.load(id, id.name.kind).await?;
+        self.load_declared(id, &entry.resource.settings).await?;
         if !self.existing.contains_key(id) {
             self.check_storage(id, &entry.resource.settings)?;
         }
@@ -162,14 +164,45 @@ impl Planner<'_> {
         }
         for name in &entry.resource.fallback_exchanges {
             if self.is_missing(&id.sibling(name), declared).await? {
-                let text = format!("{name} neither exists nor is declared, so the messages for it are dropped");
+                let text =
+                    format!("{name} neither exists nor is declared, so the messages for it are dropped");
                 self.plan.warnings.push(message(id, Some(entry.index), &text));
             }
         }
         Ok(())
     }
 
-    async fn is_missing(&mut self, id: &ResourceId, declared: &BTreeMap<ResourceId, Declared>) -> Result<bool> {
+    /// Loads a declared resource. Listing consumers needs a leader for every stream of their account. If one lacks it, they are
+    /// read one at a time, so that the outage affects only the plans that use that stream.
+    async fn load_declared(&mut self, id: &ResourceId, settings: &Value) -> Result<()> {
+        if id.name.kind != ResourceKind::Consumer {
+            return self.load(id, id.name.kind).await;
+        }
+        if self.can_list_consumers {
+            match self.load(id, id.name.kind).await {
+                Err(error) if matches!(error.kind, Kind::Unavailable | Kind::Timeout) => {
+                    self.can_list_consumers = false
+                }
+                loaded => return loaded,
+            }
+        }
+        if let Some(actor) = &self.actor_for(id)? {
+            let context = Context {
+                service: self.service,
+                actor,
+            };
+            if let Some(existing) = (operations(id.name.kind)?.get)(settings, context).await? {
+                self.existing.insert(id.clone(), existing);
+            }
+        }
+        Ok(())
+    }
+
+    async fn is_missing(
+        &mut self,
+        id: &ResourceId,
+        declared: &BTreeMap<ResourceId, Declared>,
+    ) -> Result<bool> {
         if declared.contains_key(id) {
             return Ok(false);
         }
@@ -181,7 +214,10 @@ impl Planner<'_> {
     fn check_storage(&self, id: &ResourceId, settings: &Value) -> Result<()> {
         let streams = &self.service.store()?.streams;
         if let Some(account) = &id.account
-            && !matches!(id.name.kind, ResourceKind::Role | ResourceKind::User | ResourceKind::Quota)
+            && !matches!(
+                id.name.kind,
+                ResourceKind::Role | ResourceKind::User | ResourceKind::Quota
+            )
             && !self.new_accounts.contains(account)
             && !streams.is_enabled(account)
         {
@@ -191,7 +227,9 @@ impl Planner<'_> {
             && let Some(replicas) = settings["replicas"].as_u64()
             && replicas > streams.cluster().known_nodes().len() as u64
         {
-            return Err(Kind::Invalid.with(format!("{replicas} replicas need as many nodes: lower or omit replicas")));
+            return Err(Kind::Invalid.with(format!(
+                "{replicas} replicas need as many nodes: lower or omit replicas"
+            )));
         }
         Ok(())
     }
@@ -248,7 +286,7 @@ impl Planner<'_> {
             && let Some(record) = self.service.ownership(id)
             && record.set != self.set
             && covers(&record, current)
-&& self.other_sets.insert(record.set.clone())
+            && self.other_sets.insert(record.set.clone())
         {
             assessment.warnings.push(format!(
                 "created by the set {:?}, which alone can prune its resources",
