@@ -207,13 +207,22 @@ fn a_plan_points_out_likely_mistakes() -> Result<()> {
     for (yaml, code, text) in [
         ("streams: [{name: A, subjects: a/+}]", 0, "write \"a.*\""),
         ("streams: [{name: A, subjects: [*.a]}]", 78, "put quotes"),
-        ("{accounts: [{name: new}], account: new, buckets: [{name: b, replicas: 3}]}", 1, "omit replicas"),
+        (
+            "{accounts: [{name: new}], account: new, buckets: [{name: b, replicas: 3}]}",
+            1,
+            "omit replicas",
+        ),
         ("topics: [{name: t, config: {retention.ms: 1h}}]", 0, "3600000"),
     ] {
         cli.expect(yaml, "--dry-run", code, text)?;
     }
     let queue = "queues: [{name: q, arguments: {x-dead-letter-exchange: dlx}}]\n";
-    cli.expect(queue, "--set two", 0, "exchange \"dlx\" neither exists nor is declared")?;
+    cli.expect(
+        queue,
+        "--set two",
+        0,
+        "exchange \"dlx\" neither exists nor is declared",
+    )?;
     cli.apply("exchanges: [{name: dlx, type: fanout}]", PRUNE)?;
     cli.expect("{}", PRUNE, 1, "cannot be pruned while queue \"q\"")?;
     Ok(())

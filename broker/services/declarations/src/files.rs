@@ -71,7 +71,9 @@ impl Files {
     fn read(&mut self, path: &Path, input: &mut dyn Read) -> io::Result<()> {
         let text = read_text(input, MAX_FILE_BYTES)?;
         let mut documents = parse_documents(&path.to_string_lossy(), &text, MAX_VALUES_PER_FILE);
-        if let Err(problem) = &mut documents && problem.text.contains("anchor") {
+        if let Err(problem) = &mut documents
+            && problem.text.contains("anchor")
+        {
             problem.text += "; put quotes around a value that starts with *";
         }
         for document in self.or_report(documents) {
@@ -114,7 +116,8 @@ impl Files {
         directory: &Path,
     ) -> Result<()> {
         let entry = (section.read)(field, directory)?;
-self.warnings.extend(entry.warnings.iter().map(|text| field.error(text).to_string()));
+        self.warnings
+            .extend(entry.warnings.iter().map(|text| field.error(text).to_string()));
         match self
             .indexes
             .entry((account.clone(), section.kind.named(entry.name)))

@@ -45,7 +45,11 @@ impl Section {
                 Ok(Entry {
                     name: declaration.name(),
                     settings: json!(declaration),
-warnings: declaration.subjects().into_iter().filter_map(mqtt_filter_warning).collect(),
+                    warnings: declaration
+                        .subjects()
+                        .into_iter()
+                        .filter_map(mqtt_filter_warning)
+                        .collect(),
                 })
             },
             merge: |first, later| {

@@ -20,7 +20,9 @@ impl TryFrom<String> for ByteSize {
         let bytes = units::parse_size(&text)
             .ok()
             .and_then(|bytes| bytes.try_into().ok());
-        bytes.map(Self).ok_or("expected a size such as 500B, 64KiB or 1GB")
+        bytes
+            .map(Self)
+            .ok_or("expected a size such as 500B, 64KiB or 1GB")
     }
 }
 

@@ -73,9 +73,10 @@ impl Document<'_> {
         if self.random.chance(25) {
             return false;
         }
-        for (key, values) in choices.as_object().unwrap() {
-            let values = values.as_array().unwrap();
-            let index = usize::try_from(self.random.within(0..values.len() as u64 + 1)).unwrap();
+        for (key, values) in choices.as_object().expect("choices by key") {
+            let values = values.as_array().expect("a list of choices");
+            let index =
+                usize::try_from(self.random.within(0..values.len() as u64 + 1)).expect("a small index");
             if let Some(value) = values.get(index) {
                 resource[key] = value.clone();
             }

@@ -60,8 +60,10 @@ pub(super) async fn run(
                                 ..
                             })
                         ) {
-                            if error.is::<Unreachable>() { return Err(error); }
-bail!("stopped before the remaining changes");
+                            if error.is::<Unreachable>() {
+                                return Err(error);
+                            }
+                            bail!("stopped before the remaining changes");
                         }
                     }
                 }

@@ -85,13 +85,12 @@ impl Report {
         for step in &self.changes {
             write_change(&mut out, &step.change)?;
         }
-        let [created, updated] = [ChangeAction::Create, ChangeAction::Update]
-            .map(|action| {
-                self.changes
-                    .iter()
-                    .filter(|step| step.change.action == action)
-                    .count()
-            });
+        let [created, updated] = [ChangeAction::Create, ChangeAction::Update].map(|action| {
+            self.changes
+                .iter()
+                .filter(|step| step.change.action == action)
+                .count()
+        });
         let deleted = self.changes.len() - created - updated;
         if self.errors.is_empty() {
             writeln!(

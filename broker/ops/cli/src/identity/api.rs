@@ -246,9 +246,9 @@ impl Api {
             Err(error) if error.is_connect() => {
                 return Err(anyhow!(error).context(Unreachable(self.args.url.clone())));
             }
-            response => {
-                response.context("no response from the admin API: the node has stopped, or --url must name the console's port")?
-            }
+            response => response.context(
+                "no response from the admin API: the node has stopped, or --url must name the console's port",
+            )?,
         };
         let status = response.status();
         let body = http::read_body(response).await?;

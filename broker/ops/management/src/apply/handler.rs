@@ -167,7 +167,7 @@ fn untyped<D: Declaration>(declaration: &D) -> Untyped {
     Untyped {
         name: D::KIND.named(declaration.name()),
         dependencies: declaration.dependencies(),
-fallback_exchanges: declaration.fallback_exchanges(),
+        fallback_exchanges: declaration.fallback_exchanges(),
         settings: json!(declaration),
     }
 }

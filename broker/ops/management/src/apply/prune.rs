@@ -89,13 +89,15 @@ impl Planner<'_> {
             }
             ResourceKind::Role => self.load(id, ResourceKind::User).await,
             ResourceKind::User => self.load(id, ResourceKind::Quota).await,
-            ResourceKind::Stream | ResourceKind::Bucket | ResourceKind::Topic => self.load(id, ResourceKind::Consumer).await,
+            ResourceKind::Stream | ResourceKind::Bucket | ResourceKind::Topic => {
+                self.load(id, ResourceKind::Consumer).await
+            }
             ResourceKind::Exchange => {
-self.load(id, ResourceKind::Policy).await?;
-self.load(id, ResourceKind::Queue).await?;
-self.load(id, ResourceKind::Binding).await
-}
-ResourceKind::Queue => self.load(id, ResourceKind::Binding).await,
+                self.load(id, ResourceKind::Policy).await?;
+                self.load(id, ResourceKind::Queue).await?;
+                self.load(id, ResourceKind::Binding).await
+            }
+            ResourceKind::Queue => self.load(id, ResourceKind::Binding).await,
             _ => Ok(()),
         }
     }
@@ -121,7 +123,8 @@ ResourceKind::Queue => self.load(id, ResourceKind::Binding).await,
             for needed in resource
                 .dependencies
                 .iter()
-                .chain(&resource.fallback_exchanges).map(|name| id.sibling(name))
+                .chain(&resource.fallback_exchanges)
+                .map(|name| id.sibling(name))
                 .chain(account)
             {
                 if obsolete.contains(&needed) {

@@ -119,9 +119,13 @@ impl Declaration for Consumer {
         format!("{}/{}", self.stream, self.name)
     }
 
-fn subjects(&self) -> Vec<&str> {
-self.filter_subjects.iter().chain([&self.filter_subject]).map(String::as_str).collect()
-}
+    fn subjects(&self) -> Vec<&str> {
+        self.filter_subjects
+            .iter()
+            .chain([&self.filter_subject])
+            .map(String::as_str)
+            .collect()
+    }
 
     fn validate(&self) -> Result<(), Invalid> {
         check_name(&self.stream, &["stream"], "stream name")?;

@@ -51,9 +51,9 @@ impl Declaration for Exchange {
         self.name.clone()
     }
 
-fn fallback_exchanges(&self) -> Vec<ResourceName> {
-named_exchanges(&self.arguments)
-}
+    fn fallback_exchanges(&self) -> Vec<ResourceName> {
+        named_exchanges(&self.arguments)
+    }
 
     fn validate(&self) -> Result<(), Invalid> {
         check_name(&self.name)?;
@@ -91,10 +91,14 @@ pub(super) fn check_length(key: &str, text: &str) -> Result<(), Invalid> {
 
 /// The exchanges that arguments or a policy's definition name, except built-in ones.
 pub(super) fn named_exchanges(arguments: &BTreeMap<String, Value>) -> Vec<ResourceName> {
-    ["x-dead-letter-exchange", "dead-letter-exchange", "alternate-exchange"]
-        .iter()
-        .filter_map(|key| arguments.get(*key)?.as_str())
-        .filter(|name| !is_reserved(name))
-        .map(|name| ResourceKind::Exchange.named(name))
-        .collect()
+    [
+        "x-dead-letter-exchange",
+        "dead-letter-exchange",
+        "alternate-exchange",
+    ]
+    .iter()
+    .filter_map(|key| arguments.get(*key)?.as_str())
+    .filter(|name| !is_reserved(name))
+    .map(|name| ResourceKind::Exchange.named(name))
+    .collect()
 }

@@ -58,9 +58,9 @@ impl Declaration for Policy {
         self.name.clone()
     }
 
-fn fallback_exchanges(&self) -> Vec<ResourceName> {
-super::exchange::named_exchanges(&self.definition)
-}
+    fn fallback_exchanges(&self) -> Vec<ResourceName> {
+        super::exchange::named_exchanges(&self.definition)
+    }
 
     fn validate(&self) -> Result<(), Invalid> {
         self.request().check().map_err(|error| {

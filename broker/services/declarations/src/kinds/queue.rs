@@ -59,9 +59,9 @@ impl Declaration for Queue {
         self.name.clone()
     }
 
-fn fallback_exchanges(&self) -> Vec<ResourceName> {
-super::exchange::named_exchanges(&self.arguments)
-}
+    fn fallback_exchanges(&self) -> Vec<ResourceName> {
+        super::exchange::named_exchanges(&self.arguments)
+    }
 
     fn validate(&self) -> Result<(), Invalid> {
         check_name(&self.name)?;

@@ -241,9 +241,9 @@ impl Declaration for Stream {
         self.name.clone()
     }
 
-fn subjects(&self) -> Vec<&str> {
-self.subjects.iter().map(String::as_str).collect()
-}
+    fn subjects(&self) -> Vec<&str> {
+        self.subjects.iter().map(String::as_str).collect()
+    }
 
     fn validate(&self) -> Result<(), Invalid> {
         self.check_keys()?;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use mainstem_topics::{MAX_PARTITIONS, MAX_REPLICAS, TopicSpec, is_valid_name, settings};
 use mainstem_text::units;
+use mainstem_topics::{MAX_PARTITIONS, MAX_REPLICAS, TopicSpec, is_valid_name, settings};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -47,9 +47,14 @@ impl Declaration for Topic {
         self.name.clone()
     }
 
-fn subjects(&self) -> Vec<&str> {
-self.config.get("mainstem.from").into_iter().flat_map(|filters| filters.split(',')).map(str::trim).collect()
-}
+    fn subjects(&self) -> Vec<&str> {
+        self.config
+            .get("mainstem.from")
+            .into_iter()
+            .flat_map(|filters| filters.split(','))
+            .map(str::trim)
+            .collect()
+    }
 
     fn validate(&self) -> Result<(), Invalid> {
         if !is_valid_name(&self.name) {
@@ -65,7 +70,8 @@ self.config.get("mainstem.from").into_iter().flat_map(|filters| filters.split(',
         )?;
         check_count("replicas", self.replicas.map(i64::from), MAX_REPLICAS.into())?;
         for (name, value) in &self.config {
-            settings::check(name, &expand_unit(name, value)).map_err(|error| Invalid::at(&["config", name], error))?;
+            settings::check(name, &expand_unit(name, value))
+                .map_err(|error| Invalid::at(&["config", name], error))?;
         }
         Ok(())
     }
