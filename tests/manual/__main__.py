@@ -26,8 +26,8 @@ import image
 import jvm
 import kafka_connect
 import keycloak
-import outages
 import pages
+import partial_results
 import secure_cluster
 import shell
 import sites
@@ -41,7 +41,7 @@ CASES = {
     "getting_started_commands_run": lambda: pages.run("docs/start/getting-started.md"),
     "secure_cluster_commands_run": secure_cluster.run,
     "commands_suit_terminals_and_pipes": commands.run,
-    "reads_name_what_an_outage_hides": outages.run,
+    "reads_name_what_an_outage_hides": partial_results.run,
     "choosing_commands_run": lambda: pages.run("docs/start/choosing.md"),
     "demo_order_crosses_five_protocols": demo.order,
     "edge_readings_survive_an_outage": edge.outage,
