@@ -177,7 +177,7 @@ fn sets_of_one_name_in_different_accounts_are_separate() -> Result<()> {
     let cli = Cli::new(&server)?;
     let [sys, a, viewer] = ["sys", "a", "viewer"].map(|user| cli.clone().login(user));
     viewer.expect(STREAM, "", 1, "requires the administrator role")?;
-    sys.expect(STREAM, "--dry-run", 1, "stores no messages")?;
+    sys.expect(STREAM, "--dry-run", 1, "cannot have streams")?;
     a.apply(STREAM, PRUNE)?;
     let in_b = format!("account: B\n{QUEUE}");
     sys.expect(&in_b, PRUNE, 0, "select \"A\" with --account")?;

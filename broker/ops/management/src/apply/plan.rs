@@ -213,17 +213,18 @@ impl Planner<'_> {
     /// Fails if a new resource has no place: its account has no streams, or the cluster has too few nodes.
     fn check_storage(&self, id: &ResourceId, settings: &Value) -> Result<()> {
         let streams = &self.service.store()?.streams;
+        let is_jetstream = matches!(id.name.kind, ResourceKind::Stream | ResourceKind::Bucket);
         if let Some(account) = &id.account
             && !matches!(
                 id.name.kind,
                 ResourceKind::Role | ResourceKind::User | ResourceKind::Quota
             )
             && !self.new_accounts.contains(account)
-            && !streams.is_enabled(account)
+            && (!streams.is_enabled(account) || (is_jetstream && *account == self.service.system_account))
         {
-            return Err(Kind::Invalid.with(format!("account {account:?} stores no messages: choose another with the key account, or with --account")));
+            return Err(Kind::Invalid.with(format!("account {account:?} cannot have streams: choose another with the key account, or with --account")));
         }
-        if matches!(id.name.kind, ResourceKind::Stream | ResourceKind::Bucket)
+        if is_jetstream
             && let Some(replicas) = settings["replicas"].as_u64()
             && replicas > streams.cluster().known_nodes().len() as u64
         {
