@@ -22,6 +22,14 @@
 #include <sys/uio.h>
 #include <unistd.h>
 
+/* Whether the rule is older than this program. Its file handles are then newer than the fault, so none of them is stale. */
+static int started_after_rule;
+
+__attribute__((constructor)) static void note_start(void) {
+    const char *file = getenv("ERRORS_ORDER");
+    started_after_rule = file && access(file, F_OK) == 0;
+}
+
 /* The error that a deed on a path is to fail with; 0: none. Only system calls, as it is called from within others. */
 static int ordered(char deed, const char *path) {
     const char *root = getenv("ERRORS_ROOT"), *file = getenv("ERRORS_ORDER");
@@ -36,7 +44,7 @@ static int ordered(char deed, const char *path) {
     char deeds[16] = "", part[256] = "";
     int error = 0;
     order[length < 0 ? 0 : length] = 0;
-    if (sscanf(order, "%15s %d %255s", deeds, &error, part) < 2)
+    if (sscanf(order, "%15s %d %255s", deeds, &error, part) < 2 || (error == ESTALE && started_after_rule))
         return 0;
     return strchr(deeds, deed) && strstr(path, part) ? error : 0;
 }

@@ -78,7 +78,14 @@ async fn stale_nfs_handles_are_reopened() -> Result<()> {
         let stored = api.put("large.a", &[], &"x".repeat(PAYLOAD_BYTES)).await?;
         ensure!(stored["error"].is_null(), "{stored}");
     }
-    errors.inject("r", Errno::STALE, Path::new(".sst"))?;
+    // Only the file with the first message goes stale. The shutdown flushes to a new file, and a failure there would abort.
+    let oldest = std::fs::read_dir(server.dir().join("store/jetstream/log"))?
+        .flatten()
+        .map(|entry| Path::new("log").join(entry.file_name()))
+        .filter(|path| path.extension().is_some_and(|extension| extension == "sst"))
+        .min()
+        .context("the log was not flushed")?;
+    errors.inject("r", Errno::STALE, &oldest)?;
     // This request gets an error or no response.
     let first = json!({"seq": 1});
     let _ = api
