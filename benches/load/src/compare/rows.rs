@@ -349,7 +349,11 @@ pub fn kafka(duration: Duration) -> Vec<Row> {
         ("large-batches", flow(1, 256, produce())),
         (
             "consume",
-            flow(1, 256, kafka::Work::Consume(KAFKA_CONSUME_RECORDS)),
+            flow(
+                1,
+                256,
+                kafka::Work::Consume(KAFKA_CONSUME_RECORDS, Duration::ZERO),
+            ),
         ),
         (
             "latency",
@@ -376,7 +380,7 @@ pub fn warm_kafka(target: &Target, time: Duration, progress: &Progress) -> Resul
         payload_bytes: 64,
         batch_records: kafka::DEFAULT_BATCH_RECORDS,
         window: kafka::DEFAULT_BATCHES_IN_FLIGHT,
-        work: kafka::Work::Consume(100_000),
+        work: kafka::Work::Consume(100_000, Duration::ZERO),
     };
     while started.elapsed() < time {
         flow.run(target, progress)?;

@@ -32,6 +32,9 @@ pub(crate) enum Kafka {
         /// Number of records to preload and read
         #[arg(long, value_name = "count", default_value_t = 500_000)]
         stored: u64,
+        /// Read the records repeatedly, for at least this long
+        #[arg(long, value_name = "time", value_parser = parse_duration)]
+        duration: Option<Duration>,
         #[command(flatten)]
         records: KafkaRecords,
         #[command(flatten)]
@@ -107,9 +110,15 @@ impl Kafka {
             Self::Consume {
                 partitions,
                 stored,
+                duration,
                 records,
                 broker,
-            } => (partitions, records, broker, Work::Consume(stored)),
+            } => (
+                partitions,
+                records,
+                broker,
+                Work::Consume(stored, duration.unwrap_or_default()),
+            ),
             Self::Latency {
                 rate,
                 duration,

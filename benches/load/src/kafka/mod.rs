@@ -47,8 +47,8 @@ pub struct Flow {
 #[derive(Clone, Copy, Debug)]
 pub enum Work {
     Produce(Stop),
-    /// Consume this many preloaded records.
-    Consume(u64),
+    /// Consume this many preloaded records: once, and then again until this much time has been spent on it.
+    Consume(u64, Duration),
     /// End-to-end latency at this many records per second.
     Latency(u32, Duration),
     /// The broker resources that idle partitions use.
@@ -96,20 +96,20 @@ impl Flow {
         progress: &Progress,
         report: &mut Report,
     ) -> Result<()> {
-        let (stop, stored) = match self.work {
+        let (stop, read_time) = match self.work {
             Work::Latency(rate, time) => return self.measure_latency(topic, target, (rate, time), report),
             Work::Idle(time) => return self.measure_idle(topic, target, time, report),
             Work::Produce(stop) => (stop, None),
-            Work::Consume(count) => (
+            Work::Consume(count, time) => (
                 Stop::AfterMessages(count.div_ceil(self.partitions as u64)),
-                Some(count),
+                Some(time),
             ),
         };
         for_each_partition(&topic.leaders, progress, |index, address, _| {
             self.produce_first_batch(address, (&topic.name, index))
         })?;
         progress.begin(
-            if stored.is_some() {
+            if read_time.is_some() {
                 "producing"
             } else {
                 &report.work
@@ -120,16 +120,32 @@ impl Flow {
         let produced = for_each_partition(&topic.leaders, progress, |index, address, counters| {
             self.produce(address, (&topic.name, index), stop, counters)
         })?;
-        report.published = produced.iter().sum();
-        if stored.is_none() {
-            return meter.stop(Instant::now(), report.published, report);
-        }
-        progress.begin(&report.work, Some(report.published));
+        report.published = produced.counts.iter().sum();
+        let Some(read_time) = read_time else {
+            return meter.stop(produced.ended, report.published, report);
+        };
         let meter = Meter::start(&target.server_pids)?;
-        let consumed = for_each_partition(&topic.leaders, progress, |index, address, counters| {
-            consume::read(address, (&topic.name, index), produced[index], counters, drop)
-        })?;
-        meter.stop(Instant::now(), consumed.iter().sum(), report)
+        let mut consumed = 0;
+        // The time between two passes, during which this thread polls for the end of the first, does not count.
+        let mut reading = Duration::ZERO;
+        loop {
+            progress.begin(&report.work, Some(report.published));
+            let started = Instant::now();
+            let pass = for_each_partition(&topic.leaders, progress, |index, address, counters| {
+                consume::read(
+                    address,
+                    (&topic.name, index),
+                    produced.counts[index],
+                    counters,
+                    drop,
+                )
+            })?;
+            consumed += pass.counts.iter().sum::<u64>();
+            reading += pass.ended - started;
+            if reading >= read_time {
+                return meter.stop(meter.started + reading, consumed, report);
+            }
+        }
     }
 
     /// Produces to one partition until `stop`, waits for all acknowledgements, and returns the number of records.
@@ -262,7 +278,9 @@ impl Flow {
                 format_thousands(rate.into())
             ),
             Work::Idle(_) => format!("{partitions}, idle"),
-            Work::Consume(count) => format!("consume {} x {size} B of {partitions}", format_thousands(count)),
+            Work::Consume(count, _) => {
+                format!("consume {} x {size} B of {partitions}", format_thousands(count))
+            }
         }
     }
 }
@@ -274,21 +292,31 @@ fn check_produce_response(response: &[u8]) -> Result<()> {
     partitions.try_for_each(|partition| check_error_code("producing", partition.error))
 }
 
-/// Runs `work` for each partition on its own thread, and returns each thread's count.
+/// The result of one thread per partition.
+struct PartitionCounts {
+    counts: Vec<u64>,
+    /// The time at which the last thread finished.
+    ended: Instant,
+}
+
+/// Runs `work` for each partition on its own thread.
 fn for_each_partition(
     leaders: &[Address],
     progress: &Progress,
     work: impl Fn(usize, &Address, &RunCounters) -> Result<u64> + Sync,
-) -> Result<Vec<u64>> {
+) -> Result<PartitionCounts> {
     let counters = &RunCounters::new(1, u64::MAX);
     let work = &work;
-    thread::scope(|scope| {
+    let finished = thread::scope(|scope| {
         let threads = leaders.iter().enumerate().map(|(index, leader)| {
             scope.spawn(move || {
                 let done = work(index, leader, counters).with_context(|| format!("partition {index}"));
-                counters.abort_on_error(done)
+                Ok((counters.abort_on_error(done)?, Instant::now()))
             })
         });
         join_all(threads.collect(), || progress.set_position(counters.delivered()))
-    })
+    })?;
+    let (counts, ends): (Vec<u64>, Vec<Instant>) = finished.into_iter().unzip();
+    let ended = ends.into_iter().max().unwrap_or_else(Instant::now);
+    Ok(PartitionCounts { counts, ended })
 }
