@@ -24,6 +24,7 @@ class Sample:
     rate: float
     p99_ms: float | None = None
     cpu_us: float | None = None
+    p999_ms: float | None = None
 
 
 # The number is a duration in seconds; tools that need a message count scale it.
@@ -50,14 +51,16 @@ def bench(arguments: str, tls: bool = False) -> Load:
     def run(broker: Broker, seconds: float) -> Sample:
         urls = broker.addresses(broker.tunnel(protocol) if tls else protocol, f"{protocol}://")
         options = [f"--server-pid={pid}" for pid in broker.pids]
-        if "--stored" not in words:
+        if "--stored" not in words or protocol == "kafka":
             options.append(f"--duration={int(seconds * 1000)}ms")
         url = urls.split(",")[0] if protocol == "kafka" else urls
         report = json.loads(output(broker.tools.mainstem, "bench", *words, "--json", "--url", url, *options))
         if report["lost"] or report.get("refused"):
             raise RuntimeError(f"messages were lost or refused: {report}")
-        p99 = report["latency"]["p99_ns"] / 1e6 if "latency" in report else None
-        return Sample(report["per_second"], p99, report["broker"]["cpu_ns_each"] / 1e3)
+        sample = Sample(report["per_second"], cpu_us=report["broker"]["cpu_ns_each"] / 1e3)
+        if latency := report.get("latency"):
+            sample.p99_ms, sample.p999_ms = latency["p99_ns"] / 1e6, latency["p999_ns"] / 1e6
+        return sample
 
     return run
 
@@ -137,7 +140,12 @@ def producer_performance(broker: Broker, seconds: float, tls: bool = False) -> S
         )
         cpu = broker.cpu_seconds() - before
     rate = numbers(rf"\b{count} records sent, ([\d.]+) records/sec", text)[-1]
-    return Sample(rate, numbers(r"(\d+) ms 99th", text)[-1], cpu * 1e6 / count)
+    return Sample(rate, numbers(r"(\d+) ms 99th", text)[-1], cpu * 1e6 / count, numbers(r"(\d+) ms 99.9th", text)[-1])
+
+
+def sustained_producer_performance(broker: Broker, seconds: float) -> Sample:
+    """Sends 100,000 records for each second, which is about the tool's rate on two cores."""
+    return producer_performance(broker, seconds / 3)
 
 
 def offset_commits(broker: Broker, seconds: float) -> Sample:

@@ -16,12 +16,15 @@ import page
 import profiles
 from brokers import Broker, Tools, mainstem, running
 from disks import temporary_files_on
-from rows import PARTS, SCALING, Part, Row
+from rows import PARTS, SCALING, SUSTAINED, Part, Row
 
 SECONDS = 2.0
 RUNS = 3
 LONG_SECONDS = 30
 MAX_WARM_UPS = 12
+# A sustained row is repeated until the peer's last runs differ by no more than this factor.
+STEADY_SPREAD = 1.1
+MAX_SUSTAINED_RUNS = 6
 
 
 def disk_rate(scale: float) -> float:
@@ -46,20 +49,35 @@ def warm_up(row: Row, peer: Broker, scale: float) -> None:
     print("warm-up:", *map(page.rounded, rates))
 
 
+def run_each(row: Row, both: dict[str, Broker], seconds: float, samples: page.Results) -> None:
+    for name, broker in both.items():
+        # Otherwise one broker's fsyncs would wait for the other's dirty pages.
+        os.sync()
+        samples[name].append(asdict(row.load(broker, seconds)))
+
+
 def alternate(row: Row, both: dict[str, Broker], scale: float) -> page.Results:
     samples: page.Results = {name: [] for name in both}
     end = time.monotonic() + (len(both) * LONG_SECONDS * scale if row.is_long else 0)
     while len(samples["peer"]) < RUNS * scale or time.monotonic() < end:
-        for name, broker in both.items():
-            # Otherwise one broker's fsyncs would wait for the other's dirty pages.
-            os.sync()
-            samples[name].append(asdict(row.load(broker, SECONDS * scale)))
-    for name, runs in samples.items():
-        print(f"{row.title}: {name}:", *(page.rounded(run["rate"]) for run in runs))
+        run_each(row, both, SECONDS * scale, samples)
     return samples
 
 
-def compare(tools: Tools, part: Part, rows: list[Row], scale: float) -> Iterator[tuple[str, object]]:
+def sustain(row: Row, both: dict[str, Broker], scale: float, runs: int) -> page.Results:
+    """Alternates long runs until the peer's figure is steady, and returns the last ones."""
+    samples: page.Results = {name: [] for name in both}
+    for _ in range(max(runs, MAX_SUSTAINED_RUNS)):
+        run_each(row, both, LONG_SECONDS * scale, samples)
+        last = [sample[row.figure] for sample in samples["peer"][-runs:]]
+        if len(last) == runs and max(last) <= STEADY_SPREAD * min(last):
+            break
+    else:
+        print(f"{row.title}: the peer did not become steady")
+    return {name: of_broker[-runs:] for name, of_broker in samples.items()}
+
+
+def compare(tools: Tools, part: Part, rows: list[Row], scale: float, runs: int) -> Iterator[tuple[str, object]]:
     with ExitStack() as stack:
         stack.enter_context(temporary_files_on(part.disk))
         disk = disk_rate(scale)
@@ -68,7 +86,10 @@ def compare(tools: Tools, part: Part, rows: list[Row], scale: float) -> Iterator
             if row.is_warmed:
                 warm_up(row, peer, scale)
             before = ours.log_bytes()
-            samples = alternate(row, {"mainstem": ours, "peer": peer}, scale)
+            both = {"mainstem": ours, "peer": peer}
+            samples = sustain(row, both, scale, runs) if part.table == SUSTAINED else alternate(row, both, scale)
+            for name, of_broker in samples.items():
+                print(f"{row.title}: {name}:", *(page.rounded(sample[row.figure]) for sample in of_broker))
             written, appended = (now - then for now, then in zip(ours.log_bytes(), before, strict=True))
             yield row.title, samples | {"disk": disk, "written": written / max(appended, 1)}
 
@@ -84,7 +105,7 @@ def measure(tools: Tools, name: str, options: argparse.Namespace) -> Iterator[tu
     if not rows:
         return
     if not options.profile:
-        yield from compare(tools, part, rows, options.scale)
+        yield from compare(tools, part, rows, options.scale, options.runs)
         return
     with running(tools, mainstem, part.nodes) as broker:
         for row in rows:
@@ -99,6 +120,7 @@ def main() -> None:
     parser.add_argument("--parts", nargs="*", choices=names, default=names)
     parser.add_argument("--rows", default="", help="only rows whose title contains this text")
     parser.add_argument("--scale", type=float, default=1, help="multiplies durations, counts and runs")
+    parser.add_argument("--runs", type=int, choices=range(1, 10), default=RUNS, help="steady runs of a sustained row")
     parser.add_argument("--profile", action="store_true", help="print a profile of each row instead")
     parser.add_argument("--write", action="store_true", help="update the page from the collected results")
     options = parser.parse_args()

@@ -3,11 +3,12 @@
 import math
 import re
 import statistics
+from functools import partial
 from html import escape
 from typing import Any
 
 from brokers import BENCHES
-from rows import PARTS, SCALING
+from rows import PARTS, SCALING, SUSTAINED
 
 DOCS = BENCHES.parent / "docs"
 PAGES = [DOCS / "reference/benchmarks.md", BENCHES / "README.md"]
@@ -16,7 +17,13 @@ Results = dict[str, Any]
 
 
 def median(samples: list[dict[str, float]], key: str) -> float:
-    return statistics.median(sample[key] or 0 for sample in samples)
+    return statistics.median(sample.get(key) or 0 for sample in samples)
+
+
+def pair(result: Results, key: str) -> str:
+    """Mainstem's median and the peer's, or nothing if the load does not measure it."""
+    medians = (median(result[broker], key) for broker in ("mainstem", "peer"))
+    return " / ".join(rounded(value) for value in medians if value)
 
 
 def rounded(value: float) -> str:
@@ -54,7 +61,7 @@ def comparison(name: str, results: Results) -> str:
         ours, theirs = (median(samples, "rate") for samples in both)
         if not row.has_fixed_rate:
             ratios[row.title] = ours / theirs
-        pairs = [" / ".join(rounded(median(of, key)) for of in both if median(of, key)) for key in ("p99_ms", "cpu_us")]
+        pairs = [pair(result, key) for key in ("p99_ms", "cpu_us")]
         disk = ours * row.stored_kib * 1024 * result["written"] / result["disk"]
         writes = [f"{result['written']:.2f}", f"{disk:.0%}"] if disk else ["", ""]
         ratio = "" if row.has_fixed_rate else f"{ours / theirs:.2f}"
@@ -64,6 +71,22 @@ def comparison(name: str, results: Results) -> str:
     header = ["Messages/s", "Mainstem", PEERS[name], "Ratio", "p99, ms", "CPU, us", "Written", "Disk"]
     used = [column for column in range(len(header)) if any(cells[column] for cells in rows)]
     return table([header[column] for column in used], [[cells[column] for column in used] for cells in rows])
+
+
+def sustained(results: Results) -> str:
+    """Lists the rows that have results. The ratio and the peer's range are those of the p99 if the rate is fixed."""
+    rows = []
+    for row in (row for part in PARTS.values() if part.table == SUSTAINED for row in part.rows):
+        if result := results.get(row.title):
+            ratio = median(result["mainstem"], row.figure) / median(result["peer"], row.figure)
+            of_peer = [sample[row.figure] for sample in result["peer"]]
+            spread = f"{rounded(min(of_peer))} to {rounded(max(of_peer))}"
+            pairs = [pair(result, key) for key in ("p99_ms", "p999_ms", "cpu_us")]
+            written = f"{result['written']:.2f}" if row.stored_kib else ""
+            rows.append([row.title, pair(result, "rate"), f"{ratio:.2f}", spread, *pairs, written])
+    if not rows:
+        raise KeyError("any row")
+    return table(["Load", "Messages/s", "Ratio", "Peer's range", "p99, ms", "p99.9, ms", "CPU, us", "Written"], rows)
 
 
 def scaling(results: Results) -> str:
@@ -80,7 +103,8 @@ def scaling(results: Results) -> str:
 def update(results: Results) -> None:
     def replace(marker: re.Match[str]) -> str:
         try:
-            return marker[1] + (scaling(results) if marker[2] == "scaling" else comparison(marker[2], results))
+            write = {"scaling": scaling, SUSTAINED: sustained}.get(marker[2], partial(comparison, marker[2]))
+            return marker[1] + write(results)
         except KeyError as title:
             print(f"the {marker[2]} table stays as it is: no result for {title}")
             return marker[0]

@@ -22,6 +22,11 @@ class Row:
     # Only the latency and the CPU time can differ.
     has_fixed_rate: bool = False
 
+    @property
+    def figure(self) -> str:
+        """The field of a sample by which the brokers are compared."""
+        return "p99_ms" if self.has_fixed_rate else "rate"
+
 
 @dataclass
 class Part:
@@ -39,6 +44,8 @@ SYNCHRONOUS = "store --publishers 100 --outstanding 1"
 QOS_1 = "mqtt pubsub --qos 1"
 QUEUES = "amqp queues --queue-type quorum"
 CAPPED = Disk("ext4", 125_000_000)
+# The table whose runs are long enough to include flushes, deletions and the peer's garbage collection.
+SUSTAINED = "sustained"
 
 
 def producer_performance(title: str, replicas: int = 1, tls: bool = False) -> Row:
@@ -47,6 +54,27 @@ def producer_performance(title: str, replicas: int = 1, tls: bool = False) -> Ro
 
 def latency(rate: int, suffix: str = "") -> Row:
     return Row(f"End to end at {rate:,}/s{suffix}", bench(f"kafka latency --rate {rate}"), has_fixed_rate=True)
+
+
+def sustained(suffix: str, disk: Disk | None) -> dict[str, Part]:
+    """The rows in which a peer is closest, on one disk."""
+    on_disk = f", {disk.file_system}" if disk else ""
+    kafka = [
+        Row(f"Kafka: `ProducerPerformance`{on_disk}", loads.sustained_producer_performance, 1, is_warmed=True),
+        Row(f"Kafka: produce to 1 partition{on_disk}", bench("kafka produce"), 1, is_warmed=True),
+        Row(f"Kafka: consume 1 partition{on_disk}", bench("kafka consume --stored 1000000"), is_warmed=True),
+        Row(f"Kafka: consume 12 partitions{on_disk}", bench("kafka consume 12 --stored 1000000"), is_warmed=True),
+        Row(f"Kafka: end to end at 40,000/s{on_disk}", bench("kafka latency --rate 40000"), 1, has_fixed_rate=True),
+    ]
+    nats = [Row(f"NATS: KV put, 16 clients{on_disk}", bench("put --clients 16"))]
+    if not disk:
+        nats.append(Row("NATS: request/reply 1:1", bench("request")))
+    amqp = [Row(f"AMQP: 1 queue{on_disk}", bench(QUEUES), 1)]
+    return {
+        f"sustained-kafka{suffix}": Part(SUSTAINED, brokers.kafka, 1, kafka, disk),
+        f"sustained-nats{suffix}": Part(SUSTAINED, brokers.nats_server, 1, nats, disk),
+        f"sustained-amqp{suffix}": Part(SUSTAINED, brokers.rabbitmq, 1, amqp, disk),
+    }
 
 
 def blobs(name: str, disk: Disk | None) -> Part:
@@ -177,6 +205,8 @@ PARTS = {
         CAPPED,
     ),
     "kafka-3": Part("kafka", brokers.kafka, 3, [producer_performance("R3, `ProducerPerformance`", 3)]),
+    **sustained("", None),
+    **sustained("-ext4", Disk("ext4")),
     "blobs": blobs("Own disk", None),
     "blobs-ext4": blobs("ext4", Disk("ext4")),
     "blobs-xfs": blobs("XFS", Disk("xfs")),
