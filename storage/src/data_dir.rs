@@ -13,6 +13,8 @@ use crate::log::StorageError;
 const FORMAT: &str = "mainstem data, format 1\n";
 /// Its contents once there may be blobs. Older builds would take the pointers for corruption, and a repair would discard them.
 const FORMAT_WITH_BLOBS: &str = "mainstem data, format 6\n";
+/// Its contents once there may be recycled blob files, whose records older builds would not recover.
+const FORMAT_WITH_RECYCLED_BLOBS: &str = "mainstem data, format 7\n";
 
 /// The path of a data directory.
 #[derive(Clone, Debug)]
@@ -102,7 +104,9 @@ impl DataDir {
     pub fn is_new(&self) -> Result<bool, StorageError> {
         let path = self.0.join("FORMAT");
         match fs::read_to_string(&path) {
-            Ok(format) if format == FORMAT || format == FORMAT_WITH_BLOBS => Ok(false),
+            Ok(format) if [FORMAT, FORMAT_WITH_BLOBS, FORMAT_WITH_RECYCLED_BLOBS].contains(&&*format) => {
+                Ok(false)
+            }
             Ok(format) => Err(damaged_error(&path, format!("unknown format: {format:?}"))),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 if self.has_data() {
@@ -146,7 +150,15 @@ impl DataDir {
 
     /// Keeps builds that do not know blobs from opening the store, and syncs the directory.
     pub fn mark_blobs(&self) -> io::Result<()> {
+        if fs::read_to_string(self.0.join("FORMAT"))? == FORMAT_WITH_RECYCLED_BLOBS {
+            return self.mark_recycled_blobs();
+        }
         self.write_format(FORMAT_WITH_BLOBS)
+    }
+
+    /// Keeps builds that do not know recycled blob files from opening the store, and syncs the directory.
+    pub fn mark_recycled_blobs(&self) -> io::Result<()> {
+        self.write_format(FORMAT_WITH_RECYCLED_BLOBS)
     }
 
     fn write_format(&self, format: &str) -> io::Result<()> {

@@ -11,7 +11,7 @@ const NON_TABLE_FILES: u64 = 13;
 /// Minimum and maximum open tables per database.
 const OPEN_TABLES: std::ops::RangeInclusive<u64> = 20..=512;
 
-/// Blobs get one descriptor for this many tables of a database. One of them is the writer's, and the rest are for reads.
+/// Blobs get one descriptor for this many tables of a database. One is the writer's, one prepares spares, and the rest are for reads.
 const TABLES_PER_BLOB: u64 = 4;
 
 /// Returns the store's share of the process's descriptor `limit`: a quarter, within fixed bounds. Other users, such as
@@ -29,7 +29,7 @@ pub(crate) fn open_tables() -> i32 {
 
 /// Maximum blobs that are open for reading.
 pub(crate) fn concurrent_blob_reads() -> usize {
-    open_tables() as usize / TABLES_PER_BLOB as usize - 1
+    open_tables() as usize / TABLES_PER_BLOB as usize - 2
 }
 
 const fn tables_per_database(limit: u64) -> u64 {

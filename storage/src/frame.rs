@@ -14,7 +14,7 @@ use crate::log::GroupId;
 
 const VERSION: u8 = 1;
 const HEADER_BYTES: usize = 8;
-const CHECKSUM_BYTES: usize = 4;
+pub const CHECKSUM_BYTES: usize = 4;
 const ABSENT_FLAG: u32 = 1 << 31;
 
 pub const KEY_BYTES: usize = 20;
@@ -96,6 +96,11 @@ impl Parts {
     /// The length of the encoding.
     pub fn size(&self) -> usize {
         self.size
+    }
+
+    /// The last bytes of the encoding.
+    pub fn checksum(&self) -> [u8; CHECKSUM_BYTES] {
+        self.checksum
     }
 
     /// The encoding, in order.

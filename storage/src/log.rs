@@ -300,6 +300,9 @@ pub trait LogStore: Send + Sync + 'static {
         &self,
         checkpoint: &mut dyn FnMut() -> Result<(), StorageError>,
     ) -> Result<CleanStats, StorageError>;
+
+    /// Lets the store use the file layouts of format 7, after which older builds cannot open it. It does not block.
+    fn allow_format_7(&self) {}
 }
 
 fn unsupported_error() -> StorageError {

@@ -111,6 +111,8 @@ pub struct Snapshot {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WrittenBytes {
     pub blob: u64,
+    /// Zeros that filled spare blob files, or measured the disk.
+    pub blob_prepare: u64,
     pub wal: u64,
     pub flush: u64,
     pub compaction: u64,
@@ -124,6 +126,7 @@ pub struct WrittenBytes {
 impl WrittenBytes {
     pub fn total(&self) -> u64 {
         self.blob
+            + self.blob_prepare
             + self.wal
             + self.flush
             + self.compaction

@@ -18,8 +18,8 @@ pub struct Options {
     pub frame_bytes: usize,
     /// Approximate maximum size of one synced write.
     pub batch_bytes: usize,
-    /// Size from which a write goes to a blob instead of the WAL.
-    pub blob_bytes: usize,
+    /// Size from which a write goes to a blob instead of the WAL. `None` chooses by the load, and by what fsyncs cost.
+    pub blob_bytes: Option<usize>,
     /// Memory for recent entries, over all groups. Unwritten entries are kept in addition.
     pub tail_bytes: usize,
     /// Size of the cache of frames read from disk.
@@ -113,7 +113,7 @@ impl Default for Options {
             small_segment_bytes: 16 << 20,
             frame_bytes: 64 << 10,
             batch_bytes: 4 << 20,
-            blob_bytes: 384 << 10,
+            blob_bytes: None,
             tail_bytes: 16 << 20,
             cache_bytes: 16 << 20,
             state_cache_bytes: 64 << 20,

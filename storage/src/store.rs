@@ -9,6 +9,7 @@ use bytes::Bytes;
 use rocksdb::WriteBatch;
 use rocksdb::statistics::Ticker;
 
+use crate::blob::Spares;
 use crate::data_dir::{DataDir, DirLock};
 use crate::inspect::{check_staged, find_mismatches, inspect};
 use crate::log::{GroupId, LogStore, Note, StorageError};
@@ -50,6 +51,7 @@ impl Storage {
         if dir.is_new()? {
             create_store(&dir, &options, &lock)?;
         }
+        Spares::remove_leftovers(&dir.blobs());
         let disk = options.env.disk.clone();
         let space = SpaceMonitor::new(dir.path(), disk, options.min_free_bytes, options.ballast_bytes);
         let (recovered, mut read_only, lost_rows) = if options.accept_loss {
@@ -165,6 +167,7 @@ impl Storage {
             appended_bytes: read(&metrics.appended_bytes),
             written: WrittenBytes {
                 blob: read(&metrics.blob_bytes),
+                blob_prepare: shared.db.blobs.spares.prepared_bytes(),
                 wal: shared.db.ticker(Ticker::WalFileBytes),
                 flush: shared.db.ticker(Ticker::FlushWriteBytes),
                 compaction: shared.db.ticker(Ticker::CompactWriteBytes),
@@ -232,17 +235,20 @@ impl OpenedFiles {
             db.include_unindexed(&recovered.unindexed);
         } else {
             dir.sync_names()?;
-            store_unindexed(&db, &recovered)?;
+            store_unindexed(&db, &mut recovered)?;
             recovered = start_new_segment(&db, discard_lost_entries(&db, recovered, &marks, options)?)?;
             // Later blobs exist only if a repair has given up their segments, whose numbers will be used again.
             if db.blobs.delete(|segment| segment >= recovered.active)? {
                 db.blobs.sync_names()?;
                 db.blobs.take_deleted();
             }
-            recovered
-                .blob_lengths
-                .keys()
-                .for_each(|segment| db.blobs.insert(*segment));
+            for (&segment, &end) in &recovered.blob_lengths {
+                db.blobs.insert(segment);
+                // Reads report a blob that cannot be opened.
+                db.blobs
+                    .tails
+                    .record(segment, end, db.blobs.size(segment).unwrap_or(0));
+            }
             if options.accept_loss {
                 // A repair restarts the databases' sequence and manifest numbers.
                 *watermark.databases() = DatabaseMarks::default();

@@ -382,6 +382,15 @@ int fcntl64(int fd, int command, ...) {
     return fcntl(fd, command, argument);
 }
 
+/* The store overwrites no blob file that has another link, so the journal's own is hidden. */
+int statx(int folder, const char *path, int flags, unsigned int mask, struct statx *result) {
+    begin();
+    int status = (int)syscall(SYS_statx, folder, path, flags, mask, result);
+    if (status == 0 && (flags & AT_EMPTY_PATH) && watched_fd(folder, FILE_FD) && result->stx_nlink > 1)
+        result->stx_nlink--;
+    return status;
+}
+
 static size_t total(const struct iovec *parts, int count) {
     size_t sum = 0;
     for (int i = 0; i < count; i++)

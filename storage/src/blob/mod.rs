@@ -2,27 +2,37 @@
 //!
 //! A segment has at most one blob. Each commit is one [record], which is durable after one fsync of the blob. RocksDB gets a
 //! [`Pointer`] under each frame's key, without an fsync of its own, so recovery [scans](Blobs::scan) the active segment's blob for
-//! frames whose pointers were lost. A blob is never changed or reused.
+//! frames whose pointers were lost. A record is never changed, but the file of a dead blob can be [recycled](spares).
 
+mod policy;
+mod prepare;
+mod probe;
 mod record;
+mod spares;
+mod tails;
 mod writer;
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, IoSliceMut, Read as _, Seek as _, SeekFrom};
+use std::io::{self, ErrorKind, Read as _, Seek as _, SeekFrom};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use crossbeam::channel::{Receiver, Sender, bounded};
 use parking_lot::Mutex;
 use rustix::io::Errno;
 
+pub use self::policy::ActiveSegment;
 pub use self::record::{Header, Listed, POINTER_BYTES, Pointer};
+use self::record::{PREAMBLE_BYTES, Salt, decode_preamble};
+pub use self::spares::Spares;
+pub use self::tails::Tails;
 pub use self::writer::BlobWriter;
 use crate::data_dir::{DataDir, evicted_error, io_error, is_unreadable, write_error};
 use crate::files::concurrent_blob_reads;
-use crate::frame::Frame;
+use crate::frame::{CHECKSUM_BYTES, Frame};
 use crate::log::StorageError;
 
 const EXTENSION: &str = "blob";
@@ -44,6 +54,8 @@ pub struct Blobs {
     deleted: Mutex<Vec<u64>>,
     /// A semaphore that limits concurrent blob reads: each read in progress has a message in the channel.
     reads: (Sender<()>, Receiver<()>),
+    pub spares: Arc<Spares>,
+    pub tails: Tails,
 }
 
 impl Blobs {
@@ -60,6 +72,8 @@ impl Blobs {
             segments: Mutex::new(names.iter().filter_map(|name| segment_of(name)).collect()),
             deleted: Mutex::default(),
             reads: bounded(concurrent_blob_reads()),
+            spares: Arc::new(Spares::new(path)),
+            tails: Tails::default(),
         })
     }
 
@@ -86,24 +100,40 @@ impl Blobs {
         self.segments.lock().insert(segment);
     }
 
-    /// Reads and verifies frames that follow each other directly, with one system call.
-    pub fn frames(&self, segment: u64, adjacent: &[Listed]) -> Result<Vec<Frame>, StorageError> {
+    /// Reads a range of frames, and whatever lies between them, into one buffer. Returns them up to the first one that fails
+    /// verification, and the error if that is the first.
+    pub fn frames(&self, segment: u64, nearby: &[Listed]) -> Result<Vec<Frame>, StorageError> {
         let path = self.path(segment);
-        let offset = adjacent.first().map_or(0, |frame| frame.pointer.offset);
-        let lengths = adjacent.iter().map(|frame| frame.pointer.length as usize);
+        let (Some(first), Some(last)) = (nearby.first(), nearby.last()) else {
+            return Ok(Vec::new());
+        };
+        let start = first.pointer.offset;
         // Both ends of the channel are held, so neither call can fail.
         let _ = self.reads.0.send(());
-        let values = read_at(&path, offset, lengths);
+        let read = File::open(&path).and_then(|file| read_range(&file, start, last.pointer.end() - start));
         let _ = self.reads.1.recv();
-        let values = values.map_err(|error| classify(&path, offset, &error))?;
-        let decode = |(frame, value): (&Listed, Bytes)| {
-            Frame::decode(frame.group, frame.first, value).map_err(|detail| StorageError::Damaged {
-                file: path.clone(),
-                offset: frame.pointer.offset,
-                detail: format!("{detail}: group {}, index {}", frame.group.0, frame.first),
-            })
-        };
-        adjacent.iter().zip(values).map(decode).collect()
+        let bytes = read.map_err(|error| classify(&path, start, &error))?;
+        let mut frames = Vec::with_capacity(nearby.len());
+        for Listed {
+            group,
+            first,
+            pointer,
+        } in nearby
+        {
+            let value = bytes.slice((pointer.offset - start) as usize..(pointer.end() - start) as usize);
+            match Frame::decode(*group, *first, value) {
+                Ok(frame) => frames.push(frame),
+                Err(_) if !frames.is_empty() => break,
+                Err(detail) => {
+                    return Err(StorageError::Damaged {
+                        file: path,
+                        offset: pointer.offset,
+                        detail: format!("{detail}: group {}, index {first}", group.0),
+                    });
+                }
+            }
+        }
+        Ok(frames)
     }
 
     /// Reads and verifies one frame.
@@ -111,24 +141,28 @@ impl Blobs {
         Ok(self.frames(segment, &[frame])?.swap_remove(0))
     }
 
-    /// Returns the headers of the records from `offset` on, up to the first invalid or incomplete one. It reads no frame.
+    /// Returns the headers of the records from `offset` on, up to the first invalid or incomplete one. It verifies no frame.
     pub fn scan(&self, segment: u64, mut offset: u64) -> Result<Vec<Header>, StorageError> {
-        let path = self.path(segment);
         let size = self.size(segment)?;
-        let read = |offset: u64, length: u64| {
-            if offset.saturating_add(length) > size {
-                return Ok(None);
-            }
-            let read = read_at(&path, offset, [length as usize]);
-            read.map(|mut bytes| bytes.pop())
-                .map_err(|error| classify(&path, offset, &error))
+        if offset >= size || size < PREAMBLE_BYTES {
+            return Ok(Vec::new());
+        }
+        let path = self.path(segment);
+        let file = File::open(&path).map_err(|error| classify(&path, 0, &error))?;
+        let preamble = read_range(&file, 0, PREAMBLE_BYTES).map_err(|error| classify(&path, 0, &error))?;
+        let scanned = ScannedFile {
+            file,
+            segment,
+            size,
+            salt: decode_preamble(&preamble),
         };
+        if scanned.salt.is_some() {
+            offset = offset.max(PREAMBLE_BYTES);
+        }
         let mut headers = Vec::new();
-        while let Some(count) = read(offset, record::COUNT_BYTES as u64)?
-            && let Some(count) = count.first_chunk().copied().map(u32::from_le_bytes)
-            && let Some(bytes) = read(offset, Header::length(count))?
-            && let Some(header) =
-                Header::decode(segment, offset, &bytes).filter(|header| header.end() <= size)
+        while let Some(header) = scanned
+            .header_at(offset)
+            .map_err(|error| classify(&path, offset, &error))?
         {
             offset = header.end();
             headers.push(header);
@@ -141,16 +175,17 @@ impl Blobs {
     pub fn rewrite(&self, segment: u64, records: &[Adopted]) -> Result<(), StorageError> {
         let path = self.path(segment);
         let failed = |error| write_error(&path, &error);
-        let file = File::options().write(true).open(&path).map_err(failed)?;
+        let file = File::options()
+            .read(true)
+            .write(true)
+            .open(&path)
+            .map_err(failed)?;
         for Adopted { header, intact } in records {
-            let start = header.start();
-            file.write_all_at(&header.encode(segment, start), start)
+            file.write_all_at(&header.encode(segment), header.start())
                 .map_err(failed)?;
             for frame in intact {
                 let Pointer { offset, length, .. } = frame.pointer;
-                let value = read_at(&path, offset, [length as usize])
-                    .map_err(failed)?
-                    .swap_remove(0);
+                let value = read_range(&file, offset, length.into()).map_err(failed)?;
                 Frame::decode(frame.group, frame.first, value.clone()).map_err(|_| evicted_error(&path))?;
                 file.write_all_at(&value, offset).map_err(failed)?;
             }
@@ -164,7 +199,8 @@ impl Blobs {
         sync(&self.dir.blobs())
     }
 
-    /// Deletes the blobs of the segments that `is_dead` selects. Returns whether there were any.
+    /// Deletes the blobs of the segments that `is_dead` selects, or keeps their files as spares while there is room for them.
+    /// Returns whether there were any.
     pub fn delete(&self, is_dead: impl Fn(u64) -> bool) -> Result<bool, StorageError> {
         let dead: Vec<u64> = self
             .segments
@@ -175,10 +211,11 @@ impl Blobs {
             .collect();
         for &segment in &dead {
             let path = self.path(segment);
-            match fs::remove_file(&path) {
-                Err(error) if error.kind() != ErrorKind::NotFound => return Err(io_error(&path, &error)),
-                _ => self.segments.lock().remove(&segment),
-            };
+            if !self.spares.recycle(&path) {
+                remove_file(&path)?;
+            }
+            self.segments.lock().remove(&segment);
+            self.tails.forget(segment);
             self.deleted.lock().push(segment);
         }
         Ok(!dead.is_empty())
@@ -190,34 +227,65 @@ impl Blobs {
     }
 }
 
+/// A blob whose record headers are being read.
+struct ScannedFile {
+    file: File,
+    segment: u64,
+    size: u64,
+    salt: Option<Salt>,
+}
+
+impl ScannedFile {
+    /// Returns `None` unless a record was written at `offset`, and the file is long enough for it.
+    fn header_at(&self, offset: u64) -> io::Result<Option<Header>> {
+        let mut count = [0; record::COUNT_BYTES];
+        if offset + count.len() as u64 > self.size {
+            return Ok(None);
+        }
+        self.file.read_exact_at(&mut count, offset)?;
+        let length = Header::length(u32::from_le_bytes(count));
+        if offset + length > self.size {
+            return Ok(None);
+        }
+        let bytes = read_range(&self.file, offset, length)?;
+        let Some(mut header) = Header::parse(offset, &bytes).filter(|header| header.end() <= self.size)
+        else {
+            return Ok(None);
+        };
+        if let Some(salt) = self.salt {
+            header.seal.extend(salt);
+            for frame in &header.frames {
+                let mut checksum = [0; CHECKSUM_BYTES];
+                self.file
+                    .read_exact_at(&mut checksum, frame.pointer.end() - CHECKSUM_BYTES as u64)?;
+                header.seal.extend(checksum);
+            }
+        }
+        Ok((header.encode(self.segment) == bytes).then_some(header))
+    }
+}
+
+/// Unlike `read_exact_at`, `read_to_end` needs no zeroed buffer, which would cost as much as the read.
+fn read_range(mut file: &File, offset: u64, length: u64) -> io::Result<Bytes> {
+    let mut bytes = Vec::with_capacity(length as usize);
+    file.seek(SeekFrom::Start(offset))?;
+    if file.take(length).read_to_end(&mut bytes)? < length as usize {
+        return Err(ErrorKind::UnexpectedEof.into());
+    }
+    Ok(bytes.into())
+}
+
+/// Deletes a file, unless it is already gone.
+fn remove_file(path: &Path) -> Result<(), StorageError> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(io_error(path, &error)),
+        _ => Ok(()),
+    }
+}
+
 fn segment_of(path: &Path) -> Option<u64> {
     path.extension().filter(|extension| *extension == EXTENSION)?;
     path.file_stem()?.to_str()?.parse().ok()
-}
-
-/// Reads consecutive ranges. Each gets a buffer of its own, because the cache evicts them one by one.
-fn read_at(path: &Path, offset: u64, lengths: impl IntoIterator<Item = usize>) -> io::Result<Vec<Bytes>> {
-    let mut file = File::open(path)?;
-    file.seek(SeekFrom::Start(offset))?;
-    let mut buffers: Vec<Vec<u8>> = lengths.into_iter().map(buffer).collect();
-    let mut slices: Vec<IoSliceMut<'_>> = buffers.iter_mut().map(|buffer| IoSliceMut::new(buffer)).collect();
-    let mut rest = &mut slices[..];
-    while !rest.is_empty() {
-        match file.read_vectored(rest) {
-            Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
-            Ok(count) => IoSliceMut::advance_slices(&mut rest, count),
-            Err(error) if error.kind() == ErrorKind::Interrupted => (),
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(buffers.into_iter().map(Bytes::from).collect())
-}
-
-/// Allocates a buffer, and zeroes it here: jemalloc would do so by unmapping its pages, which the read must then fault in again.
-fn buffer(length: usize) -> Vec<u8> {
-    let mut buffer = std::hint::black_box(Vec::with_capacity(length));
-    buffer.resize(length, 0);
-    buffer
 }
 
 fn sync(path: &Path) -> Result<(), StorageError> {

@@ -1,12 +1,16 @@
 //! The encoding of a blob's records, and of the pointers to their frames. Integers are little-endian.
 //!
 //! ```text
+//! preamble 0 u32, salt u64                                                                      (only in a recycled file)
 //! record   count u32, sequence u64, count x (group u32, first index u64, entries u32, length u32), CRC32C u32, frames
 //! pointer  version u8 = 2, entries u32, offset u64, length u32
 //! ```
 //!
 //! The checksum covers the header, and the record's segment and offset. Each frame has a checksum of its own. `sequence` is
 //! RocksDB's sequence number of the last synced write before the record.
+//!
+//! A torn write in a recycled file exposes earlier contents, which publishers chose. There the checksum also covers a *seal*:
+//! the file's random salt, so that no payload can pose as a record, and the frames' checksums, so that none can pose as a frame.
 
 use bytes::{Buf, BufMut};
 
@@ -18,8 +22,21 @@ pub const POINTER_BYTES: usize = 17;
 
 /// Length of a header's first field, which determines the length of the header.
 pub const COUNT_BYTES: usize = 4;
+pub const PREAMBLE_BYTES: u64 = 12;
 const FIXED_BYTES: u64 = 16;
 const BYTES_PER_FRAME: u64 = 20;
+
+/// The random number that distinguishes one use of a recycled file from the others.
+pub type Salt = [u8; 8];
+
+pub fn encode_preamble(salt: Salt) -> Vec<u8> {
+    [&[0; COUNT_BYTES][..], &salt].concat()
+}
+
+/// Returns the salt if a file's first bytes are a preamble. A record cannot start like one, because it has at least one frame.
+pub fn decode_preamble(bytes: &[u8]) -> Option<Salt> {
+    bytes.strip_prefix(&[0; COUNT_BYTES])?.try_into().ok()
+}
 
 /// The location of a frame in its segment's blob. It is stored under the frame's key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,11 +83,22 @@ pub struct Listed {
     pub pointer: Pointer,
 }
 
+impl Listed {
+    /// Whether `next` continues this frame's entries, at most `max_gap` bytes further on in the blob.
+    pub fn is_followed_by(&self, next: &Listed, max_gap: u64) -> bool {
+        let gap = next.pointer.offset.checked_sub(self.pointer.end());
+        next.first == self.first.saturating_add(self.pointer.entries.into())
+            && gap.is_some_and(|gap| gap <= max_gap)
+    }
+}
+
 /// The header of a record, which has at least one frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Header {
     pub sequence: u64,
     pub frames: Vec<Listed>,
+    /// In a recycled file, the salt and each frame's checksum. The header's checksum covers them, but they are not stored in it.
+    pub seal: Vec<u8>,
 }
 
 impl Header {
@@ -97,6 +125,7 @@ impl Header {
         Header {
             sequence,
             frames: frames.map(place).collect(),
+            seal: Vec::new(),
         }
     }
 
@@ -118,7 +147,7 @@ impl Header {
         self.frames.last().map_or(0, |frame| frame.pointer.end())
     }
 
-    pub fn encode(&self, segment: u64, offset: u64) -> Vec<u8> {
+    pub fn encode(&self, segment: u64) -> Vec<u8> {
         let count = self.frames.len() as u32;
         let mut out = Vec::with_capacity(Header::length(count) as usize);
         out.put_u32_le(count);
@@ -129,16 +158,15 @@ impl Header {
             out.put_u32_le(frame.pointer.entries);
             out.put_u32_le(frame.pointer.length);
         }
-        out.extend(checksum(segment, offset, &out));
+        let place = [segment.to_le_bytes(), self.start().to_le_bytes()];
+        let covered = [place.as_flattened(), &out, &self.seal];
+        out.put_u32_le(covered.into_iter().fold(0, crc32c::crc32c_append));
         out
     }
 
-    /// Decodes a record header. Returns `None` unless `bytes` are exactly a header written for this segment and offset.
-    pub fn decode(segment: u64, offset: u64, bytes: &[u8]) -> Option<Header> {
-        let (mut fields, sum) = bytes.split_last_chunk()?;
-        if *sum != checksum(segment, offset, fields) {
-            return None;
-        }
+    /// Parses a record header without verifying it. It is valid if, with its seal, it [encodes](Self::encode) to the same bytes.
+    pub fn parse(offset: u64, bytes: &[u8]) -> Option<Header> {
+        let mut fields = bytes;
         let count = fields.try_get_u32_le().ok()?;
         if count == 0 || Header::length(count) != bytes.len() as u64 {
             return None;
@@ -155,11 +183,6 @@ impl Header {
         });
         Some(Header::new(offset, sequence, frames))
     }
-}
-
-fn checksum(segment: u64, offset: u64, fields: &[u8]) -> [u8; 4] {
-    let place = [segment.to_le_bytes(), offset.to_le_bytes()];
-    crc32c::crc32c_append(crc32c::crc32c(place.as_flattened()), fields).to_le_bytes()
 }
 
 #[cfg(test)]
@@ -179,30 +202,48 @@ mod tests {
             .prop_map(move |(sequence, frames)| Header::new(offset, sequence, frames.into_iter()))
     }
 
+    fn decode(segment: u64, offset: u64, seal: &[u8], bytes: &[u8]) -> Option<Header> {
+        let mut header = Header::parse(offset, bytes)?;
+        header.seal = seal.to_vec();
+        (header.encode(segment) == bytes).then_some(header)
+    }
+
     proptest! {
         #[test]
         fn header_is_valid_only_where_it_was_written(header in header(700)) {
-            let bytes = header.encode(3, 700);
+            let bytes = header.encode(3);
             prop_assert_eq!(header.frames[0].pointer.offset, 700 + bytes.len() as u64);
             prop_assert_eq!(header.start(), 700);
-            prop_assert_eq!(Header::decode(4, 700, &bytes), None);
-            prop_assert_eq!(Header::decode(3, 701, &bytes), None);
+            prop_assert_eq!(decode(4, 700, b"", &bytes), None);
+            prop_assert_eq!(decode(3, 701, b"", &bytes), None);
             for frame in &header.frames {
                 prop_assert_eq!(Pointer::decode(&frame.pointer.encode()), Some(frame.pointer));
             }
-            prop_assert_eq!(Header::decode(3, 700, &bytes), Some(header));
+            prop_assert_eq!(decode(3, 700, b"", &bytes), Some(header));
+        }
+
+        #[test]
+        fn header_is_valid_only_with_its_seal(mut header in header(12), salt: Salt) {
+            header.seal = salt.to_vec();
+            let bytes = header.encode(3);
+            let mut other = salt;
+            other[0] ^= 1;
+            prop_assert_eq!(decode(3, 12, &other, &bytes), None);
+            prop_assert_eq!(decode_preamble(&bytes[..PREAMBLE_BYTES as usize]), None);
+            prop_assert_eq!(decode_preamble(&encode_preamble(salt)), Some(salt));
+            prop_assert_eq!(decode(3, 12, &salt, &bytes), Some(header));
         }
 
         #[test]
         fn flipped_bit_is_detected(header in header(0), at: prop::sample::Index, bit in 0u32..8) {
-            let mut bytes = header.encode(3, 0);
+            let mut bytes = header.encode(3);
             *at.get_mut(&mut bytes) ^= 1u8 << bit;
-            prop_assert_eq!(Header::decode(3, 0, &bytes), None);
+            prop_assert_eq!(decode(3, 0, b"", &bytes), None);
         }
 
         #[test]
         fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..60)) {
-            let _ = (Header::decode(3, 0, &bytes), Pointer::decode(&bytes));
+            let _ = (decode(3, 0, b"", &bytes), Pointer::decode(&bytes), decode_preamble(&bytes));
         }
     }
 }

@@ -127,6 +127,8 @@ impl Cleaner {
         if let Some(reason) = shared.read_only() {
             return Err(StorageError::ReadOnly(reason.to_string()));
         }
+        // Spares hold old data. An erasure must release them before it closes the active segment, or the next one could take one.
+        self.release_spares(shared)?;
         // Only the erasure depends on this, and the next pass tries again.
         if let Err(error) = self.rewrites.clear_wal(log) {
             tracing::warn!("cannot erase the write-ahead log: {error}");
@@ -204,8 +206,17 @@ impl Cleaner {
             || stats != CleanStats::default()
             || self.swept.is_none()
             || !self.shrinker.is_empty()
+            || shared.db.blobs.spares.is_in_use()
             || shared.space.free_space().is_low();
         Ok(stats)
+    }
+
+    /// Sets the number of spare blob files to keep, and deletes the others.
+    fn release_spares(&mut self, shared: &Shared) -> Result<(), StorageError> {
+        let spares = &shared.db.blobs.spares;
+        let may_keep = !self.rewrites.has_erasure() && !shared.space.free_space().is_low();
+        spares.update_capacity(shared.options.env.clock.now_ns(), may_keep);
+        spares.delete_surplus(|path| self.shrinker.open([path.to_owned()]))
     }
 
     /// Selects the closed segments that are dead or worth copying, within one pass's copy budget.
@@ -285,6 +296,11 @@ impl Cleaner {
             if !self.sweep(shared, active, &referenced)? {
                 self.swept = Some((active, referenced.clone()));
             }
+        }
+        let is_erasing = self.rewrites.has_erasure();
+        let untrimmed = shared.db.blobs.trim_tails(is_erasing);
+        if is_erasing {
+            self.rewrites.add_stale(untrimmed);
         }
         self.rewrites.on_pass_ended(&referenced, self.swept.is_none());
         Ok(())

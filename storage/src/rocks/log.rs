@@ -463,6 +463,10 @@ impl LogStore for RocksLog {
         let cleaned = cleaner.clean(self, checkpoint);
         cleaned.inspect_err(|error| self.on_read_error(error))
     }
+
+    fn allow_format_7(&self) {
+        self.shared.db.blobs.spares.enable();
+    }
 }
 
 impl RocksLog {

@@ -26,6 +26,8 @@ pub struct Recovered {
     pub is_active_used: bool,
     /// The indexed length of each segment's blob.
     pub blob_lengths: BTreeMap<u64, u64>,
+    /// The end of the last record in the active segment's blob. A recycled file is longer than that.
+    pub blob_end: u64,
     pub unindexed: Unindexed,
     /// The records that hold the unindexed frames.
     pub adopted: Vec<Adopted>,
@@ -120,6 +122,9 @@ fn read_active_segment(
         at = group;
         recovered.is_active_used = true;
         recovered.active = run.segment;
+        if let Some(pointer) = Pointer::decode(value) {
+            recovered.blob_end = recovered.blob_end.max(pointer.end());
+        }
         recovered.groups.entry(group).or_default().runs.append(run);
         rows.next();
     }

@@ -10,7 +10,7 @@ use rocksdb::WriteBatch;
 use super::db::{self, LogDb};
 use super::meta::blob_length_key;
 use super::recover::Recovered;
-use crate::blob::{Adopted, Blobs};
+use crate::blob::{Adopted, Blobs, Header};
 use crate::data_dir::{DataDir, evicted_error, io_error};
 use crate::frame::{key, parse_key};
 use crate::log::StorageError;
@@ -21,7 +21,9 @@ pub fn find_unindexed(db: &LogDb, recovered: &mut Recovered) -> Result<(), Stora
     let segment = recovered.active;
     let indexed = recovered.blob_lengths.get(&segment).copied().unwrap_or(0);
     let hot = db.family(db::HOT_FAMILY)?;
-    let mut headers = db.blobs.scan(segment, indexed)?.into_iter().peekable();
+    let headers = db.blobs.scan(segment, indexed)?;
+    recovered.blob_end = headers.last().map_or(indexed, Header::end);
+    let mut headers = headers.into_iter().peekable();
     while let Some(header) = headers.next() {
         // Stop if the WAL has lost a synced write, which may have been a truncation: the log must stay a prefix of what it was.
         if header.sequence > recovered.sequence {
@@ -43,7 +45,10 @@ pub fn find_unindexed(db: &LogDb, recovered: &mut Recovered) -> Result<(), Stora
                 // A record is written only once the previous one is durable, so this frame was damaged later. Reads report it.
                 Err(StorageError::Damaged { .. }) if headers.peek().is_some() => (),
                 // Treat a damaged last record as a torn write. If it was acknowledged, the durability watermark reveals the loss.
-                Err(StorageError::Damaged { .. }) => return Ok(()),
+                Err(StorageError::Damaged { .. }) => {
+                    recovered.blob_end = header.start();
+                    return Ok(());
+                }
                 Err(error) => return Err(error),
             }
             missing.push((key, frame.pointer.encode()));
@@ -72,9 +77,9 @@ pub fn evict_log(dir: &DataDir, segment: u64) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// Durably stores the recovered blob pointers, and marks the whole blob as indexed. This must be the first write after opening:
+/// Durably stores the recovered blob pointers, and marks all its records as indexed. This must be the first write after opening:
 /// any other write raises RocksDB's sequence number, and a repeated recovery would then accept more records.
-pub fn store_unindexed(db: &LogDb, recovered: &Recovered) -> Result<(), StorageError> {
+pub fn store_unindexed(db: &LogDb, recovered: &mut Recovered) -> Result<(), StorageError> {
     // Opening RocksDB for writing replayed the WAL again, into SST files. Fail if that replay found less than recovery did.
     if db.raw().latest_sequence_number() < recovered.sequence {
         return Err(evicted_error(db.dir()));
@@ -87,11 +92,12 @@ pub fn store_unindexed(db: &LogDb, recovered: &Recovered) -> Result<(), StorageE
         batch.put_cf(db.family(db::HOT_FAMILY)?, key, pointer);
     }
     if db.blobs.contains(recovered.active) {
-        let length = db.blobs.size(recovered.active)?.to_le_bytes();
+        let length = db.blobs.size(recovered.active)?.min(recovered.blob_end);
+        recovered.blob_lengths.insert(recovered.active, length);
         batch.put_cf(
             db.family(db::META_FAMILY)?,
             blob_length_key(recovered.active),
-            length,
+            length.to_le_bytes(),
         );
     }
     if batch.is_empty() {

@@ -44,6 +44,10 @@ impl Rewrites {
         self.erasing.contains_key(&group)
     }
 
+    pub fn has_erasure(&self) -> bool {
+        !self.erasing.is_empty()
+    }
+
     pub fn is_empty(&self) -> bool {
         self.erasing.is_empty() && self.repaired.is_empty()
     }

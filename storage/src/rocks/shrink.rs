@@ -54,8 +54,14 @@ fn shrink(file: &File) -> io::Result<()> {
     if metadata.nlink() > 0 {
         return Ok(());
     }
-    for steps in (1..metadata.len().div_ceil(STEP_BYTES)).rev() {
-        file.set_len(steps * STEP_BYTES)?;
+    truncate_in_steps(file, metadata.len(), STEP_BYTES)
+}
+
+/// Truncates a file of `size` bytes to `length`. Blocks.
+pub fn truncate_in_steps(file: &File, mut size: u64, length: u64) -> io::Result<()> {
+    while size > length {
+        size = size.saturating_sub(STEP_BYTES).max(length);
+        file.set_len(size)?;
         #[expect(clippy::disallowed_methods, reason = "cleaning has a thread of its own")]
         thread::sleep(STEP_DELAY);
     }

@@ -1,5 +1,5 @@
 //! The log writer thread. It implements group commit: all pending operations share one batch and one fsync, and then complete.
-//! The frames of a large batch go to a [blob](crate::blob), which gets that fsync.
+//! Where it pays, the frames go to a [blob](crate::blob), which gets that fsync.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use super::op::Op;
 use super::pace::Pacer;
 use super::retry::WriteRetry;
 use super::shared::Shared;
-use crate::blob::{BlobWriter, Header};
+use crate::blob::{ActiveSegment, BlobWriter, Header};
 use crate::group::Group;
 use crate::log::{Entry, GroupId, Note, StorageError};
 
@@ -66,6 +66,7 @@ impl Writer {
     pub fn new(shared: Arc<Shared>, ops: Receiver<Op>, active_segment: u64) -> Writer {
         Writer {
             pacer: Pacer::new(shared.options.env.clock.now_ns()),
+            blob: BlobWriter::new(&shared.options),
             shared,
             ops,
             active_segment,
@@ -75,7 +76,6 @@ impl Writer {
             tail: VecDeque::new(),
             tail_bytes: 0,
             frame: Vec::new(),
-            blob: BlobWriter::default(),
         }
     }
 
@@ -160,8 +160,7 @@ impl Writer {
         self.shared.watermark_changed();
         self.evict();
         self.check_space_if_due(bytes as u64);
-        let closed = self.shared.closed_segments.load(Ordering::Relaxed);
-        if self.active_bytes >= self.shared.options.segment_limit(closed) {
+        if self.active_bytes >= self.segment().limit {
             self.rotate()
         } else {
             Ok(())
@@ -213,26 +212,32 @@ impl Writer {
         frames
     }
 
+    fn segment(&self) -> ActiveSegment {
+        let closed = self.shared.closed_segments.load(Ordering::Relaxed);
+        ActiveSegment {
+            number: self.active_segment,
+            bytes: self.active_bytes,
+            limit: self.shared.options.segment_limit(closed),
+        }
+    }
+
     /// Makes the frames durable in the blob, if that pays. Returns their record, and the time at which the write began.
     fn write_blob(&mut self, ops: &[Op], frames: &[NewFrame], bytes: usize) -> Option<(Header, u64)> {
         let shared = &*self.shared;
         // Compression happens when a segment is flushed. A recycled WAL needs no new space.
-        let is_suitable = bytes >= shared.options.blob_bytes
-            && !frames.is_empty()
+        let is_possible = !frames.is_empty()
             && !shared.db.wants_compression()
             && shared.space.is_full().is_none()
             && !ops.iter().any(Op::needs_synced_rows);
-        if !is_suitable {
+        let segment = self.segment();
+        if !is_possible || !self.blob.accepts(&shared.db.blobs, segment, bytes) {
             return None;
         }
         let started_ns = shared.options.env.clock.now_ns();
         let offset = self.blob.end().unwrap_or(0);
-        let header = self.blob.append(
-            &shared.db.blobs,
-            self.active_segment,
-            shared.synced_sequence(),
-            frames,
-        );
+        let header = self
+            .blob
+            .append(&shared.db.blobs, segment.number, shared.synced_sequence(), frames);
         let Some(header) = header else {
             shared.metrics.blob_fallbacks.fetch_add(1, Ordering::Relaxed);
             return None;
@@ -445,7 +450,8 @@ impl Writer {
         self.persist(Commit::Indexed, |writer, batch| {
             writer.put_segment_index(&deleted, batch)
         })?;
-        self.blob.close();
+        let segment = self.segment();
+        self.blob.close(&self.shared.db.blobs, segment);
         WriteRetry::new(&self.shared.space).wait_for_descriptors()?;
         let db = &self.shared.db;
         let now_ns = self.shared.options.env.clock.now_ns();

@@ -46,7 +46,7 @@ impl StoreFactory for RocksFactory {
 
 fn open(dir: &Path, gate: &WriterGate, blob_bytes: usize) -> Storage {
     let options = Options {
-        blob_bytes,
+        blob_bytes: Some(blob_bytes),
         env: gate.env(),
         ..small_options()
     };

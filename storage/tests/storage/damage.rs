@@ -12,7 +12,7 @@ use crate::suite::{LiveSet, check_live, clean};
 /// The options of a store that writes no blobs.
 pub fn options() -> Options {
     Options {
-        blob_bytes: usize::MAX,
+        blob_bytes: Some(usize::MAX),
         segment_bytes: 64 << 10,
         frame_bytes: 4 << 10,
         tail_bytes: 0,
@@ -25,7 +25,7 @@ pub fn options() -> Options {
 
 pub fn blob_options() -> Options {
     Options {
-        blob_bytes: 1 << 10,
+        blob_bytes: Some(1 << 10),
         ..options()
     }
 }

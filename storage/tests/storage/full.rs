@@ -42,7 +42,7 @@ fn options(min_free_bytes: u64) -> Options {
         segment_bytes: 4 << 20,
         state_buffer_bytes: 4 << 20,
         batch_bytes: 1 << 20,
-        blob_bytes: usize::MAX,
+        blob_bytes: Some(usize::MAX),
         min_free_bytes,
         ballast_bytes: 4 << 20,
         ..Options::default()
@@ -136,7 +136,7 @@ fn survive_a_full_disk(with_blobs: bool) {
     let storage = Storage::open(
         disk.path(),
         Options {
-            blob_bytes,
+            blob_bytes: Some(blob_bytes),
             ..options(0)
         },
     )

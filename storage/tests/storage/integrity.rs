@@ -142,7 +142,7 @@ fn a_replacement_in_the_active_segment_survives_a_restart() {
     let storage = open_with(
         dir.path(),
         Options {
-            blob_bytes: 1,
+            blob_bytes: Some(1),
             ..options()
         },
     );

@@ -7,6 +7,7 @@ mod conformance;
 mod damage;
 mod full;
 mod integrity;
+mod recycling;
 mod sim_crashes;
 mod suite;
 mod truncation;

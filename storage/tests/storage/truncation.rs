@@ -18,7 +18,7 @@ use crate::suite::{A, B, WriteGate, WriterGate, append, check_entries, wait};
 fn options(gate: &WriterGate) -> Options {
     Options {
         segment_bytes: 64 << 10,
-        blob_bytes: usize::MAX,
+        blob_bytes: Some(usize::MAX),
         frame_bytes: 4 << 10,
         tail_bytes: 16 << 10,
         cache_bytes: 32 << 10,
@@ -222,7 +222,7 @@ fn run_random_operations(seed: u64, with_blobs: bool) -> (Vec<CrashPoint>, Vec<E
     let storage = open_with(
         dir.path(),
         Options {
-            blob_bytes,
+            blob_bytes: Some(blob_bytes),
             ..options(&gate)
         },
     );

@@ -8,6 +8,7 @@ mod crash_loop;
 mod deletions;
 mod findings;
 mod producer;
+mod recycled_blobs;
 mod stream;
 mod weak_durability;
 

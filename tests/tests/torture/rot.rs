@@ -117,6 +117,8 @@ fn parse(bytes: &[u8], is_blob: bool) -> Vec<Block> {
     if !is_blob {
         return std::iter::from_fn(|| parser.data_block()).collect();
     }
+    // Leave out a recycled file, in which earlier contents cannot be told from records without their checksums. Its preamble
+    // starts with a count of zero, which ends the parsing.
     let mut records: Vec<_> = std::iter::from_fn(|| parser.record()).collect();
     // Leave out the last record, because recovery could mistake its corruption for a torn write.
     records.pop();

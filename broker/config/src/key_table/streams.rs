@@ -79,11 +79,12 @@ pub static STREAMS: &[Key<StreamsOptions>] = &[
         at!(StreamsOptions, index_cache_bytes),
         "Size of the index block cache.",
     ),
-    Key::value(
+    Key::optional(
         "blob_threshold",
         Kind::Size { min: KIB, max: GIB },
         at!(StreamsOptions, blob_threshold_bytes),
-        "Size from which a commit is written once, to a blob file, instead of to the write-ahead log and a table. 1 GiB turns that off.",
+        "by load and disk",
+        "Size from which a commit is written once, to a blob file, instead of to the write-ahead log and a table. 1 GiB turns blob files off.",
     ),
     Key::optional(
         "min_free",

@@ -95,8 +95,8 @@ pub struct StreamsOptions {
     pub strict: bool,
     /// Size of the in-memory cache of recently appended log entries. Default 16 MiB.
     pub tail_bytes: usize,
-    /// Size from which a commit is written to a blob file. Default 384 KiB.
-    pub blob_threshold_bytes: usize,
+    /// Size from which a commit is written to a blob file. By default the store chooses by the load, and by what fsyncs cost.
+    pub blob_threshold_bytes: Option<usize>,
     /// Size of the read cache for older parts of the log. Default 16 MiB.
     pub log_cache_bytes: usize,
     /// Size of the index block cache. Default 64 MiB.
@@ -265,7 +265,7 @@ impl Default for StreamsOptions {
             domain: None,
             strict: true,
             tail_bytes: 16 << 20,
-            blob_threshold_bytes: 384 << 10,
+            blob_threshold_bytes: None,
             log_cache_bytes: 16 << 20,
             index_cache_bytes: 64 << 20,
             min_free_bytes: None,

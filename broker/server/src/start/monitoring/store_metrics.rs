@@ -193,6 +193,7 @@ fn store_metrics(store: &Snapshot, is_read_only: bool) -> Vec<Family> {
     let written = &store.written;
     let causes = [
         ("blob", written.blob),
+        ("blob_prepare", written.blob_prepare),
         ("wal", written.wal),
         ("flush", written.flush),
         ("compaction", written.compaction),

@@ -138,6 +138,9 @@ impl<'a> Cluster<'a> {
                 let _ = peers.format_7_active.set(());
             }
         }
+        if version >= 7 {
+            self.streams.log.allow_format_7();
+        }
         self.streams
             .format_state
             .active
