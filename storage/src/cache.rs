@@ -7,7 +7,7 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::frame::Frame;
 use crate::log::GroupId;
 
-/// Group, segment, the group's truncation generation, and the frame's first index.
+/// Group, segment, the group's truncation generation, and the first frame's first index.
 type Key = (GroupId, u64, u64, u64);
 
 /// A cache limited in bytes, with second-chance (CLOCK) eviction.
@@ -18,13 +18,15 @@ pub struct FrameCache {
 
 #[derive(Default)]
 struct Frames {
-    by_key: BTreeMap<Key, CachedFrame>,
+    by_key: BTreeMap<Key, CachedFrames>,
     eviction_queue: VecDeque<Key>,
     bytes: usize,
 }
 
-struct CachedFrame {
-    frame: Frame,
+/// Consecutive frames that were read together. They share a buffer, so they are evicted together.
+struct CachedFrames {
+    frames: Vec<Frame>,
+    bytes: usize,
     used: bool,
 }
 
@@ -46,21 +48,40 @@ impl FrameCache {
         let range = (group, segment, generation, 0)..=(group, segment, generation, index);
         let (_, cached) = frames.by_key.range_mut(range).next_back()?;
         cached.used = true;
-        cached.frame.covers(index).then(|| cached.frame.clone())
+        let at = cached.frames.partition_point(|frame| frame.next() <= index);
+        cached.frames.get(at).filter(|frame| frame.covers(index)).cloned()
     }
 
     pub fn put(&self, group: GroupId, segment: u64, generation: u64, frame: Frame) {
-        if frame.size() > self.max_bytes {
+        let bytes = frame.size();
+        self.put_consecutive(group, segment, generation, vec![frame], bytes);
+    }
+
+    /// Caches consecutive frames that keep `bytes` in memory.
+    pub fn put_consecutive(
+        &self,
+        group: GroupId,
+        segment: u64,
+        generation: u64,
+        consecutive: Vec<Frame>,
+        bytes: usize,
+    ) {
+        let Some(first) = consecutive.first() else { return };
+        if bytes > self.max_bytes {
             return;
         }
+        let key = (group, segment, generation, first.first());
+        let cached = CachedFrames {
+            frames: consecutive,
+            bytes,
+            used: false,
+        };
         let mut frames = self.lock();
-        let key = (group, segment, generation, frame.first());
-        let size = frame.size();
-        match frames.by_key.insert(key, CachedFrame { frame, used: false }) {
-            Some(old) => frames.bytes -= old.frame.size(),
+        match frames.by_key.insert(key, cached) {
+            Some(old) => frames.bytes -= old.bytes,
             None => frames.eviction_queue.push_back(key),
         }
-        frames.bytes += size;
+        frames.bytes += bytes;
         while frames.bytes > self.max_bytes {
             frames.evict();
         }
@@ -93,7 +114,7 @@ impl Frames {
             }
             Some(_) => {
                 if let Some(old) = self.by_key.remove(&key) {
-                    self.bytes -= old.frame.size();
+                    self.bytes -= old.bytes;
                 }
             }
             None => (),
@@ -112,6 +133,18 @@ mod tests {
         let mut value = Vec::new();
         frame::encode(GroupId(1), first, &[Some(Bytes::from(vec![0; 100]))], &mut value);
         Frame::decode(GroupId(1), first, value.into()).unwrap()
+    }
+
+    #[test]
+    fn consecutive_frames_are_found_and_evicted_together() {
+        let cache = FrameCache::new(1_000);
+        cache.put_consecutive(GroupId(1), 1, 0, (3..6).map(frame).collect(), 900);
+        let first_of = |index| cache.get(GroupId(1), 1, 0, index).map(|frame| frame.first());
+        assert_eq!([2, 3, 5, 6].map(first_of), [None, Some(3), Some(5), None]);
+        for first in [10, 11] {
+            cache.put(GroupId(1), 1, 0, frame(first));
+        }
+        assert_eq!([3, 5, 11].map(first_of), [None, None, Some(11)]);
     }
 
     #[test]

@@ -13,7 +13,7 @@ use super::shared::Shared;
 use super::verify::verify_part;
 use crate::blob::{Listed, Pointer};
 use crate::cache::FrameCache;
-use crate::frame::{Frame, KEY_BYTES, key, parse_key};
+use crate::frame::{FRAME_OVERHEAD, Frame, KEY_BYTES, key, parse_key};
 use crate::group::{Group, Location};
 use crate::log::{Entry, StorageError};
 use crate::metrics::Metrics;
@@ -27,11 +27,41 @@ const READ_AHEAD_BYTES: usize = 16 << 10;
 const SEQUENTIAL_READ_AHEAD_BYTES: usize = 256 << 10;
 const READ_AHEAD_CACHE_DIVISOR: usize = 64;
 
+/// Frames in a blob are read together if at most this much lies between them: a record's header, or other groups' frames.
+const MAX_GAP_BYTES: u64 = 8 << 10;
+
 /// Maximum lookups of an entry that the cleaner keeps moving during the read.
 const MAX_LOOKUP_ATTEMPTS: u32 = 8;
 
 /// A group, one of its runs (an index range in one segment), and the group's truncation generation.
 type RunRef<'a> = (&'a Group, Run, u64);
+
+/// How far a read continues after the requested frame, because the next request is usually for one of the following.
+#[derive(Clone, Copy)]
+struct ReadAhead {
+    /// The last entry that the caller will probably read.
+    last: u64,
+    max_bytes: usize,
+}
+
+impl ReadAhead {
+    /// Whether to read the frame that starts at the entry `next`, after `bytes` have been read.
+    fn continues(self, bytes: usize, next: u64) -> bool {
+        bytes < READ_AHEAD_BYTES || (bytes < self.max_bytes && next <= self.last)
+    }
+}
+
+/// Returns the frame at the iterator's position, if it is in a blob and belongs to the run's segment and group.
+fn blob_frame_at(rows: &FrameRows<'_>, (group, run, _): RunRef<'_>) -> Option<Listed> {
+    let (key, value) = rows.item()?;
+    let (segment, id, first) = parse_key(key)?;
+    let pointer = Pointer::decode(value)?;
+    (segment == run.segment && id == group.id).then_some(Listed {
+        group: id,
+        first,
+        pointer,
+    })
+}
 
 /// Reads entries through the frame cache.
 pub struct Reader<'a> {
@@ -224,8 +254,9 @@ impl Reader<'_> {
         last: Option<u64>,
     ) -> Result<Option<Frame>, StorageError> {
         let source = self.db.frames(run.is_cold())?;
-        // A large entry starts a frame. The iterator below finds all other frames, and deals with any error.
+        // In a table, a large entry starts a frame. The iterator below finds all other frames, and deals with any error.
         if last.is_some()
+            && !source.blobs.contains(run.segment)
             && let Ok(Some(value)) = source.get_large(&key(run.segment, group.id, index))
             && let Ok(frame) = Frame::from_verified(index, value)
         {
@@ -239,56 +270,80 @@ impl Reader<'_> {
         if rows.status().is_err() {
             return self.find_near_damage(&source, run_ref, index);
         }
-        let Some(wanted) = self.load_frame(&source, &rows, run_ref)? else {
-            return rows.status().map(|()| None).map_err(|error| source.error(&error));
+        let read_ahead = ReadAhead {
+            last: last.unwrap_or(if is_sequential { u64::MAX } else { index }),
+            max_bytes: (self.cache.max_bytes() / READ_AHEAD_CACHE_DIVISOR)
+                .clamp(READ_AHEAD_BYTES, SEQUENTIAL_READ_AHEAD_BYTES),
         };
-        let last = last.unwrap_or(if is_sequential { u64::MAX } else { index });
-        self.read_ahead(&source, &mut rows, run_ref, &wanted, last);
-        Ok(wanted.covers(index).then_some(wanted))
+        let wanted = match blob_frame_at(&rows, run_ref) {
+            Some(first) => Some(self.load_from_blob(&source, &mut rows, run_ref, first, read_ahead)?),
+            None => self.load_from_table(&source, &mut rows, run_ref, read_ahead)?,
+        };
+        match wanted {
+            Some(wanted) => Ok(wanted.covers(index).then_some(wanted)),
+            None => rows.status().map(|()| None).map_err(|error| source.error(&error)),
+        }
     }
 
-    /// Caches the frames after `wanted`, because the next request is usually for one of them: a few, and more up to the entry
-    /// `last`. It ignores errors, which a reader of those entries will get.
-    fn read_ahead(
+    /// Reads and caches the frame `first`, which is at the iterator's position, together with those that follow it in the blob.
+    fn load_from_blob(
         &self,
         source: &db::FrameFamily<'_>,
         rows: &mut FrameRows<'_>,
         run_ref @ (group, run, generation): RunRef<'_>,
-        wanted: &Frame,
-        last: u64,
-    ) {
-        let cache_share = self.cache.max_bytes() / READ_AHEAD_CACHE_DIVISOR;
-        let max_bytes = cache_share.clamp(READ_AHEAD_BYTES, SEQUENTIAL_READ_AHEAD_BYTES);
-        let (mut bytes, mut next) = (wanted.size(), wanted.next());
-        let mut in_blob = Vec::new();
-        while bytes < READ_AHEAD_BYTES || (bytes < max_bytes && next <= last) {
+        first: Listed,
+        read_ahead: ReadAhead,
+    ) -> Result<Frame, StorageError> {
+        let bytes_through = |frame: &Listed| (frame.pointer.end() - first.pointer.offset) as usize;
+        let mut nearby = vec![first];
+        let mut last = first;
+        while read_ahead.continues(
+            bytes_through(&last),
+            last.first.saturating_add(last.pointer.entries.into()),
+        ) {
             rows.next();
-            let Some((key, value)) = rows.item() else { break };
-            match parse_key(key).zip(Pointer::decode(value)) {
-                Some(((segment, id, first), pointer)) if (segment, id) == (run.segment, group.id) => {
-                    bytes += pointer.length as usize;
-                    next = first.saturating_add(pointer.entries.into());
-                    in_blob.push(Listed {
-                        group: id,
-                        first,
-                        pointer,
-                    });
-                }
-                _ => {
-                    let Ok(Some(frame)) = self.load_frame(source, rows, run_ref) else {
-                        break;
-                    };
-                    bytes += frame.size();
-                    next = frame.next();
-                }
+            match blob_frame_at(rows, run_ref) {
+                Some(next) if last.is_followed_by(&next, MAX_GAP_BYTES) => last = next,
+                _ => break,
             }
+            nearby.push(last);
         }
-        for adjacent in in_blob.chunk_by(|one, other| one.pointer.end() == other.pointer.offset) {
-            let frames = source.blobs.frames(run.segment, adjacent).unwrap_or_default();
-            for frame in frames {
-                self.cache.put(group.id, run.segment, generation, frame);
+        let frames = match source.blobs.frames(run.segment, &nearby) {
+            // The error may concern only the frames that were read ahead. A reader of those will get it.
+            Err(_) if nearby.len() > 1 => vec![source.blobs.frame(run.segment, first)?],
+            read => read?,
+        };
+        let wanted = frames[0].clone();
+        let bytes = bytes_through(&last) + frames.len() * FRAME_OVERHEAD;
+        self.cache
+            .put_consecutive(group.id, run.segment, generation, frames, bytes);
+        Ok(wanted)
+    }
+
+    /// Caches the frame at the iterator's position, and those after it. It ignores their errors, which their readers will get.
+    fn load_from_table(
+        &self,
+        source: &db::FrameFamily<'_>,
+        rows: &mut FrameRows<'_>,
+        run_ref: RunRef<'_>,
+        read_ahead: ReadAhead,
+    ) -> Result<Option<Frame>, StorageError> {
+        let Some(wanted) = self.load_frame(source, rows, run_ref)? else {
+            return Ok(None);
+        };
+        let (mut bytes, mut next) = (wanted.size(), wanted.next());
+        while read_ahead.continues(bytes, next) {
+            rows.next();
+            if blob_frame_at(rows, run_ref).is_some() {
+                break;
             }
+            let Ok(Some(frame)) = self.load_frame(source, rows, run_ref) else {
+                break;
+            };
+            bytes += frame.size();
+            next = frame.next();
         }
+        Ok(Some(wanted))
     }
 
     /// Positions an iterator at an entry's frame, and returns whether the read is sequential. `follows_cached` means that the

@@ -6,9 +6,10 @@ use tokio::sync::watch;
 
 use super::messages::LOOKUP_ATTEMPTS;
 use super::watermarks::HighWatermark;
+use crate::command::StreamId;
 use crate::error::Error;
 use crate::machine::{RecordSpan, View, is_ahead};
-use crate::replica_manager::replica::ReadEntry;
+use crate::replica_manager::replica::{ReadEntry, Replica};
 use crate::unpack::{EntryRecord, find_record};
 use crate::{Reads, from_storage};
 
@@ -81,16 +82,12 @@ impl<'a> Reads<'a> {
     ) -> Result<Vec<FetchedRecord>, Error> {
         let (record, replica) = self.streams.locate_complete(account, stream)?;
         for _ in 0..LOOKUP_ATTEMPTS {
-            let query = |view: &mut View| {
-                view.records(record.id, from, (MAX_RECORDS, bytes.max(1)))
-                    .map_err(from_storage)
-            };
-            let spans: Vec<RecordSpan> = replica.lookup(query).await?;
+            let spans = find_spans(&replica, record.id, from, bytes).await?;
             if spans.is_empty() {
                 return Ok(Vec::new());
             }
             let indexes = spans.iter().map(|span| span.position.index).collect();
-            let entries = replica.entries_parallel(indexes).await?;
+            let entries = replica.bulk_entries(indexes).await?;
             let found = extract_records(spans, &entries)?;
             // If nothing was found, the records were removed between lookup and read, so look up again.
             if !found.is_empty() {
@@ -104,13 +101,20 @@ impl<'a> Reads<'a> {
     /// Loads the log entries that a [`fetch`](Self::fetch) with these arguments would read into the log cache. Does nothing
     /// during other disk reads, which would evict them.
     pub async fn read_ahead(self, account: &str, stream: &str, from: u64, bytes: u64) {
-        let located = self.streams.locate_complete(account, stream);
-        if located.is_ok_and(|(_, replica)| replica.readers.are_idle()) {
-            // The actual fetch reports any error.
-            let _ = self
-                .fetch(account, stream, from, bytes.min(MAX_READ_AHEAD_BYTES))
-                .await;
+        let Ok((record, replica)) = self.streams.locate_complete(account, stream) else {
+            return;
+        };
+        if !replica.readers.are_idle() {
+            return;
         }
+        // The actual fetch reports any error.
+        let Ok(spans) = find_spans(&replica, record.id, from, bytes.min(MAX_READ_AHEAD_BYTES)).await else {
+            return;
+        };
+        let mut indexes: Vec<u64> = spans.iter().map(|span| span.position.index).collect();
+        // The first entries are often cached, because the last read continued past the end of its response.
+        indexes.retain(|index| replica.log.get_cached(replica.group.id(), *index).is_err());
+        let _ = replica.bulk_entries(indexes).await;
     }
 
     /// Decompresses a large batch on a reader thread. At most a quarter of those threads do so at once.
@@ -193,6 +197,20 @@ impl GrowthWatch {
         // An error means that the replica is gone.
         let _ = self.0.wait_for(is_due).await;
     }
+}
+
+/// Looks up the records from the sequence `from` on, until they total `bytes`.
+async fn find_spans(
+    replica: &Replica,
+    stream: StreamId,
+    from: u64,
+    bytes: u64,
+) -> Result<Vec<RecordSpan>, Error> {
+    let query = |view: &mut View| {
+        view.records(stream, from, (MAX_RECORDS, bytes.max(1)))
+            .map_err(from_storage)
+    };
+    replica.lookup(query).await
 }
 
 /// Extracts the records from `entries`, stopping at the first whose entry was not read.

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use mainstem_raft::Group;
 use mainstem_record::Native;
 use mainstem_storage::{Durability, StorageError};
@@ -24,11 +23,8 @@ use crate::unpack::{EntryRecord, Unpacked, find_record};
 /// Size limit of one read. It counts whole entries, because a message keeps its entry in memory.
 const MAX_READ_BYTES: usize = 512 << 10;
 
-/// Approximate bytes per thread in a parallel read.
-const PARALLEL_READ_BYTES: u64 = 256 << 10;
-
-/// Maximum reader threads per request.
-const MAX_PARALLEL_READS: usize = 4;
+/// Size limit of a bulk read while no other read is in progress. It has room for a Kafka client's usual fetch.
+const MAX_LONE_READ_BYTES: usize = 2 << 20;
 
 /// The number of the metadata group.
 pub(crate) const META: u32 = 0;
@@ -120,69 +116,45 @@ impl Replica {
 
     /// Reads a non-empty prefix of the entries, with the limits of [`load`](Self::load).
     pub(super) async fn entries(&self, indexes: Vec<u64>) -> Result<Vec<ReadEntry>, Error> {
-        self.cached_or_disk_entries(indexes, false).await
+        self.cached_or_disk_entries(indexes, MAX_READ_BYTES, false).await
     }
 
+    /// Like [`entries`](Self::entries), for a client that reads whole records in bulk.
+    pub(crate) async fn bulk_entries(&self, indexes: Vec<u64>) -> Result<Vec<ReadEntry>, Error> {
+        // Concurrent clients mostly want the same entries, and larger reads would evict them from the cache for each other.
+        let max_bytes = if self.readers.are_idle() {
+            MAX_LONE_READ_BYTES
+        } else {
+            MAX_READ_BYTES
+        };
+        self.cached_or_disk_entries(indexes, max_bytes, true).await
+    }
+
+    /// With `is_bulk`, read-ahead ends with each range of consecutive entries, because the client needs nothing in between.
     async fn cached_or_disk_entries(
         &self,
         mut indexes: Vec<u64>,
+        max_bytes: usize,
         is_bulk: bool,
     ) -> Result<Vec<ReadEntry>, Error> {
         indexes.dedup();
-        match self.cached_entries(&indexes).map_err(from_storage)? {
-            cached if cached.is_empty() && !indexes.is_empty() => self.disk_entries(indexes, is_bulk).await,
-            cached => Ok(cached),
+        let cached = read_entries(&indexes, max_bytes, |index| {
+            self.log.get_cached(self.group.id(), index)
+        });
+        let cached = cached.map_err(from_storage)?;
+        if !cached.is_empty() || indexes.is_empty() {
+            return Ok(cached);
         }
-    }
-
-    /// Like [`entries`](Self::entries) for bulk reads. Idle reader threads share the work, which is mostly copying and
-    /// checksumming.
-    pub(crate) async fn entries_parallel(&self, mut indexes: Vec<u64>) -> Result<Vec<ReadEntry>, Error> {
-        // Concurrent clients mostly want the same entries, and larger reads would evict them from the cache for each other.
-        if !self.readers.are_idle() {
-            return self.cached_or_disk_entries(indexes, true).await;
-        }
-        indexes.dedup();
-        let mut entries = self.cached_entries(&indexes).map_err(from_storage)?;
-        let rest = &indexes[entries.len()..];
-        let Some(&first) = rest.first().filter(|_| bytes_of(&entries) < MAX_READ_BYTES) else {
-            return Ok(entries);
-        };
-        let entry_bytes = self.log.bytes(self.group.id(), first..first + 1);
-        let shares = rest.chunks(PARALLEL_READ_BYTES.div_ceil(entry_bytes.max(1)) as usize);
-        let shares = shares.take(MAX_PARALLEL_READS).map(<[u64]>::to_vec);
-        let read = shares.map(async |share| (share.len(), self.disk_entries(share, true).await));
-        for (wanted, read) in join_all(read).await {
-            match read {
-                Ok(read) => {
-                    let is_complete = read.len() == wanted;
-                    entries.extend(read);
-                    if !is_complete {
-                        break;
-                    }
-                }
-                Err(error) if entries.is_empty() => return Err(error),
-                // The next read, which starts here, reports the error.
-                Err(_) => break,
-            }
-        }
-        Ok(entries)
-    }
-
-    fn cached_entries(&self, indexes: &[u64]) -> Result<Vec<ReadEntry>, StorageError> {
-        read_entries(indexes, |index| self.log.get_cached(self.group.id(), index))
-    }
-
-    /// With `is_bulk`, other threads read what follows or nobody does, so read-ahead ends with each range of consecutive entries.
-    async fn disk_entries(&self, indexes: Vec<u64>, is_bulk: bool) -> Result<Vec<ReadEntry>, Error> {
         let group = self.group.id();
         let log = Arc::clone(&self.log);
         let read = move || {
             let ranges = indexes.chunk_by(|index, next| index + 1 == *next);
             let mut lasts = ranges.flat_map(|range| range.iter().filter_map(|_| range.last()));
-            read_entries(&indexes, |index| match lasts.next().filter(|_| is_bulk) {
-                Some(last) => log.get_until(group, index, *last),
-                None => log.get(group, index),
+            read_entries(&indexes, max_bytes, |index| {
+                match lasts.next().filter(|_| is_bulk) {
+                    Some(last) => log.get_until(group, index, *last),
+                    None => log.get(group, index),
+                }
             })
         };
         self.readers.read_log(read).await
@@ -209,13 +181,10 @@ impl Loaded {
 /// An entry's index and data. The data is `None` if the entry has been reclaimed.
 pub(crate) type ReadEntry = (u64, Option<Bytes>);
 
-fn bytes_of(entries: &[ReadEntry]) -> usize {
-    entries.iter().flat_map(|(_, entry)| entry).map(Bytes::len).sum()
-}
-
-/// Reads entries until [`MAX_READ_BYTES`] is reached, or `get` reports one as only on disk.
+/// Reads entries until `max_bytes` is reached, or `get` reports one as only on disk.
 fn read_entries(
     indexes: &[u64],
+    max_bytes: usize,
     mut get: impl FnMut(u64) -> Result<Bytes, StorageError>,
 ) -> Result<Vec<ReadEntry>, StorageError> {
     let mut entries = Vec::new();
@@ -231,7 +200,7 @@ fn read_entries(
         };
         bytes += entry.as_ref().map_or(0, Bytes::len);
         entries.push((index, entry));
-        if bytes >= MAX_READ_BYTES {
+        if bytes >= max_bytes {
             break;
         }
     }
