@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::amqp::{self, Event};
+use mainstem_tests::jetstream::Api;
 use mainstem_tests::mqtt::{Login, Publish, Version};
 use mainstem_tests::protocols::{
     Amqp, Client, Endpoint, Message, Mqtt, Nats, Property, Protocol, Stomp, retry,
@@ -448,6 +449,66 @@ fn a_paused_node_neither_stops_publishing_nor_misses_the_first_routes() -> Resul
                 "{reader} lacks {body:?}: {bodies:?}"
             );
         }
+    }
+    Ok(())
+}
+
+#[test]
+fn mqtt_message_for_a_topic_is_stored_for_sessions_only_once_one_subscribes() -> Result<()> {
+    for nodes in [1, 3] {
+        let (brokers, node) = start(nodes)?;
+        node.connect(Protocol::Kafka)?.create_durable("topic", FILTER)?;
+        let other_node = brokers.endpoint(1, ADMIN);
+        let mut expected = Vec::new();
+        block_on(async {
+            let login = |id| Login::v5(id).user(ADMIN, ADMIN);
+            let mut publisher = login("sensor").connect(address(&node, Protocol::Mqtt)).await?;
+            let mut publish = async |payload: &str, qos| {
+                expected.push(payload.to_owned());
+                publisher
+                    .publish(&Publish::new("orders/new", payload).qos(qos))
+                    .await
+            };
+            let credentials = format!(r#""user":"{ADMIN}","pass":"{ADMIN}""#);
+            let mut api = Api::login_at(address(&node, Protocol::Nats), &credentials).await?;
+            // While a node loads the stored sessions, it stores every message for them.
+            loop {
+                let before = api.state("$MQTT_msgs").await?["last_seq"].clone();
+                assert_eq!(
+                    (publish("early 1", 1).await?, publish("early 2", 2).await?),
+                    (0, 0)
+                );
+                if api.state("$MQTT_msgs").await?["last_seq"] == before {
+                    break;
+                }
+                ensure!(
+                    before.as_u64() < Some(200),
+                    "every message is stored for sessions"
+                );
+            }
+
+            let mut subscriber = login("screen")
+                .connect(address(&other_node, Protocol::Mqtt))
+                .await?;
+            subscriber.subscribe("orders/#", 2).await?;
+            for (payload, qos) in [("late 1", 1), ("late 2", 2), ("end", 1)] {
+                publish(payload, qos).await?;
+                let received = loop {
+                    // A subscription on another node may start with a message that was stored just before it.
+                    let received = subscriber.receive_and_ack().await?;
+                    if !received.payload_text().starts_with("early") {
+                        break received;
+                    }
+                };
+                assert_eq!((received.payload_text(), received.qos), (payload, qos));
+            }
+            Ok(())
+        })?;
+        expected.pop();
+        assert_eq!(
+            drain(&mut *node.resume(Protocol::Kafka, "topic", FILTER)?)?,
+            expected
+        );
     }
     Ok(())
 }

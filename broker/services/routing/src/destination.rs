@@ -37,6 +37,9 @@ pub trait Sessions: Send + Sync + 'static {
     /// A conservative check: true for every subject that a session subscribes to with QoS 1 or 2, and possibly for others.
     fn may_match(&self, subject: &[u8]) -> bool;
 
+    /// Whether no session can subscribe to the subject with QoS 1 or 2, even on a node that this one cannot reach.
+    fn cannot_match(&self, subject: &[u8]) -> bool;
+
     /// The exact check against stored sessions. Reads from disk.
     fn matches<'a>(&'a self, subject: &'a [u8]) -> BoxFuture<'a, Result<bool, Error>>;
 

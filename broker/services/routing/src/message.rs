@@ -25,6 +25,8 @@ pub struct Message<'a> {
     pub skips_full_streams: bool,
     /// Published with QoS 1 or an equivalent, so MQTT sessions store it.
     pub at_least_once: bool,
+    /// An MQTT message whose copy for sessions may be omitted, if another destination stores it and no session can need it.
+    pub may_skip_sessions: bool,
     /// The other destinations get the message through their taps.
     pub is_for_sessions_only: bool,
     /// The source stream and sequence, if a [`Forwarder`](crate::Forwarder) sends the message.

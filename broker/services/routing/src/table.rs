@@ -106,25 +106,52 @@ impl Table {
 
     /// Returns the copies of a message, one per destination stream, and the first refusal of a destination.
     pub(crate) fn resolve(&self, message: &Message<'_>) -> (Vec<Target>, Result<(), Error>) {
-        let mut targets = Vec::new();
-        let mut result = Ok(());
-        let subject = message.subject;
-        // MQTT's own messages are always stored, so that its subscriptions do not depend on a route.
-        let is_mqtt = message.origin == Origin::MQTT;
-        if message.at_least_once && (is_mqtt || self.sessions_may_match(subject)) {
-            match self
-                .sessions
-                .as_ref()
-                .and_then(|sessions| sessions.target(subject))
-            {
-                Some(target) => targets.push(Target {
-                    headers: mark_stored(message.headers).map(Into::into),
-                    ..target
-                }),
-                None if is_mqtt && !message.is_imported => result = Err(Error::StreamNotFound),
+        let (mut targets, mut result) = self.resolve_without_sessions(message);
+        let is_stored_elsewhere = !targets.is_empty() && result.is_ok();
+        if self.needs_session_copy(message, is_stored_elsewhere) {
+            let sessions = self.sessions.as_ref();
+            match sessions.and_then(|sessions| sessions.target(message.subject)) {
+                Some(target) if message.exclude.contains(&target.stream.id()) => {}
+                Some(target) => {
+                    let headers = mark_stored(message.headers).map(Into::into);
+                    targets.insert(0, Target { headers, ..target });
+                }
+                None if message.origin == Origin::MQTT && !message.is_imported => {
+                    result = Err(Error::StreamNotFound);
+                }
                 None => {}
             }
         }
+        if targets.len() > 1 {
+            targets.sort_by_key(|target| target.stream.id());
+            targets.dedup_by_key(|target| target.stream.id());
+            // Adjacent copies with equal headers are written once.
+            targets.sort_by(|one, other| one.headers.cmp(&other.headers));
+        }
+        (targets, result)
+    }
+
+    /// Whether the sessions' stream must store the message. For MQTT's own messages the rule is stricter: their acknowledgement
+    /// needs a stored copy, and subscribers at QoS 1 and 2 ignore their live copy.
+    fn needs_session_copy(&self, message: &Message<'_>, is_stored_elsewhere: bool) -> bool {
+        if !message.at_least_once {
+            return false;
+        }
+        if message.origin != Origin::MQTT {
+            return self.sessions_may_match(message.subject);
+        }
+        match &self.sessions {
+            Some(sessions) if message.may_skip_sessions && is_stored_elsewhere => {
+                !sessions.cannot_match(message.subject)
+            }
+            _ => true,
+        }
+    }
+
+    fn resolve_without_sessions(&self, message: &Message<'_>) -> (Vec<Target>, Result<(), Error>) {
+        let mut targets = Vec::new();
+        let mut result = Ok(());
+        let subject = message.subject;
         if message.is_for_sessions_only {
             return (targets, result);
         }
@@ -148,12 +175,6 @@ impl Table {
             }
         }
         targets.retain(|target| !message.exclude.contains(&target.stream.id()));
-        if targets.len() > 1 {
-            targets.sort_by_key(|target| target.stream.id());
-            targets.dedup_by_key(|target| target.stream.id());
-            // Adjacent copies with equal headers are written once.
-            targets.sort_by(|one, other| one.headers.cmp(&other.headers));
-        }
         (targets, result)
     }
 }

@@ -294,6 +294,7 @@ pub(crate) fn publish(
             headers,
             payload: packet.payload.to_vec(),
             qos: packet.qos,
+            is_retained: packet.retain,
             needs_retaining: packet.retain && !is_retained_first,
             is_resent: unconfirmed_nonce.is_some() || earlier.is_some(),
             committed: earlier.unwrap_or_default(),

@@ -35,6 +35,7 @@ pub(crate) struct Incoming {
     pub(crate) headers: Vec<u8>,
     pub(crate) payload: Vec<u8>,
     pub(crate) qos: QoS,
+    pub(crate) is_retained: bool,
     pub(crate) needs_retaining: bool,
     /// Whether it is a retransmission, which live subscribers have already received.
     pub(crate) is_resent: bool,
@@ -62,6 +63,8 @@ impl Incoming {
             id: &self.msg_id,
             seed: self.seed,
             at_least_once: self.qos != QoS::AtMostOnce,
+            // A client that subscribes before the retained value is committed can get the message only from the sessions' stream.
+            may_skip_sessions: !self.is_retained,
             ..Message::default()
         }
     }
@@ -109,7 +112,7 @@ pub(crate) fn store(connection: &Connection, conn: &Rc<Conn>, Accepted { authori
         front: FrontId::MQTT,
         ticket: &ticket(connection, conn, TicketKind::Inbound, incoming.number).encode(),
     };
-    // No destination is left to wait for. This happens only for a resend, since the MQTT message stream is always a destination.
+    // No destination is left to wait for. This happens only for a resend, since a new message always has a destination.
     if !authorized.store(sender, &message, Some(ack)) {
         finish(connection, conn, incoming.number, ReasonCode::SUCCESS);
     }

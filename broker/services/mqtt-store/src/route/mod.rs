@@ -271,6 +271,14 @@ impl Sessions for SessionRoute {
         self.is_loading.load(Ordering::Acquire) || self.levels.load().may_match(subject, has_subscriber)
     }
 
+    fn cannot_match(&self, subject: &[u8]) -> bool {
+        // An expired announcement counts until it is pruned, because its subscriber may be on an unreachable node. A connected
+        // client whose session is no longer stored may have neither kind of route, so any live subscriber counts too.
+        !self.is_loading.load(Ordering::Acquire)
+            && !self.levels.load().may_match(subject, || true)
+            && !self.account.has_interest(subject)
+    }
+
     fn matches<'a>(&'a self, subject: &'a [u8]) -> BoxFuture<'a, Result<bool, Error>> {
         Box::pin(async move { Ok(!self.find(subject, 1).await?.is_empty()) })
     }

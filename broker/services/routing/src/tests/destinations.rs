@@ -17,6 +17,10 @@ impl Sessions for HouseSessions {
         subject.starts_with(b"house.")
     }
 
+    fn cannot_match(&self, subject: &[u8]) -> bool {
+        !self.may_match(subject)
+    }
+
     fn matches<'a>(&'a self, subject: &'a [u8]) -> BoxFuture<'a, Result<bool, Error>> {
         Box::pin(std::future::ready(Ok(self.may_match(subject))))
     }
@@ -196,6 +200,28 @@ async fn sessions_store_only_acknowledged_messages() {
             ..message(subject)
         };
         assert_eq!(fixture.reached(&sent) == ["sessions"], is_stored, "{sent:?}");
+    }
+}
+
+#[tokio::test]
+async fn sessions_skip_an_mqtt_message_only_if_it_is_stored_elsewhere_and_none_can_match() {
+    let fixture = with_sessions().await;
+    fixture.bind("*.door", stream("queue", &[])).await;
+    for (subject, may_skip_sessions, expected) in [
+        ("garden.door", true, &["queue"][..]),
+        ("garden.door", false, &["queue", "sessions"]),
+        ("house.door", true, &["queue", "sessions"]),
+        ("garden.gate", true, &["sessions"]),
+    ] {
+        let sent = Message {
+            origin: Origin::MQTT,
+            at_least_once: true,
+            may_skip_sessions,
+            ..message(subject)
+        };
+        let mut reached = fixture.reached(&sent);
+        reached.sort();
+        assert_eq!(reached, expected, "{sent:?}");
     }
 }
 
