@@ -303,7 +303,9 @@ impl Reader<'_> {
         ) {
             rows.next();
             match blob_frame_at(rows, run_ref) {
-                Some(next) if last.is_followed_by(&next, MAX_GAP_BYTES) => last = next,
+                Some(next) if !last.is_followed_by(&next, MAX_GAP_BYTES) => break,
+                // A large neighbor could make the buffer too large for the cache.
+                Some(next) if bytes_through(&next) <= read_ahead.max_bytes => last = next,
                 _ => break,
             }
             nearby.push(last);
