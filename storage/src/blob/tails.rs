@@ -19,6 +19,8 @@ use crate::rocks::shrink::truncate_in_steps;
 struct Tail {
     start: u64,
     file_size: u64,
+    /// Whether a truncation has failed. Every pass tries again, but only the first failure is logged.
+    has_failed: bool,
 }
 
 impl Tail {
@@ -35,7 +37,20 @@ impl Tails {
     /// Records the tail of a blob whose last record ends at `start`, if it has one.
     pub fn record(&self, segment: u64, start: u64, file_size: u64) {
         if file_size > start {
-            self.0.lock().insert(segment, Tail { start, file_size });
+            self.0.lock().insert(
+                segment,
+                Tail {
+                    start,
+                    file_size,
+                    has_failed: false,
+                },
+            );
+        }
+    }
+
+    fn on_trim_failed(&self, segment: u64) {
+        if let Some(tail) = self.0.lock().get_mut(&segment) {
+            tail.has_failed = true;
         }
     }
 
@@ -55,7 +70,10 @@ impl Blobs {
             match trim(&path, tail.start) {
                 Ok(()) => self.tails.forget(segment),
                 Err(error) => {
-                    tracing::debug!("cannot truncate {}: {error}", path.display());
+                    if !tail.has_failed {
+                        tracing::warn!("cannot truncate {}: {error}", path.display());
+                    }
+                    self.tails.on_trim_failed(segment);
                     untrimmed.push(segment);
                 }
             }

@@ -216,7 +216,14 @@ impl Cleaner {
         let spares = &shared.db.blobs.spares;
         let may_keep = !self.rewrites.has_erasure() && !shared.space.free_space().is_low();
         spares.update_capacity(shared.options.env.clock.now_ns(), may_keep);
-        spares.delete_surplus(|path| self.shrinker.open([path.to_owned()]))
+        match spares.delete_surplus(|path| self.shrinker.open([path.to_owned()])) {
+            // Only an erasure depends on the deletion. Other passes go on to free what they can.
+            Err(error) if !self.rewrites.has_erasure() => {
+                tracing::warn!("cannot delete a spare blob file: {error}");
+                Ok(())
+            }
+            deleted => deleted,
+        }
     }
 
     /// Selects the closed segments that are dead or worth copying, within one pass's copy budget.
