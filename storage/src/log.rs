@@ -213,8 +213,9 @@ pub trait LogStore: Send + Sync + 'static {
     /// from a frame that is read from disk and cached.
     fn get(&self, group: GroupId, index: u64) -> Result<Bytes, StorageError>;
 
-    /// Like [`get`](LogStore::get), for a caller that goes on to read the entries up to `last`. Read-ahead ends there.
-    fn get_until(&self, group: GroupId, index: u64, _last: u64) -> Result<Bytes, StorageError> {
+    /// Like [`get`](LogStore::get), for a caller that reads the entries `_next` afterwards. Read-ahead is limited to those,
+    /// which are ascending.
+    fn get_before(&self, group: GroupId, index: u64, _next: &[u64]) -> Result<Bytes, StorageError> {
         self.get(group, index)
     }
 

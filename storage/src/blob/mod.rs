@@ -14,7 +14,7 @@ mod writer;
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Read as _, Seek as _, SeekFrom};
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,7 +22,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use crossbeam::channel::{Receiver, Sender, bounded};
 use parking_lot::Mutex;
-use rustix::io::Errno;
+use rustix::buffer::spare_capacity;
+use rustix::io::{Errno, pread, retry_on_intr};
 
 pub use self::policy::ActiveSegment;
 pub use self::record::{Header, Listed, POINTER_BYTES, Pointer};
@@ -100,40 +101,24 @@ impl Blobs {
         self.segments.lock().insert(segment);
     }
 
-    /// Reads a range of frames, and whatever lies between them, into one buffer. Returns them up to the first one that fails
-    /// verification, and the error if that is the first.
-    pub fn frames(&self, segment: u64, nearby: &[Listed]) -> Result<Vec<Frame>, StorageError> {
+    /// Reads frames, with one system call for each span of [nearby](Listed::is_followed_by) ones. Returns them up to the first
+    /// one that cannot be read or verified, and the error if that is the first.
+    pub fn frames(&self, segment: u64, listed: &[Listed]) -> Result<Vec<Frame>, StorageError> {
         let path = self.path(segment);
-        let (Some(first), Some(last)) = (nearby.first(), nearby.last()) else {
-            return Ok(Vec::new());
-        };
-        let start = first.pointer.offset;
+        let start = listed.first().map_or(0, |first| first.pointer.offset);
+        let mut frames = Vec::with_capacity(listed.len());
         // Both ends of the channel are held, so neither call can fail.
         let _ = self.reads.0.send(());
-        let read = File::open(&path).and_then(|file| read_range(&file, start, last.pointer.end() - start));
+        let opened = File::open(&path).map_err(|error| classify(&path, start, &error));
+        let read = opened.and_then(|file| {
+            let mut spans = listed.chunk_by(Listed::is_followed_by);
+            spans.try_for_each(|span| read_span(&file, &path, span, &mut frames))
+        });
         let _ = self.reads.1.recv();
-        let bytes = read.map_err(|error| classify(&path, start, &error))?;
-        let mut frames = Vec::with_capacity(nearby.len());
-        for Listed {
-            group,
-            first,
-            pointer,
-        } in nearby
-        {
-            let value = bytes.slice((pointer.offset - start) as usize..(pointer.end() - start) as usize);
-            match Frame::decode(*group, *first, value) {
-                Ok(frame) => frames.push(frame),
-                Err(_) if !frames.is_empty() => break,
-                Err(detail) => {
-                    return Err(StorageError::Damaged {
-                        file: path,
-                        offset: pointer.offset,
-                        detail: format!("{detail}: group {}, index {first}", group.0),
-                    });
-                }
-            }
+        match read {
+            Err(error) if frames.is_empty() => Err(error),
+            _ => Ok(frames),
         }
-        Ok(frames)
     }
 
     /// Reads and verifies one frame.
@@ -265,14 +250,47 @@ impl ScannedFile {
     }
 }
 
-/// Unlike `read_exact_at`, `read_to_end` needs no zeroed buffer, which would cost as much as the read.
-fn read_range(mut file: &File, offset: u64, length: u64) -> io::Result<Bytes> {
-    let mut bytes = Vec::with_capacity(length as usize);
-    file.seek(SeekFrom::Start(offset))?;
-    if file.take(length).read_to_end(&mut bytes)? < length as usize {
-        return Err(ErrorKind::UnexpectedEof.into());
+/// Unlike `read_exact_at`, this needs no zeroed buffer, which would cost as much as the read.
+fn read_range(file: &File, offset: u64, length: u64) -> io::Result<Bytes> {
+    let length = length as usize;
+    let mut bytes = Vec::with_capacity(length);
+    while bytes.len() < length {
+        let position = offset + bytes.len() as u64;
+        if retry_on_intr(|| pread(file, spare_capacity(&mut bytes), position))? == 0 {
+            return Err(ErrorKind::UnexpectedEof.into());
+        }
     }
+    bytes.truncate(length);
     Ok(bytes.into())
+}
+
+/// Reads a span of nearby frames, and whatever lies between them, into one buffer. Appends each frame that it verifies.
+fn read_span(file: &File, path: &Path, span: &[Listed], frames: &mut Vec<Frame>) -> Result<(), StorageError> {
+    let start = span.first().map_or(0, |first| first.pointer.offset);
+    let bytes = read_range(file, start, span_bytes(span)).map_err(|error| classify(path, start, &error))?;
+    for Listed {
+        group,
+        first,
+        pointer,
+    } in span
+    {
+        let value = bytes.slice((pointer.offset - start) as usize..(pointer.end() - start) as usize);
+        let frame = Frame::decode(*group, *first, value).map_err(|detail| StorageError::Damaged {
+            file: path.to_owned(),
+            offset: pointer.offset,
+            detail: format!("{detail}: group {}, index {first}", group.0),
+        })?;
+        frames.push(frame);
+    }
+    Ok(())
+}
+
+/// The size of the buffer that a span of nearby frames shares.
+pub fn span_bytes(span: &[Listed]) -> u64 {
+    match (span.first(), span.last()) {
+        (Some(first), Some(last)) => last.pointer.end() - first.pointer.offset,
+        _ => 0,
+    }
 }
 
 /// Deletes a file, unless it is already gone.

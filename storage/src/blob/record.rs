@@ -26,6 +26,9 @@ pub const PREAMBLE_BYTES: u64 = 12;
 const FIXED_BYTES: u64 = 16;
 const BYTES_PER_FRAME: u64 = 20;
 
+/// Frames are read together if at most this much lies between them: a record's header, or other groups' frames.
+const MAX_GAP_BYTES: u64 = 8 << 10;
+
 /// The random number that distinguishes one use of a recycled file from the others.
 pub type Salt = [u8; 8];
 
@@ -84,11 +87,15 @@ pub struct Listed {
 }
 
 impl Listed {
-    /// Whether `next` continues this frame's entries, at most `max_gap` bytes further on in the blob.
-    pub fn is_followed_by(&self, next: &Listed, max_gap: u64) -> bool {
+    /// The index after the frame's last entry.
+    pub fn next(&self) -> u64 {
+        self.first.saturating_add(self.pointer.entries.into())
+    }
+
+    /// Whether `next` continues this frame's entries, and is so near in the blob that one read should fetch both.
+    pub fn is_followed_by(&self, next: &Listed) -> bool {
         let gap = next.pointer.offset.checked_sub(self.pointer.end());
-        next.first == self.first.saturating_add(self.pointer.entries.into())
-            && gap.is_some_and(|gap| gap <= max_gap)
+        next.first == self.next() && gap.is_some_and(|gap| gap <= MAX_GAP_BYTES)
     }
 }
 

@@ -381,9 +381,9 @@ impl LogStore for RocksLog {
         self.checked_read(|| self.reader().get(&group, index, None))
     }
 
-    fn get_until(&self, group: GroupId, index: u64, last: u64) -> Result<Bytes, StorageError> {
+    fn get_before(&self, group: GroupId, index: u64, next: &[u64]) -> Result<Bytes, StorageError> {
         let group = self.group(group)?;
-        self.checked_read(|| self.reader().get(&group, index, Some(last)))
+        self.checked_read(|| self.reader().get(&group, index, Some(next)))
     }
 
     fn get_cached(&self, group: GroupId, index: u64) -> Result<Bytes, StorageError> {

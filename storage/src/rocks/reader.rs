@@ -8,10 +8,11 @@ use bytes::Bytes;
 use super::damage::DamageList;
 use super::db::{self, LogDb};
 use super::frame_rows::FrameRows;
+use super::read_ahead::ReadAhead;
 use super::recover::{damaged_error, decode};
 use super::shared::Shared;
 use super::verify::verify_part;
-use crate::blob::{Listed, Pointer};
+use crate::blob::{Listed, Pointer, span_bytes};
 use crate::cache::FrameCache;
 use crate::frame::{FRAME_OVERHEAD, Frame, KEY_BYTES, key, parse_key};
 use crate::group::{Group, Location};
@@ -19,37 +20,11 @@ use crate::log::{Entry, StorageError};
 use crate::metrics::Metrics;
 use crate::segment_index::Run;
 
-/// Bytes of frames fetched by a random read, including the requested frame.
-const READ_AHEAD_BYTES: usize = 16 << 10;
-
-/// Bytes of frames fetched by a sequential read. The amount is also limited to the cache size divided by
-/// `READ_AHEAD_CACHE_DIVISOR`.
-const SEQUENTIAL_READ_AHEAD_BYTES: usize = 256 << 10;
-const READ_AHEAD_CACHE_DIVISOR: usize = 64;
-
-/// Frames in a blob are read together if at most this much lies between them: a record's header, or other groups' frames.
-const MAX_GAP_BYTES: u64 = 8 << 10;
-
 /// Maximum lookups of an entry that the cleaner keeps moving during the read.
 const MAX_LOOKUP_ATTEMPTS: u32 = 8;
 
 /// A group, one of its runs (an index range in one segment), and the group's truncation generation.
 type RunRef<'a> = (&'a Group, Run, u64);
-
-/// How far a read continues after the requested frame, because the next request is usually for one of the following.
-#[derive(Clone, Copy)]
-struct ReadAhead {
-    /// The last entry that the caller will probably read.
-    last: u64,
-    max_bytes: usize,
-}
-
-impl ReadAhead {
-    /// Whether to read the frame that starts at the entry `next`, after `bytes` have been read.
-    fn continues(self, bytes: usize, next: u64) -> bool {
-        bytes < READ_AHEAD_BYTES || (bytes < self.max_bytes && next <= self.last)
-    }
-}
 
 /// Returns the frame at the iterator's position, if it is in a blob and belongs to the run's segment and group.
 fn blob_frame_at(rows: &FrameRows<'_>, (group, run, _): RunRef<'_>) -> Option<Listed> {
@@ -88,8 +63,8 @@ impl Reader<'_> {
         }
     }
 
-    /// `last` is the last entry that the caller goes on to read, if it knows that.
-    pub fn get(&self, group: &Group, index: u64, last: Option<u64>) -> Result<Bytes, StorageError> {
+    /// `next` lists the entries that the caller reads afterwards, if it knows them.
+    pub fn get(&self, group: &Group, index: u64, next: Option<&[u64]>) -> Result<Bytes, StorageError> {
         let missing = || StorageError::Missing {
             group: group.id.0,
             index,
@@ -104,7 +79,7 @@ impl Reader<'_> {
                 Location::OnDisk(run, generation) => (run, generation),
                 Location::Absent => return Err(missing()),
             };
-            match self.find_frame((group, run, generation), index, last)? {
+            match self.find_frame((group, run, generation), index, next)? {
                 Some(frame) => return frame.get(index).ok_or_else(missing),
                 None if self.was_cleaned(group, run, index) => return Err(missing()),
                 None => (),
@@ -223,7 +198,7 @@ impl Reader<'_> {
         &self,
         run_ref @ (group, run, generation): RunRef<'_>,
         index: u64,
-        last: Option<u64>,
+        next: Option<&[u64]>,
     ) -> Result<Option<Frame>, StorageError> {
         if let Some(frame) = self.cache.get(group.id, run.segment, generation, index) {
             self.metrics.cache_hits.fetch_add(1, Ordering::Relaxed);
@@ -236,7 +211,7 @@ impl Reader<'_> {
             return Err(damage.error);
         }
         self.metrics.disk_reads.fetch_add(1, Ordering::Relaxed);
-        match self.read_frame(run_ref, index, last) {
+        match self.read_frame(run_ref, index, next) {
             // The cleaner has deleted the segment's blob meanwhile.
             Err(StorageError::Damaged { .. }) if !self.is_still_in_segment(group, run, index) => Ok(None),
             Err(error) if error.is_damage() => {
@@ -251,11 +226,11 @@ impl Reader<'_> {
         &self,
         run_ref @ (group, run, generation): RunRef<'_>,
         index: u64,
-        last: Option<u64>,
+        next: Option<&[u64]>,
     ) -> Result<Option<Frame>, StorageError> {
         let source = self.db.frames(run.is_cold())?;
         // In a table, a large entry starts a frame. The iterator below finds all other frames, and deals with any error.
-        if last.is_some()
+        if next.is_some()
             && !source.blobs.contains(run.segment)
             && let Ok(Some(value)) = source.get_large(&key(run.segment, group.id, index))
             && let Ok(frame) = Frame::from_verified(index, value)
@@ -270,11 +245,7 @@ impl Reader<'_> {
         if rows.status().is_err() {
             return self.find_near_damage(&source, run_ref, index);
         }
-        let read_ahead = ReadAhead {
-            last: last.unwrap_or(if is_sequential { u64::MAX } else { index }),
-            max_bytes: (self.cache.max_bytes() / READ_AHEAD_CACHE_DIVISOR)
-                .clamp(READ_AHEAD_BYTES, SEQUENTIAL_READ_AHEAD_BYTES),
-        };
+        let read_ahead = ReadAhead::new(self.cache.max_bytes(), index, next, is_sequential);
         let wanted = match blob_frame_at(&rows, run_ref) {
             Some(first) => Some(self.load_from_blob(&source, &mut rows, run_ref, first, read_ahead)?),
             None => self.load_from_table(&source, &mut rows, run_ref, read_ahead)?,
@@ -285,40 +256,34 @@ impl Reader<'_> {
         }
     }
 
-    /// Reads and caches the frame `first`, which is at the iterator's position, together with those that follow it in the blob.
+    /// Reads and caches the frame `first`, which is at the iterator's position, together with those worth reading ahead.
     fn load_from_blob(
         &self,
         source: &db::FrameFamily<'_>,
         rows: &mut FrameRows<'_>,
         run_ref @ (group, run, generation): RunRef<'_>,
         first: Listed,
-        read_ahead: ReadAhead,
+        read_ahead: ReadAhead<'_>,
     ) -> Result<Frame, StorageError> {
-        let bytes_through = |frame: &Listed| (frame.pointer.end() - first.pointer.offset) as usize;
-        let mut nearby = vec![first];
-        let mut last = first;
-        while read_ahead.continues(
-            bytes_through(&last),
-            last.first.saturating_add(last.pointer.entries.into()),
-        ) {
+        let following = std::iter::from_fn(|| {
             rows.next();
-            match blob_frame_at(rows, run_ref) {
-                Some(next) if !last.is_followed_by(&next, MAX_GAP_BYTES) => break,
-                // A large neighbor could make the buffer too large for the cache.
-                Some(next) if bytes_through(&next) <= read_ahead.max_bytes => last = next,
-                _ => break,
-            }
-            nearby.push(last);
-        }
-        let frames = match source.blobs.frames(run.segment, &nearby) {
+            blob_frame_at(rows, run_ref)
+        });
+        let is_cached = |index| self.cache.get(group.id, run.segment, generation, index).is_some();
+        let listed = read_ahead.select(first, following, is_cached);
+        let frames = match source.blobs.frames(run.segment, &listed) {
             // The error may concern only the frames that were read ahead. A reader of those will get it.
-            Err(_) if nearby.len() > 1 => vec![source.blobs.frame(run.segment, first)?],
+            Err(_) if listed.len() > 1 => vec![source.blobs.frame(run.segment, first)?],
             read => read?,
         };
         let wanted = frames[0].clone();
-        let bytes = bytes_through(&last) + frames.len() * FRAME_OVERHEAD;
-        self.cache
-            .put_consecutive(group.id, run.segment, generation, frames, bytes);
+        let mut frames = frames.into_iter();
+        for span in listed.chunk_by(Listed::is_followed_by) {
+            let frames: Vec<Frame> = frames.by_ref().take(span.len()).collect();
+            let bytes = span_bytes(span) as usize + frames.len() * FRAME_OVERHEAD;
+            self.cache
+                .put_consecutive(group.id, run.segment, generation, frames, bytes);
+        }
         Ok(wanted)
     }
 
@@ -328,7 +293,7 @@ impl Reader<'_> {
         source: &db::FrameFamily<'_>,
         rows: &mut FrameRows<'_>,
         run_ref: RunRef<'_>,
-        read_ahead: ReadAhead,
+        read_ahead: ReadAhead<'_>,
     ) -> Result<Option<Frame>, StorageError> {
         let Some(wanted) = self.load_frame(source, rows, run_ref)? else {
             return Ok(None);

@@ -130,7 +130,7 @@ impl Replica {
         self.cached_or_disk_entries(indexes, max_bytes, true).await
     }
 
-    /// With `is_bulk`, read-ahead ends with each range of consecutive entries, because the client needs nothing in between.
+    /// With `is_bulk`, read-ahead is limited to these entries, because the client needs nothing in between.
     async fn cached_or_disk_entries(
         &self,
         mut indexes: Vec<u64>,
@@ -138,7 +138,7 @@ impl Replica {
         is_bulk: bool,
     ) -> Result<Vec<ReadEntry>, Error> {
         indexes.dedup();
-        let cached = read_entries(&indexes, max_bytes, |index| {
+        let cached = read_entries(&indexes, max_bytes, |index, _| {
             self.log.get_cached(self.group.id(), index)
         });
         let cached = cached.map_err(from_storage)?;
@@ -148,12 +148,11 @@ impl Replica {
         let group = self.group.id();
         let log = Arc::clone(&self.log);
         let read = move || {
-            let ranges = indexes.chunk_by(|index, next| index + 1 == *next);
-            let mut lasts = ranges.flat_map(|range| range.iter().filter_map(|_| range.last()));
-            read_entries(&indexes, max_bytes, |index| {
-                match lasts.next().filter(|_| is_bulk) {
-                    Some(last) => log.get_until(group, index, *last),
-                    None => log.get(group, index),
+            read_entries(&indexes, max_bytes, |index, next| {
+                if is_bulk {
+                    log.get_before(group, index, next)
+                } else {
+                    log.get(group, index)
                 }
             })
         };
@@ -181,16 +180,17 @@ impl Loaded {
 /// An entry's index and data. The data is `None` if the entry has been reclaimed.
 pub(crate) type ReadEntry = (u64, Option<Bytes>);
 
-/// Reads entries until `max_bytes` is reached, or `get` reports one as only on disk.
+/// Reads entries until `max_bytes` is reached, or `get` reports one as only on disk. `get` also receives the indexes that
+/// follow.
 fn read_entries(
     indexes: &[u64],
     max_bytes: usize,
-    mut get: impl FnMut(u64) -> Result<Bytes, StorageError>,
+    mut get: impl FnMut(u64, &[u64]) -> Result<Bytes, StorageError>,
 ) -> Result<Vec<ReadEntry>, StorageError> {
     let mut entries = Vec::new();
     let mut bytes = 0;
-    for &index in indexes {
-        let entry = match get(index) {
+    for (at, &index) in indexes.iter().enumerate() {
+        let entry = match get(index, &indexes[at + 1..]) {
             Ok(stored) => Some(mainstem_raft::payload(&stored)),
             Err(StorageError::Missing { .. }) => None,
             Err(StorageError::NotCached) => break,
