@@ -249,7 +249,10 @@ async fn run(worker: &Rc<Worker>, mut stop: tokio::sync::watch::Receiver<bool>) 
                 }
             }
             worker.finish_batch();
-            tokio::task::yield_now().await;
+            // A yield costs a system call. With an empty inbox, the wait for the next message polls the sockets anyway.
+            if !inbox.has_reached(inbox.sent_count()) {
+                tokio::task::yield_now().await;
+            }
         }
     };
     tokio::select! {
