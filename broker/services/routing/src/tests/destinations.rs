@@ -187,10 +187,10 @@ async fn a_deleted_stream_stops_capturing() {
 async fn sessions_store_only_acknowledged_messages() {
     let fixture = with_sessions().await;
     for (origin, subject, at_least_once, is_stored) in [
-        (Origin::AMQP, "house.door", true, true),
-        (Origin::AMQP, "house.door", false, false),
+        (Origin::AMQP, "house.lamp", true, true),
+        (Origin::AMQP, "house.lamp", false, false),
         (Origin::AMQP, "garden", true, false),
-        (Origin::MQTT, "house.door", false, false),
+        (Origin::MQTT, "house.lamp", false, false),
         // An MQTT publish at QoS 1 is stored for sessions even if no session route matches.
         (Origin::MQTT, "garden", true, true),
     ] {
@@ -206,11 +206,11 @@ async fn sessions_store_only_acknowledged_messages() {
 #[tokio::test]
 async fn sessions_skip_an_mqtt_message_only_if_it_is_stored_elsewhere_and_none_can_match() {
     let fixture = with_sessions().await;
-    fixture.bind("*.door", stream("queue", &[])).await;
+    fixture.bind("*.lamp", stream("queue", &[])).await;
     for (subject, may_skip_sessions, expected) in [
-        ("garden.door", true, &["queue"][..]),
-        ("garden.door", false, &["queue", "sessions"]),
-        ("house.door", true, &["queue", "sessions"]),
+        ("garden.lamp", true, &["queue"][..]),
+        ("garden.lamp", false, &["queue", "sessions"]),
+        ("house.lamp", true, &["queue", "sessions"]),
         ("garden.gate", true, &["sessions"]),
     ] {
         let sent = Message {
@@ -231,7 +231,7 @@ async fn only_the_copy_for_sessions_gets_the_qos_header() {
     fixture.bind("house.*", stream("queue", &[])).await;
     let (targets, _) = fixture.routes.probe(&Message {
         at_least_once: true,
-        ..message("house.door")
+        ..message("house.lamp")
     });
     assert_eq!(targets.len(), 2);
     for target in targets {
