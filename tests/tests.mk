@@ -57,6 +57,10 @@ SEED ?= 1
 simulate: configure nextest ## simulate three nodes' streams under faults, with SEEDS (20) seeds from SEED (1)
 	SEED=$(SEED) SEEDS=$(or $(SEEDS),20) $(RUN_TESTS) $(LONG) $(WORKSPACE) --test simulation
 
+.PHONY: simulate-raft
+simulate-raft: configure nextest ## simulate Raft replicas under faults, with SEEDS (50) seeds; CI runs the first 8
+	SEEDS=$(or $(SEEDS),50) $(RUN_TESTS) $(LONG) $(WORKSPACE) --test raft chaos::simulated
+
 .PHONY: crash
 crash: build nextest ## crash the broker LOOPS (200) times in each way, with SEED (1)
 	CRASH_LOOPS=$(LOOPS) CRASH_SEED=$(SEED) $(RUN_TESTS) $(LONG) $(call module,crash)

@@ -32,6 +32,9 @@ jobs:
           - name: torture
             command: make torture MINUTES=20 SEED=${{ github.run_number }}
             minutes: 270
+          - name: simulate-raft
+            command: make simulate-raft
+            minutes: 150
           # About 70 minutes for 14 targets.
           - name: fuzz
             command: make --keep-going fuzz FUZZ_SECONDS=300

@@ -163,7 +163,8 @@ async fn five_nodes_lose_nothing() {
 /// Simulated time allows many more seeds and steps, and makes each seed reproducible.
 #[test]
 fn simulated_nodes_lose_nothing() {
-    for seed in seeds(50) {
+    let count = std::env::var("SEEDS").map_or(8, |count| count.parse().unwrap());
+    for seed in seeds(count) {
         let simulated = Simulated {
             net: Net::new(Duration::from_micros(seed % 3000)),
             fsync_latency: Duration::from_micros(seed % 5000),
