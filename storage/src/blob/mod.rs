@@ -15,6 +15,7 @@ mod writer;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
+use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,8 +23,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use crossbeam::channel::{Receiver, Sender, bounded};
 use parking_lot::Mutex;
-use rustix::buffer::spare_capacity;
-use rustix::io::{Errno, pread, retry_on_intr};
+use rustix::io::Errno;
 
 pub use self::policy::ActiveSegment;
 pub use self::record::{Header, Listed, POINTER_BYTES, Pointer};
@@ -250,17 +250,26 @@ impl ScannedFile {
     }
 }
 
-/// Unlike `read_exact_at`, this needs no zeroed buffer, which would cost as much as the read.
+/// Reads into uninitialized memory. `read_exact_at` needs a zeroed buffer, which costs as much as the read. `read_to_end` starts
+/// with 8 KiB, and so made five system calls for 100 KiB. rustix would bypass libc, where the tests inject read errors.
 fn read_range(file: &File, offset: u64, length: u64) -> io::Result<Bytes> {
     let length = length as usize;
-    let mut bytes = Vec::with_capacity(length);
+    let mut bytes = Vec::<u8>::with_capacity(length);
     while bytes.len() < length {
-        let position = offset + bytes.len() as u64;
-        if retry_on_intr(|| pread(file, spare_capacity(&mut bytes), position))? == 0 {
-            return Err(ErrorKind::UnexpectedEof.into());
+        let position = libc::off_t::try_from(offset + bytes.len() as u64).map_err(io::Error::other)?;
+        let missing = length - bytes.len();
+        let spare = &mut bytes.spare_capacity_mut()[..missing];
+        // SAFETY: `spare` is valid for writes of its length.
+        let count =
+            unsafe { libc::pread(file.as_raw_fd(), spare.as_mut_ptr().cast(), spare.len(), position) };
+        match usize::try_from(count).map_err(|_| io::Error::last_os_error()) {
+            Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
+            // SAFETY: `pread` has initialized the first `count` bytes of `spare`.
+            Ok(count) => unsafe { bytes.set_len(bytes.len() + count) },
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
         }
     }
-    bytes.truncate(length);
     Ok(bytes.into())
 }
 
