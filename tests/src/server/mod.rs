@@ -172,6 +172,7 @@ impl Launch {
     }
 
     fn spawn(&self) -> Result<(Process, Arc<Log>)> {
+        remove_ports_files(self.dir.path())?;
         let mut command = Command::new(&self.program);
         command
             .args(&self.arguments)
@@ -377,6 +378,17 @@ impl Drop for Server {
 
 /// Parses the ports file; `None` while it is missing or partly written. A process that restarts in place removes and rewrites
 /// it.
+/// Removes the ports files of killed processes, because a new process may get the same ID.
+fn remove_ports_files(dir: &Path) -> Result<()> {
+    for entry in std::fs::read_dir(dir)? {
+        let path = entry?.path();
+        if path.extension().is_some_and(|extension| extension == "ports") {
+            std::fs::remove_file(path)?;
+        }
+    }
+    Ok(())
+}
+
 fn read_ports_file(dir: &Path, suffix: &str) -> Result<Option<Value>> {
     for entry in std::fs::read_dir(dir)? {
         let path = entry?.path();
@@ -441,5 +453,16 @@ mod tests {
         let server = launch.start().unwrap();
         assert_eq!(server.nats_address().unwrap().port(), 5);
         assert!(server.address("cluster").is_err());
+    }
+
+    #[test]
+    fn a_restart_removes_the_ports_file_of_the_killed_process() {
+        let mut launch = shell("echo {} > x_$$.ports; exec sleep 60");
+        launch.ready = Ready::PortsFile;
+        let mut server = launch.start().unwrap();
+        let stale = server.dir().join(format!("x_{}.ports", server.child.id()));
+        assert!(stale.exists());
+        server.restart(Signal::KILL).unwrap();
+        assert!(!stale.exists());
     }
 }

@@ -62,7 +62,10 @@ async fn check_downgrade_is_refused(nodes: &mut [Server]) -> Result<()> {
     nodes[2].signal(Signal::KILL)?;
     nodes[2].await_exit()?;
 
-    std::fs::remove_dir_all(&data_dir)?;
+    // The peers may have rejected the node before it created the directory.
+    if data_dir.exists() {
+        std::fs::remove_dir_all(&data_dir)?;
+    }
     std::fs::rename(&aside, &data_dir)?;
     nodes[2].set_program(&binaries::broker()?.canonicalize()?);
     nodes[2].start_again()?;
