@@ -32,6 +32,9 @@ jobs:
           - name: torture
             command: make torture MINUTES=20 SEED=${{ github.run_number }}
             minutes: 270
+          - name: test-long
+            command: make test-long
+            minutes: 180
           - name: simulate-raft
             command: make simulate-raft
             minutes: 150
