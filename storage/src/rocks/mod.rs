@@ -20,7 +20,7 @@ pub mod op;
 pub mod pace;
 pub mod pinned;
 pub mod read_ahead;
-mod reader;
+pub mod reader;
 pub mod recover;
 pub mod reindex;
 pub mod retry;
