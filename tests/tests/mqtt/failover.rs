@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use mainstem_tests::cluster::Cluster;
 use mainstem_tests::deadline::Deadline;
 use mainstem_tests::jetstream::Api;
-use mainstem_tests::mqtt::{Login, Publish};
+use mainstem_tests::mqtt::{Login, Publish, Version, Wire, id};
 use mainstem_tests::operator::until;
 use mainstem_tests::watch;
 use serde_json::json;
@@ -58,6 +58,51 @@ async fn a_retained_value_is_readable_before_the_next_message_arrives() -> Resul
         controller.subscribe(&topic, 0).await?;
         assert_eq!(controller.round_trip().await?.len(), 1, "{topic}");
     }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_closed_connections_retained_value_does_not_overwrite_its_successors() -> Result<()> {
+    let (mut cluster, _) = start().await?;
+    let nodes = addresses(&cluster)?;
+    // Sessions must stay available while retained values wait for an election.
+    let [leader, first, second] = cluster.await_preferred_leader("$MQTT_rmsgs").await?;
+    let [sessions_leader, ..] = cluster.await_preferred_leader("$MQTT_sess").await?;
+    ensure!(leader != sessions_leader, "one node leads both streams");
+    let mut first_wire = Login::v5("a").persistent().connect(nodes[first]).await?;
+    let mut second_wire = Login::v5("b").persistent().connect(nodes[second]).await?;
+    cluster.kill(leader)?;
+
+    let reconnect = async |name: &str, old: &mut Wire, node: usize| {
+        // The unknown alias closes the connection at once, as a shutdown does.
+        let packets = [
+            Publish::new(name, "old").retained(),
+            Publish::new("", "").with(id::TOPIC_ALIAS, 1_u32),
+        ];
+        old.send(packets.map(|packet| packet.encode(Version::V5)).concat())
+            .await?;
+        old.await_close().await?;
+        until("the new value is acknowledged", async || {
+            let mut new = Login::v5(name).persistent().connect(nodes[node]).await?;
+            new.publish(&Publish::new(name, "new").qos(1).retained())
+                .await
+                .map(Some)
+        })
+        .await
+    };
+    // The clients swap nodes. Whichever node reaches the new leader last has an old value in its queue.
+    tokio::try_join!(
+        reconnect("a", &mut first_wire, second),
+        reconnect("b", &mut second_wire, first)
+    )?;
+
+    let mut reader = Login::v5("").connect(nodes[first]).await?;
+    reader.subscribe("+", 0).await?;
+    let seen = reader.round_trip().await?;
+    assert_eq!(
+        Vec::from_iter(seen.iter().map(Publish::payload_text)),
+        ["new", "new"]
+    );
     Ok(())
 }
 

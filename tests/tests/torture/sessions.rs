@@ -175,7 +175,7 @@ impl MqttWorkload {
         self.world
             .findings
             .check(value >= Some(number), Violation::Stale, || {
-                format!("{topic} is {value:?} after {number} was acknowledged")
+                format!("{topic} is {value:?} after {number} was acknowledged; {address} sent {seen:?}")
             });
         Ok(())
     }

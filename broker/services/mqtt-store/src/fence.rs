@@ -1,4 +1,5 @@
-//! Fences a connection whose node did not hand over its session, because the node is paused or partitioned.
+//! Fences a connection whose node did not hand over its session, because the node is paused or partitioned, or one that
+//! closed while its retained values were still in flight.
 //!
 //! The connection's retained values, including its will, are written on the condition that its fence does not exist. The fence
 //! is an empty row in the same stream, which subscribers skip like any deleted value.
@@ -36,7 +37,9 @@ impl Fence {
         }
     }
 
-    pub(crate) async fn raise(self, store: &Store, account_streams: &AccountStreams) -> Result<(), Error> {
+    /// # Errors
+    /// [`Error::NotAvailable`]: the fence may not be stored, and the call can be repeated.
+    pub async fn raise(self, store: &Store, account_streams: &AccountStreams) -> Result<(), Error> {
         let Some(subject) = self.0 else {
             return Ok(());
         };

@@ -34,6 +34,8 @@ pub(crate) struct Inbound {
     /// Keeps this connection's publishes in order at their destinations. Set only in a cluster.
     pub(crate) pipeline: Option<Pipeline>,
     pub(crate) deferred: Option<Box<Deferred>>,
+    /// The number of retained values that may yet be committed. Counted only in a cluster.
+    pub(crate) unresolved_retained: u32,
     /// Exceeding Receive Maximum at QoS 2 ends the connection. Clients that replay a backlog often ignore the limit, and would
     /// do so again after each reconnect, so this applies only to new, temporary sessions that have resent nothing.
     pub(crate) enforces_maximum: bool,

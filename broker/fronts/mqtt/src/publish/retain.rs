@@ -73,6 +73,9 @@ pub(super) fn write(
     let mut is_awaited = incoming.number != NO_ACK || kind == TicketKind::Cleared;
     connection.with_client(|client| {
         client.inbound.add_write(incoming.number);
+        if store.streams.is_clustered() {
+            client.inbound.unresolved_retained += 1;
+        }
         if client.defers_publishes {
             let new = || {
                 Box::new(Deferred {
@@ -114,6 +117,11 @@ pub(crate) fn on_written(
     ticket: Ticket,
     result: &Result<u64, Error>,
 ) {
+    if *result != Err(Error::OutcomeUnknown) {
+        connection.with_client(|client| {
+            client.inbound.unresolved_retained = client.inbound.unresolved_retained.saturating_sub(1);
+        });
+    }
     if let Err(Error::WrongLastSequence { .. }) = result {
         return connection.close(CloseReason::with_text(
             ReasonCode::SESSION_TAKEN_OVER,

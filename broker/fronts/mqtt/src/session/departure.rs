@@ -69,17 +69,23 @@ impl Departure {
         mut last: Record,
         will: Option<AuthorizedWill>,
     ) {
-        // Write a record that includes the will first: its commit proves that the connection was not replaced, and keeps the
-        // will across a crash.
-        let with_will = will.as_ref().map(|will| Record {
+        // A retained value that is still in flight could overwrite one that the client publishes next through another node.
+        let needs_fence = client.inbound.unresolved_retained > 0;
+        // The session stays attached until the will and the fence are stored. This record's commit proves that the connection
+        // was not replaced, and keeps the will across a crash.
+        let attached = (will.is_some() || needs_fence).then(|| Record {
             attached_process: self.owner.0,
             conn: self.owner.1,
-            will: Some(will.will().clone()),
+            will: will
+                .as_ref()
+                .map(AuthorizedWill::will)
+                .or(last.will.as_ref())
+                .cloned(),
             ..last.clone()
         });
         let must_keep = |record: &Record| record.expiry_s > 0 || record.will.is_some();
         // Submit the first write here rather than in the spawned task, so that a shutdown includes it.
-        if let Some(first) = with_will.as_ref().or(must_keep(&last).then_some(&last))
+        if let Some(first) = attached.as_ref().or(must_keep(&last).then_some(&last))
             && self.seq.is_some()
         {
             let ticket = || {
@@ -92,10 +98,10 @@ impl Departure {
             }
         }
         self.store.runtime.clone().spawn(async move {
-            if let (Some(will), Some(with_will)) = (will, with_will) {
-                let Some(seq) = self.write(Some(&with_will)).await else {
-                    return;
-                };
+            if attached.is_some() && self.write(attached.as_ref()).await.is_none() {
+                return;
+            }
+            if let (Some(will), Some(seq)) = (will, self.seq) {
                 let fence = Fence::new(&self.store, self.owner);
                 let announced = self.store.publish_will(
                     &self.account_streams,
@@ -105,8 +111,11 @@ impl Departure {
                 );
                 match Box::pin(announced).await {
                     Ok(()) | Err(Error::WrongLastSequence { .. }) => {}
-                    Err(_) => last.will = with_will.will,
+                    Err(_) => last.will = Some(will.will().clone()),
                 }
+            }
+            if needs_fence {
+                Box::pin(self.raise_fence()).await;
             }
             let is_owner = self.write(must_keep(&last).then_some(&last)).await.is_some();
             let due_s = last
@@ -122,6 +131,14 @@ impl Departure {
                 self.store.runtime.spawn(review);
             }
         });
+    }
+
+    /// Fences the closed connection. Its pending retained values are ahead of the fence in this node's queue, so they are kept.
+    async fn raise_fence(&self) {
+        let fence = || Fence::new(&self.store, self.owner);
+        while fence().raise(&self.store, &self.account_streams).await.is_err() {
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
     }
 
     /// Replaces or removes the record, and returns its sequence. `None` if the connection no longer owns the session.
