@@ -3,12 +3,13 @@
 use std::net::SocketAddr;
 
 use anyhow::{Result, ensure};
-use mainstem_tests::watch::{start_monitored_broker, until};
+use mainstem_tests::watch::{read_stat, start_monitored_broker, until};
 use mainstem_tests::wire::Wire;
+use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
 /// The hash is the bcrypt of "a long enough password", and takes about 50 ms to verify.
-const CONFIG: &str = "authorization { timeout: 60, users: [ \
+const CONFIG: &str = "authorization { timeout: 600, users: [ \
     { user: hashed, password: \"$2a$10$upWqyqZHbSTOX7fcFPwoHOPoaOD15KOsVCaQuZDuWEVMgl3at6W3S\" }, \
     { user: plain, password: p } ] }";
 const PLAIN_USER: &str = r#""user":"plain","pass":"p""#;
@@ -18,14 +19,13 @@ const WRONG_PASSWORD: &str = r#""user":"hashed","pass":"a wrong password""#;
 const LOGINS: usize = 100;
 const ROUNDS: usize = 100;
 
-/// Connects with a wrong password and a pipelined publish, and waits for the authorization error.
-async fn expect_refused_login(address: SocketAddr) -> Result<()> {
+/// Connects with a wrong password and a pipelined publish, without waiting for the answer.
+async fn send_wrong_login(address: SocketAddr) -> Result<Wire<TcpStream>> {
     let mut wire = Wire::open(address).await?;
     wire.info().await?;
     let connect = format!("CONNECT {{{WRONG_PASSWORD}}}\r\nPING\r\nPUB questions 7\r\nstolen!\r\n");
     wire.send(connect).await?;
-    assert_eq!(wire.await_close().await?, ["Authorization Violation"]);
-    Ok(())
+    Ok(wire)
 }
 
 #[tokio::test]
@@ -41,10 +41,10 @@ async fn slow_password_checks_do_not_delay_messages() -> Result<()> {
 
     let mut logins = JoinSet::new();
     for _ in 0..LOGINS {
-        logins.spawn(expect_refused_login(address));
+        logins.spawn(send_wrong_login(address));
     }
-    // Wait until all clients have connected. At that point most logins are still being verified or queued.
-    until(&server, "/varz", |varz| varz["total_connections"] == LOGINS + 2).await?;
+    // Once all clients have connected, most logins are still being verified or queued.
+    let logins = logins.join_all().await;
     for round in 0..ROUNDS {
         requester.publish("questions", round.to_string()).await?;
         let request = responder.message().await?.payload;
@@ -55,17 +55,17 @@ async fn slow_password_checks_do_not_delay_messages() -> Result<()> {
         responder.publish("answers", request).await?;
         requester.message().await?;
     }
-    let mut finished = 0;
-    while let Some(outcome) = logins.try_join_next() {
-        outcome??;
-        finished += 1;
+    let connections = read_stat(&server, "/varz", "connections")?;
+    ensure!(connections > 2, "{ROUNDS} questions waited for all logins");
+    // The oldest login is verified last, so the timeout applies to each refusal and not to the whole backlog.
+    for remaining in (2..connections).rev() {
+        until(&server, "/varz", |varz| {
+            varz["connections"].as_u64() <= Some(remaining)
+        })
+        .await?;
     }
-    ensure!(
-        finished < LOGINS,
-        "{ROUNDS} questions waited for {finished} logins"
-    );
-    while let Some(outcome) = logins.join_next().await {
-        outcome??;
+    for login in logins {
+        assert_eq!(login?.await_close().await?, ["Authorization Violation"]);
     }
     Wire::login(address, CORRECT_PASSWORD).await?;
     Ok(())
