@@ -215,7 +215,7 @@ pub trait LogStore: Send + Sync + 'static {
 
     /// Like [`get`](LogStore::get), for a caller that reads the entries `_next` afterwards. Read-ahead is limited to those,
     /// which are ascending.
-    fn get_before(&self, group: GroupId, index: u64, _next: &[u64]) -> Result<Bytes, StorageError> {
+    fn get_with_read_ahead(&self, group: GroupId, index: u64, _next: &[u64]) -> Result<Bytes, StorageError> {
         self.get(group, index)
     }
 

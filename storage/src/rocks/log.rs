@@ -381,7 +381,7 @@ impl LogStore for RocksLog {
         self.checked_read(|| self.reader().get(&group, index, None))
     }
 
-    fn get_before(&self, group: GroupId, index: u64, next: &[u64]) -> Result<Bytes, StorageError> {
+    fn get_with_read_ahead(&self, group: GroupId, index: u64, next: &[u64]) -> Result<Bytes, StorageError> {
         let group = self.group(group)?;
         self.checked_read(|| self.reader().get(&group, index, Some(next)))
     }

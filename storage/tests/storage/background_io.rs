@@ -86,7 +86,10 @@ fn listed_entries_are_read_together_although_other_groups_lie_between() {
     }
     let listed = [0, 1, 4, 9, 10, 17];
     for (at, &index) in listed.iter().enumerate() {
-        let entry = storage.log.get_before(A, index, &listed[at + 1..]).unwrap();
+        let entry = storage
+            .log
+            .get_with_read_ahead(A, index, &listed[at + 1..])
+            .unwrap();
         assert_eq!(entry, data(A, index, LEN));
     }
     assert_eq!(storage.metrics().disk_reads, 1);

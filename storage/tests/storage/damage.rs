@@ -431,7 +431,11 @@ fn bulk_read_of_large_frames_detects_corruption_and_outlives_the_store() {
         .iter()
         .find(|file| fs::metadata(file).unwrap().len() > 50_000);
     flip_bit(table.unwrap(), 40_000);
-    let get = |index| storage.log.get_before(A, index, &Vec::from_iter(index + 1..30));
+    let get = |index| {
+        storage
+            .log
+            .get_with_read_ahead(A, index, &Vec::from_iter(index + 1..30))
+    };
     let read: Vec<_> = (0..30).map(get).collect();
     drop(storage);
     for (index, entry) in (0..).zip(read) {

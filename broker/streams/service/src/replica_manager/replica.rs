@@ -150,7 +150,7 @@ impl Replica {
         let read = move || {
             read_entries(&indexes, max_bytes, |index, next| {
                 if is_bulk {
-                    log.get_before(group, index, next)
+                    log.get_with_read_ahead(group, index, next)
                 } else {
                     log.get(group, index)
                 }
