@@ -143,11 +143,6 @@ def producer_performance(broker: Broker, seconds: float, tls: bool = False) -> S
     return Sample(rate, numbers(r"(\d+) ms 99th", text)[-1], cpu * 1e6 / count, numbers(r"(\d+) ms 99.9th", text)[-1])
 
 
-def sustained_producer_performance(broker: Broker, seconds: float) -> Sample:
-    """Sends 100,000 records for each second, which is about the tool's rate on two cores."""
-    return producer_performance(broker, seconds / 3)
-
-
 def offset_commits(broker: Broker, seconds: float) -> Sample:
     """On one node, 256 groups each keep one OffsetCommit (version 2) in flight."""
 

@@ -24,7 +24,6 @@ LONG_SECONDS = 30
 MAX_WARM_UPS = 12
 # A sustained row is repeated until the peer's last runs differ by no more than this factor.
 STEADY_SPREAD = 1.1
-MAX_SUSTAINED_RUNS = 6
 
 
 def disk_rate(scale: float) -> float:
@@ -65,9 +64,9 @@ def alternate(row: Row, both: dict[str, Broker], scale: float) -> page.Results:
 
 
 def sustain(row: Row, both: dict[str, Broker], scale: float, runs: int) -> page.Results:
-    """Alternates long runs until the peer's figure is steady, and returns the last ones."""
+    """Alternates long runs until the peer's last `runs` are steady, or twice as many are done. Returns the last."""
     samples: page.Results = {name: [] for name in both}
-    for _ in range(max(runs, MAX_SUSTAINED_RUNS)):
+    for _ in range(2 * runs):
         run_each(row, both, LONG_SECONDS * scale, samples)
         last = [sample[row.figure] for sample in samples["peer"][-runs:]]
         if len(last) == runs and max(last) <= STEADY_SPREAD * min(last):
