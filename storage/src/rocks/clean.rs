@@ -51,6 +51,8 @@ pub struct Cleaner {
     skipped: BTreeMap<u64, u32>,
     /// The active and the referenced segments when no dead file was left; `None` if there may be one.
     swept: Option<(u64, BTreeSet<u64>)>,
+    /// Whether the last pass could not delete a spare blob file. Every pass tries again, but only the first failure is logged.
+    has_undeletable_spare: bool,
     /// Whether the last pass failed, or may have left work for the next.
     pub has_work_left: bool,
 }
@@ -79,6 +81,7 @@ impl Cleaner {
             rewrites: Rewrites::default(),
             skipped: BTreeMap::new(),
             swept: None,
+            has_undeletable_spare: false,
             has_work_left: true,
         }
     }
@@ -216,10 +219,14 @@ impl Cleaner {
         let spares = &shared.db.blobs.spares;
         let may_keep = !self.rewrites.has_erasure() && !shared.space.free_space().is_low();
         spares.update_capacity(shared.options.env.clock.now_ns(), may_keep);
-        match spares.delete_surplus(|path| self.shrinker.open([path.to_owned()])) {
+        let deleted = spares.delete_surplus(|path| self.shrinker.open([path.to_owned()]));
+        let is_logged = std::mem::replace(&mut self.has_undeletable_spare, deleted.is_err());
+        match deleted {
             // Only an erasure depends on the deletion. Other passes go on to free what they can.
             Err(error) if !self.rewrites.has_erasure() => {
-                tracing::warn!("cannot delete a spare blob file: {error}");
+                if !is_logged {
+                    tracing::warn!("cannot delete a spare blob file: {error}");
+                }
                 Ok(())
             }
             deleted => deleted,

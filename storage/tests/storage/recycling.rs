@@ -8,10 +8,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::{io, thread};
 
 use bytes::{BufMut as _, Bytes};
-use mainstem_storage::{Clock, Disk, DiskFree, Durability, Entry, Env, LogStore, Options, Storage, doctor};
+use mainstem_storage::{
+    Clock, Disk, DiskFree, Durability, Entry, Env, LogStore, Options, Storage, StorageError, doctor,
+};
 use tempfile::TempDir;
 
-use crate::damage::{self, copy_dir, files};
+use crate::damage::{self, copy_dir, files, flip_bit};
 use crate::suite::{A, LiveSet, append, check_entries, clean, wait};
 use crate::truncation::{Random, copy_data_dir};
 
@@ -230,6 +232,61 @@ fn spares_are_deleted_once_the_log_is_idle_and_at_startup() {
         clean(store.log());
     }
     assert_eq!(store.spares(), Vec::<PathBuf>::new());
+}
+
+#[test]
+fn undeletable_spare_does_not_stop_cleaning() {
+    let store = Store::with_spares();
+    append_each(store.log(), PER_SEGMENT + 5);
+    let closed_blob = files_of_kind(store.dir.path(), ".blob").remove(0);
+    // Not even root can unlink a directory.
+    let spare = store.spares().remove(0);
+    fs::remove_file(&spare).unwrap();
+    fs::create_dir(&spare).unwrap();
+    store.env.now_ns.store(10_000_000_000, Ordering::Relaxed);
+    store.drop_entries();
+    assert!(!closed_blob.exists());
+
+    fs::remove_dir(&spare).unwrap();
+    fs::write(&spare, "deletable again").unwrap();
+    clean(store.log());
+    assert_eq!(store.spares(), Vec::<PathBuf>::new());
+}
+
+#[test]
+fn bit_rot_in_a_recycled_blob_is_harmless_or_reported() {
+    let store = Store::with_spares();
+    let first = store.log().bounds(A).next;
+    append_each(store.log(), 2);
+    store.storage.close().unwrap();
+    let in_frame = ENTRY_BYTES as u64 / 2;
+    let places = [
+        ("preamble", 0),
+        ("salt", 6),
+        ("record header", 30),
+        ("frame", in_frame),
+        ("old contents", SEGMENT_BYTES / 2),
+    ];
+    for (place, offset) in places {
+        let image = copy_data_dir(store.dir.path());
+        flip_bit(&newest_blob(image.path()), offset);
+        let is_intact = doctor::check(image.path(), &options()).unwrap().is_intact();
+        assert_eq!(is_intact, offset != in_frame, "{place}");
+        let storage = Storage::open(image.path(), options()).unwrap();
+        storage.log.open_group(A, Durability::Synced).unwrap();
+        if is_intact {
+            // Cleaning cuts off the old contents, and must not mistake the records for them.
+            storage.log.set_liveness(A, LiveSet::new([], 0));
+            clean(&*storage.log);
+            check_entries(&*storage.log, A, first..first + 2, ENTRY_BYTES);
+        } else {
+            assert!(matches!(
+                storage.log.get(A, first),
+                Err(StorageError::Damaged { .. })
+            ));
+            check_entries(&*storage.log, A, first + 1..first + 2, ENTRY_BYTES);
+        }
+    }
 }
 
 #[test]
