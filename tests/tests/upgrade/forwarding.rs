@@ -73,12 +73,20 @@ async fn forwarding_survives_a_rolling_upgrade() -> Result<()> {
         api.until_state("COPY", |state| state["messages"] == 2).await?;
     }
 
-    let mut stored = Vec::new();
+    // Without a subscriber, a node may skip the sessions' copy of the message.
+    let address = nodes[0].address("mqtt")?;
+    let mut reader = until("a connection", async || {
+        Ok(Login::v5("reader").connect(address).await.ok())
+    })
+    .await?;
+    reader.subscribe("full/#", 1).await?;
     for (node, dup) in nodes.iter().zip([false, true, true]) {
         send_refused(node, dup).await?;
-        stored.push(api.state("$MQTT_msgs").await?["last_seq"].clone());
     }
-    ensure!(stored[0] == stored[2], "resends were stored again: {stored:?}");
+    reader.publish(&Publish::new("full/end", "end").qos(1)).await?;
+    let received = reader.receive_until("end").await?;
+    let copies = received.iter().filter(|payload| *payload == "reading").count();
+    ensure!(copies == 1, "a publish and its resends arrived as {received:?}");
 
     let unlimited = json!({"name": "FULL", "subjects": ["full"], "num_replicas": 3});
     api.call_ok("STREAM.UPDATE.FULL", &unlimited).await?;
