@@ -116,8 +116,8 @@ def topic(broker: Broker) -> Iterator[str]:
     admin.delete_topics([name])[name].result()
 
 
-def producer_performance(broker: Broker, seconds: float, tls: bool = False) -> Sample:
-    count, properties = int(seconds * 300_000), ["acks=all"]
+def producer_performance(broker: Broker, seconds: float, tls: bool = False, assumed_rate: float = 300_000) -> Sample:
+    count, properties = int(seconds * assumed_rate), ["acks=all"]
     if tls:
         properties += ["security.protocol=SSL", "ssl.truststore.type=PEM", f"ssl.truststore.location={broker.cert}"]
     # Without a payload file, the tool spends most of its time on random numbers.
@@ -141,6 +141,16 @@ def producer_performance(broker: Broker, seconds: float, tls: bool = False) -> S
         cpu = broker.cpu_seconds() - before
     rate = numbers(rf"\b{count} records sent, ([\d.]+) records/sec", text)[-1]
     return Sample(rate, numbers(r"(\d+) ms 99th", text)[-1], cpu * 1e6 / count, numbers(r"(\d+) ms 99.9th", text)[-1])
+
+
+def sustained_producer_performance(broker: Broker, seconds: float) -> Sample:
+    """The tool takes a record count, so a run that ends early is repeated with more records."""
+    assumed_rate = 100_000.0
+    while True:
+        sample = producer_performance(broker, seconds, assumed_rate=assumed_rate)
+        if sample.rate <= assumed_rate:
+            return sample
+        assumed_rate = 1.25 * sample.rate
 
 
 def offset_commits(broker: Broker, seconds: float) -> Sample:
