@@ -143,14 +143,18 @@ def producer_performance(broker: Broker, seconds: float, tls: bool = False, assu
     return Sample(rate, numbers(r"(\d+) ms 99th", text)[-1], cpu * 1e6 / count, numbers(r"(\d+) ms 99.9th", text)[-1])
 
 
-def sustained_producer_performance(broker: Broker, seconds: float) -> Sample:
-    """The tool takes a record count, so a run that ends early is repeated with more records."""
-    assumed_rate = 100_000.0
-    while True:
-        sample = producer_performance(broker, seconds, assumed_rate=assumed_rate)
-        if sample.rate <= assumed_rate:
-            return sample
-        assumed_rate = 1.25 * sample.rate
+@dataclass
+class SustainedProducerPerformance:
+    """The tool takes a record count. A run that ends early is repeated with more records, and later runs keep them."""
+
+    assumed_rate: float = 100_000
+
+    def __call__(self, broker: Broker, seconds: float) -> Sample:
+        while True:
+            sample = producer_performance(broker, seconds, assumed_rate=self.assumed_rate)
+            if sample.rate <= self.assumed_rate:
+                return sample
+            self.assumed_rate = 1.25 * sample.rate
 
 
 def offset_commits(broker: Broker, seconds: float) -> Sample:

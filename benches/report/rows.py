@@ -60,7 +60,7 @@ def sustained(suffix: str, disk: Disk | None) -> dict[str, Part]:
     """The rows in which a peer is closest, on one disk."""
     on_disk = f", {disk.file_system}" if disk else ""
     kafka = [
-        Row(f"Kafka: `ProducerPerformance`{on_disk}", loads.sustained_producer_performance, 1, is_warmed=True),
+        Row(f"Kafka: `ProducerPerformance`{on_disk}", loads.SustainedProducerPerformance(), 1, is_warmed=True),
         Row(f"Kafka: produce to 1 partition{on_disk}", bench("kafka produce"), 1, is_warmed=True),
         Row(f"Kafka: consume 1 partition{on_disk}", bench("kafka consume --stored 1000000"), is_warmed=True),
         Row(f"Kafka: consume 12 partitions{on_disk}", bench("kafka consume 12 --stored 1000000"), is_warmed=True),
