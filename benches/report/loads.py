@@ -145,7 +145,7 @@ def producer_performance(broker: Broker, seconds: float, tls: bool = False, assu
 
 @dataclass
 class SustainedProducerPerformance:
-    """The tool takes a record count. A run that ends early is repeated with more records, and later runs keep them."""
+    """`ProducerPerformance` takes a record count. A run that ends early is repeated with a higher assumed rate."""
 
     assumed_rate: float = 100_000
 
