@@ -114,6 +114,30 @@ fn unreachable_nodes_are_reported_with_partial_results() -> Result<()> {
 }
 
 #[test]
+fn statistics_are_complete_during_a_leadership_transfer() -> Result<()> {
+    const STEP_DOWNS: usize = 20;
+    let nodes = kafka::start_cluster()?;
+    let api = Api::new(&nodes[0])?;
+    api.await_matching(
+        "overview",
+        &json!({"missing": [], "nodes": [{}, {}, {}], "replication": {"degraded": 0, "unavailable": 0}}),
+    )?;
+    retry(WAIT_TIMEOUT, || api.create("queues", &json!({"name": "jobs"})))?;
+    let management = http::Client::for_api(&nodes[0], "management")?;
+    let mut nats = Nats::connect(&endpoint(&nodes[0], "app")?)?;
+    let mut step_down = || nats.call("STREAM.LEADER.STEPDOWN.$QUEUE_jobs", &json!({}));
+    std::thread::scope(|scope| {
+        let step_downs =
+            scope.spawn(|| (0..STEP_DOWNS).try_for_each(|_| retry(WAIT_TIMEOUT, &mut step_down).map(drop)));
+        while !step_downs.is_finished() {
+            assert_eq!(management.get("/api/queues/%2F/jobs")?.ok()?["messages"], 0);
+            assert_eq!(api.get("queues")?["items"][0]["counts"]["ready"], 0);
+        }
+        step_downs.join().ok().context("the step-downs panicked")?
+    })
+}
+
+#[test]
 fn a_node_without_streams_reports_its_clients() -> Result<()> {
     let base = cluster::free_base(&[0, 1])?;
     let [host, client_only] = [base, base + 1].map(|port| format!("127.0.0.1:{port}"));

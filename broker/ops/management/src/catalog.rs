@@ -13,7 +13,7 @@ use mainstem_streams::command::StreamId;
 use mainstem_streams::config::StreamConfig;
 use mainstem_streams::{StreamDefinition, StreamInfo, StreamKind, TOPIC_KEY};
 use serde::{Deserialize, Serialize};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::calls::{ClusterQuery, NodeCall};
 use crate::model::{BucketKind, Follower, ListQuery, Page, QueueCounts, Stats, U64, time};
@@ -22,6 +22,10 @@ use crate::{Error, Result, Service, Store};
 
 /// Timeout for refreshing metadata. Without a quorum, a read continues with this node's copy.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Time limit and retry interval for the statistics of a stream whose leader is changing.
+const LEADER_CHANGE_TIMEOUT: Duration = Duration::from_secs(1);
+const LEADER_CHANGE_INTERVAL: Duration = Duration::from_millis(25);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum EntryClass {
@@ -129,6 +133,29 @@ impl Store {
             .and_then(|stream| CatalogEntry::new(self, account, stream));
         entry.ok_or_else(|| Error::not_found(noun, name))
     }
+
+    /// Fetches the entries' statistics. No node reports a stream during a leadership transfer, so incomplete entries are
+    /// requested again, unless a missing node may be their leader.
+    async fn fetch_stats(
+        &self,
+        cluster: &mut ClusterQuery<'_>,
+        mut entries: Vec<&CatalogEntry>,
+    ) -> StatsByStream {
+        let mut by_stream = StatsByStream::default();
+        let deadline = Instant::now() + LEADER_CHANGE_TIMEOUT;
+        loop {
+            let ids: Vec<_> = entries.iter().flat_map(|entry| entry.ids()).collect();
+            by_stream.fetch(cluster, &ids).await;
+            entries.retain(|entry| {
+                let mut unreported = entry.ids().filter(|id| !by_stream.is_complete(*id, entry.class));
+                unreported.any(|id| self.streams.by_id(id).is_some())
+            });
+            if entries.is_empty() || !cluster.missing.is_empty() || Instant::now() >= deadline {
+                return by_stream;
+            }
+            sleep(LEADER_CHANGE_INTERVAL).await;
+        }
+    }
 }
 
 impl Service {
@@ -194,8 +221,7 @@ impl Service {
             entries.reverse();
         }
         let entries = query.take_page(entries);
-        let ids = entries.iter().flat_map(|entry| entry.ids()).collect();
-        let by_stream = cluster.fetch_stats(ids).await;
+        let by_stream = store.fetch_stats(&mut cluster, entries.clone()).await;
         Ok(Page {
             items: entries.into_iter().map(|entry| show(entry, &by_stream)).collect(),
             total,
@@ -204,8 +230,8 @@ impl Service {
     }
 
     pub(crate) async fn fetch_entry_stats(&self, entry: &CatalogEntry) -> Result<StatsByStream> {
-        let ids = entry.ids().collect();
-        Ok(self.cluster_query()?.fetch_stats(ids).await)
+        let mut cluster = self.cluster_query()?;
+        Ok(self.store()?.fetch_stats(&mut cluster, vec![entry]).await)
     }
 }
 
@@ -223,20 +249,22 @@ impl StatsByStream {
     pub(crate) fn counts(&self, id: StreamId) -> Option<&QueueCounts> {
         self.0.get(&id.0)?.1.as_ref()
     }
-}
 
-impl ClusterQuery<'_> {
-    pub(crate) async fn fetch_stats(&mut self, ids: Vec<StreamId>) -> StatsByStream {
-        let mut by_stream = StatsByStream::default();
+    fn is_complete(&self, id: StreamId, class: EntryClass) -> bool {
+        match class {
+            EntryClass::Queue => self.counts(id).is_some(),
+            _ => self.stats(id).is_some(),
+        }
+    }
+
+    async fn fetch(&mut self, cluster: &mut ClusterQuery<'_>, ids: &[StreamId]) {
         // Make one call even without streams, to find out which nodes are missing.
         for start in (0..ids.len().max(1)).step_by(MAX_LIMIT) {
             let call = GetStreamStats {
                 streams: ids[start..].iter().take(MAX_LIMIT).map(|id| id.0).collect(),
             };
-            let replies = self.call_all(&call).await;
-            by_stream.0.extend(replies.into_iter().flatten());
+            self.0.extend(cluster.call_all(&call).await.into_iter().flatten());
         }
-        by_stream
     }
 }
 
