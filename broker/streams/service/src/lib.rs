@@ -28,6 +28,7 @@ mod reads;
 mod registry;
 mod replica_manager;
 mod service;
+pub mod share;
 mod spans;
 pub mod table;
 mod trusted_time;

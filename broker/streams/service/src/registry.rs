@@ -15,6 +15,7 @@ use crate::handle::StreamRef;
 use crate::ingress::RedirectLock;
 use crate::machine::{UsageDelta, View};
 use crate::options::Options;
+use crate::share::DeadRecordReports;
 use crate::types::AccountLimits;
 
 /// Shards per table. A change copies one shard, which holds about 100 entries with 100,000 streams.
@@ -34,6 +35,7 @@ pub(crate) struct Registry {
     write_lock: Mutex<()>,
     deferred_streams: Mutex<BTreeSet<StreamId>>,
     subscription_waiters: Arc<SubscriptionWaiters>,
+    dead_record_reports: DeadRecordReports,
     redirect_lock: Arc<RedirectLock>,
 }
 
@@ -58,6 +60,7 @@ impl Registry {
             write_lock: Mutex::new(()),
             deferred_streams: Mutex::default(),
             subscription_waiters: Arc::default(),
+            dead_record_reports: DeadRecordReports::default(),
             redirect_lock: Arc::default(),
         }
     }
@@ -143,6 +146,10 @@ impl Registry {
     /// Returns the push consumers that wait for a subscriber, by deliver subject.
     pub(crate) fn subscription_waiters(&self) -> &Arc<SubscriptionWaiters> {
         &self.subscription_waiters
+    }
+
+    pub(crate) fn dead_record_reports(&self) -> &DeadRecordReports {
+        &self.dead_record_reports
     }
 
     /// Returns the combined usage of all accounts, with the node's limits.

@@ -93,7 +93,7 @@ impl ConsumerConfig {
     /// Fails if the consumer belongs to a queue, mirror or source. Such consumers cannot be paused, reset or given priority
     /// groups.
     pub fn check_unmanaged(&self) -> Result<(), Error> {
-        let is_managed = self.metadata.contains_key(OWNED_KEY) || self.holder().is_some();
+        let is_managed = self.metadata.contains_key(OWNED_KEY) || self.holder().is_some() || self.is_share();
         require(
             !is_managed,
             10003,

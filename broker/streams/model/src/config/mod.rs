@@ -5,6 +5,7 @@ mod consumer;
 mod consumer_check;
 mod consumer_policy_check;
 mod import;
+mod share;
 mod stream;
 mod stream_check;
 mod stream_codec;
@@ -16,6 +17,7 @@ pub use consumer_check::{ConsumerLimits, check_consumer_update};
 pub use consumer_policy_check::check_group_name;
 pub use import::{HOLD_IS_RESERVED, IMPORTING_KEY};
 pub use mainstem_core::transform::SubjectTransform;
+pub use share::{share_consumer_name, share_group_of};
 pub use stream::{
     Compression, Discard, ExternalStream, PersistMode, Republish, Retention, SourceConsumer, Storage,
     StreamConfig, StreamConsumerLimits, StreamPlacement, StreamSource,

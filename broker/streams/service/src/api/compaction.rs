@@ -48,7 +48,7 @@ impl Streams {
             let bytes = view.stream(id).map_or(0, |state| state.bytes);
             let mut surplus = bytes.saturating_sub(keep_bytes);
             let spans = view
-                .records(id, 1, (LOOKUP_LIMIT, surplus))
+                .records(id, 1..=u64::MAX, (LOOKUP_LIMIT, surplus))
                 .map_err(from_storage)?
                 .into_iter()
                 .map_while(|span| {

@@ -225,7 +225,7 @@ pub(super) async fn await_reply<R>(reply: oneshot::Receiver<R>) -> Result<R, Err
 pub(crate) fn consumers_of(replica: &Replica, stream: StreamId) -> Vec<(Arc<str>, ConsumerId)> {
     let mut all: Vec<(Arc<str>, ConsumerId)> = replica.machine.with(|view| {
         let stream = view.stream(stream);
-        let consumers = stream.into_iter().flat_map(|stream| stream.consumers());
+        let consumers = stream.into_iter().flat_map(|stream| stream.visible_consumers());
         consumers
             .map(|consumer| (Arc::clone(&consumer.name), consumer.id))
             .collect()

@@ -421,7 +421,7 @@ impl<'a> Consumers<'a> {
     ) -> Option<(ConsumerId, Arc<ConsumerConfig>)> {
         replica.machine.with(|view| {
             let consumer = view.stream(stream)?.consumer_named(name)?;
-            Some((consumer.id, Arc::clone(&consumer.config)))
+            (!consumer.config.is_share()).then(|| (consumer.id, Arc::clone(&consumer.config)))
         })
     }
 
@@ -571,7 +571,7 @@ pub(super) fn check_consumers_within_limits(
         let consumers = view
             .stream(record.id)
             .into_iter()
-            .flat_map(|stream| stream.consumers());
+            .flat_map(|stream| stream.visible_consumers());
         let violating = consumers.filter(|consumer| {
             let config = &consumer.config;
             (threshold > 0 && config.inactive_threshold_ns > threshold)

@@ -15,6 +15,7 @@ pub(crate) mod jobs;
 pub(crate) mod outbox;
 mod retry;
 mod schedules;
+mod shares;
 pub(crate) mod streams;
 pub(crate) mod striped_lock;
 pub(crate) mod survey;

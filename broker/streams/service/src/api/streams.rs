@@ -464,7 +464,7 @@ impl Streams {
                     // Include writes that were acknowledged but not yet counted.
                     self.registry.record_usage(view);
                     let stream = view.stream(record.id);
-                    stream.map_or(0, |stream| stream.consumers().len())
+                    stream.map_or(0, |stream| stream.visible_consumer_count())
                 });
             }
         }
@@ -631,7 +631,7 @@ pub(crate) fn summarize_stream(view: &mut View, id: StreamId) -> Result<StreamSu
         last_ts_ns: stream.last_ns,
         num_subjects: stream.num_subjects,
         num_deleted: stream.num_deleted(),
-        consumers: stream.consumers().len(),
+        consumers: stream.visible_consumer_count(),
     })
 }
 

@@ -194,6 +194,13 @@ impl StreamLoader {
             {
                 return Ok(false);
             }
+            // Like committed offsets, the progress of share groups is restored only with the groups, in a cluster restore.
+            MoveStep::Consumer { row, .. }
+                if self.archived_config.is_some()
+                    && ConsumerRow::decode(row).is_ok_and(|row| row.config.is_share()) =>
+            {
+                return Ok(false);
+            }
             MoveStep::Consumer { row, .. } => *row = self.load_consumer(row, permissions)?.encode().into(),
             MoveStep::TransactionState { row } => {
                 let mut state = TransactionState::decode(row).map_err(|_| Error::BadRequest)?;

@@ -16,7 +16,7 @@ use super::selectors::has_skipped_messages;
 use super::spans::TracedDeliveries;
 use super::{ConsumerEngine, Timer, waiting};
 use crate::command::StreamId;
-use crate::config::{AckPolicy, ConsumerConfig, DeliverPolicy, ReplayPolicy};
+use crate::config::{AckPolicy, ConsumerConfig, DeliverPolicy, ReplayPolicy, share_group_of};
 use crate::events::{StreamEvents, Target};
 use crate::handle::{ConsumerRef, StreamRef};
 use crate::machine::{ConsumerState, MAX_LEAD_NS, SeqSet, StreamState, View};
@@ -65,8 +65,16 @@ impl ConsumerEngine {
         }
     }
 
-    /// Finds a consumer by name and activates it. `None` if it does not exist.
+    /// Finds a consumer by name and activates it. `None` if it does not exist, or belongs to a share group.
     pub(super) fn activate_by_name(&mut self, stream: StreamId, name: &str) -> Option<ConsumerKey> {
+        if share_group_of(name).is_some() {
+            return None;
+        }
+        self.activate_any_by_name(stream, name)
+    }
+
+    /// Like [`activate_by_name`](Self::activate_by_name), but also finds share consumers.
+    pub(super) fn activate_any_by_name(&mut self, stream: StreamId, name: &str) -> Option<ConsumerKey> {
         // The lookup allocates, because the map's tuple key owns the name.
         if let Some(key) = self.keys_by_name.get(&(stream, Box::from(name))) {
             return Some(*key);
@@ -214,6 +222,10 @@ pub(super) fn restore_consumer(
     let handle = ConsumerRef::new(stream, Arc::clone(&state.name));
     let mut consumer = consumer_from_state(key, handle, state, stream_state, now_ns);
     consumer.is_paused = state.config.pause_until_ns > wall_ns;
+    if consumer.share.is_some() {
+        consumer.restore_share(state, now_ns, wall_ns);
+        return Ok(Some(consumer));
+    }
     if consumer.owners.is_some() {
         consumer.priorities = Priorities::for_stream(events, stream_state);
     }
@@ -265,6 +277,7 @@ fn consumer_from_state(
         dead_letters: None,
         priorities: None,
         single_active: None,
+        share: state.config.is_share().then(Box::default),
         waiting: waiting::PullQueue::default(),
         pin: None,
         reset: None,

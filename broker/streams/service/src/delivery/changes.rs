@@ -142,9 +142,10 @@ impl ConsumerEngine {
             }
             let may_get = self.consumers.get(&key).is_some_and(|consumer| {
                 let is_behind = consumer.next_seq <= status.last_seq || consumer.pending.queued() > 0;
-                let has_demand = match &consumer.push {
-                    Some(push) => push.active,
-                    None => !consumer.waiting.is_empty(),
+                let has_demand = match (&consumer.push, &consumer.share) {
+                    (Some(push), _) => push.active,
+                    (None, Some(share)) => share.has_waiters(),
+                    (None, None) => !consumer.waiting.is_empty(),
                 };
                 has_demand && is_behind
             });
@@ -279,7 +280,7 @@ impl ConsumerEngine {
         let Some(consumer) = self
             .consumers
             .get(&key)
-            .filter(|_| reason == RemovalReason::Removed)
+            .filter(|consumer| reason == RemovalReason::Removed && consumer.share.is_none())
         else {
             return;
         };

@@ -15,6 +15,7 @@ use super::priorities::Priorities;
 use super::priority_groups::Pin;
 use super::push::Push;
 use super::reset::Reset;
+use super::share::ShareState;
 use super::single_active::SingleActive;
 use super::spans::TracedDeliveries;
 use super::waiting;
@@ -23,6 +24,7 @@ use crate::config::{AckPolicy, ConsumerConfig, PriorityPolicy, Retention};
 use crate::handle::ConsumerRef;
 use crate::machine::{Activity, MissHistory, SeqSet};
 use crate::matching::Filters;
+use crate::share::SettleError;
 use crate::types::{Ack, AckKind, ConsumerInfo};
 
 /// Maximum messages tracked per consumer after they reached the delivery limit.
@@ -62,6 +64,8 @@ pub(super) struct Consumer {
     pub(super) priorities: Option<Box<Priorities>>,
     /// Set if a queue has a single active consumer.
     pub(super) single_active: Option<Box<SingleActive>>,
+    /// Set if the consumer belongs to a share group.
+    pub(super) share: Option<Box<ShareState>>,
     pub(super) waiting: waiting::PullQueue,
     pub(super) push: Option<Push>,
     pub(super) pin: Option<Box<Pin>>,
@@ -117,6 +121,8 @@ pub(super) struct ProgressDelta {
     pub(super) confirmations: Vec<(u64, Bytes)>,
     /// Info requests to answer after the commit.
     pub(super) info_requests: Vec<InfoRequest>,
+    /// The verdicts of share consumers to confirm after the commit.
+    pub(super) settlements: Vec<oneshot::Sender<Result<(), SettleError>>>,
     /// Stream sequence to reserve up to; 0 for none.
     pub(super) reserve: u64,
     /// Whether the delivered position or the reservation changed.
@@ -150,6 +156,7 @@ impl ProgressDelta {
             || !self.abandoned.is_empty()
             || !self.confirmations.is_empty()
             || !self.info_requests.is_empty()
+            || !self.settlements.is_empty()
             || self.reserve > 0
     }
 
@@ -204,6 +211,7 @@ impl ProgressDelta {
         self.position_changed |= older.position_changed;
         older.confirmations.append(&mut self.confirmations);
         self.confirmations = older.confirmations;
+        self.settlements.append(&mut older.settlements);
     }
 
     /// Converts the recorded acknowledgements back into client acks, for forwarding to the next leader.
@@ -308,7 +316,10 @@ impl Consumer {
         if self.config.priority_policy != PriorityPolicy::PinnedClient {
             self.pin = None;
         }
-        if (before.ack_wait_ns, &before.backoff_ns) != (self.config.ack_wait_ns, &self.config.backoff_ns) {
+        let is_wait_changed =
+            (before.ack_wait_ns, &before.backoff_ns) != (self.config.ack_wait_ns, &self.config.backoff_ns);
+        // A lock keeps the duration that its holder was told.
+        if is_wait_changed && self.share.is_none() {
             let config = &self.config;
             self.pending.move_deadlines(|count, deadline_ns| {
                 let delivered_ns = deadline_ns.saturating_sub(ack_wait_ns(&before, count));

@@ -35,6 +35,7 @@ mod reap;
 mod reset;
 mod selectors;
 mod serve;
+mod share;
 mod single_active;
 mod slice;
 mod spans;

@@ -4,6 +4,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 use std::ops::RangeInclusive;
 
+use crate::share::LockHolder;
+
 /// Number of stale deadlines that are tolerated before the heap is rebuilt.
 const MAX_STALE_DEADLINES: usize = 1024;
 
@@ -14,6 +16,8 @@ pub(super) struct Unacked {
     pub(super) consumer_seq: u64,
     /// Deliveries so far.
     pub(super) count: u64,
+    /// The reader that has locked the message. Only share consumers have locks.
+    pub(super) holder: Option<LockHolder>,
     /// Monotonic time at which the ack wait ends.
     deadline_ns: u64,
     /// Whether it is due for redelivery.
@@ -106,11 +110,24 @@ impl PendingAcks {
         self.unacked.keys().copied()
     }
 
+    /// The locked messages, with their holders.
+    pub(super) fn locks(&self) -> impl Iterator<Item = (u64, LockHolder)> {
+        self.unacked
+            .iter()
+            .filter_map(|(&seq, unacked)| Some((seq, unacked.holder?)))
+    }
+
+    /// Locks or unlocks a pending message, and returns its previous holder.
+    pub(super) fn set_holder(&mut self, seq: u64, holder: Option<LockHolder>) -> Option<LockHolder> {
+        std::mem::replace(&mut self.unacked.get_mut(&seq)?.holder, holder)
+    }
+
     /// Records the `count`th delivery of a message.
     pub(super) fn record_delivery(&mut self, seq: u64, consumer_seq: u64, count: u64, deadline_ns: u64) {
         let unacked = self.unacked.entry(seq).or_insert(Unacked {
             consumer_seq,
             count: 0,
+            holder: None,
             deadline_ns,
             is_due: false,
             has_queue_entry: false,

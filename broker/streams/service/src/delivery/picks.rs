@@ -409,6 +409,8 @@ impl Consumer {
     /// for.
     pub(super) fn next_reservation(&self, needed: Option<u64>) -> Option<u64> {
         let up_to = match needed {
+            // A share consumer does not count the deliveries that a failover interrupts.
+            _ if self.share.is_some() => return None,
             // With a limit of one delivery, a failover loses messages that were reserved but not delivered, so reserve only what
             // is requested.
             _ if self.max_deliver() == Some(1) => needed? + self.demand().0.clamp(1, RESERVE_AHEAD / 32) - 1,

@@ -204,6 +204,10 @@ impl ConsumerEngine {
                 self.parts.events.on_ack_committed(&account, reply);
             }
             delta.info_requests.into_iter().for_each(InfoRequest::respond);
+            for reply in delta.settlements {
+                // The requester may have stopped waiting.
+                let _ = reply.send(Ok(()));
+            }
             if let Some(priorities) = self
                 .consumers
                 .get_mut(&key)
@@ -264,6 +268,8 @@ impl ConsumerEngine {
         if let Some(proposal) = self.proposal.take() {
             self.retry_progress(proposal.consumers);
         }
+        // The readers of share consumers get an error instead, and turn to the new leader themselves.
+        self.consumers.retain(|_, consumer| consumer.share.is_none());
         for consumer in self.consumers.values_mut() {
             let delta = std::mem::take(&mut consumer.delta);
             for ack in delta

@@ -26,6 +26,13 @@ impl ConsumerEngine {
 
     /// Like [`serve`](Self::serve), with log entries that were just read from disk.
     pub(super) fn serve_with(&mut self, key: ConsumerKey, read: &Entries) {
+        if self
+            .consumers
+            .get(&key)
+            .is_some_and(|consumer| consumer.share.is_some())
+        {
+            return self.serve_share(key);
+        }
         self.check_implicit_priorities(key);
         let is_clear = self.remove_dead_messages(key, read);
         self.send_dead_letters(key, read);

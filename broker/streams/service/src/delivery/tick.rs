@@ -133,7 +133,12 @@ impl ConsumerEngine {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };
-        for seq in consumer.pending.take_expired(self.now_ns) {
+        let expired = consumer.pending.take_expired(self.now_ns);
+        if consumer.share.is_some() {
+            expired.into_iter().for_each(|seq| consumer.requeue_share(seq));
+            return self.on_share_changed(key);
+        }
+        for seq in expired {
             self.requeue(key, seq);
         }
     }
@@ -320,9 +325,13 @@ impl ConsumerEngine {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return true;
         };
-        let is_used = match &consumer.push {
-            Some(push) => push.active,
-            None => {
+        let is_used = match (&consumer.push, &mut consumer.share) {
+            (Some(push), _) => push.active,
+            (None, Some(share)) => {
+                share.drop_closed_waiters();
+                share.has_waiters()
+            }
+            (None, None) => {
                 consumer.waiting.drop_unsubscribed(&*self.parts.events);
                 !consumer.waiting.is_empty()
             }

@@ -1,5 +1,7 @@
 //! Reads whole records as stored, for clients that track their own offsets and fetch in bulk.
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 use mainstem_record::Origin;
 use tokio::sync::watch;
@@ -72,7 +74,6 @@ impl<'a> Reads<'a> {
     ///
     /// # Errors
     /// [`Error::StreamNotFound`], or [`Error::NotAvailable`] if this node has no complete replica.
-    #[crate::boxed]
     pub async fn fetch(
         self,
         account: &'a str,
@@ -80,9 +81,21 @@ impl<'a> Reads<'a> {
         from: u64,
         bytes: u64,
     ) -> Result<Vec<FetchedRecord>, Error> {
+        self.fetch_range(account, stream, from..=u64::MAX, bytes).await
+    }
+
+    /// Like [`fetch`](Self::fetch), but returns only records that have messages in `seqs`.
+    #[crate::boxed]
+    pub async fn fetch_range(
+        self,
+        account: &'a str,
+        stream: &str,
+        seqs: RangeInclusive<u64>,
+        bytes: u64,
+    ) -> Result<Vec<FetchedRecord>, Error> {
         let (record, replica) = self.streams.locate_complete(account, stream)?;
         for _ in 0..LOOKUP_ATTEMPTS {
-            let spans = find_spans(&replica, record.id, from, bytes).await?;
+            let spans = find_spans(&replica, record.id, seqs.clone(), bytes).await?;
             if spans.is_empty() {
                 return Ok(Vec::new());
             }
@@ -108,7 +121,14 @@ impl<'a> Reads<'a> {
             return;
         }
         // The actual fetch reports any error.
-        let Ok(spans) = find_spans(&replica, record.id, from, bytes.min(MAX_READ_AHEAD_BYTES)).await else {
+        let Ok(spans) = find_spans(
+            &replica,
+            record.id,
+            from..=u64::MAX,
+            bytes.min(MAX_READ_AHEAD_BYTES),
+        )
+        .await
+        else {
             return;
         };
         let mut indexes: Vec<u64> = spans.iter().map(|span| span.position.index).collect();
@@ -199,15 +219,15 @@ impl GrowthWatch {
     }
 }
 
-/// Looks up the records from the sequence `from` on, until they total `bytes`.
+/// Looks up the records that have messages in `seqs`, until they total `bytes`.
 async fn find_spans(
     replica: &Replica,
     stream: StreamId,
-    from: u64,
+    seqs: RangeInclusive<u64>,
     bytes: u64,
 ) -> Result<Vec<RecordSpan>, Error> {
     let query = |view: &mut View| {
-        view.records(stream, from, (MAX_RECORDS, bytes.max(1)))
+        view.records(stream, seqs.clone(), (MAX_RECORDS, bytes.max(1)))
             .map_err(from_storage)
     };
     replica.lookup(query).await

@@ -1,6 +1,6 @@
 //! Looks up whole log records, each of which holds one message or a batch.
 
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, RangeInclusive};
 
 use mainstem_storage::StorageError;
 
@@ -22,25 +22,49 @@ pub struct RecordSpan {
     pub deleted: Vec<u64>,
 }
 
+impl RecordSpan {
+    /// The accounted size of the whole record.
+    pub fn bytes(&self) -> u64 {
+        u64::from(self.position.size) * (self.last_seq - self.first_seq + 1)
+    }
+}
+
 impl View {
-    /// Returns records starting with the one that contains or follows `from`. Stops after `max_records`, or after the record
-    /// that reaches `bytes`.
+    /// Returns the records that have live messages in `seqs`. Stops after `max_records`, or after the record that reaches
+    /// `bytes`.
     pub fn records(
         &mut self,
         id: StreamId,
-        from: u64,
+        seqs: RangeInclusive<u64>,
         (max_records, bytes): (usize, u64),
     ) -> Result<Vec<RecordSpan>, StorageError> {
         let mut found = Vec::new();
         let mut found_bytes = 0;
-        let mut seq = from;
+        if bytes > 0 {
+            self.visit_records(id, seqs, |record| {
+                found_bytes += record.bytes();
+                found.push(record);
+                found.len() < max_records && found_bytes < bytes
+            })?;
+        }
+        Ok(found)
+    }
+
+    /// Visits the records that have live messages in `seqs`, until `visit` returns false.
+    pub fn visit_records(
+        &mut self,
+        id: StreamId,
+        seqs: RangeInclusive<u64>,
+        mut visit: impl FnMut(RecordSpan) -> bool,
+    ) -> Result<(), StorageError> {
         let Some((stream, cx)) = self.stream_and_context(id) else {
-            return Ok(found);
+            return Ok(());
         };
-        while found.len() < max_records && found_bytes < bytes {
-            let Some(live) = stream.next_live(&cx.rows, seq)? else {
-                break;
-            };
+        let mut seq = *seqs.start();
+        while seq <= *seqs.end()
+            && let Some(live) = stream.next_live(&cx.rows, seq)?
+            && live <= *seqs.end()
+        {
             let run = stream.runs.run_from(&cx.rows, id, live)?;
             let run = run.filter(|run| run.first_seq <= live);
             let run = run.ok_or_else(|| cx.missing_from_index(id, live))?;
@@ -58,16 +82,18 @@ impl View {
                     ControlFlow::Continue(())
                 })?;
             }
-            found.push(RecordSpan {
+            let record = RecordSpan {
                 position: Position::in_run(&run, live),
                 first_seq,
                 last_seq,
                 is_batch: run.is_batch,
                 deleted,
-            });
-            found_bytes += u64::from(run.size) * (last_seq - first_seq + 1);
+            };
+            if !visit(record) {
+                break;
+            }
             seq = last_seq + 1;
         }
-        Ok(found)
+        Ok(())
     }
 }

@@ -51,6 +51,8 @@ pub struct StreamState {
     consumer_names: HashMap<Arc<str>, ConsumerId>,
     /// Number of internal consumers (holds) that keep messages in the stream until a mirror or source has copied them.
     pub hold_count: usize,
+    /// The number of consumers that belong to share groups.
+    share_count: usize,
     /// Index of the consumers' filters.
     pub(super) interest: Interest,
     /// The subject of all messages, if they are known to share one.
@@ -121,6 +123,7 @@ impl StreamState {
             consumers: BTreeMap::new(),
             consumer_names: HashMap::default(),
             hold_count: 0,
+            share_count: 0,
             interest: Interest::default(),
             sole_subject: state.sole_subject,
             last_msg_id: state.last_msg_id,
@@ -295,6 +298,15 @@ impl StreamState {
         self.consumers.get(&id).map(Box::as_ref)
     }
 
+    /// The consumers that clients can see: all but those of share groups.
+    pub fn visible_consumers(&self) -> impl Iterator<Item = &ConsumerState> {
+        self.consumers().filter(|consumer| !consumer.config.is_share())
+    }
+
+    pub fn visible_consumer_count(&self) -> usize {
+        self.consumers.len() - self.share_count
+    }
+
     #[inline]
     pub fn consumer_named(&self, name: &str) -> Option<&ConsumerState> {
         self.consumer(*self.consumer_names.get(name)?)
@@ -304,6 +316,7 @@ impl StreamState {
         self.consumer_names
             .insert(Arc::clone(&consumer.name), consumer.id);
         self.interest.add(consumer.id, &consumer.filters);
+        self.share_count += usize::from(consumer.config.is_share());
         self.hold_count += usize::from(consumer.config.holder().is_some());
         self.consumers.insert(consumer.id, Box::new(consumer));
     }
@@ -311,6 +324,7 @@ impl StreamState {
     pub(super) fn remove_consumer(&mut self, id: ConsumerId) -> Option<ConsumerState> {
         let consumer = self.consumers.remove(&id)?;
         self.consumer_names.remove(&consumer.name);
+        self.share_count -= usize::from(consumer.config.is_share());
         self.hold_count -= usize::from(consumer.config.holder().is_some());
         self.interest.remove(id, &consumer.filters);
         Some(*consumer)

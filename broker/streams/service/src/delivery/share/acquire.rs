@@ -1,0 +1,220 @@
+//! Locks messages for the waiting readers of a share consumer: redeliveries first, in stream order, and then new messages.
+
+use mainstem_storage::StorageError;
+
+use crate::command;
+use crate::delivery::ConsumerEngine;
+use crate::delivery::consumer::Consumer;
+use crate::delivery::input::ConsumerKey;
+use crate::error::Error;
+use crate::machine::View;
+use crate::share::{AcquiredRange, Demand, LockHolder, Share, Waiter};
+
+/// The new messages selected for a reader.
+#[derive(Default)]
+struct NewMessages {
+    seqs: Vec<u64>,
+    /// The size of the batches that contain them.
+    bytes: u64,
+}
+
+/// The locks that a reader gets from one consumer.
+struct Grant {
+    holder: LockHolder,
+    deadline_ns: u64,
+    ranges: Vec<AcquiredRange>,
+}
+
+impl ConsumerEngine {
+    pub(crate) fn acquire(&mut self, share: &Share, waiter: Waiter) {
+        let stream = share.stream().id();
+        let Some(key) = self.activate_any_by_name(stream, share.0.name()) else {
+            let error = if self.is_moving(stream) {
+                Error::Moving
+            } else {
+                Error::ConsumerNotFound
+            };
+            return waiter.refuse(error);
+        };
+        if let Some(consumer) = self.consumers.get_mut(&key)
+            && let Some(state) = &mut consumer.share
+        {
+            consumer.last_used_ns = self.now_ns;
+            // Looking for closed waiters only when the queue would grow takes constant time per request.
+            if state.waiters.len() == state.waiters.capacity() {
+                state.drop_closed_waiters();
+                state.waiters.reserve(state.waiters.len());
+            }
+            state.waiters.push_back(waiter);
+            self.make_ready(key);
+        }
+    }
+
+    /// Serves the reader that has waited longest.
+    pub(in crate::delivery) fn serve_share(&mut self, key: ConsumerKey) {
+        while let Some(waiter) = self.next_waiter(key) {
+            let mut demand = waiter.demand();
+            if demand.is_closed {
+                continue;
+            }
+            let ranges = self.lock_messages(key, &mut demand);
+            if !ranges.is_empty() {
+                waiter.grant(&mut demand, ranges);
+            }
+            let is_served = demand.messages > 0;
+            drop(demand);
+            if is_served {
+                waiter.dismiss();
+                self.on_share_changed(key);
+            } else if let Some(state) = self
+                .consumers
+                .get_mut(&key)
+                .and_then(|active| active.share.as_mut())
+            {
+                state.waiters.push_front(waiter);
+            }
+            break;
+        }
+        self.arm_timer(key);
+    }
+
+    fn next_waiter(&mut self, key: ConsumerKey) -> Option<Waiter> {
+        if self.is_leaving(key.0) {
+            return None;
+        }
+        let consumer = self.consumers.get_mut(&key)?;
+        if consumer.reset.is_some() || consumer.pace.not_before_ns > self.now_ns {
+            return None;
+        }
+        consumer.share.as_mut()?.waiters.pop_front()
+    }
+
+    fn lock_messages(&mut self, key: ConsumerKey, demand: &mut Demand) -> Vec<AcquiredRange> {
+        let Some(consumer) = self.consumers.get_mut(&key) else {
+            return Vec::new();
+        };
+        let mut grant = Grant {
+            holder: demand.holder,
+            deadline_ns: self.now_ns + consumer.ack_wait_ns(1),
+            ranges: Vec::new(),
+        };
+        consumer.lock_redeliveries(demand, &mut grant);
+        if !demand.is_closed
+            && let Some(new) = self.cached_lookup(key, |view, consumer, _| select_new(view, consumer, demand))
+            && let Some(consumer) = self.consumers.get_mut(&key)
+        {
+            consumer.misses = None;
+            demand.messages += new.seqs.len() as u64;
+            demand.bytes += new.bytes;
+            for seq in new.seqs {
+                consumer.lock_new(seq, &mut grant);
+            }
+        }
+        grant.ranges
+    }
+}
+
+impl Consumer {
+    fn lock_redeliveries(&mut self, demand: &mut Demand, grant: &mut Grant) {
+        let requested = demand.limits.max_messages;
+        let mut limit = requested;
+        while demand.messages < limit
+            && let Some((seq, unacked)) = self.pending.next_queued()
+        {
+            if let Some(portion) =
+                suspect_portion(unacked.count, self.max_deliver().unwrap_or(u64::MAX), requested)
+            {
+                limit = limit.min(portion);
+                demand.is_closed = true;
+            }
+            if demand.messages >= limit {
+                self.pending.put_back(seq);
+                break;
+            }
+            self.lock(seq, unacked.count + 1, grant);
+            demand.messages += 1;
+        }
+    }
+
+    fn lock_new(&mut self, seq: u64, grant: &mut Grant) {
+        self.lock(seq, 1, grant);
+        self.advance_past(seq);
+        let pending = command::Pending {
+            stream_seq: seq,
+            consumer_seq: self.delivered.consumer,
+            delivered_ns: 0,
+            delivery_count: 0,
+        };
+        self.delta.pending.insert(seq, pending);
+    }
+
+    fn lock(&mut self, seq: u64, deliveries: u64, grant: &mut Grant) {
+        self.delivered.consumer += 1;
+        self.pending
+            .record_delivery(seq, self.delivered.consumer, deliveries, grant.deadline_ns);
+        self.pending.set_holder(seq, Some(grant.holder));
+        match grant.ranges.last_mut() {
+            Some(last) if last.last_seq + 1 == seq && last.deliveries == deliveries => last.last_seq = seq,
+            _ => grant.ranges.push(AcquiredRange {
+                first_seq: seq,
+                last_seq: seq,
+                deliveries,
+            }),
+        }
+    }
+}
+
+/// How many messages a response may have if one of them has failed `failures` times; `None` if that one is not suspected of
+/// being poison. From half of its deliveries on, each failure halves the portion. The last time it comes alone, so that it takes
+/// no other message with it.
+fn suspect_portion(failures: u64, max_deliveries: u64, requested: u64) -> Option<u64> {
+    if failures > 0 && failures + 1 >= max_deliveries {
+        return Some(1);
+    }
+    let halvings = failures.checked_sub(max_deliveries.div_ceil(2).max(2))? + 1;
+    Some((requested >> halvings.min(63)).max(1))
+}
+
+/// Selects committed messages that were never delivered. Rounding up to a whole batch can at most double the lock limit.
+fn select_new(view: &mut View, consumer: &Consumer, demand: &Demand) -> Result<NewMessages, StorageError> {
+    let limits = demand.limits;
+    let wanted = limits.max_messages.saturating_sub(demand.messages) as usize;
+    let wanted = wanted.min(consumer.ack_capacity());
+    let mut new = NewMessages::default();
+    if wanted == 0 {
+        return Ok(new);
+    }
+    let max_messages = if limits.takes_whole_batches {
+        consumer.ack_capacity() + consumer.config.max_ack_pending as usize
+    } else {
+        wanted
+    };
+    let stream = consumer.key.0;
+    let seqs = consumer.next_seq..=view.stable_seq(stream);
+    view.visit_records(stream, seqs, |record| {
+        let is_first = demand.messages == 0 && new.seqs.is_empty();
+        if !is_first && demand.bytes + new.bytes + record.bytes() > limits.max_bytes {
+            return false;
+        }
+        new.bytes += record.bytes();
+        let live =
+            (record.position.seq..=record.last_seq).filter(|seq| record.deleted.binary_search(seq).is_err());
+        new.seqs.extend(live.take(max_messages - new.seqs.len()));
+        new.seqs.len() < wanted
+    })?;
+    Ok(new)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::suspect_portion;
+
+    #[test]
+    fn a_failing_message_comes_in_smaller_portions_and_finally_alone() {
+        let portions = |max| Vec::from_iter((0..max).map(|failures| suspect_portion(failures, max, 100)));
+        assert_eq!(portions(2), [None, Some(1)]);
+        assert_eq!(portions(5), [None, None, None, Some(50), Some(1)]);
+        assert_eq!(portions(8)[3..], [None, Some(50), Some(25), Some(12), Some(1)]);
+        assert_eq!(suspect_portion(900, 1000, 100), Some(1));
+    }
+}

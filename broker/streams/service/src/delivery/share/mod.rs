@@ -1,0 +1,198 @@
+//! The engine's part of [share consumers](crate::share).
+//!
+//! An unfinished message that has been acquired is pending, in one of four states: locked until its deadline, delayed until its
+//! deadline, queued for redelivery, or dead. Its replicated entry holds the number of deliveries that have *ended*, and the time
+//! at which it is available again. A new leader therefore offers locked messages again at once, and does not count that delivery.
+
+mod acquire;
+mod settle;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound;
+use std::sync::Arc;
+
+use super::ConsumerEngine;
+use super::consumer::Consumer;
+use super::input::ConsumerKey;
+use crate::command;
+use crate::dead_letters::DeadLetterCause;
+use crate::machine::ConsumerState;
+use crate::share::{DeadRecord, DeadRecords, Share, ShareStatus, Waiter};
+
+/// Marks a rejected message in its replicated delivery count.
+const REJECTED_FLAG: u32 = 1 << 31;
+
+/// Maximum dead messages that are handed out at once.
+const MAX_DEAD_RECORDS: usize = 256;
+
+#[derive(Default)]
+pub(super) struct ShareState {
+    waiters: VecDeque<Waiter>,
+    /// The pending messages that wait to be archived. It can still list messages that were removed from the stream.
+    dead: BTreeMap<u64, DeadLetterCause>,
+    /// Whether a task has been told of the dead messages, and has not seen the last of them yet.
+    is_dead_reported: bool,
+}
+
+impl ShareState {
+    pub(super) fn has_waiters(&self) -> bool {
+        !self.waiters.is_empty()
+    }
+
+    pub(super) fn drop_closed_waiters(&mut self) {
+        self.waiters.retain(|waiter| !waiter.demand().is_closed);
+    }
+}
+
+impl Consumer {
+    /// Restores the pending messages. Those without a delay are due at once, and are then queued or found dead.
+    pub(super) fn restore_share(&mut self, state: &ConsumerState, now_ns: u64, wall_ns: u64) {
+        self.pending.keep_order();
+        let max_delay_ns = self.config.redelivery_delay_ns();
+        for stored in state.pending.values() {
+            let seq = stored.stream_seq;
+            let count = u64::from(stored.delivery_count & !REJECTED_FLAG);
+            let delay_ns = stored.delivered_ns.saturating_sub(wall_ns).min(max_delay_ns);
+            self.pending
+                .record_delivery(seq, stored.consumer_seq, count, now_ns + delay_ns);
+            if stored.delivery_count & REJECTED_FLAG != 0 {
+                self.mark_dead(seq, DeadLetterCause::Rejected);
+            }
+        }
+    }
+
+    /// Ends a message's lock or delay. It is queued for redelivery, or is dead if it has reached the delivery limit.
+    pub(super) fn requeue_share(&mut self, seq: u64) {
+        if self.pending.set_holder(seq, None).is_some() {
+            self.store_pending(seq, 0, 0);
+        }
+        if self.is_exhausted(seq) {
+            self.mark_dead(seq, DeadLetterCause::DeliveryLimit);
+        } else {
+            self.pending.queue(seq);
+        }
+    }
+
+    fn is_exhausted(&self, seq: u64) -> bool {
+        let count = self.pending.get(seq).map_or(0, |unacked| unacked.count);
+        self.max_deliver().is_some_and(|max| count >= max)
+    }
+
+    fn mark_dead(&mut self, seq: u64, cause: DeadLetterCause) {
+        if let Some(share) = &mut self.share {
+            share.dead.insert(seq, cause);
+            self.pending.set_deadline(seq, u64::MAX);
+        }
+    }
+
+    /// Replicates that a message's deliveries so far have ended, and that it is available from the wall time `available_ns`.
+    fn store_pending(&mut self, seq: u64, available_ns: u64, flags: u32) {
+        if let Some(unacked) = self.pending.get(seq) {
+            let pending = command::Pending {
+                stream_seq: seq,
+                consumer_seq: unacked.consumer_seq,
+                delivered_ns: available_ns,
+                delivery_count: unacked.count as u32 | flags,
+            };
+            self.delta.pending.insert(seq, pending);
+        }
+    }
+
+    fn finish_share(&mut self, seq: u64) {
+        if self.pending.remove(seq).is_some() {
+            self.mark_acked(seq);
+        }
+    }
+}
+
+impl ConsumerEngine {
+    /// The key of a share consumer, if it is active. Only an active one has locks or dead messages.
+    fn active_share(&self, share: &Share) -> Option<ConsumerKey> {
+        let name = (share.stream().id(), Box::from(&**share.0.name()));
+        self.keys_by_name.get(&name).copied()
+    }
+
+    /// Schedules the replication, deliveries and timers that a change of a share consumer's messages calls for.
+    pub(super) fn on_share_changed(&mut self, key: ConsumerKey) {
+        let Some(consumer) = self.consumers.get_mut(&key) else {
+            return;
+        };
+        consumer.update_ack_floor();
+        if !consumer.delta.is_empty() {
+            self.dirty.insert(key);
+        }
+        if let Some(share) = &mut consumer.share
+            && !share.dead.is_empty()
+            && !std::mem::replace(&mut share.is_dead_reported, true)
+        {
+            let reports = self.parts.registry.dead_record_reports();
+            reports.add(Share(consumer.handle.clone()));
+        }
+        self.make_ready(key);
+    }
+
+    pub(crate) fn dead_records(&mut self, share: &Share, after_seq: u64) -> Option<DeadRecords> {
+        let key = self.active_share(share)?;
+        let consumer = self.consumers.get_mut(&key)?;
+        let state = consumer.share.as_mut()?;
+        let before = state.dead.len();
+        state.dead.retain(|seq, _| consumer.pending.get(*seq).is_some());
+        if let count @ 1.. = before - state.dead.len() {
+            tracing::warn!(
+                account = &**share.stream().account(),
+                stream = &**share.stream().name(),
+                group = share.group(),
+                count,
+                "rejected or exhausted records were deleted from the topic before they were dead-lettered"
+            );
+        }
+        let Some((&last_seq, _)) = state.dead.last_key_value() else {
+            state.is_dead_reported = false;
+            return None;
+        };
+        let after_seq = if after_seq < last_seq { after_seq } else { 0 };
+        let dead = state.dead.range((Bound::Excluded(after_seq), Bound::Unbounded));
+        let records = dead.take(MAX_DEAD_RECORDS).map(|(&seq, &cause)| DeadRecord {
+            seq,
+            cause,
+            deliveries: consumer.pending.get(seq).map_or(0, |unacked| unacked.count),
+        });
+        Some(DeadRecords {
+            config: Arc::clone(&consumer.config),
+            records: records.collect(),
+        })
+    }
+
+    pub(crate) fn archive(&mut self, share: &Share, seqs: &[u64]) {
+        let Some(key) = self.active_share(share) else {
+            return;
+        };
+        if let Some(consumer) = self.consumers.get_mut(&key) {
+            for &seq in seqs {
+                // After a reset or a change of leader, the message may be alive again.
+                if consumer
+                    .share
+                    .as_mut()
+                    .and_then(|share| share.dead.remove(&seq))
+                    .is_some()
+                {
+                    consumer.finish_share(seq);
+                }
+            }
+        }
+        self.on_share_changed(key);
+    }
+
+    /// The counts of a share consumer's pending messages.
+    pub(crate) fn share_counts(&self, key: ConsumerKey) -> ShareStatus {
+        let Some(consumer) = self.consumers.get(&key) else {
+            return ShareStatus::default();
+        };
+        ShareStatus {
+            locked: consumer.pending.locks().count() as u64,
+            redelivered: consumer.pending.redelivered_count() as u64,
+            dead: consumer.share.as_ref().map_or(0, |share| share.dead.len()) as u64,
+            ..ShareStatus::default()
+        }
+    }
+}
