@@ -119,6 +119,7 @@ limits! {
     BatchMemory = "atomic_batch_memory",
     KafkaGroupMemory = "kafka_group_memory",
     KafkaFetchSessions = "kafka_fetch_sessions",
+    KafkaShareSessions = "kafka_share_sessions",
     KafkaTransactionalIds = "kafka_transactional_ids",
 }
 

@@ -153,6 +153,16 @@ pub mod topics {
         type Response = TraceCommitResponse;
     }
 
+    impl crate::Call for GroupSettingsRequest {
+        const NUMBER: u8 = 150;
+        type Response = GroupSettingsResponse;
+    }
+
+    impl crate::Call for ShareCommandsRequest {
+        const NUMBER: u8 = 151;
+        type Response = ShareCommandsResponse;
+    }
+
     impl crate::Call for PositionRequest {
         const NUMBER: u8 = 144;
         type Response = PositionResponse;

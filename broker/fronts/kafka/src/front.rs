@@ -24,6 +24,7 @@ use crate::admin::brokers::Brokers;
 use crate::config::KafkaConfig;
 use crate::consume::fetch_session::FetchSessions;
 use crate::listener::Listener;
+use crate::share::session::ShareSessions;
 
 /// Shared state of the Kafka frontend.
 #[derive(SendSync)]
@@ -36,6 +37,7 @@ pub struct Front {
     pub connections: Arc<Registry>,
     pub(crate) brokers: Arc<Brokers>,
     pub(crate) fetch_sessions: Arc<FetchSessions>,
+    pub(crate) share_sessions: Arc<ShareSessions>,
     /// The node's zone, advertised as the broker's rack.
     pub(crate) rack: Option<String>,
     topics: ArcSwapOption<Topics>,
@@ -71,6 +73,7 @@ impl Front {
             connections: Arc::default(),
             brokers: Arc::default(),
             fetch_sessions: Arc::default(),
+            share_sessions: Arc::default(),
             rack,
             topics: ArcSwapOption::empty(),
             tasks: Mutex::default(),

@@ -13,6 +13,7 @@ mod listener;
 mod publish;
 mod serve;
 mod session;
+mod share;
 #[cfg(test)]
 mod tests;
 

@@ -103,6 +103,7 @@ const ALTER: Permission = Permission::Administration("$JS.API.STREAM.UPDATE.topi
 const DELETE: Permission = Permission::Administration("$JS.API.STREAM.DELETE.topic/");
 const DELETE_RECORDS: Permission = Permission::Administration("$JS.API.STREAM.PURGE.topic/");
 const USE_GROUP: Permission = Permission::Names(Side::Group);
+const ALTER_GROUP: Permission = Permission::Administration("$JS.API.STREAM.UPDATE.group/");
 const DELETE_GROUP: Permission = Permission::Administration("$JS.API.STREAM.PURGE.group/");
 const USE_TRANSACTIONAL_ID: Permission = Permission::Names(Side::TransactionalId);
 
@@ -171,12 +172,14 @@ impl Acl {
             (Resource::Topic, Write) => &[WRITE],
             (Resource::Topic, Alter | AlterConfigs) => &[ALTER],
             (Resource::Topic, Delete) => &[DELETE, DELETE_RECORDS],
-            (Resource::Group, All) => &[USE_GROUP, DELETE_GROUP],
+            (Resource::Group, All) => &[USE_GROUP, ALTER_GROUP, DELETE_GROUP],
             (Resource::Group, Read) => &[USE_GROUP],
+            (Resource::Group, AlterConfigs) => &[ALTER_GROUP],
             (Resource::Group, Delete) => &[DELETE_GROUP],
             (Resource::TransactionalId, All | Write) => &[USE_TRANSACTIONAL_ID],
             (Resource::Topic, Create | Describe | DescribeConfigs)
-            | (Resource::Group | Resource::TransactionalId, Describe) => &[],
+            | (Resource::Group, Describe | DescribeConfigs)
+            | (Resource::TransactionalId, Describe) => &[],
             (Resource::Cluster, Describe | DescribeConfigs | IdempotentWrite) if self.is_deny => {
                 return refuse("every user has this permission");
             }

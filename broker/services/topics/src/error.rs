@@ -23,6 +23,17 @@ pub fn describe((code, reason): Refused) -> String {
     }
 }
 
+/// A refusal that needs no message.
+pub fn plain(error: ErrorCode) -> Refused {
+    (error, String::new())
+}
+
+/// Splits an outcome into the error fields of a response.
+pub fn error_fields(outcome: Result<(), Refused>) -> (ErrorCode, Option<String>) {
+    let (error, reason) = outcome.err().unwrap_or_default();
+    (error, (!reason.is_empty()).then_some(reason))
+}
+
 pub(crate) fn refused(error: Error) -> Refused {
     (kafka_code(&error), error.to_string())
 }

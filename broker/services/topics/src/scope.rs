@@ -71,9 +71,7 @@ impl Scope<'_> {
 
     /// Looks up a topic by ID, if the client may see it.
     pub fn topic_by_id(&self, id: &TopicId) -> Option<Topic> {
-        let stream = self.store.streams.by_id(topic::first_stream_id(id))?;
-        self.topic(&topic::topic_of(stream.name())?)
-            .filter(|topic| topic.id == *id && self.may_see(topic))
+        Topic::find_by_id(&self.store.streams, self.account(), id).filter(|topic| self.may_see(topic))
     }
 
     /// All topics that the client may see, from this node's metadata. It may miss one that another node has just created.

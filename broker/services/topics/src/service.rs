@@ -6,14 +6,17 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use mainstem_core::auth::Principal;
+use mainstem_core::retry::LogThrottle;
 use mainstem_schema_registry::Registry;
 use mainstem_streams::config::StreamConfig;
 use mainstem_streams::{Published, Streams};
 use send_sync::SendSync;
+use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use wire_kafka::messages::DescribedConfig;
 
 use crate::commands::StripedLock;
+use crate::groups::share;
 use crate::records::{backlog, compaction, reader, retention, spans, tickets::Tickets};
 use crate::routes::{TopicRoutes, forwarder, position};
 use crate::scope::Scope;
@@ -21,6 +24,8 @@ use crate::{groups, settings, transactions};
 
 const TRANSACTION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
+/// Maximum partitions whose dead letters are in memory at once.
+const MAX_DEAD_LETTER_ATTEMPTS: usize = 64;
 /// Assumed upper bound on how far another node's clock is ahead.
 const CLOCK_SKEW_MS: i64 = 60_000;
 
@@ -61,6 +66,14 @@ pub struct Counts {
     pub evicted_ids: AtomicU64,
     /// Records that compaction removed.
     pub compacted: AtomicU64,
+    /// Records that share groups received again.
+    pub share_redeliveries: AtomicU64,
+    /// Records that share groups archived because they were rejected, or had reached the delivery limit.
+    pub share_rejected: AtomicU64,
+    pub share_exhausted: AtomicU64,
+    /// The same records, by whether they went to a dead-letter topic.
+    pub share_dead_letters: AtomicU64,
+    pub share_dropped: AtomicU64,
 }
 
 pub fn count(counter: &AtomicU64, amount: u64) {
@@ -92,6 +105,8 @@ pub struct Topics {
     pub(crate) tickets: Tickets,
     pub(crate) traced_fetches: parking_lot::Mutex<spans::TracedFetches>,
     pub(crate) config_locks: StripedLock,
+    pub(crate) dead_letter_attempts: Semaphore,
+    pub(crate) share_refusal_log: parking_lot::Mutex<LogThrottle>,
     /// Batches stored after this time were validated when they were produced.
     pub(crate) validated_since_ms: OnceLock<i64>,
 }
@@ -115,6 +130,8 @@ impl Topics {
             tickets: Tickets::default(),
             traced_fetches: parking_lot::Mutex::default(),
             config_locks: StripedLock::default(),
+            dead_letter_attempts: Semaphore::new(MAX_DEAD_LETTER_ATTEMPTS),
+            share_refusal_log: parking_lot::Mutex::default(),
             validated_since_ms: OnceLock::new(),
         })
     }
@@ -168,6 +185,11 @@ impl Topics {
         self.streams
             .cluster()
             .serve_call(self, crate::groups::spans::serve);
+        self.streams.cluster().serve_call(self, share::commands::serve);
+        self.streams
+            .cluster()
+            .serve_call(self, share::configuration::serve);
+        tasks.spawn(share::dead_letters::supervise(Arc::clone(self)));
         tasks.spawn(forwarder::supervise(Arc::clone(self)));
         tasks
     }

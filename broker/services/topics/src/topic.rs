@@ -102,6 +102,11 @@ impl Topic {
         })
     }
 
+    pub(crate) fn find_by_id(streams: &Streams, account: &str, id: &TopicId) -> Option<Self> {
+        let first = streams.by_id(first_stream_id(id))?;
+        Self::find(streams, account, &topic_of(first.name())?).filter(|topic| topic.id == *id)
+    }
+
     /// The stream of a partition; `None` if it is out of range or not created yet.
     pub(crate) fn partition(&self, streams: &Streams, account: &str, partition: i32) -> Option<StreamRef> {
         let partition = u32::try_from(partition)

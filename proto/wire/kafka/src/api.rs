@@ -86,7 +86,7 @@ apis! {
     DELETE_ACLS: 31 "DeleteAcls" 1..=3 flexible 2;
     DESCRIBE_CONFIGS: 32 "DescribeConfigs" 1..=4 flexible 4;
     ALTER_CONFIGS: 33 "AlterConfigs" 0..=2 flexible 2;
-    DESCRIBE_LOG_DIRS: 35 "DescribeLogDirs" 1..=3 flexible 2;
+    DESCRIBE_LOG_DIRS: 35 "DescribeLogDirs" 1..=4 flexible 2;
     SASL_AUTHENTICATE: 36 "SaslAuthenticate" 0..=2 flexible 2;
     CREATE_PARTITIONS: 37 "CreatePartitions" 0..=3 flexible 2;
     DELETE_GROUPS: 42 "DeleteGroups" 0..=2 flexible 2;
@@ -99,11 +99,20 @@ apis! {
     ALTER_CLIENT_QUOTAS: 49 "AlterClientQuotas" 0..=1 flexible 1;
     DESCRIBE_USER_SCRAM_CREDENTIALS: 50 "DescribeUserScramCredentials" 0..=0 flexible 0;
     ALTER_USER_SCRAM_CREDENTIALS: 51 "AlterUserScramCredentials" 0..=0 flexible 0;
+    DESCRIBE_QUORUM: 55 "DescribeQuorum" 0..=1 flexible 0;
     DESCRIBE_CLUSTER: 60 "DescribeCluster" 0..=0 flexible 0;
     DESCRIBE_PRODUCERS: 61 "DescribeProducers" 0..=0 flexible 0;
     DESCRIBE_TRANSACTIONS: 65 "DescribeTransactions" 0..=0 flexible 0;
     LIST_TRANSACTIONS: 66 "ListTransactions" 0..=1 flexible 0;
     CONSUMER_GROUP_HEARTBEAT: 68 "ConsumerGroupHeartbeat" 0..=1 flexible 0;
     CONSUMER_GROUP_DESCRIBE: 69 "ConsumerGroupDescribe" 0..=1 flexible 0;
+    LIST_CONFIG_RESOURCES: 74 "ListConfigResources" 1..=1 flexible 0;
     DESCRIBE_TOPIC_PARTITIONS: 75 "DescribeTopicPartitions" 0..=0 flexible 0;
+    SHARE_GROUP_HEARTBEAT: 76 "ShareGroupHeartbeat" 1..=1 flexible 0;
+    SHARE_GROUP_DESCRIBE: 77 "ShareGroupDescribe" 1..=1 flexible 0;
+    SHARE_FETCH: 78 "ShareFetch" 1..=2 flexible 0;
+    SHARE_ACKNOWLEDGE: 79 "ShareAcknowledge" 1..=2 flexible 0;
+    DESCRIBE_SHARE_GROUP_OFFSETS: 90 "DescribeShareGroupOffsets" 0..=1 flexible 0;
+    ALTER_SHARE_GROUP_OFFSETS: 91 "AlterShareGroupOffsets" 0..=0 flexible 0;
+    DELETE_SHARE_GROUP_OFFSETS: 92 "DeleteShareGroupOffsets" 0..=0 flexible 0;
 }

@@ -79,7 +79,11 @@ impl ErrorCode {
     pub const UNRELEASED_INSTANCE_ID: Self = Self(111);
     pub const UNSUPPORTED_ASSIGNOR: Self = Self(112);
     pub const STALE_MEMBER_EPOCH: Self = Self(113);
+    pub const INVALID_RECORD_STATE: Self = Self(121);
+    pub const SHARE_SESSION_NOT_FOUND: Self = Self(122);
+    pub const INVALID_SHARE_SESSION_EPOCH: Self = Self(123);
     pub const INVALID_REGULAR_EXPRESSION: Self = Self(128);
+    pub const SHARE_SESSION_LIMIT_REACHED: Self = Self(133);
 
     pub fn is_none(self) -> bool {
         self == Self::NONE

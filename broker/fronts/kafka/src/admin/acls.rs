@@ -61,7 +61,9 @@ impl Context<'_> {
     }
 
     pub(crate) fn group_operations(&self, group: &str) -> i32 {
-        1 << READ | 1 << DESCRIBE | i32::from(self.may_delete_group(group)) << DELETE
+        (1 << READ | 1 << DESCRIBE | 1 << DESCRIBE_CONFIGS)
+            | i32::from(self.may_delete_group(group)) << DELETE
+            | i32::from(self.may_configure_group(group)) << ALTER_CONFIGS
     }
 
     /// Lists the account's ACLs for an administrator. Other users, and administrators that cannot have ACLs, get their own

@@ -9,14 +9,19 @@ use wire_kafka::ErrorCode;
 use wire_kafka::messages::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse, ClusterBroker,
     DescribeClusterRequest, DescribeClusterResponse, DescribeLogDirsRequest, DescribeLogDirsResponse,
+    DescribeQuorumRequest, DescribeQuorumResponse, DescribedQuorum, DescribedQuorumTopic,
     ElectLeadersRequest, ElectLeadersResponse, LogDir, LogDirPartition, LogDirTopic, OffsetsTopic,
-    PartitionOutcome, ReassignedPartition, ReassignedTopic, TopicOutcomes,
+    PartitionOutcome, QuorumPartition, QuorumReplica, QuorumTopic, ReassignedPartition, ReassignedTopic,
+    TopicOutcomes,
 };
 
 use crate::admin::acls;
 use crate::admin::brokers::id_of;
 use crate::admin::topics::MANUAL_ASSIGNMENT_UNSUPPORTED;
 use crate::connection::Context;
+
+/// The name of Kafka's metadata log.
+const METADATA_TOPIC: &str = "__cluster_metadata";
 
 impl Context<'_> {
     pub(crate) async fn describe_cluster(&self, request: DescribeClusterRequest) -> DescribeClusterResponse {
@@ -40,7 +45,8 @@ impl Context<'_> {
         mainstem_topics::cluster_id(self.streams)
     }
 
-    /// Handles DescribeLogDirs with the sizes of this node's replicas, which all share one log.
+    /// Handles DescribeLogDirs with the sizes of this node's replicas, which all share one log. Its capacity is the size of
+    /// the stored messages plus what the disk and `streams.max_store` still allow.
     pub(crate) fn describe_log_dirs(&self, request: &DescribeLogDirsRequest) -> DescribeLogDirsResponse {
         let named: BTreeMap<_, _> = request
             .topics
@@ -73,14 +79,70 @@ impl Context<'_> {
             })
         };
         let topics = self.topics().into_iter().filter_map(sized).collect();
+        let disk = self.streams.disk_usage();
+        let below_limit = disk
+            .max_store_bytes
+            .map_or(u64::MAX, |max| max.saturating_sub(disk.stored_bytes));
+        let usable_bytes = disk.free_bytes.min(below_limit);
         let log_dirs = vec![LogDir {
             error: ErrorCode::NONE,
             path: "log".to_owned(),
             topics,
+            total_bytes: usable_bytes
+                .saturating_add(disk.stored_bytes)
+                .try_into()
+                .unwrap_or(-1),
+            usable_bytes: usable_bytes.try_into().unwrap_or(-1),
         }];
         DescribeLogDirsResponse {
             log_dirs,
             ..DescribeLogDirsResponse::default()
+        }
+    }
+
+    /// Handles DescribeQuorum with the state of the metadata group. Only its leader knows the positions of the other nodes.
+    pub(crate) fn describe_quorum(&self, request: DescribeQuorumRequest) -> DescribeQuorumResponse {
+        let is_metadata = |topic: &QuorumTopic| {
+            topic.name == METADATA_TOPIC && topic.partitions == [QuorumPartition::default()]
+        };
+        if !matches!(&request.topics[..], [topic] if is_metadata(topic)) {
+            return DescribeQuorumResponse {
+                error: ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
+                ..DescribeQuorumResponse::default()
+            };
+        }
+        let cluster = self.streams.cluster();
+        let group = cluster.metadata_group_info();
+        let mut quorum = DescribedQuorum {
+            leader_id: group.leader.map_or(-1, id_of),
+            leader_epoch: group.term.try_into().unwrap_or(i32::MAX),
+            high_watermark: group.committed as i64,
+            ..DescribedQuorum::default()
+        };
+        if group.leader.is_none() {
+            quorum.error = ErrorCode::NOT_LEADER_OR_FOLLOWER;
+        }
+        for member in &group.members {
+            // The leader has at least what this node knows to be committed.
+            let is_current = member.node == cluster.node_id() || Some(member.node) == group.leader;
+            let lag = if is_current { Some(0) } else { member.lag };
+            let replica = QuorumReplica {
+                node_id: id_of(member.node),
+                log_end_offset: lag.map_or(-1, |lag| group.committed.saturating_sub(lag) as i64),
+                ..QuorumReplica::default()
+            };
+            if member.is_voter {
+                quorum.voters.push(replica);
+            } else {
+                quorum.observers.push(replica);
+            }
+        }
+        DescribeQuorumResponse {
+            error: ErrorCode::NONE,
+            topics: vec![DescribedQuorumTopic {
+                name: METADATA_TOPIC.to_owned(),
+                partitions: vec![quorum],
+            }],
         }
     }
 

@@ -1,13 +1,14 @@
-//! Describes and alters topic and broker configs.
+//! Describes and alters topic, group and broker configs.
 
 use mainstem_streams::config::StreamConfig;
-use mainstem_topics::error::Refused;
+use mainstem_topics::error::{Refused, error_fields, plain};
 use mainstem_topics::settings;
 use wire_kafka::ErrorCode;
 use wire_kafka::messages::{
     AlterConfigsRequest, AlterConfigsResponse, AlteredConfig, AlteredResourceResult, ConfigResource,
     CreatedConfig, DescribeConfigsRequest, DescribeConfigsResponse, DescribedConfig, DescribedResource,
-    IncrementalAlterConfigsRequest,
+    IncrementalAlterConfigsRequest, ListConfigResourcesRequest, ListConfigResourcesResponse,
+    ListedConfigResource,
 };
 
 use crate::admin::topics::{MAX_DESCRIBED, too_many_entries};
@@ -20,6 +21,7 @@ pub(crate) const METADATA_VERSION_LEVEL: i16 = 30;
 /// Config resource types.
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
+const GROUP: i8 = 32;
 
 /// IncrementalAlterConfigs operations.
 const SET: i8 = 0;
@@ -95,6 +97,11 @@ async fn alter_resource(
     validate_only: bool,
 ) -> AlteredResourceResult {
     let changed = match settings {
+        Ok(settings) if kind == GROUP => {
+            context
+                .configure_group(&name, settings, replace, validate_only)
+                .await
+        }
         Ok(_) if kind != TOPIC => {
             let reason = "broker settings can only be changed in the configuration file";
             Err((ErrorCode::INVALID_REQUEST, reason.to_owned()))
@@ -119,39 +126,71 @@ pub(crate) async fn describe_configs(
     context: &Context<'_>,
     request: &DescribeConfigsRequest,
 ) -> DescribeConfigsResponse {
-    let describe = |index, resource: &ConfigResource| {
-        let found = if index < MAX_DESCRIBED {
-            resource_configs(context, resource)
-        } else {
-            Err(ErrorCode::POLICY_VIOLATION)
-        };
-        let (error, mut configs) = match found {
-            Ok(configs) => (ErrorCode::NONE, configs),
-            Err(error) => (error, Vec::new()),
-        };
-        if let Some(keys) = resource.keys.as_ref().filter(|keys| !keys.is_empty()) {
-            configs.retain(|config| keys.contains(&config.name));
-        }
-        if !request.with_synonyms {
-            configs.iter_mut().for_each(|config| config.synonyms = Vec::new());
-        }
-        DescribedResource {
-            error,
-            error_message: (index >= MAX_DESCRIBED).then(too_many_entries),
-            kind: resource.kind,
-            name: resource.name.clone(),
-            configs,
-        }
-    };
     let mut results = Vec::with_capacity(request.resources.len());
     for (index, resource) in request.resources.iter().enumerate() {
         tokio::task::coop::consume_budget().await;
-        results.push(describe(index, resource));
+        let found = if index >= MAX_DESCRIBED {
+            Err((ErrorCode::POLICY_VIOLATION, too_many_entries()))
+        } else if resource.kind == GROUP {
+            context
+                .group_settings(&resource.name)
+                .await
+                .map(|settings| settings.describe())
+        } else {
+            resource_configs(context, resource).map_err(plain)
+        };
+        let mut described = DescribedResource {
+            kind: resource.kind,
+            name: resource.name.clone(),
+            ..DescribedResource::default()
+        };
+        match found {
+            Ok(configs) => described.configs = configs,
+            Err(refusal) => (described.error, described.error_message) = error_fields(Err(refusal)),
+        }
+        if let Some(keys) = resource.keys.as_ref().filter(|keys| !keys.is_empty()) {
+            described.configs.retain(|config| keys.contains(&config.name));
+        }
+        if !request.with_synonyms {
+            described
+                .configs
+                .iter_mut()
+                .for_each(|config| config.synonyms = Vec::new());
+        }
+        results.push(described);
     }
     DescribeConfigsResponse {
         throttle_ms: 0,
         results,
     }
+}
+
+/// Handles ListConfigResources. Of the groups, it lists those that have settings.
+pub(crate) async fn list_resources(
+    context: &Context<'_>,
+    request: &ListConfigResourcesRequest,
+) -> ListConfigResourcesResponse {
+    let mut response = ListConfigResourcesResponse::default();
+    for kind in [TOPIC, BROKER, GROUP] {
+        let names: Vec<String> = match kind {
+            _ if !request.kinds.is_empty() && !request.kinds.contains(&kind) => continue,
+            TOPIC => context.topics().into_iter().map(|topic| topic.name).collect(),
+            BROKER => context
+                .brokers()
+                .await
+                .iter()
+                .map(|broker| broker.id.to_string())
+                .collect(),
+            _ => context.configured_groups().await.unwrap_or_else(|(error, _)| {
+                response.error = error;
+                Vec::new()
+            }),
+        };
+        response
+            .resources
+            .extend(names.into_iter().map(|name| ListedConfigResource { name, kind }));
+    }
+    response
 }
 
 fn resource_configs(

@@ -86,6 +86,31 @@ impl MetricSource for Metrics {
                 "Records that this node removed by compaction.",
                 &counts.topics.compacted,
             ),
+            (
+                "mainstem_kafka_share_redeliveries_total",
+                "Records that this node delivered to a share group again.",
+                &counts.topics.share_redeliveries,
+            ),
+            (
+                "mainstem_kafka_share_rejected_records_total",
+                "Records that this node archived because a member of a share group rejected them.",
+                &counts.topics.share_rejected,
+            ),
+            (
+                "mainstem_kafka_share_exhausted_records_total",
+                "Records that this node archived because they reached a share group's delivery limit.",
+                &counts.topics.share_exhausted,
+            ),
+            (
+                "mainstem_kafka_share_dead_letters_total",
+                "Rejected or exhausted records that this node stored in a dead-letter topic.",
+                &counts.topics.share_dead_letters,
+            ),
+            (
+                "mainstem_kafka_share_dropped_records_total",
+                "Rejected or exhausted records that this node archived without a dead-letter topic.",
+                &counts.topics.share_dropped,
+            ),
         ];
         let counter = |(name, help, counter): (_, _, &std::sync::atomic::AtomicU64)| {
             Family::counter(name, help).with(&[], counter.load(Ordering::Relaxed))
@@ -175,7 +200,7 @@ fn coordinator_metrics(topics: &Topics) -> [Family; 4] {
     gauges.map(|(name, help, value)| Family::gauge(name, help).with(&[], value as u64))
 }
 
-async fn lag_metrics(topics: &Topics) -> [Family; 2] {
+async fn lag_metrics(topics: &Topics) -> [Family; 5] {
     let accounts = topics.streams().accounts();
     let mut calls = Vec::new();
     for account in &accounts {
@@ -193,21 +218,42 @@ async fn lag_metrics(topics: &Topics) -> [Family; 2] {
             let lag: Option<u64> = partitions.iter().map(|partition| partition.lag).sum();
             // Clients can commit any offset, so an integer sum could overflow.
             let committed: f64 = partitions.iter().map(|partition| partition.offset as f64).sum();
-            lags.extend(lag.map(|lag| (lag, labels, committed)));
+            lags.extend(lag.map(|lag| (lag, labels, committed, partitions)));
         }
     }
-    lags.sort_unstable_by_key(|&(lag, labels, _)| (Reverse(lag), labels));
+    lags.sort_unstable_by_key(|&(lag, labels, ..)| (Reverse(lag), labels));
     let mut family = Family::gauge(
         "mainstem_kafka_group_lag",
-        "Consumer lag: stored records from a group's committed offsets on, or all of an assigned partition without one.",
+        "Consumer lag: stored records from a group's committed offsets on, or all of an assigned partition without one. For a share group, its unfinished records.",
     );
     let mut offsets = Family::gauge(
         "mainstem_kafka_group_offset",
         "Sum of a group's committed offsets over the partitions of a topic.",
     );
-    for (lag, labels, committed) in lags.into_iter().take(MAX_LAG_SERIES) {
+    let mut in_flight = Family::gauge(
+        "mainstem_kafka_share_in_flight_records",
+        "Records of a topic that the members of a share group have locked.",
+    );
+    let mut redelivered = Family::gauge(
+        "mainstem_kafka_share_redelivered_records",
+        "Unfinished records of a topic that a share group has received more than once.",
+    );
+    let mut held = Family::gauge(
+        "mainstem_kafka_share_awaiting_dead_letter_records",
+        "Rejected or exhausted records of a topic that a share group's dead-letter topic has not stored yet.",
+    );
+    for (lag, labels, committed, partitions) in lags.into_iter().take(MAX_LAG_SERIES) {
         family.add(&labels, lag);
         offsets.add(&labels, committed);
+        let shares = Vec::from_iter(partitions.iter().filter_map(|partition| partition.share));
+        if !shares.is_empty() {
+            in_flight.add(&labels, shares.iter().map(|share| share.in_flight).sum::<u64>());
+            redelivered.add(&labels, shares.iter().map(|share| share.redelivered).sum::<u64>());
+            held.add(
+                &labels,
+                shares.iter().map(|share| share.awaiting_dead_letter).sum::<u64>(),
+            );
+        }
     }
-    [family, offsets]
+    [family, offsets, in_flight, redelivered, held]
 }

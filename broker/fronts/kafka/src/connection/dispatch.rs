@@ -10,7 +10,8 @@ use mainstem_topics::records::ReadAhead;
 use mainstem_topics::{Scope, Topics};
 use tokio::time::Instant;
 use wire_kafka::messages::{
-    ApiVersion, ApiVersionsResponse, FetchRequest, ListPartitionReassignmentsResponse, encode_fetch_response,
+    ApiVersion, ApiVersionsResponse, FetchRequest, ListPartitionReassignmentsResponse, ShareFetchRequest,
+    encode_fetch_response,
 };
 use wire_kafka::{APIS, Api, ErrorCode, Reader, Request, Value, write_response_frame};
 
@@ -21,11 +22,13 @@ use crate::consume::{fetch, offsets};
 use crate::error::CloseReason;
 use crate::publish::transactions;
 use crate::session::{groups, offset_fetch};
+use crate::share;
 
-/// Features in ApiVersions, by which clients detect Kafka's version, and support for KIP-848 and KIP-890.
-const FEATURES: [(&str, i16); 3] = [
+/// Features in ApiVersions, by which clients detect Kafka's version, and support for KIP-848, KIP-890 and KIP-932.
+const FEATURES: [(&str, i16); 4] = [
     ("group.version", 1),
     ("metadata.version", METADATA_VERSION_LEVEL),
+    ("share.version", 1),
     ("transaction.version", 2),
 ];
 
@@ -78,24 +81,36 @@ impl<'a> Context<'a> {
             api: reply.api,
             reader,
         };
-        let (response, reserved) = if *reply.api == Api::FETCH {
-            let mut request: FetchRequest = body.read()?;
-            if let Some(left) = renew_by.and_then(|renew_by| renew_by.checked_duration_since(received)) {
-                request.max_wait_ms = request
-                    .max_wait_ms
-                    .min(left.as_millis().try_into().unwrap_or(i32::MAX));
+        let left = renew_by.and_then(|renew_by| renew_by.checked_duration_since(received));
+        let max_wait_ms = left
+            .and_then(|left| left.as_millis().try_into().ok())
+            .unwrap_or(i32::MAX);
+        let max_bytes = || throttle::max_fetch_bytes(self.principal().throttle());
+        let response = match *reply.api {
+            Api::FETCH => {
+                let mut request: FetchRequest = body.read()?;
+                request.max_wait_ms = request.max_wait_ms.min(max_wait_ms);
+                request.max_bytes = request.max_bytes.min(max_bytes());
+                self.fetch(reply, request, received).await
             }
-            let response = self.fetch(reply, request, received).await;
-            let config = self.client.front.config.load();
-            (response, config.max_fetch_bytes + config.max_batch_bytes)
-        } else {
-            let response = Response {
+            Api::SHARE_FETCH => {
+                let mut request: ShareFetchRequest = body.read()?;
+                request.max_wait_ms = request.max_wait_ms.min(max_wait_ms);
+                request.max_bytes = request.max_bytes.min(max_bytes());
+                Box::pin(self.share_fetch(reply, request, received)).await
+            }
+            _ => Response {
                 // Boxed, so that an idle connection holds no space for the largest handler.
                 pieces: Box::pin(dispatch(self, reply, body)).await?,
                 remainder: None,
                 next_turn: Turn::default(),
-            };
-            (response, 0)
+            },
+        };
+        let reserved = if matches!(*reply.api, Api::FETCH | Api::SHARE_FETCH) {
+            let config = self.client.front.config.load();
+            config.max_fetch_bytes + config.max_batch_bytes
+        } else {
+            0
         };
         self.client
             .memory
@@ -103,15 +118,36 @@ impl<'a> Context<'a> {
         Ok(response)
     }
 
-    async fn fetch(&self, reply: ResponseHeader, mut request: FetchRequest, received: Instant) -> Response {
-        let quotas = self.principal().throttle();
-        request.max_bytes = request.max_bytes.min(throttle::max_fetch_bytes(quotas));
-        let (mut response, fetched) = fetch::respond(self, request, received).await;
-        // An empty response does not wait for the debt of other connections.
-        let charged = match fetched.bytes {
+    /// Charges the records of a response to the quota. An empty response does not wait for the debt of other connections.
+    fn charge_fetched(&self, bytes: usize) -> Charged {
+        match bytes {
             0 => Charged::default(),
-            bytes => quotas.charge(Resource::FetchedBytes, bytes as u64),
-        };
+            bytes => self
+                .principal()
+                .throttle()
+                .charge(Resource::FetchedBytes, bytes as u64),
+        }
+    }
+
+    async fn share_fetch(
+        &self,
+        reply: ResponseHeader,
+        request: ShareFetchRequest,
+        received: Instant,
+    ) -> Response {
+        let (mut response, bytes) = share::records::fetch(self, request, received).await;
+        let charged = self.charge_fetched(bytes);
+        response.throttle_ms = throttle::throttle_ms(charged.delay);
+        Response {
+            pieces: reply.encode_response(&response),
+            remainder: None,
+            next_turn: charged.after,
+        }
+    }
+
+    async fn fetch(&self, reply: ResponseHeader, request: FetchRequest, received: Instant) -> Response {
+        let (mut response, fetched) = fetch::respond(self, request, received).await;
+        let charged = self.charge_fetched(fetched.bytes);
         response.throttle_ms = throttle::throttle_ms(charged.delay);
         Response {
             pieces: encode_fetch_response(reply.version, reply.correlation_id, &response),
@@ -167,6 +203,9 @@ async fn dispatch(
         Api::DESCRIBE_CONFIGS => {
             reply.encode_response(&configs::describe_configs(context, &body.read()?).await)
         }
+        Api::LIST_CONFIG_RESOURCES => {
+            reply.encode_response(&configs::list_resources(context, &body.read()?).await)
+        }
         Api::ALTER_CONFIGS => reply.encode_response(&configs::alter_configs(context, body.read()?).await),
         Api::INCREMENTAL_ALTER_CONFIGS => {
             reply.encode_response(&configs::alter_incrementally(context, body.read()?).await)
@@ -191,6 +230,25 @@ async fn dispatch(
         }
         Api::LIST_GROUPS => reply.encode_response(&context.list_groups(&body.read()?).await),
         Api::DELETE_GROUPS => reply.encode_response(&context.delete_groups(body.read()?).await),
+
+        Api::SHARE_GROUP_HEARTBEAT => {
+            reply.encode_response(&share::groups::heartbeat(context, body.read()?).await)
+        }
+        Api::SHARE_GROUP_DESCRIBE => {
+            reply.encode_response(&share::groups::describe(context, body.read()?).await)
+        }
+        Api::SHARE_ACKNOWLEDGE => {
+            reply.encode_response(&share::records::acknowledge(context, body.read()?).await)
+        }
+        Api::DESCRIBE_SHARE_GROUP_OFFSETS => {
+            reply.encode_response(&share::groups::describe_offsets(context, body.read()?).await)
+        }
+        Api::ALTER_SHARE_GROUP_OFFSETS => {
+            reply.encode_response(&share::groups::alter_offsets(context, body.read()?).await)
+        }
+        Api::DELETE_SHARE_GROUP_OFFSETS => {
+            reply.encode_response(&share::groups::delete_offsets(context, body.read()?).await)
+        }
 
         Api::INIT_PRODUCER_ID => {
             reply.encode_response(&transactions::init_producer(context, body.read()?).await)
@@ -225,6 +283,7 @@ async fn dispatch(
         Api::ALTER_CLIENT_QUOTAS => reply.encode_response(&context.alter_quotas(body.read()?).await),
 
         Api::DESCRIBE_CLUSTER => reply.encode_response(&context.describe_cluster(body.read()?).await),
+        Api::DESCRIBE_QUORUM => reply.encode_response(&context.describe_quorum(body.read()?)),
         Api::DESCRIBE_LOG_DIRS => reply.encode_response(&context.describe_log_dirs(&body.read()?)),
         Api::ELECT_LEADERS => reply.encode_response(&context.elect_leaders(body.read()?)),
         Api::ALTER_PARTITION_REASSIGNMENTS => {

@@ -30,6 +30,7 @@ use mainstem_net::{Accepted, disconnects, linger};
 use mainstem_topics::count;
 use mainstem_topics::records::ProducerSequences;
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until, timeout};
 use wire_kafka::messages::ProduceRequest;
 use wire_kafka::{Api, Reader, Request};
@@ -46,6 +47,7 @@ use crate::error::CloseReason;
 use crate::front::Front;
 use crate::listener::Listener;
 use crate::publish::produce;
+use crate::share::session::ConnectionSessions;
 
 /// Limits on the number and total size of Produce requests that await their commit.
 const MAX_PENDING_PRODUCES: usize = 64;
@@ -66,6 +68,9 @@ pub(crate) struct Client {
     pub(crate) tls: Option<TlsInfo>,
     pub(crate) sequences: ProducerSequences,
     pub(crate) fetch_session: Mutex<Option<FetchSession>>,
+    pub(crate) share_sessions: ConnectionSessions,
+    /// Ends the wait of a ShareFetch, which cannot be restarted as a Fetch is.
+    pub(crate) permissions_changed: Notify,
     pub(crate) activity: Mutex<Activity>,
     pub(crate) memory: ConnectionMemory,
     pub(crate) registration: Registration,
@@ -108,6 +113,8 @@ pub(crate) async fn serve(front: Arc<Front>, listener: Listener, mut accepted: A
         tls: accepted.tls.take(),
         sequences: ProducerSequences::default(),
         fetch_session: Mutex::default(),
+        share_sessions: ConnectionSessions::new(Arc::clone(&front.share_sessions)),
+        permissions_changed: Notify::new(),
         activity: Mutex::default(),
         is_librdkafka: false,
         expected_offsets: Mutex::default(),
@@ -264,7 +271,9 @@ impl Connection {
                 }
             }
             _ => {
-                if *reply.api == Api::FETCH && !std::mem::replace(&mut self.has_fetched, true) {
+                if matches!(*reply.api, Api::FETCH | Api::SHARE_FETCH)
+                    && !std::mem::replace(&mut self.has_fetched, true)
+                {
                     Box::pin(self.await_earlier_debt(&[Resource::FetchedBytes], true)).await?;
                 }
                 let response = self.respond(&request, reply, body).await?;
@@ -306,8 +315,10 @@ impl Connection {
                     reason = self.client.memory.expired() => return Err(reason),
                     reason = self.socket.expired() => return Err(reason),
                 }
-                if *reply.api == Api::FETCH {
-                    break;
+                match *reply.api {
+                    Api::FETCH => break,
+                    Api::SHARE_FETCH => self.client.permissions_changed.notify_one(),
+                    _ => {}
                 }
             }
         }

@@ -11,13 +11,13 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use wire_kafka::messages::{FetchRequest, FetchResponse, FetchedPartition};
 
 use super::fetch_session::{self, Wanted};
-use crate::connection::Context;
+use crate::connection::{Client, Context};
 
-const MAX_WAIT_MS: i32 = 300_000;
+pub(crate) const MAX_WAIT_MS: i32 = 300_000;
 /// Response size limit when the request budget cannot cover a full-size response.
 const LOW_MEMORY_FETCH_BYTES: usize = 1 << 20;
 /// Retry delay when the request budget cannot cover even a reduced response.
-const BACKOFF: Duration = Duration::from_millis(50);
+pub(crate) const BACKOFF: Duration = Duration::from_millis(50);
 
 pub(crate) fn isolation(level: i8) -> Isolation {
     if level == 1 {
@@ -58,19 +58,12 @@ pub(crate) async fn respond(
     };
     let (results, mut fetch) = long_poll(context, &request, &partitions, received).await;
     if fetch.is_traced() {
-        context.trace_fetch(&mut fetch).await;
+        context.trace_fetch(&mut fetch, "").await;
     }
     count(&client.front.counts.bytes_out, fetch.bytes as u64);
     for (topic, partition, records) in &fetch.consumed {
         context.streams.count_read(*partition, *records);
-        context
-            .principal()
-            .account()
-            .topics
-            .count_consumed(topic, *records);
-        client
-            .registration
-            .count_traffic(|traffic| traffic.out_msgs += records);
+        count_consumed(context, topic, *records);
     }
     client
         .activity
@@ -82,6 +75,27 @@ pub(crate) async fn respond(
         .fetch_sessions
         .respond(session, &request, partitions, results);
     (response, fetch)
+}
+
+/// Counts records that are about to be sent, for the topic and for the connection.
+pub(crate) fn count_consumed(context: &Context<'_>, topic: &str, records: u64) {
+    context
+        .principal()
+        .account()
+        .topics
+        .count_consumed(topic, records);
+    context
+        .client
+        .registration
+        .count_traffic(|traffic| traffic.out_msgs += records);
+}
+
+/// Reserves memory for a response of up to `max_bytes`. Returns the size that the request budget allows, if any.
+pub(crate) fn reserve_memory(client: &Client, max_bytes: usize) -> Option<usize> {
+    // Reserve at least `LOW_MEMORY_FETCH_BYTES`, because the first batch can exceed a small `max_bytes`.
+    let sizes = [max_bytes.max(LOW_MEMORY_FETCH_BYTES), LOW_MEMORY_FETCH_BYTES];
+    let reserved = sizes.into_iter().find(|bytes| client.memory.reserve(*bytes))?;
+    Some(reserved.min(max_bytes))
 }
 
 /// Waits until there is enough data, an error, or the request's deadline. After the first pass, it reads only the partitions
@@ -100,14 +114,8 @@ async fn long_poll(
     let mut due: Vec<usize> = (0..slots.len()).collect();
     let mut watches = FuturesUnordered::new();
     loop {
-        // Reserve at least `LOW_MEMORY_FETCH_BYTES`, because the first batch can exceed a small `max_bytes`.
-        let reserved = [max_bytes.max(LOW_MEMORY_FETCH_BYTES), LOW_MEMORY_FETCH_BYTES]
-            .into_iter()
-            .find(|bytes| client.memory.reserve(*bytes));
-        let mut fetch = Fetch::new(
-            reserved.map(|bytes| bytes.min(max_bytes)),
-            isolation(request.isolation_level),
-        );
+        let reserved = reserve_memory(client, max_bytes);
+        let mut fetch = Fetch::new(reserved, isolation(request.isolation_level));
         read(context, partitions, &due, &mut fetch, &mut slots).await;
         let bytes: usize = slots.iter().map(|slot| slot.bytes).sum();
         let is_full = fetch.bytes > 0 && (fetch.is_full || bytes >= max_bytes);

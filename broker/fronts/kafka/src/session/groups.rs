@@ -15,8 +15,8 @@ use crate::admin::acls::if_requested;
 use crate::admin::brokers::id_of;
 use crate::connection::{Context, dedup};
 
-/// Describes the client for JoinGroup or ConsumerGroupHeartbeat. Only JoinGroup uses the version-dependent flags.
-fn caller(context: &Context<'_>) -> Caller {
+/// Describes the client for a request that joins a group. Only JoinGroup uses the version-dependent flags.
+pub(crate) fn caller(context: &Context<'_>) -> Caller {
     Caller {
         client_id: context.client_id.unwrap_or_default().to_owned(),
         host: context.client.peer.ip().to_string(),
@@ -26,7 +26,7 @@ fn caller(context: &Context<'_>) -> Caller {
 }
 
 /// Records the connection's member ID in a group for the list of connections, or with `None` that it is no member.
-fn set_member(context: &Context<'_>, group: &str, member: Option<&str>) {
+pub(crate) fn set_member(context: &Context<'_>, group: &str, member: Option<&str>) {
     let client = context.client;
     client
         .activity
@@ -73,7 +73,7 @@ pub(crate) async fn find_coordinator(
         0 | 1 => coordinator(context).await,
         _ => Err((
             ErrorCode::INVALID_REQUEST,
-            "share groups are not supported".to_owned(),
+            "only groups and transactions have a coordinator".to_owned(),
         )),
     };
     let coordinator_for = |key: String| {

@@ -9,8 +9,9 @@ use wire_kafka::messages::{
     OffsetDeleteResponse, OffsetDeleteTopicResult,
 };
 
+use super::assigned::AssignedGroup;
 use super::members::Members;
-use super::offsets;
+use super::{offsets, share};
 use crate::admin::Operation;
 use crate::error::coordinator_code;
 use crate::scope::Scope;
@@ -29,12 +30,14 @@ impl Scope<'_> {
         let mut described = entry.members().classic.describe(group);
         if described.members.is_empty() && described.protocol_type.is_empty() {
             let listed = entry.members().to_listed_group(group);
-            (described.state, described.protocol_type) =
-                if entry.load_offsets(self.store, None).await?.0.is_empty() && entry.members().len() == 0 {
-                    ("Dead".to_owned(), String::new())
-                } else {
-                    (listed.state, listed.protocol_type)
-                };
+            let is_share = entry.members().share.is_some();
+            (described.state, described.protocol_type) = if is_share
+                || (entry.load_offsets(self.store, None).await?.0.is_empty() && entry.members().len() == 0)
+            {
+                ("Dead".to_owned(), String::new())
+            } else {
+                (listed.state, listed.protocol_type)
+            };
         }
         Ok(described)
     }
@@ -50,7 +53,7 @@ impl Scope<'_> {
         }
     }
 
-    /// Lists the groups that have members or committed offsets. Each node reports only those that it coordinates.
+    /// Lists share groups, and the groups that have members or committed offsets. Each node reports only those that it coordinates.
     #[crate::boxed]
     pub async fn list_groups(&self, request: &ListGroupsRequest) -> ListGroupsResponse {
         let account = self.account();
@@ -64,7 +67,7 @@ impl Scope<'_> {
             };
         }
         let mut groups = BTreeMap::new();
-        for entry in self.store.active_groups(account) {
+        for entry in self.store.listed_groups(account) {
             groups.insert(entry.name.clone(), entry.members().to_listed_group(&entry.name));
         }
         let read = offsets::for_each(&self.store.streams, account, None, |group, _, _, _| {
@@ -124,15 +127,34 @@ impl Scope<'_> {
         let entry = self.group_entry(group).await?;
         // Block commits during the deletion.
         let mut offsets = entry.offsets.lock().await;
+        if entry.members().share.is_some() {
+            return entry
+                .delete_share_group(self.store)
+                .await
+                .map_err(|(error, _)| match error {
+                    // Clients repeat a deletion only after an error of the coordinator.
+                    _ if share::commands::is_transient(error) => ErrorCode::COORDINATOR_NOT_AVAILABLE,
+                    _ => error,
+                });
+        }
         entry.save(self.store).await?;
         // The row of a member that joins now must not be purged.
         let _saving = entry.is_unsaved.lock().await;
         let had_members = match &mut *entry.members() {
             members if members.len() > 0 => return Err(ErrorCode::NON_EMPTY_GROUP),
-            members => !std::mem::take(members).classic.protocol_type().is_empty(),
+            members => {
+                members.assigned = AssignedGroup::default();
+                !std::mem::take(&mut members.classic).protocol_type().is_empty()
+            }
         };
         *offsets = None;
-        let removed = offsets::delete(streams, account, group, None).await;
+        let removed = if entry.members().settings.values.is_empty() {
+            offsets::delete(streams, account, group, None).await
+        } else {
+            // The membership row stays, because it holds the settings.
+            let filter = format!("{}.*.*", offsets::name_token(group));
+            offsets::TABLE.table(streams, account).purge(&filter).await
+        };
         let removed = removed.map_err(|error| coordinator_code(&error))?;
         match removed {
             0 if !had_members => Err(ErrorCode::GROUP_ID_NOT_FOUND),

@@ -1,11 +1,11 @@
-//! Group maintenance: stores session expiries, and removes expired offsets, those of deleted topics, and the rows of
+//! Group maintenance: stores session expiries, configures the consumers of share groups, and removes expired offsets, those of deleted topics, and the rows of
 //! unused groups.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use mainstem_core::subject;
 use mainstem_streams::command::StreamId;
 use mainstem_streams::{Error, StoredMessage, Streams};
@@ -22,6 +22,8 @@ const SCAN_INTERVAL: Duration = Duration::from_secs(600);
 const DELETION_SCAN_INTERVAL: Duration = Duration::from_secs(15);
 /// Rows that are removed concurrently.
 const MAX_CONCURRENT_REMOVALS: usize = 256;
+/// Share groups whose consumers are configured concurrently.
+const MAX_CONCURRENT_CONFIGURATIONS: usize = 64;
 
 pub(crate) async fn maintain(store: Arc<Topics>) {
     for account in store.streams.accounts() {
@@ -56,9 +58,17 @@ async fn maintain_account(store: &Topics, account: &str) -> Result<(), Error> {
         }
         (Vec::from_iter(account_groups.groups.values().cloned()), is_due)
     };
-    for entry in entries {
+    for entry in &entries {
         entry.save(store).await.map_err(|_| Error::NotAvailable)?;
     }
+    for chunk in entries.chunks(MAX_CONCURRENT_CONFIGURATIONS) {
+        let configurations: Vec<_> = chunk
+            .iter()
+            .map(|entry| entry.configure_consumers(store))
+            .collect();
+        join_all(configurations).await;
+    }
+    drop(entries);
     if !is_due {
         return Ok(());
     }

@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::member_list::Member;
 use super::members::Members;
-use super::offsets;
+use super::{offsets, share};
 use crate::records::backlog::{self, Position};
 use crate::service::Topics;
 use crate::topic::Topic;
@@ -40,17 +40,31 @@ pub struct PartitionLag {
     pub partition: i32,
     #[serde(skip)]
     pub stream: StreamId,
-    /// 0 before the first commit, so that the lag is the whole backlog.
+    /// 0 before the first commit, so that the lag is the whole backlog. For a share group, its first unfinished record.
     pub offset: i64,
     #[serde(rename = "committed")]
     pub is_committed: bool,
     /// `None` if the partition is unavailable.
     pub end: Option<u64>,
     pub lag: Option<u64>,
+    /// Only for a share group, if the partition is available.
+    #[serde(flatten)]
+    pub share: Option<ShareCounts>,
+}
+
+/// The states of a share group's unfinished records in a partition.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+pub struct ShareCounts {
+    /// Locked by a member.
+    pub in_flight: u64,
+    /// Delivered more than once.
+    pub redelivered: u64,
+    /// Rejected or exhausted, and not yet in the dead-letter topic.
+    pub awaiting_dead_letter: u64,
 }
 
 impl PartitionLag {
-    fn new(topic: String, partition: i32, stream: StreamId, committed: Option<i64>) -> Self {
+    pub(super) fn new(topic: String, partition: i32, stream: StreamId, committed: Option<i64>) -> Self {
         Self {
             topic,
             partition,
@@ -59,6 +73,7 @@ impl PartitionLag {
             is_committed: committed.is_some(),
             end: None,
             lag: None,
+            share: None,
         }
     }
 
@@ -68,6 +83,10 @@ impl PartitionLag {
 }
 
 impl GroupLag {
+    pub fn is_share_group(&self) -> bool {
+        self.protocol == share::PROTOCOL
+    }
+
     fn new(account: &str, group: &str, members: &Members) -> Self {
         let listed = members.to_listed_group(group);
         Self {
@@ -86,6 +105,8 @@ impl GroupLag {
 
 /// An account's groups in name order, or just `only`, without end offsets and lag. A group's partitions are those with a
 /// committed offset and those assigned to its members. Empty unless this node coordinates the groups.
+///
+/// A share group's partitions do have end offsets and lag, because their leaders are asked for its offsets anyway.
 #[crate::boxed]
 pub async fn group_positions(
     store: &Topics,
@@ -96,34 +117,33 @@ pub async fn group_positions(
         return Ok(Vec::new());
     }
     let mut groups = BTreeMap::new();
-    for entry in store.active_groups(account) {
-        if only.is_none_or(|only| only == entry.name) {
-            let members = entry.members();
-            let mut group = GroupLag::new(account, &entry.name, &members);
-            let assignments = members.assignments();
-            let member_list = only.map(|_| members.member_list());
-            drop(members);
-            group.member_list = member_list.map(|member_list| {
-                let resolved = member_list
-                    .into_iter()
-                    .map(|member| member.resolve(store, &entry));
-                resolved.collect()
-            });
-            for (topic, partitions) in assignments.resolve(&store.streams, account) {
-                group
-                    .partitions
-                    .extend(partitions.into_iter().filter_map(|partition| {
-                        let stream = topic.partition(&store.streams, account, partition)?;
-                        Some(PartitionLag::new(
-                            topic.name.clone(),
-                            partition,
-                            stream.id(),
-                            None,
-                        ))
-                    }));
-            }
-            groups.insert(entry.name.clone(), group);
+    let mut entries = store.listed_groups(account);
+    entries.retain(|entry| only.is_none_or(|only| only == entry.name));
+    for (entry, share_partitions) in entries.iter().zip(store.share_partitions(&entries).await) {
+        let members = entry.members();
+        let mut group = GroupLag::new(account, &entry.name, &members);
+        group.partitions = share_partitions;
+        let assignments = members.assignments();
+        let member_list = only.map(|_| members.member_list());
+        drop(members);
+        group.member_list = member_list.map(|member_list| {
+            let resolved = member_list.into_iter().map(|member| member.resolve(store, entry));
+            resolved.collect()
+        });
+        for (topic, partitions) in assignments.resolve(&store.streams, account) {
+            group
+                .partitions
+                .extend(partitions.into_iter().filter_map(|partition| {
+                    let stream = topic.partition(&store.streams, account, partition)?;
+                    Some(PartitionLag::new(
+                        topic.name.clone(),
+                        partition,
+                        stream.id(),
+                        None,
+                    ))
+                }));
         }
+        groups.insert(entry.name.clone(), group);
     }
 
     let read = offsets::for_each(
@@ -172,17 +192,19 @@ pub async fn account_lag(
 ) -> Result<Vec<GroupLag>, Error> {
     let mut groups = group_positions(store, account, only).await?;
     let mut positions = BTreeSet::new();
-    for group in &groups {
+    for group in groups.iter().filter(|group| !group.is_share_group()) {
         positions.extend(group.partitions.iter().map(PartitionLag::position));
     }
     let backlogs = backlog::measure(store, positions, timeout).await;
     for group in &mut groups {
+        let is_share_group = group.is_share_group();
         for partition in &mut group.partitions {
-            let backlog = backlogs.get(&partition.position());
-            partition.end = backlog.map(|backlog| backlog.end);
-            partition.lag = backlog.map(|backlog| backlog.records);
+            if !is_share_group && let Some(backlog) = backlogs.get(&partition.position()) {
+                partition.end = Some(backlog.end);
+                partition.lag = Some(backlog.records);
+            }
             group.lag += partition.lag.unwrap_or_default();
-            group.unavailable_partitions += usize::from(backlog.is_none());
+            group.unavailable_partitions += usize::from(partition.lag.is_none());
         }
     }
     Ok(groups)

@@ -1,4 +1,4 @@
-//! A group's membership under either the classic or the KIP-848 protocol. All members use the same one.
+//! A group's membership under the classic, the KIP-848 or the share protocol. All members use the same one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -11,12 +11,18 @@ use wire_kafka::{ErrorCode, Reader, Value as _};
 use super::assigned::AssignedGroup;
 use super::group::{Group, MemberRef};
 use super::member_list::Unresolved;
+use super::share::{self, ShareGroup};
+use crate::settings::group::GroupSettings;
 use crate::topic::{self, Topic, TopicId};
 
 #[derive(Default)]
 pub(crate) struct Members {
     pub(super) classic: Group,
     pub(super) assigned: AssignedGroup,
+    pub(super) share: Option<ShareGroup>,
+    pub(super) settings: GroupSettings,
+    /// The settings have changed, or the share group was deleted, and that must be stored.
+    pub(super) is_changed: bool,
 }
 
 /// A copy of what a group's members are assigned, so that it is resolved without the group's lock.
@@ -64,15 +70,17 @@ impl Members {
         self.classic
             .member_list()
             .chain(self.assigned.member_list())
+            .chain(self.share.iter().flat_map(ShareGroup::member_list))
             .collect()
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.classic.len() + self.assigned.len()
+        self.classic.len() + self.assigned.len() + self.share.as_ref().map_or(0, ShareGroup::len)
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.classic.bytes() + self.assigned.bytes()
+        let share_bytes = self.share.as_ref().map_or(0, ShareGroup::bytes);
+        self.classic.bytes() + self.assigned.bytes() + share_bytes + self.settings.bytes()
     }
 
     pub(super) fn is_server_assigned(&self) -> bool {
@@ -80,12 +88,25 @@ impl Members {
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.classic.is_idle() && !self.is_server_assigned()
+        self.classic.is_idle() && !self.needs_row()
+    }
+
+    /// Whether the group exists even without committed offsets.
+    pub(super) fn is_listed(&self) -> bool {
+        self.len() > 0 || self.share.is_some()
+    }
+
+    /// Whether there is anything to store.
+    pub(super) fn needs_row(&self) -> bool {
+        self.is_listed() || !self.settings.values.is_empty()
     }
 
     pub(super) fn expire_members(&mut self, now: Instant) {
         self.classic.expire_members(now);
         self.assigned.expire_members(now);
+        if let Some(share) = &mut self.share {
+            share.expire_members(now);
+        }
     }
 
     pub(super) fn subscribes_to(&self, topic: &Topic) -> bool {
@@ -98,7 +119,9 @@ impl Members {
         generation: i32,
         now: Instant,
     ) -> Result<(), ErrorCode> {
-        if self.is_server_assigned() {
+        if self.share.is_some() {
+            Err(ErrorCode::GROUP_ID_NOT_FOUND)
+        } else if self.is_server_assigned() {
             self.assigned.may_commit(member_ref.member, generation)
         } else {
             self.classic.may_commit(member_ref, generation, now)
@@ -113,6 +136,7 @@ impl Members {
         now: Instant,
     ) -> Result<(), ErrorCode> {
         match self.may_commit(member_ref, generation, now) {
+            result if self.share.is_some() => result,
             _ if generation < 0 && member_ref.member.is_empty() => Ok(()),
             Err(ErrorCode::REBALANCE_IN_PROGRESS) => Ok(()),
             Err(ErrorCode::STALE_MEMBER_EPOCH) => Err(ErrorCode::ILLEGAL_GENERATION),
@@ -130,12 +154,16 @@ impl Members {
     }
 
     pub(super) fn to_listed_group(&self, group: &str) -> ListedGroup {
-        let (kind, state) = if self.is_server_assigned() {
+        let (kind, state) = if let Some(share) = &self.share {
+            (share::PROTOCOL, share.state())
+        } else if self.is_server_assigned() {
             ("consumer", self.assigned.state())
         } else {
             ("classic", self.classic.state().name())
         };
-        let protocol_type = if self.classic.len() > 0 {
+        let protocol_type = if self.share.is_some() {
+            share::PROTOCOL
+        } else if self.classic.len() > 0 {
             self.classic.protocol_type()
         } else {
             "consumer"

@@ -1,4 +1,4 @@
-//! Consumer groups. The leader of an account's offsets stream coordinates all of its groups: it holds their members in memory,
+//! Consumer groups and share groups. The leader of an account's offsets stream coordinates all of its groups: it holds their members in memory,
 //! and stores them in that stream for its successor.
 
 mod admin;
@@ -15,6 +15,7 @@ mod new_topics;
 pub(crate) mod offsets;
 pub mod progress;
 mod requests;
+pub mod share;
 pub(crate) mod spans;
 mod stored;
 
@@ -81,7 +82,8 @@ pub(crate) struct GroupEntry {
     is_unsaved: tokio::sync::Mutex<bool>,
     /// Whether the stored membership may be non-empty.
     is_stored: AtomicBool,
-    /// The committed offsets, loaded on first use. The lock serializes commits.
+    /// The committed offsets, loaded on first use. The lock serializes commits, and the changes of a share group's
+    /// settings and consumers.
     pub(crate) offsets: tokio::sync::Mutex<Option<Offsets>>,
 }
 
@@ -208,6 +210,20 @@ impl Topics {
 
     /// The groups of an account that this node coordinates, and that have members.
     pub(crate) fn active_groups(&self, account: &str) -> Vec<Arc<GroupEntry>> {
+        let mut groups = self.loaded_groups(account);
+        groups.retain(|entry| entry.members().len() > 0);
+        groups
+    }
+
+    /// The groups of an account that exist even without committed offsets: those with members, and share groups.
+    fn listed_groups(&self, account: &str) -> Vec<Arc<GroupEntry>> {
+        let mut groups = self.loaded_groups(account);
+        groups.retain(|entry| entry.members().is_listed());
+        groups
+    }
+
+    /// The groups of an account that this node coordinates and has in memory.
+    fn loaded_groups(&self, account: &str) -> Vec<Arc<GroupEntry>> {
         let mut accounts = self.groups.lock();
         let (Ok((stream, lead)), Some(account_groups)) =
             (self.coordinated_stream(account), accounts.get_mut(account))
@@ -216,12 +232,7 @@ impl Topics {
             return Vec::new();
         };
         account_groups.evict_idle(&stream, lead);
-        account_groups
-            .groups
-            .values()
-            .filter(|entry| entry.members().len() > 0)
-            .cloned()
-            .collect()
+        account_groups.groups.values().cloned().collect()
     }
 }
 
@@ -244,7 +255,7 @@ impl AccountGroups {
             stream,
             leadership: lead,
             is_unsaved: false.into(),
-            is_stored: (members.len() > 0).into(),
+            is_stored: members.needs_row().into(),
             members: members.into(),
             offsets: None.into(),
         });

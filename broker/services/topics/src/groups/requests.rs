@@ -17,7 +17,7 @@ use wire_kafka::messages::{
 use super::assigned::{HeartbeatContext, MAX_PATTERN_BYTES, PartitionCounts, Subscription, text_bytes};
 use super::group::{Caller, MemberRef, protocol_bytes};
 use super::{GroupEntry, MAX_MEMBERS, offsets};
-use crate::error::{Refused, refused};
+use crate::error::{Refused, plain, refused};
 use crate::scope::Scope;
 use crate::topic::Topic;
 
@@ -38,7 +38,11 @@ impl Scope<'_> {
     }
 
     /// Returns the group after reserving `bytes` of its account's memory.
-    async fn entry_with_reservation(&self, group: &str, bytes: usize) -> Result<Arc<GroupEntry>, ErrorCode> {
+    pub(super) async fn entry_with_reservation(
+        &self,
+        group: &str,
+        bytes: usize,
+    ) -> Result<Arc<GroupEntry>, ErrorCode> {
         let entry = self.group_entry(group).await?;
         if bytes > 0 {
             self.store.reserve_group_memory(&entry, bytes)?;
@@ -93,7 +97,7 @@ impl Scope<'_> {
         };
         let (responder, response) = oneshot::channel();
         match &mut *entry.members() {
-            members if members.is_server_assigned() => {
+            members if members.is_server_assigned() || members.share.is_some() => {
                 return refused(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
             }
             members => members.classic.join(request, caller, Instant::now(), responder),
@@ -162,7 +166,6 @@ impl Scope<'_> {
             _ => text_bytes(texts()),
         };
         let response = async {
-            let plain = |error| (error, String::new());
             let entry = self
                 .entry_with_reservation(&request.group, bytes)
                 .await
@@ -193,6 +196,10 @@ impl Scope<'_> {
             resolve: &|subscription| self.resolve_subscription(subscription),
         };
         match &mut *entry.members() {
+            members if members.share.is_some() => {
+                let reason = format!("Group {} is not a consumer group.", entry.name);
+                Err((ErrorCode::GROUP_ID_NOT_FOUND, reason))
+            }
             members if members.classic.len() == 0 => members.assigned.heartbeat(request, &context),
             _ => Err((
                 ErrorCode::GROUP_ID_NOT_FOUND,
@@ -203,23 +210,27 @@ impl Scope<'_> {
 
     /// Resolves a subscription to topics. A pattern matches only topics that the client may read.
     fn resolve_subscription(&self, subscription: &Subscription) -> Result<PartitionCounts, ErrorCode> {
-        let may_read = |topic: &Topic| self.is_permitted(topic, Topic::may_read);
-        let mut topics: Vec<_> = subscription
-            .names
-            .iter()
-            .filter_map(|name| self.topic(name))
-            .collect();
-        if !topics.iter().all(may_read) {
-            return Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED);
-        }
+        let mut counts = self.resolve_names(&subscription.names)?;
         if let Some((_, pattern)) = &subscription.pattern {
-            topics.extend(
-                self.topics()
-                    .into_iter()
-                    .filter(|topic| pattern.is_match(&topic.name) && may_read(topic)),
-            );
+            for topic in self.topics() {
+                if pattern.is_match(&topic.name) && self.is_permitted(&topic, Topic::may_read) {
+                    counts.insert(topic.id, topic.partitions);
+                }
+            }
         }
-        Ok(topics.iter().map(|topic| (topic.id, topic.partitions)).collect())
+        Ok(counts)
+    }
+
+    /// The topics of these names that exist. The principal must be allowed to read them all.
+    pub(super) fn resolve_names(&self, names: &[String]) -> Result<PartitionCounts, ErrorCode> {
+        let mut counts = PartitionCounts::new();
+        for topic in names.iter().filter_map(|name| self.topic(name)) {
+            if !self.is_permitted(&topic, Topic::may_read) {
+                return Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED);
+            }
+            counts.insert(topic.id, topic.partitions);
+        }
+        Ok(counts)
     }
 
     #[crate::boxed]

@@ -16,9 +16,11 @@ use wire_kafka::ErrorCode;
 use super::assigned::AssignedGroup;
 use super::group::Group;
 use super::members::Members;
+use super::share::ShareGroup;
 use super::{GroupEntry, offsets};
-use crate::error::coordinator_code;
+use crate::error::{Refused, coordinator_code};
 use crate::service::Topics;
+use crate::settings::group::GroupSettings;
 
 pub(super) const MEMBERSHIP_FILTER: &str = "*.members";
 const MAX_ROW_BYTES: usize = 32 << 20;
@@ -27,13 +29,19 @@ pub(super) fn membership_subject(group: &str) -> String {
     format!("{}.members", offsets::name_token(group))
 }
 
-/// Loads the groups that have members. Their session timeouts restart.
+/// Loads the groups that have members or settings, and the share groups. Their session timeouts restart.
 pub(super) async fn load(store: &Topics, account: &str) -> Result<HashMap<String, Members>, Error> {
     let session = Duration::from_millis(store.options.load().session_timeout_ms);
     let restore = |row: &[u8]| {
         let row = Membership::decode(row).ok()?;
         let now = Instant::now();
+        let settings = GroupSettings::from(row.settings.unwrap_or_default());
         Some(Members {
+            share: row
+                .share
+                .map(|share| ShareGroup::restore(share, now, settings.session_timeout())),
+            settings,
+            is_changed: false,
             classic: Group::restore(row.classic.unwrap_or_default(), now),
             assigned: AssignedGroup::restore(row.assigned.unwrap_or_default(), now, session)?,
         })
@@ -45,7 +53,7 @@ pub(super) async fn load(store: &Topics, account: &str) -> Result<HashMap<String
     while let Some(row) = rows.next().await? {
         let group = offsets::group_of(&row.subject);
         match restore(&row.payload) {
-            Some(members) if members.len() > 0 => drop(groups.insert(group, members)),
+            Some(members) if members.needs_row() => drop(groups.insert(group, members)),
             Some(_) => drop(groups.remove(&group)),
             None => tracing::warn!(
                 account,
@@ -59,14 +67,26 @@ pub(super) async fn load(store: &Topics, account: &str) -> Result<HashMap<String
 
 impl Members {
     fn take_changed(&mut self) -> bool {
-        std::mem::take(&mut self.classic.is_changed) | std::mem::take(&mut self.assigned.is_changed)
+        let share = self.share.as_mut().map(|share| &mut share.is_changed);
+        let flags = [
+            &mut self.is_changed,
+            &mut self.classic.is_changed,
+            &mut self.assigned.is_changed,
+        ];
+        flags
+            .into_iter()
+            .chain(share)
+            .fold(false, |any, flag| any | std::mem::take(flag))
     }
 
-    /// Encodes the membership row, which is empty if there are no members to restore.
-    fn encode(&self) -> Vec<u8> {
-        let classic = Some(self.classic.to_stored()).filter(|group| !group.members.is_empty());
-        let assigned = self.is_server_assigned().then(|| self.assigned.to_stored());
-        Membership { classic, assigned }.encode_to_vec()
+    /// The membership row, whose encoding is empty if there is nothing to restore.
+    fn to_row(&self) -> Membership {
+        Membership {
+            classic: Some(self.classic.to_stored()).filter(|group| !group.members.is_empty()),
+            assigned: self.is_server_assigned().then(|| self.assigned.to_stored()),
+            share: self.share.as_ref().map(ShareGroup::to_stored),
+            settings: (!self.settings.values.is_empty()).then(|| self.settings.clone().into()),
+        }
     }
 }
 
@@ -93,18 +113,34 @@ impl GroupEntry {
         Ok(())
     }
 
+    /// Like [`save`](Self::save), for a change that must not be confirmed unless it is stored.
+    pub(super) async fn save_or_fail(&self, store: &Topics) -> Result<(), Refused> {
+        let mut is_unsaved = self.is_unsaved.lock().await;
+        *is_unsaved |= self.members().take_changed();
+        if *is_unsaved {
+            let written = Box::pin(self.write(store)).await;
+            written.map_err(|error| (coordinator_code(&error), error.to_string()))?;
+            *is_unsaved = false;
+        }
+        Ok(())
+    }
+
     /// Writes the membership row.
     async fn write(&self, store: &Topics) -> Result<(), Error> {
-        let mut value = self.members().encode();
-        if value.len() > MAX_ROW_BYTES {
+        let mut row = self.members().to_row();
+        if row.encoded_len() > MAX_ROW_BYTES {
             tracing::warn!(
                 group = self.name,
                 "group is too large to store; its members will rejoin after a failover"
             );
-            value = Vec::new();
+            (row.classic, row.assigned) = (None, None);
+            if let Some(share) = &mut row.share {
+                share.members.clear();
+            }
         }
-        let has_members = !value.is_empty();
-        if self.is_stored.fetch_or(has_members, Ordering::Relaxed) || has_members {
+        let value = row.encode_to_vec();
+        let has_content = !value.is_empty();
+        if self.is_stored.fetch_or(has_content, Ordering::Relaxed) || has_content {
             let key = membership_subject(&self.name);
             let chain = WriteChain::for_leadership(self.leadership);
             if !store.streams.publishing().is_chain_valid(&chain, &self.stream) {
@@ -117,7 +153,7 @@ impl GroupEntry {
             };
             let stored = store.streams.publishing().store_next(&chain, &self.stream, &row);
             stored.await?;
-            self.is_stored.store(has_members, Ordering::Relaxed);
+            self.is_stored.store(has_content, Ordering::Relaxed);
         }
         Ok(())
     }

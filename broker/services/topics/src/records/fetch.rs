@@ -4,6 +4,7 @@ use bytes::Bytes;
 use mainstem_core::auth::WildcardScope;
 use mainstem_record::Origin;
 use mainstem_streams::command::StreamId;
+use mainstem_streams::share::AcquiredRange;
 use mainstem_streams::{Error, FetchedRecord, RecordContent, StreamBounds, StreamRef, Streams};
 use wire_kafka::messages::FetchedPartition;
 use wire_kafka::{Batch, BatchBuilder, ErrorCode, RecordContents};
@@ -47,6 +48,13 @@ pub struct ReadAhead {
     stream: StreamRef,
     from: u64,
     bytes: u64,
+}
+
+/// What [`Fetch::read_ranges`] has read.
+pub(crate) struct RangesRead {
+    pub(crate) batches: Vec<Bytes>,
+    /// The ranges were read up to this sequence.
+    pub(crate) last_seq: u64,
 }
 
 impl ReadAhead {
@@ -112,12 +120,7 @@ impl Fetch {
             return Err(ErrorCode::OFFSET_OUT_OF_RANGE);
         }
         let last = self.isolation.last_seq(&ends);
-        let mut records = RecordCollector {
-            budget: self.budget.unwrap_or(0).min(max_bytes),
-            is_first: self.bytes == 0 && self.budget.is_some(),
-            validated_since_ms: scope.store.validated_since_ms.get().copied(),
-            ..RecordCollector::default()
-        };
+        let mut records = self.collector(scope, max_bytes);
         if from as u64 <= last {
             let streams = &scope.store.streams;
             records.traced = topic.is_some_and(spans::is_traced).then(Vec::new);
@@ -147,8 +150,7 @@ impl Fetch {
             let bytes = records.budget as u64;
             self.read_ahead = Some(ReadAhead { stream, from, bytes });
         }
-        self.budget = self.budget.map(|budget| budget.saturating_sub(records.bytes));
-        self.bytes += records.bytes;
+        self.spend(records.bytes);
         self.consumed.extend(
             topic
                 .filter(|_| records.count > 0)
@@ -164,6 +166,71 @@ impl Fetch {
             records: records.pieces,
         })
     }
+
+    /// Reads the batches that contain a share group's acquired records, as far as they fit.
+    pub(crate) async fn read_ranges(
+        &mut self,
+        scope: &Scope<'_>,
+        topic: &Topic,
+        stream: &StreamRef,
+        ranges: &[AcquiredRange],
+    ) -> Result<RangesRead, ErrorCode> {
+        let streams = &scope.store.streams;
+        let ends = streams.reads().bounds(stream.account(), stream.name());
+        let mut records = self.collector(scope, usize::MAX);
+        records.traced = spans::is_traced(topic).then(Vec::new);
+        records.epochs = Epochs::read(
+            streams,
+            stream,
+            ends.map_err(|error| kafka_code(&error))?.last_seq,
+        )?;
+        let read = records.read_ranges(scope, stream, ranges).await;
+        records.finish_packed();
+        let last_seq = match read {
+            Ok(()) if !records.is_full => ranges.last().map_or(0, |range| range.last_seq),
+            Err(Error::NotAvailable) if records.bytes == 0 && !streams.is_clustered() => {
+                return Err(ErrorCode::KAFKA_STORAGE_ERROR);
+            }
+            Err(error) if records.bytes == 0 => return Err(kafka_code(&error)),
+            _ => records.last_seq,
+        };
+        if let Some(mut traced) = records.traced.take() {
+            // The client drops the other records of a batch, so they get no span.
+            let is_sent = |seq: u64| {
+                let next = ranges.partition_point(|range| range.last_seq < seq);
+                seq <= last_seq && ranges.get(next).is_some_and(|range| range.first_seq <= seq)
+            };
+            for record in &mut traced {
+                record.deleted = (record.first_seq..=record.last_seq)
+                    .filter(|seq| !is_sent(*seq))
+                    .collect();
+            }
+            self.traced.push(TracedRead {
+                stream: stream.clone(),
+                from: ranges.first().map_or(0, |range| range.first_seq),
+                records: traced,
+            });
+        }
+        self.spend(records.bytes);
+        Ok(RangesRead {
+            batches: records.pieces,
+            last_seq,
+        })
+    }
+
+    fn collector(&self, scope: &Scope<'_>, max_bytes: usize) -> RecordCollector {
+        RecordCollector {
+            budget: self.budget.unwrap_or(0).min(max_bytes),
+            is_first: self.bytes == 0 && self.budget.is_some(),
+            validated_since_ms: scope.store.validated_since_ms.get().copied(),
+            ..RecordCollector::default()
+        }
+    }
+
+    fn spend(&mut self, bytes: usize) {
+        self.budget = self.budget.map(|budget| budget.saturating_sub(bytes));
+        self.bytes += bytes;
+    }
 }
 
 /// Collects one partition's records for a response, up to a size limit.
@@ -177,6 +244,8 @@ struct RecordCollector {
     /// The response is still empty, so the first batch is included whatever its size.
     is_first: bool,
     is_full: bool,
+    /// The last sequence that `pieces` cover.
+    last_seq: u64,
     /// The sequence of the first record that did not fit.
     first_omitted: Option<u64>,
     /// The batch being built from messages of other protocols.
@@ -205,12 +274,7 @@ impl RecordCollector {
                 .await?;
             found.retain(|record| record.last_seq <= last);
             let end = found.last().map_or(last, |record| record.last_seq);
-            // The stream may hold subjects that it no longer captures.
-            found.retain(|record| {
-                let (RecordContent::Message { subject, .. } | RecordContent::Batch { subject, .. }) =
-                    &record.content;
-                !scope.principal.denies_any(subject, WildcardScope::All)
-            });
+            found.retain(|record| may_receive(scope, record));
             if found.is_empty() {
                 self.skip_gap(from, end, streams.reads().has_transactions(stream).await?);
                 return Ok(());
@@ -234,6 +298,45 @@ impl RecordCollector {
         if next > last && !self.is_full {
             // All records may have been unreadable.
             self.skip_gap(from, last, false);
+        }
+        Ok(())
+    }
+
+    /// Adds each stored record that has messages in `ranges`, until one does not fit.
+    async fn read_ranges(
+        &mut self,
+        scope: &Scope<'_>,
+        stream: &StreamRef,
+        ranges: &[AcquiredRange],
+    ) -> Result<(), Error> {
+        let streams = &scope.store.streams;
+        let mut next = 0;
+        for range in ranges {
+            next = range.first_seq.max(next);
+            while next <= range.last_seq {
+                self.is_full = self.bytes >= self.budget && !(self.is_first && self.bytes == 0);
+                if self.is_full {
+                    return Ok(());
+                }
+                let from = next;
+                let budget = self.budget.saturating_sub(self.bytes) as u64;
+                let reads = streams.reads();
+                let found = reads
+                    .fetch_range(stream.account(), stream.name(), from..=range.last_seq, budget)
+                    .await?;
+                next = found.last().map_or(range.last_seq, |record| record.last_seq) + 1;
+                for record in found.into_iter().filter(|record| may_receive(scope, record)) {
+                    if let Some(data) = self.add(&record) {
+                        Box::pin(self.add_parsed(streams, &record, data, from)).await?;
+                    }
+                    if let Some(traced) = &mut self.traced {
+                        traced.push(record);
+                    }
+                    if self.is_full {
+                        return Ok(());
+                    }
+                }
+            }
         }
         Ok(())
     }
@@ -284,6 +387,7 @@ impl RecordCollector {
 
     fn push_stored(&mut self, batch: &Batch<'_>, data: &Bytes, offset: i64) {
         let placed = batch.prefix_with_offset(offset, self.epochs.at_offset(offset));
+        self.last_seq = (offset + i64::from(batch.last_offset_delta())) as u64 + 1;
         self.push(Bytes::copy_from_slice(&placed));
         self.push(data.slice(placed.len()..));
     }
@@ -351,6 +455,7 @@ impl RecordCollector {
             let last = batch.base_offset() + i64::from(batch.last_offset_delta());
             let placed = batch.prefix_with_offset(batch.base_offset(), self.epochs.at_offset(last));
             built[..placed.len()].copy_from_slice(&placed);
+            self.last_seq = last as u64 + 1;
         }
         self.push(built.into());
     }
@@ -373,6 +478,12 @@ impl RecordCollector {
             self.push_built(packed.finish());
         }
     }
+}
+
+/// Whether the principal may receive a record. A stream may hold subjects that it no longer captures.
+fn may_receive(scope: &Scope<'_>, record: &FetchedRecord) -> bool {
+    let (RecordContent::Message { subject, .. } | RecordContent::Batch { subject, .. }) = &record.content;
+    !scope.principal.denies_any(subject, WildcardScope::All)
 }
 
 /// Builds a batch that moves a consumer over offsets without records. A control record or an empty batch would not do:

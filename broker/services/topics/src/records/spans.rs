@@ -12,6 +12,7 @@ use mainstem_core::telemetry::{
 };
 use mainstem_rpc::topics::TraceCommitRequest;
 use mainstem_streams::command::StreamId;
+use mainstem_streams::share::{Settlement, Share, Verdict};
 use mainstem_streams::{Error, FetchedRecord, RecordContent, Stored, StreamRef};
 use wire_kafka::NextRecord;
 
@@ -191,9 +192,10 @@ impl SampledDelivery {
 }
 
 impl Scope<'_> {
-    /// Emits the delivery spans of a fetch whose records are about to be sent. A cancelled call emits no spans.
+    /// Emits the delivery spans of a fetch whose records are about to be sent. A cancelled call emits no spans. `group` is
+    /// empty if it is unknown.
     #[crate::boxed]
-    pub async fn trace_fetch(&self, fetch: &mut Fetch) {
+    pub async fn trace_fetch(&self, fetch: &mut Fetch, group: &str) {
         let mut deliveries = Vec::new();
         let mut omitted = 0;
         for TracedRead {
@@ -226,7 +228,7 @@ impl Scope<'_> {
         }
         DropReason::FanOut.report(omitted);
         for delivery in &deliveries {
-            self.trace_delivery(delivery, "");
+            self.trace_delivery(delivery, group);
         }
     }
 
@@ -292,6 +294,28 @@ impl Scope<'_> {
                 .describe(span)
                 .text(Text::ConsumerGroup, group)
                 .finish();
+        }
+    }
+
+    /// Makes a span for each record that this node has delivered to the client, and that its share group has settled.
+    pub(crate) fn trace_settlement(&self, share: &Share, settlement: &Settlement) {
+        let operation = match settlement.verdict {
+            Verdict::Accept => Operation::Ack,
+            Verdict::Release => Operation::Nack,
+            Verdict::Reject => Operation::Reject,
+            Verdict::Renew | Verdict::Gap | Verdict::Unsent => return,
+        };
+        let stream = share.stream();
+        let key = |seq: &u64| self.client.key(stream.id(), *seq);
+        let keys = key(settlement.seqs.start())..=key(settlement.seqs.end());
+        let settled = self.store.traced_fetches.lock().take(keys);
+        for ((_, _, seq), delivery) in settled {
+            if let Some(span) = stream.span(operation, &delivery, seq) {
+                self.client
+                    .describe(span)
+                    .text(Text::ConsumerGroup, share.group())
+                    .finish();
+            }
         }
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! Three of them are also limits of the stream. Those can be changed through the JetStream API, and then take precedence.
 
+pub mod group;
 pub mod preview;
 mod table;
 
@@ -189,6 +190,13 @@ pub(crate) fn has_append_time(config: &StreamConfig) -> bool {
 /// Whether the topic's records are inspected for trace contexts.
 pub(crate) fn asks_for_tracing(config: &StreamConfig) -> bool {
     table::TRACE.stored_value(config, "") == Some("true")
+}
+
+/// The topic setting by which it accepts the dead letters of share groups.
+pub const DEAD_LETTERS_ENABLED: &str = table::DEAD_LETTERS.name;
+
+pub(crate) fn accepts_dead_letters(config: &StreamConfig) -> bool {
+    table::DEAD_LETTERS.stored_value(config, "") == Some("true")
 }
 
 /// The timestamps that producers may give to records.

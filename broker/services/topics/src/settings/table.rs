@@ -22,7 +22,7 @@ pub(super) enum Kind {
 
 use Kind::{Choice, Int, List, Long, Ratio, Switch, Text};
 
-const fn setting(name: &'static str, kind: Kind, default: &'static str) -> Setting {
+pub(super) const fn setting(name: &'static str, kind: Kind, default: &'static str) -> Setting {
     Setting { name, kind, default }
 }
 
@@ -81,6 +81,7 @@ pub(super) const VALUE_STRATEGY: Setting = setting(
 );
 
 pub(super) const TRACE: Setting = setting("mainstem.trace", Switch, "false");
+pub(super) const DEAD_LETTERS: Setting = setting("errors.deadletterqueue.group.enable", Switch, "false");
 
 /// The settings of Kafka 4.3.
 pub(super) const STANDARD: &[Setting] = &[
@@ -127,6 +128,7 @@ pub(super) const OPTIONAL: &[Setting] = &[
     KEY_STRATEGY,
     VALUE_STRATEGY,
     TRACE,
+    DEAD_LETTERS,
     // MirrorMaker copies these from Kafka 3. They have no effect.
     setting("message.format.version", Text, ""),
     setting("message.downconversion.enable", Switch, "true"),

@@ -65,6 +65,15 @@ fuzz_target!(|data: &[u8]| {
         Api::CONSUMER_GROUP_HEARTBEAT => check::<ConsumerGroupHeartbeatRequest>(body),
         Api::CONSUMER_GROUP_DESCRIBE => check::<ConsumerGroupDescribeRequest>(body),
         Api::DESCRIBE_TOPIC_PARTITIONS => check::<DescribeTopicPartitionsRequest>(body),
+        Api::DESCRIBE_QUORUM => check::<DescribeQuorumRequest>(body),
+        Api::LIST_CONFIG_RESOURCES => check::<ListConfigResourcesRequest>(body),
+        Api::SHARE_GROUP_HEARTBEAT => check::<ShareGroupHeartbeatRequest>(body),
+        Api::SHARE_GROUP_DESCRIBE => check::<ShareGroupDescribeRequest>(body),
+        Api::SHARE_FETCH => check::<ShareFetchRequest>(body),
+        Api::SHARE_ACKNOWLEDGE => check::<ShareAcknowledgeRequest>(body),
+        Api::DESCRIBE_SHARE_GROUP_OFFSETS => check::<DescribeShareGroupOffsetsRequest>(body),
+        Api::ALTER_SHARE_GROUP_OFFSETS => check::<AlterShareGroupOffsetsRequest>(body),
+        Api::DELETE_SHARE_GROUP_OFFSETS => check::<DeleteShareGroupOffsetsRequest>(body),
         _ => unreachable!("{} is served and not read here", api.name),
     }
 });

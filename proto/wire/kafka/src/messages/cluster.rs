@@ -116,6 +116,8 @@ messages! {
         error: ErrorCode [0..],
         path: String [0..],
         topics: Vec<LogDirTopic> [0..],
+        total_bytes: i64 [4..] or -1,
+        usable_bytes: i64 [4..] or -1,
     }
 
     LogDirTopic {
@@ -128,6 +130,63 @@ messages! {
         bytes: i64 [0..],
         lag: i64 [0..],
         is_future: bool [0..],
+    }
+
+    DescribeQuorumRequest {
+        topics: Vec<QuorumTopic> [0..],
+    }
+
+    QuorumTopic {
+        name: String [0..],
+        partitions: Vec<QuorumPartition> [0..],
+    }
+
+    QuorumPartition {
+        partition: i32 [0..],
+    }
+
+    DescribeQuorumResponse {
+        error: ErrorCode [0..],
+        topics: Vec<DescribedQuorumTopic> [0..],
+    }
+
+    DescribedQuorumTopic {
+        name: String [0..],
+        partitions: Vec<DescribedQuorum> [0..],
+    }
+
+    DescribedQuorum {
+        partition: i32 [0..],
+        error: ErrorCode [0..],
+        leader_id: i32 [0..],
+        leader_epoch: i32 [0..],
+        high_watermark: i64 [0..],
+        voters: Vec<QuorumReplica> [0..],
+        observers: Vec<QuorumReplica> [0..],
+    }
+
+    QuorumReplica {
+        node_id: i32 [0..],
+        /// -1 if unknown.
+        log_end_offset: i64 [0..],
+        last_fetch_ms: i64 [1..] or -1,
+        last_caught_up_ms: i64 [1..] or -1,
+    }
+
+    ListConfigResourcesRequest {
+        /// Empty selects all types.
+        kinds: Vec<i8> [1..],
+    }
+
+    ListConfigResourcesResponse {
+        throttle_ms: i32 [0..],
+        error: ErrorCode [0..],
+        resources: Vec<ListedConfigResource> [0..],
+    }
+
+    ListedConfigResource {
+        name: String [0..],
+        kind: i8 [1..],
     }
 
     ElectLeadersRequest {

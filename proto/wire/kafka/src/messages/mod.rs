@@ -8,6 +8,7 @@ mod groups;
 mod produce;
 mod security;
 mod session;
+mod share;
 mod topics;
 mod transactions;
 
@@ -19,6 +20,7 @@ pub use groups::*;
 pub use produce::*;
 pub use security::*;
 pub use session::*;
+pub use share::*;
 pub use topics::*;
 pub use transactions::*;
 

@@ -111,6 +111,36 @@ compared! {
     consumer_group_heartbeat: CONSUMER_GROUP_HEARTBEAT ConsumerGroupHeartbeatRequest ConsumerGroupHeartbeatResponse;
     consumer_group_describe: CONSUMER_GROUP_DESCRIBE ConsumerGroupDescribeRequest ConsumerGroupDescribeResponse;
     describe_topic_partitions: DESCRIBE_TOPIC_PARTITIONS DescribeTopicPartitionsRequest DescribeTopicPartitionsResponse;
+    describe_quorum: DESCRIBE_QUORUM DescribeQuorumRequest DescribeQuorumResponse;
+    list_config_resources: LIST_CONFIG_RESOURCES ListConfigResourcesRequest ListConfigResourcesResponse;
+    share_group_heartbeat: SHARE_GROUP_HEARTBEAT ShareGroupHeartbeatRequest ShareGroupHeartbeatResponse;
+    share_group_describe: SHARE_GROUP_DESCRIBE ShareGroupDescribeRequest ShareGroupDescribeResponse;
+    alter_share_group_offsets: ALTER_SHARE_GROUP_OFFSETS AlterShareGroupOffsetsRequest AlterShareGroupOffsetsResponse;
+    delete_share_group_offsets: DELETE_SHARE_GROUP_OFFSETS DeleteShareGroupOffsetsRequest DeleteShareGroupOffsetsResponse;
+}
+
+/// The reference codec has only the first version of these requests. Real clients test the second.
+#[test]
+fn first_versions_of_share_requests() {
+    let first_version = |mut api: Api| {
+        api.max_version = api.min_version;
+        api
+    };
+    let api = first_version(Api::SHARE_FETCH);
+    assert_matches_reference_codec::<ours::ShareFetchRequest, theirs::ShareFetchRequest>(&api);
+    assert_matches_reference_codec::<ours::ShareFetchResponse, theirs::ShareFetchResponse>(&api);
+    let api = first_version(Api::SHARE_ACKNOWLEDGE);
+    assert_matches_reference_codec::<ours::ShareAcknowledgeRequest, theirs::ShareAcknowledgeRequest>(&api);
+    assert_matches_reference_codec::<ours::ShareAcknowledgeResponse, theirs::ShareAcknowledgeResponse>(&api);
+    let api = first_version(Api::DESCRIBE_SHARE_GROUP_OFFSETS);
+    assert_matches_reference_codec::<
+        ours::DescribeShareGroupOffsetsRequest,
+        theirs::DescribeShareGroupOffsetsRequest,
+    >(&api);
+    assert_matches_reference_codec::<
+        ours::DescribeShareGroupOffsetsResponse,
+        theirs::DescribeShareGroupOffsetsResponse,
+    >(&api);
 }
 
 #[test]
@@ -231,7 +261,7 @@ fn fetch_response() {
 
 proptest! {
     #[test]
-    fn any_bytes_are_read_without_a_panic(key in 0..80_i16, version in -1..14_i16, body: Vec<u8>) {
+    fn any_bytes_are_read_without_a_panic(key in 0..93_i16, version in -1..14_i16, body: Vec<u8>) {
         let frame = [&key.to_be_bytes()[..], &version.to_be_bytes(), &[0; 4], &body].concat();
         if let Ok(Request { body: Some((api, reader)), .. }) = Request::read(&frame) {
             prop_assert!(APIS.contains(api));

@@ -34,6 +34,7 @@ samples! {
     bool: |number| number % 2 == 0;
     String: |number| format!("text {number}");
     Bytes: |number| Bytes::from(format!("bytes {number}"));
+    crate::messages::RecordBuffers: |number| Self(vec![Bytes::from(format!("records {number}"))]);
     ErrorCode: |number| ErrorCode(number as i16);
     [u8; 16]: |number| [number as u8; 16];
 }
