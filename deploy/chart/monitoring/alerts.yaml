@@ -304,6 +304,14 @@ groups:
           summary: "Consumer group {{ $labels.group }} is {{ $value | humanize }} records behind on {{ $labels.topic }}, more than it consumed in 10 minutes"
           action: "Check its members and partitions with `mainstem kafka groups`. Restart or add consumers, or delete the group if it is abandoned."
           page: docs/operate/troubleshooting.md#consumer-lag
+      - alert: MainstemKafkaDeadLettersStuck
+        expr: max without (instance, pod) (mainstem_kafka_share_awaiting_dead_letter_records{job="mainstem"}) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The dead-letter topic of share group {{ $labels.group }} has not stored {{ $value | humanize }} records of {{ $labels.topic }}"
+          action: "Find the reason after `cannot store a dead letter` in the log. The records count toward the group's lock limit."
+          page: docs/operate/troubleshooting.md#consumer-lag
       - alert: MainstemKafkaTransactionStuck
         expr: mainstem_kafka_oldest_transaction_seconds{job="mainstem"} > 900
         for: 5m

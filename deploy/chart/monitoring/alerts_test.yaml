@@ -173,6 +173,8 @@ tests:
       - { series: 'mainstem_kafka_group_offset{job="mainstem", group="mainstem.to.a"}', values: 70x60 }
       - { series: 'mainstem_kafka_group_lag{job="mainstem", group="mainstem.to.b"}', values: 5000x60 }
       - { series: 'mainstem_kafka_group_offset{job="mainstem", group="mainstem.to.b"}', values: 0+9000x60 }
+      - { series: 'mainstem_kafka_share_awaiting_dead_letter_records{job="mainstem", group="stuck"}', values: 3x60 }
+      - { series: 'mainstem_kafka_share_awaiting_dead_letter_records{job="mainstem", group="brief"}', values: 0x25 3x2 0x32 }
       - { series: 'mainstem_kafka_oldest_transaction_seconds{job="mainstem", instance="ill"}', values: 0+60x60 }
       - { series: 'mainstem_kafka_oldest_transaction_seconds{job="mainstem", instance="well"}', values: 30x60 }
     promql_expr_test:
@@ -185,6 +187,7 @@ tests:
           - { labels: '{alertname="MainstemKafkaGroupBehind", group="stuck"}', value: 1 }
           - { labels: '{alertname="MainstemKafkaGroupBehind", group="slow"}', value: 1 }
           - { labels: '{alertname="MainstemForwardingBehind", group="mainstem.to.a"}', value: 1 }
+          - { labels: '{alertname="MainstemKafkaDeadLettersStuck", group="stuck"}', value: 1 }
           - { labels: '{alertname="MainstemKafkaTransactionStuck", instance="ill"}', value: 1 }
 
   - name: queues

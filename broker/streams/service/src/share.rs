@@ -16,6 +16,9 @@ use crate::delivery::ConsumerEngine;
 use crate::error::Error;
 use crate::handle::{ConsumerRef, StreamRef};
 
+/// Maximum dead messages that are handed out at once.
+pub const MAX_DEAD_RECORDS: usize = 256;
+
 /// Identifies the reader that holds a lock, among the readers of this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LockHolder(NonZeroU32);

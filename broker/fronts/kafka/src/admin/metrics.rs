@@ -217,7 +217,10 @@ async fn lag_metrics(topics: &Topics) -> [Family; 5] {
             ];
             let lag: Option<u64> = partitions.iter().map(|partition| partition.lag).sum();
             // Clients can commit any offset, so an integer sum could overflow.
-            let committed: f64 = partitions.iter().map(|partition| partition.offset as f64).sum();
+            let committed: f64 = partitions
+                .iter()
+                .map(|partition| partition.progress() as f64)
+                .sum();
             lags.extend(lag.map(|lag| (lag, labels, committed, partitions)));
         }
     }
@@ -228,7 +231,7 @@ async fn lag_metrics(topics: &Topics) -> [Family; 5] {
     );
     let mut offsets = Family::gauge(
         "mainstem_kafka_group_offset",
-        "Sum of a group's committed offsets over the partitions of a topic.",
+        "Sum of a group's committed offsets over the partitions of a topic. For a share group, the end offsets minus the lag.",
     );
     let mut in_flight = Family::gauge(
         "mainstem_kafka_share_in_flight_records",

@@ -82,7 +82,7 @@ async fn try_fetch(
         sessions.close(&session);
         plain(error)
     })?;
-    let mut exchange = Exchange::start(context, session, &request.topics);
+    let mut exchange = Exchange::start(context, session, &request.topics, request.is_renewal);
     let mut bytes = 0;
     if request.session_epoch != CLOSE_EPOCH && !request.is_renewal && request.max_records > 0 {
         bytes = exchange.fetch_records(request, &wanted, received).await;
@@ -103,7 +103,11 @@ pub(crate) async fn acknowledge(
         session.map_err(plain)
     });
     let response = match session {
-        Ok(session) => Exchange::start(context, session, &request.topics).finish().await,
+        Ok(session) => {
+            Exchange::start(context, session, &request.topics, request.is_renewal)
+                .finish()
+                .await
+        }
         Err(refusal) => {
             let (error, error_message) = error_fields(Err(refusal));
             return ShareAcknowledgeResponse {
@@ -156,7 +160,12 @@ fn session_key(
 
 impl<'a> Exchange<'a> {
     /// Submits the request's acknowledgements.
-    fn start(context: &'a Context<'a>, session: Arc<Session>, topics: &[ShareTopic]) -> Self {
+    fn start(
+        context: &'a Context<'a>,
+        session: Arc<Session>,
+        topics: &[ShareTopic],
+        is_renewal: bool,
+    ) -> Self {
         let mut exchange = Self {
             context,
             session,
@@ -172,9 +181,9 @@ impl<'a> Exchange<'a> {
                     continue;
                 }
                 let holder = exchange.session.holder;
-                let submitted = exchange
-                    .partition(key)
-                    .and_then(|partition| context.acknowledge(&partition, holder, &item.acknowledgements));
+                let submitted = exchange.partition(key).and_then(|partition| {
+                    context.acknowledge(&partition, holder, &item.acknowledgements, is_renewal)
+                });
                 let commit: BoxFuture<'a, _> = match submitted {
                     Ok(commit) => Box::pin(commit),
                     Err(refusal) => Box::pin(async { Err(refusal) }),

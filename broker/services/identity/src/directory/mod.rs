@@ -212,6 +212,13 @@ impl Directory {
                 if let Change::User(_, Some(user)) = change {
                     user.keeps_logins_since = None;
                 }
+                if let Change::Acls(_, Some(acls)) = change
+                    && let Some(acl) = acls.iter().find(|acl| acl.needs_format_7())
+                {
+                    return Err(Error::Invalid(format!(
+                        "cannot {acl} until all nodes have been upgraded"
+                    )));
+                }
             }
         }
         let changes = checker.check(&mut rows, changes)?;

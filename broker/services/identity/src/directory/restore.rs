@@ -69,6 +69,7 @@ fn needs_format_7(change: &Change) -> bool {
             user.keeps_logins_since.is_some() || user.admin_role == Some(crate::model::AdminRole::Rabbitmq)
         }
         Change::Account(_, Some(account)) => account.created_ns != 0,
+        Change::Acls(_, Some(acls)) => acls.iter().any(crate::acl::Acl::needs_format_7),
         Change::Ownership(..) => true,
         _ => false,
     }

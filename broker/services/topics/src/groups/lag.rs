@@ -77,6 +77,14 @@ impl PartitionLag {
         }
     }
 
+    /// How far the group has come. Unlike a share group's offset, this grows while one record is unfinished.
+    pub fn progress(&self) -> u64 {
+        match (self.share, self.end, self.lag) {
+            (Some(_), Some(end), Some(lag)) => end.saturating_sub(lag),
+            _ => self.offset as u64,
+        }
+    }
+
     fn position(&self) -> Position {
         (self.stream, self.offset as u64)
     }

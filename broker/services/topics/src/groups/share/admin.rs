@@ -33,7 +33,7 @@ impl Scope<'_> {
         Ok(share.describe(group, &|id| Some(self.topic_by_id(id)?.name)))
     }
 
-    /// A share group's start offsets and lag in some partitions, or in all that it has read and the principal may see.
+    /// A share group's start offsets and lag in some partitions, or in all that it has read and the principal may read.
     #[crate::boxed]
     pub async fn share_offsets(
         &self,
@@ -59,9 +59,10 @@ impl Scope<'_> {
             of_topic.insert(offset.partition, offset);
         }
         let wanted = wanted.unwrap_or_else(|| {
-            let visible = found
-                .iter()
-                .filter(|(name, _)| self.topic(name).is_some_and(|topic| self.may_see(&topic)));
+            let visible = found.iter().filter(|(name, _)| {
+                self.topic(name)
+                    .is_some_and(|topic| self.is_permitted(&topic, Topic::may_read))
+            });
             let topics = visible.map(|(name, offsets)| OffsetsTopic {
                 name: name.clone(),
                 partitions: offsets.keys().copied().collect(),
@@ -70,7 +71,9 @@ impl Scope<'_> {
         });
         let describe = |OffsetsTopic { name, partitions }| {
             let topic = self.topic(&name);
-            let is_hidden = topic.as_ref().is_some_and(|topic| !self.may_see(topic));
+            let is_hidden = topic
+                .as_ref()
+                .is_some_and(|topic| !self.is_permitted(topic, Topic::may_read));
             let offset = |partition| match found.get(&name).and_then(|offsets| offsets.get(&partition)) {
                 Some(offset) if !is_hidden => ShareOffset::clone(offset),
                 _ => ShareOffset {

@@ -3,6 +3,7 @@
 //! A task on the partition's leader archives such a record only after the group's dead-letter topic has stored its letter. Each
 //! letter has a message ID, so that a retry within the topic's duplicate window is not stored twice.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,9 +13,9 @@ use mainstem_core::retry::LogThrottle;
 use mainstem_routing::supervisor::{BACKOFF, LOG_INTERVAL};
 use mainstem_rpc::http::Identity;
 use mainstem_streams::DeadLetterCause;
-use mainstem_streams::share::{DeadRecord, Share};
+use mainstem_streams::share::{DeadRecord, MAX_DEAD_RECORDS, Share};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 use wire_kafka::{BatchBuilder, ErrorCode, RecordContents};
 
 use crate::error::{Refused, describe, plain};
@@ -29,6 +30,8 @@ use crate::topic::{self, Topic};
 const HEADER_PREFIX: &str = "__dlq.errors.";
 /// Bytes of records that one attempt reads to copy them.
 const READ_BYTES: usize = 1 << 20;
+/// Pause after a few dropped records were logged, so that a stream of rejections takes few lines.
+const DROP_LOG_INTERVAL: Duration = Duration::from_millis(200);
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A dead-letter topic, and the principal that writes to it.
@@ -123,6 +126,9 @@ async fn finish_dead_records(store: Arc<Topics>, share: Share) {
             share.archive(finished);
             backoff.reset();
         }
+        if settings.dead_letter_topic().is_none() && dead.records.len() < MAX_DEAD_RECORDS {
+            sleep(DROP_LOG_INTERVAL).await;
+        }
     }
 }
 
@@ -136,15 +142,21 @@ struct Source<'a> {
 
 impl Source<'_> {
     fn log_dropped(&self, records: &[DeadRecord]) -> Vec<Result<(), Refused>> {
-        for run in records.chunk_by(|one, next| one.cause == next.cause) {
-            let offsets = Vec::from_iter(run.iter().map(|record| offset_of(record.seq)));
+        let mut by_reason = BTreeMap::<_, Vec<_>>::new();
+        for record in records {
+            by_reason
+                .entry(record.cause.reason())
+                .or_default()
+                .push(offset_of(record.seq));
+        }
+        for (reason, offsets) in by_reason {
             tracing::warn!(
                 account = &**self.share.stream().account(),
                 group = self.share.group(),
                 topic = self.topic,
                 partition = self.partition,
                 ?offsets,
-                reason = run[0].cause.reason(),
+                reason,
                 "a share group without a dead-letter topic has given up on records"
             );
         }

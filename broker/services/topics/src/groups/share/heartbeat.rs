@@ -18,7 +18,7 @@ use crate::scope::Scope;
 use crate::service::Topics;
 use crate::topic::{Topic, TopicId};
 
-/// How long a request waits for the group's consumers to be configured. The next heartbeat or maintenance round continues.
+/// How long a request waits for the group's consumers to be configured. Group maintenance continues the work.
 const CONFIGURE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A topic whose consumers must be created or updated.
@@ -78,6 +78,9 @@ impl Scope<'_> {
         }
         let response = self.apply_share_heartbeat(&entry, request, caller)?;
         entry.save(self.store).await.map_err(plain)?;
+        if response.assignment.is_none() {
+            return Ok(response);
+        }
         let mut refusals = entry.configure_consumers(self.store).await;
         // A member learns of a refusal when it subscribes. Later ones are logged, and do not stop its other partitions.
         for name in request.topics.iter().flatten() {

@@ -36,7 +36,7 @@ pub fn check_name(group: &str) -> Result<(), Refused> {
     } else {
         return Ok(());
     };
-    Err((ErrorCode::INVALID_GROUP_ID, reason))
+    Err((ErrorCode::INVALID_REQUEST, reason))
 }
 
 async fn require_format(streams: &Streams) -> Result<Format7, Refused> {

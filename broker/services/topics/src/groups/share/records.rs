@@ -69,18 +69,25 @@ impl Scope<'_> {
     }
 
     /// Submits acknowledgements, which take effect together or not at all. The future only waits for their commit.
+    /// `is_renewal` is the request's announcement that it renews locks.
     pub fn acknowledge<'a>(
         &'a self,
         partition: &SharePartition,
         holder: LockHolder,
         batches: &[AcknowledgementBatch],
+        is_renewal: bool,
     ) -> Result<impl Future<Output = Result<(), Refused>> + use<'a>, Refused> {
         let settlements =
             to_settlements(batches).map_err(|reason| (ErrorCode::INVALID_REQUEST, reason.to_owned()))?;
         let share = partition.share.clone();
-        if settlements
+        let renews = settlements
             .iter()
-            .any(|settlement| settlement.verdict == Verdict::Renew)
+            .any(|settlement| settlement.verdict == Verdict::Renew);
+        if renews && !is_renewal {
+            let reason = "a request that renews locks must set IsRenewAck";
+            return Err((ErrorCode::INVALID_REQUEST, reason.to_owned()));
+        }
+        if renews
             && let Some(config) = self.store.streams.consumers().share_config(&share)
             && !GroupSettings::from_consumer_config(&config).allows_renewal()
         {

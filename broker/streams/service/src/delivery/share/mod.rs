@@ -17,13 +17,10 @@ use super::input::ConsumerKey;
 use crate::command;
 use crate::dead_letters::DeadLetterCause;
 use crate::machine::ConsumerState;
-use crate::share::{DeadRecord, DeadRecords, Share, ShareStatus, Waiter};
+use crate::share::{DeadRecord, DeadRecords, MAX_DEAD_RECORDS, Share, ShareStatus, Waiter};
 
 /// Marks a rejected message in its replicated delivery count.
 const REJECTED_FLAG: u32 = 1 << 31;
-
-/// Maximum dead messages that are handed out at once.
-const MAX_DEAD_RECORDS: usize = 256;
 
 #[derive(Default)]
 pub(super) struct ShareState {
