@@ -13,10 +13,11 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 
 from brokers import HOST, Broker
-from confluent_kafka import TopicPartition
-from confluent_kafka.admin import AdminClient, NewTopic, OffsetSpec
+from confluent_kafka import Producer, TopicPartition
+from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic, OffsetSpec
 
 TIMEOUT = 180
+SHARED_TOPIC = "shared"
 
 
 @dataclass
@@ -155,6 +156,59 @@ class SustainedProducerPerformance:
             if sample.rate <= self.assumed_rate:
                 return sample
             self.assumed_rate = 1.25 * sample.rate
+
+
+def fill_shared_topic(broker: Broker, count: int) -> None:
+    """Stores 1 KiB records in batches of 16, about as Java's producer does by default."""
+    producer = Producer({"bootstrap.servers": broker.addresses("kafka"), "batch.num.messages": 16, "log_level": 3})
+    payload = os.urandom(1024)
+    for number in range(1, count + 1):
+        producer.produce(SHARED_TOPIC, payload)
+        if (number % 50_000 == 0 or number == count) and producer.flush(TIMEOUT):
+            raise RuntimeError("the topic could not be filled")
+
+
+def share_consumer_performance(broker: Broker, seconds: float, members: int) -> Sample:
+    """A new group reads one partition. The first call fills it, and warms the broker with an extra run.
+
+    The tool's own figure includes the wait for assignments, which takes Kafka 5 s, and its JVM's warm-up. This rate is
+    from its progress lines instead, once every member has records and half of all are consumed.
+    """
+    count, group = int(seconds * 500_000), f"g{time.time_ns()}"
+    admin = AdminClient({"bootstrap.servers": broker.addresses("kafka"), "log_level": 3})
+    if SHARED_TOPIC not in admin.list_topics(timeout=TIMEOUT).topics:
+        admin.create_topics([NewTopic(SHARED_TOPIC, 1, broker.nodes)])[SHARED_TOPIC].result()
+        fill_shared_topic(broker, count)
+        share_consumer_performance(broker, seconds, members)
+    earliest = ConfigEntry("share.auto.offset.reset", "earliest", incremental_operation=AlterConfigOpType.SET)
+    settings = ConfigResource("group", group, incremental_configs=[earliest])
+    admin.incremental_alter_configs([settings])[settings].result()
+    command = [
+        *("java", "-Xmx512M", "-cp", broker.tools.kafka / "*", "org.apache.kafka.tools.ShareConsumerPerformance"),
+        *("--bootstrap-server", broker.addresses("kafka"), "--topic", SHARED_TOPIC, "--group", group),
+        *("--threads", members, "--num-records", count, "--timeout", TIMEOUT * 1000),
+        # Members share a line at times. Without a date, the next one's text does not begin with a digit.
+        *("--show-detailed-stats", "--reporting-interval", 100, "--date-format", "'at'"),
+    ]
+    consumed: dict[str, int] = {}
+    progress, text = [], ""
+    with subprocess.Popen(list(map(str, command)), stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as tool:
+        for line in tool.stdout or []:
+            text = text[-1000:] + line
+            for records, member in re.findall(r"(\d+), \d+ for share consumer (\d+)", line):
+                consumed[member] = int(records)
+                if len(consumed) == members and (total := sum(consumed.values())) >= count / 2:
+                    progress.append((total, time.monotonic(), broker.cpu_seconds()))
+            # This is the summary. Closing would take up to half a second for each member.
+            if re.fullmatch(r"at, at[\d., ]+\n", line) and "WARNING" not in text:
+                tool.kill()
+                break
+        else:
+            raise RuntimeError(f"{command} failed: {text}")
+    if not progress or progress[-1][0] - progress[0][0] < count / 10:
+        raise RuntimeError(f"too few records were left when all members had joined: {consumed}")
+    records, elapsed, cpu = (last - first for first, last in zip(progress[0], progress[-1], strict=True))
+    return Sample(records / elapsed, cpu_us=cpu * 1e6 / records)
 
 
 def offset_commits(broker: Broker, seconds: float) -> Sample:

@@ -16,10 +16,9 @@ import page
 import profiles
 from brokers import Broker, Tools, mainstem, running
 from disks import temporary_files_on
-from rows import PARTS, SCALING, SUSTAINED, Part, Row
+from rows import PARTS, RUNS, SCALING, SUSTAINED, Part, Row
 
 SECONDS = 2.0
-RUNS = 3
 LONG_SECONDS = 30
 MAX_WARM_UPS = 12
 # A sustained row is repeated until the peer's last runs differ by no more than this factor.
@@ -58,7 +57,7 @@ def run_each(row: Row, both: dict[str, Broker], seconds: float, samples: page.Re
 def alternate(row: Row, both: dict[str, Broker], scale: float) -> page.Results:
     samples: page.Results = {name: [] for name in both}
     end = time.monotonic() + (len(both) * LONG_SECONDS * scale if row.is_long else 0)
-    while len(samples["peer"]) < RUNS * scale or time.monotonic() < end:
+    while len(samples["peer"]) < row.runs * scale or time.monotonic() < end:
         run_each(row, both, SECONDS * scale, samples)
     return samples
 
@@ -89,6 +88,8 @@ def compare(tools: Tools, part: Part, rows: list[Row], scale: float, runs: int) 
             samples = sustain(row, both, scale, runs) if part.table == SUSTAINED else alternate(row, both, scale)
             for name, of_broker in samples.items():
                 print(f"{row.title}: {name}:", *(page.rounded(sample[row.figure]) for sample in of_broker))
+            if theirs := page.median(samples["peer"], row.figure):
+                print(f"{row.title}: ratio: {page.median(samples['mainstem'], row.figure) / theirs:.2f}")
             written, appended = (now - then for now, then in zip(ours.log_bytes(), before, strict=True))
             yield row.title, samples | {"disk": disk, "written": written / max(appended, 1)}
 

@@ -12,7 +12,9 @@ from rows import PARTS, SCALING, SUSTAINED
 
 DOCS = BENCHES.parent / "docs"
 PAGES = [DOCS / "reference/benchmarks.md", BENCHES / "README.md"]
-PEERS = {"nats": "nats-server", "mqtt": "Mosquitto", "amqp": "RabbitMQ", "kafka": "Kafka", "blobs": "WAL only"}
+PEERS = {"nats": "nats-server", "mqtt": "Mosquitto", "amqp": "RabbitMQ", "kafka": "Kafka"}
+# The peers of tables without a chart.
+OTHER_PEERS = {"share": "Kafka", "blobs": "WAL only"}
 Results = dict[str, Any]
 
 
@@ -66,9 +68,9 @@ def comparison(name: str, results: Results) -> str:
         writes = [f"{result['written']:.2f}", f"{disk:.0%}"] if disk else ["", ""]
         ratio = "" if row.has_fixed_rate else f"{ours / theirs:.2f}"
         rows.append([row.title, rounded(ours), rounded(theirs), ratio, *pairs, *writes])
-    if name != "blobs":
+    if name in PEERS:
         (DOCS / f"images/benchmark-{name}.svg").write_text(chart(PEERS[name], ratios))
-    header = ["Messages/s", "Mainstem", PEERS[name], "Ratio", "p99, ms", "CPU, us", "Written", "Disk"]
+    header = ["Messages/s", "Mainstem", (PEERS | OTHER_PEERS)[name], "Ratio", "p99, ms", "CPU, us", "Written", "Disk"]
     used = [column for column in range(len(header)) if any(cells[column] for cells in rows)]
     return table([header[column] for column in used], [[cells[column] for column in used] for cells in rows])
 

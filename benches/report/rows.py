@@ -8,6 +8,8 @@ import loads
 from disks import Disk
 from loads import Load, bench
 
+RUNS = 3
+
 
 @dataclass
 class Row:
@@ -21,6 +23,8 @@ class Row:
     is_long: bool = False
     # Only the latency and the CPU time can differ.
     has_fixed_rate: bool = False
+    # The least number of runs on each broker.
+    runs: int = RUNS
 
     @property
     def figure(self) -> str:
@@ -50,6 +54,10 @@ SUSTAINED = "sustained"
 
 def producer_performance(title: str, replicas: int = 1, tls: bool = False) -> Row:
     return Row(title, partial(loads.producer_performance, tls=tls), replicas, is_warmed=True, is_long=True)
+
+
+def share_group(title: str, members: int) -> Row:
+    return Row(f"Share group, {title}", partial(loads.share_consumer_performance, members=members), runs=2)
 
 
 def latency(rate: int, suffix: str = "") -> Row:
@@ -205,6 +213,7 @@ PARTS = {
         CAPPED,
     ),
     "kafka-3": Part("kafka", brokers.kafka, 3, [producer_performance("R3, `ProducerPerformance`", 3)]),
+    "kafka-share": Part("share", brokers.kafka, 1, [share_group("1 member", 1), share_group("16 members", 16)]),
     **sustained("", None),
     **sustained("-ext4", Disk("ext4")),
     "blobs": blobs("Own disk", None),
