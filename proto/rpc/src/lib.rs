@@ -158,6 +158,11 @@ pub mod topics {
         type Response = GroupSettingsResponse;
     }
 
+    impl crate::Call for QuorumRequest {
+        const NUMBER: u8 = 152;
+        type Response = QuorumResponse;
+    }
+
     impl crate::Call for ShareCommandsRequest {
         const NUMBER: u8 = 151;
         type Response = ShareCommandsResponse;

@@ -13,6 +13,7 @@ mod commands;
 pub mod error;
 pub mod groups;
 mod propagation;
+mod quorum;
 pub mod records;
 pub mod routes;
 mod schemas;

@@ -189,6 +189,7 @@ impl Topics {
         self.streams
             .cluster()
             .serve_call(self, share::configuration::serve);
+        self.streams.cluster().serve_call(self, crate::quorum::serve);
         tasks.spawn(share::dead_letters::supervise(Arc::clone(self)));
         tasks.spawn(forwarder::supervise(Arc::clone(self)));
         tasks

@@ -9,10 +9,9 @@ use wire_kafka::ErrorCode;
 use wire_kafka::messages::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse, ClusterBroker,
     DescribeClusterRequest, DescribeClusterResponse, DescribeLogDirsRequest, DescribeLogDirsResponse,
-    DescribeQuorumRequest, DescribeQuorumResponse, DescribedQuorum, DescribedQuorumTopic,
-    ElectLeadersRequest, ElectLeadersResponse, LogDir, LogDirPartition, LogDirTopic, OffsetsTopic,
-    PartitionOutcome, QuorumPartition, QuorumReplica, QuorumTopic, ReassignedPartition, ReassignedTopic,
-    TopicOutcomes,
+    DescribeQuorumRequest, DescribeQuorumResponse, DescribedQuorumTopic, ElectLeadersRequest,
+    ElectLeadersResponse, LogDir, LogDirPartition, LogDirTopic, OffsetsTopic, PartitionOutcome,
+    QuorumPartition, QuorumTopic, ReassignedPartition, ReassignedTopic, TopicOutcomes,
 };
 
 use crate::admin::acls;
@@ -100,8 +99,8 @@ impl Context<'_> {
         }
     }
 
-    /// Handles DescribeQuorum with the state of the metadata group. Only its leader knows the positions of the other nodes.
-    pub(crate) fn describe_quorum(&self, request: DescribeQuorumRequest) -> DescribeQuorumResponse {
+    /// Handles DescribeQuorum with the state of the metadata group.
+    pub(crate) async fn quorum(&self, request: DescribeQuorumRequest) -> DescribeQuorumResponse {
         let is_metadata = |topic: &QuorumTopic| {
             topic.name == METADATA_TOPIC && topic.partitions == [QuorumPartition::default()]
         };
@@ -111,37 +110,11 @@ impl Context<'_> {
                 ..DescribeQuorumResponse::default()
             };
         }
-        let cluster = self.streams.cluster();
-        let group = cluster.metadata_group_info();
-        let mut quorum = DescribedQuorum {
-            leader_id: group.leader.map_or(-1, id_of),
-            leader_epoch: group.term.try_into().unwrap_or(i32::MAX),
-            high_watermark: group.committed as i64,
-            ..DescribedQuorum::default()
-        };
-        if group.leader.is_none() {
-            quorum.error = ErrorCode::NOT_LEADER_OR_FOLLOWER;
-        }
-        for member in &group.members {
-            // The leader has at least what this node knows to be committed.
-            let is_current = member.node == cluster.node_id() || Some(member.node) == group.leader;
-            let lag = if is_current { Some(0) } else { member.lag };
-            let replica = QuorumReplica {
-                node_id: id_of(member.node),
-                log_end_offset: lag.map_or(-1, |lag| group.committed.saturating_sub(lag) as i64),
-                ..QuorumReplica::default()
-            };
-            if member.is_voter {
-                quorum.voters.push(replica);
-            } else {
-                quorum.observers.push(replica);
-            }
-        }
         DescribeQuorumResponse {
             error: ErrorCode::NONE,
             topics: vec![DescribedQuorumTopic {
                 name: METADATA_TOPIC.to_owned(),
-                partitions: vec![quorum],
+                partitions: vec![self.describe_quorum().await],
             }],
         }
     }

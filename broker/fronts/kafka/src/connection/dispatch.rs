@@ -283,7 +283,7 @@ async fn dispatch(
         Api::ALTER_CLIENT_QUOTAS => reply.encode_response(&context.alter_quotas(body.read()?).await),
 
         Api::DESCRIBE_CLUSTER => reply.encode_response(&context.describe_cluster(body.read()?).await),
-        Api::DESCRIBE_QUORUM => reply.encode_response(&context.describe_quorum(body.read()?)),
+        Api::DESCRIBE_QUORUM => reply.encode_response(&context.quorum(body.read()?).await),
         Api::DESCRIBE_LOG_DIRS => reply.encode_response(&context.describe_log_dirs(&body.read()?)),
         Api::ELECT_LEADERS => reply.encode_response(&context.elect_leaders(body.read()?)),
         Api::ALTER_PARTITION_REASSIGNMENTS => {

@@ -183,7 +183,8 @@ impl Connection {
             self.socket.charge(self.pending_produce_bytes);
         }
         let config = &self.client.front.config;
-        let idle = Duration::from_millis(config.load().idle_timeout_ms);
+        let idle = Duration::from_millis(config.load().idle_timeout_ms)
+            .max(self.client.share_sessions.min_idle_timeout());
         let is_authenticated = self.login.principal().is_some();
         let max_bytes = if is_authenticated {
             config.load().max_request_bytes

@@ -322,8 +322,13 @@ impl<'a> Exchange<'a> {
                 }),
             }
         }
+        let lock_timeout_ms = self.lock_duration_ms.unwrap_or_default();
+        self.context
+            .client
+            .share_sessions
+            .record_lock_duration(lock_timeout_ms);
         ShareFetchResponse {
-            lock_timeout_ms: self.lock_duration_ms.unwrap_or_default(),
+            lock_timeout_ms,
             topics,
             ..ShareFetchResponse::default()
         }

@@ -3,8 +3,9 @@
 //! A session ends when the member closes or replaces it, or when the connection that opened it closes. That releases its locks.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use foldhash::HashMap;
 use mainstem_core::limits::Limit;
@@ -46,6 +47,8 @@ pub(crate) struct ShareSessions {
 pub(crate) struct ConnectionSessions {
     all: Arc<ShareSessions>,
     opened: Mutex<Vec<Weak<Session>>>,
+    /// The longest lock duration that the connection has been told.
+    lock_duration_ms: AtomicU32,
 }
 
 /// Its locks are released when it has ended and its last request is done.
@@ -76,7 +79,18 @@ impl ConnectionSessions {
         Self {
             all,
             opened: Mutex::default(),
+            lock_duration_ms: AtomicU32::new(0),
         }
+    }
+
+    /// How long the connection must stay open without a request, because closing it would end its locks early.
+    pub(crate) fn min_idle_timeout(&self) -> Duration {
+        Duration::from_millis(self.lock_duration_ms.load(Ordering::Relaxed).into())
+    }
+
+    pub(super) fn record_lock_duration(&self, duration_ms: i32) {
+        self.lock_duration_ms
+            .fetch_max(duration_ms.unsigned_abs(), Ordering::Relaxed);
     }
 
     /// Opens a member's session, which replaces any earlier one.

@@ -185,7 +185,9 @@ fn select_new(view: &mut View, consumer: &Consumer, demand: &Demand) -> Result<N
         return Ok(new);
     }
     let max_messages = if limits.takes_whole_batches {
-        consumer.ack_capacity() + consumer.config.max_ack_pending as usize
+        consumer
+            .ack_capacity()
+            .saturating_add(consumer.config.max_ack_pending as usize)
     } else {
         wanted
     };

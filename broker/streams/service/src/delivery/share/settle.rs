@@ -6,6 +6,7 @@ use super::REJECTED_FLAG;
 use crate::dead_letters::DeadLetterCause;
 use crate::delivery::ConsumerEngine;
 use crate::delivery::consumer::Consumer;
+use crate::machine::View;
 use crate::share::{LockHolder, SettleError, Settlement, Share, Verdict};
 
 /// Maximum sequences in one call, which is more than a consumer can have locked.
@@ -27,8 +28,9 @@ impl ConsumerEngine {
         settlements: &[Settlement],
         reply: oneshot::Sender<Result<(), SettleError>>,
     ) {
-        let key = self.active_share(share);
-        let key = key.filter(|key| self.holds_all(&self.consumers[key], holder, settlements));
+        let key = self.activate_any_by_name(share.stream().id(), share.0.name());
+        let holds_all = |consumer: &Consumer| self.holds_all(consumer, holder, settlements);
+        let key = key.filter(|key| self.consumers.get(key).is_some_and(|active| holds_all(active)));
         let Some(consumer) = key.and_then(|key| self.consumers.get_mut(&key)) else {
             // The requester may have stopped waiting.
             let _ = reply.send(Err(SettleError::NotLocked));
@@ -58,7 +60,8 @@ impl ConsumerEngine {
         self.on_share_changed(key);
     }
 
-    /// Whether `holder` has locked every message that it gives a verdict on, unless the message has been removed from the stream.
+    /// Whether `holder` has locked every message that it gives a verdict on. As in Kafka, that is not required of messages
+    /// that precede the first unfinished one, or that have been removed from the stream.
     fn holds_all(&self, consumer: &Consumer, holder: LockHolder, settlements: &[Settlement]) -> bool {
         let mut count: u64 = 0;
         for Settlement { seqs, verdict } in settlements {
@@ -69,12 +72,11 @@ impl ConsumerEngine {
             if matches!(verdict, Verdict::Gap | Verdict::Unsent) {
                 continue;
             }
-            let mut unlocked = seqs
-                .clone()
+            let unfinished = (consumer.ack_floor.stream + 1).max(*seqs.start())..=*seqs.end();
+            let mut unlocked = unfinished
                 .filter(|seq| !consumer.is_locked_by(*seq, holder))
                 .peekable();
-            let is_removed =
-                |view: &mut crate::machine::View, seq| matches!(view.position(consumer.key.0, seq), Ok(None));
+            let is_removed = |view: &mut View, seq| matches!(view.position(consumer.key.0, seq), Ok(None));
             if unlocked.peek().is_some()
                 && !self
                     .parts
