@@ -95,6 +95,10 @@ test-openapi: build $(SCHEMATHESIS)/installed ## run schemathesis against the HT
 test-kafka-tools: build nextest $(KAFKA)/installed ## run Kafka's own tools, and Kafka Streams while nodes are killed
 	KAFKA_LIBRARIES=$(KAFKA) $(RUN_TESTS) $(call module,kafka) --run-ignored only -- --skip mirror_maker
 
+.PHONY: test-share-reference
+test-share-reference: clients-python clients-go $(KAFKA)/installed ## run the share group checks on Apache Kafka instead of Mainstem
+	$(CLIENTS)/python/venv/bin/python -B tests/differential/share_kafka.py
+
 .PHONY: test-site-loss-kafka
 test-site-loss-kafka: build clients-python $(KAFKA)/installed ## follow docs/operate/site-loss-kafka.md with two clusters and MirrorMaker 2
 	@.ci/need curl ip

@@ -38,9 +38,9 @@ REBALANCE_IN_PROGRESS, MEMBER_ID_REQUIRED = 27, 79
 
 
 @contextmanager
-def start_peer(directory):
+def start_peer(directory, *settings):
     port = runner.free_port()
-    command = [runner.ROOT / "benches/kafka/start", LIBRARIES, port, directory, *PEER_SETTINGS]
+    command = [runner.ROOT / "benches/kafka/start", LIBRARIES, port, directory, *PEER_SETTINGS, *settings]
     with runner.server(command, directory, lambda: runner.is_listening(port), JAVA):
         yield port
 

@@ -11,13 +11,19 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
+type kafkaCheck struct {
+	name string
+	run  func(context.Context, []string) error
+}
+
+var kafkaChecks = []kafkaCheck{
+	{"records", kafkaRecords}, {"group", kafkaGroup}, {"topics", kafkaTopics}, {"transactions", kafkaTransactions},
+}
+
 // runKafka checks brokers with franz-go.
-func runKafka(brokers []string) *report {
+func runKafka(brokers []string, checks []kafkaCheck) *report {
 	result := &report{Client: "franz-go", Passed: []string{}, Failed: map[string]string{}}
-	for _, check := range []struct {
-		name string
-		run  func(context.Context, []string) error
-	}{{"records", kafkaRecords}, {"group", kafkaGroup}, {"topics", kafkaTopics}, {"transactions", kafkaTransactions}} {
+	for _, check := range checks {
 		within, cancel := context.WithTimeout(context.Background(), checkTimeout)
 		if err := check.run(within, brokers); err != nil {
 			result.Failed[check.name] = err.Error()

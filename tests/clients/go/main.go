@@ -338,7 +338,10 @@ func run(url string, checks []check) (*report, error) {
 
 func main() {
 	if os.Args[1] == "kafka" {
-		end(runKafka(os.Args[2:]))
+		end(runKafka(os.Args[2:], kafkaChecks))
+	}
+	if os.Args[1] == "share" {
+		end(runKafka(os.Args[2:], shareChecks))
 	}
 	if os.Args[1] == "kafka-go" {
 		if err := readWithKafkaGo(os.Args[2], os.Args[3]); err != nil {

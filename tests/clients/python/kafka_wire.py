@@ -5,14 +5,14 @@ import socket
 import struct
 import time
 
-from kafka.protocol import admin, consumer, metadata, producer
+from kafka.protocol import admin, consumer, metadata, producer, sasl
 from kafka.record.default_records import DefaultRecordBatch
 from kafka.record.util import calc_crc32c, encode_varint
 
 TIMEOUT_MS = 60_000
 TOPIC = 2
 GZIP, TRANSACTIONAL = 1, 16
-MESSAGES = vars(admin) | vars(consumer) | vars(metadata) | vars(producer)
+MESSAGES = vars(admin) | vars(consumer) | vars(metadata) | vars(producer) | vars(sasl)
 
 
 def until(what, probe, seconds=60):

@@ -1,4 +1,4 @@
-//! Kafka's own tools, and Kafka Streams: `make test-kafka-tools`.
+//! Kafka's own tools, its share consumer and Kafka Streams: `make test-kafka-tools`.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
@@ -20,6 +20,13 @@ fn java_command() -> Result<Command> {
     Ok(command)
 }
 
+fn tool_class(tool: &str) -> String {
+    match tool {
+        "ConfigCommand" => format!("kafka.admin.{tool}"),
+        _ => format!("org.apache.kafka.tools.{tool}"),
+    }
+}
+
 /// One step per line: a tool and its arguments, then `|` and a substring of its expected output. Every tool gets two lines on
 /// stdin.
 const TOOL_STEPS: &str = "\
@@ -39,6 +46,19 @@ TransactionsCommand list | CompleteCommit
 TransactionsCommand describe --transactional-id perf | CompleteCommit
 TransactionsCommand describe-producers --topic p --partition 0 | None
 GetOffsetShell --topic t --time -2 | t:1:0
+ConfigCommand --alter --entity-type groups --entity-name workers --add-config share.auto.offset.reset=earliest | Completed
+ConfigCommand --describe --entity-type groups --entity-name workers | share.auto.offset.reset=earliest
+consumer.ConsoleShareConsumer --topic t --group workers --max-messages 100 | two
+ConfigCommand --describe --entity-type groups | share.auto.offset.reset=earliest
+GroupsCommand --list --share | workers
+consumer.group.ShareGroupCommand --list --state | Empty
+consumer.group.ShareGroupCommand --describe --group workers --state | Empty
+consumer.group.ShareGroupCommand --describe --group workers | LAG
+consumer.group.ShareGroupCommand --reset-offsets --to-earliest --execute --topic p --group workers | NEW-OFFSET
+ShareConsumerPerformance --topic p --group workers --num-records 5000 --timeout 60000 | 5000,
+consumer.group.ShareGroupCommand --delete-offsets --topic t --group workers | Successful
+consumer.group.ShareGroupCommand --delete --group workers | was successful
+MetadataQuorumCommand describe --status | CurrentVoters
 LogDirsCommand --describe --topic-list t | \"partition\":\"t-1\"
 TopicCommand --delete --topic t | ";
 
@@ -50,7 +70,7 @@ fn kafkas_tools_work() -> Result<()> {
             let (line, expected) = step.split_once(" |").context("a step")?;
             let (tool, arguments) = line.split_once(' ').context("a tool")?;
             let mut command = java_command()?;
-            command.arg(format!("org.apache.kafka.tools.{tool}"));
+            command.arg(tool_class(tool));
             command
                 .args(["--bootstrap-server", &bootstrap_servers(&addresses(nodes)?)])
                 .args(arguments.split(' '));
@@ -102,17 +122,12 @@ fn kafkas_tools_manage_users() -> Result<()> {
              sasl.jaas.config={module} required username=\"{user}\" password=\"{user}\";"
         );
         std::fs::write(&config, properties)?;
-        let package = if words[1] == "ConfigCommand" {
-            "kafka.admin"
-        } else {
-            "org.apache.kafka.tools"
-        };
         let java = java_command()?;
         let mut command = Command::new("sh");
         command
             .args(["-c", "java \"$@\" 2>&1; true", "-"])
             .args(java.get_args());
-        command.arg(format!("{package}.{}", words[1])).args(&words[2..]);
+        command.arg(tool_class(words[1])).args(&words[2..]);
         command.args([
             "--bootstrap-server",
             &address(&server)?.to_string(),
@@ -146,6 +161,15 @@ fn kafka_streams_counts_exactly_while_each_node_is_killed() -> Result<()> {
     }
     ensure!(client.wait()?.success(), "the counts are not right");
     Ok(())
+}
+
+#[test]
+#[ignore = "needs Java: make test-kafka-tools"]
+fn the_share_consumer_works() -> Result<()> {
+    on_standalone_and_cluster(|nodes| {
+        let brokers = bootstrap_servers(&addresses(nodes)?);
+        run(java_command()?.args(["clients/java/Share.java", &brokers]), "").map(drop)
+    })
 }
 
 #[test]

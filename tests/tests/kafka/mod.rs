@@ -13,5 +13,6 @@ mod malformed;
 mod parity;
 mod records;
 mod routes;
+mod share;
 mod tools;
 mod users;
