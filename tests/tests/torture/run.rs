@@ -24,6 +24,7 @@ use crate::torture::report::Report;
 use crate::torture::rot;
 use crate::torture::run_state::{RunState, Violation, login, with_timeout};
 use crate::torture::sessions::MqttWorkload;
+use crate::torture::shares::ShareWorkload;
 use crate::torture::timeline::Timeline;
 use crate::torture::timers::TimerWorkload;
 use crate::torture::transactions::KafkaWorkload;
@@ -100,6 +101,9 @@ async fn run_workloads_with_faults(
     let transactions = real_fsync
         .then(|| KafkaWorkload::begin(&addresses("kafka")))
         .transpose()?;
+    let shares = real_fsync
+        .then(|| ShareWorkload::begin(&addresses("kafka")))
+        .transpose()?;
     let receipts = real_fsync
         .then(|| StompWorkload::begin(addresses("stomp"), world))
         .transpose()?;
@@ -134,6 +138,7 @@ async fn run_workloads_with_faults(
     let producers = clients.await_finish(world).await?;
     nemesis.await_recovery().await.context("at the end")?;
     let transactions = transactions.map_or(Ok(0), |client| client.check(&world.findings))?;
+    let share_accepts = shares.map_or(Ok(0), |client| client.check(&world.findings))?;
     let checked = check_streams(
         nemesis,
         &producers,
@@ -178,6 +183,7 @@ async fn run_workloads_with_faults(
         amqp_messages: queues.confirmed_count(),
         stomp_messages: receipts.map_or(Ok(0), StompWorkload::check)?,
         transactions,
+        share_accepts,
         cross_protocol_messages: crossings,
         timers,
         acks,

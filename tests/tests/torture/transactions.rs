@@ -2,65 +2,27 @@
 //! consumer. The client is librdkafka, in `clients/python/kafka_load.py`, which prints the results of its operations.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{BufRead as _, BufReader};
 use std::net::SocketAddr;
-use std::process::Stdio;
-use std::thread::JoinHandle;
-use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
-use mainstem_tests::clients::Client;
-use mainstem_tests::kafka::bootstrap_servers;
-use mainstem_tests::process::{PROGRAM_TIMEOUT, Process, Timed as _};
+use anyhow::{Result, bail};
 
+use crate::torture::kafka_client::{KafkaClient, parse_line};
 use crate::torture::run_state::{Findings, Violation};
 
 /// The partition of the idempotent producer. Transactions write to the lower partitions.
 const IDEMPOTENT_PARTITION: u64 = 3;
 
-pub struct KafkaWorkload {
-    client: Process,
-    client_output: JoinHandle<std::io::Result<String>>,
-}
+pub struct KafkaWorkload(KafkaClient);
 
 impl KafkaWorkload {
     pub fn begin(nodes: &[SocketAddr]) -> Result<Self> {
-        let mut command = Client::Python.program("kafka_load")?;
-        let mut client = command
-            .arg(bootstrap_servers(nodes))
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .timed_spawn()?;
-        let mut output = BufReader::new(client.stdout.take().context("it has an output")?);
-        ensure!(!output.fill_buf()?.is_empty(), "the client has ended");
-        // The client runs until `check`, however long the run is.
-        client.set_timeout(Duration::MAX);
-        let client_output = std::thread::spawn(|| std::io::read_to_string(output));
-        Ok(Self {
-            client,
-            client_output,
-        })
+        KafkaClient::begin("kafka_load", nodes).map(Self)
     }
 
-    /// Closes the client's stdin, which makes it stop and read back all partitions, then checks its output. Returns the number
-    /// of committed transactions.
-    pub fn check(mut self, findings: &Findings) -> Result<u64> {
-        self.client.set_timeout(PROGRAM_TIMEOUT);
-        let status = self.client.wait()?;
-        if !status.success() {
-            findings.add(
-                Violation::Stuck,
-                format!("the client of Kafka ended with {status}"),
-            );
-            return Ok(0);
-        }
-        check(
-            &self
-                .client_output
-                .join()
-                .map_err(|_| anyhow!("its output is lost"))??,
-            findings,
-        )
+    /// Makes the client stop and read back all partitions, then checks its output. Returns the number of committed transactions.
+    pub fn check(self, findings: &Findings) -> Result<u64> {
+        let output = self.0.finish(findings)?;
+        output.map_or(Ok(0), |output| check(&output, findings))
     }
 }
 
@@ -93,12 +55,7 @@ fn check(client_output: &str, findings: &Findings) -> Result<u64> {
 
 impl History {
     fn record_line(&mut self, line: &str, findings: &Findings) -> Result<()> {
-        let (what, numbers) = line.split_once(' ').context("a word and numbers")?;
-        let numbers: Vec<u64> = numbers
-            .split(' ')
-            .map(str::parse)
-            .collect::<Result<_, _>>()
-            .context(line.to_owned())?;
+        let (what, numbers) = parse_line(line)?;
         match (what, &*numbers) {
             ("stored" | "read" | "kept", &[partition, offset, number]) => {
                 let log = match what {
