@@ -231,7 +231,7 @@ fn ungrouped_command() -> Command {
         ))
         .subcommand(subcommand::<client::kafka::Kafka>(
             "kafka",
-            "Show Kafka consumer groups and their lag",
+            "Show Kafka groups and their lag",
         ))
         .subcommand(subcommand::<client::consumer::args::Consumer>(
             "consumer",
@@ -239,7 +239,7 @@ fn ungrouped_command() -> Command {
         ))
         .subcommand(subcommand::<client::admin::group::Group>(
             "group",
-            "Show Kafka consumer groups and their members, and reset offsets",
+            "Show Kafka groups and their members, and reset offsets",
         ))
         .subcommand(subcommand::<client::admin::connection::Connection>(
             "connection",

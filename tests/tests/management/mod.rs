@@ -21,6 +21,7 @@ mod nouns;
 mod queue_peek;
 mod rabbitmq;
 mod resources;
+mod share_groups;
 mod sharing;
 mod stuck;
 pub mod support;

@@ -21,7 +21,7 @@ pub struct Kafka {
 
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// List consumer groups and their lag, or the partitions of one group
+    /// List consumer groups and share groups with their lag, or the partitions of one group
     Groups {
         group: Option<String>,
         /// Only this account (for system account users)
@@ -60,6 +60,31 @@ struct PartitionLag {
     committed: Option<bool>,
     end: Option<i64>,
     lag: Option<i64>,
+    #[serde(flatten)]
+    share: Option<ShareCounts>,
+}
+
+/// The states of a share group's unfinished records.
+#[derive(Clone, Copy, Deserialize)]
+pub(crate) struct ShareCounts {
+    in_flight: u64,
+    redelivered: u64,
+    awaiting_dead_letter: u64,
+}
+
+impl ShareCounts {
+    /// The protocol of the groups that have these counts.
+    pub(crate) const PROTOCOL: &str = "share";
+    pub(crate) const TITLES: [&str; 3] = ["IN FLIGHT", "REDELIVERED", "AWAITING DEAD LETTER"];
+
+    pub(crate) fn cells(counts: Option<Self>) -> [String; 3] {
+        [
+            counts.map(|counts| counts.in_flight),
+            counts.map(|counts| counts.redelivered),
+            counts.map(|counts| counts.awaiting_dead_letter),
+        ]
+        .map(print::or_dash)
+    }
 }
 
 impl GroupLag {
@@ -101,11 +126,21 @@ impl Server {
             Some(group) if groups.is_empty() => ensure!(!is_complete, "consumer group {group:?} not found"),
             _ if self.as_json => print::json(&groups)?,
             Some(_) => {
+                let has_share_group = groups.iter().any(|group| group.protocol == ShareCounts::PROTOCOL);
                 let rows = groups
                     .iter()
                     .flat_map(|group| &group.partitions)
-                    .map(PartitionLag::row);
-                let titles = ["TOPIC", "PARTITION", "OFFSET", "END", "LAG"];
+                    .map(|partition| {
+                        let mut row = partition.row();
+                        if has_share_group {
+                            row.extend(ShareCounts::cells(partition.share));
+                        }
+                        row
+                    });
+                let mut titles = vec!["TOPIC", "PARTITION", "OFFSET", "END", "LAG"];
+                if has_share_group {
+                    titles.extend(ShareCounts::TITLES);
+                }
                 print::table(&mut output::stdout(), &titles, rows.collect())?;
             }
             None => {

@@ -228,7 +228,7 @@ impl NodeCall for ListConsumers {
                 && EntryClass::of(&stream.config) != EntryClass::Queue
             {
                 let consumers = stream
-                    .consumers()
+                    .visible_consumers()
                     .filter(|consumer| consumer.config.holder().is_none());
                 names.extend(
                     consumers

@@ -38,9 +38,11 @@ impl Service {
     /// On a group's coordinator, fills in the owners of its partitions and the connections of its members.
     pub(crate) async fn link_members(&self, account: &str, group: &mut Group) {
         let mut owners = HashMap::new();
-        for member in &group.member_list {
-            for GroupAssignment { topic, partitions } in &member.assignments {
-                owners.extend(partitions.iter().map(|number| ((topic, *number), &member.id)));
+        if !group.is_share_group() {
+            for member in &group.member_list {
+                for GroupAssignment { topic, partitions } in &member.assignments {
+                    owners.extend(partitions.iter().map(|number| ((topic, *number), &member.id)));
+                }
             }
         }
         for partition in &mut group.partitions {

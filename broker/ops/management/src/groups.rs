@@ -1,4 +1,4 @@
-//! Kafka consumer groups: committed offsets from the coordinator, and lag from the partition leaders.
+//! Kafka consumer groups and share groups: committed offsets from the coordinator, and lag from the partition leaders.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,6 +7,7 @@ use mainstem_core::auth::{Principal, Role};
 use mainstem_core::reserved;
 use mainstem_streams::LeaderLocation;
 use mainstem_topics::groups::lag::{self, GroupLag};
+use mainstem_topics::groups::share;
 use mainstem_topics::records::backlog::{self, Backlog, Position};
 use serde::{Deserialize, Serialize};
 use wire_kafka::ErrorCode;
@@ -14,13 +15,13 @@ use wire_kafka::messages::DeleteGroupsRequest;
 
 use crate::calls::{ClusterQuery, NodeCall, READ_TIMEOUT};
 use crate::group_members::may_see;
-use crate::model::{Group, GroupPartition, ListQuery, Page, U64};
+use crate::model::{Group, GroupPartition, ListQuery, Page, ShareCounts, U64};
 use crate::{Error, Result, Service, Store};
 
 const OFFSETS_STREAM: &str = reserved::KAFKA_OFFSETS;
 
 impl Service {
-    /// Lists the consumer groups that the actor may use. Topics that it may neither read nor write are omitted from each group.
+    /// Lists the groups that the actor may use. Topics that it may neither read nor write are omitted from each group.
     pub async fn groups(&self, actor: &Actor, query: &ListQuery, topic: Option<&str>) -> Result<Page<Group>> {
         let by_lag = query.sort_key(&["name", "lag"])? == "lag";
         let matcher = query.matcher();
@@ -49,11 +50,16 @@ impl Service {
     }
 
     pub async fn group(&self, actor: &Actor, name: &str) -> Result<Group> {
-        self.store()?.topics.scope(actor.principal()).check_group(name)?;
+        let store = self.store()?;
+        let scope = store.topics.scope(actor.principal());
+        scope.check_group(name)?;
         let mut cluster = self.cluster_query()?;
         let mut groups = self.groups_with_offsets(&mut cluster, actor, Some(name)).await?;
         self.add_lag(&cluster, actor, &mut groups).await?;
         let mut group = groups.pop().ok_or_else(|| Error::not_found("group", name))?;
+        if group.is_share_group() {
+            group.settings = scope.group_settings(name).await?.values;
+        }
         let unknown = group
             .partitions
             .iter()
@@ -65,6 +71,23 @@ impl Service {
             ));
         }
         Ok(group)
+    }
+
+    /// Changes some settings of a share group, which need not exist. `None` restores a default.
+    pub(crate) async fn configure_group(
+        &self,
+        actor: &Actor,
+        name: &str,
+        settings: Vec<(String, Option<String>)>,
+    ) -> Result<()> {
+        let work = async {
+            let store = self.store()?;
+            let scope = store.topics.scope(actor.principal());
+            Ok(scope.configure_group(name, settings, false, false).await?)
+        };
+        actor
+            .change(Role::Administrator, "group.update", name, work)
+            .await
     }
 
     /// Deletes the offsets of a group without members.
@@ -145,7 +168,7 @@ impl Service {
             group.consumed = U64(group
                 .partitions
                 .iter()
-                .map(|partition| partition.offset.0)
+                .map(GroupPartition::consumed)
                 .fold(0, u64::saturating_add));
             group.topics = topics.into_iter().collect();
         }
@@ -161,15 +184,21 @@ impl Service {
         };
         let positions: BTreeSet<_> = groups
             .iter()
+            .filter(|group| !group.is_share_group())
             .flat_map(|group| &group.partitions)
             .map(position)
             .collect();
         let backlogs = cluster.backlogs(&store, positions).await;
         for group in groups {
-            for partition in &mut group.partitions {
-                let backlog = backlogs.get(&position(partition));
-                partition.end_offset = backlog.map(|backlog| U64(backlog.end));
-                partition.lag = backlog.map(|backlog| backlog.records);
+            // A share group comes with its lag, which its offsets do not determine: finished records can follow them.
+            if group.is_share_group() {
+                group.share = total_counts(&group.partitions);
+            } else {
+                for partition in &mut group.partitions {
+                    let backlog = backlogs.get(&position(partition));
+                    partition.end_offset = backlog.map(|backlog| U64(backlog.end));
+                    partition.lag = backlog.map(|backlog| backlog.records);
+                }
             }
             group.lag = group
                 .partitions
@@ -178,6 +207,34 @@ impl Service {
         }
         Ok(())
     }
+}
+
+impl Group {
+    pub(crate) fn is_share_group(&self) -> bool {
+        self.protocol == share::PROTOCOL
+    }
+}
+
+impl GroupPartition {
+    /// A counter that grows as the group finishes records. One slow record holds back a share group's offset, but not this.
+    fn consumed(&self) -> u64 {
+        match (self.share, self.end_offset, self.lag) {
+            (Some(_), Some(end), Some(lag)) => end.0.saturating_sub(lag),
+            _ => self.offset.0,
+        }
+    }
+}
+
+/// Adds up a share group's counts. `None` if those of a partition are unknown.
+fn total_counts(partitions: &[GroupPartition]) -> Option<ShareCounts> {
+    let mut total = ShareCounts::default();
+    for partition in partitions {
+        let counts = partition.share?;
+        total.in_flight += counts.in_flight;
+        total.redelivered += counts.redelivered;
+        total.awaiting_dead_letter += counts.awaiting_dead_letter;
+    }
+    Some(total)
 }
 
 impl ClusterQuery<'_> {
@@ -243,9 +300,14 @@ fn group(found: GroupLag) -> Group {
         partition: partition.partition,
         offset: U64(partition.offset as u64),
         committed: partition.is_committed,
-        end_offset: None,
-        lag: None,
+        end_offset: partition.end.map(U64),
+        lag: partition.lag,
         owner: None,
+        share: partition.share.map(|counts| ShareCounts {
+            in_flight: counts.in_flight,
+            redelivered: counts.redelivered,
+            awaiting_dead_letter: counts.awaiting_dead_letter,
+        }),
     });
     Group {
         name: found.group,

@@ -1,4 +1,6 @@
-//! The `mainstem group` command, which administers Kafka consumer groups.
+//! The `mainstem group` command, which administers Kafka consumer groups and share groups.
+
+use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::{Args, Subcommand};
@@ -7,6 +9,7 @@ use serde_json::json;
 
 use super::{Api, ListArgs, Row, joined, note, or_dash, section, table, warn};
 use crate::amqp::args::AccountArgs;
+use crate::kafka::ShareCounts;
 use crate::position::Position;
 use crate::{Server, confirm, print};
 
@@ -20,7 +23,7 @@ pub struct Group {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// List consumer groups and their lag
+    /// List consumer groups and share groups, with their lag
     Ls {
         /// Only groups that read this topic
         #[arg(long, value_name = "name")]
@@ -31,7 +34,7 @@ enum Verb {
         #[command(flatten)]
         list: ListArgs,
     },
-    /// Show a group's members, their hosts, and the lag of each partition
+    /// Show a group's members, their hosts, the lag of each partition, and a share group's settings
     Info { name: String },
     /// Delete a group that has no members, with its offsets
     Rm {
@@ -56,6 +59,9 @@ struct Reset {
     /// Only this partition
     #[arg(long, value_name = "number", requires = "topic")]
     partition: Option<u16>,
+    /// Create a missing group as a share group, and refuse a consumer group
+    #[arg(long)]
+    share: bool,
     /// Print the new offsets, and change nothing
     #[arg(long)]
     dry_run: bool,
@@ -72,6 +78,9 @@ struct GroupInfo {
     members: usize,
     topics: Vec<String>,
     lag: Option<u64>,
+    share: Option<ShareCounts>,
+    #[serde(default)]
+    settings: BTreeMap<String, String>,
     partitions: Vec<Partition>,
     #[serde(default)]
     member_list: Vec<Member>,
@@ -89,6 +98,7 @@ struct Partition {
     lag: Option<u64>,
     /// The ID of the group member that the partition is assigned to.
     owner: Option<String>,
+    share: Option<ShareCounts>,
 }
 
 #[derive(Deserialize)]
@@ -169,7 +179,13 @@ impl Server {
 
 fn print_group(group: &GroupInfo) -> Result<()> {
     let names = ["Name", "Protocol", "State", "Members", "Lag", "Topics"];
-    print::pairs(&Vec::from_iter(names.into_iter().zip(group.cells())))?;
+    let mut pairs = Vec::from_iter(names.into_iter().zip(group.cells()));
+    let is_share_group = group.protocol == ShareCounts::PROTOCOL;
+    if is_share_group {
+        let names = ["In flight", "Redelivered", "Awaiting dead letter"];
+        pairs.extend(names.into_iter().zip(ShareCounts::cells(group.share)));
+    }
+    print::pairs(&pairs)?;
     let members = group.member_list.iter().map(|member| {
         let assignments = member.assignments.iter();
         vec![
@@ -182,18 +198,31 @@ fn print_group(group: &GroupInfo) -> Result<()> {
     });
     section(&["MEMBER", "CLIENT", "HOST", "CONNECTION", "PARTITIONS"], members)?;
     let partitions = group.partitions.iter().map(|partition| {
-        vec![
+        let mut row = vec![
             partition.topic.clone(),
             partition.partition.to_string(),
             or_dash(partition.committed.then_some(&partition.offset)),
             or_dash(partition.end_offset.as_ref()),
             or_dash(partition.lag),
-            or_dash(partition.owner.as_ref()),
-        ]
+        ];
+        if is_share_group {
+            row.extend(ShareCounts::cells(partition.share));
+        } else {
+            row.push(or_dash(partition.owner.as_ref()));
+        }
+        row
     });
+    let mut titles = vec!["TOPIC", "PARTITION", "OFFSET", "END", "LAG"];
+    if is_share_group {
+        titles.extend(ShareCounts::TITLES);
+    } else {
+        titles.push("MEMBER");
+    }
+    section(&titles, partitions)?;
+    let settings = group.settings.iter();
     section(
-        &["TOPIC", "PARTITION", "OFFSET", "END", "LAG", "MEMBER"],
-        partitions,
+        &["SETTING", "VALUE"],
+        settings.map(|(name, value)| vec![name.clone(), or_dash(Some(value))]),
     )?;
     if group.member_list.is_empty() && group.members > 0 {
         warn("the group's coordinator runs an earlier release, which does not list members");
@@ -231,6 +260,10 @@ async fn reset(api: &Api<'_>, args: Reset) -> Result<()> {
     params["group"] = json!(name);
     params["partition"] = json!(args.partition);
     params["dry_run"] = json!(dry_run);
+    // An earlier release refuses this key.
+    if args.share {
+        params["share"] = json!(true);
+    }
     let mut changes = Vec::new();
     let outcome = async {
         for topic in topics {

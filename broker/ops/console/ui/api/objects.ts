@@ -223,6 +223,12 @@ export interface GroupMember {
   assignments: { topic: string; partitions: number[] }[];
 }
 
+export interface ShareCounts {
+  in_flight: number;
+  redelivered: number;
+  awaiting_dead_letter: number;
+}
+
 export interface Group {
   name: string;
   protocol: string;
@@ -231,6 +237,8 @@ export interface Group {
   topics: string[];
   lag: number | null;
   consumed: U64;
+  share?: ShareCounts;
+  settings?: Record<string, string>;
   member_list: GroupMember[];
   warnings?: string[];
   partitions: {
@@ -241,5 +249,6 @@ export interface Group {
     committed: boolean;
     end_offset: U64 | null;
     lag: number | null;
+    share?: ShareCounts;
   }[];
 }

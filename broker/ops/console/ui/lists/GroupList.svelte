@@ -1,17 +1,21 @@
 <script lang="ts">
   import type { Group } from "../api/objects";
   import List from "../components/List.svelte";
-  import { lag, link, type Column } from "../lib/cells";
-  import { groupState } from "./states";
+  import { badge, lag, link, type Column } from "../lib/cells";
+  import { consumed, groupState, isShareGroup } from "./states";
 
   const { topic }: { topic?: string } = $props();
 
   const columns: Column<Group>[] = [
-    { label: "Group", sort: "name", cell: (row) => link("group", row.name) },
+    {
+      label: "Group",
+      sort: "name",
+      cell: (row) => [link("group", row.name), isShareGroup(row) && badge("Share group", "accent")],
+    },
     { label: "State", cell: groupState },
     { label: "Topics", cell: (row) => row.topics.map((name) => link("topic", name)) },
     { label: "Members", numeric: true, cell: (row) => row.members },
-    { label: "Consumed", rate: (row) => row.consumed },
+    { label: "Consumed", rate: consumed },
     { label: "Lag", sort: "lag", numeric: true, cell: (row) => lag(row.lag) },
   ];
 </script>

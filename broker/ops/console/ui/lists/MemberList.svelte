@@ -5,7 +5,7 @@
   import Table from "../components/Table.svelte";
   import { badge, code, type Column, lag } from "../lib/cells";
   import { ranges } from "../lib/format";
-  import { memberLink } from "./states";
+  import { isShareGroup, memberLink } from "./states";
 
   const { group }: { group: Group } = $props();
 
@@ -29,10 +29,10 @@
     { label: "Host", cell: (row) => code(row.host) },
     { label: "Member ID", cell: (row) => code(row.id) },
     { label: "Partitions", cell: (row) => row.assignments.map((item) => `${item.topic}: ${ranges(item.partitions)}`) },
-    { label: "Lag", numeric: true, cell: (row) => lag(row.lag) },
   ];
+  const lagColumn: Column<(typeof rows)[number]> = { label: "Lag", numeric: true, cell: (row) => lag(row.lag) };
 </script>
 
 <Card title="Members">
-  <Table {rows} {columns} key={(row) => row.id} />
+  <Table {rows} columns={isShareGroup(group) ? columns : [...columns, lagColumn]} key={(row) => row.id} />
 </Card>

@@ -12,6 +12,11 @@ export function consumerState({ paused, paused_until, active }: Consumer) {
 export const clientName = ({ name, embedded, address, id }: Connection) =>
   name || (embedded ? "Embedded client" : address || id);
 
+export const isShareGroup = ({ protocol }: Group) => protocol === "share";
+
+/** A share group's counter leaves out the partitions whose leaders did not answer, which would look like a jump. */
+export const consumed = (group: Group) => (isShareGroup(group) && !group.share ? null : group.consumed);
+
 export function groupState({ name, state, members }: Group) {
   if (!members && name.startsWith("mainstem.to.")) return badge("Forwarder", "accent");
   return badge(state, state === "Stable" ? "good" : "muted");

@@ -123,7 +123,12 @@ impl Service {
     }
 
     async fn group_history(&self, actor: &Actor, name: &str, len: usize) -> Result<History> {
-        let partitions = self.group(actor, name).await?.partitions;
+        let group = self.group(actor, name).await?;
+        // A share group commits no offsets from which its past lag could be derived.
+        if group.is_share_group() {
+            return Ok(History::default());
+        }
+        let partitions = group.partitions;
         let store = self.store()?;
         let account = &actor.account().name;
         let id = |of: &GroupPartition| store.partition_id(account, &of.topic, of.partition as u32).0;

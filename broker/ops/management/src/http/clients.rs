@@ -253,7 +253,7 @@ async fn delete_consumer(
         .map(|_| NoContent)
 }
 
-/// List Kafka consumer groups
+/// List Kafka consumer groups and share groups
 ///
 /// Sort keys: `name`, `lag`.
 #[utoipa::path(
@@ -272,7 +272,7 @@ async fn groups(
         .map(Json)
 }
 
-/// Describe a Kafka consumer group
+/// Describe a Kafka group
 #[utoipa::path(get, path = "/api/v1/group", tag = "groups", params(Name), responses((status = 200, body = Group)))]
 async fn group(
     service: Admin,
@@ -282,7 +282,7 @@ async fn group(
     service.group(&actor, &params.name).await.map(Json)
 }
 
-/// Delete a Kafka consumer group
+/// Delete a Kafka group
 #[utoipa::path(delete, path = "/api/v1/group", tag = "groups", params(Name), responses((status = 204)))]
 async fn delete_group(
     service: Admin,

@@ -353,6 +353,9 @@ pub struct Reset {
     pub topic: Option<String>,
     /// The partition to reset. By default, all partitions are reset.
     pub partition: Option<u16>,
+    /// Whether `group` must be a share group. A missing group is created as one if this is set, or if it has settings.
+    #[serde(default)]
+    pub share: bool,
     pub stream: Option<String>,
     pub consumer: Option<String>,
     pub to: ResetTo,

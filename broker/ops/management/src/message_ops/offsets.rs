@@ -1,9 +1,14 @@
 //! Moves a Kafka group's offsets, or a JetStream consumer's position.
 
+use std::collections::HashMap;
+
 use front_clients::nats;
 use futures_util::future::try_join_all;
 use mainstem_auth::Actor;
 use mainstem_core::auth::{Principal, Role};
+use mainstem_topics::Scope;
+use mainstem_topics::groups::lag::{self, GroupLag};
+use mainstem_topics::groups::share::{self, ShareOffsetReset};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use wire_kafka::ErrorCode;
@@ -20,7 +25,7 @@ impl Service {
     pub async fn reset_offsets(&self, actor: &Actor, reset: &Reset) -> Result<OffsetChanges> {
         let (action, reader, source) = match (&reset.group, &reset.topic, &reset.consumer, &reset.stream) {
             (Some(group), Some(topic), None, None) => ("group.reset", group, topic),
-            (None, None, Some(consumer), Some(stream)) if reset.partition.is_none() => {
+            (None, None, Some(consumer), Some(stream)) if reset.partition.is_none() && !reset.share => {
                 ("consumer.reset", consumer, stream)
             }
             _ => {
@@ -76,6 +81,10 @@ impl Service {
             "move the position of the forwarder",
             group,
         )?;
+        // An earlier release's coordinator would create a consumer group.
+        if reset.share && store.streams.cluster().require_format_7().await?.is_none() {
+            return Err(Kind::Unavailable.with("share groups are available once all nodes are upgraded"));
+        }
         let query = MessageQuery {
             kind: SourceKind::Topic,
             name: topic.to_owned(),
@@ -95,6 +104,7 @@ impl Service {
                 .zip(positions)
                 .collect(),
             is_dry_run: reset.dry_run,
+            must_be_share_group: reset.share,
         };
         let node = scope.coordinator().await?;
         let previous = self
@@ -167,7 +177,7 @@ async fn new_position(log: &Log<'_>, reset: &Reset) -> Result<u64> {
     })
 }
 
-/// Node call that commits offsets at the group coordinator, for a group without members.
+/// Node call that commits offsets at the group coordinator, or resets a share group's, for a group without members.
 #[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct CommitOffsets {
     account: String,
@@ -176,6 +186,43 @@ pub(crate) struct CommitOffsets {
     /// Pairs of partition and offset.
     offsets: Vec<(i32, u64)>,
     is_dry_run: bool,
+    #[serde(default)]
+    must_be_share_group: bool,
+}
+
+impl CommitOffsets {
+    /// Resets a share group, which is created unless it is `current`. Returns the previous offsets.
+    async fn reset_share_group(
+        &self,
+        scope: &Scope<'_>,
+        current: Option<GroupLag>,
+    ) -> Result<Vec<Option<u64>>> {
+        share::check_name(&self.group)?;
+        if !self.is_dry_run {
+            let resets = self.offsets.iter().map(|&(partition, offset)| ShareOffsetReset {
+                topic: &self.topic,
+                partition,
+                offset: offset as i64,
+            });
+            for outcome in scope
+                .reset_share_offsets(&self.group, &Vec::from_iter(resets))
+                .await?
+            {
+                outcome?;
+            }
+        }
+        let mut previous = HashMap::new();
+        for found in current.into_iter().flat_map(|group| group.partitions) {
+            if found.topic == self.topic && found.is_committed {
+                previous.insert(found.partition, found.offset as u64);
+            }
+        }
+        Ok(self
+            .offsets
+            .iter()
+            .map(|(partition, _)| previous.remove(partition))
+            .collect())
+    }
 }
 
 impl NodeCall for CommitOffsets {
@@ -187,6 +234,21 @@ impl NodeCall for CommitOffsets {
         let store = service.store()?;
         let principal = Principal::service("admin", service.node.accounts.get_or_create(&self.account), None);
         let scope = store.topics.scope(&principal);
+        let current = lag::group_positions(&store.topics, &self.account, Some(&self.group))
+            .await?
+            .pop();
+        let is_share_group = match &current {
+            Some(group) => group.is_share_group(),
+            None => self.must_be_share_group || !scope.group_settings(&self.group).await?.values.is_empty(),
+        };
+        if is_share_group {
+            return self.reset_share_group(&scope, current).await;
+        }
+        if self.must_be_share_group {
+            return Err(
+                Kind::Conflict.with(format!("{:?} is a consumer group, not a share group", self.group))
+            );
+        }
         let wanted = OffsetsTopic {
             name: self.topic.clone(),
             partitions: self.offsets.iter().map(|(partition, _)| *partition).collect(),

@@ -1,5 +1,7 @@
 //! Connections, MQTT sessions, consumers and consumer groups.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -167,19 +169,25 @@ pub struct Consumer {
     pub version: Option<U64>,
 }
 
-/// A Kafka consumer group.
+/// A Kafka consumer group or share group.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 pub struct Group {
     pub name: String,
-    /// The group's rebalance protocol: `classic` or `consumer`.
+    /// The group's protocol: `classic` or `consumer` for a consumer group, and `share` for a share group.
     pub protocol: String,
     pub state: String,
     pub members: usize,
     pub topics: Vec<String>,
     /// The group's total lag. Null unless the leaders of all its partitions answer.
     pub lag: Option<u64>,
-    /// The sum of the group's committed offsets.
+    /// The sum of the group's committed offsets. For a share group, the sum of the end offsets less the lag.
     pub consumed: U64,
+    /// Only for a share group, if its `lag` is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub share: Option<ShareCounts>,
+    /// A share group's settings that have been set. Absent in lists, and if there are none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub settings: BTreeMap<String, String>,
     /// The group's offset and lag in each partition. Empty in lists.
     pub partitions: Vec<GroupPartition>,
     /// The group's members. Empty in lists.
@@ -225,14 +233,29 @@ pub struct GroupAssignment {
 pub struct GroupPartition {
     pub topic: String,
     pub partition: i32,
-    /// The group's committed offset; 0 before the first commit.
+    /// The group's committed offset; 0 before the first commit. For a share group, its first unfinished record.
     pub offset: U64,
     /// False for a partition that is assigned to a member, but has no committed offset yet.
     pub committed: bool,
     pub end_offset: Option<U64>,
-    /// The stored records from the offset on: not deleted, compacted or aborted ones, nor transaction markers.
+    /// The stored records from the offset on: not deleted, compacted or aborted ones, nor transaction markers. For a
+    /// share group, only the unfinished ones.
     pub lag: Option<u64>,
-    /// The `id` of the member that the partition is assigned to.
+    /// The `id` of the member that the partition is assigned to. Null in a share group, whose members share partitions.
     #[serde(default)]
     pub owner: Option<String>,
+    /// Only for a share group, if the partition's leader answers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub share: Option<ShareCounts>,
+}
+
+/// The states of a share group's unfinished records.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct ShareCounts {
+    /// Locked by a member.
+    pub in_flight: u64,
+    /// Delivered more than once.
+    pub redelivered: u64,
+    /// Rejected or exhausted, and not yet in the dead-letter topic.
+    pub awaiting_dead_letter: u64,
 }

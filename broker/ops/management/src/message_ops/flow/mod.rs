@@ -135,8 +135,9 @@ fn add_observations(
             group,
             detail,
             offsets,
+            share,
         } = found;
-        let node = FlowNode {
+        let mut node = FlowNode {
             protocol: Some(Protocol::Kafka),
             detail: Some(detail),
             total: offsets
@@ -147,6 +148,10 @@ fn add_observations(
             lag: if offsets.is_empty() { None } else { lag.map(U64) },
             ..FlowNode::new(FlowKind::Group, &format!("{parent}/{group}"), &group)
         };
+        if let Some(share) = share {
+            node.total = Some(U64(share.finished));
+            node.lag = Some(U64(share.lag));
+        }
         graph.add(Link::new(&parent, None), node);
     }
     for (link, node) in all.connected.into_iter().chain(all.stored) {

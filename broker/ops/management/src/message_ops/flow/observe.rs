@@ -12,7 +12,7 @@ use mainstem_mqtt_store::admin::inspect::{MESSAGE_PREFIX, MESSAGE_STREAM, stored
 use mainstem_streams::command::StreamId;
 use mainstem_streams::matching::{Filters, matches};
 use mainstem_streams::{ConsumerInfo, LeaderLocation, StreamRef};
-use mainstem_topics::groups::lag;
+use mainstem_topics::groups::lag::{self, PartitionLag};
 use serde::{Deserialize, Serialize};
 
 use super::clients::{self, shared_subscription};
@@ -70,8 +70,29 @@ pub(super) struct GroupOffsets {
     pub(super) parent: String,
     pub(super) group: String,
     pub(super) detail: String,
-    /// Pairs of partition and committed offset, which is 0 before the first commit.
+    /// Pairs of partition and committed offset, which is 0 before the first commit. Empty for a share group.
     pub(super) offsets: Vec<(usize, u64)>,
+    /// Only for a share group whose partitions' leaders all answered.
+    #[serde(default)]
+    pub(super) share: Option<ShareTotals>,
+}
+
+#[derive(Default, Deserialize, Serialize)]
+pub(super) struct ShareTotals {
+    pub(super) finished: u64,
+    pub(super) lag: u64,
+}
+
+impl ShareTotals {
+    fn of(partitions: &[&PartitionLag]) -> Option<Self> {
+        let mut totals = Self::default();
+        for partition in partitions {
+            let lag = partition.lag?;
+            totals.finished += partition.end?.saturating_sub(lag);
+            totals.lag += lag;
+        }
+        Some(totals)
+    }
 }
 
 impl Observation {
@@ -225,13 +246,14 @@ impl ObserveFlow {
         for (topic, parent) in &self.topics {
             let subscribed = lag::subscribed_groups(&store.topics, &self.account, topic);
             let reading = groups.iter().filter_map(|group| {
-                let partitions = group
+                let partitions: Vec<_> = group
                     .partitions
                     .iter()
-                    .filter(|committed| committed.topic == *topic);
-                let offsets: Vec<_> = partitions
-                    .map(|committed| (committed.partition as usize, committed.offset as u64))
+                    .filter(|committed| committed.topic == *topic)
                     .collect();
+                if partitions.is_empty() && !subscribed.contains(&group.group) {
+                    return None;
+                }
                 let detail = match group.members {
                     0 if group.group.strip_prefix("mainstem.to.") == Some(topic.as_str()) => {
                         "built-in forwarder".to_owned()
@@ -240,12 +262,23 @@ impl ObserveFlow {
                     1 => format!("{}, 1 member", group.state),
                     members => format!("{}, {members} members", group.state),
                 };
-                (!offsets.is_empty() || subscribed.contains(&group.group)).then(|| GroupOffsets {
+                let mut reader = GroupOffsets {
                     parent: parent.clone(),
                     group: group.group.clone(),
                     detail,
-                    offsets,
-                })
+                    offsets: Vec::new(),
+                    share: None,
+                };
+                if group.is_share_group() {
+                    reader.detail.insert_str(0, "share group, ");
+                    reader.share = ShareTotals::of(&partitions);
+                } else {
+                    reader.offsets = partitions
+                        .iter()
+                        .map(|committed| (committed.partition as usize, committed.offset as u64))
+                        .collect();
+                }
+                Some(reader)
             });
             let listed = found.truncate_with_warning(reading.collect(), "consumer groups", topic);
             found.groups.extend(listed);
