@@ -1,6 +1,7 @@
 //! `mainstem apply` and `mainstem export`.
 
 mod command;
+mod groups;
 mod identity;
 mod property;
 mod queues;

@@ -40,8 +40,10 @@ pub enum ResourceKind {
     Policy,
     Queue,
     Binding,
-    /// Topics come last, because a topic may start forwarding immediately.
+    /// Topics come after their destinations, because a topic may start forwarding immediately.
     Topic,
+    /// A group comes after its dead-letter topic.
+    Group,
 }
 
 impl fmt::Display for ResourceKind {

@@ -9,6 +9,7 @@ use mainstem_declarations::ResourceKind;
 use mainstem_declarations::plan::{
     ChangeAction, DeclaredResource, Plan, PlanMessage, PlanRequest, PlannedChange,
 };
+use mainstem_topics::settings::DEAD_LETTERS_ENABLED;
 use serde_json::Value;
 use tokio::task::yield_now;
 
@@ -161,6 +162,12 @@ impl Planner<'_> {
             if self.is_missing(&id.sibling(name), declared).await? {
                 return Err(Kind::Invalid.with(format!("needs {name}, which neither exists nor is declared")));
             }
+            if id.name.kind == ResourceKind::Group && !self.accepts_dead_letters(&id.sibling(name), declared)
+            {
+                return Err(
+                    Kind::Invalid.with(format!("{name} needs the setting {DEAD_LETTERS_ENABLED}: true"))
+                );
+            }
         }
         for name in &entry.resource.fallback_exchanges {
             if self.is_missing(&id.sibling(name), declared).await? {
@@ -173,12 +180,13 @@ impl Planner<'_> {
     }
 
     /// Loads a declared resource. Listing consumers needs a leader for every stream of their account. If one lacks it, they are
-    /// read one at a time, so that the outage affects only the plans that use that stream.
+    /// read one at a time, so that the outage affects only the plans that use that stream. Groups are always read that way,
+    /// because their list has only those with settings.
     async fn load_declared(&mut self, id: &ResourceId, settings: &Value) -> Result<()> {
-        if id.name.kind != ResourceKind::Consumer {
+        if !matches!(id.name.kind, ResourceKind::Consumer | ResourceKind::Group) {
             return self.load(id, id.name.kind).await;
         }
-        if self.can_list_consumers {
+        if id.name.kind == ResourceKind::Consumer && self.can_list_consumers {
             match self.load(id, id.name.kind).await {
                 Err(error) if matches!(error.kind, Kind::Unavailable | Kind::Timeout) => {
                     self.can_list_consumers = false
@@ -208,6 +216,17 @@ impl Planner<'_> {
         }
         self.load(id, id.name.kind).await?;
         Ok(!self.existing.contains_key(id))
+    }
+
+    /// Whether a declared or loaded topic can be a dead-letter topic after the plan.
+    fn accepts_dead_letters(&self, topic: &ResourceId, declared: &BTreeMap<ResourceId, Declared>) -> bool {
+        let topic = match declared.get(topic) {
+            Some(entry) => Some(&entry.resource),
+            None => self.existing.get(topic).map(|existing| &existing.declaration),
+        };
+        topic
+            .and_then(|topic| topic.settings["config"][DEAD_LETTERS_ENABLED].as_str())
+            .is_some_and(|value| value.eq_ignore_ascii_case("true"))
     }
 
     /// Fails if a new resource has no place: its account has no streams, or the cluster has too few nodes.

@@ -89,7 +89,9 @@ impl Planner<'_> {
             }
             ResourceKind::Role => self.load(id, ResourceKind::User).await,
             ResourceKind::User => self.load(id, ResourceKind::Quota).await,
-            ResourceKind::Stream | ResourceKind::Bucket | ResourceKind::Topic => {
+            ResourceKind::Stream | ResourceKind::Bucket => self.load(id, ResourceKind::Consumer).await,
+            ResourceKind::Topic => {
+                self.load(id, ResourceKind::Group).await?;
                 self.load(id, ResourceKind::Consumer).await
             }
             ResourceKind::Exchange => {

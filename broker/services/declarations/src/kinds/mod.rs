@@ -5,6 +5,7 @@ pub mod binding;
 pub mod bucket;
 pub mod consumer;
 pub mod exchange;
+pub mod group;
 pub mod jetstream;
 pub mod policy;
 pub mod queue;
@@ -28,6 +29,7 @@ pub(crate) static SECTIONS: &[Section] = &[
     // Queues and topics.
     Section::of::<binding::Binding>(),
     Section::of::<exchange::Exchange>(),
+    Section::of::<group::Group>(),
     Section::of::<policy::Policy>(),
     Section::of::<queue::Queue>(),
     Section::of::<schema::Schema>(),

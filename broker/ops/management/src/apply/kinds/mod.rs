@@ -5,6 +5,7 @@ mod binding;
 mod bucket;
 mod consumer;
 mod exchange;
+mod group;
 mod policy;
 mod queue;
 mod schema;
@@ -28,6 +29,7 @@ pub(super) static HANDLERS: &[Operations] = &[
     // Queues and topics.
     Operations::of::<kinds::binding::Binding>(),
     Operations::of::<kinds::exchange::Exchange>(),
+    Operations::of::<kinds::group::Group>(),
     Operations::of::<kinds::policy::Policy>(),
     Operations::of::<kinds::queue::Queue>(),
     Operations::of::<kinds::schema::Schema>(),
