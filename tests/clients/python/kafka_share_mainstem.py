@@ -17,6 +17,7 @@ from kafka_share_wire import (
     MAX_LOCKS,
     REJECT,
     RELEASE,
+    RESET,
     Connection,
     Member,
     deliveries,
@@ -25,7 +26,7 @@ from kafka_share_wire import (
 )
 from kafka_wire import TIMEOUT_MS, batch, batches, until
 
-OFFSET_OUT_OF_RANGE, TOPIC_DENIED, GROUP_DENIED, INVALID_CONFIG = 1, 29, 30, 40
+OFFSET_OUT_OF_RANGE, TOPIC_DENIED, GROUP_DENIED, INVALID_CONFIG, INVALID_REQUEST = 1, 29, 30, 40, 42
 DELAY_MS = "mainstem.redelivery.delay.ms"
 LETTERS, COPY = "errors.deadletterqueue.topic.name", "errors.deadletterqueue.copy.record.enable"
 OPT_IN = "errors.deadletterqueue.group.enable"
@@ -104,6 +105,9 @@ def hidden_consumers():
     expect_equal([api(f"CONSUMER.{route}.hidden")["total"] for route in ("NAMES", "LIST")], [0, 0], "listed consumers")
     expect_equal(api("STREAM.INFO.hidden")["state"]["consumer_count"], 0, "the stream's consumers")
     expect_equal(api("INFO")["consumers"], 0, "the account's consumers")
+    config = api("STREAM.INFO.hidden")["config"] | {"retention": "interest"}
+    refusal = request("$JS.API.STREAM.UPDATE.hidden", json.dumps(config).encode()).get("error")
+    expect("share groups" in str(refusal), f"changing the retention policy: {refusal}")
     member.settle(0, 0, ACCEPT)
 
 
@@ -127,6 +131,47 @@ def release_wakes_a_fetch():
         other.send_fetch(wait_ms=2 * TIMEOUT_MS)
         release()
         expect_equal(deliveries(other.leader.receive_share()), [(0, offset, 2, b"value")], "records")
+
+
+def replaced_session():
+    """The old session's waiting fetch does not keep its locks."""
+    broker = connect()
+    member = holder(broker, "replaced", 2, {LOCK_MS: HOUR_MS})
+    member.send_fetch((0, 0, [ACCEPT]), wait_ms=2 * TIMEOUT_MS)
+    member.await_progress(1, 1)
+    waiting, member.leader, member.epoch = member.leader, broker.leader("replaced"), 0
+    member.expect([1], 2)
+    expect_equal(deliveries(waiting.receive_share()), [], "records of the old session")
+
+
+def idle_connection():
+    """`kafka.idle_timeout` closes a connection that was idle for less time, but not the one with locks."""
+    member = holder(connect(), "idle", 1, {LOCK_MS: HOUR_MS})
+    other = Connection(nodes[0]["kafka"])
+    expect_equal(other.input.read(1), b"", "the end of an idle connection")
+    member.settle(0, 0, ACCEPT)
+
+
+def late_consumer():
+    """`latest` refers to the first subscription, also if the partition takes the group only later."""
+    broker = connect()
+    api("STREAM.CREATE.late", name="late", max_consumers=1)
+    api("CONSUMER.CREATE.late.other", stream_name="late", config={"durable_name": "other"})
+    broker.set_up_group("late", {RESET: "latest"})
+    broker.append("late")
+    refusal = broker.share("ShareGroupHeartbeat", "late", "first", 0, None, ["late"])
+    expect_equal((refusal.error, refusal.message), (INVALID_REQUEST, "maximum consumers limit reached"), "joining")
+    broker.append("late")
+    api("CONSUMER.DELETE.late.other")
+    Member(broker, "late").expect([1])
+
+
+def repeated_partition():
+    member = holder(connect(), "repeated", 1)
+    topics = [(member.topic_id, [(0, [(0, 0, [ACCEPT])])] * 2)]
+    response = member.leader.share("ShareAcknowledge", member.group, member.id, member.epoch, False, topics)
+    expect_equal(response.error, INVALID_REQUEST, "the error")
+    member.settle(0, 0, ACCEPT)
 
 
 def redelivery_delay():
@@ -362,6 +407,20 @@ def permissions():
         member.expect([offset])
         member.settle(offset, offset, ACCEPT)
         set_users(permissions=rules)
+
+
+def withheld_record():
+    """A stream holds a subject that it no longer captures. A member who may not receive it leaves it to the others."""
+    config = api("STREAM.CREATE.mixed", name="mixed", subjects=["public", "private"])["config"]
+    for subject in ("public", "private", "public"):
+        request(subject)
+    api("STREAM.UPDATE.mixed", **config | {"subjects": ["public"]})
+    set_users(permissions={"subscribe": {"deny": ["private"]}})
+    root = connect("root")
+    root.set_up_group("mixed")
+    member = Member(connect("ann"), "mixed")
+    member.expect([0])
+    Member(root, "mixed").expect([1, 2], [2, 1])
 
 
 def dead_letter_permissions():

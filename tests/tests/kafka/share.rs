@@ -151,6 +151,17 @@ fn slow_and_delayed_records_do_not_stall_others() -> Result<()> {
 }
 
 #[test]
+fn locks_end_with_their_session_and_no_earlier() -> Result<()> {
+    run_own_checks(vec![start("")?], "replaced_session repeated_partition")?;
+    run_own_checks(vec![start("kafka: {idle_timeout: 5s}")?], "idle_connection")
+}
+
+#[test]
+fn a_group_skips_no_record() -> Result<()> {
+    run_own_checks(vec![start("")?], "late_consumer withheld_record")
+}
+
+#[test]
 fn settings_and_resets_are_bounded() -> Result<()> {
     run_own_checks(vec![start("")?], "bounds")
 }

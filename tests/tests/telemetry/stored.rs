@@ -352,6 +352,33 @@ fn queues_trace_dead_letters_and_every_kind_of_reader() -> Result<()> {
 }
 
 #[test]
+fn a_share_group_has_spans_only_for_the_records_that_it_acquires() -> Result<()> {
+    let traced = Traced::start(1)?;
+    let node = traced.node(0);
+    Kafka::connect(&node)?.create_topic("jobs", &[TRACED])?;
+    let (_, id) = sampled();
+    let header = format!("traceparent={}", traceparent(&id, CREATION));
+    kcat(
+        &node,
+        &format!("-P -t jobs -X linger.ms=200 -H {header}"),
+        "a\nb\nc\n",
+    )?;
+    let mut member = mainstem_tests::clients::Client::Python.program("kafka_share_traced")?;
+    kafka::run(member.arg(node.address(Protocol::Kafka).to_string()), "")?;
+
+    let stored = chain("", &["receive jobs", "commit jobs"]);
+    let mut expected = [&stored[..], &stored, &stored].concat();
+    for verdict in ["nack jobs", "ack jobs", "reject jobs"] {
+        expected.extend(chain("receive jobs/commit jobs/", &["deliver jobs", verdict]));
+    }
+    let trace = traced.expect(&id, &expected)?;
+    for span in trace.operations("deliver") {
+        assert_eq!(span.text("messaging.consumer.group.name"), "workers");
+    }
+    Ok(())
+}
+
+#[test]
 fn kafka_batches_are_traced_only_in_topics_that_ask_for_it() -> Result<()> {
     let traced = Traced::start(1)?;
     let node = traced.node(0);

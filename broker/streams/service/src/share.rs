@@ -122,7 +122,7 @@ impl Share {
         self.run(move |engine, share| engine.acquire(share, waiter));
     }
 
-    /// Submits verdicts on messages that `holder` has locked. The future only waits for their commit.
+    /// Submits verdicts on messages that `holder` has locked. They must not overlap. The future only waits for their commit.
     pub fn settle(
         &self,
         holder: LockHolder,

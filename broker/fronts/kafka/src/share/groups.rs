@@ -73,8 +73,13 @@ pub(crate) async fn describe_offsets(
 
 pub(crate) async fn alter_offsets(
     context: &Context<'_>,
-    request: AlterShareGroupOffsetsRequest,
+    mut request: AlterShareGroupOffsetsRequest,
 ) -> AlterShareGroupOffsetsResponse {
+    let topics = request
+        .topics
+        .iter_mut()
+        .map(|topic| (&topic.name, &mut topic.partitions));
+    dedup::retain_unique_partitions(topics, |item| item.partition);
     let mut resets = Vec::new();
     for topic in &request.topics {
         resets.extend(topic.partitions.iter().map(|item| ShareOffsetReset {
@@ -113,7 +118,7 @@ pub(crate) async fn delete_offsets(
     context: &Context<'_>,
     request: DeleteShareGroupOffsetsRequest,
 ) -> DeleteShareGroupOffsetsResponse {
-    let names = Vec::from_iter(request.topics.into_iter().map(|topic| topic.name));
+    let names = dedup::unique_names(request.topics.into_iter().map(|topic| topic.name).collect());
     let mut response = DeleteShareGroupOffsetsResponse::default();
     match context.delete_share_offsets(&request.group, &names).await {
         Ok(outcomes) => {

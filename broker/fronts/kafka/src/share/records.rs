@@ -2,7 +2,7 @@
 //!
 //! A fetch submits its acknowledgements first, and then acquires and reads records while they are being committed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -67,6 +67,7 @@ async fn try_fetch(
 ) -> Result<(ShareFetchResponse, usize), Refused> {
     let sessions = &context.client.share_sessions;
     let key = session_key(context, request.group.as_deref(), request.member.as_deref())?;
+    check_unique(&request.topics)?;
     let mut partitions = request.topics.iter().flat_map(|topic| &topic.partitions);
     let session = match request.session_epoch {
         OPEN_EPOCH if partitions.any(|partition| !partition.acknowledgements.is_empty()) => {
@@ -96,6 +97,7 @@ pub(crate) async fn acknowledge(
 ) -> ShareAcknowledgeResponse {
     let key = session_key(context, request.group.as_deref(), request.member.as_deref());
     let session = key.and_then(|key| {
+        check_unique(&request.topics)?;
         let session = match request.session_epoch {
             OPEN_EPOCH => Err(ErrorCode::INVALID_SHARE_SESSION_EPOCH),
             epoch => context.client.share_sessions.resume(&key, epoch),
@@ -137,6 +139,24 @@ pub(crate) async fn acknowledge(
         topics: topics.collect(),
         ..ShareAcknowledgeResponse::default()
     }
+}
+
+/// Refuses a request that repeats a partition, which would multiply the work of its consumer.
+fn check_unique(topics: &[ShareTopic]) -> Result<(), Refused> {
+    let mut seen = BTreeSet::new();
+    for topic in topics {
+        if !topic
+            .partitions
+            .iter()
+            .all(|item| seen.insert((topic.id, item.partition)))
+        {
+            return Err((
+                ErrorCode::INVALID_REQUEST,
+                "a partition is listed twice".to_owned(),
+            ));
+        }
+    }
+    Ok(())
 }
 
 fn session_key(
@@ -239,6 +259,7 @@ impl<'a> Exchange<'a> {
         let mut deadline = (received + max_wait).max(Instant::now() + MIN_WAIT);
         let mut partitions = Vec::new();
         for &key in wanted {
+            tokio::task::coop::consume_budget().await;
             match self.partition(key) {
                 Ok(partition) => {
                     self.session.will_lock(key, &partition.share);
@@ -251,14 +272,17 @@ impl<'a> Exchange<'a> {
                 }
             }
         }
-        let is_still_permitted = loop {
+        let may_deliver = loop {
             tokio::select! {
                 biased;
                 () = client.permissions_changed.notified() => break false,
-                has_records = acquisition.wait() => match has_records {
-                    true => break true,
-                    false => deadline = deadline.min(Instant::now() + ERROR_WAIT),
-                },
+                () = self.session.ended.notified() => break false,
+                has_records = acquisition.wait() => {
+                    if has_records {
+                        break true;
+                    }
+                    deadline = deadline.min(Instant::now() + ERROR_WAIT);
+                }
                 () = sleep_until(deadline) => break true,
             }
         };
@@ -266,8 +290,8 @@ impl<'a> Exchange<'a> {
         if outcomes.is_empty() {
             return 0;
         }
-        // Without a budget, nothing is read and the records are given back. The next request checks the permissions again.
-        let budget = if is_still_permitted {
+        // Without a budget, nothing is read and the records are given back. The next request checks its session and permissions.
+        let budget = if may_deliver {
             fetch::reserve_memory(client, max_bytes)
         } else {
             None

@@ -13,6 +13,7 @@ use mainstem_streams::Streams;
 use mainstem_streams::share::{LockHolder, Share};
 use mainstem_topics::TopicId;
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use wire_kafka::ErrorCode;
 use wire_kafka::messages::{ShareTopic, TopicPartitions};
 
@@ -24,6 +25,7 @@ const MAX_ACCOUNT_BYTES: usize = 64 << 20;
 /// Estimated memory of a session besides its names, and of one of its partitions.
 const SESSION_BYTES: usize = 4096;
 const PARTITION_BYTES: usize = 256;
+const MAX_PARTITIONS_PER_SESSION: usize = 20_000;
 /// Maximum sessions that one connection has open. A client needs one.
 const MAX_SESSIONS_PER_CONNECTION: usize = 64;
 
@@ -55,6 +57,8 @@ pub(crate) struct ConnectionSessions {
 pub(super) struct Session {
     pub(super) key: SessionKey,
     pub(super) holder: LockHolder,
+    /// Ends the wait of a fetch, which would otherwise keep the locks of a closed session.
+    pub(super) ended: Notify,
     account_bytes: Arc<AtomicUsize>,
     state: Mutex<State>,
 }
@@ -95,7 +99,9 @@ impl ConnectionSessions {
 
     /// Opens a member's session, which replaces any earlier one.
     pub(super) fn open(&self, key: SessionKey) -> Result<Arc<Session>, ErrorCode> {
-        self.all.sessions.lock().remove(&key);
+        if let Some(replaced) = self.all.sessions.lock().remove(&key) {
+            replaced.ended.notify_one();
+        }
         let mut opened = self.opened.lock();
         opened.retain(|session| session.strong_count() > 0);
         if opened.len() >= MAX_SESSIONS_PER_CONNECTION {
@@ -106,6 +112,7 @@ impl ConnectionSessions {
             account_bytes: Arc::clone(accounts.entry(key.account.clone()).or_default()),
             key: key.clone(),
             holder: LockHolder::unique(),
+            ended: Notify::new(),
             state: Mutex::new(State {
                 epoch: OPEN_EPOCH,
                 partitions: BTreeMap::new(),
@@ -142,6 +149,7 @@ impl ConnectionSessions {
         {
             sessions.remove(&session.key);
         }
+        session.ended.notify_one();
     }
 }
 
@@ -158,7 +166,7 @@ impl Session {
     /// Adds and forgets partitions. Returns those to fetch, starting at a random one so that none starves.
     ///
     /// # Errors
-    /// The account's sessions would take too much memory. The caller closes the session.
+    /// The session or all of its account's would take too much memory. The caller closes the session.
     pub(super) fn update(
         &self,
         streams: &Streams,
@@ -192,7 +200,9 @@ impl Session {
         let before = std::mem::replace(&mut state.charged_bytes, bytes);
         let total = self.account_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes - before;
         self.account_bytes.fetch_sub(before, Ordering::Relaxed);
-        if bytes > before && total > MAX_ACCOUNT_BYTES {
+        if state.partitions.len() > MAX_PARTITIONS_PER_SESSION
+            || (bytes > before && total > MAX_ACCOUNT_BYTES)
+        {
             return Err(limit_reached(&self.key));
         }
         let fetched = state

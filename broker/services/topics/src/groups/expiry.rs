@@ -23,7 +23,7 @@ const DELETION_SCAN_INTERVAL: Duration = Duration::from_secs(15);
 /// Rows that are removed concurrently.
 const MAX_CONCURRENT_REMOVALS: usize = 256;
 /// Share groups whose consumers are configured concurrently.
-const MAX_CONCURRENT_CONFIGURATIONS: usize = 64;
+const MAX_CONCURRENT_CONFIGURATIONS: usize = 256;
 
 pub(crate) async fn maintain(store: Arc<Topics>) {
     for account in store.streams.accounts() {

@@ -55,6 +55,8 @@ pub(crate) struct RangesRead {
     pub(crate) batches: Vec<Bytes>,
     /// The ranges were read up to this sequence.
     pub(crate) last_seq: u64,
+    /// The end of the stored record at which the read stopped, because it is unreadable or the principal may not receive it.
+    pub(crate) withheld_seq: Option<u64>,
 }
 
 impl ReadAhead {
@@ -186,8 +188,9 @@ impl Fetch {
         )?;
         let read = records.read_ranges(scope, stream, ranges).await;
         records.finish_packed();
+        let withheld_seq = read.as_ref().ok().copied().flatten();
         let last_seq = match read {
-            Ok(()) if !records.is_full => ranges.last().map_or(0, |range| range.last_seq),
+            Ok(None) if !records.is_full => ranges.last().map_or(0, |range| range.last_seq),
             Err(Error::NotAvailable) if records.bytes == 0 && !streams.is_clustered() => {
                 return Err(ErrorCode::KAFKA_STORAGE_ERROR);
             }
@@ -215,6 +218,7 @@ impl Fetch {
         Ok(RangesRead {
             batches: records.pieces,
             last_seq,
+            withheld_seq,
         })
     }
 
@@ -302,13 +306,14 @@ impl RecordCollector {
         Ok(())
     }
 
-    /// Adds each stored record that has messages in `ranges`, until one does not fit.
+    /// Adds each stored record that has messages in `ranges`, until one does not fit. Also stops at one that cannot be sent, and
+    /// returns its last sequence.
     async fn read_ranges(
         &mut self,
         scope: &Scope<'_>,
         stream: &StreamRef,
         ranges: &[AcquiredRange],
-    ) -> Result<(), Error> {
+    ) -> Result<Option<u64>, Error> {
         let streams = &scope.store.streams;
         let mut next = 0;
         for range in ranges {
@@ -316,7 +321,7 @@ impl RecordCollector {
             while next <= range.last_seq {
                 self.is_full = self.bytes >= self.budget && !(self.is_first && self.bytes == 0);
                 if self.is_full {
-                    return Ok(());
+                    return Ok(None);
                 }
                 let from = next;
                 let budget = self.budget.saturating_sub(self.bytes) as u64;
@@ -325,20 +330,32 @@ impl RecordCollector {
                     .fetch_range(stream.account(), stream.name(), from..=range.last_seq, budget)
                     .await?;
                 next = found.last().map_or(range.last_seq, |record| record.last_seq) + 1;
-                for record in found.into_iter().filter(|record| may_receive(scope, record)) {
+                for record in found {
+                    if !may_receive(scope, &record) {
+                        return Ok(Some(record.last_seq));
+                    }
                     if let Some(data) = self.add(&record) {
                         Box::pin(self.add_parsed(streams, &record, data, from)).await?;
                     }
+                    let withheld_seq =
+                        (!self.is_full && !self.has_all_of(&record)).then_some(record.last_seq);
                     if let Some(traced) = &mut self.traced {
                         traced.push(record);
                     }
-                    if self.is_full {
-                        return Ok(());
+                    if self.is_full || withheld_seq.is_some() {
+                        return Ok(withheld_seq);
                     }
                 }
             }
         }
-        Ok(())
+        Ok(None)
+    }
+
+    /// Whether all live messages of the record that was added last were readable.
+    fn has_all_of(&self, record: &FetchedRecord) -> bool {
+        let mut unread = record.first_seq.max(self.last_seq + 1)..=record.last_seq;
+        matches!(record.content, RecordContent::Message { .. })
+            || unread.all(|seq| record.deleted.binary_search(&seq).is_ok())
     }
 
     /// Adds a stored record. If it is a batch that must be parsed first, because it has deleted records or was never validated,

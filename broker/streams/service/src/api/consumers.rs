@@ -552,12 +552,21 @@ fn base62(mut number: u64) -> Box<str> {
     name.into()
 }
 
-/// Checks that a stream's existing consumers satisfy its new consumer limits.
+/// Checks that a stream's existing consumers satisfy its new consumer limits, and that share groups keep its retention policy.
 pub(super) fn check_consumers_within_limits(
     replica: &Replica,
     record: &StreamRecord,
     new: &StreamConfig,
 ) -> Result<(), Error> {
+    let has_shares = |view: &mut View| {
+        view.stream(record.id)
+            .is_some_and(|stream| stream.visible_consumer_count() < stream.consumers().len())
+    };
+    if new.retention != record.config.retention && replica.machine.with(has_shares) {
+        return Err(Error::InvalidStream(
+            "the retention policy cannot change while share groups read the stream".into(),
+        ));
+    }
     let old = record.config.consumer_limits;
     let limits = new.consumer_limits;
     let threshold = limits.inactive_threshold_ns;

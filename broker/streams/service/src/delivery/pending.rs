@@ -17,7 +17,7 @@ pub(super) struct Unacked {
     /// Deliveries so far.
     pub(super) count: u64,
     /// The reader that has locked the message. Only share consumers have locks.
-    pub(super) holder: Option<LockHolder>,
+    holder: Option<LockHolder>,
     /// Monotonic time at which the ack wait ends.
     deadline_ns: u64,
     /// Whether it is due for redelivery.
@@ -110,11 +110,20 @@ impl PendingAcks {
         self.unacked.keys().copied()
     }
 
-    /// The locked messages, with their holders.
-    pub(super) fn locks(&self) -> impl Iterator<Item = (u64, LockHolder)> {
+    pub(super) fn locked_count(&self) -> usize {
         self.unacked
-            .iter()
-            .filter_map(|(&seq, unacked)| Some((seq, unacked.holder?)))
+            .values()
+            .filter(|unacked| unacked.holder.is_some())
+            .count()
+    }
+
+    /// The messages in a non-empty `range` that `holder` has locked.
+    pub(super) fn locked_by(&self, holder: LockHolder, range: RangeInclusive<u64>) -> Vec<u64> {
+        let locked = self
+            .unacked
+            .range(range)
+            .filter(|(_, unacked)| unacked.holder == Some(holder));
+        locked.map(|(&seq, _)| seq).collect()
     }
 
     /// Locks or unlocks a pending message, and returns its previous holder.

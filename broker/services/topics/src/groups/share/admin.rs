@@ -129,9 +129,9 @@ impl Scope<'_> {
                 let topic = self.topic(reset.topic);
                 match self.partition(topic.as_ref(), reset.partition, Topic::may_read) {
                     Ok(stream) => {
-                        topic
-                            .iter()
-                            .for_each(|topic| share.add_topic(topic.id, topic.partitions));
+                        topic.iter().for_each(|topic| {
+                            share.add_topic(topic.id, topic.partitions, self.store.streams.wall_ns())
+                        });
                         indexes.push(index);
                         commands.push(PartitionCommand {
                             group: group.to_owned(),
@@ -139,13 +139,12 @@ impl Scope<'_> {
                             partition: reset.partition,
                             action: ShareAction::Reset,
                             offset: reset.offset,
+                            subscribed_ns: 0,
                         });
                     }
                     Err(error) => outcomes[index] = Err(plain(error)),
                 }
             }
-            // A member that joins now waits for the lock, because it finds the topics unconfigured.
-            share.configured.clear();
             members.settings.clone()
         };
         entry.save_or_fail(self.store).await?;
@@ -203,9 +202,6 @@ impl GroupEntry {
         }
         {
             let mut members = self.members();
-            if members.len() > 0 {
-                return Err(not_empty());
-            }
             members.share = None;
             members.is_changed = true;
         }
@@ -219,7 +215,7 @@ impl GroupEntry {
         if share.len() > 0 {
             return Err(not_empty());
         }
-        // A member that joins now gets new consumers after the deletion.
+        // If the deletion fails midway, the next member must get new consumers.
         share.configured.clear();
         Ok(share.topic_ids())
     }
@@ -231,9 +227,7 @@ impl GroupEntry {
                 outcome?;
             }
         }
-        if let Some(share) = &mut self.members().share
-            && !share.subscribes_to(id)
-        {
+        if let Some(share) = &mut self.members().share {
             share.remove_topic(id);
         }
         Ok(())

@@ -26,8 +26,9 @@ use crate::topic::Topic;
 
 /// Maximum commands in one request.
 const MAX_COMMANDS: usize = 256;
-/// How long a leader gets to describe its partitions, and to change them.
+/// How long a leader gets for its commands. Group maintenance repeats those that configure a consumer.
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(1);
+const CONFIGURE_TIMEOUT: Duration = Duration::from_secs(2);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) struct PartitionCommand {
@@ -37,6 +38,8 @@ pub(super) struct PartitionCommand {
     pub(super) action: ShareAction,
     /// Only for a reset.
     pub(super) offset: i64,
+    /// Only for a creation: when the group first subscribed to the topic.
+    pub(super) subscribed_ns: u64,
 }
 
 /// The result of a command. It has the progress if it described an existing consumer.
@@ -66,6 +69,7 @@ pub(super) fn for_topic(
             partition,
             action,
             offset: 0,
+            subscribed_ns: 0,
         })
     };
     (0..topic.partitions as i32).filter_map(command).collect()
@@ -98,7 +102,8 @@ pub(super) async fn run(
         let batch: Vec<_> = batch.iter().map(|index| &commands[*index]).collect();
         let limit = match batch[0].action {
             ShareAction::Describe => DESCRIBE_TIMEOUT,
-            _ => CHANGE_TIMEOUT,
+            ShareAction::Update | ShareAction::Create | ShareAction::CreateAtStart => CONFIGURE_TIMEOUT,
+            ShareAction::Reset | ShareAction::Delete => CHANGE_TIMEOUT,
         };
         calls.push(timeout(limit, ask_leader(store, batch, settings)));
     }
@@ -132,6 +137,7 @@ async fn ask_leader(
         group: command.group.clone(),
         action: command.action.into(),
         offset: command.offset,
+        subscribed_ns: command.subscribed_ns,
     });
     let request = ShareCommandsRequest {
         commands: commands.collect(),
@@ -229,7 +235,11 @@ async fn execute(store: &Topics, command: &ShareCommand, settings: &GroupSetting
         ShareAction::CreateAtStart if !exists => Some(bounds.start_seq),
         ShareAction::Create if !exists => match settings.offset_reset() {
             OffsetReset::Earliest => Some(bounds.start_seq),
-            OffsetReset::Latest => Some(bounds.stable_seq + 1),
+            // The partition may have had no leader at the time, and records that were produced since must not be skipped.
+            OffsetReset::Latest => {
+                let seq = streams.reads().seq_at(account, name, command.subscribed_ns).await;
+                Some(seq.map_err(refused)?.min(bounds.stable_seq + 1))
+            }
             OffsetReset::ByDuration(age) => Some(
                 first_seq_within(store, &stream, age)
                     .await?

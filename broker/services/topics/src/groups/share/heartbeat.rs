@@ -9,7 +9,7 @@ use wire_kafka::ErrorCode;
 use wire_kafka::messages::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
 
 use super::commands::{self, PartitionCommand};
-use super::membership::{HeartbeatContext, JOIN_EPOCH};
+use super::membership::{FirstSubscription, HeartbeatContext, JOIN_EPOCH};
 use super::{check_name, require_format};
 use crate::error::{Refused, error_fields, plain};
 use crate::groups::assigned::text_bytes;
@@ -18,16 +18,15 @@ use crate::scope::Scope;
 use crate::service::Topics;
 use crate::topic::{Topic, TopicId};
 
-/// How long a request waits for the group's consumers to be configured. Group maintenance continues the work.
-const CONFIGURE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a request waits for another that is configuring the group's consumers. Group maintenance does what is left.
+const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A topic whose consumers must be created or updated.
 struct OutdatedTopic {
     id: TopicId,
     /// `None` if this node does not know the topic.
     topic: Option<Topic>,
-    /// The partition count when the group first read the topic.
-    initial_partitions: u32,
+    first: FirstSubscription,
     /// The number of partitions that must have a consumer: all if a member subscribes to the topic, and otherwise none.
     needed: u32,
 }
@@ -71,12 +70,16 @@ impl Scope<'_> {
             .entry_with_reservation(&request.group, bytes)
             .await
             .map_err(plain)?;
+        let mut join_guard = None;
         if is_joining {
             self.resolve_names(request.topics.as_deref().unwrap_or_default())
                 .map_err(plain)?;
             entry.become_share_group(self.store).await?;
+            // A reset or a deletion requires the group to stay empty until it has ended.
+            join_guard = Some(entry.offsets.lock().await);
         }
         let response = self.apply_share_heartbeat(&entry, request, caller)?;
+        drop(join_guard);
         entry.save(self.store).await.map_err(plain)?;
         if response.assignment.is_none() {
             return Ok(response);
@@ -104,6 +107,7 @@ impl Scope<'_> {
         let context = HeartbeatContext {
             caller,
             deadline: Instant::now() + members.settings.session_timeout(),
+            wall_ns: self.store.streams.wall_ns(),
             resolve: &|names| self.resolve_names(names),
         };
         let share = members
@@ -140,15 +144,15 @@ impl GroupEntry {
     /// topic name. It has nothing to do unless topics, partitions, settings or the coordinator have changed.
     pub(in crate::groups) async fn configure_consumers(&self, store: &Topics) -> BTreeMap<String, Refused> {
         let mut refusals = BTreeMap::new();
-        if !self.outdated_topics(store).is_empty() {
-            let configured = Box::pin(self.configure_outdated(store, &mut refusals));
-            let _ = timeout(CONFIGURE_TIMEOUT, configured).await;
+        if !self.outdated_topics(store).is_empty()
+            && let Ok(_guard) = timeout(LOCK_TIMEOUT, self.offsets.lock()).await
+        {
+            Box::pin(self.configure_outdated(store, &mut refusals)).await;
         }
         refusals
     }
 
     async fn configure_outdated(&self, store: &Topics, refusals: &mut BTreeMap<String, Refused>) {
-        let _guard = self.offsets.lock().await;
         let account = self.stream.account();
         let mut outdated = self.outdated_topics(store);
         if outdated.iter().any(|outdated| outdated.topic.is_none()) {
@@ -197,7 +201,7 @@ impl GroupEntry {
         let Some(share) = &members.share else {
             return outdated;
         };
-        for (id, initial_partitions) in &share.topics {
+        for (id, first) in &share.topics {
             let topic = Topic::find_by_id(&store.streams, self.stream.account(), id);
             let partitions = topic.as_ref().map(|topic| topic.partitions);
             let configured = share.configured.get(id).copied();
@@ -213,7 +217,7 @@ impl GroupEntry {
                 outdated.push(OutdatedTopic {
                     id: *id,
                     topic,
-                    initial_partitions: *initial_partitions,
+                    first: *first,
                     needed,
                 });
             }
@@ -230,8 +234,9 @@ impl OutdatedTopic {
         let mut commands = commands::for_topic(store, group, topic, ShareAction::Update);
         for command in &mut commands {
             let partition = command.partition as u32;
-            if partition < self.needed.min(self.initial_partitions) {
+            if partition < self.needed.min(self.first.partitions) {
                 command.action = ShareAction::Create;
+                command.subscribed_ns = self.first.at_ns;
             } else if partition < self.needed {
                 // All records of a partition that was added later are newer than the group's start.
                 command.action = ShareAction::CreateAtStart;

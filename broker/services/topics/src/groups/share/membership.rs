@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use mainstem_rpc::topics::{PartitionCount, ShareGroup as Stored, ShareMember};
+use mainstem_rpc::topics::{PartitionCount, ShareGroup as Stored, ShareMember, ShareTopic};
 use wire_kafka::ErrorCode;
 use wire_kafka::messages::{
     Assignment, DescribedShareGroup, DescribedShareMember, NamedAssignment, NamedPartitions,
@@ -28,8 +28,16 @@ pub(super) struct HeartbeatContext<'a> {
     pub(super) caller: Caller,
     /// When the member's session ends without another heartbeat.
     pub(super) deadline: Instant,
+    pub(super) wall_ns: u64,
     /// Resolves topic names to the topics that exist.
     pub(super) resolve: &'a dyn Fn(&[String]) -> Result<PartitionCounts, ErrorCode>,
+}
+
+/// The partition count of a topic when a group first subscribed to it, and the wall time of that.
+#[derive(Clone, Copy)]
+pub(super) struct FirstSubscription {
+    pub(super) partitions: u32,
+    pub(super) at_ns: u64,
 }
 
 struct Member {
@@ -49,8 +57,8 @@ pub(crate) struct ShareGroup {
     members: BTreeMap<String, Member>,
     /// No session ends before this time.
     next_expiry: Option<Instant>,
-    /// The topics that the group has read, each with its partition count at that time.
-    pub(super) topics: PartitionCounts,
+    /// The topics that the group has read.
+    pub(super) topics: BTreeMap<TopicId, FirstSubscription>,
     /// The topics whose consumers have the current settings, each with the number of partitions known to have a consumer.
     pub(super) configured: PartitionCounts,
     /// The group has changes that must be stored.
@@ -89,9 +97,11 @@ impl ShareGroup {
             .any(|member| member.topics.contains_key(topic))
     }
 
-    pub(super) fn add_topic(&mut self, topic: TopicId, partitions: u32) {
+    pub(super) fn add_topic(&mut self, topic: TopicId, partitions: u32, at_ns: u64) {
         self.is_changed |= !self.topics.contains_key(&topic);
-        self.topics.entry(topic).or_insert(partitions);
+        self.topics
+            .entry(topic)
+            .or_insert(FirstSubscription { partitions, at_ns });
     }
 
     pub(super) fn remove_topic(&mut self, topic: &TopicId) {
@@ -157,7 +167,7 @@ impl ShareGroup {
             self.is_changed = true;
         }
         for (topic, partitions) in &member.topics {
-            self.add_topic(*topic, *partitions);
+            self.add_topic(*topic, *partitions, context.wall_ns);
         }
         if request.epoch != member.epoch || request.topics.is_some() {
             let topics = member.topics.iter().map(|(id, count)| TopicPartitions {
@@ -249,10 +259,15 @@ impl ShareGroup {
             topics: encode_counts(&member.topics),
             epoch: member.epoch,
         });
+        let topics = self.topics.iter().map(|(id, first)| ShareTopic {
+            topic_id: Bytes::copy_from_slice(id),
+            partitions: first.partitions,
+            subscribed_ns: first.at_ns,
+        });
         Stored {
             epoch: self.epoch,
             members: members.collect(),
-            topics: encode_counts(&self.topics),
+            topics: topics.collect(),
         }
     }
 
@@ -273,10 +288,17 @@ impl ShareGroup {
             };
             (member.id, restored)
         });
+        let topics = stored.topics.iter().filter_map(|topic| {
+            let first = FirstSubscription {
+                partitions: topic.partitions,
+                at_ns: topic.subscribed_ns,
+            };
+            Some((TopicId::try_from(&*topic.topic_id).ok()?, first))
+        });
         Self {
             epoch: stored.epoch,
             members: members.collect(),
-            topics: decode_counts(&stored.topics),
+            topics: topics.collect(),
             ..Self::default()
         }
     }
@@ -317,6 +339,7 @@ mod tests {
         let context = HeartbeatContext {
             caller: Caller::default(),
             deadline,
+            wall_ns: 0,
             resolve: &|_| Ok([(TOPIC, partitions)].into()),
         };
         let response = group.heartbeat(&request, context).map_err(|(error, _)| error)?;
@@ -336,7 +359,7 @@ mod tests {
         assert_eq!(beat(&mut group, 1, 3, now), Ok((2, Some(3))));
         assert_eq!(beat(&mut group, 3, 3, now), Err(ErrorCode::FENCED_MEMBER_EPOCH));
         assert_eq!(
-            group.topics[&TOPIC], 2,
+            group.topics[&TOPIC].partitions, 2,
             "the count at the first subscription is kept"
         );
 

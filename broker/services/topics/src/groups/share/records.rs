@@ -131,7 +131,26 @@ impl Scope<'_> {
         let stream = partition.share.stream();
         let read = fetch.read_ranges(self, &partition.topic, stream, &ranges).await;
         let last_read = read.as_ref().map_or(0, |read| read.last_seq);
-        give_back(&partition.share, holder, &ranges, last_read + 1);
+        let withheld_seq = read
+            .as_ref()
+            .ok()
+            .and_then(|read| read.withheld_seq)
+            .unwrap_or(last_read);
+        // A withheld record counts as a failed delivery. It thus reaches another member, or else the delivery limit.
+        give_back(
+            &partition.share,
+            holder,
+            &ranges,
+            last_read + 1..=withheld_seq,
+            Verdict::Release,
+        );
+        give_back(
+            &partition.share,
+            holder,
+            &ranges,
+            withheld_seq + 1..=u64::MAX,
+            Verdict::Unsent,
+        );
         let mut records = SharedRecords {
             batches: read.map_err(plain)?.batches,
             acquired: Vec::new(),
@@ -157,19 +176,22 @@ impl Scope<'_> {
     }
 }
 
-/// Makes the acquired records from `from_seq` on available again, without counting their delivery.
-fn give_back(share: &Share, holder: LockHolder, ranges: &[AcquiredRange], from_seq: u64) {
-    let unsent = ranges
-        .iter()
-        .filter(|range| range.last_seq >= from_seq)
-        .map(|range| Settlement {
-            seqs: range.first_seq.max(from_seq)..=range.last_seq,
-            verdict: Verdict::Unsent,
-        });
-    let unsent = Vec::from_iter(unsent);
-    if !unsent.is_empty() {
+/// Unlocks the acquired records in `seqs`.
+fn give_back(
+    share: &Share,
+    holder: LockHolder,
+    ranges: &[AcquiredRange],
+    seqs: RangeInclusive<u64>,
+    verdict: Verdict,
+) {
+    let settlements = ranges.iter().map(|range| Settlement {
+        seqs: range.first_seq.max(*seqs.start())..=range.last_seq.min(*seqs.end()),
+        verdict,
+    });
+    let settlements = Vec::from_iter(settlements.filter(|settlement| !settlement.seqs.is_empty()));
+    if !settlements.is_empty() {
         // If this fails, the locks are already gone.
-        drop(share.settle(holder, unsent));
+        drop(share.settle(holder, settlements));
     }
 }
 

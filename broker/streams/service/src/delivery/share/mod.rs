@@ -186,7 +186,7 @@ impl ConsumerEngine {
             return ShareStatus::default();
         };
         ShareStatus {
-            locked: consumer.pending.locks().count() as u64,
+            locked: consumer.pending.locked_count() as u64,
             redelivered: consumer.pending.redelivered_count() as u64,
             dead: consumer.share.as_ref().map_or(0, |share| share.dead.len()) as u64,
             ..ShareStatus::default()

@@ -29,9 +29,9 @@ impl ConsumerEngine {
         reply: oneshot::Sender<Result<(), SettleError>>,
     ) {
         let key = self.activate_any_by_name(share.stream().id(), share.0.name());
-        let holds_all = |consumer: &Consumer| self.holds_all(consumer, holder, settlements);
-        let key = key.filter(|key| self.consumers.get(key).is_some_and(|active| holds_all(active)));
-        let Some(consumer) = key.and_then(|key| self.consumers.get_mut(&key)) else {
+        let locked = key.and_then(|key| self.find_locked(self.consumers.get(&key)?, holder, settlements));
+        let (Some(consumer), Some(locked)) = (key.and_then(|key| self.consumers.get_mut(&key)), locked)
+        else {
             // The requester may have stopped waiting.
             let _ = reply.send(Err(SettleError::NotLocked));
             return;
@@ -41,12 +41,8 @@ impl ConsumerEngine {
             wall_ns: self.parts.clock.wall_ns(),
         };
         let delay_ns = consumer.config.redelivery_delay_ns();
-        for Settlement { seqs, verdict } in settlements {
-            for seq in seqs.clone() {
-                if consumer.is_locked_by(seq, holder) {
-                    consumer.apply_verdict(seq, *verdict, now, delay_ns);
-                }
-            }
+        for (seq, verdict) in locked {
+            consumer.apply_verdict(seq, verdict, now, delay_ns);
         }
         consumer.last_used_ns = self.now_ns;
         let is_durable =
@@ -60,33 +56,42 @@ impl ConsumerEngine {
         self.on_share_changed(key);
     }
 
-    /// Whether `holder` has locked every message that it gives a verdict on. As in Kafka, that is not required of messages
-    /// that precede the first unfinished one, or that have been removed from the stream.
-    fn holds_all(&self, consumer: &Consumer, holder: LockHolder, settlements: &[Settlement]) -> bool {
-        let mut count: u64 = 0;
+    /// Returns the verdict on each message that `holder` has locked; `None` if it lacks a lock. As in Kafka, it needs none for
+    /// messages that precede the first unfinished one, or that have been removed from the stream.
+    fn find_locked(
+        &self,
+        consumer: &Consumer,
+        holder: LockHolder,
+        settlements: &[Settlement],
+    ) -> Option<Vec<(u64, Verdict)>> {
+        let mut verdicts = Vec::new();
+        let mut count = 0;
         for Settlement { seqs, verdict } in settlements {
-            count = count.saturating_add(seqs.end().saturating_sub(*seqs.start()).saturating_add(1));
-            if count > MAX_SETTLED || *seqs.end() >= consumer.next_seq {
-                return false;
-            }
-            if matches!(verdict, Verdict::Gap | Verdict::Unsent) {
+            let mut unfinished = (consumer.ack_floor.stream + 1).max(*seqs.start())..=*seqs.end();
+            if unfinished.is_empty() {
                 continue;
             }
-            let unfinished = (consumer.ack_floor.stream + 1).max(*seqs.start())..=*seqs.end();
-            let mut unlocked = unfinished
-                .filter(|seq| !consumer.is_locked_by(*seq, holder))
-                .peekable();
-            let is_removed = |view: &mut View, seq| matches!(view.position(consumer.key.0, seq), Ok(None));
-            if unlocked.peek().is_some()
-                && !self
-                    .parts
-                    .machine
-                    .with(|view| unlocked.all(|seq| is_removed(view, seq)))
-            {
-                return false;
+            let length = unfinished.end() - unfinished.start() + 1;
+            count += length;
+            if count > MAX_SETTLED || *seqs.end() >= consumer.next_seq {
+                return None;
             }
+            let locked = consumer.pending.locked_by(holder, unfinished.clone());
+            let needs_locks = !matches!(verdict, Verdict::Gap | Verdict::Unsent);
+            if needs_locks && (locked.len() as u64) < length {
+                let are_removed = |view: &mut View| {
+                    unfinished.all(|seq| {
+                        locked.binary_search(&seq).is_ok()
+                            || matches!(view.position(consumer.key.0, seq), Ok(None))
+                    })
+                };
+                if !self.parts.machine.with(are_removed) {
+                    return None;
+                }
+            }
+            verdicts.extend(locked.into_iter().map(|seq| (seq, *verdict)));
         }
-        true
+        Some(verdicts)
     }
 
     pub(crate) fn release_all(&mut self, share: &Share, holder: LockHolder) {
@@ -94,8 +99,7 @@ impl ConsumerEngine {
             return;
         };
         if let Some(consumer) = self.consumers.get_mut(&key) {
-            let locks = consumer.pending.locks().filter(|(_, other)| *other == holder);
-            for (seq, _) in Vec::from_iter(locks) {
+            for seq in consumer.pending.locked_by(holder, 0..=u64::MAX) {
                 consumer.requeue_share(seq);
             }
         }
@@ -104,12 +108,6 @@ impl ConsumerEngine {
 }
 
 impl Consumer {
-    fn is_locked_by(&self, seq: u64, holder: LockHolder) -> bool {
-        self.pending
-            .get(seq)
-            .is_some_and(|unacked| unacked.holder == Some(holder))
-    }
-
     fn apply_verdict(&mut self, seq: u64, verdict: Verdict, now: Now, delay_ns: u64) {
         match verdict {
             Verdict::Accept | Verdict::Gap => self.finish_share(seq),
