@@ -115,10 +115,9 @@ impl GroupSettings {
             };
         }
         if changed.heartbeat_interval() >= changed.session_timeout() {
-            return Err(format!(
-                "{} must be less than {}",
-                HEARTBEAT_INTERVAL.name, SESSION_TIMEOUT.name
-            ));
+            let [interval, timeout] = [HEARTBEAT_INTERVAL, SESSION_TIMEOUT]
+                .map(|setting| format!("{} ({})", setting.name, changed.value(&setting)));
+            return Err(format!("{interval} must be less than {timeout}"));
         }
         if changed.dead_letter_topic().is_none() {
             changed.owner = None;

@@ -93,6 +93,7 @@ async fn finish_dead_records(store: Arc<Topics>, share: Share) {
     };
     let mut backoff = BACKOFF;
     let mut throttle = LogThrottle::default();
+    let mut logged_reason = None;
     let mut after_seq = 0;
     while let Some(dead) = share.dead_records(after_seq).await {
         let settings = GroupSettings::from_consumer_config(&dead.config);
@@ -101,6 +102,7 @@ async fn finish_dead_records(store: Arc<Topics>, share: Share) {
             None => source.log_dropped(&dead.records),
         };
         let mut finished = Vec::new();
+        let mut first_refusal = None;
         for (record, outcome) in dead.records.iter().zip(outcomes) {
             after_seq = record.seq;
             match outcome {
@@ -108,17 +110,26 @@ async fn finish_dead_records(store: Arc<Topics>, share: Share) {
                     finished.push(record.seq);
                     source.count_archived(record, &settings);
                 }
-                Err(refusal) if backoff.is_at_max() && throttle.should_log(LOG_INTERVAL) => tracing::warn!(
+                Err(refusal) => first_refusal = first_refusal.or(Some((record.seq, refusal))),
+            }
+        }
+        if let Some((seq, refusal)) = first_refusal
+            && backoff.is_at_max()
+        {
+            let reason = describe(refusal);
+            if throttle.should_log(LOG_INTERVAL) || logged_reason.as_ref() != Some(&reason) {
+                let (group, offset) = (share.group(), offset_of(seq));
+                tracing::warn!(
                     account,
-                    group = share.group(),
+                    group,
                     topic,
                     partition,
-                    offset = offset_of(record.seq),
-                    reason = describe(refusal),
+                    offset,
+                    reason,
                     "cannot store a dead letter; the record stays unfinished"
-                ),
-                Err(_) => {}
+                );
             }
+            logged_reason = Some(reason);
         }
         if finished.is_empty() {
             backoff.wait().await;
@@ -129,6 +140,15 @@ async fn finish_dead_records(store: Arc<Topics>, share: Share) {
         if settings.dead_letter_topic().is_none() && dead.records.len() < MAX_DEAD_RECORDS {
             sleep(DROP_LOG_INTERVAL).await;
         }
+    }
+    if logged_reason.is_some() {
+        tracing::info!(
+            account,
+            group = share.group(),
+            topic,
+            partition,
+            "no dead letters wait on this node any more"
+        );
     }
 }
 

@@ -165,14 +165,19 @@ impl Consumer {
 }
 
 /// How many messages a response may have if one of them has failed `failures` times; `None` if that one is not suspected of
-/// being poison. From half of its deliveries on, each failure halves the portion. The last time it comes alone, so that it takes
-/// no other message with it.
+/// being poison. Over the second half of its deliveries, the portion shrinks geometrically. The last time it comes alone, and only
+/// a few of its neighbours have got that far.
 fn suspect_portion(failures: u64, max_deliveries: u64, requested: u64) -> Option<u64> {
-    if failures > 0 && failures + 1 >= max_deliveries {
+    let later_deliveries = max_deliveries.saturating_sub(failures + 1);
+    if failures > 0 && later_deliveries == 0 {
         return Some(1);
     }
-    let halvings = failures.checked_sub(max_deliveries.div_ceil(2).max(2))? + 1;
-    Some((requested >> halvings.min(63)).max(1))
+    let first_suspect = (max_deliveries / 2).max(2);
+    if failures < first_suspect {
+        return None;
+    }
+    let exponent = later_deliveries as f64 / (max_deliveries - first_suspect) as f64;
+    Some((requested as f64).powf(exponent).round() as u64)
 }
 
 /// Selects committed messages that were never delivered. Rounding up to a whole batch can at most double the lock limit.
@@ -215,8 +220,9 @@ mod tests {
     fn a_failing_message_comes_in_smaller_portions_and_finally_alone() {
         let portions = |max| Vec::from_iter((0..max).map(|failures| suspect_portion(failures, max, 100)));
         assert_eq!(portions(2), [None, Some(1)]);
-        assert_eq!(portions(5), [None, None, None, Some(50), Some(1)]);
-        assert_eq!(portions(8)[3..], [None, Some(50), Some(25), Some(12), Some(1)]);
-        assert_eq!(suspect_portion(900, 1000, 100), Some(1));
+        assert_eq!(portions(3), [None, None, Some(1)]);
+        assert_eq!(portions(5), [None, None, Some(22), Some(5), Some(1)]);
+        assert_eq!(portions(8)[3..], [None, Some(32), Some(10), Some(3), Some(1)]);
+        assert_eq!(suspect_portion(9, 5, 100), Some(1), "after the limit was lowered");
     }
 }
