@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
+use mainstem_tests::clients::Client;
 use mainstem_tests::cluster::Cluster;
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::operator::until;
+use mainstem_tests::process::Timed as _;
 use mainstem_tests::server::Server;
 use mainstem_tests::{amqp, binaries, kafka, package_dir, watch};
 use serde_json::{Value, json};
@@ -111,6 +113,26 @@ async fn scrape_with_backlogs() -> Result<String> {
     .await
 }
 
+/// Returns the metrics of a broker with a share group whose dead-letter topic has not stored a record.
+async fn scrape_with_held_dead_letter() -> Result<String> {
+    let server = kafka::start("")?;
+    let mut holder = Client::Python
+        .program("kafka_share_holder")?
+        .arg(kafka::address(&server)?.to_string())
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .timed_spawn()?;
+    let sample = r#"mainstem_kafka_share_awaiting_dead_letter_records{account="$G",group="jobs",topic="jobs"} 1"#;
+    let scrape = until("the dead letter is reported", async || {
+        let scrape = watch::get_text(&server, "/metrics")?;
+        Ok(scrape.contains(sample).then_some(scrape))
+    })
+    .await?;
+    drop(holder.stdin.take());
+    ensure!(holder.wait_with_output()?.status.success(), "the member failed");
+    Ok(scrape)
+}
+
 /// Returns the metrics of a leaf that has a link.
 async fn scrape_with_leaf_link() -> Result<String> {
     let hub = Hub::start("", "")?;
@@ -124,7 +146,9 @@ async fn scrape_with_leaf_link() -> Result<String> {
 
 #[tokio::test]
 async fn every_dashboard_and_alert_metric_is_exported() -> Result<()> {
-    let backlogs = scrape_with_backlogs().await? + &scrape_with_leaf_link().await?;
+    let mut backlogs = scrape_with_backlogs().await?;
+    backlogs += &scrape_with_held_dead_letter().await?;
+    backlogs += &scrape_with_leaf_link().await?;
     Cluster::run(2, async |cluster| {
         cluster
             .create_stream(0, "ORDERS", json!({"num_replicas": 2}))

@@ -223,7 +223,12 @@ async fn a_full_destination_holds_back_only_its_own_copies() -> Result<()> {
         for number in 1..=COUNT {
             subscriber.publish_stored("in.full", "").await?;
             subscriber.publish_stored("in.open", number.to_string()).await?;
-            assert_eq!(subscriber.next(&live).await?.text(), number.to_string());
+            // The balancer can move a new stream's leader, after which subscribers may see repeats.
+            let mut received = 0;
+            while received < number {
+                received = subscriber.next(&live).await?.text().parse()?;
+            }
+            assert_eq!(received, number);
         }
         await_messages(&mut subscriber, "open", COUNT).await?;
 
