@@ -122,7 +122,8 @@ async fn scrape_with_held_dead_letter() -> Result<String> {
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
         .timed_spawn()?;
-    let sample = r#"mainstem_kafka_share_awaiting_dead_letter_records{account="$G",group="jobs",topic="jobs"} 1"#;
+    let sample =
+        r#"mainstem_kafka_share_awaiting_dead_letter_records{account="$G",group="jobs",topic="jobs"} 1"#;
     let scrape = until("the dead letter is reported", async || {
         let scrape = watch::get_text(&server, "/metrics")?;
         Ok(scrape.contains(sample).then_some(scrape))
