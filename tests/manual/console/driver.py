@@ -107,8 +107,9 @@ class Console:
 
     def values(self, topic: str, **params: str | int) -> list[str]:
         """The values on one page of a topic's records."""
-        page = self.get("messages", kind="topic", name=topic, **params).json()
-        return [item["value"]["text"] for item in page["items"]]
+        response = self.get("messages", kind="topic", name=topic, **params)
+        assert response.ok, response.text()
+        return [item["value"]["text"] for item in response.json()["items"]]
 
     def post(self, path: str, **body: object) -> APIResponse:
         """Calls the API with the browser's cookies, without the page."""

@@ -34,8 +34,12 @@ impl Service {
     }
 }
 
-pub(super) fn stream_by_id(service: &Service, id: u64) -> Result<(Arc<Streams>, StreamRef)> {
+pub(super) async fn stream_by_id(service: &Service, id: u64) -> Result<(Arc<Streams>, StreamRef)> {
     let streams = Arc::clone(&service.store()?.streams);
+    // This node's metadata can be behind the caller's, for example just after a restart.
+    if streams.by_id(StreamId(id)).is_none() {
+        streams.cluster().refresh().await?;
+    }
     let stream = streams.by_id(StreamId(id)).ok_or(Error::StreamNotFound)?;
     if !stream.is_enabled() {
         return Err(Kind::Forbidden.with(Error::AccountDisabled));
@@ -56,7 +60,7 @@ impl NodeCall for GetBounds {
     type Reply = Range<u64>;
 
     async fn run(self, service: &Service) -> Result<Range<u64>> {
-        let (streams, stream) = stream_by_id(service, self.stream)?;
+        let (streams, stream) = stream_by_id(service, self.stream).await?;
         let account = stream.account();
         let name = stream.name();
         streams.reads().catch_up(account, name).await?;
@@ -78,8 +82,8 @@ pub(crate) struct ReadMessages {
 }
 
 impl ReadMessages {
-    fn tail(&self, service: &Service) -> Result<Tail> {
-        let (streams, stream) = stream_by_id(service, self.stream)?;
+    async fn tail(&self, service: &Service) -> Result<Tail> {
+        let (streams, stream) = stream_by_id(service, self.stream).await?;
         let tail = streams.reads().tail(stream.account(), stream.name(), self.from)?;
         Ok(tail.matching(Arc::new(Filters::new(&self.filters))))
     }
@@ -91,7 +95,7 @@ impl NodeCall for ReadMessages {
     type Reply = (Vec<WireMessage>, u64);
 
     async fn run(self, service: &Service) -> Result<Self::Reply> {
-        let mut tail = self.tail(service)?;
+        let mut tail = self.tail(service).await?;
         let messages = tail.try_next(self.limit).await?;
         // If nothing else matches, this moves the position to the end.
         tail.has_next().await?;
@@ -111,7 +115,7 @@ impl NodeCall for WaitForMessages {
     type Reply = ();
 
     async fn run(self, service: &Service) -> Result<()> {
-        let mut tail = self.read.tail(service)?;
+        let mut tail = self.read.tail(service).await?;
         // The next read reports any error.
         let _ = tokio::time::timeout(self.limit, tail.readable()).await;
         Ok(())
@@ -132,7 +136,7 @@ impl NodeCall for RemoveMessages {
     async fn run(self, service: &Service) -> Result<()> {
         let id = self.stream;
         let remove = |seq: u64| async move {
-            let (streams, stream) = stream_by_id(service, id)?;
+            let (streams, stream) = stream_by_id(service, id).await?;
             Result::<bool>::Ok(
                 streams
                     .delete_if_present(stream.account(), stream.name(), seq)

@@ -206,6 +206,15 @@ impl Scope<'_> {
         Ok(response)
     }
 
+    /// Whether this node's metadata has the partition. It can be behind a calling node's, for example just after a restart.
+    fn knows_partition(&self, topic: &str, partition: i32) -> bool {
+        self.topic(topic).is_some_and(|topic| {
+            topic
+                .partition(&self.store.streams, self.account(), partition)
+                .is_some()
+        })
+    }
+
     async fn offset_local(&self, request: &OffsetRequest) -> OffsetResponse {
         let seek = match request.timestamp_ms {
             END => Seek::Latest,
@@ -384,10 +393,22 @@ fn unpack(data: &[u8], limit: usize, from: i64, max_bytes: usize) -> Result<Deco
 
 pub(crate) async fn serve_read(store: Arc<Topics>, request: ReadRequest) -> Option<ReadResponse> {
     let principal = store.routes.principal(request.identity.as_ref()?)?;
-    Some(store.scope(&principal).read_local(&request).await)
+    let scope = store.scope(&principal);
+    if !request
+        .cursors
+        .iter()
+        .all(|cursor| scope.knows_partition(&cursor.topic, cursor.partition))
+    {
+        store.streams.cluster().refresh().await.ok()?;
+    }
+    Some(scope.read_local(&request).await)
 }
 
 pub(crate) async fn serve_offset(store: Arc<Topics>, request: OffsetRequest) -> Option<OffsetResponse> {
     let principal = store.routes.principal(request.identity.as_ref()?)?;
-    Some(store.scope(&principal).offset_local(&request).await)
+    let scope = store.scope(&principal);
+    if !scope.knows_partition(&request.topic, request.partition) {
+        store.streams.cluster().refresh().await.ok()?;
+    }
+    Some(scope.offset_local(&request).await)
 }

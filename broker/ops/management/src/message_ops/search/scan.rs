@@ -105,7 +105,7 @@ impl NodeCall for ScanMessages {
     type Reply = Slice;
 
     async fn run(self, service: &Service) -> Result<Slice> {
-        let (_, stream) = stream_by_id(service, self.stream)?;
+        let (_, stream) = stream_by_id(service, self.stream).await?;
         let account = service.node.accounts.get_or_create(stream.account());
         let principal = match &self.owner {
             Some(owner) => service.access.owner_principal(owner, &account, None),
@@ -297,7 +297,7 @@ impl Scan<'_> {
 
     async fn read_batches(&self, partition: i32, from: u64) -> Result<ChunkRead> {
         // The topic is read by name, so check that it was not deleted and recreated.
-        stream_by_id(self.service, self.call.stream)?;
+        stream_by_id(self.service, self.call.stream).await?;
         let store = self.service.store()?;
         let scope = store.topics.scope(self.principal);
         let topic = &self.call.name;
