@@ -1,5 +1,8 @@
 //! Any node serves the admin API for the whole cluster, even while other nodes are down.
 
+use std::sync::OnceLock;
+use std::thread;
+
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::protocols::{Client, Mqtt, Nats, Protocol, is_timeout, retry};
 use mainstem_tests::server::{Signal, WAIT_TIMEOUT};
@@ -50,6 +53,48 @@ fn clients_of_every_protocol_are_disconnected_through_another_node() -> Result<(
         "http - disconnected: closed by an operator",
     ] {
         nodes[1].await_log(reason).context(reason)?;
+    }
+    Ok(())
+}
+
+/// The restarted node may lead its partition before its metadata has the new topic.
+#[test]
+fn pages_of_a_topic_are_served_while_a_leader_restarts() -> Result<()> {
+    let mut nodes = kafka::start_cluster()?;
+    let api = Api::new(&nodes[0])?;
+    for round in 0..5 {
+        let name = format!("topic-{round}");
+        let topic = json!({"name": name, "partitions": 3, "replicas": 1});
+        retry(WAIT_TIMEOUT, || api.create("topics", &topic))?;
+        for partition in 0..3 {
+            let record = json!({"kind": "topic", "name": name, "partition": partition, "payload": "record"});
+            api.create("messages", &record)?;
+        }
+        let page = format!("messages?kind=topic&name={name}&position=0");
+        let paths = [&page, &page, &page, &format!("{page}&search=record")];
+        let restart = OnceLock::new();
+        let read_until_restarted = |path: &str| loop {
+            let is_restarted = restart.get().is_some();
+            let page = api.get(path)?;
+            let count = |field| page[field].as_array().map_or(0, Vec::len);
+            ensure!(count("items") + count("unavailable_partitions") == 3, "{page}");
+            if is_restarted {
+                return Ok(());
+            }
+        };
+        thread::scope(|scope| {
+            let readers = paths.map(|path| scope.spawn(|| read_until_restarted(path)));
+            restart.get_or_init(|| {
+                // These reads give the readers time to start.
+                for _ in 0..5 {
+                    api.get(&page)?;
+                }
+                nodes[2].restart(Signal::KILL)?;
+                api.await_matching(&page, &json!({"items": [{}, {}, {}]}))
+            });
+            readers.into_iter().try_for_each(|reader| reader.join().unwrap())
+        })?;
+        restart.into_inner().context("no restart")??;
     }
     Ok(())
 }

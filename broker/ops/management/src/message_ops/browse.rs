@@ -40,14 +40,11 @@ enum ReadStart {
 }
 
 /// The position ranges of a query, with one entry for each log.
-#[derive(Default)]
 struct LogRanges {
     /// Each log's full range, limited to a search's time range.
     bounds: Vec<Range<u64>>,
-    /// The range to read from each log.
+    /// The range to read from each log. It is empty for a partition without a leader.
     selected: Vec<Range<u64>>,
-    /// The partitions that have no leader. Their ranges are empty.
-    unavailable: Vec<i32>,
 }
 
 impl ReadStart {
@@ -62,16 +59,17 @@ impl ReadStart {
         })
     }
 
-    /// Returns a log's full range of positions, within a search's time range, and the range to read. Returns `None` for a
-    /// partition without a leader.
+    /// Returns a log's full range of positions, within a search's time range, and the range to read.
     async fn select(
         &self,
         index: usize,
         log: &Log<'_>,
         search: Option<&Conditions>,
-    ) -> Result<Option<(Range<u64>, Range<u64>)>> {
-        if log.is_leaderless().await? {
-            return Ok(None);
+        unavailable: &[i32],
+    ) -> Result<(Range<u64>, Range<u64>)> {
+        if log.partition.is_some_and(|number| unavailable.contains(&number)) {
+            let held = self.held_position(index);
+            return Ok((held..held, held..held));
         }
         let Range { start, end } = match search {
             Some(search) => search.bounds(log).await?,
@@ -86,7 +84,7 @@ impl ReadStart {
             Self::After(positions) => at(positions)..end,
             Self::Before(positions) => start..at(positions),
         };
-        Ok(Some((start..end, selected)))
+        Ok((start..end, selected))
     }
 
     /// The position that cursors keep for a partition without a leader, so that further pages read it when it is back.
@@ -100,29 +98,37 @@ impl ReadStart {
         }
     }
 
-    async fn select_all(&self, logs: &[Log<'_>], search: Option<&Conditions>) -> Result<LogRanges> {
+    async fn select_all(
+        &self,
+        logs: &[Log<'_>],
+        search: Option<&Conditions>,
+        unavailable: &[i32],
+    ) -> Result<LogRanges> {
         let selections: Vec<_> = logs
             .iter()
             .enumerate()
-            .map(|(index, log)| self.select(index, log, search))
+            .map(|(index, log)| self.select(index, log, search, unavailable))
             .collect();
-        let mut ranges = LogRanges::default();
-        for (index, selection) in try_join_all(selections).await?.into_iter().enumerate() {
-            if selection.is_none() {
-                ranges.unavailable.extend(logs[index].partition);
-            }
-            let held = self.held_position(index);
-            let (bounds, selected) = selection.unwrap_or((held..held, held..held));
-            ranges.bounds.push(bounds);
-            ranges.selected.push(selected);
-        }
-        if ranges.unavailable.len() == logs.len()
-            && let Some(problem) = describe_leaderless(&ranges.unavailable)
-        {
-            return Err(Kind::Unavailable.with(problem));
-        }
-        Ok(ranges)
+        let (bounds, selected) = try_join_all(selections).await?.into_iter().unzip();
+        Ok(LogRanges { bounds, selected })
     }
+}
+
+/// Returns the partitions among `logs` that have no leader. Fails if that leaves nothing to read.
+async fn find_unavailable(logs: &[Log<'_>]) -> Result<Vec<i32>> {
+    let checks = Vec::from_iter(logs.iter().map(Log::is_leaderless));
+    let mut unavailable = Vec::new();
+    for (log, is_leaderless) in logs.iter().zip(try_join_all(checks).await?) {
+        if is_leaderless {
+            unavailable.extend(log.partition);
+        }
+    }
+    if unavailable.len() == logs.len()
+        && let Some(problem) = describe_leaderless(&unavailable)
+    {
+        return Err(Kind::Unavailable.with(problem));
+    }
+    Ok(unavailable)
 }
 
 impl Service {
@@ -150,20 +156,47 @@ impl Service {
         query: &MessageQuery,
         logs: &[Log<'_>],
     ) -> Result<MessagePage> {
-        let entries = query.limit.unwrap_or(50);
-        let max_bytes = query.max_bytes.unwrap_or(16 << 10);
-        require((1..=1000).contains(&entries), "limit must be between 1 and 1000")?;
+        require(
+            query.limit.is_none_or(|limit| (1..=1000).contains(&limit)),
+            "limit must be between 1 and 1000",
+        )?;
         require(
             logs.len() <= MAX_PARTITIONS,
             &format!("the topic has over {MAX_PARTITIONS} partitions: choose one"),
         )?;
         let start = ReadStart::from_query(query, logs)?;
         let search = Conditions::from_query(query)?;
-        let LogRanges {
-            bounds,
-            selected,
-            unavailable,
-        } = start.select_all(logs, search.as_ref()).await?;
+        let unavailable = find_unavailable(logs).await?;
+        match self
+            .read_page(actor, query, logs, &start, search.as_ref(), unavailable)
+            .await
+        {
+            // A partition may have lost its leader since the check. The second attempt leaves it out, or finds its new leader.
+            Err(error)
+                if query.kind == SourceKind::Topic
+                    && matches!(error.kind, Kind::Unavailable | Kind::Timeout) =>
+            {
+                let unavailable = find_unavailable(logs).await?;
+                self.read_page(actor, query, logs, &start, search.as_ref(), unavailable)
+                    .await
+            }
+            result => result,
+        }
+    }
+
+    /// Reads a page from all logs except the `unavailable` partitions.
+    async fn read_page(
+        &self,
+        actor: &Actor,
+        query: &MessageQuery,
+        logs: &[Log<'_>],
+        start: &ReadStart,
+        search: Option<&Conditions>,
+        unavailable: Vec<i32>,
+    ) -> Result<MessagePage> {
+        let entries = query.limit.unwrap_or(50);
+        let max_bytes = query.max_bytes.unwrap_or(16 << 10);
+        let LogRanges { bounds, selected } = start.select_all(logs, search, &unavailable).await?;
         let extent = PageLimits {
             is_backward: matches!(start, ReadStart::Default | ReadStart::Before(_)),
             entries,
@@ -179,7 +212,7 @@ impl Service {
         let mut page = Page::new(extent);
         let mut charge = self.node.budget.charge();
         let mut scan = None;
-        if let Some(search) = &search {
+        if let Some(search) = search {
             let mut counts = ScanCounts::default();
             let mut scans = pin!(search.scan_all(logs, &selected, share));
             while let Some((window, scanned)) = scans.try_next().await? {
@@ -241,19 +274,14 @@ impl Service {
     pub async fn export_messages(self: &Arc<Self>, actor: &Actor, query: MessageQuery) -> Result<Export> {
         let logs = self.open_logs(actor.principal(), &query).await?;
         let search = Conditions::from_query(&query)?;
-        let LogRanges {
-            selected,
-            unavailable,
-            ..
-        } = ReadStart::from_query(&query, &logs)?
-            .select_all(&logs, search.as_ref())
-            .await?;
+        let start = ReadStart::from_query(&query, &logs)?;
         // A file cannot carry a warning, and must not look complete.
-        if let Some(problem) = describe_leaderless(&unavailable) {
+        if let Some(problem) = describe_leaderless(&find_unavailable(&logs).await?) {
             return Err(
                 Kind::Unavailable.with(format!("{problem}: export the other partitions one at a time"))
             );
         }
+        let LogRanges { selected, .. } = start.select_all(&logs, search.as_ref(), &[]).await?;
         let parts = logs.iter().zip(selected).map(|(log, unread)| ExportRange {
             stream: log.stream.id().0,
             partition: log.partition.map(|number| number as u16),
