@@ -45,7 +45,9 @@ pub(crate) fn kafka_code(error: &Error) -> ErrorCode {
         Error::NotAvailable | Error::Moving | Error::NodeGone | Error::NodeRolledBack => {
             ErrorCode::NOT_LEADER_OR_FOLLOWER
         }
-        Error::OutcomeUnknown | Error::TooManyRequests => ErrorCode::REQUEST_TIMED_OUT,
+        Error::OutcomeUnknown | Error::TooManyRequests | Error::Api { status: 503, .. } => {
+            ErrorCode::REQUEST_TIMED_OUT
+        }
         Error::MessageTooLarge | Error::HeaderTooLarge => ErrorCode::MESSAGE_TOO_LARGE,
         Error::StreamNameInUse => ErrorCode::TOPIC_ALREADY_EXISTS,
         Error::NoSuitablePeers | Error::ReplicasNotSupported | Error::ReplicasNegative => {
@@ -80,5 +82,16 @@ pub(crate) fn coordinator_code(error: &Error) -> ErrorCode {
         }
         Error::OutcomeUnknown | Error::TooManyRequests => ErrorCode::COORDINATOR_NOT_AVAILABLE,
         error => kafka_code(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_interrupted_operation_is_retriable() {
+        let interrupted = Error::api(503, 10204, "reset was interrupted");
+        assert_eq!(kafka_code(&interrupted), ErrorCode::REQUEST_TIMED_OUT);
     }
 }
