@@ -258,6 +258,7 @@ def refused_dead_letters():
     member.settle(0, 0, REJECT)
     member.expect_nothing()
     member.await_progress(0, 2)
+    command("await-log cannot store a dead letter")
     expect_equal(broker.offset("refusing", -1).offset, 0, "dead letters")
     expect_equal(broker.alter("refusing", [(OPT_IN, 0, "true")]), 0, "opting in")
     expect_equal(letter_offsets(broker, "refusing", 1), [0], "dead letters")
@@ -438,6 +439,25 @@ def dead_letter_permissions():
     expect_equal(root.offset("guarded", -1).offset, 0, "dead letters")
     set_users()
     expect_equal(letter_offsets(root, "guarded", 1), [0], "dead letters")
+
+
+def unreadable_original():
+    """The user who set the dead-letter topic may not receive one of the records."""
+    config = api("STREAM.CREATE.copied", name="copied", subjects=["shown", "hidden"])["config"]
+    for subject in ("hidden", "shown"):
+        request(subject, b"value")
+    api("STREAM.UPDATE.copied", **config | {"subjects": ["shown"]})
+    set_users(permissions={"subscribe": {"deny": ["hidden"]}})
+    root = connect("root")
+    root.set_up_group("copied")
+    settings = {LETTERS: create_letter_topic(root, "partial"), COPY: "true"}
+    expect_equal(connect("ann").configure("copied", settings), 0, "naming the topic")
+    member = Member(root, "copied")
+    member.expect([0, 1])
+    member.settle(0, 1, REJECT)
+    values = {headers["offset"]: value for _, value, headers in letters(root, "partial", 2)}
+    expect_equal(values, {"0": None, "1": b"value"}, "dead letters")
+    command("await-log stored dead letters without copies")
 
 
 def quota():

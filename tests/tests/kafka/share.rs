@@ -77,6 +77,7 @@ fn obey(line: &str, nodes: &mut Vec<Server>, files: &Path) -> Result<()> {
             ensure!(logs(nodes).matches("stream move completed").count() >= rest.parse()?);
             Ok(())
         })?,
+        "await-log" => drop(nodes[0].await_log(rest)?),
         "nats" => drop(run(natscli(&url)?.args(rest.split(' ')).current_dir(files), "")?),
         "mainstem" => {
             let mut command = Command::new(binaries::broker()?);
@@ -174,6 +175,11 @@ fn rejected_and_exhausted_records_become_dead_letters() -> Result<()> {
 #[test]
 fn a_refused_dead_letter_waits() -> Result<()> {
     run_own_checks(vec![start("")?], "refused_dead_letters full_dead_letter_topic")
+}
+
+#[test]
+fn a_dead_letter_without_its_copy_is_logged() -> Result<()> {
+    run_own_checks(vec![start("")?], "unreadable_original")
 }
 
 #[test]

@@ -11,12 +11,12 @@ use mainstem_schema_registry::Registry;
 use mainstem_streams::config::StreamConfig;
 use mainstem_streams::{Published, Streams};
 use send_sync::SendSync;
-use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use wire_kafka::messages::DescribedConfig;
 
 use crate::commands::StripedLock;
 use crate::groups::share;
+use crate::groups::share::attempts::AttemptLimits;
 use crate::records::{backlog, compaction, reader, retention, spans, tickets::Tickets};
 use crate::routes::{TopicRoutes, forwarder, position};
 use crate::scope::Scope;
@@ -24,8 +24,6 @@ use crate::{groups, settings, transactions};
 
 const TRANSACTION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
-/// Maximum partitions whose dead letters are in memory at once.
-const MAX_DEAD_LETTER_ATTEMPTS: usize = 64;
 /// Assumed upper bound on how far another node's clock is ahead.
 const CLOCK_SKEW_MS: i64 = 60_000;
 
@@ -105,7 +103,7 @@ pub struct Topics {
     pub(crate) tickets: Tickets,
     pub(crate) traced_fetches: parking_lot::Mutex<spans::TracedFetches>,
     pub(crate) config_locks: StripedLock,
-    pub(crate) dead_letter_attempts: Semaphore,
+    pub(crate) dead_letter_attempts: AttemptLimits,
     pub(crate) share_refusal_log: parking_lot::Mutex<LogThrottle>,
     /// Batches stored after this time were validated when they were produced.
     pub(crate) validated_since_ms: OnceLock<i64>,
@@ -130,7 +128,7 @@ impl Topics {
             tickets: Tickets::default(),
             traced_fetches: parking_lot::Mutex::default(),
             config_locks: StripedLock::default(),
-            dead_letter_attempts: Semaphore::new(MAX_DEAD_LETTER_ATTEMPTS),
+            dead_letter_attempts: AttemptLimits::default(),
             share_refusal_log: parking_lot::Mutex::default(),
             validated_since_ms: OnceLock::new(),
         })

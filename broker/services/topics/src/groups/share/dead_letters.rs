@@ -32,6 +32,8 @@ const HEADER_PREFIX: &str = "__dlq.errors.";
 const READ_BYTES: usize = 1 << 20;
 /// Pause after a few dropped records were logged, so that a stream of rejections takes few lines.
 const DROP_LOG_INTERVAL: Duration = Duration::from_millis(200);
+/// Refusals are logged only this long after the first, so that a short leader change is not.
+const REFUSAL_LOG_DELAY: Duration = Duration::from_secs(1);
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A dead-letter topic, and the principal that writes to it.
@@ -94,6 +96,7 @@ async fn finish_dead_records(store: Arc<Topics>, share: Share) {
     let mut backoff = BACKOFF;
     let mut throttle = LogThrottle::default();
     let mut logged_reason = None;
+    let mut first_refused_at = None;
     let mut after_seq = 0;
     while let Some(dead) = share.dead_records(after_seq).await {
         let settings = GroupSettings::from_consumer_config(&dead.config);
@@ -114,7 +117,7 @@ async fn finish_dead_records(store: Arc<Topics>, share: Share) {
             }
         }
         if let Some((seq, refusal)) = first_refusal
-            && backoff.is_at_max()
+            && first_refused_at.get_or_insert_with(Instant::now).elapsed() >= REFUSAL_LOG_DELAY
         {
             let reason = describe(refusal);
             if throttle.should_log(LOG_INTERVAL) || logged_reason.as_ref() != Some(&reason) {
@@ -202,8 +205,10 @@ impl Source<'_> {
         settings: &GroupSettings,
         records: &[DeadRecord],
     ) -> Vec<Result<(), Refused>> {
-        let _permit = self.store.dead_letter_attempts.acquire().await;
-        let destination = match destination(self.store, self.share.stream().account(), settings) {
+        let account = self.share.stream().account();
+        let name = settings.dead_letter_topic().unwrap_or_default();
+        let _permit = self.store.dead_letter_attempts.acquire(account, name).await;
+        let destination = match destination(self.store, account, settings) {
             Ok(destination) => destination,
             Err(refusal) => return vec![Err(refusal)],
         };
@@ -227,15 +232,36 @@ impl Source<'_> {
             (originals, end_offset) = (found.records, found.next_offset);
         }
         let mut writes = Vec::new();
+        let mut without_original = Vec::new();
         for record in records
             .iter()
             .take_while(|record| offset_of(record.seq) < end_offset)
         {
             let index = originals.binary_search_by_key(&offset_of(record.seq), |original| original.offset);
             let original = index.ok().map(|index| &originals[index]);
+            if original.is_none() && settings.copies_records() {
+                without_original.push(writes.len());
+            }
             writes.push(self.store_letter(&scope, &destination.topic, record, original));
         }
-        join_all(writes).await
+        let outcomes = join_all(writes).await;
+        without_original.retain(|&index| outcomes[index].is_ok());
+        if !without_original.is_empty() {
+            let offsets = Vec::from_iter(
+                without_original
+                    .iter()
+                    .map(|&index| offset_of(records[index].seq)),
+            );
+            tracing::warn!(
+                account = &**account,
+                group = self.share.group(),
+                topic = self.topic,
+                partition = self.partition,
+                ?offsets,
+                "stored dead letters without copies: their records were removed, cannot be decoded, or may not be read"
+            );
+        }
+        outcomes
     }
 
     async fn store_letter(

@@ -5,6 +5,7 @@
 //! leader. Fetches and acknowledgements go to that leader, and do not involve the coordinator.
 
 mod admin;
+pub(crate) mod attempts;
 pub(crate) mod commands;
 pub(crate) mod configuration;
 pub(crate) mod dead_letters;
