@@ -9,12 +9,14 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
 var shareChecks = []kafkaCheck{{"implicit", shareImplicit}, {"explicit", shareExplicit}, {"record_limit", shareRecordLimit}}
 
 // shareQueue creates a topic with one batch of records, and a share group of the same name that starts at the first.
+// The topic has one replica: an election on a loaded machine would release the locks that the checks rely on.
 func shareQueue(within context.Context, brokers []string, name string, count int) error {
 	client, err := kgo.NewClient(kgo.SeedBrokers(brokers...), kgo.ManualFlushing(), kgo.DefaultProduceTopic(name))
 	if err != nil {
@@ -22,8 +24,13 @@ func shareQueue(within context.Context, brokers []string, name string, count int
 	}
 	defer client.Close()
 	admin := kadm.NewClient(client)
-	if _, err := admin.CreateTopic(within, 1, -1, nil, name); err != nil {
-		return err
+	_, err = admin.CreateTopic(within, 1, 1, nil, name)
+	// A cluster that is still forming has no node for the replica.
+	for errors.Is(err, kerr.InvalidReplicationFactor) {
+		_, err = admin.CreateTopic(within, 1, 1, nil, name)
+	}
+	if err != nil {
+		return fmt.Errorf("creating the topic: %w", err)
 	}
 	produced := kgo.AbortingFirstErrPromise(client)
 	for range count {
@@ -34,8 +41,13 @@ func shareQueue(within context.Context, brokers []string, name string, count int
 	}
 	var start kadm.Offsets
 	start.AddOffset(name, 0, 0, -1)
-	altered, err := admin.AlterShareGroupOffsets(within, name, start)
-	return errors.Join(err, altered.Error())
+	for {
+		// kadm does not retry when the coordinator changes.
+		altered, err := admin.AlterShareGroupOffsets(within, name, start)
+		if err = errors.Join(err, altered.Error()); !kerr.IsRetriable(err) || within.Err() != nil {
+			return err
+		}
+	}
 }
 
 // shareMember is a share consumer that remembers the errors of its acknowledgements.

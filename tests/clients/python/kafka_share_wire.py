@@ -18,6 +18,7 @@ COUNT_LIMIT = "share.delivery.count.limit"
 MAX_LOCKS = "share.partition.max.record.locks"
 RESET = "share.auto.offset.reset"
 COORDINATOR_ERRORS = {14, 15, 16}
+UNKNOWN_MEMBER_ID = 25
 
 # A type is a `struct` format, `str`, `bytes`, or a list of one type. Structures are tuples in requests, and
 # dictionaries in responses, where a tuple marks a nullable one.
@@ -211,8 +212,15 @@ class Connection(kafka_wire.Connection):
 
     def set_up_group(self, group, settings=None):
         settings = {RESET: "earliest"} | (settings or {})
-        self.coordinator(group).await_coordinator(group)
-        expect_equal(self.configure(group, settings), 0, f"configuring {group}")
+
+        def is_configured():
+            if self.coordinator(group).call("OffsetFetch", 5, group, None).error_code:
+                return False
+            code = self.configure(group, settings)
+            expect(code == 0 or code in COORDINATOR_ERRORS, f"configuring {group}: {code}")
+            return code == 0
+
+        until(f"a coordinator of {group}", is_configured)
         wanted = {(name, (str(value), 8)) for name, value in settings.items() if value is not None}
         until("the settings", lambda: wanted <= self.group_settings(group).items())
 
@@ -243,11 +251,18 @@ class Member:
             "ShareGroupHeartbeat", self.group, self.id, epoch, None, None if epoch else [self.topic]
         )
 
+    def _heartbeat_or_reconnect(self, epoch):
+        """Returns None, after finding the coordinator again, if it has changed."""
+        response = self.heartbeat(epoch)
+        if response.error in COORDINATOR_ERRORS:
+            self.coordinator = self.coordinator.coordinator(self.group)
+            return None
+        return response
+
     def await_assignment(self, count):
         def is_assigned():
-            response = self.heartbeat(self.member_epoch)
-            if response.error in COORDINATOR_ERRORS:
-                self.coordinator = self.coordinator.coordinator(self.group)
+            response = self._heartbeat_or_reconnect(self.member_epoch)
+            if response is None:
                 return False
             expect_equal(response.error, 0, "a heartbeat")
             self.member_epoch = response.epoch
@@ -317,5 +332,9 @@ class Member:
     def leave(self):
         if self.epoch != OPEN:
             expect_equal(self.acknowledge(epoch=CLOSE), 0, "closing the session")
-        response = self.heartbeat(CLOSE)
-        expect_equal((response.error, response.epoch), (0, CLOSE), "leaving")
+        if response := self._heartbeat_or_reconnect(CLOSE):
+            expect_equal((response.error, response.epoch), (0, CLOSE), "leaving")
+        else:
+            # The former coordinator may have stored the departure before it lost its leadership.
+            response = until("a coordinator", lambda: self._heartbeat_or_reconnect(CLOSE))
+            expect(response.error in (0, UNKNOWN_MEMBER_ID), f"leaving: {response.error}")

@@ -25,6 +25,19 @@ fn expect_rows(server: &Server, line: &str, rows: &[&str]) -> Result<()> {
     Ok(())
 }
 
+fn await_rows(server: &Server, line: &str, rows: &[&str]) -> Result<()> {
+    retry(WAIT_TIMEOUT, || expect_rows(server, line, rows))
+}
+
+/// Repeats a command until it fails with `cause`.
+fn await_failure(server: &Server, line: &str, cause: &str) -> Result<()> {
+    retry(WAIT_TIMEOUT, || {
+        let output = run_failing(server, line)?;
+        ensure!(output.contains(cause), "{line}: {output}");
+        Ok(())
+    })
+}
+
 #[test]
 fn every_view_counts_only_unfinished_records() -> Result<()> {
     let nodes = kafka::start_cluster()?;
@@ -50,42 +63,53 @@ fn every_view_counts_only_unfinished_records() -> Result<()> {
         api.await_matching("groups?topic=jobs&sort=lag", &json!({"items": [group]}))?;
         api.await_matching("group?name=jobs", &details)?;
         let step = json!({"kind": "group", "lag": "5", "total": "5"});
-        let flow = api.get("flow?kind=topic&name=jobs")?;
-        let mut steps = flow["nodes"].as_array().into_iter().flatten();
-        assert!(steps.any(|found| json_contains(found, &step)), "{flow}");
+        retry(WAIT_TIMEOUT, || {
+            let flow = api.get("flow?kind=topic&name=jobs")?;
+            let mut steps = flow["nodes"].as_array().into_iter().flatten();
+            ensure!(steps.any(|found| json_contains(found, &step)), "{flow}");
+            Ok(())
+        })?;
     }
+    // On a loaded machine the coordinator can change at any time, so every step waits for its result.
     let node = &nodes[1];
     let api = Api::new(node)?;
-    assert_eq!(api.get("history?kind=group&name=jobs")?["backlog"], json!([]));
-    assert_eq!(api.get("consumers")?["total"], 0);
+    api.await_matching("history?kind=group&name=jobs", &json!({"backlog": []}))?;
+    api.await_matching("consumers", &json!({"total": 0}))?;
     let partition = "jobs 0 1 10 5 4 2 1";
-    expect_rows(node, "group ls", &["jobs share Stable 1 5 jobs"])?;
-    expect_rows(
+    await_rows(node, "group ls", &["jobs share Stable 1 5 jobs"])?;
+    await_rows(
         node,
         "group info jobs",
         &[partition, "share.auto.offset.reset earliest"],
     )?;
-    expect_rows(node, "kafka groups jobs", &[partition])?;
+    await_rows(node, "kafka groups jobs", &[partition])?;
 
     let rest = http::Client::for_api(node, "rest")?;
-    let clusters = rest.get("/v3/clusters")?.ok()?;
-    let cluster = clusters["data"][0]["cluster_id"].as_str().context("no cluster")?;
-    let path = format!("/v3/clusters/{cluster}/consumer-groups");
-    assert_eq!(rest.get(&path)?.ok()?["data"], json!([]));
-    assert_eq!(rest.get(&format!("{path}/jobs/lags"))?.status, 404);
+    retry(WAIT_TIMEOUT, || {
+        let clusters = rest.get("/v3/clusters")?.ok()?;
+        let cluster = clusters["data"][0]["cluster_id"].as_str().context("no cluster")?;
+        let path = format!("/v3/clusters/{cluster}/consumer-groups");
+        assert_eq!(rest.get(&path)?.ok()?["data"], json!([]));
+        ensure!(rest.get(&format!("{path}/jobs/lags"))?.status == 404);
+        Ok(())
+    })?;
 
     let reset = "group reset jobs --to earliest -f";
-    assert!(run_failing(node, reset)?.contains("has members"));
+    await_failure(node, reset, "has members")?;
     drop(holder.stdin.take());
     assert!(holder.wait_with_output()?.status.success());
-    expect_rows(node, reset, &["jobs 0 1 0"])?;
-    expect_rows(&nodes[2], "kafka groups jobs", &["jobs 0 0 10 10 0 0 0"])?;
-    run_ok(node, "group rm jobs -f")?;
-    assert!(run_failing(node, "group info jobs")?.contains("not found"));
+    await_rows(node, &format!("{reset} --dry-run"), &["jobs 0 1 0"])?;
+    retry(WAIT_TIMEOUT, || run_ok(node, reset))?;
+    await_rows(&nodes[2], "kafka groups jobs", &["jobs 0 0 10 10 0 0 0"])?;
+    // The first attempt removes the group, and a later one finds none.
+    await_failure(node, "group rm jobs -f", "not found")?;
+    await_failure(node, "group info jobs", "not found")?;
 
     // The group's settings remain, so a reset creates a share group again.
-    run_ok(node, "group reset jobs --topic jobs --to 7 -f")?;
-    expect_rows(node, "group ls", &["jobs share Empty 0 3 jobs"])
+    retry(WAIT_TIMEOUT, || {
+        run_ok(node, "group reset jobs --topic jobs --to 7 -f")
+    })?;
+    await_rows(node, "group ls", &["jobs share Empty 0 3 jobs"])
 }
 
 #[test]
