@@ -13,21 +13,23 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-var shareChecks = []kafkaCheck{{"implicit", shareImplicit}, {"explicit", shareExplicit}, {"record_limit", shareRecordLimit}}
+// The checks of exact delivery counts use one replica, because an election releases all locks.
+var shareChecks = []kafkaCheck{
+	{"implicit", shareImplicit}, {"explicit", shareExplicit}, {"record_limit", shareRecordLimit}, {"replicated", shareReplicated},
+}
 
 // shareQueue creates a topic with one batch of records, and a share group of the same name that starts at the first.
-// The topic has one replica: an election on a loaded machine would release the locks that the checks rely on.
-func shareQueue(within context.Context, brokers []string, name string, count int) error {
+func shareQueue(within context.Context, brokers []string, name string, count int, replicas int16) error {
 	client, err := kgo.NewClient(kgo.SeedBrokers(brokers...), kgo.ManualFlushing(), kgo.DefaultProduceTopic(name))
 	if err != nil {
 		return err
 	}
 	defer client.Close()
 	admin := kadm.NewClient(client)
-	_, err = admin.CreateTopic(within, 1, 1, nil, name)
-	// A cluster that is still forming has no node for the replica.
+	_, err = admin.CreateTopic(within, 1, replicas, nil, name)
+	// A cluster that is still forming has too few nodes for the replicas.
 	for errors.Is(err, kerr.InvalidReplicationFactor) {
-		_, err = admin.CreateTopic(within, 1, 1, nil, name)
+		_, err = admin.CreateTopic(within, 1, replicas, nil, name)
 	}
 	if err != nil {
 		return fmt.Errorf("creating the topic: %w", err)
@@ -80,7 +82,8 @@ func (member *shareMember) flush(within context.Context) error {
 // expect wants the next poll to return these offsets, each with this delivery count.
 func (member *shareMember) expect(within context.Context, count int32, offsets ...int64) ([]*kgo.Record, error) {
 	fetches := member.PollFetches(within)
-	for fetches.Empty() && fetches.Err() == nil {
+	// A poll also reports a change of the coordinator, which the client then follows.
+	for fetches.NumRecords() == 0 && (fetches.Err() == nil || errors.Is(fetches.Err(), kerr.NotCoordinator)) {
 		fetches = member.PollFetches(within)
 	}
 	records := fetches.Records()
@@ -96,7 +99,7 @@ func (member *shareMember) expect(within context.Context, count int32, offsets .
 // shareImplicit leaves accepting to the next poll.
 func shareImplicit(within context.Context, brokers []string) error {
 	const name = "go.implicit"
-	if err := shareQueue(within, brokers, name, 3); err != nil {
+	if err := shareQueue(within, brokers, name, 3, 1); err != nil {
 		return err
 	}
 	member, err := newShareMember(brokers, name)
@@ -129,7 +132,7 @@ func shareImplicit(within context.Context, brokers []string) error {
 
 func shareExplicit(within context.Context, brokers []string) error {
 	const name = "go.explicit"
-	if err := shareQueue(within, brokers, name, 4); err != nil {
+	if err := shareQueue(within, brokers, name, 4, 1); err != nil {
 		return err
 	}
 	member, err := newShareMember(brokers, name)
@@ -157,7 +160,7 @@ func shareExplicit(within context.Context, brokers []string) error {
 
 func shareRecordLimit(within context.Context, brokers []string) error {
 	const name = "go.limit"
-	if err := shareQueue(within, brokers, name, 5); err != nil {
+	if err := shareQueue(within, brokers, name, 5, 1); err != nil {
 		return err
 	}
 	member, err := newShareMember(brokers, name, kgo.ShareMaxRecords(2), kgo.ShareMaxRecordsStrict())
@@ -171,4 +174,36 @@ func shareRecordLimit(within context.Context, brokers []string) error {
 		}
 	}
 	return member.flush(within)
+}
+
+// shareReplicated finishes a topic with the default number of replicas. A record may come again only until its acceptance is confirmed.
+func shareReplicated(within context.Context, brokers []string) error {
+	const name, count = "go.replicated", 20
+	if err := shareQueue(within, brokers, name, count, -1); err != nil {
+		return err
+	}
+	member, err := newShareMember(brokers, name, kgo.ShareMaxRecords(2), kgo.ShareMaxRecordsStrict())
+	if err != nil {
+		return err
+	}
+	defer member.Close()
+	delivered, confirmed := map[int64]bool{}, map[int64]bool{}
+	for len(delivered) < count {
+		records := member.PollFetches(within).Records()
+		if within.Err() != nil {
+			return fmt.Errorf("got %d of %d records", len(delivered), count)
+		}
+		for _, record := range records {
+			if confirmed[record.Offset] {
+				return fmt.Errorf("offset %d came again after its confirmation", record.Offset)
+			}
+			delivered[record.Offset] = true
+			record.Ack(kgo.AckAccept)
+		}
+		isConfirmed := member.flush(within) == nil
+		for _, record := range records {
+			confirmed[record.Offset] = isConfirmed
+		}
+	}
+	return nil
 }

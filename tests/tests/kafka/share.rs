@@ -128,7 +128,7 @@ fn librdkafka_works() -> Result<()> {
 #[test]
 fn franz_go_works() -> Result<()> {
     on_standalone_and_cluster(|nodes| {
-        let checks = ["implicit", "explicit", "record_limit"];
+        let checks = ["implicit", "explicit", "record_limit", "replicated"];
         Client::Go.run_checks("share", &[address(&nodes[0])?.to_string()], &checks)
     })
 }

@@ -57,7 +57,7 @@ fn clients_of_every_protocol_are_disconnected_through_another_node() -> Result<(
     Ok(())
 }
 
-/// The restarted node may lead its partition before its metadata has the new topic.
+/// A partition loses its leader during a read. After the restart, that node may lead it before its metadata has the topic.
 #[test]
 fn pages_of_a_topic_are_served_while_a_leader_restarts() -> Result<()> {
     let mut nodes = kafka::start_cluster()?;

@@ -5,7 +5,7 @@ use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::clients::Client;
-use mainstem_tests::process::Timed as _;
+use mainstem_tests::process::{Process, Timed as _};
 use mainstem_tests::protocols::retry;
 use mainstem_tests::server::{Server, WAIT_TIMEOUT};
 use mainstem_tests::{http, kafka};
@@ -38,17 +38,39 @@ fn await_failure(server: &Server, line: &str, cause: &str) -> Result<()> {
     })
 }
 
-#[test]
-fn every_view_counts_only_unfinished_records() -> Result<()> {
-    let nodes = kafka::start_cluster()?;
+/// Starts a member of the share group `jobs`, which holds records until its input is closed.
+fn start_holder(server: &Server) -> Result<Process> {
     let mut holder = Client::Python
         .program("kafka_share_holder")?
-        .arg(kafka::address(&nodes[0])?.to_string())
+        .arg(kafka::address(server)?.to_string())
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .timed_spawn()?;
     let mut output = BufReader::new(holder.stdout.take().context("no output")?).lines();
     output.next().context("the member failed")??;
+    Ok(holder)
+}
+
+/// A single node has no elections, so each command must give its result at the first attempt.
+#[test]
+fn a_group_is_reset_and_removed_once_its_members_have_left() -> Result<()> {
+    let server = kafka::start("")?;
+    let mut holder = start_holder(&server)?;
+    let reset = "group reset jobs --to earliest -f";
+    assert!(run_failing(&server, reset)?.contains("has members"));
+    drop(holder.stdin.take());
+    assert!(holder.wait_with_output()?.status.success());
+    expect_rows(&server, reset, &["jobs 0 1 0"])?;
+    expect_rows(&server, "kafka groups jobs", &["jobs 0 0 10 10 0 0 0"])?;
+    run_ok(&server, "group rm jobs -f")?;
+    assert!(run_failing(&server, "group info jobs")?.contains("not found"));
+    Ok(())
+}
+
+#[test]
+fn every_view_counts_only_unfinished_records() -> Result<()> {
+    let nodes = kafka::start_cluster()?;
+    let mut holder = start_holder(&nodes[0])?;
 
     // Of offsets 0 to 9, the member holds 1 and 2 for the second time, has rejected 3, and holds 8 and 9.
     let share = json!({"in_flight": 4, "redelivered": 2, "awaiting_dead_letter": 1});
