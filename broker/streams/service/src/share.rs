@@ -12,7 +12,7 @@ use tokio::sync::{Notify, oneshot};
 
 use crate::config::{ConsumerConfig, share_consumer_name, share_group_of};
 use crate::dead_letters::DeadLetterCause;
-use crate::delivery::ConsumerEngine;
+use crate::delivery::{ConsumerEngine, EngineInbox};
 use crate::error::Error;
 use crate::handle::{ConsumerRef, StreamRef};
 
@@ -97,11 +97,15 @@ pub struct ShareStatus {
 
 /// One share group's consumer on one stream. Its methods work on the stream's leader.
 #[derive(Clone)]
-pub struct Share(pub(crate) ConsumerRef);
+pub struct Share(
+    pub(crate) ConsumerRef,
+    /// The engine that reported dead messages. During a move, the stream's handle can still lead to the former engine.
+    pub(crate) Option<EngineInbox>,
+);
 
 impl Share {
     pub fn new(stream: StreamRef, group: &str) -> Self {
-        Self(ConsumerRef::new(stream, share_consumer_name(group).into()))
+        Self(ConsumerRef::new(stream, share_consumer_name(group).into()), None)
     }
 
     pub fn stream(&self) -> &StreamRef {
@@ -153,7 +157,11 @@ impl Share {
 
     fn run(&self, work: impl FnOnce(&mut ConsumerEngine, &Share) + Send + 'static) {
         let share = self.clone();
-        self.stream().inbox().run(move |engine| work(engine, &share));
+        let work = move |engine: &mut ConsumerEngine| work(engine, &share);
+        match &self.1 {
+            Some(inbox) => inbox.run(work),
+            None => self.stream().inbox().run(work),
+        }
     }
 }
 

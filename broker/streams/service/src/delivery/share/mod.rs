@@ -123,7 +123,7 @@ impl ConsumerEngine {
             && !std::mem::replace(&mut share.is_dead_reported, true)
         {
             let reports = self.parts.registry.dead_record_reports();
-            reports.add(Share(consumer.handle.clone()));
+            reports.add(Share(consumer.handle.clone(), Some(self.parts.inbox.clone())));
         }
         self.make_ready(key);
     }
