@@ -97,23 +97,26 @@ pub struct ShareStatus {
 
 /// One share group's consumer on one stream. Its methods work on the stream's leader.
 #[derive(Clone)]
-pub struct Share(
-    pub(crate) ConsumerRef,
+pub struct Share {
+    pub(crate) consumer: ConsumerRef,
     /// The engine that reported dead messages. During a move, the stream's handle can still lead to the former engine.
-    pub(crate) Option<EngineInbox>,
-);
+    pub(crate) engine: Option<EngineInbox>,
+}
 
 impl Share {
     pub fn new(stream: StreamRef, group: &str) -> Self {
-        Self(ConsumerRef::new(stream, share_consumer_name(group).into()), None)
+        Self {
+            consumer: ConsumerRef::new(stream, share_consumer_name(group).into()),
+            engine: None,
+        }
     }
 
     pub fn stream(&self) -> &StreamRef {
-        self.0.stream()
+        self.consumer.stream()
     }
 
     pub fn group(&self) -> &str {
-        share_group_of(self.0.name()).unwrap_or_default()
+        share_group_of(self.consumer.name()).unwrap_or_default()
     }
 
     /// Asks for messages, now or when there are some. The outcome is added to `acquisition` under `index`.
@@ -158,7 +161,7 @@ impl Share {
     fn run(&self, work: impl FnOnce(&mut ConsumerEngine, &Share) + Send + 'static) {
         let share = self.clone();
         let work = move |engine: &mut ConsumerEngine| work(engine, &share);
-        match &self.1 {
+        match &self.engine {
             Some(inbox) => inbox.run(work),
             None => self.stream().inbox().run(work),
         }

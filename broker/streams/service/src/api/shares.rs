@@ -129,7 +129,9 @@ impl<'a> Consumers<'a> {
 
 fn find_share(replica: &Replica, share: &Share) -> Option<(ConsumerId, Arc<ConsumerConfig>)> {
     replica.machine.with(|view| {
-        let consumer = view.stream(share.stream().id())?.consumer_named(share.0.name())?;
+        let consumer = view
+            .stream(share.stream().id())?
+            .consumer_named(share.consumer.name())?;
         Some((consumer.id, Arc::clone(&consumer.config)))
     })
 }

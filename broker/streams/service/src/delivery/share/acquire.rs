@@ -28,7 +28,7 @@ struct Grant {
 impl ConsumerEngine {
     pub(crate) fn acquire(&mut self, share: &Share, waiter: Waiter) {
         let stream = share.stream().id();
-        let Some(key) = self.activate_any_by_name(stream, share.0.name()) else {
+        let Some(key) = self.activate_any_by_name(stream, share.consumer.name()) else {
             let error = if self.is_moving(stream) {
                 Error::Moving
             } else {

@@ -105,7 +105,7 @@ impl Consumer {
 impl ConsumerEngine {
     /// The key of a share consumer, if it is active. Only an active one has locks or dead messages.
     fn active_share(&self, share: &Share) -> Option<ConsumerKey> {
-        let name = (share.stream().id(), Box::from(&**share.0.name()));
+        let name = (share.stream().id(), Box::from(&**share.consumer.name()));
         self.keys_by_name.get(&name).copied()
     }
 
@@ -123,7 +123,10 @@ impl ConsumerEngine {
             && !std::mem::replace(&mut share.is_dead_reported, true)
         {
             let reports = self.parts.registry.dead_record_reports();
-            reports.add(Share(consumer.handle.clone(), Some(self.parts.inbox.clone())));
+            reports.add(Share {
+                consumer: consumer.handle.clone(),
+                engine: Some(self.parts.inbox.clone()),
+            });
         }
         self.make_ready(key);
     }

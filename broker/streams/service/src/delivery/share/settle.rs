@@ -28,7 +28,7 @@ impl ConsumerEngine {
         settlements: &[Settlement],
         reply: oneshot::Sender<Result<(), SettleError>>,
     ) {
-        let key = self.activate_any_by_name(share.stream().id(), share.0.name());
+        let key = self.activate_any_by_name(share.stream().id(), share.consumer.name());
         let locked = key.and_then(|key| self.find_locked(self.consumers.get(&key)?, holder, settlements));
         let (Some(consumer), Some(locked)) = (key.and_then(|key| self.consumers.get_mut(&key)), locked)
         else {
