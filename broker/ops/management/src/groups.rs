@@ -284,7 +284,7 @@ impl NodeCall for ListGroups {
         } else {
             read.await?
         };
-        let mut groups: Vec<_> = found.into_iter().map(group).collect();
+        let mut groups: Vec<_> = found.into_iter().flatten().map(group).collect();
         for group in &mut groups {
             if !group.member_list.is_empty() {
                 service.link_members(&self.account, group).await;

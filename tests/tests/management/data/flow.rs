@@ -239,3 +239,28 @@ fn any_node_serves_cluster_wide_data_even_after_a_node_fails() -> Result<()> {
     assert!(flow["warnings"].to_string().contains("n2"), "{flow}");
     Ok(())
 }
+
+#[test]
+fn a_flow_warns_while_groups_have_no_coordinator() -> Result<()> {
+    let mut nodes = kafka::start_cluster()?;
+    let user = User::new(&nodes[0], "admin")?;
+    retry(WAIT_TIMEOUT, || user.create_stream("a", json!({})))?;
+    let query = "kind=subject&name=a.x";
+    let has_warning = |flow: &Value| flow["warnings"].to_string().contains("coordinator");
+    let flow = await_flow(&user, query, &["a.x > stream a 0/-"])?;
+    assert!(!has_warning(&flow), "{flow}");
+    let reset = json!({"group": "g", "topic": "a", "to": "earliest"});
+    retry(WAIT_TIMEOUT, || user.post("offsets/reset", reset.clone())?.ok())?;
+    let flow = await_flow(&user, query, &["a.x > stream a 0/-", "a > group g 0/0"])?;
+    assert!(!has_warning(&flow), "{flow}");
+
+    for node in &mut nodes[1..] {
+        node.signal(Signal::KILL)?;
+        node.await_exit()?;
+    }
+    retry(WAIT_TIMEOUT, || {
+        let flow = user.get(&format!("flow?{query}"))?;
+        ensure!(has_warning(&flow), "{flow}");
+        Ok(())
+    })
+}

@@ -236,7 +236,7 @@ impl NodeCall for CommitOffsets {
         let scope = store.topics.scope(&principal);
         let current = lag::group_positions(&store.topics, &self.account, Some(&self.group))
             .await?
-            .pop();
+            .and_then(|mut groups| groups.pop());
         let is_share_group = match &current {
             Some(group) => group.is_share_group(),
             None => self.must_be_share_group || !scope.group_settings(&self.group).await?.values.is_empty(),

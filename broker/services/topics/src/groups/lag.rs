@@ -112,7 +112,7 @@ impl GroupLag {
 }
 
 /// An account's groups in name order, or just `only`, without end offsets and lag. A group's partitions are those with a
-/// committed offset and those assigned to its members. Empty unless this node coordinates the groups.
+/// committed offset and those assigned to its members. `None` unless this node coordinates the groups.
 ///
 /// A share group's partitions do have end offsets and lag, because their leaders are asked for its offsets anyway.
 #[crate::boxed]
@@ -120,9 +120,9 @@ pub async fn group_positions(
     store: &Topics,
     account: &str,
     only: Option<&str>,
-) -> Result<Vec<GroupLag>, Error> {
+) -> Result<Option<Vec<GroupLag>>, Error> {
     if store.load_groups(account).await.is_err() {
-        return Ok(Vec::new());
+        return Ok(None);
     }
     let mut groups = BTreeMap::new();
     let mut entries = store.listed_groups(account);
@@ -187,7 +187,7 @@ pub async fn group_positions(
             .partitions
             .dedup_by(|one, other| (&one.topic, one.partition) == (&other.topic, other.partition));
     }
-    Ok(groups.into_values().collect())
+    Ok(Some(groups.into_values().collect()))
 }
 
 /// Like [`group_positions`], with the end offsets and lag of the partitions whose leaders answer within `timeout`.
@@ -198,7 +198,7 @@ pub async fn account_lag(
     only: Option<&str>,
     timeout: Duration,
 ) -> Result<Vec<GroupLag>, Error> {
-    let mut groups = group_positions(store, account, only).await?;
+    let mut groups = group_positions(store, account, only).await?.unwrap_or_default();
     let mut positions = BTreeSet::new();
     for group in groups.iter().filter(|group| !group.is_share_group()) {
         positions.extend(group.partitions.iter().map(PartitionLag::position));

@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use futures_util::future::join_all;
 use mainstem_auth::Actor;
+use mainstem_core::reserved;
 use mainstem_streams::command::StreamId;
 use mainstem_topics::records::backlog::{Backlog, Position};
 
@@ -47,6 +48,16 @@ impl Service {
         let time_ms = store.streams.wall_ns() / 1_000_000;
         let (observations, statuses) = tokio::join!(cluster.call_all(&request), join_all(statuses));
 
+        if observations
+            .iter()
+            .all(|observation| observation.is_not_coordinator)
+            && store
+                .streams
+                .find(&request.account, reserved::KAFKA_OFFSETS)
+                .is_ok()
+        {
+            graph.warn("consumer groups are missing, because their coordinator is unavailable".to_owned());
+        }
         let mut all = Observation::default();
         observations
             .into_iter()

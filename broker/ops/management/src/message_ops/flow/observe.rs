@@ -51,6 +51,9 @@ pub(crate) struct Observation {
     pub(super) measures: HashMap<u64, StreamCounters>,
     pub(super) exchanges: Vec<(String, u64)>,
     pub(super) groups: Vec<GroupOffsets>,
+    /// Whether the node was asked for groups, and is not their coordinator.
+    #[serde(default)]
+    pub(super) is_not_coordinator: bool,
     /// Currently connected receivers. They take precedence over `stored` entries for the same receivers.
     pub(super) connected: Vec<(Link, FlowNode)>,
     pub(super) stored: Vec<(Link, FlowNode)>,
@@ -100,6 +103,7 @@ impl Observation {
         self.measures.extend(other.measures);
         self.exchanges.extend(other.exchanges);
         self.groups.extend(other.groups);
+        self.is_not_coordinator |= other.is_not_coordinator;
         self.connected.extend(other.connected);
         self.stored.extend(other.stored);
         self.warnings.extend(other.warnings);
@@ -242,7 +246,10 @@ impl ObserveFlow {
         if self.topics.is_empty() {
             return Ok(found);
         }
-        let groups = lag::group_positions(&store.topics, &self.account, None).await?;
+        let Some(groups) = lag::group_positions(&store.topics, &self.account, None).await? else {
+            found.is_not_coordinator = true;
+            return Ok(found);
+        };
         for (topic, parent) in &self.topics {
             let subscribed = lag::subscribed_groups(&store.topics, &self.account, topic);
             let reading = groups.iter().filter_map(|group| {
