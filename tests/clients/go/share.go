@@ -41,15 +41,28 @@ func shareQueue(within context.Context, brokers []string, name string, count int
 	if err := errors.Join(client.Flush(within), produced.Err()); err != nil {
 		return err
 	}
+	err = shareRewind(within, brokers, name)
+	for kerr.IsRetriable(err) && within.Err() == nil {
+		err = shareRewind(within, brokers, name)
+	}
+	if err != nil {
+		return fmt.Errorf("setting the start offset: %w", err)
+	}
+	return nil
+}
+
+// shareRewind lets a group start at offset 0 of the topic of the same name. It uses a new client, because franz-go keeps sending
+// AlterShareGroupOffsets to a former coordinator.
+func shareRewind(within context.Context, brokers []string, name string) error {
+	admin, err := kadm.NewOptClient(kgo.SeedBrokers(brokers...))
+	if err != nil {
+		return err
+	}
+	defer admin.Close()
 	var start kadm.Offsets
 	start.AddOffset(name, 0, 0, -1)
-	for {
-		// kadm does not retry when the coordinator changes.
-		altered, err := admin.AlterShareGroupOffsets(within, name, start)
-		if err = errors.Join(err, altered.Error()); !kerr.IsRetriable(err) || within.Err() != nil {
-			return err
-		}
-	}
+	altered, err := admin.AlterShareGroupOffsets(within, name, start)
+	return errors.Join(err, altered.Error())
 }
 
 // shareMember is a share consumer that remembers the errors of its acknowledgements.
