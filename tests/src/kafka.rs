@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use crate::binaries;
 use crate::clients::installed_command;
 use crate::cluster::free_base;
 use crate::process::Timed as _;
+use crate::protocols::retry;
 use crate::server::{Launch, Server, WAIT_TIMEOUT};
+use crate::{binaries, watch};
 
 /// Arguments that put the other protocols' listeners on ephemeral ports.
 const OTHER_PORT_ARGS: [&str; 6] = ["--amqp-port", "0", "--stomp-port", "0", "--mqtt-port", "0"];
@@ -40,6 +41,30 @@ pub fn launch(yaml: &str) -> Result<Launch> {
 /// The binary is missing, or a node fails to start.
 pub fn start_cluster() -> Result<Vec<Server>> {
     start_cluster_binary(&binaries::broker()?)
+}
+
+/// Like [`start_cluster`], and waits until the new cluster has transferred each replicated group to its preferred leader.
+/// Afterwards, only a failure changes a partition's leader or a group's coordinator.
+///
+/// # Errors
+/// As for [`start_cluster`], or the wait times out.
+pub fn start_balanced_cluster() -> Result<Vec<Server>> {
+    let nodes = start_cluster()?;
+    for node in &nodes {
+        retry(WAIT_TIMEOUT, || {
+            let raftz = watch::get_json(node, "/raftz")?;
+            let groups = raftz["$SYS"].as_object().context("no groups")?;
+            ensure!(groups.keys().any(|name| name.starts_with("R3F")), "{raftz}");
+            for (name, group) in groups.iter().filter(|(name, _)| name.starts_with("R3")) {
+                ensure!(
+                    group["size"] == 3 && watch::is_led_by_preferred_node(name, group),
+                    "{name}: {group}"
+                );
+            }
+            Ok(())
+        })?;
+    }
+    Ok(nodes)
 }
 
 /// Like [`start_cluster`], running the binary `program`.

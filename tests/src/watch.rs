@@ -90,6 +90,28 @@ pub async fn until(server: &Server, path: &str, holds: impl Fn(&Value) -> bool) 
     }
 }
 
+/// Returns whether a group in `/raftz` has its preferred leader, which is chosen round-robin by group number.
+#[must_use]
+pub fn is_led_by_preferred_node(name: &str, group: &Value) -> bool {
+    let number = name
+        .rsplit('-')
+        .next()
+        .and_then(|number| number.parse::<usize>().ok());
+    let others = group["peers"]
+        .as_object()
+        .into_iter()
+        .flatten()
+        .map(|(id, _)| id.as_str());
+    let mut members: Vec<u64> = others
+        .chain(group["id"].as_str())
+        .filter_map(|id| id.parse().ok())
+        .collect();
+    members.sort_unstable();
+    let preferred = number.and_then(|number| members.get(number % members.len().max(1)));
+    let leader = group["leader"].as_str().and_then(|id| id.parse::<u64>().ok());
+    leader.is_some() && leader.as_ref() == preferred
+}
+
 /// Waits until `/metrics` contains exactly this line.
 ///
 /// # Errors

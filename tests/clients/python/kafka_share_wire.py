@@ -321,9 +321,15 @@ class Member:
         self.expect([offset])
         self.settle(offset, offset, ACCEPT)
 
+    def _progress_or_reconnect(self):
+        """Finds the coordinator again if there is no progress, which is what a former coordinator reports."""
+        if not (progress := self.coordinator.progress(self.group)):
+            self.coordinator = self.coordinator.coordinator(self.group)
+        return progress
+
     def await_progress(self, start, lag):
         wanted = {(self.topic, 0): (start, lag)}
-        until(f"progress {wanted}", lambda: self.coordinator.progress(self.group) == wanted, 30)
+        until(f"progress {wanted}", lambda: self._progress_or_reconnect() == wanted, 30)
 
     def await_lag(self, lag):
         """Kafka's start offset trails the acknowledgements, but its lag is exact."""

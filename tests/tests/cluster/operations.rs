@@ -43,29 +43,11 @@ async fn start_cluster_with_stream() -> Result<Cluster> {
     Ok(cluster)
 }
 
-/// Returns whether the stream's group has its preferred leader, which is chosen round-robin by group number.
+/// Returns whether the stream's group has its preferred leader.
 fn has_preferred_leader(raftz: &Value) -> bool {
     let groups = raftz["$SYS"].as_object().into_iter().flatten();
     let mut used = groups.filter(|(_, group)| group["streams"] == 1);
-    used.any(|(name, group)| {
-        let number = name
-            .rsplit('-')
-            .next()
-            .and_then(|number| number.parse::<usize>().ok());
-        let others = group["peers"]
-            .as_object()
-            .into_iter()
-            .flatten()
-            .map(|(id, _)| id.as_str());
-        let mut members: Vec<u64> = others
-            .chain(group["id"].as_str())
-            .filter_map(|id| id.parse().ok())
-            .collect();
-        members.sort_unstable();
-        let preferred = number.and_then(|number| members.get(number % members.len().max(1)));
-        let leader = group["leader"].as_str().and_then(|id| id.parse::<u64>().ok());
-        leader.is_some() && leader.as_ref() == preferred
-    })
+    used.any(|(name, group)| watch::is_led_by_preferred_node(name, group))
 }
 
 /// Waits until the node's `/healthz` result matches `is_healthy`.

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, bail, ensure};
 use mainstem_tests::binaries;
 use mainstem_tests::clients::{Client, natscli};
-use mainstem_tests::kafka::{address, on_standalone_and_cluster, run, start, start_cluster};
+use mainstem_tests::kafka::{address, on_standalone_and_cluster, run, start, start_balanced_cluster};
 use mainstem_tests::process::Timed as _;
 use mainstem_tests::protocols::retry;
 use mainstem_tests::server::{Server, Signal, WAIT_TIMEOUT};
@@ -45,7 +45,7 @@ fn run_own_checks(mut nodes: Vec<Server>, checks: &str) -> Result<()> {
     }
     let output = client.wait_with_output()?;
     let stderr = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{stderr}\n{}", logs(&nodes));
+    ensure!(output.status.success(), "{}\n{stderr}", logs(&nodes));
     Ok(())
 }
 
@@ -71,7 +71,7 @@ fn obey(line: &str, nodes: &mut Vec<Server>, files: &Path) -> Result<()> {
             node.await_exit()?;
         }
         "replace" if nodes.len() == 1 => *nodes = vec![start("")?],
-        "replace" => *nodes = start_cluster()?,
+        "replace" => *nodes = start_balanced_cluster()?,
         "reload" => reload(&nodes[0], rest)?,
         "await-moves" => retry(WAIT_TIMEOUT, || {
             ensure!(logs(nodes).matches("stream move completed").count() >= rest.parse()?);
@@ -195,12 +195,12 @@ fn acknowledgements_survive_a_restart() -> Result<()> {
 
 #[test]
 fn acknowledgements_survive_a_move_and_the_loss_of_the_leader() -> Result<()> {
-    run_own_checks(start_cluster()?, "move failover")
+    run_own_checks(start_balanced_cluster()?, "move failover")
 }
 
 #[test]
 fn acknowledgements_survive_a_backup_and_restore() -> Result<()> {
-    run_own_checks(start_cluster()?, "backup")
+    run_own_checks(start_balanced_cluster()?, "backup")
 }
 
 #[test]

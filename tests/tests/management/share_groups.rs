@@ -69,7 +69,7 @@ fn a_group_is_reset_and_removed_once_its_members_have_left() -> Result<()> {
 
 #[test]
 fn every_view_counts_only_unfinished_records() -> Result<()> {
-    let nodes = kafka::start_cluster()?;
+    let nodes = kafka::start_balanced_cluster()?;
     let mut holder = start_holder(&nodes[0])?;
 
     // Of offsets 0 to 9, the member holds 1 and 2 for the second time, has rejected 3, and holds 8 and 9.
