@@ -13,25 +13,19 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// The checks of exact delivery counts use one replica, because an election releases all locks.
 var shareChecks = []kafkaCheck{
-	{"implicit", shareImplicit}, {"explicit", shareExplicit}, {"record_limit", shareRecordLimit}, {"replicated", shareReplicated},
+	{"implicit", shareImplicit}, {"explicit", shareExplicit}, {"record_limit", shareRecordLimit}, {"confirmed", shareConfirmed},
 }
 
 // shareQueue creates a topic with one batch of records, and a share group of the same name that starts at the first.
-func shareQueue(within context.Context, brokers []string, name string, count int, replicas int16) error {
+func shareQueue(within context.Context, brokers []string, name string, count int) error {
 	client, err := kgo.NewClient(kgo.SeedBrokers(brokers...), kgo.ManualFlushing(), kgo.DefaultProduceTopic(name))
 	if err != nil {
 		return err
 	}
 	defer client.Close()
 	admin := kadm.NewClient(client)
-	_, err = admin.CreateTopic(within, 1, replicas, nil, name)
-	// A cluster that is still forming has too few nodes for the replicas.
-	for errors.Is(err, kerr.InvalidReplicationFactor) {
-		_, err = admin.CreateTopic(within, 1, replicas, nil, name)
-	}
-	if err != nil {
+	if _, err := admin.CreateTopic(within, 1, -1, nil, name); err != nil {
 		return fmt.Errorf("creating the topic: %w", err)
 	}
 	produced := kgo.AbortingFirstErrPromise(client)
@@ -95,8 +89,7 @@ func (member *shareMember) flush(within context.Context) error {
 // expect wants the next poll to return these offsets, each with this delivery count.
 func (member *shareMember) expect(within context.Context, count int32, offsets ...int64) ([]*kgo.Record, error) {
 	fetches := member.PollFetches(within)
-	// A poll also reports a change of the coordinator, which the client then follows.
-	for fetches.NumRecords() == 0 && (fetches.Err() == nil || errors.Is(fetches.Err(), kerr.NotCoordinator)) {
+	for fetches.Empty() && fetches.Err() == nil {
 		fetches = member.PollFetches(within)
 	}
 	records := fetches.Records()
@@ -112,7 +105,7 @@ func (member *shareMember) expect(within context.Context, count int32, offsets .
 // shareImplicit leaves accepting to the next poll.
 func shareImplicit(within context.Context, brokers []string) error {
 	const name = "go.implicit"
-	if err := shareQueue(within, brokers, name, 3, 1); err != nil {
+	if err := shareQueue(within, brokers, name, 3); err != nil {
 		return err
 	}
 	member, err := newShareMember(brokers, name)
@@ -145,7 +138,7 @@ func shareImplicit(within context.Context, brokers []string) error {
 
 func shareExplicit(within context.Context, brokers []string) error {
 	const name = "go.explicit"
-	if err := shareQueue(within, brokers, name, 4, 1); err != nil {
+	if err := shareQueue(within, brokers, name, 4); err != nil {
 		return err
 	}
 	member, err := newShareMember(brokers, name)
@@ -173,7 +166,7 @@ func shareExplicit(within context.Context, brokers []string) error {
 
 func shareRecordLimit(within context.Context, brokers []string) error {
 	const name = "go.limit"
-	if err := shareQueue(within, brokers, name, 5, 1); err != nil {
+	if err := shareQueue(within, brokers, name, 5); err != nil {
 		return err
 	}
 	member, err := newShareMember(brokers, name, kgo.ShareMaxRecords(2), kgo.ShareMaxRecordsStrict())
@@ -189,10 +182,10 @@ func shareRecordLimit(within context.Context, brokers []string) error {
 	return member.flush(within)
 }
 
-// shareReplicated finishes a topic with the default number of replicas. A record may come again only until its acceptance is confirmed.
-func shareReplicated(within context.Context, brokers []string) error {
-	const name, count = "go.replicated", 20
-	if err := shareQueue(within, brokers, name, count, -1); err != nil {
+// shareConfirmed finishes a topic in small fetches. A record may come again only until its acceptance is confirmed.
+func shareConfirmed(within context.Context, brokers []string) error {
+	const name, count = "go.confirmed", 20
+	if err := shareQueue(within, brokers, name, count); err != nil {
 		return err
 	}
 	member, err := newShareMember(brokers, name, kgo.ShareMaxRecords(2), kgo.ShareMaxRecordsStrict())

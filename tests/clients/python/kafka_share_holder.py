@@ -2,13 +2,13 @@
 
 import sys
 
+from checks import expect_equal
 from kafka_share_wire import ACCEPT, LOCK_MS, REJECT, RELEASE, Connection, Member
-from kafka_wire import until
 
 OPT_IN = "errors.deadletterqueue.group.enable"
 
 broker = Connection(sys.argv[1])
-until("the cluster to form", lambda: broker.create("dead", {OPT_IN: "true"}, 1, 1).error_code == 0)
+expect_equal(broker.create("dead", {OPT_IN: "true"}, 1, 1).error_code, 0, "creating the dead-letter topic")
 broker.create_queue("jobs", {LOCK_MS: 600_000, "errors.deadletterqueue.topic.name": "dead"})
 broker.call("DeleteTopics", 3, ["dead"], 10_000)
 broker.leader("jobs").append("jobs", 10)

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, bail, ensure};
 use mainstem_tests::binaries;
 use mainstem_tests::clients::{Client, natscli};
-use mainstem_tests::kafka::{address, on_standalone_and_cluster, run, start, start_balanced_cluster};
+use mainstem_tests::kafka::{address, run, start, start_balanced_cluster};
 use mainstem_tests::process::Timed as _;
 use mainstem_tests::protocols::retry;
 use mainstem_tests::server::{Server, Signal, WAIT_TIMEOUT};
@@ -127,10 +127,13 @@ fn librdkafka_works() -> Result<()> {
 
 #[test]
 fn franz_go_works() -> Result<()> {
-    on_standalone_and_cluster(|nodes| {
-        let checks = ["implicit", "explicit", "record_limit", "replicated"];
-        Client::Go.run_checks("share", &[address(&nodes[0])?.to_string()], &checks)
-    })
+    let checks = ["implicit", "explicit", "record_limit", "confirmed"];
+    for nodes in [vec![start("")?], start_balanced_cluster()?] {
+        Client::Go
+            .run_checks("share", &[address(&nodes[0])?.to_string()], &checks)
+            .with_context(|| logs(&nodes))?;
+    }
+    Ok(())
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::clients::Client;
-use mainstem_tests::process::{Process, Timed as _};
+use mainstem_tests::process::Timed as _;
 use mainstem_tests::protocols::retry;
 use mainstem_tests::server::{Server, WAIT_TIMEOUT};
 use mainstem_tests::{http, kafka};
@@ -25,52 +25,17 @@ fn expect_rows(server: &Server, line: &str, rows: &[&str]) -> Result<()> {
     Ok(())
 }
 
-fn await_rows(server: &Server, line: &str, rows: &[&str]) -> Result<()> {
-    retry(WAIT_TIMEOUT, || expect_rows(server, line, rows))
-}
-
-/// Repeats a command until it fails with `cause`.
-fn await_failure(server: &Server, line: &str, cause: &str) -> Result<()> {
-    retry(WAIT_TIMEOUT, || {
-        let output = run_failing(server, line)?;
-        ensure!(output.contains(cause), "{line}: {output}");
-        Ok(())
-    })
-}
-
-/// Starts a member of the share group `jobs`, which holds records until its input is closed.
-fn start_holder(server: &Server) -> Result<Process> {
+#[test]
+fn every_view_counts_only_unfinished_records() -> Result<()> {
+    let nodes = kafka::start_balanced_cluster()?;
     let mut holder = Client::Python
         .program("kafka_share_holder")?
-        .arg(kafka::address(server)?.to_string())
+        .arg(kafka::address(&nodes[0])?.to_string())
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .timed_spawn()?;
     let mut output = BufReader::new(holder.stdout.take().context("no output")?).lines();
     output.next().context("the member failed")??;
-    Ok(holder)
-}
-
-/// A single node has no elections, so each command must give its result at the first attempt.
-#[test]
-fn a_group_is_reset_and_removed_once_its_members_have_left() -> Result<()> {
-    let server = kafka::start("")?;
-    let mut holder = start_holder(&server)?;
-    let reset = "group reset jobs --to earliest -f";
-    assert!(run_failing(&server, reset)?.contains("has members"));
-    drop(holder.stdin.take());
-    assert!(holder.wait_with_output()?.status.success());
-    expect_rows(&server, reset, &["jobs 0 1 0"])?;
-    expect_rows(&server, "kafka groups jobs", &["jobs 0 0 10 10 0 0 0"])?;
-    run_ok(&server, "group rm jobs -f")?;
-    assert!(run_failing(&server, "group info jobs")?.contains("not found"));
-    Ok(())
-}
-
-#[test]
-fn every_view_counts_only_unfinished_records() -> Result<()> {
-    let nodes = kafka::start_balanced_cluster()?;
-    let mut holder = start_holder(&nodes[0])?;
 
     // Of offsets 0 to 9, the member holds 1 and 2 for the second time, has rejected 3, and holds 8 and 9.
     let share = json!({"in_flight": 4, "redelivered": 2, "awaiting_dead_letter": 1});
@@ -85,53 +50,42 @@ fn every_view_counts_only_unfinished_records() -> Result<()> {
         api.await_matching("groups?topic=jobs&sort=lag", &json!({"items": [group]}))?;
         api.await_matching("group?name=jobs", &details)?;
         let step = json!({"kind": "group", "lag": "5", "total": "5"});
-        retry(WAIT_TIMEOUT, || {
-            let flow = api.get("flow?kind=topic&name=jobs")?;
-            let mut steps = flow["nodes"].as_array().into_iter().flatten();
-            ensure!(steps.any(|found| json_contains(found, &step)), "{flow}");
-            Ok(())
-        })?;
+        let flow = api.get("flow?kind=topic&name=jobs")?;
+        let mut steps = flow["nodes"].as_array().into_iter().flatten();
+        assert!(steps.any(|found| json_contains(found, &step)), "{flow}");
     }
-    // On a loaded machine the coordinator can change at any time, so every step waits for its result.
     let node = &nodes[1];
     let api = Api::new(node)?;
-    api.await_matching("history?kind=group&name=jobs", &json!({"backlog": []}))?;
-    api.await_matching("consumers", &json!({"total": 0}))?;
+    assert_eq!(api.get("history?kind=group&name=jobs")?["backlog"], json!([]));
+    assert_eq!(api.get("consumers")?["total"], 0);
     let partition = "jobs 0 1 10 5 4 2 1";
-    await_rows(node, "group ls", &["jobs share Stable 1 5 jobs"])?;
-    await_rows(
+    expect_rows(node, "group ls", &["jobs share Stable 1 5 jobs"])?;
+    expect_rows(
         node,
         "group info jobs",
         &[partition, "share.auto.offset.reset earliest"],
     )?;
-    await_rows(node, "kafka groups jobs", &[partition])?;
+    expect_rows(node, "kafka groups jobs", &[partition])?;
 
     let rest = http::Client::for_api(node, "rest")?;
-    retry(WAIT_TIMEOUT, || {
-        let clusters = rest.get("/v3/clusters")?.ok()?;
-        let cluster = clusters["data"][0]["cluster_id"].as_str().context("no cluster")?;
-        let path = format!("/v3/clusters/{cluster}/consumer-groups");
-        assert_eq!(rest.get(&path)?.ok()?["data"], json!([]));
-        ensure!(rest.get(&format!("{path}/jobs/lags"))?.status == 404);
-        Ok(())
-    })?;
+    let clusters = rest.get("/v3/clusters")?.ok()?;
+    let cluster = clusters["data"][0]["cluster_id"].as_str().context("no cluster")?;
+    let path = format!("/v3/clusters/{cluster}/consumer-groups");
+    assert_eq!(rest.get(&path)?.ok()?["data"], json!([]));
+    assert_eq!(rest.get(&format!("{path}/jobs/lags"))?.status, 404);
 
     let reset = "group reset jobs --to earliest -f";
-    await_failure(node, reset, "has members")?;
+    assert!(run_failing(node, reset)?.contains("has members"));
     drop(holder.stdin.take());
     assert!(holder.wait_with_output()?.status.success());
-    await_rows(node, &format!("{reset} --dry-run"), &["jobs 0 1 0"])?;
-    retry(WAIT_TIMEOUT, || run_ok(node, reset))?;
-    await_rows(&nodes[2], "kafka groups jobs", &["jobs 0 0 10 10 0 0 0"])?;
-    // The first attempt removes the group, and a later one finds none.
-    await_failure(node, "group rm jobs -f", "not found")?;
-    await_failure(node, "group info jobs", "not found")?;
+    expect_rows(node, reset, &["jobs 0 1 0"])?;
+    expect_rows(&nodes[2], "kafka groups jobs", &["jobs 0 0 10 10 0 0 0"])?;
+    run_ok(node, "group rm jobs -f")?;
+    assert!(run_failing(node, "group info jobs")?.contains("not found"));
 
     // The group's settings remain, so a reset creates a share group again.
-    retry(WAIT_TIMEOUT, || {
-        run_ok(node, "group reset jobs --topic jobs --to 7 -f")
-    })?;
-    await_rows(node, "group ls", &["jobs share Empty 0 3 jobs"])
+    run_ok(node, "group reset jobs --topic jobs --to 7 -f")?;
+    expect_rows(node, "group ls", &["jobs share Empty 0 3 jobs"])
 }
 
 #[test]
