@@ -8,11 +8,9 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use front_common::ConnectionCount;
 use front_common::embedded::{self, Embedded};
 use mainstem_auth::Access;
-use mainstem_core::auth::Principal;
 use mainstem_core::{Conn, Node};
 use mainstem_net::Pipe;
 use mainstem_queues::Backend;
-use mainstem_routing::Routes;
 use mainstem_streams::TrustedClock;
 
 use crate::serve::Protocol;
@@ -69,14 +67,6 @@ impl<P: Protocol> Front<P> {
 
     pub fn store(&self) -> Option<Arc<Backend>> {
         self.store.load_full()
-    }
-
-    /// The routing table of the principal's account, kept in the connection's `cache`.
-    #[inline]
-    pub fn routes(&self, cache: &mut Option<Arc<Routes>>, principal: &Principal) -> Option<Arc<Routes>> {
-        Routes::cached(cache, || {
-            Some(self.store()?.queues.routes(&principal.account().name))
-        })
     }
 
     /// Returns the ID that marks a connection as the owner of its exclusive queues.

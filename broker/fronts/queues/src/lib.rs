@@ -1,12 +1,14 @@
-//! Connection code shared by the frontends that consume from queues: AMQP and STOMP.
+//! Connection code shared by the frontends that have queues: AMQP and STOMP.
 //!
-//! Owns a frontend's shared state, its reload and shutdown, and a connection's consumers, with their flow control and
-//! acknowledgements. A frontend implements [`Protocol`] and [`consumers::ConsumerHost`]. Rules that hold without a connection
-//! belong in [`mainstem_queues`]. This crate must not depend on a wire codec or on a protocol's frontend.
+//! Owns a frontend's shared state, its reload and shutdown, the publish path, and a connection's consumers, with their flow
+//! control and acknowledgements. A frontend implements [`Protocol`], [`publish::PublishHost`] and [`consumers::ConsumerHost`].
+//! Rules that hold without a connection belong in [`mainstem_queues`]. This crate must not know a protocol's frames or depend on
+//! its frontend. Like exchanges and queues, it uses the message properties and reply codes of [`wire_amqp`].
 
 pub mod consumers;
 mod fence;
 mod front;
+pub mod publish;
 mod reader;
 mod serve;
 mod unconfirmed;

@@ -5,6 +5,7 @@ use std::fmt::Write;
 use std::sync::Arc;
 
 use front_common::{Close, CommonClose};
+use front_queues::publish::PublishError;
 use mainstem_core::budget::Exhausted;
 use mainstem_core::limits::Limit;
 use mainstem_queues::{ArgumentError, Inequivalent};
@@ -101,6 +102,16 @@ impl Refusal {
             receipt: frame.receipt().map(|receipt| (&*receipt).into()),
             frame: frame_excerpt(frame),
         }))
+    }
+}
+
+impl From<PublishError> for Refusal {
+    fn from(error: PublishError) -> Self {
+        match error {
+            PublishError::Unavailable => Self::no_queues(),
+            PublishError::Exchange(refusal) => Self::Exchange(refusal),
+            error => Self::session(error.to_string()),
+        }
     }
 }
 

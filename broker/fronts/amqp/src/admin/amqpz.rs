@@ -153,7 +153,7 @@ fn describe(pair: &ConnectionPair<Session>, options: &ConnectionQuery) -> Option
             channels: client.channels.len(),
             consumers: consumers.clone().count(),
             unacknowledged: readers.map(|reader| reader.queue_reader.unacked_count()).sum(),
-            unconfirmed: client.pending.len(),
+            unconfirmed: client.pending.operations.len(),
             pending_bytes: pair.conn.pending_bytes(),
             consumer_list: consumers.take(max_consumers).collect(),
         })

@@ -4,6 +4,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use front_queues::publish::Content;
 use mainstem_core::Conn;
 use mainstem_streams::Streams;
 use wire_amqp::{ConnectionBlocked, ConnectionUnblocked};
@@ -11,8 +12,7 @@ use wire_amqp::{ConnectionBlocked, ConnectionUnblocked};
 use crate::connection::dispatch::with_streams;
 use crate::connection::{Connection, WithClient, send_method};
 use crate::error::Refusal;
-use crate::publish::route;
-use crate::publish::{self, Content};
+use crate::publish::{self, route};
 use crate::session::queue::run_task;
 
 /// Interval between checks of the disk's state.

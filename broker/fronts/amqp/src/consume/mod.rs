@@ -12,6 +12,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use front_queues::MAX_PULL_BATCH;
 use front_queues::consumers::{self, ReaderOptions};
+use front_queues::publish::replies::PSEUDO_QUEUE;
 use mainstem_core::Conn;
 use mainstem_queues::{OFFSET, Offset, StreamFilter, permissions};
 use mainstem_streams::TrustedClock;
@@ -52,7 +53,7 @@ pub(crate) fn consume(
         let text = format!("attempt to reuse consumer tag '{tag}'");
         return Err(Refusal::new(ReplyCode::NOT_ALLOWED, text));
     }
-    if consume.queue == replies::PSEUDO_QUEUE {
+    if consume.queue == PSEUDO_QUEUE {
         return replies::consume(connection, conn, number, (tag, consume.no_ack, consume.no_wait));
     }
     let offset = consume

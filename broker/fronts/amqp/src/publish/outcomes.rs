@@ -1,7 +1,6 @@
 //! Turns the outcomes of stream publishes into confirms and transaction results.
 
 use std::rc::Rc;
-use std::sync::Arc;
 
 use mainstem_core::{Conn, Node};
 use mainstem_queues::{Outcome, Ticket, notify_workers};
@@ -16,7 +15,7 @@ use crate::session::channel::{self, Mode};
 use crate::session::transactions;
 
 /// Implements [`StreamEvents::published`](mainstem_streams::StreamEvents::published) for this frontend's publishes.
-pub fn published(node: &Arc<Node>, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
+pub fn published(node: &Node, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
     let is_awaited = |ticket| Ticket::decode(ticket).is_some_and(|ticket| !is_unconfirmed(ticket.number));
     let mut outcomes = outcomes.filter(|outcome| outcome.result.is_err() || is_awaited(outcome.ticket));
     notify_workers(node, &mut outcomes, handle_on_worker);
@@ -62,25 +61,34 @@ fn handle_on_worker(outcomes: Vec<Outcome>) {
 /// Records one outcome of a pending publish or commit, and completes it if that was the last.
 pub(crate) fn on_outcome(connection: &Connection, conn: &Rc<Conn>, number: u64, is_failed: bool) {
     let done = connection.with_client(|client| {
-        let done = client.pending.on_outcome(number, is_failed)?;
-        if let PendingKind::Confirm(publish) = done.kind
-            && let Some(channel) = client.channels.get_mut(&done.channel)
+        let done = client.pending.operations.record_outcome(number, is_failed)?;
+        if let PendingKind::Confirm(publish) = done.operation.kind
+            && let Some(channel) = client.channels.get_mut(&done.operation.channel)
             && let Mode::Confirm(confirms) = &mut channel.mode
         {
             confirms.record_outcome(publish, done.is_failed);
         }
         Some(done)
     });
-    let Some(done) = done.flatten().filter(|done| done.kind == PendingKind::Commit) else {
+    let Some(done) = done
+        .flatten()
+        .filter(|done| done.operation.kind == PendingKind::Commit)
+    else {
         return;
     };
     if done.is_failed {
         let refusal = Refusal::precondition("partial tx completion");
-        if let Err(reason) = channel::refuse(connection, conn, done.channel, refusal, transactions::COMMIT) {
+        if let Err(reason) = channel::refuse(
+            connection,
+            conn,
+            done.operation.channel,
+            refusal,
+            transactions::COMMIT,
+        ) {
             connection.close(reason);
         }
     } else {
-        send_method(connection, conn, done.channel, TxCommitOk {});
+        send_method(connection, conn, done.operation.channel, TxCommitOk {});
     }
     connection.wake();
 }

@@ -18,14 +18,14 @@ use crate::consume::deliver;
 use crate::error::{CloseReason, Refusal};
 use crate::publish::confirms::Confirms;
 use crate::publish::replies;
-use crate::publish::{self, Content};
+use crate::publish::{self, Incoming};
 use crate::session::transactions::Transaction;
 
 #[derive(Default)]
 pub(crate) struct Channel {
     expected: Expected,
     /// The message whose frames are being received.
-    pub(crate) content: Option<Content>,
+    pub(crate) incoming: Option<Incoming>,
     /// Whether the broker has sent `channel.close`. Frames are ignored until the client confirms it.
     is_closing: bool,
     pub(crate) mode: Mode,
@@ -76,15 +76,12 @@ impl Channel {
     /// Returns the part of [`held_bytes`](Self::held_bytes) that was actually received, excluding the announced rest of a
     /// message's body.
     pub(crate) fn buffered_bytes(&self) -> usize {
-        self.held_bytes()
-            - self.content.as_ref().map_or(0, |content| {
-                content.total_bytes().saturating_sub(content.received_bytes())
-            })
+        self.held_bytes() - self.incoming.as_ref().map_or(0, Incoming::missing_bytes)
     }
 
     /// Size of the partly received message and the open transaction.
     pub(crate) fn held_bytes(&self) -> usize {
-        let incoming = self.content.as_ref().map_or(0, Content::total_bytes);
+        let incoming = self.incoming.as_ref().map_or(0, Incoming::total_bytes);
         match &self.mode {
             Mode::Transaction(transaction) => incoming + transaction.bytes(),
             _ => incoming,

@@ -1,13 +1,11 @@
 //! The state of an open connection.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use front_queues::consumers::Readers;
+use front_queues::publish::RouteCache;
 use mainstem_core::auth::{Connected, Principal};
-use mainstem_exchanges::Topology;
-use mainstem_routing::Routes;
 
 use crate::consume::deliver::Reader;
 use crate::consume::get::PendingGet;
@@ -32,9 +30,7 @@ pub(crate) struct Client {
     /// The channels to close because a publish without confirms was given up.
     pub(crate) failed_channels: BTreeMap<u16, mainstem_streams::Error>,
     pub(crate) pending_get: Option<PendingGet>,
-    /// The account's exchanges, cached on first use.
-    pub(crate) topology: Option<Arc<Topology>>,
-    pub(crate) routes: Option<Arc<Routes>>,
+    pub(crate) routes: RouteCache,
     /// Exclusive queues, which are deleted with the connection.
     pub(crate) exclusive_queues: Vec<Box<str>>,
 }
@@ -64,8 +60,7 @@ impl Client {
             pending: PendingOperations::default(),
             failed_channels: BTreeMap::new(),
             pending_get: None,
-            topology: None,
-            routes: None,
+            routes: RouteCache::default(),
             exclusive_queues: Vec::new(),
         }
     }

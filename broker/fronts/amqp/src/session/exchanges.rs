@@ -1,4 +1,4 @@
-//! Declares and deletes exchanges and bindings. Routing is in [`crate::publish::route`].
+//! Declares and deletes exchanges and bindings. Routing is in [`front_queues::publish`].
 
 use std::rc::Rc;
 use std::sync::Arc;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use front_queues::publish::replies;
 use mainstem_core::Conn;
 use mainstem_queues::operations::{
     OperationError, QueueRequester, counts, declare_queue, delete_queue, purge_queue,
@@ -21,18 +22,11 @@ use wire_amqp::{
 use crate::connection::dispatch;
 use crate::connection::{Connection, WithClient, send_method};
 use crate::error::Refusal;
-use crate::publish::replies;
 use crate::session::client::Client;
 use crate::session::{channel, presence};
 
 /// Prefix of names that only the broker may assign.
 const RESERVED_PREFIX: &str = "amq.";
-
-/// The name of the client's account.
-pub(crate) fn account(connection: &Connection) -> Box<str> {
-    let account = connection.with_client(|client| client.principal.account().name.as_str().into());
-    account.unwrap_or_default()
-}
 
 /// Returns the identity (principal, virtual host and owner ID) with which this connection operates on queues and exchanges.
 pub(crate) fn requester_of(connection: &Connection, conn: &Rc<Conn>) -> Result<QueueRequester, Refusal> {
@@ -98,7 +92,7 @@ pub(crate) fn declare(
 ) -> Result<(), Refusal> {
     let requester = requester_of(connection, conn)?;
     if declare.queue.starts_with(replies::PSEUDO_QUEUE) {
-        if !replies::reply_queue_exists(requester.principal.account(), declare.queue) {
+        if !replies::queue_exists(requester.principal.account(), declare.queue) {
             return Err(OperationError::queue_not_found(declare.queue, &requester.vhost).into());
         }
         if !declare.no_wait {

@@ -3,19 +3,19 @@
 use std::rc::Rc;
 
 use front_queues::consumers;
+use front_queues::publish::{Content, check_copy_limit};
 use mainstem_core::Conn;
 use mainstem_core::limits::Limit;
 use mainstem_queues::ReaderKind;
-use mainstem_streams::{AckKind, StreamRef};
+use mainstem_streams::AckKind;
 use wire_amqp::{MethodId, ReplyCode, TxCommitOk, TxRollbackOk, TxSelectOk};
 
 use crate::connection::{Connection, WithClient, send_method};
 use crate::consume::acks;
 use crate::consume::encoder::SubscriptionId;
 use crate::error::Refusal;
-use crate::publish::authorization;
 use crate::publish::pending::PendingKind;
-use crate::publish::{self, Content};
+use crate::publish::{self, authorization};
 use crate::session::channel::Mode;
 
 pub(crate) const COMMIT: MethodId = MethodId {
@@ -35,7 +35,7 @@ pub(crate) struct Transaction {
 }
 
 enum TxOperation {
-    Publish(Content, Vec<StreamRef>),
+    Publish(Box<Content>),
     /// Settles a delivery: its tag, its reader and number, and the kind of acknowledgement.
     Settle(u64, (u32, u64), AckKind),
 }
@@ -62,13 +62,13 @@ impl Transaction {
     pub(crate) fn publish(
         &mut self,
         content: Content,
-        (queues, copied_bytes): (Vec<StreamRef>, usize),
+        copied_bytes: usize,
         max_bytes: usize,
     ) -> Result<(), Refusal> {
         self.copied_bytes += copied_bytes;
-        publish::check_copy_limit(self.copied_bytes)?;
-        let bytes = content.received_bytes();
-        self.add(TxOperation::Publish(content, queues), bytes, max_bytes)
+        check_copy_limit(self.copied_bytes)?;
+        let bytes = content.bytes();
+        self.add(TxOperation::Publish(Box::new(content)), bytes, max_bytes)
     }
 
     pub(crate) fn settle(
@@ -134,18 +134,20 @@ pub(crate) fn commit(connection: &Connection, conn: &Rc<Conn>, number: u16) -> R
     let operations = take_operations(connection, number)?;
     // Check the publishes again, because a reload may have changed permissions or limits since they were buffered.
     for operation in &operations {
-        if let TxOperation::Publish(content, _) = operation {
-            authorization::check_publish(connection, content)?;
+        if let TxOperation::Publish(content) = operation {
+            content
+                .check_permission(connection)
+                .map_err(|error| publish::to_refusal(connection, conn, error))?;
             authorization::check_payload(connection, content.body.len())?;
         }
     }
     let parts = |operation: &TxOperation| match operation {
-        TxOperation::Publish(content, queues) => content.outcome_count(queues),
+        TxOperation::Publish(content) => content.outcome_count(),
         TxOperation::Settle(..) => 1,
     };
     let parts = operations.iter().map(parts).sum();
     let awaited = (parts > 0).then(|| {
-        connection.with_client(|client| client.pending.register(number, PendingKind::Commit, (parts, 0)))
+        connection.with_client(|client| client.pending.register(number, PendingKind::Commit, parts, 0))
     });
     let awaited = awaited.flatten();
     if operations
@@ -162,9 +164,7 @@ pub(crate) fn commit(connection: &Connection, conn: &Rc<Conn>, number: u16) -> R
     }
     for operation in operations {
         match operation {
-            TxOperation::Publish(content, queues) => {
-                publish::send(connection, conn, number, &content, &queues, awaited);
-            }
+            TxOperation::Publish(content) => publish::send(connection, conn, number, &content, awaited),
             TxOperation::Settle(_, delivery, kind) => {
                 acks::send_to_queue(connection, conn, delivery, &kind, awaited)
             }

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use front_common::Progress;
-use front_queues::consumers;
+use front_queues::{consumers, publish};
 use mainstem_core::{Conn, Entry, Run, RunSelection, Span};
 use wire_stomp::{Command, Frame, Limits, Parsed, Parser, Version, encode};
 
@@ -175,7 +175,7 @@ pub(crate) fn on_outcome(connection: &Connection, conn: &Rc<Conn>, number: u64) 
 /// Closes the connection after DISCONNECT, once all earlier frames have completed.
 fn finish_disconnect(connection: &Connection, conn: &Rc<Conn>) {
     let id = connection.with_client(|client| {
-        if client.receipts.is_empty() {
+        if client.receipts.frames.is_empty() {
             client.pending_disconnect.clone()
         } else {
             None
@@ -216,7 +216,7 @@ pub(crate) fn select_messages(
     }
     // On a captured subject, a NATS reply subject is for the PubAck. Other reply addresses are in the headers.
     let hides_reply = run.entries.iter().any(|entry| !entry.reply.is_empty())
-        && send::routes(connection).is_some_and(|routes| routes.is_captured(run.subject));
+        && publish::routes(connection).is_some_and(|routes| routes.is_captured(run.subject));
     if !id.has_selector && !hides_reply {
         return RunSelection::All;
     }

@@ -103,6 +103,7 @@ pub(crate) fn apply(
         if let Some(frame) = frame {
             client
                 .receipts
+                .frames
                 .expect_more(frame, confirmations.saturating_sub(1));
         }
         Some(confirmations == 0)

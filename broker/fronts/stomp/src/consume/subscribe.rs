@@ -268,7 +268,7 @@ fn start_reader(
         .filter(|store| store.queues.is_stream_queue(&stream))
     {
         match connection
-            .with_client(|client| client.exchanges.is_readable.take())
+            .with_client(|client| client.lookups.is_readable.take())
             .flatten()
         {
             Some(true) => {}
@@ -279,9 +279,11 @@ fn start_reader(
                 ));
             }
             None => {
-                let work = async move { Ok(store.queues.is_readable_here(&stream).await) };
-                return exchanges::spawn_pending(connection, frame, work, |cache, found| {
-                    cache.is_readable = Some(found)
+                let work = async move {
+                    Ok::<_, mainstem_streams::Error>(store.queues.is_readable_here(&stream).await)
+                };
+                return exchanges::spawn_pending(connection, frame, work, |client, found| {
+                    client.lookups.is_readable = Some(found)
                 })
                 .map(|()| None);
             }

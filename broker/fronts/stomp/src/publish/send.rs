@@ -1,29 +1,33 @@
 //! SEND: publishing to live subscribers and to queues.
 
+use std::cell::RefCell;
 use std::rc::Rc;
-use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use front_common::address;
-use mainstem_core::Conn;
+use front_queues::publish::{
+    PublishHost, QueueMessage, RouteCache, count_message, count_separate_copies, routes, ticket, to_queues,
+    to_subject,
+};
+use mainstem_core::auth::Principal;
 use mainstem_core::imports::Mapped;
 use mainstem_core::limits::Limit;
 use mainstem_core::telemetry::reason;
+use mainstem_core::{Conn, Node};
 use mainstem_message::reply::{self, CorrelatedReply};
 use mainstem_message::{stomp, with_route};
-use mainstem_queues::topics::{is_reserved, map_key, routed_subject};
+use mainstem_queues::topics::{is_reserved, map_key};
 use mainstem_queues::{
-    MAX_COPIED_BYTES, QueueDeclaration, Ticket, build_publish, name_of, permissions, priority_of,
-    subject_by_priority, subject_of, subject_of_stream,
+    MAX_COPIED_BYTES, QueueDeclaration, Ticket, name_of, permissions, priority_of, subject_of,
+    subject_of_stream,
 };
 use mainstem_record::Origin;
-use mainstem_routing::{Ack, Routes, Sender};
-use mainstem_streams::{FrontId, Published, Sharing, StreamRef};
+use mainstem_routing::Sender;
+use mainstem_streams::{FrontId, PublishBatch, Published, StreamRef};
 use wire_stomp::Frame;
 
-use crate::connection::dispatch::{Continuation, FrameStatus, PendingTask, complete_frame, on_outcome};
-use crate::connection::{Connection, WithClient};
+use crate::connection::dispatch::{FrameStatus, PendingTask, Session, complete_frame, on_outcome};
+use crate::connection::{Connection, WithClient, WorkerState};
 use crate::consume::encoder::{LiveSubscription, SubscriptionId};
 use crate::error::Refusal;
 use crate::publish::{outcomes, spans};
@@ -34,8 +38,28 @@ use crate::session::{exchanges, queue, transactions};
 const MAX_REPLY_BYTES: usize = 128;
 /// Approximate memory per queue for a message that is stored once for several queues.
 const SHARED_REFERENCE_BYTES: usize = 64;
-/// Interval at which a stalled publisher checks whether the stream has capacity again.
-const STALL_POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+impl PublishHost for Session {
+    const FRONT: FrontId = FrontId::STOMP;
+    const ORIGIN: Origin = Origin::STOMP;
+
+    fn batch(state: &WorkerState) -> &RefCell<PublishBatch> {
+        &state.batch
+    }
+
+    fn published(node: &Node, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
+        outcomes::published(node, outcomes);
+    }
+
+    fn publisher(&mut self) -> Option<(&mut RouteCache, &Principal)> {
+        let client = self.client.as_deref_mut()?;
+        Some((&mut client.routes, &client.principal))
+    }
+
+    fn step(&mut self) -> &mut Option<PendingTask> {
+        &mut self.pending_task
+    }
+}
 
 /// A message's headers and resolved destinations.
 pub(crate) struct Message {
@@ -52,16 +76,7 @@ pub(crate) struct Message {
 
 impl Message {
     fn record_metrics(&self, connection: &Connection) {
-        connection.count_traffic(|traffic| traffic.in_msgs += 1);
-        if let Some(exchange) = &self.exchange {
-            connection.with_client(|client| {
-                client
-                    .principal
-                    .account()
-                    .exchanges
-                    .count_routed(&**exchange, self.queues.len())
-            });
-        }
+        count_message(connection, self.exchange.as_deref(), self.queues.len());
     }
 
     /// Returns the number of outcomes that the message's receipt waits for.
@@ -171,15 +186,6 @@ fn send_resolved(
     Ok(FrameStatus::Done)
 }
 
-pub(crate) fn routes(connection: &Connection) -> Option<Arc<Routes>> {
-    connection.with_client(|client| {
-        connection
-            .local
-            .front
-            .routes(&mut client.routes, &client.principal)
-    })?
-}
-
 /// Parses a destination. A correlation ID in it is left out.
 pub(super) fn parse_destination(text: &str) -> Result<Destination, Refusal> {
     match CorrelatedReply::from_destination(text) {
@@ -259,15 +265,11 @@ fn resolve_message(
             None => return Ok(None),
         },
         Destination::Exchange(route) => {
-            let Some((streams, reaches_topic)) = exchanges::route(connection, frame, &route, &user_headers)?
-            else {
+            let Some(routed) = exchanges::route(connection, frame, &route, &user_headers)? else {
                 return Ok(None);
             };
-            let subject = reaches_topic
-                .then(|| routed_subject(route.key.as_bytes()))
-                .flatten();
             exchange_route = Some(route);
-            (streams, subject)
+            (routed.queues, routed.subjects.original)
         }
     };
     let from_exchange = exchange_route.is_some();
@@ -289,16 +291,7 @@ fn resolve_message(
     if let Some(route) = exchange_route {
         headers = with_route(&headers, &route.exchange, route.key.as_bytes());
     }
-    let separate_copies = if queues.len() > 1
-        && let Some(store) = connection.local.front.store()
-    {
-        queues
-            .iter()
-            .filter(|queue| store.queues.dead_letters_rejected(queue))
-            .count()
-    } else {
-        0
-    };
+    let separate_copies = count_separate_copies(connection, &queues);
     Ok(Some(Message {
         queues,
         subject,
@@ -393,13 +386,13 @@ fn publish(
     conn: &Rc<Conn>,
     message: &Message,
     (payload, buffer): Payload<'_>,
-    ack: Option<Ack<'_>>,
+    ticket: Option<Ticket>,
 ) -> Result<bool, Refusal> {
     let Some(subject) = &message.subject else {
         return Ok(false);
     };
     let routes = routes(connection);
-    if ack.is_some()
+    if ticket.is_some()
         && routes.is_none()
         && let Some(client_only) = &*connection.local.front.state.client_only_node.load()
         && let Some(account) = connection.local.front.node.accounts.get(conn.account())
@@ -415,17 +408,14 @@ fn publish(
         ..Sender::new(&connection.local.worker, conn, routes.as_ref())
     };
     let routed = mainstem_routing::Message {
-        origin: Origin::STOMP,
         subject,
         headers: &message.headers,
         payload,
-        id: &connection.info.message_id(),
-        at_least_once: ack.is_some(),
+        at_least_once: ticket.is_some(),
         from_exchange: message.from_exchange,
-        exclude: &message.queues.iter().map(StreamRef::id).collect::<Vec<_>>(),
         ..Default::default()
     };
-    mainstem_routing::publish(sender, &routed, ack)
+    to_subject(connection, sender, &routed, &message.queues, ticket)
         .map_err(|_| Refusal::Forbidden(String::from_utf8_lossy(subject).into()))
 }
 
@@ -446,73 +436,23 @@ pub(crate) fn dispatch(
         return Err(Refusal::Forbidden(format!("/queue/{}", name_of(queue))));
     }
     message.record_metrics(connection);
-    let ticket = Ticket {
-        worker: connection.local.worker.index() as u16,
-        conn: conn.id(),
-        number,
-    };
+    let ticket = ticket(connection, conn, number);
     if message.subject.is_some() {
-        let ack = Ack {
-            front: FrontId::STOMP,
-            ticket: &ticket.encode(),
-        };
-        let ack = outcomes::wants_receipt(connection, number).then_some(ack);
-        if !publish(connection, conn, message, payload, ack)? || ack.is_none() {
+        let ticket = outcomes::wants_receipt(connection, number).then_some(ticket);
+        if !publish(connection, conn, message, payload, ticket)? || ticket.is_none() {
             on_outcome(connection, conn, number);
         }
     }
-    let store = connection.local.front.store();
-    let priority = priority_of(&message.headers);
-    let sharing = (message.queues.len() > 1).then(|| connection.local.state.batch.borrow_mut().share());
-    message.queues.iter().try_for_each(|queue| {
-        let subject = subject_by_priority(store.as_ref().map(|store| &*store.streams), queue, priority);
-        enqueue(
-            connection,
-            (queue, subject.as_bytes()),
-            (message, payload.0),
-            sharing,
-            ticket,
-        )
-    })
-}
-
-fn enqueue(
-    connection: &Connection,
-    (stream, subject): (&StreamRef, &[u8]),
-    (message, payload): (&Message, &[u8]),
-    sharing: Option<Sharing>,
-    ticket: Ticket,
-) -> Result<(), Refusal> {
-    let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
-    let id = connection.info.message_id();
-    let mut record = build_publish(Origin::STOMP, subject, &message.headers, payload);
-    record.conditions.msg_id = &id;
-    if store.queues.dead_letters_rejected(stream) {
-        let node = Arc::clone(&store.node);
-        let on_outcomes =
-            move |outcomes: &mut dyn Iterator<Item = Published<'_>>| outcomes::published(&node, outcomes);
-        let offer = (stream, &record, &ticket.encode()[..]);
-        store
-            .queues
-            .publish_or_dead_letter(&store.runtime, offer, on_outcomes);
+    if message.queues.is_empty() {
         return Ok(());
     }
-    let bytes = subject.len() + message.headers.len() + payload.len();
-    let mut batch = connection.local.state.batch.borrow_mut();
-    let mut publishing = batch
-        .to(stream, 1, bytes)
-        .inspect_err(|error| stream.trace_refusal(&message.headers, payload, error))
-        .map_err(Refusal::Streams)?;
-    publishing.push_shared(sharing, &record, &ticket.encode());
-    if stream.is_full() {
-        let stream = stream.clone();
-        connection.session.borrow_mut().pending_task = Some(PendingTask::new(async move {
-            while stream.is_full() {
-                tokio::time::sleep(STALL_POLL_INTERVAL).await;
-            }
-            let continuation: Continuation = Box::new(|_, _| Ok(()));
-            continuation
-        }));
-    }
-    Ok(())
+    let stored = QueueMessage {
+        headers: &message.headers,
+        payload: payload.0,
+        priority: priority_of(&message.headers),
+        delay: None,
+    };
+    to_queues(connection, &message.queues, &stored, ticket, |_, error| {
+        Err(Refusal::Streams(error))
+    })
 }

@@ -1,13 +1,12 @@
 //! State of an authenticated client.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use front_queues::consumers::Readers;
+use front_queues::publish::RouteCache;
 use mainstem_core::auth::Connected;
 use mainstem_queues::{QueueDeclaration, QueueError};
-use mainstem_routing::Routes;
 use mainstem_streams::StreamRef;
 use wire_stomp::Version;
 use wire_stomp::selector::Selector;
@@ -30,10 +29,10 @@ pub(crate) struct Client {
     pub(crate) readers: Readers<Reader>,
     /// Cache of queue lookups.
     pub(crate) queues: HashMap<QueueDeclaration, Result<StreamRef, QueueError>, foldhash::fast::RandomState>,
-    pub(crate) exchanges: exchanges::ExchangeCache,
+    pub(crate) lookups: exchanges::Lookups,
     /// Names of the exclusive queues, which are deleted when the connection closes.
     pub(crate) exclusive_queues: HashSet<Box<str>>,
-    pub(crate) routes: Option<Arc<Routes>>,
+    pub(crate) routes: RouteCache,
     pub(crate) receipts: Receipts,
     pub(crate) transactions: Transactions,
     /// Set after DISCONNECT, with its receipt ID if it has one.
@@ -63,8 +62,8 @@ impl Client {
             subscriptions: HashMap::default(),
             readers: Readers::default(),
             queues: HashMap::default(),
-            exchanges: exchanges::ExchangeCache::default(),
-            routes: None,
+            lookups: exchanges::Lookups::default(),
+            routes: RouteCache::default(),
             exclusive_queues: HashSet::new(),
             receipts: Receipts::default(),
             transactions: Transactions::default(),

@@ -1,16 +1,15 @@
 //! Exchanges, as declared by AMQP clients or operators. A SEND goes to the bound queues, and a SUBSCRIBE consumes a dedicated
 //! queue that it binds.
 
+use std::fmt::Display;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use front_queues::publish::{self, RouteStatus};
 use mainstem_core::Conn;
-use mainstem_exchanges::{Delays, Message, Refusal as Refused, Topology};
+use mainstem_exchanges::{Refusal as Refused, Topology};
 use mainstem_message::stomp::Header;
-use mainstem_queues::{
-    Backend, DELAY, Lifetime, QueueDeclaration, QueueError, owner_subject, stream_name_of,
-};
-use mainstem_streams::StreamRef;
+use mainstem_queues::{Backend, DELAY, Lifetime, QueueDeclaration, QueueError, owner_subject};
 use mainstem_streams::error::Error;
 use wire_amqp::{MAX_SHORT_STRING_BYTES, Properties, Table, Value};
 use wire_stomp::Frame;
@@ -19,72 +18,65 @@ use crate::connection::dispatch::{Continuation, PendingTask};
 use crate::connection::{Connection, WithClient};
 use crate::consume::encoder::SubscriptionId;
 use crate::error::{CloseReason, Kind, Refusal};
-
+use crate::session::client::Client;
 use crate::session::destination::Route;
 use crate::session::queue;
 
-/// A client's cached topology, and the results of lookups for the frame that is being retried.
+/// The results of lookups for the frame that is being retried.
 #[derive(Default)]
-pub(crate) struct ExchangeCache {
-    topology: Option<Arc<Topology>>,
-    /// Set when the pending frame's preparation is done: a metadata refresh or format activation for SEND, or the binding for
-    /// SUBSCRIBE.
-    is_prepared: bool,
+pub(crate) struct Lookups {
+    /// The routing of the pending SEND so far.
+    route: Option<Box<publish::Route>>,
+    /// Whether the queue of the pending SUBSCRIBE is bound.
+    is_bound: bool,
     /// Whether the pending frame's stream queue can be read on this node.
     pub(crate) is_readable: Option<bool>,
 }
 
-/// Returns the queues that a message routes to, and whether it reaches `amq.topic`. `None`: a lookup is pending, and the frame
-/// must be retried.
+/// Routes a message to its queues and subject. `None`: a lookup is pending, and the frame must be retried.
 pub(crate) fn route(
     connection: &Connection,
     frame: &Frame<'_>,
-    route: &Route,
+    address: &Route,
     headers: &[Header<'_>],
-) -> Result<Option<(Vec<StreamRef>, bool)>, Refusal> {
-    let (store, account) = store_and_account(connection)?;
-    let Some(topology) = topology(connection, frame, &route.exchange)? else {
+) -> Result<Option<publish::Route>, Refusal> {
+    let Some(topology) = topology(connection, frame, &address.exchange)? else {
         return Ok(None);
     };
-    let refuse = |reason| Err(Refusal::Destination(route.to_string(), reason));
-    if topology.is_internal(&route.exchange) {
-        return refuse("refers to an internal exchange");
-    }
-    if topology.is_delayed(&route.exchange) && headers.iter().any(|(name, _)| name == DELAY) {
-        return refuse("supports x-delay only from AMQP clients");
-    }
     let fields = headers
         .iter()
         .filter(|(name, _)| name.len() <= MAX_SHORT_STRING_BYTES);
     let fields = fields.map(|(name, value)| (&**name, Value::Text(value.as_bytes())));
     let mut table = Vec::new();
-    let message = Message {
-        keys: &[route.key.as_bytes()],
-        properties: &Properties {
-            headers: Some(Table::build(&mut table, fields)),
-            ..Properties::default()
-        },
+    let properties = Properties {
+        headers: Some(Table::build(&mut table, fields)),
+        ..Properties::default()
     };
-    let mut queues = Vec::new();
-    let mut has_missing_queue = false;
-    let reaches_topic = topology.route(&route.exchange, &message, Delays::NOT_AMQP, |name| {
-        match store.streams.find(&account, &stream_name_of(name)) {
-            Ok(stream) => queues.push(stream),
-            Err(_) => has_missing_queue = true,
-        }
-    });
-    let reaches_topic = match reaches_topic {
-        Err(Refused::Stale) => return self::route(connection, frame, route, headers),
-        routed => routed?,
-    };
-    // Another node may have just created the missing queue.
-    let needs_refresh = has_missing_queue && store.streams.is_clustered();
-    if !take_prepared(connection) && needs_refresh {
-        let work = async move { Ok(store.streams.cluster().refresh().await?) };
-        spawn_pending(connection, frame, work, |cache, ()| cache.is_prepared = true)?;
-        return Ok(None);
+    let refuse = |reason| Err(Refusal::Destination(address.to_string(), reason));
+    if topology.is_internal(&address.exchange) {
+        return refuse("refers to an internal exchange");
     }
-    Ok(Some((queues, reaches_topic)))
+    if topology.is_delayed(&address.exchange) && headers.iter().any(|(name, _)| name == DELAY) {
+        return refuse("supports x-delay only from AMQP clients");
+    }
+    let mut route = match connection
+        .with_client(|client| client.lookups.route.take())
+        .flatten()
+    {
+        Some(route) => *route,
+        None => {
+            publish::Route::new((*address.exchange).into(), address.key.as_bytes().into()).without_delays()
+        }
+    };
+    if route.advance(connection, &properties)? == RouteStatus::Done {
+        return Ok(Some(route));
+    }
+    let (store, account) = store_and_account(connection)?;
+    let work = async move { route.look_up(&store, &account).await.map(|()| Box::new(route)) };
+    spawn_pending(connection, frame, work, |client, route| {
+        client.lookups.route = Some(route)
+    })?;
+    Ok(None)
 }
 
 /// Subscribes the connection to its owner subject, which shows that the owner of its exclusive queues is still connected.
@@ -137,7 +129,7 @@ pub(crate) fn bind(
     let Some(stream) = queue::find_for_subscribe(connection, conn, frame, declaration.clone())? else {
         return Ok(false);
     };
-    if take_prepared(connection) {
+    if connection.with_client(|client| std::mem::take(&mut client.lookups.is_bound)) == Some(true) {
         return Ok(true);
     }
     let (store, _) = store_and_account(connection)?;
@@ -148,9 +140,11 @@ pub(crate) fn bind(
     let work = async move {
         store.queues.bind_subscription(&principal, &declaration).await?;
         store.queues.record_consumer(&stream).await;
-        Ok(())
+        Ok::<_, QueueError>(())
     };
-    spawn_pending(connection, frame, work, |cache, ()| cache.is_prepared = true)?;
+    spawn_pending(connection, frame, work, |client, ()| {
+        client.lookups.is_bound = true
+    })?;
     Ok(false)
 }
 
@@ -161,7 +155,7 @@ fn topology(
     frame: &Frame<'_>,
     exchange: &str,
 ) -> Result<Option<Arc<Topology>>, Refusal> {
-    let cache = connection.with_client(|client| client.exchanges.topology.clone());
+    let cache = connection.with_client(|client| client.routes.topology.clone());
     if let Some(topology) = cache.flatten() {
         match topology.exchange(exchange) {
             Ok(_) => return Ok(Some(topology)),
@@ -171,8 +165,8 @@ fn topology(
     }
     let (store, account) = store_and_account(connection)?;
     let work = async move { store.queues.topology(&account).await };
-    spawn_pending(connection, frame, work, |cache, topology| {
-        cache.topology = Some(topology)
+    spawn_pending(connection, frame, work, |client, topology| {
+        client.routes.topology = Some(topology)
     })?;
     Ok(None)
 }
@@ -183,18 +177,13 @@ fn store_and_account(connection: &Connection) -> Result<(Arc<Backend>, Box<str>)
     Ok((store, account.unwrap_or_default()))
 }
 
-fn take_prepared(connection: &Connection) -> bool {
-    let taken = connection.with_client(|client| std::mem::take(&mut client.exchanges.is_prepared));
-    taken.unwrap_or_default()
-}
-
 /// Runs `work` on the streams runtime, passes its result to `on_done`, and then resumes frame processing. An error closes the
 /// connection.
-pub(crate) fn spawn_pending<T: Send + 'static>(
+pub(crate) fn spawn_pending<T: Send + 'static, E: Display + From<Error> + Send + 'static>(
     connection: &Connection,
     frame: &Frame<'_>,
-    work: impl Future<Output = Result<T, QueueError>> + Send + 'static,
-    on_done: impl FnOnce(&mut ExchangeCache, T) + 'static,
+    work: impl Future<Output = Result<T, E>> + Send + 'static,
+    on_done: impl FnOnce(&mut Client, T) + 'static,
 ) -> Result<(), Refusal> {
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
     let task = store.runtime.spawn(work);
@@ -205,7 +194,7 @@ pub(crate) fn spawn_pending<T: Send + 'static>(
         let continuation: Continuation = Box::new(move |connection, _| {
             let result = result
                 .map_err(|refused| CloseReason::with_error(Kind::Refused, refused.to_string(), receipt))?;
-            connection.with_client(|client| on_done(&mut client.exchanges, result));
+            connection.with_client(|client| on_done(client, result));
             Ok(())
         });
         continuation

@@ -18,7 +18,7 @@ pub struct OperationError {
 }
 
 impl OperationError {
-    pub(super) fn new(code: ReplyCode, text: impl Into<String>) -> Self {
+    pub fn new(code: ReplyCode, text: impl Into<String>) -> Self {
         Self {
             code,
             text: text.into(),
@@ -26,7 +26,7 @@ impl OperationError {
         }
     }
 
-    pub(super) fn precondition(text: impl Into<String>) -> Self {
+    pub fn precondition(text: impl Into<String>) -> Self {
         Self::new(ReplyCode::PRECONDITION_FAILED, text)
     }
 
