@@ -9,7 +9,7 @@ use data_encoding::BASE64;
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::operator::until;
 use mainstem_tests::server::{Server, Signal};
-use mainstem_tests::{binaries, bulk, kafka, watch};
+use mainstem_tests::{amqp, binaries, bulk, kafka, watch};
 use serde_json::{Value, json};
 
 use crate::management::commands::{run_failing, run_json, run_ok};
@@ -56,6 +56,13 @@ fn damage(node: &Server, sequence: u64) -> Result<()> {
     Ok(())
 }
 
+fn is_flushed(node: &Server) -> bool {
+    let places = find(node.dir(), &marker(COUNT));
+    places
+        .iter()
+        .any(|(file, _)| file.extension().is_some_and(|extension| extension == "sst"))
+}
+
 fn start_cluster() -> Result<Vec<Server>> {
     kafka::start_cluster_with(&binaries::broker()?, CONFIG)
 }
@@ -80,11 +87,6 @@ async fn fill(nodes: &[Server]) -> Result<Api> {
         await_message(node, COUNT).await?;
     }
     run_ok(&nodes[0], &format!("cluster scrub {LOGIN}"))?;
-    let is_flushed = |node: &Server| {
-        find(node.dir(), &marker(COUNT))
-            .iter()
-            .any(|(file, _)| file.extension().is_some_and(|extension| extension == "sst"))
-    };
     until("the messages are in a table", async || {
         Ok(nodes.iter().all(is_flushed).then_some(()))
     })
@@ -151,6 +153,60 @@ async fn replicas_repair_each_other_while_running_and_at_startup() -> Result<()>
         }
         bulk::store(&mut Api::open(&nodes[0]).await?, "S", 1, 10).await?;
         ensure!(!logs(&nodes).contains("read-only"));
+        Ok(())
+    };
+    test.await.with_context(|| logs(&nodes))
+}
+
+async fn connect_amqp(node: &Server) -> Result<amqp::Client> {
+    let stream = tokio::net::TcpStream::connect(amqp::address(node)?).await?;
+    amqp::Client::login(stream, amqp::Login::Plain("app", "app")).await
+}
+
+#[tokio::test]
+async fn a_queue_whose_group_cannot_open_is_not_taken_for_missing() -> Result<()> {
+    let mut nodes = start_cluster()?;
+    let test = async {
+        let mut client = connect_amqp(&nodes[0]).await?;
+        client.declare("q").await?;
+        client.enable_confirms().await?;
+        for sequence in 1..=COUNT {
+            client.publish_to_exchange("", "q", &payload(sequence)).await?;
+            client.next().await?;
+        }
+        until("the messages are in a table", async || {
+            run_ok(&nodes[0], &format!("cluster scrub {LOGIN}"))?;
+            Ok(nodes.iter().all(is_flushed).then_some(()))
+        })
+        .await?;
+        for node in &nodes {
+            node.signal(Signal::KILL)?;
+        }
+        for node in &mut nodes {
+            node.await_exit()?;
+        }
+        // The only good copy is on the node that stays down.
+        for node in &mut nodes[..2] {
+            damage(node, COUNT / 2)?;
+            node.start_again()?;
+        }
+        for node in &mut nodes[..2] {
+            node.await_log("cannot open group")?;
+            node.await_ready()?;
+        }
+        let mut client = connect_amqp(&nodes[0]).await?;
+        client.enable_confirms().await?;
+        client.publish_to_exchange("", "q", "m").await?;
+        let answer = client.next().await;
+        ensure!(
+            !matches!(answer, Ok(amqp::Event::Confirm { is_stored: true, .. })),
+            "confirmed, but not stored"
+        );
+
+        nodes[2].start_again()?;
+        nodes.iter_mut().try_for_each(Server::await_ready)?;
+        let ready = connect_amqp(&nodes[0]).await?.declare("q").await?;
+        ensure!(u64::from(ready) >= COUNT, "{ready} messages");
         Ok(())
     };
     test.await.with_context(|| logs(&nodes))

@@ -44,12 +44,22 @@ impl Streams {
             if self.replicas.get(record.id).is_some() {
                 continue;
             }
-            match self.open_if_assigned(&record).await {
+            let is_new = !self.replicas.knows(record.id);
+            match self
+                .open_if_assigned(&record, is_new || failed.contains(&record.id))
+                .await
+            {
                 Ok(()) => drop(failed.remove(&record.id)),
                 Err(error) if failed.insert(record.id) => {
                     tracing::error!(group = record.id, "cannot open group: {error}");
                 }
                 Err(_) => {}
+            }
+            // Without a replica, the group is served through other nodes. Its streams must be registered even if it has failed to
+            // open, because messages for an unknown stream would be acknowledged as unroutable.
+            self.ensure_ingress(record.id, record.durability);
+            if is_new {
+                self.register_group(record.id);
             }
         }
     }
@@ -148,8 +158,12 @@ impl Streams {
             .with_members(|members| members.groups().cloned().collect())
     }
 
-    async fn open_if_assigned(self: &Arc<Self>, record: &GroupRecord) -> Result<(), StartError> {
-        let is_new = !self.replicas.knows(record.id);
+    /// `is_first_time`: the group has not been opened since this node started.
+    async fn open_if_assigned(
+        self: &Arc<Self>,
+        record: &GroupRecord,
+        is_first_time: bool,
+    ) -> Result<(), StartError> {
         let is_member = record.members.contains(&self.cluster().node_id());
         // A memory replica leaves nothing on disk. A founder still reopens it, because the others may need its response during a
         // membership change.
@@ -157,13 +171,8 @@ impl Streams {
             && record.initial_voters.len() > 1
             && record.initial_voters.contains(&self.cluster().node_id());
         // An unassigned replica stays open until the group confirms that it is no longer a member.
-        if is_member || (is_new && (is_memory_founder || self.has_stored_replica(record)?)) {
+        if is_member || (is_first_time && (is_memory_founder || self.has_stored_replica(record)?)) {
             self.open_group(record).await?;
-        } else {
-            self.ensure_ingress(record.id, record.durability);
-        }
-        if is_new {
-            self.register_group(record.id);
         }
         Ok(())
     }
@@ -333,8 +342,11 @@ impl Streams {
 
 /// Keeps the local replicas in line with the metadata until the node stops. The task must not be aborted: a group that it is
 /// opening would keep running with no owner.
-pub(crate) async fn manage_replicas(streams: Weak<Streams>, members_changed: MembersChanged) {
-    let mut failed = FailedGroups::new();
+pub(crate) async fn manage_replicas(
+    streams: Weak<Streams>,
+    members_changed: MembersChanged,
+    mut failed: FailedGroups,
+) {
     while let Some(service) = streams.upgrade().filter(|service| !*service.stopping.borrow()) {
         // Update addresses and streams first, since groups can take long to open.
         members_changed(&service.cluster().nodes());

@@ -193,11 +193,17 @@ impl Streams {
     /// Finds a stream by name, even if another node has only just created it.
     ///
     /// # Errors
-    /// [`Error::StreamNotFound`], or [`Error::NotAvailable`] if the metadata group has no quorum.
+    /// [`Error::StreamNotFound`], or [`Error::NotAvailable`] if the metadata group has no quorum or this node is still opening
+    /// the stream's group.
     pub async fn look_up(&self, account: &str, stream: &str) -> Result<StreamRef, Error> {
         match self.find(account, stream) {
             Err(Error::StreamNotFound) => {
                 self.cluster().barrier().await?;
+                // The order matters: a stream leaves the deferred ones only after it is registered.
+                let record = self.meta.with(|catalog| catalog.find(account, stream));
+                if record.is_some_and(|record| self.registry.deferred_streams().contains(&record.id)) {
+                    return Err(Error::NotAvailable);
+                }
                 self.find(account, stream)
             }
             found => found,

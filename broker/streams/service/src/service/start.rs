@@ -274,11 +274,13 @@ impl Streams {
         let service = peers::PeerService::new(Arc::downgrade(self));
         cluster.transport.serve(Service::Ask, Arc::new(service));
         self.meta.take_changed();
-        self.open_assigned_groups(&mut FailedGroups::new()).await;
+        let mut failed = FailedGroups::new();
+        self.open_assigned_groups(&mut failed).await;
         self.register_all();
         let replica_manager = tokio::spawn(crate::replica_manager::manage_replicas(
             Arc::downgrade(self),
             Arc::clone(&cluster.members_changed),
+            failed,
         ));
         *self.replica_manager.lock() = Some(replica_manager);
         Controller::start(self, &cluster, is_announced);
