@@ -3,6 +3,8 @@
 use anyhow::{Result, ensure};
 use mainstem_tests::binaries;
 use mainstem_tests::kafka::{kcat, start_cluster_binary};
+use mainstem_tests::protocols::retry;
+use mainstem_tests::server::WAIT_TIMEOUT;
 
 use crate::upgrade::exercise_during_upgrade;
 
@@ -17,8 +19,11 @@ fn topics_survive_a_rolling_upgrade() -> Result<()> {
             kcat(&nodes[0], &["-t", "t", "-P", "-m", "30", "-X", setting], &line)?;
             sent += &line;
         }
-        let read = kcat(&nodes[2], &["-t", "t", "-C", "-e", "-q", "-m", "30"], "")?;
-        ensure!(read == sent, "sent {sent:?}, read {read:?}");
-        Ok(())
+        // A transaction's records become visible with its marker, which can follow the answer to the commit.
+        retry(WAIT_TIMEOUT, || {
+            let read = kcat(&nodes[2], &["-t", "t", "-C", "-e", "-q", "-m", "30"], "")?;
+            ensure!(read == sent, "sent {sent:?}, read {read:?}");
+            Ok(())
+        })
     })
 }
