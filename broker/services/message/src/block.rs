@@ -204,6 +204,11 @@ impl Writer {
         self.write_line(name.as_bytes(), b"  ", &escape::encode(value.as_ref(), part));
     }
 
+    /// Like [`write_property`](Self::write_property), for a value that has no byte to escape.
+    pub(crate) fn write_base64(&mut self, name: &str, value: &str) {
+        self.write_line(name.as_bytes(), b"  ", value.as_bytes());
+    }
+
     pub(crate) fn write_user(&mut self, name: &[u8], value: &[u8]) {
         let mut encoded = (
             escape::encode(name, Part::Name),

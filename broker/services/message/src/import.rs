@@ -12,7 +12,7 @@ pub fn sanitize(exported: &[u8]) -> Vec<u8> {
     let mut writer = Writer::default();
     for line in block::lines(exported) {
         let header = line.decode();
-        if header.is_stored_mark() || PUBLISH_OPTIONS.iter().any(|prefix| line.name.starts_with(prefix)) {
+        if header.is_hidden() || PUBLISH_OPTIONS.iter().any(|prefix| line.name.starts_with(prefix)) {
             continue;
         }
         if header.tag.is_trusted() && is_set_by_broker(&header.name) {

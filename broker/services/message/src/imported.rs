@@ -1,12 +1,12 @@
 //! Rewrites the headers of a message that enters another account. Removes the headers that name a subject, queue or user of the
 //! publisher's account, and the headers that only the broker may set.
 
-use crate::block::{self, FIRST_LINE, LINE_END, Line, Writer};
+use crate::block::{self, FIRST_LINE, LINE_END, Line, Tag, Writer};
 use crate::table::{
-    AMQP_PROPERTIES, BCC, CC, EXCHANGE, MQTT_PUBLISHER, MQTT_QOS, MQTT_RESPONSE_TOPIC, MQTT_RETAIN, REPLY_TO,
-    ROUTING_KEY, USER_ID,
+    AMQP_PROPERTIES, AMQP_SECTIONS, BCC, CC, EXCHANGE, MQTT_PUBLISHER, MQTT_QOS, MQTT_RESPONSE_TOPIC,
+    MQTT_RETAIN, REPLY_TO, ROUTING_KEY, USER_ID,
 };
-use crate::{amqp, reply};
+use crate::{amqp, amqp10, reply};
 
 /// The header that tells a service who sent a request.
 const REQUEST_INFO: &[u8] = b"Nats-Request-Info";
@@ -57,6 +57,10 @@ fn is_local(line: Line<'_>) -> bool {
         || is_request_info(&line.decode().name)
 }
 
+fn is_sections(line: Line<'_>) -> bool {
+    line.is(AMQP_SECTIONS) && line.tag() == Tag::Property
+}
+
 fn rewrite(block: &[u8], is_also_removed: impl Fn(Line<'_>) -> bool, reply: &[u8]) -> Option<Vec<u8>> {
     // Some parsers end a line at a bare line feed, which could hide a header inside another one.
     let is_removed = |piece: &[u8]| {
@@ -72,14 +76,20 @@ fn rewrite(block: &[u8], is_also_removed: impl Fn(Line<'_>) -> bool, reply: &[u8
             })
         })
     };
-    let is_encoded = |piece: &[u8]| Line::parse(piece).is_some_and(|line| line.is_trusted(AMQP_PROPERTIES));
+    let is_encoded = |piece: &[u8]| {
+        Line::parse(piece).is_some_and(|line| line.is_trusted(AMQP_PROPERTIES) || is_sections(line))
+    };
     if !block::split(block).any(|piece| is_removed(piece) || is_encoded(piece)) {
         return None;
     }
     let mut writer = Writer::default();
     let pieces = block::split(block).skip(1).take_while(|piece| *piece != LINE_END);
     for line in pieces.filter(|piece| !is_removed(piece)).filter_map(Line::parse) {
-        if !line.is_trusted(AMQP_PROPERTIES) {
+        if is_sections(line) {
+            if let Some(encoded) = amqp10::for_other_account(line.raw_value(), reply) {
+                writer.write_base64(AMQP_SECTIONS, &encoded);
+            }
+        } else if !line.is_trusted(AMQP_PROPERTIES) {
             writer.copy(line);
         } else if let Some(encoded) = amqp::for_other_account(line.raw_value(), reply) {
             writer.write_plain(AMQP_PROPERTIES, encoded);

@@ -54,7 +54,7 @@ pub fn decode(block: &[u8]) -> Decoded<'_> {
         }
         match line.tag() {
             Tag::Plain | Tag::Literal => decoded.headers.push((line.name.into(), line.raw_value().into())),
-            Tag::Property if header.is(KAFKA_KEY) || header.is_stored_mark() => {}
+            Tag::Property if header.is(KAFKA_KEY) || header.is_hidden() => {}
             Tag::Property | Tag::User => {
                 let alias = table::alias(block, &header);
                 if header.is_trusted(MQTT_CORRELATION) {

@@ -3,6 +3,7 @@
 //! Owns the format of header blocks, which the README describes. Does no I/O, and must not depend on streams or a frontend.
 
 pub mod amqp;
+pub mod amqp10;
 mod block;
 pub mod deaths;
 mod escape;

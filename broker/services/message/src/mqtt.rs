@@ -80,7 +80,7 @@ pub fn decode(block: &[u8], live_reply: &[u8]) -> Decoded {
         decoder.put_once(Property::ResponseTopic(&topic));
     }
     for header in &rest {
-        if !decoder.read_mqtt_property(header) && !header.is_trusted(AMQP_PROPERTIES) {
+        if !decoder.read_mqtt_property(header) && !header.is_trusted(AMQP_PROPERTIES) && !header.is_hidden() {
             decoder.put_user_property(header);
         }
     }

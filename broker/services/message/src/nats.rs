@@ -59,7 +59,7 @@ pub fn decode(block: &[u8]) -> Cow<'_, [u8]> {
                 return append(out, [line.name, b":", rest]);
             }
             let header = line.decode();
-            if !header.is_stored_mark() {
+            if !header.is_hidden() {
                 append_header(out, &header);
                 table::alias(block, &header)
                     .iter()

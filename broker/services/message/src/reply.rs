@@ -124,10 +124,12 @@ pub fn to_destination(subject: &[u8]) -> String {
 
 /// Converts a reply subject to an AMQP `reply_to`: a routing key for the default exchange.
 pub(crate) fn to_routing_key(subject: &[u8]) -> Vec<u8> {
-    queue_of(subject).map_or_else(
-        || [SUBJECT_KEY_PREFIX.as_bytes(), subject].concat(),
-        String::into_bytes,
-    )
+    queue_of(subject).map_or_else(|| wrap_subject(subject), String::into_bytes)
+}
+
+/// The default-exchange routing key that stands for a subject.
+pub(crate) fn wrap_subject(subject: &[u8]) -> Vec<u8> {
+    [SUBJECT_KEY_PREFIX.as_bytes(), subject].concat()
 }
 
 /// Converts a default-exchange routing key that wraps a subject (see [`to_routing_key`]) to that subject's `amq.topic` routing

@@ -34,6 +34,10 @@ pub(crate) const CC: &str = "AMQP-CC";
 pub(crate) const BCC: &str = "AMQP-BCC";
 /// The encoded AMQP properties in base64, if the other lines do not reproduce them exactly.
 pub(crate) const AMQP_PROPERTIES: &str = "AMQP-Properties";
+/// The sections of an AMQP 1.0 message without its payload, in base64 (format 7).
+pub(crate) const AMQP_SECTIONS: &str = "AMQP-Sections";
+/// The annotations that AMQP 1.0 consumers have added to a message, in base64 (format 7).
+pub(crate) const AMQP_ANNOTATIONS: &str = "AMQP-Annotations";
 /// The time at which a delayed message is due, in milliseconds since the Unix epoch.
 pub(crate) const DUE: &str = "AMQP-Due";
 /// The delayed exchanges that route a message when it is due, one per line, unless it was published to one (format 7).
@@ -121,9 +125,10 @@ impl Header<'_> {
         })
     }
 
-    /// Whether this is the `MQTT-QoS` marker added by [`with_qos`](crate::with_qos), which no client sees.
-    pub(crate) fn is_stored_mark(&self) -> bool {
-        self.tag == Tag::Property && self.is(MQTT_QOS)
+    /// Whether no client sees this as a header: the `MQTT-QoS` marker added by [`with_qos`](crate::with_qos), or a part of an
+    /// AMQP 1.0 message.
+    pub(crate) fn is_hidden(&self) -> bool {
+        self.tag == Tag::Property && is_among(&[MQTT_QOS, AMQP_SECTIONS, AMQP_ANNOTATIONS], &self.name)
     }
 }
 
@@ -137,7 +142,7 @@ pub(crate) fn common_headers(block: &[u8]) -> Vec<Header<'_>> {
         }
         let is_private =
             header.name.starts_with(b"MQTT-") || is_among(&[AMQP_PROPERTIES, CC, BCC], &header.name);
-        !(header.name.is_empty() || is_private && header.tag.is_trusted())
+        !(header.name.is_empty() || header.is_hidden() || is_private && header.tag.is_trusted())
     });
     headers
 }
