@@ -113,6 +113,7 @@ limits! {
     PendingWrites = "pending_writes",
     PendingReads = "pending_reads",
     DelayedRetries = "delayed_retries",
+    ModifiedAnnotations = "modified_annotations",
     ApiRequests = "jetstream_api_requests",
     SystemRequests = "system_requests",
     SystemEvents = "system_events",

@@ -4,6 +4,8 @@
 //! form has a leading domain and account hash, and optional trailing tokens. It is used wherever the other side of a leaf link
 //! could take an acknowledgement for its own.
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use mainstem_core::account::Account;
 use mainstem_core::domain::{self, Domain};
@@ -20,6 +22,10 @@ pub(crate) const FILTER: &str = "$JS.ACK.>";
 const UNSEEN_PAYLOAD: &str = "-NAK unseen";
 /// Payload of [`AckKind::Return`], used only between nodes. Older nodes read it as a plain `-NAK`.
 const RETURN_PAYLOAD: &str = "-NAK return";
+/// Payload of [`AckKind::Release`], used only between nodes.
+const RELEASE_PAYLOAD: &str = "-NAK release";
+/// Starts the payload of [`AckKind::Annotated`], which continues with the annotations in base64, a space and the inner payload.
+const ANNOTATED_PREFIX: &str = "+ANNOTATE ";
 /// Number of tokens after the prefix, in each of the two forms.
 const TOKENS: usize = 7;
 const TOKENS_WITH_DOMAIN: usize = 9;
@@ -155,6 +161,14 @@ pub(crate) fn format_payload(kind: &AckKind) -> String {
         AckKind::Nak { delay_ns } => format!("-NAK {{\"delay\":{delay_ns}}}"),
         AckKind::Unseen => UNSEEN_PAYLOAD.to_owned(),
         AckKind::Return => RETURN_PAYLOAD.to_owned(),
+        AckKind::Release => RELEASE_PAYLOAD.to_owned(),
+        AckKind::Annotated { kind, annotations } => {
+            format!(
+                "{ANNOTATED_PREFIX}{} {}",
+                STANDARD.encode(annotations),
+                format_payload(kind)
+            )
+        }
         AckKind::Term { reason } => format!("+TERM {reason}"),
         AckKind::Next(request) => format!("+NXT {}", pull::write(request)),
     }
@@ -174,6 +188,10 @@ pub(crate) fn parse_kind(payload: &[u8], reply: &Bytes) -> AckKind {
         }
         _ if payload == UNSEEN_PAYLOAD.as_bytes() => AckKind::Unseen,
         _ if payload == RETURN_PAYLOAD.as_bytes() => AckKind::Return,
+        _ if payload == RELEASE_PAYLOAD.as_bytes() => AckKind::Release,
+        _ if payload.starts_with(ANNOTATED_PREFIX.as_bytes()) => {
+            parse_annotated(&payload[ANNOTATED_PREFIX.len()..], reply).unwrap_or(AckKind::Unknown)
+        }
         _ if payload.starts_with(b"-NAK") => AckKind::Nak {
             delay_ns: nak_delay(&payload[4..]),
         },
@@ -182,6 +200,17 @@ pub(crate) fn parse_kind(payload: &[u8], reply: &Bytes) -> AckKind {
         },
         _ => AckKind::Unknown,
     }
+}
+
+fn parse_annotated(argument: &[u8], reply: &Bytes) -> Option<AckKind> {
+    let (annotations, inner) = std::str::from_utf8(argument).ok()?.split_once(' ')?;
+    if inner.starts_with(ANNOTATED_PREFIX) {
+        return None;
+    }
+    Some(AckKind::Annotated {
+        kind: Box::new(parse_kind(inner.as_bytes(), reply)),
+        annotations: STANDARD.decode(annotations).ok()?.into(),
+    })
 }
 
 /// Parses the delay after `-NAK`, as JSON or a Go duration string. Anything else gives 0.
@@ -242,6 +271,7 @@ mod tests {
             ack: true,
             lead: mainstem_streams::Leadership::default(),
             pinned: None,
+            annotations: None,
         };
         let mut replies = AckSubjectBuilder::new("S", "c");
         assert_eq!(
@@ -253,7 +283,7 @@ mod tests {
         let same_timestamp = Delivery {
             stream_seq,
             pending,
-            ..delivery
+            ..delivery.clone()
         };
         assert_eq!(
             replies.build(&same_timestamp),
@@ -277,7 +307,11 @@ mod tests {
             idle_heartbeat_ns: 4,
             reply: reply.clone(),
             requester: Bytes::new(),
-            window: Some(mainstem_streams::Window { seen: 8, credit: 9 }),
+            window: Some(mainstem_streams::Window {
+                seen: 8,
+                credit: 9,
+                is_drain: true,
+            }),
             ..PullRequest::default()
         };
         let reason = "bad data".to_owned();
@@ -289,6 +323,11 @@ mod tests {
             AckKind::Nak { delay_ns: 5 },
             AckKind::Unseen,
             AckKind::Return,
+            AckKind::Release,
+            AckKind::Annotated {
+                kind: Box::new(AckKind::Nak { delay_ns: 0 }),
+                annotations: b"\x00 \xff"[..].into(),
+            },
             AckKind::Term { reason },
             AckKind::Next(request),
         ] {

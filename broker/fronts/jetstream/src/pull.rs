@@ -49,8 +49,13 @@ pub(crate) fn write(request: &PullRequest) -> String {
         return batch.to_string();
     }
     let priority = priority.as_deref().map_or_else(String::new, write_priority);
-    let window = window.map_or_else(String::new, |Window { seen, credit: room }| {
-        format!(r#","mainstem_window":[{seen},{room}]"#)
+    let window = window.map_or_else(String::new, |window| {
+        let drain = if window.is_drain {
+            r#","mainstem_drain":true"#
+        } else {
+            ""
+        };
+        format!(r#","mainstem_window":[{},{}]{drain}"#, window.seen, window.credit)
     });
     format!(
         r#"{{"batch":{batch},"expires":{expires_ns},"no_wait":{no_wait},"max_bytes":{max_bytes},"idle_heartbeat":{idle_heartbeat_ns}{window}{priority}}}"#
@@ -96,9 +101,11 @@ fn apply_json(next: &NextRequest, request: PullRequest) -> Result<PullRequest, S
         priority: (priority != PullPriority::default()).then(|| Box::new(priority)),
         max_bytes: positive(next.max_bytes),
         idle_heartbeat_ns: positive(next.idle_heartbeat),
-        window: next
-            .mainstem_window
-            .map(|(seen, room)| Window { seen, credit: room }),
+        window: next.mainstem_window.map(|(seen, credit)| Window {
+            seen,
+            credit,
+            is_drain: next.mainstem_drain,
+        }),
         ..request
     })
 }

@@ -40,7 +40,7 @@ pub(crate) fn encode(status: &Status, flow_control: impl Fn(u64) -> String) -> V
         Status::Denied => return denied(),
         Status::PinMismatch => plain(423, "Nats-Pin-Id mismatch"),
         Status::PinLost { messages, bytes } => with_pending(423, "Nats-Wrong-Pin-Id", *messages, *bytes),
-        Status::NoMessages => plain(404, "No Messages"),
+        Status::NoMessages | Status::Drained => plain(404, "No Messages"),
         Status::RequestsPending => plain(408, "Requests Pending"),
         Status::RequestTimeout { messages, bytes } => with_pending(408, "Request Timeout", *messages, *bytes),
         Status::InterestExpired { messages, bytes } => {

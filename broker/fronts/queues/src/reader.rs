@@ -22,10 +22,21 @@ const PULL_REPEAT_INTERVAL: Duration = Duration::from_secs(10);
 const PULL_OVERLAP: Duration = Duration::from_secs(1);
 /// Interval for renewing the claims on unacknowledged messages, well within the consumer's acknowledgement timeout.
 const CLAIM_RENEWAL_INTERVAL: Duration = Duration::from_secs(300);
+/// The value of [`Reader::requested`] while the queue has no consumer.
+const SUSPENDED: u32 = u32::MAX;
 /// The acknowledgement that requeues a delivery that is stale or surplus after a leader change. It raises the delivery count
 /// although the client never got the message, because the message may now be duplicated or reordered, and only redeliveries are
 /// allowed to be.
 const REQUEUE_STALE: AckKind = AckKind::Nak { delay_ns: 0 };
+
+/// A drain whose end the leader has yet to report. The reader requests nothing else meanwhile.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum PendingDrain {
+    /// Withdraws credit that the client has taken back, or announces a reader without credit.
+    WithoutCredit,
+    /// Takes the messages that are ready, as the client has asked.
+    ForClient,
+}
 
 pub struct Reader {
     /// The client's declaration, which is re-checked against its permissions after a reload.
@@ -48,6 +59,9 @@ pub struct Reader {
     /// Messages requested but not yet received. Resetting it to 0 when in doubt is safe, because the leader does not count a
     /// request twice.
     requested: u32,
+    drain: Option<PendingDrain>,
+    /// Whether the leader has had a request since the reader started, or since the leader changed.
+    is_known_to_leader: bool,
     /// The consumer sequence of the last delivery received.
     last_consumer_seq: u64,
     requested_at: Instant,
@@ -97,6 +111,8 @@ impl Reader {
             claims_renewed_at: Instant::now(),
             delivered_by: VecDeque::new(),
             requested: 0,
+            drain: None,
+            is_known_to_leader: false,
             last_consumer_seq: 0,
             requested_at: Instant::now(),
             last_number: 0,
@@ -180,6 +196,13 @@ impl Reader {
         self.withheld.push((delivery_id, kind));
     }
 
+    /// Acknowledges a message at the next [`pump`](crate::consumers::pump), because it was sent to the client as settled.
+    pub fn presettle(&mut self, number: u64) {
+        if let Some(delivery_id) = self.unacked.remove(&number) {
+            self.withheld.push((delivery_id, AckKind::Ack));
+        }
+    }
+
     /// Whether the latest delivery is this one, and goes back to the queue without being counted.
     pub(crate) fn is_unseen(&self, delivery_id: DeliveryId) -> bool {
         self.withheld.last() == Some(&(delivery_id, AckKind::Unseen))
@@ -201,12 +224,22 @@ impl Reader {
 
     pub(crate) fn request_ended(&mut self) {
         self.requested = 0;
+        self.drain.take_if(|drain| *drain == PendingDrain::ForClient);
+    }
+
+    /// Handles the end of a drain. Returns whether the client had asked for it.
+    pub(crate) fn on_drained(&mut self) -> bool {
+        if self.drain.is_some() && !self.is_stream_queue() {
+            self.requested = 0;
+        }
+        self.drain.take() == Some(PendingDrain::ForClient)
     }
 
     /// Called when the queue's consumer is missing. Suspends pull requests until [`request_ended`](Self::request_ended), or
     /// until the request goes stale.
     pub(crate) fn on_no_consumer(&mut self) {
-        self.requested = u32::MAX;
+        self.requested = SUSPENDED;
+        self.drain = None;
         self.requested_at = Instant::now();
     }
 
@@ -280,7 +313,11 @@ impl Reader {
             batch: 1,
             expires_ns: 1,
             reply: self.inbox.clone(),
-            window: Some(Window { seen, credit: 0 }),
+            window: Some(Window {
+                seen,
+                credit: 0,
+                is_drain: false,
+            }),
             ..PullRequest::default()
         };
         streams
@@ -331,10 +368,7 @@ impl Reader {
         if self.is_pull_stale() && !self.is_stream_queue() {
             self.requested = 0;
         }
-        let capacity = (self.prefetch as usize)
-            .saturating_sub(self.unacked.len())
-            .min(limit)
-            .min(MAX_PULL_BATCH as usize) as u32;
+        let capacity = self.capacity(limit);
         if capacity == 0 || self.requested > capacity / 2 {
             return;
         }
@@ -343,6 +377,50 @@ impl Reader {
             self.requested = capacity;
             return;
         }
+        self.send_pull(streams, capacity, false);
+    }
+
+    fn capacity(&self, limit: usize) -> u32 {
+        (self.prefetch as usize)
+            .saturating_sub(self.unacked.len())
+            .min(limit)
+            .min(MAX_PULL_BATCH as usize) as u32
+    }
+
+    /// Like [`pull_up_to`](Self::pull_up_to), for a client that can lower its credit, or drain it.
+    pub(crate) fn pull_with_credit(&mut self, streams: &Streams, credit: u32, is_draining: bool) {
+        let is_stale = self.is_pull_stale();
+        if let Some(cursor) = &self.cursor {
+            if is_draining && (self.drain.is_none() || is_stale) {
+                cursor.drain();
+                self.requested_at = Instant::now();
+            }
+            self.drain = is_draining.then_some(PendingDrain::ForClient);
+            return self.pull_up_to(streams, credit as usize);
+        }
+        if (self.drain.is_some() || self.requested == SUSPENDED) && !is_stale {
+            return;
+        }
+        let capacity = self.capacity(credit as usize);
+        let must_announce = credit == 0 && (is_stale || !self.is_known_to_leader);
+        self.drain = if is_draining {
+            Some(PendingDrain::ForClient)
+        } else if self.requested > credit || must_announce {
+            Some(PendingDrain::WithoutCredit)
+        } else {
+            None
+        };
+        if self.drain.is_none() {
+            return self.pull_up_to(streams, credit as usize);
+        }
+        // Deliveries that cross a withdrawal all go back to the queue, which keeps their order.
+        self.is_overrun = !is_draining;
+        self.requested = 0;
+        self.send_pull(streams, if is_draining { capacity } else { 0 }, true);
+    }
+
+    fn send_pull(&mut self, streams: &Streams, capacity: u32, is_drain: bool) {
+        self.is_known_to_leader = true;
         let request = PullRequest {
             batch: u64::from(capacity - self.requested),
             expires_ns: (PULL_REPEAT_INTERVAL + PULL_OVERLAP).as_nanos() as u64,
@@ -350,6 +428,7 @@ impl Reader {
             window: Some(Window {
                 seen: self.last_consumer_seq,
                 credit: capacity.into(),
+                is_drain,
             }),
             ..PullRequest::default()
         };
@@ -401,6 +480,8 @@ impl Reader {
         }
         if has_new_leader {
             self.requested = 0;
+            self.drain = None;
+            self.is_known_to_leader = false;
         }
         // The pull request may have been lost.
         has_new_leader || self.is_pull_stale()

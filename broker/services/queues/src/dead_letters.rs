@@ -14,7 +14,7 @@ use mainstem_core::telemetry::Text;
 use mainstem_exchanges::{Delays, Held, Refusal};
 use mainstem_message::amqp::DecodedMessage;
 use mainstem_message::deaths::{Death, Deaths};
-use mainstem_message::{cc_keys, with_cc_keys};
+use mainstem_message::{amqp10, cc_keys, with_cc_keys};
 use mainstem_routing::Message;
 use mainstem_streams::command::StreamId;
 use mainstem_streams::error::Error;
@@ -330,7 +330,12 @@ impl Queues {
         }
         let mut deaths = Deaths::read(&letter.headers);
         deaths.add(death);
-        let headers = deaths.write(&headers, (&route.exchange, keys.first().map_or("", |key| key)));
+        let mut headers = deaths.write(&headers, (&route.exchange, keys.first().map_or("", |key| key)));
+        if let Some(annotations) = &letter.annotations
+            && !annotations.is_empty()
+        {
+            headers = amqp10::with_annotations(&headers, annotations);
+        }
         let Routed {
             mut names,
             subjects,

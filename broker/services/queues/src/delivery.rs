@@ -41,7 +41,11 @@ pub enum InboxNotice {
         timestamp_ns: u64,
         /// Messages remaining in the queue after this one.
         remaining: u64,
+        /// An earlier reader gave the message back, even if the delivery count is 1.
+        was_released: bool,
     },
+    /// A drain has ended, because no more messages are ready or it had no credit.
+    Drained,
     /// The pull request has ended.
     RequestEnded,
     /// The queue's consumer does not exist.
@@ -51,12 +55,14 @@ pub enum InboxNotice {
 impl InboxNotice {
     /// Appends the encoded notice. This runs for every delivery.
     pub fn encode(self, out: &mut Vec<u8>) {
-        let (delivery_id, timestamp_ns, remaining) = match self {
+        let (delivery_id, timestamp_ns, remaining, was_released) = match self {
             Self::Message {
                 delivery_id,
                 timestamp_ns,
                 remaining,
-            } => (delivery_id, timestamp_ns, remaining),
+                was_released,
+            } => (delivery_id, timestamp_ns, remaining, was_released),
+            Self::Drained => return out.extend_from_slice(b"drained"),
             Self::RequestEnded => return out.extend_from_slice(b"again"),
             Self::NoConsumer => return out.extend_from_slice(b"gone"),
         };
@@ -77,12 +83,16 @@ impl InboxNotice {
             }
             out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
         }
+        if was_released {
+            out.extend_from_slice(b".1");
+        }
     }
 
     pub fn decode(reply: &[u8]) -> Option<Self> {
         match reply {
             b"again" => return Some(Self::RequestEnded),
             b"gone" => return Some(Self::NoConsumer),
+            b"drained" => return Some(Self::Drained),
             _ => {}
         }
         let mut numbers = reply.split(|&byte| byte == b'.').map(parse_decimal);
@@ -108,6 +118,7 @@ impl InboxNotice {
             delivery_id,
             timestamp_ns,
             remaining,
+            was_released: next() == Some(1),
         })
     }
 }
@@ -141,7 +152,15 @@ mod tests {
                 },
                 timestamp_ns: 9,
                 remaining: 3,
+                was_released: false,
             },
+            InboxNotice::Message {
+                delivery_id,
+                timestamp_ns: 0,
+                remaining: 1,
+                was_released: true,
+            },
+            InboxNotice::Drained,
             InboxNotice::RequestEnded,
             InboxNotice::NoConsumer,
         ] {

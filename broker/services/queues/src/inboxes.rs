@@ -1,8 +1,10 @@
 //! Reader inboxes: the subjects that queue consumers deliver to. The inbox identifies the owner of each delivery.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use mainstem_core::{BackpressureGate, Injection, Node, Run};
+use mainstem_message::amqp10;
 use mainstem_streams::{Delivery, DeliveryCapacity, Status, Target};
 
 use crate::delivery::{DeliveryId, InboxNotice};
@@ -150,16 +152,15 @@ impl Inboxes {
                 },
                 timestamp_ns: delivery.timestamp_ns,
                 remaining: delivery.pending,
+                was_released: delivery.annotations.is_some(),
+            };
+            let headers = match delivery.annotations.as_deref() {
+                None | Some([]) => Cow::from(delivery.headers),
+                Some(annotations) => amqp10::with_annotations(delivery.headers, annotations).into(),
             };
             reply.clear();
             notice.encode(&mut reply);
-            injection.push(
-                &to.subject,
-                delivery.subject,
-                &reply,
-                delivery.headers,
-                delivery.payload,
-            );
+            injection.push(&to.subject, delivery.subject, &reply, &headers, delivery.payload);
         }
         if self.node.inject(injection).is_queue_full || !self.gate.is_open() {
             DeliveryCapacity::Full
@@ -174,6 +175,7 @@ impl Inboxes {
         let notice = match status {
             Status::Heartbeat { .. } | Status::FlowControl { .. } => return,
             Status::NoConsumer { .. } | Status::ConsumerDeleted => InboxNotice::NoConsumer,
+            Status::Drained => InboxNotice::Drained,
             _ => InboxNotice::RequestEnded,
         };
         let account = self.node.accounts.get_or_create(&to.account);

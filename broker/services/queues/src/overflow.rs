@@ -50,6 +50,7 @@ impl Queues {
             headers: Bytes::copy_from_slice(native.headers),
             properties: Bytes::copy_from_slice(native.properties),
             payload: Bytes::copy_from_slice(native.payload),
+            annotations: None,
         };
         let bytes = native.subject.len() + native.headers.len() + native.payload.len();
         let mut batch = PublishBatch::for_front(FrontId::QUEUES);

@@ -123,6 +123,7 @@ pub(crate) fn interval_ns(text: &str) -> Option<u64> {
 pub struct StreamCursor {
     credit: Arc<Semaphore>,
     caught_up: Arc<Notify>,
+    drain: Arc<Notify>,
     task: AbortHandle,
 }
 
@@ -153,6 +154,7 @@ impl StreamCursor {
             _ => offset,
         };
         let caught_up = Arc::new(Notify::new());
+        let drain = Arc::new(Notify::new());
         let credit = Arc::new(Semaphore::new(0));
         let cursor_task = CursorTask {
             streams: Arc::downgrade(streams),
@@ -161,12 +163,14 @@ impl StreamCursor {
             inbox,
             credit: Arc::clone(&credit),
             caught_up: Arc::clone(&caught_up),
+            drain: Arc::clone(&drain),
             filter,
         };
         let task = runtime.spawn(cursor_task.run(offset)).abort_handle();
         Self {
             credit,
             caught_up,
+            drain,
             task,
         }
     }
@@ -175,6 +179,11 @@ impl StreamCursor {
     #[inline]
     pub fn resume(&self) {
         self.caught_up.notify_one();
+    }
+
+    /// Requests an [`InboxNotice::Drained`] for when the cursor has credit, but no message to deliver.
+    pub fn drain(&self) {
+        self.drain.notify_one();
     }
 
     /// Allows `count` more deliveries.
@@ -211,6 +220,7 @@ struct CursorTask {
     inbox: Bytes,
     credit: Arc<Semaphore>,
     caught_up: Arc<Notify>,
+    drain: Arc<Notify>,
     filter: StreamFilter,
 }
 
@@ -276,6 +286,7 @@ impl CursorTask {
     /// Delivers messages until an error occurs, and returns that error.
     async fn follow(&self, tail: &mut Tail) -> Error {
         let mut burst_bytes = 0;
+        let mut is_draining = false;
         loop {
             // The semaphore is never closed while this task runs.
             let Ok(permit) = self.credit.acquire().await else {
@@ -284,8 +295,23 @@ impl CursorTask {
             if !self.stream.is_enabled() {
                 return Error::AccountDisabled;
             }
-            let messages = tail.next(1 + self.credit.available_permits()).await;
+            let limit = 1 + self.credit.available_permits();
+            let messages = if is_draining {
+                tail.try_next(limit).await
+            } else {
+                tokio::select! {
+                    messages = tail.next(limit) => messages,
+                    () = self.drain.notified() => {
+                        is_draining = true;
+                        continue;
+                    }
+                }
+            };
             match messages {
+                Ok(messages) if messages.is_empty() => {
+                    is_draining = false;
+                    self.send_to_inbox(InboxNotice::Drained, b"", b"");
+                }
                 Ok(mut messages) => {
                     messages.retain(|message| self.filter.matches(&message.headers));
                     if messages.is_empty() {
@@ -312,6 +338,7 @@ impl CursorTask {
                 },
                 timestamp_ns: message.timestamp_ns,
                 remaining: last_seq.saturating_sub(message.seq),
+                was_released: false,
             };
             let headers = mainstem_message::with_offset(&message.headers, message.seq - 1);
             self.send_to_inbox(notice, &headers, &message.payload);

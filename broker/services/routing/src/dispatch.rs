@@ -233,6 +233,7 @@ impl Routes {
         let letter = DeadLetter {
             seq: 0,
             cause: DeadLetterCause::MaxLength,
+            annotations: None,
             origin: copy.origin,
             subject: Bytes::copy_from_slice(copy.subject),
             headers: Bytes::copy_from_slice(copy.headers),

@@ -298,6 +298,9 @@ pub struct Window {
     /// Number of messages that the client accepts after `seen`. 0 withdraws its request, and requeues the messages sent to it
     /// after `seen`.
     pub credit: u64,
+    /// Replaces the waiting request with one that takes only the messages that are ready, and then ends with
+    /// `Status::Drained`. With a credit of 0 it ends at once, and the client still counts as a consumer (format 7).
+    pub is_drain: bool,
 }
 
 /// The type of an acknowledgement.
@@ -314,6 +317,14 @@ pub enum AckKind {
     Return,
     /// Requeue a message that reached no client. If deliveries have [owners](crate::OWNED_KEY), this delivery is not counted.
     Unseen,
+    /// Requeue a message that its reader gave back unprocessed. The next delivery is marked as a redelivery, but this one does
+    /// not count as failed (format 7).
+    Release,
+    /// Replace the annotations that accompany a queue's message from now on, and then apply `kind` (format 7).
+    Annotated {
+        kind: Box<AckKind>,
+        annotations: Arc<[u8]>,
+    },
     /// Still in progress: restarts the acknowledgement timer.
     Progress,
     /// Never redeliver the message.
@@ -322,6 +333,18 @@ pub enum AckKind {
     },
     /// Acknowledge, and request more messages on the acknowledgement's reply subject.
     Next(PullRequest),
+}
+
+impl AckKind {
+    /// The closest kind that stores nothing which a node of format 6 cannot read.
+    #[must_use]
+    pub fn before_format_7(self) -> Self {
+        match self {
+            Self::Release => Self::Return,
+            Self::Annotated { kind, .. } => kind.before_format_7(),
+            kind => kind,
+        }
+    }
 }
 
 /// A pull request or acknowledgement from a client.

@@ -1,5 +1,7 @@
 //! Queue policies, and the dead letters that the engine passes to the frontend for dead-lettering.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use mainstem_core::telemetry::{MessageTrace, reason};
 use mainstem_record::Origin;
@@ -76,6 +78,8 @@ pub struct DeadLetter {
     pub headers: Bytes,
     pub properties: Bytes,
     pub payload: Bytes,
+    /// What the queue's readers have [added](crate::AckKind::Annotated) to the message.
+    pub annotations: Option<Arc<[u8]>>,
 }
 
 /// An ordered batch of one queue's dead messages. Those not settled when it is dropped are offered again later, possibly by

@@ -239,7 +239,7 @@ pub struct Target {
 }
 
 /// One message for a consumer.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Delivery<'a> {
     /// The subject that the message was published to.
     pub subject: &'a [u8],
@@ -264,6 +264,8 @@ pub struct Delivery<'a> {
     /// The group and leader term of this delivery.
     pub lead: Leadership,
     pub pinned: Option<&'a PinnedClient>,
+    /// Set if a queue's reader has [released](crate::AckKind::Release) or [annotated](crate::AckKind::Annotated) the message.
+    pub annotations: Option<Arc<[u8]>>,
 }
 
 /// A status message for a pull request or push consumer. Numbers are NATS status codes; `messages` and `bytes` are the request's
@@ -288,6 +290,8 @@ pub enum Status {
     PinLost { messages: u64, bytes: u64 },
     /// 404: no messages are available for a `no_wait` request.
     NoMessages,
+    /// 404: a [drain](crate::Window::is_drain) has ended, and no delivery for it follows.
+    Drained,
     /// 408: earlier requests already want all available messages, so a `no_wait` request ends.
     RequestsPending,
     /// 408: the request expired.

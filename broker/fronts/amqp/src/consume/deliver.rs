@@ -165,6 +165,7 @@ impl ConsumerHost for Session {
                 "permission denied: the queue holds a denied topic",
             )),
             Event::Tick => get::retry_if_due(connection),
+            Event::CreditDrained(_) => {}
         }
     }
 }
@@ -237,7 +238,7 @@ impl Reader {
             .get_or_decode(delivery.headers, &self.queue);
         principal.account().exchanges.count_consumed(&stored.exchange, 1);
         let previous_deliveries = delivery.delivery_id.delivery_count.saturating_sub(1);
-        let redelivered = previous_deliveries > 0;
+        let redelivered = delivery.is_redelivery;
         if redelivered {
             principal.account().redeliveries.count_consumed(&*self.queue, 1);
         }

@@ -215,6 +215,8 @@ pub(crate) struct NextRequest {
     pub(crate) priority: i64,
     /// The reader's flow control window, sent only between nodes: the last consumer sequence received, and the credit after it.
     pub(crate) mainstem_window: Option<(u64, u64)>,
+    /// Whether the window is a drain (format 7).
+    pub(crate) mainstem_drain: bool,
 }
 
 /// The argument of `-NAK`: the redelivery delay in nanoseconds.

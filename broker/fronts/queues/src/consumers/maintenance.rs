@@ -28,6 +28,7 @@ pub struct Maintenance {
 pub(super) enum DeferredTask {
     Pump,
     Empty(u32),
+    CreditDrained(u32),
     /// The reader's queue has no consumer, or was deleted.
     Restore(u32),
     Confirm(u64),
@@ -57,6 +58,7 @@ fn run_deferred<H: ConsumerHost>(local: &Local<H>) {
         match task {
             DeferredTask::Pump => pump(connection, conn),
             DeferredTask::Empty(number) => H::notify(connection, conn, Event::Empty(number)),
+            DeferredTask::CreditDrained(number) => H::notify(connection, conn, Event::CreditDrained(number)),
             DeferredTask::Restore(number) => restore(&pair, number),
             DeferredTask::Confirm(number) => {
                 if let Some(frame) = with_readers(connection, |readers| readers.unconfirmed.confirmed(number))
@@ -144,7 +146,9 @@ fn resync_with_leaders<H: ConsumerHost>(ConnectionPair { connection, conn }: &Co
             if let Some(timeout) = reader.exceeded_consumer_timeout(&store.queues) {
                 overdue = Some(Event::TimedOut(number, timeout));
             }
-            if matches!(demand, Demand::UpTo(_)) && reader.is_queue_gone(&store.streams) {
+            if matches!(demand, Demand::UpTo(_) | Demand::Credit { .. })
+                && reader.is_queue_gone(&store.streams)
+            {
                 defer(local, conn.id(), DeferredTask::Restore(number));
             }
         });

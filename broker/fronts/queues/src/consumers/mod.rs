@@ -48,12 +48,20 @@ pub trait ConsumerHost: Protocol {
         out: &mut Vec<u8>,
     ) -> bool;
     fn notify(connection: &Connection<Self>, conn: &Rc<Conn>, event: Event);
+
+    /// The size of the deliveries that the frontend has taken, and may not send yet.
+    fn held_bytes(&self) -> usize {
+        0
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
 pub enum Demand {
     /// The client accepts up to this many more messages, a limit in addition to the reader's prefetch.
     UpTo(usize),
+    /// Like `UpTo`, but the client can also take credit back. While it drains, it gets only the messages that are ready, and then
+    /// [`Event::CreditDrained`].
+    Credit { credit: u32, is_draining: bool },
     /// The frontend requests single messages.
     Manual,
     /// No more messages; [`Event::Drained`] follows the last acknowledgement.
@@ -66,6 +74,8 @@ pub enum Event {
     /// The reader's request has ended without a message.
     Empty(u32),
     Drained(u32),
+    /// No more messages are ready for a reader that drains its credit.
+    CreditDrained(u32),
     /// The reader's queue was deleted, or its account has lost streams.
     Deleted(u32),
     /// The client has held a message of the reader for longer than this consumer timeout.
@@ -89,6 +99,8 @@ pub struct Delivery<'a> {
     pub remaining: u64,
     /// The client already acknowledged this message to a former leader.
     pub is_acknowledged: bool,
+    /// Whether a client may have had the message before. The delivery count excludes the deliveries that were released.
+    pub is_redelivery: bool,
     pub subject: &'a [u8],
     pub headers: &'a [u8],
     pub payload: &'a [u8],
@@ -276,6 +288,7 @@ pub fn on_inbox_run<H: ConsumerHost>(
                 delivery_id,
                 remaining,
                 timestamp_ns,
+                was_released,
             }) => {
                 reader
                     .fence
@@ -292,6 +305,7 @@ pub fn on_inbox_run<H: ConsumerHost>(
                     delivery_id,
                     remaining,
                     is_acknowledged,
+                    is_redelivery: was_released || delivery_id.delivery_count > 1,
                     subject: run.subject,
                     headers,
                     payload,
@@ -313,12 +327,15 @@ pub fn on_inbox_run<H: ConsumerHost>(
                 reader.request_ended();
                 defer(local, conn.id(), DeferredTask::Empty(number));
             }
+            Some(InboxNotice::Drained) if reader.on_drained() => {
+                defer(local, conn.id(), DeferredTask::CreditDrained(number));
+            }
             Some(InboxNotice::NoConsumer) => {
                 reader.on_no_consumer();
                 defer(local, conn.id(), DeferredTask::Empty(number));
                 defer(local, conn.id(), DeferredTask::Restore(number));
             }
-            None => {}
+            Some(InboxNotice::Drained) | None => {}
         }
     }
     if was_paused && !session.is_paused() {
@@ -340,8 +357,9 @@ pub fn pump<H: ConsumerHost>(connection: &Connection<H>, conn: &Rc<Conn>) {
         return;
     };
     let buffered = conn.pending_bytes();
+    let held = connection.session.borrow().held_bytes();
     if let Some((readers, _)) = connection.session.borrow_mut().readers() {
-        readers.buffered_bytes = buffered;
+        readers.buffered_bytes = buffered + held;
     }
     let mut is_waiting = false;
     let mut drained = Vec::new();
@@ -356,6 +374,9 @@ pub fn pump<H: ConsumerHost>(connection: &Connection<H>, conn: &Rc<Conn>) {
             match demand {
                 Demand::UpTo(capacity) if buffered <= MAX_BUFFERED_BYTES => {
                     reader.pull_up_to(&store.streams, capacity)
+                }
+                Demand::Credit { credit, is_draining } if buffered <= MAX_BUFFERED_BYTES => {
+                    reader.pull_with_credit(&store.streams, credit, is_draining)
                 }
                 Demand::Cancelled if reader.unacked_count() == 0 => drained.push(number),
                 Demand::Cancelled => reader.withdraw(&store.streams),

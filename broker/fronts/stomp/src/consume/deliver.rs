@@ -171,7 +171,7 @@ impl ConsumerHost for Session {
         };
         let (exchange, _) = mainstem_message::route(delivery.headers).unwrap_or_default();
         client.principal.account().exchanges.count_consumed(exchange, 1);
-        if delivery.delivery_id.delivery_count > 1 {
+        if delivery.is_redelivery {
             let queue = &*reader.queue_reader.declaration().name;
             client.principal.account().redeliveries.count_consumed(queue, 1);
         }
@@ -210,7 +210,7 @@ impl ConsumerHost for Session {
                 timeout.as_millis()
             ))),
             Event::Drained(number) => drop(consumers::stop_reader(connection, conn, number)),
-            Event::Empty(_) | Event::Tick => {}
+            Event::Empty(_) | Event::CreditDrained(_) | Event::Tick => {}
         }
     }
 }
@@ -244,7 +244,10 @@ impl Reader {
         let headers = stomp::decode(message.headers, b"");
         let earlier_deliveries = delivered.saturating_sub(1).to_string();
         let redelivery_headers = [
-            ("redelivered", if delivered > 1 { "true" } else { "false" }),
+            (
+                "redelivered",
+                if message.is_redelivery { "true" } else { "false" },
+            ),
             ("x-delivery-count", &*earlier_deliveries),
         ];
         let stored = headers.iter().map(|(name, value)| (&**name, &**value));

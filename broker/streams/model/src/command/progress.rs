@@ -1,5 +1,7 @@
 //! The command that commits a consumer's deliveries and acknowledgements.
 
+use std::sync::Arc;
+
 use mainstem_record::{Reader, Writer};
 
 use super::{ConsumerId, InvalidCommand, PROGRESS, StreamId, put_header};
@@ -12,7 +14,7 @@ pub struct SeqPair {
 }
 
 /// A message that was delivered and is not acknowledged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pending {
     pub stream_seq: u64,
     /// Consumer sequence of the first delivery.
@@ -20,7 +22,12 @@ pub struct Pending {
     /// Time of the last delivery, in nanoseconds since the Unix epoch.
     pub delivered_ns: u64,
     pub delivery_count: u32,
+    /// Set if a queue's reader has released or annotated the message (format 7).
+    pub annotations: Option<Arc<[u8]>>,
 }
+
+/// Set in the encoded delivery count of a [`Pending`] that continues with annotations.
+const HAS_ANNOTATIONS: u64 = 1 << 32;
 
 /// Changes to a consumer's delivery state since its previous `Progress` command.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -100,16 +107,32 @@ impl Pending {
         out.put_varint(self.stream_seq);
         out.put_varint(self.consumer_seq);
         out.put_varint(self.delivered_ns);
-        out.put_varint(u64::from(self.delivery_count));
+        let count = u64::from(self.delivery_count);
+        match &self.annotations {
+            None => out.put_varint(count),
+            Some(annotations) => {
+                out.put_varint(count | HAS_ANNOTATIONS);
+                out.put_bytes(annotations);
+            }
+        }
     }
 
     #[inline]
     pub fn decode(reader: &mut Reader<'_>) -> Result<Self, InvalidCommand> {
+        let stream_seq = reader.varint()?;
+        let consumer_seq = reader.varint()?;
+        let delivered_ns = reader.varint()?;
+        let count = reader.varint()?;
+        let mut annotations = None;
+        if count & HAS_ANNOTATIONS != 0 {
+            annotations = Some(reader.bytes()?.into());
+        }
         Ok(Self {
-            stream_seq: reader.varint()?,
-            consumer_seq: reader.varint()?,
-            delivered_ns: reader.varint()?,
-            delivery_count: u32::try_from(reader.varint()?).map_err(|_| InvalidCommand::Value)?,
+            stream_seq,
+            consumer_seq,
+            delivered_ns,
+            delivery_count: u32::try_from(count & !HAS_ANNOTATIONS).map_err(|_| InvalidCommand::Value)?,
+            annotations,
         })
     }
 }

@@ -1,6 +1,7 @@
 //! Handles acknowledgements and flow control responses from clients.
 
 use std::hash::BuildHasher;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use foldhash::fast::FixedState;
@@ -17,7 +18,7 @@ use crate::handle::{ConsumerRef, StreamRef};
 use crate::types::{Ack, AckKind};
 
 impl ConsumerEngine {
-    pub(super) fn ack(&mut self, stream: StreamId, name: &str, ack: Ack) {
+    pub(super) fn ack(&mut self, stream: StreamId, name: &str, mut ack: Ack) {
         let Some(key) = self
             .activate_by_name(stream, name)
             .filter(|key| self.takes_acks(*key))
@@ -31,6 +32,10 @@ impl ConsumerEngine {
             }
             return;
         };
+        if let AckKind::Annotated { kind, annotations } = &ack.kind {
+            self.annotate(key, &ack, Arc::clone(annotations));
+            ack.kind = AckKind::clone(kind);
+        }
         if matches!(ack.kind, AckKind::Ack | AckKind::Next(_)) {
             self.sample_ack(key, &ack);
         }
@@ -40,12 +45,18 @@ impl ConsumerEngine {
         match ack.kind {
             AckKind::Ack | AckKind::Term { .. } | AckKind::Next(_) if self.is_owned_by_other(key, &ack) => {}
             AckKind::Ack => self.acknowledge(key, ack.stream_seq, ack.reply),
-            AckKind::Unknown => self.confirm_immediately(key, ack.reply),
-            AckKind::Nak { .. } | AckKind::Return | AckKind::Unseen if !self.is_from_owner(key, &ack) => {
+            AckKind::Unknown | AckKind::Annotated { .. } => self.confirm_immediately(key, ack.reply),
+            AckKind::Nak { .. } | AckKind::Return | AckKind::Release | AckKind::Unseen
+                if !self.is_from_owner(key, &ack) =>
+            {
                 self.confirm_immediately(key, ack.reply);
             }
             AckKind::Unseen => {
                 self.requeue_unseen(key, ack.stream_seq);
+                self.confirm_immediately(key, ack.reply);
+            }
+            AckKind::Release => {
+                self.release(key, ack.stream_seq);
                 self.confirm_immediately(key, ack.reply);
             }
             AckKind::Nak { delay_ns } => {

@@ -333,6 +333,11 @@ fn restore_pending(
             count,
             now_ns.saturating_add(left_ns),
         );
+        if let Some(annotations) = &pending.annotations {
+            consumer
+                .pending
+                .annotate(pending.stream_seq, Arc::clone(annotations));
+        }
         if pending.delivery_count == 0 {
             // No client is known to have had it, so it must not run into the delivery limit.
             consumer.pending.queue(pending.stream_seq);

@@ -337,6 +337,7 @@ impl Consumer {
                 consumer_seq: unacked.consumer_seq,
                 delivered_ns: redeliver_ns.saturating_sub(self.ack_wait_ns(unacked.count)),
                 delivery_count: u32::try_from(unacked.count).unwrap_or(u32::MAX),
+                annotations: self.pending.annotations(seq),
             };
             self.delta.pending.insert(seq, pending);
         }
@@ -405,6 +406,7 @@ mod tests {
             consumer_seq: stream_seq,
             delivered_ns: 1,
             delivery_count: count,
+            annotations: None,
         }
     }
 

@@ -202,6 +202,9 @@ impl ConsumerEngine {
             });
         };
         consumer.waiting.drop_unsubscribed(&*self.parts.events);
+        if let Some(owners) = &mut consumer.owners {
+            owners.prune_idle(consumer.handle.stream().account(), &*self.parts.events);
+        }
         let (mut info, missed) = with_view(&mut |view| consumer_info(view, consumer, Arc::clone(&stream)));
         if let Some(info) = &mut info {
             info.push_bound = self.is_bound(key);

@@ -4,9 +4,11 @@
 //! Ownership is not persisted. After a leader change, owners claim their messages, and the unclaimed ones are requeued.
 
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use foldhash::fast::FixedState;
+use mainstem_core::limits::Limit;
 
 use super::ConsumerEngine;
 use super::delayed_retry::RequeueCause;
@@ -14,6 +16,7 @@ use super::input::ConsumerKey;
 use super::pending::PendingAcks;
 use crate::command::ConsumerId;
 use crate::config::{ConsumerConfig, OWNED_KEY, Retention};
+use crate::events::{StreamEvents, Target};
 use crate::machine::StreamState;
 use crate::types::{Ack, AckKind, Window};
 
@@ -54,6 +57,8 @@ pub(super) struct Owners {
     by_seq: HashMap<u64, Owner, FixedState>,
     /// Inboxes that still hold messages but have stopped consuming.
     withdrawn: HashSet<Bytes, FixedState>,
+    /// Inboxes that have drained their request. They still consume, although they may have neither a request nor messages.
+    idle: HashSet<Bytes, FixedState>,
     /// Deliveries to check for a claim, oldest first, as delivery time and stream sequence.
     unclaimed: VecDeque<(u64, u64)>,
     /// Monotonic time of the next check that owners still subscribe.
@@ -149,16 +154,32 @@ impl Owners {
         })
     }
 
-    /// The inboxes that hold messages and are still consuming.
+    /// The inboxes that hold messages or are idle, and are still consuming.
     pub(super) fn inboxes(&self) -> impl Iterator<Item = &Bytes> {
         self.by_inbox
             .keys()
             .filter(|inbox| !self.withdrawn.contains(*inbox))
+            .chain(&self.idle)
+    }
+
+    pub(super) fn register_idle(&mut self, reader: &Target, events: &dyn StreamEvents) {
+        // Pruning only when the set is full keeps it bounded at an amortized cost.
+        if self.idle.len() == self.idle.capacity() {
+            self.prune_idle(&reader.account, events);
+        }
+        self.idle.insert(reader.subject.clone());
+    }
+
+    /// Forgets the idle inboxes that have lost their subscribers. Returns whether any remain.
+    pub(super) fn prune_idle(&mut self, account: &str, events: &dyn StreamEvents) -> bool {
+        self.idle.retain(|inbox| events.has_interest(account, inbox));
+        !self.idle.is_empty()
     }
 
     /// Marks an inbox as no longer consuming. Returns the unclaimed messages sent after the delivery `seen`, which reach no
     /// client.
     fn withdraw(&mut self, inbox: &Bytes, seen: u64) -> Vec<u64> {
+        self.idle.remove(inbox);
         let Some(held) = self.by_inbox.get(inbox) else {
             return Vec::new();
         };
@@ -356,7 +377,8 @@ impl ConsumerEngine {
         if let Some(consumer) = self.consumers.get_mut(&key)
             && let Some(owners) = &consumer.owners
         {
-            is_overtaken = owners.is_overtaken(seq);
+            // A released message is marked as redelivered already.
+            is_overtaken = owners.is_overtaken(seq) && consumer.pending.annotations(seq).is_none();
             consumer.pending.decrement_delivery_count(seq);
         }
         self.defer_redelivery(key, seq, 0);
@@ -365,6 +387,40 @@ impl ConsumerEngine {
         // order.
         if is_overtaken && let Some(consumer) = self.consumers.get_mut(&key) {
             consumer.pending.mark_delivered_once(seq);
+        }
+    }
+
+    /// Requeues a message that its reader has released. That never exhausts its delivery limit.
+    pub(super) fn release(&mut self, key: ConsumerKey, seq: u64) {
+        if let Some(consumer) = self.consumers.get_mut(&key)
+            && consumer.owners.is_some()
+        {
+            consumer.pending.mark_released(seq);
+        }
+        // The delay grows with the delivery count, which must therefore still include this delivery.
+        if !self.delay_retry(key, seq, RequeueCause::Returned) {
+            return self.requeue_unseen(key, seq);
+        }
+        if let Some(consumer) = self.consumers.get_mut(&key) {
+            consumer.pending.decrement_delivery_count(seq);
+        }
+    }
+
+    /// Replaces the annotations of a queue's message, if `ack` comes from its owner.
+    pub(super) fn annotate(&mut self, key: ConsumerKey, ack: &Ack, annotations: Arc<[u8]>) {
+        if self.is_from_owner(key, ack)
+            && let Some(consumer) = self.consumers.get_mut(&key)
+            && consumer.owners.is_some()
+            && !consumer.pending.annotate(ack.stream_seq, annotations)
+        {
+            let stream = consumer.handle.stream();
+            Limit::ModifiedAnnotations.report_in(
+                stream.account(),
+                format_args!(
+                    "dropped the annotations that a consumer of {:?} added to a message",
+                    stream.name()
+                ),
+            );
         }
     }
 

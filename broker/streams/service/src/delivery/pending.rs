@@ -3,11 +3,15 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use crate::share::LockHolder;
 
 /// Number of stale deadlines that are tolerated before the heap is rebuilt.
 const MAX_STALE_DEADLINES: usize = 1024;
+
+/// Maximum total size of the annotations of a queue's messages, all of which are part of each checkpoint.
+const MAX_ANNOTATION_BYTES: usize = 4 << 20;
 
 /// A delivered message that awaits its acknowledgement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,6 +57,9 @@ pub(super) struct PendingAcks {
     ordered_queue: Option<BTreeSet<u64>>,
     /// Messages whose deadline ends a [retry delay](super::delayed_retry).
     delayed: BTreeSet<u64>,
+    /// The annotations of a queue's messages. They are empty for a message that was only released.
+    annotations: BTreeMap<u64, Arc<[u8]>>,
+    annotation_bytes: usize,
     redelivered: usize,
     queued: usize,
 }
@@ -161,6 +168,27 @@ impl PendingAcks {
         }
     }
 
+    #[inline]
+    pub(super) fn annotations(&self, seq: u64) -> Option<Arc<[u8]>> {
+        self.annotations.get(&seq).cloned()
+    }
+
+    /// Replaces a pending message's annotations. Returns false if they would exceed the limit.
+    pub(super) fn annotate(&mut self, seq: u64, annotations: Arc<[u8]>) -> bool {
+        let replaced = self.annotations.get(&seq).map_or(0, |known| known.len());
+        let total_bytes = self.annotation_bytes - replaced + annotations.len();
+        if total_bytes > MAX_ANNOTATION_BYTES {
+            return false;
+        }
+        self.annotation_bytes = total_bytes;
+        self.annotations.insert(seq, annotations);
+        true
+    }
+
+    pub(super) fn mark_released(&mut self, seq: u64) {
+        self.annotations.entry(seq).or_default();
+    }
+
     /// Makes the next delivery a redelivery.
     pub(super) fn mark_delivered_once(&mut self, seq: u64) {
         if let Some(unacked) = self.unacked.get_mut(&seq) {
@@ -203,6 +231,9 @@ impl PendingAcks {
 
     pub(super) fn remove(&mut self, seq: u64) -> Option<Unacked> {
         let unacked = self.unacked.remove(&seq)?;
+        if let Some(annotations) = self.annotations.remove(&seq) {
+            self.annotation_bytes -= annotations.len();
+        }
         self.delayed.remove(&seq);
         if let Some(queue) = self.ordered_queue.as_mut().filter(|_| unacked.has_queue_entry) {
             queue.remove(&seq);

@@ -346,7 +346,7 @@ fn progress_command(consumer: &Consumer, delta: &ProgressDelta) -> Command {
         consumer: consumer.key.1,
         delivered: consumer.delivered,
         reserved: delta.reserve.max(consumer.reserved),
-        pending: delta.pending.values().copied().collect(),
+        pending: delta.pending.values().cloned().collect(),
         acked: [&delta.acked[..], &delta.deleted].concat(),
         abandoned: delta.abandoned.clone(),
     })

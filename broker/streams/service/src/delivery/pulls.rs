@@ -11,7 +11,7 @@ use super::waiting::WaitingPull;
 use crate::config::ConsumerConfig;
 use crate::events::{Status, Target};
 use crate::handle::StreamRef;
-use crate::types::PullRequest;
+use crate::types::{PullRequest, Window};
 
 /// Hard limit on waiting pull requests per consumer, regardless of `max_waiting`.
 const MAX_WAITING: usize = 65_536;
@@ -80,13 +80,48 @@ impl ConsumerEngine {
                 request.window.map_or(0, |window| window.credit),
                 self.parts.clock.wall_ns(),
             );
-            if let Some(window) = request.window.filter(|window| window.credit == 0) {
-                return self.withdraw(key, &waiting.to.subject, window.seen);
+            match request.window {
+                Some(window) if window.is_drain => return self.drain(key, waiting, window),
+                Some(window) if window.credit == 0 => {
+                    return self.withdraw(key, &waiting.to.subject, window.seen);
+                }
+                _ => {}
             }
         }
         waiting.reset_heartbeat(now_ns);
         consumer.admit(waiting);
         self.make_ready(key);
+        self.arm_timer(key);
+    }
+
+    /// Replaces a queue reader's waiting request with a [drain](Window::is_drain).
+    fn drain(&mut self, key: ConsumerKey, mut request: WaitingPull, window: Window) {
+        let Some(consumer) = self.consumers.get_mut(&key) else {
+            return;
+        };
+        let awaits_claims = consumer.awaits_claims();
+        let Some(owners) = &mut consumer.owners else {
+            return;
+        };
+        let events = &*self.parts.events;
+        let to = request.to.clone();
+        owners.register_idle(&to, events);
+        consumer
+            .waiting
+            .requests
+            .retain(|queued| queued.to.subject != to.subject);
+        request.messages_left = owners.credit_of(&to.subject, window);
+        request.no_wait = true;
+        let is_served = match &mut consumer.single_active {
+            Some(single_active) => single_active.admit_drain(&request, awaits_claims, events),
+            None => true,
+        };
+        if is_served && request.messages_left > 0 {
+            consumer.waiting.push(request);
+            self.make_ready(key);
+        } else {
+            events.send_status(&to, &consumer.handle, &Status::Drained);
+        }
         self.arm_timer(key);
     }
 

@@ -109,8 +109,11 @@ impl ConsumerEngine {
             .and_then(|dead| dead.policy.unused_ns);
         let Some(unused_ns) = unused_ns else { return };
         consumer.waiting.drop_unsubscribed(&**events);
-        let has_deliveries = consumer.owners.as_ref().is_some_and(|owners| owners.count() > 0);
-        let is_read = has_deliveries || !consumer.waiting.is_empty();
+        let account = consumer.handle.stream().account();
+        let owners = consumer.owners.as_mut();
+        let has_owners =
+            owners.is_some_and(|owners| owners.count() > 0 || owners.prune_idle(account, &**events));
+        let is_read = has_owners || !consumer.waiting.is_empty();
         let Some(dead) = &mut consumer.dead_letters else {
             return;
         };
@@ -279,6 +282,7 @@ impl ConsumerEngine {
                 headers: frame.slice_ref(message.headers),
                 properties: frame.slice_ref(message.properties),
                 payload: frame.slice_ref(message.payload),
+                annotations: consumer.pending.annotations(seq),
             })
         };
         let mut letters = Vec::new();

@@ -183,7 +183,12 @@ impl ConsumerEngine {
         }
         consumer.waiting.requests.retain(|request| {
             if request.is_satisfied() {
-                events.send_status(&request.to, handle, &Status::NoMessages);
+                let status = if request.is_drain() {
+                    Status::Drained
+                } else {
+                    Status::NoMessages
+                };
+                events.send_status(&request.to, handle, &status);
             }
             !request.is_satisfied()
         });
@@ -306,6 +311,7 @@ impl Consumer {
                     consumer_seq: first,
                     delivered_ns: wall_ns,
                     delivery_count: u32::try_from(pick.count).unwrap_or(u32::MAX),
+                    annotations: self.pending.annotations(seq),
                 },
             );
         } else {

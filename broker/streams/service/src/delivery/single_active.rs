@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::ConsumerEngine;
 use super::input::ConsumerKey;
 use super::waiting::WaitingPull;
-use crate::events::Target;
+use crate::events::{StreamEvents, Target};
 
 /// Interval between checks that the active reader still subscribes.
 const CHECK_INTERVAL_NS: u64 = 100_000_000;
@@ -34,6 +34,23 @@ impl SingleActive {
         }
         self.stand_by(request);
         None
+    }
+
+    /// Returns whether the sender of a drain is the active reader, which it becomes if the queue has no other. A drain does not
+    /// wait on standby.
+    pub(super) fn admit_drain(
+        &mut self,
+        drain: &WaitingPull,
+        awaits_claims: bool,
+        events: &dyn StreamEvents,
+    ) -> bool {
+        self.standby
+            .retain(|request| request.to.subject != drain.to.subject);
+        let is_taken = |(inbox, _): &(Bytes, i64)| events.has_interest(&drain.to.account, inbox);
+        if self.standby.is_empty() && !awaits_claims && !self.active.as_ref().is_some_and(is_taken) {
+            self.active = Some((drain.to.subject.clone(), drain.effective_priority));
+        }
+        self.is_active(drain) && !self.is_preempted()
     }
 
     pub(super) fn withdraw(&mut self, inbox: &Bytes) {

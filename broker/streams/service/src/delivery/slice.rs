@@ -204,6 +204,7 @@ fn delivery_of<'a>(
             term: slice.parts.term,
         },
         pinned: slice.pinned,
+        annotations: consumer.pending.annotations(pick.position.seq),
     }
 }
 

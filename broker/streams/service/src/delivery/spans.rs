@@ -111,7 +111,9 @@ impl ConsumerEngine {
         let operation = match ack.kind {
             AckKind::Ack | AckKind::Next(_) if !self.is_owned_by_other(key, ack) => Operation::Ack,
             AckKind::Term { .. } if !self.is_owned_by_other(key, ack) => Operation::Reject,
-            AckKind::Nak { .. } | AckKind::Return if self.is_from_owner(key, ack) => Operation::Nack,
+            AckKind::Nak { .. } | AckKind::Return | AckKind::Release if self.is_from_owner(key, ack) => {
+                Operation::Nack
+            }
             _ => return,
         };
         if ack.stream_seq >= consumer.next_seq {

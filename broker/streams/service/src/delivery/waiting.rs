@@ -50,7 +50,11 @@ impl WaitingPull {
 
     /// Whether this `no_wait` request should end when messages run out. Its expiry only bounds the wait for the first message.
     pub(super) fn is_satisfied(&self) -> bool {
-        self.no_wait && (self.expires_ns.is_none() || self.delivered > 0)
+        self.no_wait && (self.expires_ns.is_none() || self.delivered > 0 || self.is_drain())
+    }
+
+    pub(super) fn is_drain(&self) -> bool {
+        self.window.is_some_and(|(window, _)| window.is_drain)
     }
 
     /// Charges a message of `bytes` to the request. Returns `false` if it exceeds the remaining byte budget.
@@ -129,8 +133,12 @@ impl WaitingPull {
         }
     }
 
-    /// The status for a request whose batch is complete with byte budget left over; otherwise `None`.
+    /// The status for a request whose batch is complete, if it is a drain or has byte budget left over.
     pub(super) fn completed_status(&self) -> Option<Status> {
+        if self.is_drain() {
+            // More messages may be ready, so the reader must ask again.
+            return Some(self.timeout_status());
+        }
         let bytes = self.bytes_left.filter(|&bytes| bytes > 0)?;
         Some(Status::BatchCompleted {
             messages: self.messages_left,

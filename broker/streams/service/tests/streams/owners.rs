@@ -102,7 +102,11 @@ fn pull_window(harness: &Harness, inbox: &str, batch: u64, (seen, credit): (u64,
     harness.pull_with("Q", "c", inbox, |request| {
         request.batch = batch;
         request.expires_ns = Duration::from_secs(10).as_nanos() as u64;
-        request.window = Some(Window { seen, credit });
+        request.window = Some(Window {
+            seen,
+            credit,
+            is_drain: false,
+        });
     });
 }
 

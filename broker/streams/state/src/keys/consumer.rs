@@ -87,7 +87,7 @@ mod tests {
     proptest! {
         #[test]
         fn round_trip(
-            group: u32, stream: u64, consumer: u64, numbers: [u64; 6], pending: Vec<(u64, u64, u64, u32)>,
+            group: u32, stream: u64, consumer: u64, numbers: [u64; 6], pending: Vec<(u64, u64, u64, u32, Option<Vec<u8>>)>,
             abandoned: Vec<u64>, name: String, filters: Vec<String>, start: Option<i64>, backoff_ns: Vec<i64>,
         ) {
             let [created_ns, delivered_c, delivered_s, floor_c, floor_s, reserved] = numbers;
@@ -98,8 +98,8 @@ mod tests {
                 reserved,
                 pending: pending
                     .into_iter()
-                    .map(|(stream_seq, consumer_seq, delivered_ns, count)| Pending {
-                        stream_seq, consumer_seq, delivered_ns, delivery_count: count,
+                    .map(|(stream_seq, consumer_seq, delivered_ns, count, annotations)| Pending {
+                        stream_seq, consumer_seq, delivered_ns, delivery_count: count, annotations: annotations.map(Into::into),
                     })
                     .collect(),
                 abandoned,

@@ -102,7 +102,7 @@ impl ConsumerState {
             delivered: self.delivered,
             ack_floor: self.ack_floor,
             reserved: self.reserved,
-            pending: self.pending.values().copied().collect(),
+            pending: self.pending.values().cloned().collect(),
             abandoned: self.abandoned.iter().copied().collect(),
             config: (*self.config).clone(),
         }
@@ -128,7 +128,7 @@ impl ConsumerState {
         }
         self.reserved = progress.reserved.max(self.delivered.stream);
         for pending in &progress.pending {
-            self.pending.insert(pending.stream_seq, *pending);
+            self.pending.insert(pending.stream_seq, pending.clone());
         }
         for (first, last) in &progress.acked {
             remove_range(&mut self.pending, *first, *last);

@@ -144,6 +144,7 @@ impl Consumer {
             consumer_seq: self.delivered.consumer,
             delivered_ns: 0,
             delivery_count: 0,
+            annotations: None,
         };
         self.delta.pending.insert(seq, pending);
     }

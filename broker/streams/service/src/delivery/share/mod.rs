@@ -90,6 +90,7 @@ impl Consumer {
                 consumer_seq: unacked.consumer_seq,
                 delivered_ns: available_ns,
                 delivery_count: unacked.count as u32 | flags,
+                annotations: None,
             };
             self.delta.pending.insert(seq, pending);
         }

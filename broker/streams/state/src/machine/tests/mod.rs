@@ -344,6 +344,7 @@ impl Harness {
                     consumer_seq: progress.delivered.consumer,
                     delivered_ns: self.now_ns,
                     delivery_count: 1,
+                    annotations: None,
                 });
             }
         }

@@ -274,7 +274,7 @@ impl Stream {
             consumer.delivered.stream = start.max(progress.delivered.stream);
         }
         for pending in &progress.pending {
-            consumer.pending.insert(pending.stream_seq, *pending);
+            consumer.pending.insert(pending.stream_seq, pending.clone());
         }
         let is_done = |seq: u64| {
             progress
