@@ -8,7 +8,6 @@
 //! RabbitMQ.
 
 mod admin;
-pub mod config;
 mod connection;
 mod consume;
 mod error;
@@ -20,4 +19,5 @@ pub use admin::metrics::register;
 pub use connection::Local;
 pub use error::CloseReason;
 pub use front::Front;
+pub use front_queues::amqp::config;
 pub use publish::outcomes::published;

@@ -1,5 +1,6 @@
 //! State shared by all of a frontend's connections, across workers.
 
+use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -15,17 +16,28 @@ use mainstem_streams::TrustedClock;
 
 use crate::serve::Protocol;
 
-/// Shared state of the AMQP or STOMP frontend.
-pub struct Front<P: Protocol> {
+/// The state of the AMQP or STOMP frontend, for the sessions of type `P`.
+pub struct Front<P: Protocol>(Arc<Shared<P::Config, P::State>>);
+
+impl<P: Protocol> Deref for Front<P> {
+    type Target = Shared<P::Config, P::State>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0
+    }
+}
+
+/// What all sessions on a frontend's ports share, even if they speak different versions of its protocol.
+pub struct Shared<Config, State> {
     /// Random ID of this process, new with each start. Used in inbox names.
     pub process_id: u64,
     pub node: Arc<Node>,
     pub clock: Arc<TrustedClock>,
     pub open_connections: ConnectionCount,
-    pub config: ArcSwap<P::Config>,
+    pub config: ArcSwap<Config>,
     pub access: Arc<Access>,
     pub counts: Counts,
-    pub state: P::State,
+    pub state: State,
     store: ArcSwapOption<Backend>,
 }
 
@@ -47,7 +59,7 @@ pub fn count(counter: &AtomicU64) {
 
 impl<P: Protocol> Front<P> {
     pub fn new(node: Arc<Node>, clock: Arc<TrustedClock>, config: P::Config, access: Arc<Access>) -> Self {
-        Self {
+        Self(Arc::new(Shared {
             process_id: rand::random(),
             node,
             clock,
@@ -57,7 +69,12 @@ impl<P: Protocol> Front<P> {
             counts: Counts::default(),
             state: P::State::default(),
             store: ArcSwapOption::empty(),
-        }
+        }))
+    }
+
+    /// The same frontend, for the sessions of another version of its protocol.
+    pub fn for_version<V: Protocol<Config = P::Config, State = P::State>>(&self) -> Front<V> {
+        Front(Arc::clone(&self.0))
     }
 
     /// Sets or clears the store. Without one, there are no queues.

@@ -5,6 +5,7 @@
 //! Rules that hold without a connection belong in [`mainstem_queues`]. This crate must not know a protocol's frames or depend on
 //! its frontend. Like exchanges and queues, it uses the message properties and reply codes of [`wire_amqp`].
 
+pub mod amqp;
 pub mod consumers;
 mod fence;
 mod front;

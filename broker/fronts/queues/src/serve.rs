@@ -1,5 +1,6 @@
 //! The frontend's listeners, and the handling of reloads and shutdown.
 
+use std::any::TypeId;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,6 +21,9 @@ pub trait Protocol: Session<Front = Front<Self>, Greeting = (), Close: Sync> {
     type Config: Clone + Send + Sync;
     /// Further state that all connections share.
     type State: Default + Send + Sync;
+    /// The session type of another protocol version, to which connections may be [handed over](Connection::hand_over); otherwise
+    /// `Self`.
+    type OtherVersion: Protocol<Config = Self::Config, State = Self::State>;
     /// The connection type names for TCP and for WebSocket.
     const CONNECTION_TYPES: [&'static str; 2];
 
@@ -58,14 +62,26 @@ impl<P: Protocol> FrontLifecycle for Front<P> {
 
     async fn recheck(&self, affected: Arc<Affected>) {
         self.node
-            .query_workers(move |_| recheck_worker::<P>(&affected))
+            .query_workers(move |_| {
+                recheck_worker::<P>(&affected);
+                if has_other_version::<P>() {
+                    recheck_worker::<P::OtherVersion>(&affected);
+                }
+            })
             .await;
     }
 
     async fn disconnect_clients(self: &Arc<Self>, timeout: Duration) {
         close_all::<P>(self, &P::shutdown_reason()).await;
+        if has_other_version::<P>() {
+            close_all::<P::OtherVersion>(&self.for_version(), &P::OtherVersion::shutdown_reason()).await;
+        }
         wait_until_closed(&**self, timeout).await;
     }
+}
+
+fn has_other_version<P: Protocol>() -> bool {
+    TypeId::of::<P>() != TypeId::of::<P::OtherVersion>()
 }
 
 fn recheck_worker<P: Protocol>(affected: &Affected) {

@@ -52,6 +52,7 @@ pub(crate) fn limits(front: &Front, is_authenticated: bool) -> Limits {
 impl Protocol for Session {
     type Config = StompConfig;
     type State = State;
+    type OtherVersion = Self;
     const CONNECTION_TYPES: [&'static str; 2] = ["STOMP", "STOMP_WS"];
 
     fn is_enabled(config: &StompConfig) -> bool {

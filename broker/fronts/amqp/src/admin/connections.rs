@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use front_common::connection_registry::{ClientProfile, InspectSession, OpenChannel, SubscriptionInfo};
 use front_common::events::reason;
+use front_queues::amqp::presence::has_exclusive_consumer;
 use mainstem_core::Conn;
 use mainstem_core::auth::Principal;
 use wire_amqp::ReplyCode;
@@ -12,7 +13,6 @@ use crate::connection::dispatch::Session;
 use crate::consume::deliver::DeliveryKind;
 use crate::error::CloseReason;
 use crate::session::channel::Mode;
-use crate::session::presence::has_exclusive_consumer;
 
 impl InspectSession for Session {
     fn principal(&self) -> Option<&Principal> {

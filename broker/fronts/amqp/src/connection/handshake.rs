@@ -1,12 +1,13 @@
-//! The connection handshake, from the protocol header to an open virtual host. Authentication is in [`crate::connection::sasl`].
+//! The connection handshake, from the protocol header to an open virtual host. Authentication is in [`login`].
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use front_common::connection_registry::truncate_name;
+use front_queues::amqp::login::{self, Login};
 use front_queues::count;
-use mainstem_auth::JwtClaims;
 use mainstem_core::Conn;
+use mainstem_core::auth::AuthError;
 use mainstem_core::limits::Limit;
 use wire_amqp::{
     ConnectionOpen, ConnectionOpenOk, ConnectionStart, ConnectionStartOk, ConnectionTune, ConnectionTuneOk,
@@ -15,8 +16,7 @@ use wire_amqp::{
 
 use crate::connection::dispatch::Phase;
 use crate::connection::heartbeat;
-use crate::connection::sasl::{self, Login};
-use crate::connection::{Connection, WithClient, send_method};
+use crate::connection::{Connection, send_method};
 use crate::error::{CloseReason, Refusal};
 use crate::session::client::{Client, NegotiatedParams};
 
@@ -64,7 +64,7 @@ pub(crate) fn start(connection: &Connection, conn: &Rc<Conn>) {
         version_major: 0,
         version_minor: 9,
         server_properties: Table::build(&mut properties, fields),
-        mechanisms: if sasl::maps_certificates(connection) {
+        mechanisms: if login::maps_certificates(connection) {
             b"EXTERNAL PLAIN AMQPLAIN"
         } else {
             b"PLAIN AMQPLAIN"
@@ -109,13 +109,13 @@ pub(crate) fn start_ok(
     };
     let login = Login::parse(start.mechanism, start.response).map_err(|refusal| {
         connection.report_malformed_login(conn);
-        refusal.close_connection(MethodId {
+        Refusal::from(refusal).close_connection(MethodId {
             class: 10,
             method: 11,
         })
     })?;
-    sasl::authenticate(connection, conn, &login, move |connection, conn, principal| {
-        let principal = principal.ok_or_else(|| refused(connection))?;
+    login::authenticate(connection, conn, &login, move |connection, conn, outcome| {
+        let principal = outcome.map_err(|error| busy_or(error, || refused(connection)))?;
         let config = connection.local.front.config.load();
         let tuned = NegotiatedParams {
             principal,
@@ -134,6 +134,14 @@ pub(crate) fn start_ok(
         connection.session.borrow_mut().phase = Phase::TuneOk(Box::new(tuned));
         Ok(())
     })
+}
+
+/// The close reason for a failed login. An overloaded broker has not checked the credentials, so it does not refuse them.
+fn busy_or(error: AuthError, refused: impl FnOnce() -> CloseReason) -> CloseReason {
+    match error {
+        AuthError::Busy => CloseReason::exception(ReplyCode::RESOURCE_ERROR, error.to_string()),
+        _ => refused(),
+    }
 }
 
 pub(crate) fn tune_ok(
@@ -187,7 +195,7 @@ pub(crate) fn tune_ok(
     Ok(())
 }
 
-/// Handles `connection.open`. A virtual host is an account, and `/` is the user's default one.
+/// Handles `connection.open`.
 pub(crate) fn open(
     connection: &Connection,
     conn: &Rc<Conn>,
@@ -195,41 +203,8 @@ pub(crate) fn open(
     open: &ConnectionOpen<'_>,
 ) -> Result<(), CloseReason> {
     let vhost = open.virtual_host;
-    let front = &connection.local.front;
-    let refuse = |text: String| Refusal::new(ReplyCode::NOT_ALLOWED, text).close_connection(OPEN);
-    let claims = tuned.principal.jwt_user().and_then(JwtClaims::of);
-    let account = if vhost == "/" || claims.is_some_and(|claims| claims.is_account_named(vhost)) {
-        &tuned.principal.account().name
-    } else {
-        vhost
-    };
-    let principal = front
-        .access
-        .in_account(&tuned.principal, account)
-        .ok()
-        .or_else(|| front.store()?.queues.vhost_principal(account));
-    let principal = principal.ok_or_else(|| {
-        let user = tuned.principal.user().unwrap_or("guest");
-        refuse(
-            if front
-                .node
-                .accounts
-                .all()
-                .iter()
-                .any(|known| known.name == account)
-            {
-                format!("access to vhost '{vhost}' refused for user '{user}'")
-            } else {
-                format!("vhost {vhost} not found")
-            },
-        )
-    })?;
-    let principal = connection.info.connect(principal).map_err(|_| {
-        refuse(format!(
-            "access to vhost '{vhost}' refused: connection limit is reached"
-        ))
-    })?;
-    connection.local.worker.set_principal(conn, &principal);
+    let principal = login::enter_vhost(connection, conn, &tuned.principal, vhost)
+        .map_err(|text| Refusal::new(ReplyCode::NOT_ALLOWED, text).close_connection(OPEN))?;
     connection.session.borrow_mut().client = Some(Box::new(Client::new(principal, &tuned, vhost)));
     send_method(connection, conn, 0, ConnectionOpenOk { known_hosts: "" });
     tracing::debug!("{} - connected", connection.label(conn));
@@ -243,33 +218,22 @@ pub(crate) fn update_secret(
     conn: &Rc<Conn>,
     update: &ConnectionUpdateSecret<'_>,
 ) -> Result<(), CloseReason> {
-    let user = connection.with_client(|client| {
-        // A callout service knows its user without the qualifier.
-        let of_jwt = client.principal.jwt_user().map(|user| user.nats_name());
-        of_jwt.or(client.principal.user()).map(str::to_owned)
-    });
-    let user = user.flatten();
-    let login = Login::with_new_secret(user.as_deref().unwrap_or_default(), update.new_secret);
-    sasl::authenticate(connection, conn, &login, move |connection, conn, principal| {
-        let access = &connection.local.front.access;
-        let is_renewed = principal.is_some_and(|principal| match user {
-            Some(_) => {
-                connection.with_client(|client| access.reauthenticate(&mut client.principal, principal))
-                    == Some(Ok(()))
-            }
-            None => principal.user().is_none(),
-        });
-        if !is_renewed {
-            let method = MethodId {
-                class: 10,
-                method: 70,
-            };
-            let text = "New secret was refused by one of the backends";
-            return Err(Refusal::new(ReplyCode::NOT_ALLOWED, text).close_connection(method));
-        }
-        front_queues::recheck(connection, conn)?;
-        connection.local.worker.invalidate_routes();
-        send_method(connection, conn, 0, ConnectionUpdateSecretOk {});
-        Ok(())
-    })
+    let refused = || {
+        let method = MethodId {
+            class: 10,
+            method: 70,
+        };
+        let text = "New secret was refused by one of the backends";
+        Refusal::new(ReplyCode::NOT_ALLOWED, text).close_connection(method)
+    };
+    login::renew(
+        connection,
+        conn,
+        update.new_secret,
+        move |connection, conn, renewed| {
+            renewed.map_err(|error| busy_or(error, refused))?;
+            send_method(connection, conn, 0, ConnectionUpdateSecretOk {});
+            Ok(())
+        },
+    )
 }

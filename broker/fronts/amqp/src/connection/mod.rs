@@ -5,7 +5,6 @@ pub(crate) mod dispatch;
 pub(crate) mod handshake;
 pub(crate) mod heartbeat;
 pub(crate) mod methods;
-pub(crate) mod sasl;
 pub(crate) mod teardown;
 
 use std::cell::RefCell;

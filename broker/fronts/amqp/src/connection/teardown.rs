@@ -21,11 +21,8 @@ pub(crate) fn release_client(connection: &Connection, conn: &Rc<Conn>, client: &
             .recent_requeues
             .record(&store, reader.queue_reader.stream());
     }
-    for name in &client.exclusive_queues {
-        store.on_owner_disconnected(
-            &client.principal.account().name,
-            name,
-            &connection.local.front.owner(conn),
-        );
-    }
+    let owner = connection.local.front.owner(conn);
+    client
+        .exclusive_queues
+        .delete_all(&store, &client.principal.account().name, &owner);
 }

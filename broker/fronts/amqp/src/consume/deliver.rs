@@ -3,12 +3,12 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use front_queues::amqp::check_consumer_limit;
 use front_queues::consumers::{
     self, ConsumeError, ConsumerHost, Delivery, Demand, Event, Maintenance, ReaderOptions, Readers,
 };
 use mainstem_core::Conn;
 use mainstem_core::auth::Principal;
-use mainstem_core::limits::Limit;
 use mainstem_queues::{QueueDeclaration, ReaderKind};
 use mainstem_streams::StreamRef;
 use wire_amqp::{BasicDeliver, BasicGetOk, Method, MethodId, ReplyCode, ShortBytes, encode};
@@ -55,19 +55,7 @@ pub(crate) fn start_queue_reader(
     let front = &connection.local.front;
     let store = front.store().ok_or_else(Refusal::no_queues)?;
     let count = connection.with_client(|client| client.readers.len());
-    if !conn.allows_subscription(count.unwrap_or_default()) {
-        return Err(Refusal::new(
-            ReplyCode::NOT_ALLOWED,
-            "too many consumers (the JWT's subs limit)",
-        ));
-    }
-    if count >= Some(front.config.load().max_consumers) {
-        Limit::AmqpConsumers.report("refused a consumer");
-        return Err(Refusal::new(
-            ReplyCode::NOT_ALLOWED,
-            "too many consumers (amqp.max_consumers)",
-        ));
-    }
+    check_consumer_limit(connection, conn, count.unwrap_or_default())?;
     let side = if kind == DeliveryKind::Getter {
         ReaderKind::AmqpGet
     } else {

@@ -11,6 +11,8 @@ use std::rc::Rc;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use front_queues::MAX_PULL_BATCH;
+use front_queues::amqp::declarations::check_consumable;
+use front_queues::amqp::presence;
 use front_queues::consumers::{self, ReaderOptions};
 use front_queues::publish::replies::PSEUDO_QUEUE;
 use mainstem_core::Conn;
@@ -26,7 +28,6 @@ use crate::consume::deliver::DeliveryKind;
 use crate::consume::encoder::SubscriptionId;
 use crate::error::Refusal;
 use crate::publish::replies;
-use crate::session::presence;
 use crate::session::queue::{self, run_task};
 
 pub(crate) fn consume(
@@ -77,34 +78,13 @@ pub(crate) fn consume(
     let has_offset = offset.is_some();
     let work = async move {
         let stream = requester.find(&store, &queue_name).await?;
-        let account = store.node.accounts.get_or_create(stream.account());
-        let is_taken = presence::has_exclusive_consumer(&account, &queue_name)
-            || is_exclusive
-                && store
-                    .queues
-                    .counts(&stream)
-                    .await
-                    .is_ok_and(|counts| counts.readers > 0);
+        check_consumable(&requester, &store, &stream, is_exclusive).await?;
+        // An offset is refused below for any queue that can be auto-deleted.
+        if !has_offset {
+            store.queues.record_consumer(&stream).await;
+        }
         let is_stream_queue = store.queues.is_stream_queue(&stream);
-        if is_stream_queue && !store.queues.is_readable_here(&stream).await {
-            return Err(Refusal::precondition(format!(
-                "queue '{queue_name}' in vhost '{}' does not have a running replica on the local node",
-                requester.vhost
-            )));
-        }
-        if is_taken {
-            let text = format!(
-                "queue '{queue_name}' in vhost '{}' in exclusive use",
-                requester.vhost
-            );
-            Err(Refusal::new(ReplyCode::ACCESS_REFUSED, text))
-        } else {
-            // An offset is refused below for any queue that can be auto-deleted.
-            if !has_offset {
-                store.queues.record_consumer(&stream).await;
-            }
-            Ok((stream, is_stream_queue))
-        }
+        Ok((stream, is_stream_queue))
     };
     let no_ack = consume.no_ack;
     let no_wait = consume.no_wait;
@@ -144,7 +124,9 @@ pub(crate) fn consume(
             )
             .inspect_err(|_| consumers::on_refused(connection, &stream))?;
             if is_exclusive {
-                presence::announce_exclusive_consumer(connection, conn, &name, reader)?;
+                let subject = presence::exclusive_consumer_subject(&name);
+                let id = SubscriptionId::ExclusiveConsumer(reader).encode();
+                presence::announce(&connection.local.worker, conn, &subject, &id)?;
             }
             if !no_wait {
                 send_method(connection, conn, number, BasicConsumeOk { consumer_tag: &tag });

@@ -7,7 +7,6 @@ pub(crate) mod outcomes;
 pub(crate) mod pending;
 pub(crate) mod replies;
 pub(crate) mod route;
-mod spans;
 pub(crate) mod unconfirmed;
 
 use std::cell::RefCell;
@@ -198,7 +197,7 @@ fn add_frame(
     });
     match complete.flatten() {
         Some(Incoming { mut content, .. }) => {
-            content.receive = spans::receive(connection, conn, &content);
+            content.begin_span(connection, conn);
             content
                 .check_user(connection)
                 .map_err(|error| to_refusal(connection, conn, error))?;
@@ -286,7 +285,7 @@ pub(crate) fn send(
                 connection.label(conn)
             );
             if !is_confirmed {
-                unconfirmed::record_failure(&local.front.state, conn.id(), error);
+                local.front.state.record_unconfirmed_failure(conn.id(), error);
             }
         }
         if is_confirmed {

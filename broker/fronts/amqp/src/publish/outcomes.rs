@@ -31,7 +31,7 @@ fn handle_on_worker(outcomes: Vec<Outcome>) {
             None
         };
         if let Some(error) = unconfirmed_error {
-            unconfirmed::record_failure(&local.front.state, ticket.conn, error);
+            local.front.state.record_unconfirmed_failure(ticket.conn, error);
         }
         let Some(pair) = local.pair(ticket.conn) else {
             continue;

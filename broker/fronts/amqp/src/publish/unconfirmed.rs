@@ -3,20 +3,16 @@
 //! All such publishes of a channel share one operation ID. It is not registered as pending, and only failures reach the worker.
 
 use std::rc::Rc;
-use std::time::Duration;
 
-use front_queues::count;
 use mainstem_core::Conn;
 use mainstem_streams::Error;
 
 use crate::connection::{Connection, WithClient};
 use crate::error::Refusal;
-use crate::front::State;
 use crate::publish::BASIC_PUBLISH;
 use crate::session::channel;
 
 const ID_FLAG: u64 = 1 << 63;
-const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Returns the operation ID for a channel. `unique` tells it from earlier channels with the same number.
 pub(crate) fn operation_id(channel: u16, unique: u64) -> u64 {
@@ -25,17 +21,6 @@ pub(crate) fn operation_id(channel: u16, unique: u64) -> u64 {
 
 pub(crate) fn is_unconfirmed(id: u64) -> bool {
     id & ID_FLAG != 0
-}
-
-/// Counts and logs a failure. The publisher may have disconnected.
-pub(crate) fn record_failure(state: &State, conn_id: u64, error: &Error) {
-    count(&state.unconfirmed_failures);
-    if state.unconfirmed_log.lock().should_log(LOG_INTERVAL) {
-        tracing::warn!(
-            cid = conn_id,
-            "failed to store an AMQP message that was published without confirms: {error}"
-        );
-    }
 }
 
 /// Closes the channel of a publish that was given up. As in RabbitMQ, a queue that is full or deleted closes no channel.

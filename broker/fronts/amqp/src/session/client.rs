@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use front_queues::amqp::presence::ExclusiveQueues;
 use front_queues::consumers::Readers;
 use front_queues::publish::RouteCache;
 use mainstem_core::auth::{Connected, Principal};
@@ -31,8 +32,7 @@ pub(crate) struct Client {
     pub(crate) failed_channels: BTreeMap<u16, mainstem_streams::Error>,
     pub(crate) pending_get: Option<PendingGet>,
     pub(crate) routes: RouteCache,
-    /// Exclusive queues, which are deleted with the connection.
-    pub(crate) exclusive_queues: Vec<Box<str>>,
+    pub(crate) exclusive_queues: ExclusiveQueues,
 }
 
 /// The parameters negotiated before `connection.open`.
@@ -61,7 +61,7 @@ impl Client {
             failed_channels: BTreeMap::new(),
             pending_get: None,
             routes: RouteCache::default(),
-            exclusive_queues: Vec::new(),
+            exclusive_queues: ExclusiveQueues::default(),
         }
     }
 

@@ -4,6 +4,5 @@ pub(crate) mod channel;
 pub(crate) mod client;
 
 pub(crate) mod exchanges;
-pub(crate) mod presence;
 pub(crate) mod queue;
 pub(crate) mod transactions;

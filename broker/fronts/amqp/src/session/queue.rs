@@ -3,30 +3,23 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use front_queues::amqp::declarations::queue_declaration;
+use front_queues::amqp::presence;
 use front_queues::publish::replies;
 use mainstem_core::Conn;
 use mainstem_queues::operations::{
     OperationError, QueueRequester, counts, declare_queue, delete_queue, purge_queue,
 };
-use mainstem_queues::permissions;
-use mainstem_queues::{
-    Arguments, Counts, Lifetime, QueueDeclaration, UnknownArguments, Value, stream_name_of,
-};
+use mainstem_queues::{Counts, Lifetime, QueueDeclaration, owner_subject, permissions};
 use wire_amqp::{
     MethodId, QueueDeclare, QueueDeclareOk, QueueDelete, QueueDeleteOk, QueuePurge, QueuePurgeOk, ReplyCode,
-    Table,
 };
 
 use crate::connection::dispatch;
 use crate::connection::{Connection, WithClient, send_method};
+use crate::consume::encoder::SubscriptionId;
 use crate::error::Refusal;
-use crate::session::client::Client;
-use crate::session::{channel, presence};
-
-/// Prefix of names that only the broker may assign.
-const RESERVED_PREFIX: &str = "amq.";
+use crate::session::channel;
 
 /// Returns the identity (principal, virtual host and owner ID) with which this connection operates on queues and exchanges.
 pub(crate) fn requester_of(connection: &Connection, conn: &Rc<Conn>) -> Result<QueueRequester, Refusal> {
@@ -74,11 +67,6 @@ pub(crate) fn resolve_queue_name(
     last.ok_or_else(|| Refusal::new(ReplyCode::NOT_FOUND, "no previously declared queue"))
 }
 
-fn generate_queue_name() -> String {
-    let random: [u8; 16] = rand::random();
-    format!("{RESERVED_PREFIX}gen-{}", URL_SAFE_NO_PAD.encode(random))
-}
-
 fn saturate_u32(count: u64) -> u32 {
     u32::try_from(count).unwrap_or(u32::MAX)
 }
@@ -109,52 +97,18 @@ pub(crate) fn declare(
         }
         return Ok(());
     }
-    let mut unknown_arguments = UnknownArguments::default();
-    let arguments = if declare.passive {
-        Arguments::default()
-    } else {
-        parse_arguments(&declare.arguments, &mut unknown_arguments)?
-    };
     let owner = requester.owner.clone();
-    let name: Box<str> = match declare.queue {
-        "" if declare.passive => resolve_queue_name(connection, number, "")?,
-        "" => generate_queue_name().into(),
-        name => name.into(),
+    let declaration = if declare.passive {
+        QueueDeclaration::named(&resolve_queue_name(connection, number, declare.queue)?)
+    } else {
+        let lifetime = Lifetime {
+            is_transient: !declare.durable,
+            is_auto_delete: declare.auto_delete,
+            owner: declare.exclusive.then(|| owner.clone()),
+        };
+        queue_declaration(&requester, declare.queue, lifetime, &declare.arguments)?
     };
-    if !declare.passive {
-        if declare.queue.starts_with(RESERVED_PREFIX) {
-            let text = format!("queue name '{name}' contains reserved prefix 'amq.*'");
-            return Err(Refusal::new(ReplyCode::ACCESS_REFUSED, text));
-        }
-        let invalid_for_streams = [
-            ("non-durable", !declare.durable),
-            ("exclusive-owner", declare.exclusive),
-            ("auto-delete", declare.auto_delete),
-        ];
-        if let Some((property, _)) = invalid_for_streams
-            .iter()
-            .find(|(_, is_set)| *is_set && arguments.is_stream())
-        {
-            let text = format!(
-                "invalid property '{property}' for queue '{name}' in vhost '{}'",
-                requester.vhost
-            );
-            return Err(Refusal::precondition(text));
-        }
-    }
-    let life = Lifetime {
-        is_transient: !declare.durable,
-        is_auto_delete: declare.auto_delete,
-        owner: declare.exclusive.then(|| requester.owner.clone()),
-    };
-    let declaration = QueueDeclaration {
-        name: name.clone(),
-        create_if_missing: !declare.passive,
-        lifetime: life,
-        arguments: (!declare.passive).then_some(arguments),
-        unknown_arguments,
-        ..QueueDeclaration::default()
-    };
+    let name = declaration.name.clone();
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
     let no_wait = declare.no_wait;
     let creates = declaration.create_if_missing;
@@ -169,7 +123,8 @@ pub(crate) fn declare(
     if is_exclusive {
         // Announce the owner before creating the queue, so that the periodic cleanup of ownerless exclusive queues does not
         // delete it.
-        presence::announce_owner(connection, conn, &owner)?;
+        let id = SubscriptionId::Owner.encode();
+        presence::announce(&connection.local.worker, conn, &owner_subject(&owner), &id)?;
     }
     run_task(
         connection,
@@ -177,9 +132,10 @@ pub(crate) fn declare(
         work,
         move |connection, conn, counts: Counts| {
             connection.with_client(|client| {
-                if is_exclusive && !client.exclusive_queues.contains(&name) {
-                    client.exclusive_queues.push(name.clone());
-                    prune_exclusive(connection, client);
+                if is_exclusive && let Some(store) = connection.local.front.store() {
+                    client
+                        .exclusive_queues
+                        .insert(&store, &client.principal.account().name, &name);
                 }
                 if let Some(channel) = client.channels.get_mut(&number) {
                     channel.last_queue.clone_from(&name);
@@ -196,34 +152,6 @@ pub(crate) fn declare(
             Ok(())
         },
     )
-}
-
-/// Prunes the names of exclusive queues that were already auto-deleted or have expired. Runs only when the list is full, to
-/// amortize the cost.
-fn prune_exclusive(connection: &Connection, client: &mut Client) {
-    let is_due = client.exclusive_queues.len() == client.exclusive_queues.capacity();
-    if let Some(store) = connection.local.front.store().filter(|_| is_due) {
-        let account = &client.principal.account().name;
-        client
-            .exclusive_queues
-            .retain(|name| store.streams.find(account, &stream_name_of(name)).is_ok());
-    }
-}
-
-/// Extracts the known queue arguments, and records the others in `unknown`.
-fn parse_arguments(table: &Table<'_>, unknown: &mut UnknownArguments) -> Result<Arguments, Refusal> {
-    let given = table.iter().map(|(name, value)| {
-        let value = match value {
-            wire_amqp::Value::Bool(value) => Value::Boolean(value),
-            value => match value.integer() {
-                Some(integer) => Value::Integer(integer),
-                None => Value::Text(value.text().unwrap_or_default().into()),
-            },
-        };
-        (String::from_utf8_lossy(name.0).into_owned(), value)
-    });
-    Arguments::new(given.filter(|(name, value)| !unknown.record(name, value)))
-        .map_err(|error| Refusal::precondition(error.to_string()))
 }
 
 pub(crate) fn delete(
@@ -245,7 +173,7 @@ pub(crate) fn delete(
         (number, method),
         work,
         move |connection, conn, ready| {
-            connection.with_client(|client| client.exclusive_queues.retain(|own| *own != name));
+            connection.with_client(|client| client.exclusive_queues.remove(&name));
             let deleted = QueueDeleteOk {
                 message_count: saturate_u32(ready),
             };

@@ -8,6 +8,7 @@ mod error;
 mod pending;
 pub mod replies;
 mod route;
+mod spans;
 mod submit;
 
 use std::cell::RefCell;

@@ -1,17 +1,24 @@
-//! The `receive` span of a `basic.publish`.
+//! The `receive` span of an AMQP message.
 
-use front_queues::publish::Content;
+use front_common::Connection;
 use mainstem_core::Conn;
 use mainstem_core::telemetry::{Arrival, MESSAGE_ID, Receive};
 use mainstem_queues::topics::published_subject;
 use wire_amqp::{Properties, Value};
 
-use crate::connection::Connection;
+use super::{Content, PublishHost};
 
-pub(super) fn receive(connection: &Connection, conn: &Conn, content: &Content) -> Receive {
-    if !connection.info.may_be_traced() {
-        return Receive::default();
+impl Content {
+    /// Starts the message's span, if it is sampled. Call it once the message is complete.
+    #[inline]
+    pub fn begin_span<H: PublishHost>(&mut self, connection: &Connection<H>, conn: &Conn) {
+        if connection.info.may_be_traced() {
+            self.receive = receive(connection, conn, self);
+        }
     }
+}
+
+fn receive<H: PublishHost>(connection: &Connection<H>, conn: &Conn, content: &Content) -> Receive {
     let table = content
         .has_headers
         .then(|| Properties::parse(&content.properties).ok()?.headers)

@@ -1,5 +1,6 @@
 //! Validated configuration of the AMQP frontend.
 
+use front_common::ports::Ports;
 use mainstem_net::config::TlsConfig;
 
 /// Default ports, without and with TLS.
@@ -38,6 +39,23 @@ pub struct AmqpConfig {
     pub write_deadline_ms: u64,
     /// Directory from which the server loads fixtures.
     pub fixtures_dir: Option<std::path::PathBuf>,
+}
+
+impl AmqpConfig {
+    pub fn ports(&self) -> Ports<'_> {
+        Ports {
+            protocol: "AMQP",
+            host: self.host.as_deref(),
+            port: self.port,
+            default_port: match self.tls {
+                Some(_) => DEFAULT_TLS_PORT,
+                None => DEFAULT_PORT,
+            },
+            tls: self.tls.as_ref(),
+            websocket: None,
+            subprotocols: &[],
+        }
+    }
 }
 
 impl Default for AmqpConfig {
