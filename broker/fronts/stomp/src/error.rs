@@ -9,8 +9,8 @@ use front_queues::publish::PublishError;
 use mainstem_core::budget::Exhausted;
 use mainstem_core::limits::Limit;
 use mainstem_queues::{ArgumentError, Inequivalent};
+use mainstem_selector::SelectorError;
 use mainstem_streams::error::Error;
-use wire_stomp::selector::SelectorError;
 use wire_stomp::{Frame, ProtocolError};
 
 /// Maximum size of the offending frame's excerpt in an ERROR.

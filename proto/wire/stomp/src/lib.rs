@@ -17,7 +17,6 @@ mod error;
 mod escape;
 mod frame;
 mod parse;
-pub mod selector;
 mod version;
 
 pub use error::ProtocolError;

@@ -1,8 +1,8 @@
 //! Message selectors: their evaluation, and the handling of queue messages that do not match.
 
 use mainstem_message::stomp;
+use mainstem_selector::Selector;
 use mainstem_streams::AckKind;
-use wire_stomp::selector::Selector;
 
 /// Redelivery delay for a non-matching message, which an older leader without selector support may deliver.
 const MISMATCH_NAK_DELAY_NS: u64 = 1_000_000_000;

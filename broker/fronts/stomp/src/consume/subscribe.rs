@@ -10,9 +10,9 @@ use mainstem_core::limits::Limit;
 use mainstem_queues::{
     Lifetime, MAX_SELECTOR_BYTES, OFFSET, Offset, QueueDeclaration, StreamFilter, permissions, topics,
 };
+use mainstem_selector::Selector;
 use mainstem_streams::error::Error;
 use mainstem_streams::{StreamRef, TrustedClock};
-use wire_stomp::selector::Selector;
 use wire_stomp::{AckMode, Frame, Version};
 
 use crate::connection::dispatch::{self, Continuation, FrameStatus, PendingTask, complete_frame};

@@ -7,9 +7,9 @@ use front_queues::consumers::Readers;
 use front_queues::publish::RouteCache;
 use mainstem_core::auth::Connected;
 use mainstem_queues::{QueueDeclaration, QueueError};
+use mainstem_selector::Selector;
 use mainstem_streams::StreamRef;
 use wire_stomp::Version;
-use wire_stomp::selector::Selector;
 
 use crate::consume::deliver::Reader;
 use crate::publish::receipts::Receipts;

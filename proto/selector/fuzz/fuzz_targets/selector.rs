@@ -5,7 +5,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use wire_stomp::selector::Selector;
+use mainstem_selector::Selector;
 
 fuzz_target!(|data: &str| {
     let Some((value, text)) = data.split_once('\n') else {
@@ -21,7 +21,7 @@ fuzz_target!(|data: &str| {
             let is_opposite_selected = selects(&format!("NOT ({text})")).unwrap_or(false);
             assert!(!(is_selected && is_opposite_selected));
         }
-        Err::<_, wire_stomp::selector::SelectorError>(error) => {
+        Err::<_, mainstem_selector::SelectorError>(error) => {
             assert!((1..=text.chars().count() + 1).contains(&error.position));
         }
     }
