@@ -4,7 +4,7 @@ use super::pattern::Pattern;
 use super::value::{Arithmetic, Comparison, Value, compare};
 
 /// Looks up a message header by name.
-pub(super) type Headers<'f, 'h> = &'f dyn Fn(&str) -> Option<&'h str>;
+pub(super) type Headers<'f, 'h> = &'f dyn Fn(&str) -> Option<Value<'h>>;
 
 /// A syntax tree node. A chain such as `a AND b AND c` is one flat list, so the tree's depth is bounded by the selector's
 /// nesting depth.
@@ -91,11 +91,11 @@ impl Expression {
                 operator.evaluate(compare(left.value(headers)?, right.value(headers)?)?)
             }
             Self::In(name, list) => {
-                let value = Value::Header(headers(name)?);
+                let value = headers(name)?;
                 let is_equal = |item: &Self| Operator::Equal.evaluate(compare(value, item.value(headers)?)?);
                 short_circuit(list.iter().map(is_equal), true)
             }
-            Self::Like(name, pattern) => headers(name).map(|text| pattern.matches(text)),
+            Self::Like(name, pattern) => Some(pattern.matches(headers(name)?.text()?)),
             Self::IsNull(name) => Some(headers(name).is_none()),
             _ => self.value(headers)?.as_bool(),
         }
@@ -104,7 +104,7 @@ impl Expression {
     /// Evaluates the expression as a value; `None` is unknown.
     fn value<'v, 'h: 'v>(&'v self, headers: Headers<'_, 'h>) -> Option<Value<'v>> {
         match self {
-            Self::Header(name) => headers(name).map(Value::Header),
+            Self::Header(name) => headers(name),
             Self::Text(text) => Some(Value::Text(text)),
             Self::Integer(number) => Some(Value::Integer(*number)),
             Self::Float(number) => Some(Value::Float(*number)),

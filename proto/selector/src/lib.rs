@@ -26,6 +26,8 @@
 //! A failed conversion, a missing header, a division by zero or an overflow makes a comparison *unknown*, as in SQL's
 //! three-valued logic. `NOT` of unknown is unknown; so are `AND` and `OR` unless another operand decides. A message is not
 //! selected if the result is unknown.
+//!
+//! [`Selector::matches_typed`] is for headers that have types, which are not converted. [`Dialect::Amqp`] changes the syntax.
 
 mod expression;
 mod parse;
@@ -38,6 +40,7 @@ mod value;
 use thiserror::Error;
 
 use expression::Expression;
+pub use value::Value;
 
 /// Maximum length of a selector.
 pub const MAX_BYTES: usize = 64 << 10;
@@ -57,20 +60,48 @@ pub struct SelectorError {
     pub what: String,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Dialect {
+    Jms,
+    /// AMQP filter expressions. Names may contain dots, and are quoted in square brackets. Double quotes enclose strings, which
+    /// have an order. `!=` and `%` are operators, and [`CURRENT_TIME`] is a name.
+    Amqp,
+}
+
+/// The name under which [`Dialect::Amqp`] looks up the function `UTC()`.
+pub const CURRENT_TIME: &str = "UTC()";
+
 #[derive(Clone, Debug, PartialEq)]
 pub struct Selector {
     condition: Expression,
+    names: Vec<String>,
 }
 
 impl Selector {
     /// # Errors
     /// The first error and its position. Type errors such as `'a' + 1` are included.
     pub fn parse(text: &str) -> Result<Self, SelectorError> {
-        parse::parse(text).map(|condition| Self { condition })
+        Self::parse_dialect(text, Dialect::Jms)
+    }
+
+    /// # Errors
+    /// As [`parse`](Self::parse).
+    pub fn parse_dialect(text: &str, dialect: Dialect) -> Result<Self, SelectorError> {
+        parse::parse(text, dialect)
     }
 
     /// Whether the selector matches a message whose headers are looked up by `header`. Does not allocate.
     pub fn matches<'h>(&self, header: impl Fn(&str) -> Option<&'h str>) -> bool {
+        self.matches_typed(|name| header(name).map(Value::Header))
+    }
+
+    /// Like [`matches`](Self::matches), for headers of any type.
+    pub fn matches_typed<'h>(&self, header: impl Fn(&str) -> Option<Value<'h>>) -> bool {
         self.condition.evaluate(&header) == Some(true)
+    }
+
+    /// The header names in the selector.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.names.iter().map(String::as_str)
     }
 }

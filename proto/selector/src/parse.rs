@@ -4,7 +4,7 @@ use super::expression::{Expression, Kind, Operator};
 use super::pattern::Pattern;
 use super::token::{Lexer, Token};
 use super::value::{Arithmetic, Value, number};
-use super::{MAX_BYTES, MAX_DEPTH, MAX_SCANS, SelectorError};
+use super::{Dialect, MAX_BYTES, MAX_DEPTH, MAX_SCANS, Selector, SelectorError};
 
 type Result<T> = std::result::Result<T, SelectorError>;
 
@@ -13,8 +13,8 @@ const KEYWORDS: [&str; 11] = [
     "AND", "BETWEEN", "ESCAPE", "FALSE", "IN", "IS", "LIKE", "NOT", "NULL", "OR", "TRUE",
 ];
 
-pub(super) fn parse(text: &str) -> Result<Expression> {
-    let mut lexer = Lexer::new(text);
+pub(super) fn parse(text: &str, dialect: Dialect) -> Result<Selector> {
+    let mut lexer = Lexer::new(text, dialect);
     if text.len() > MAX_BYTES {
         return Err(lexer.error(0, format!("length exceeds {MAX_BYTES} bytes")));
     }
@@ -25,10 +25,14 @@ pub(super) fn parse(text: &str) -> Result<Expression> {
         start,
         depth: 0,
         scans: 0,
+        names: Vec::new(),
     };
     let condition = parser.expect_condition(Parser::or_expression)?;
     match parser.token {
-        Token::End => Ok(condition),
+        Token::End => Ok(Selector {
+            condition,
+            names: parser.names,
+        }),
         _ => Err(parser.expected("an operator or end of input")),
     }
 }
@@ -40,6 +44,7 @@ struct Parser<'a> {
     start: usize,
     depth: usize,
     scans: usize,
+    names: Vec<String>,
 }
 
 impl<'a> Parser<'a> {
@@ -282,7 +287,7 @@ impl<'a> Parser<'a> {
             (left, right) if left != right && left != Kind::Header && right != Kind::Header => {
                 return Err(self.lexer.error(start, "operands have incompatible types"));
             }
-            _ if !is_equality => {
+            _ if !is_equality && self.lexer.dialect == Dialect::Jms => {
                 return Err(self
                     .lexer
                     .error(start, "ordering comparisons require numbers: use = or <>"));
@@ -298,13 +303,17 @@ impl<'a> Parser<'a> {
     }
 
     fn product(&mut self) -> Result<Expression> {
-        const OPERATORS: [(&str, Arithmetic); 2] = [("*", Arithmetic::Multiply), ("/", Arithmetic::Divide)];
+        const OPERATORS: [(&str, Arithmetic); 3] = [
+            ("*", Arithmetic::Multiply),
+            ("/", Arithmetic::Divide),
+            ("%", Arithmetic::Remainder),
+        ];
         self.arithmetic(OPERATORS, Self::unary)
     }
 
-    fn arithmetic(
+    fn arithmetic<const N: usize>(
         &mut self,
-        operators: [(&str, Arithmetic); 2],
+        operators: [(&str, Arithmetic); N],
         part: fn(&mut Self) -> Result<Expression>,
     ) -> Result<Expression> {
         let start = self.start;
@@ -373,6 +382,9 @@ impl<'a> Parser<'a> {
             Token::Word(name) if !is_keyword(name) => Expression::Header((*name).to_owned()),
             _ => return Err(self.expected("a value")),
         };
+        if let Expression::Header(name) = &value {
+            self.names.push(name.clone());
+        }
         self.advance()?;
         Ok(value)
     }

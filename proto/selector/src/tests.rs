@@ -1,5 +1,6 @@
 //! Tests of selector evaluation, and of error messages and positions.
 
+use crate::{CURRENT_TIME, Dialect, Value};
 use proptest::prelude::*;
 
 use super::{MAX_DEPTH, Selector};
@@ -250,5 +251,52 @@ fn matching_is_linear_in_the_header() {
         ["a = b"; 65].join(" OR "),
     ] {
         assert!(Selector::parse(&text).unwrap_err().what.contains("too complex"));
+    }
+}
+
+#[test]
+fn typed_values_are_not_converted() {
+    let matches = |text: &str| {
+        Selector::parse(text).unwrap().matches_typed(|name| match name {
+            "text" => Some(Value::Text("5")),
+            "number" => Some(Value::Integer(5)),
+            "binary" => Some(Value::Opaque),
+            _ => None,
+        })
+    };
+    for text in [
+        "text = '5'",
+        "number = 5.0",
+        "text LIKE '_'",
+        "binary IS NOT NULL",
+    ] {
+        assert!(matches(text), "{text}");
+    }
+    for text in [
+        "text = 5",
+        "number = '5'",
+        "number LIKE '5'",
+        "text = number",
+        "binary = binary",
+    ] {
+        assert!(!matches(text), "{text}");
+    }
+}
+
+#[test]
+fn the_amqp_dialect_has_its_own_names_and_operators() {
+    let text = r#"p.subject > "a" AND [order id] % 2 != 0 AND a.[x]]y] = 'z' AND utc() = 7"#;
+    let selector = Selector::parse_dialect(text, Dialect::Amqp).unwrap();
+    assert_eq!(
+        selector.names().collect::<Vec<_>>(),
+        ["p.subject", "order id", "a.x]y", CURRENT_TIME]
+    );
+    assert!(selector.matches_typed(|name| match name {
+        "p.subject" => Some(Value::OrderedText("b")),
+        "a.x]y" => Some(Value::OrderedText("z")),
+        _ => Some(Value::Integer(7)),
+    }));
+    for text in ["a != 1", "a % 2 = 1", "[a] = 1", "a.b = 1", "a > 'b'"] {
+        assert!(Selector::parse(text).is_err(), "{text}");
     }
 }

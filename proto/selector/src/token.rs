@@ -1,6 +1,6 @@
 //! The selector lexer.
 
-use super::SelectorError;
+use super::{CURRENT_TIME, Dialect, SelectorError};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Token<'a> {
@@ -19,13 +19,14 @@ pub(super) enum Token<'a> {
 const SYMBOLS: [&str; 13] = ["<>", "<=", ">=", "=", "<", ">", "(", ")", ",", "+", "-", "*", "/"];
 
 pub(super) struct Lexer<'a> {
+    pub(super) dialect: Dialect,
     text: &'a str,
     at: usize,
 }
 
 impl<'a> Lexer<'a> {
-    pub(super) fn new(text: &'a str) -> Self {
-        Self { text, at: 0 }
+    pub(super) fn new(text: &'a str, dialect: Dialect) -> Self {
+        Self { dialect, text, at: 0 }
     }
 
     /// Creates an error at byte offset `at`.
@@ -44,32 +45,52 @@ impl<'a> Lexer<'a> {
         let Some(first) = rest.chars().next() else {
             return Ok((Token::End, start));
         };
+        let is_amqp = self.dialect == Dialect::Amqp;
         let token = match first {
             '\'' => Token::Text(self.quoted('\'')?),
+            '"' if is_amqp => Token::Text(self.quoted('"')?),
+            '[' if is_amqp => Token::Name(self.quoted(']')?),
+            '%' if is_amqp => self.symbol("%", "%"),
+            '!' if is_amqp && rest.starts_with("!=") => self.symbol("!=", "<>"),
+            _ if is_amqp
+                && rest
+                    .get(..CURRENT_TIME.len())
+                    .is_some_and(|name| name.eq_ignore_ascii_case(CURRENT_TIME)) =>
+            {
+                self.at += CURRENT_TIME.len();
+                Token::Word(CURRENT_TIME)
+            }
             '"' => Token::Name(self.quoted('"')?),
             '0'..='9' | '.' => Token::Number(self.number(rest)),
             _ if is_name_char(first) => {
-                let end = rest.find(|letter| !is_name_char(letter)).unwrap_or(rest.len());
-                self.at += end;
-                Token::Word(&rest[..end])
+                let is_part = |letter| is_name_char(letter) || (is_amqp && letter == '.');
+                let (word, after) = rest.split_at(rest.find(|letter| !is_part(letter)).unwrap_or(rest.len()));
+                self.at += word.len();
+                if word.ends_with('.') && after.starts_with('[') {
+                    Token::Name(word.to_owned() + &self.quoted(']')?)
+                } else {
+                    Token::Word(word)
+                }
             }
             _ => match SYMBOLS.into_iter().find(|symbol| rest.starts_with(symbol)) {
-                Some(symbol) => {
-                    self.at += symbol.len();
-                    Token::Symbol(symbol)
-                }
+                Some(symbol) => self.symbol(symbol, symbol),
                 None => return Err(self.error(start, format!("unexpected character {first:?}"))),
             },
         };
         Ok((token, start))
     }
 
-    /// Scans a quoted string or name, in which a doubled quote stands for one quote.
+    fn symbol(&mut self, written: &str, meaning: &'static str) -> Token<'a> {
+        self.at += written.len();
+        Token::Symbol(meaning)
+    }
+
+    /// Scans a string or name up to its closing `quote`. A doubled quote stands for one.
     fn quoted(&mut self, quote: char) -> Result<String, SelectorError> {
         let start = self.at;
         let mut text = String::new();
         loop {
-            // Both quote characters are one byte long.
+            // All quote characters are one byte long.
             let rest = &self.text[self.at + 1..];
             let Some(len) = rest.find(quote) else {
                 return Err(self.error(start, format!("missing closing {quote}")));

@@ -6,16 +6,27 @@ use std::cmp::Ordering;
 const MAX_NUMBER_BYTES: usize = 128;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Value<'a> {
+pub enum Value<'a> {
     /// A header value, converted to the type of the other operand.
     Header(&'a str),
     Text(&'a str),
+    /// A string that can also be less or greater than another.
+    OrderedText(&'a str),
+    /// A value that exists, but cannot be compared.
+    Opaque,
     Integer(i64),
     Float(f64),
     Bool(bool),
 }
 
-impl Value<'_> {
+impl<'a> Value<'a> {
+    pub(super) fn text(self) -> Option<&'a str> {
+        match self {
+            Self::Header(text) | Self::Text(text) | Self::OrderedText(text) => Some(text),
+            _ => None,
+        }
+    }
+
     pub(super) fn as_bool(self) -> Option<bool> {
         match self {
             Self::Bool(value) => Some(value),
@@ -64,6 +75,9 @@ pub(super) fn compare(left: Value<'_>, right: Value<'_>) -> Option<Comparison> {
         (Value::Bool(_), _) | (_, Value::Bool(_)) => {
             Some(Comparison::equality(left.as_bool()? == right.as_bool()?))
         }
+        (Value::OrderedText(_), _) | (_, Value::OrderedText(_)) => {
+            Some(Comparison::Ordered(left.text()?.cmp(right.text()?)))
+        }
         (Value::Header(left), Value::Text(right))
         | (Value::Text(left), Value::Header(right) | Value::Text(right)) => {
             Some(Comparison::equality(left == right))
@@ -106,6 +120,7 @@ pub(super) enum Arithmetic {
     Subtract,
     Multiply,
     Divide,
+    Remainder,
 }
 
 impl Arithmetic {
@@ -117,6 +132,7 @@ impl Arithmetic {
                 Self::Subtract => left.checked_sub(right),
                 Self::Multiply => left.checked_mul(right),
                 Self::Divide => left.checked_div(right),
+                Self::Remainder => left.checked_rem(right),
             };
             return result.map(Value::Integer);
         }
@@ -127,6 +143,7 @@ impl Arithmetic {
             Self::Subtract => left - right,
             Self::Multiply => left * right,
             Self::Divide => left / right,
+            Self::Remainder => return None,
         };
         result.is_finite().then_some(Value::Float(result))
     }
