@@ -110,8 +110,13 @@ impl Node {
             .enumerate()
             .min_by_key(|(_, handle)| load(handle));
         let worker = least.map_or(0, |(index, _)| index);
-        self.workers[worker].connections.fetch_add(1, Ordering::Relaxed);
+        self.assign_to_worker(worker);
         worker
+    }
+
+    /// Counts a new connection for this worker until [`Worker::detach`].
+    pub fn assign_to_worker(&self, worker: usize) {
+        self.workers[worker].connections.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Undoes [`Node::assign`] for a connection that was never attached.

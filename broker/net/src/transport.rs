@@ -75,6 +75,18 @@ impl Transport {
         }
     }
 
+    /// Moves the connection to a new transport, and leaves this one closed.
+    #[must_use]
+    pub fn take(&mut self) -> Self {
+        Self {
+            stream: self.stream.take(),
+            pipe: self.pipe.take(),
+            layered: self.layered.take(),
+            permit: self.permit.take(),
+            bypasses_readiness: self.bypasses_readiness,
+        }
+    }
+
     /// Whether TLS or WebSocket is in use. If so, read with [`Transport::poll_read_layered`].
     pub fn is_layered(&self) -> bool {
         self.layered.is_some()

@@ -24,7 +24,7 @@ fn contains(response: &[u8], text: &str) -> bool {
 
 #[test]
 fn an_unsupported_protocol_header_gets_the_supported_one() -> Result<()> {
-    assert_eq!(response_to(b"AMQP\0\x01\0\0")?, b"AMQP\0\0\x09\x01");
+    assert_eq!(response_to(b"AMQP\x02\x01\0\0")?, b"AMQP\0\0\x09\x01");
     assert_eq!(response_to(b"GET / HTTP/1.1\r\n\r\n")?, b"AMQP\0\0\x09\x01");
     Ok(())
 }

@@ -49,8 +49,8 @@ fn listeners_certificates_and_the_connection_limit_are_checked() -> Result<()> {
     ] {
         await_status(&server, check, status)?;
     }
-    let protocols = await_status(&server, "protocol-listener/amqp,mqtt,amqp10", 503)?;
-    assert_eq!(protocols["missing"], json!(["amqp10", "mqtt"]));
+    let protocols = await_status(&server, "protocol-listener/amqp,mqtt,amqp10,stream", 503)?;
+    assert_eq!(protocols["missing"], json!(["mqtt", "stream"]));
     let expiring = await_status(&server, "certificate-expiration/4294967295/years", 503)?;
     assert_eq!(expiring["expired"][0]["port"], port);
 

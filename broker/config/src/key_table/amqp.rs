@@ -42,7 +42,7 @@ pub static AMQP: &[Key<AmqpConfig>] = &[
             max: 64 * MIB,
         },
         at!(AmqpConfig, max_message_bytes),
-        "Maximum message body size.",
+        "Maximum size of a message's body, or of a whole AMQP 1.0 message.",
     ),
     Key::value(
         "max_consumers",
@@ -66,7 +66,7 @@ pub static AMQP: &[Key<AmqpConfig>] = &[
         "max_transaction",
         Kind::Size { min: 1024, max: GIB },
         at!(AmqpConfig, max_transaction_bytes),
-        "Maximum size of a channel's open transaction.",
+        "Maximum size of an open transaction.",
     ),
     Key::value(
         "heartbeat",

@@ -113,7 +113,7 @@ pub static ROOT: &[Key<Options>] = &[
     Key::tree(
         "amqp",
         section!(Options, amqp, amqp::AMQP),
-        "AMQP 0-9-1 protocol settings.",
+        "AMQP 0-9-1 and AMQP 1.0 protocol settings.",
     ),
     Key::tree(
         "kafka",

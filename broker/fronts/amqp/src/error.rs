@@ -18,6 +18,8 @@ pub enum CloseReason {
     WriteDeadline,
     /// The client sent the header of another protocol or version.
     OtherProtocol,
+    /// The client speaks AMQP 1.0, whose frontend now has the socket.
+    HandedOver,
     /// The handshake failed for this reason, and the socket is closed without `connection.close`.
     Refused(&'static str),
     Exception(Arc<ConnectionException>),
@@ -101,6 +103,7 @@ impl CloseReason {
             Self::Closed => "closed by the client".to_owned(),
             Self::WriteDeadline => "write timed out (amqp.write_deadline)".to_owned(),
             Self::OtherProtocol => "unsupported protocol header".to_owned(),
+            Self::HandedOver => "handed over to AMQP 1.0".to_owned(),
             Self::Refused(reason) => (*reason).to_owned(),
             Self::Exception(exception) => exception.refusal.to_string(),
         }

@@ -22,7 +22,7 @@ impl AmqpSession for Session {}
 impl Protocol for Session {
     type Config = AmqpConfig;
     type State = State;
-    type OtherVersion = Self;
+    type OtherVersion = front_amqp10::ConnectionState;
     const CONNECTION_TYPES: [&'static str; 2] = ["AMQP"; 2];
 
     fn is_enabled(config: &AmqpConfig) -> bool {

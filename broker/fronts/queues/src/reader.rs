@@ -196,10 +196,10 @@ impl Reader {
         self.withheld.push((delivery_id, kind));
     }
 
-    /// Acknowledges a message at the next [`pump`](crate::consumers::pump), because it was sent to the client as settled.
-    pub fn presettle(&mut self, number: u64) {
+    /// Settles a message for the client, at the next [`pump`](crate::consumers::pump) or when the reader closes.
+    pub fn settle_later(&mut self, number: u64, kind: AckKind) {
         if let Some(delivery_id) = self.unacked.remove(&number) {
-            self.withheld.push((delivery_id, AckKind::Ack));
+            self.withheld.push((delivery_id, kind));
         }
     }
 
@@ -271,9 +271,10 @@ impl Reader {
     /// Sends the acknowledgements for withheld deliveries.
     pub(crate) fn ack_withheld(&mut self, streams: &Streams) {
         for (delivery_id, kind) in std::mem::take(&mut self.withheld) {
-            // An `Unseen` acknowledgement does not raise the delivery count, so the leader needs the reply subject to tell which
+            // `Unseen` and `Release` do not raise the delivery count, so the leader needs the reply subject to tell which
             // reader it comes from. The suffix `.0` is safe because no confirmation uses the number 0.
-            let owner = (kind == AckKind::Unseen).then(|| [&self.inbox[..], b".0"].concat().into());
+            let owner = matches!(kind, AckKind::Unseen | AckKind::Release)
+                .then(|| [&self.inbox[..], b".0"].concat().into());
             self.send_ack(streams, delivery_id, kind, owner);
         }
     }

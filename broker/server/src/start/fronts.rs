@@ -113,6 +113,7 @@ impl Frontends {
             (Protocol::Nats, front_nats::Local::source()),
             (Protocol::Mqtt, front_mqtt::Local::source()),
             (Protocol::Amqp, front_amqp::Local::source()),
+            (Protocol::Amqp, front_amqp10::Local::source()),
             (Protocol::Stomp, front_stomp::Local::source()),
             (
                 Protocol::Kafka,
@@ -192,6 +193,7 @@ impl Frontends {
             front_mqtt::Local::install(worker, &mqtt);
             front_stomp::Local::install(worker, &stomp);
             front_amqp::Local::install(worker, &amqp);
+            front_amqp10::Local::install(worker, &Arc::new(amqp.for_version()));
         }
     }
 

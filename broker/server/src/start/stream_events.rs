@@ -106,6 +106,7 @@ impl StreamEvents for EventDispatcher {
             FrontId::ROUTER => self.router.published(account, outcomes),
             FrontId::MQTT => self.mqtt.published(outcomes),
             FrontId::AMQP => front_amqp::published(&self.node, outcomes),
+            FrontId::AMQP10 => front_amqp10::published(&self.node, outcomes),
             FrontId::STOMP => front_stomp::published(&self.node, outcomes),
             FrontId::QUEUES => self.queues.published(outcomes),
             FrontId::KAFKA => self.kafka.published(outcomes),
@@ -160,7 +161,7 @@ impl StreamEvents for EventDispatcher {
     }
 
     fn selector(&self, inbox: &[u8]) -> Option<Selector> {
-        front_stomp::selector_of(inbox)
+        front_amqp10::selector_of(inbox).or_else(|| front_stomp::selector_of(inbox))
     }
 
     fn message_ttl_ns(&self, headers: &[u8]) -> Option<u64> {

@@ -53,8 +53,8 @@ pub use lifetime::{Lifetime, owner_subject};
 pub use limits::{message_ttl_ns, policy_of};
 pub use mainstem_message::{DELAY, OFFSET, priority as priority_of};
 pub use names::{
-    TOPIC_INFIX, collected_topics, is_queue, name_of, queue_of, stream_name_of, subject_of,
-    subject_of_exchange, subject_of_stream, topic_prefix_of,
+    DURABLE_SUBSCRIPTION_PREFIX, SHARED_SUBSCRIPTION_PREFIX, TOPIC_INFIX, collected_topics, is_queue,
+    name_of, queue_of, stream_name_of, subject_of, subject_of_exchange, subject_of_stream, topic_prefix_of,
 };
 pub use overflow::MAX_COPIED_BYTES;
 pub use pattern::Pattern;

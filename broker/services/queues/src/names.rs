@@ -12,6 +12,14 @@ const SUBJECT_PREFIX: &str = "$QUEUE.";
 /// Separates a queue's subject from the subject of a topic message that it collects.
 pub const TOPIC_INFIX: &str = ".topic.";
 
+/// Prefixes of the queues that serve the named subscriptions of AMQP 1.0. Clients cannot declare such queues.
+pub const DURABLE_SUBSCRIPTION_PREFIX: &str = "amq.durable.";
+pub const SHARED_SUBSCRIPTION_PREFIX: &str = "amq.shared.";
+
+pub(crate) fn is_named_subscription(queue: &str) -> bool {
+    queue.starts_with(DURABLE_SUBSCRIPTION_PREFIX) || queue.starts_with(SHARED_SUBSCRIPTION_PREFIX)
+}
+
 /// The stream name for a queue name.
 pub fn stream_name_of(name: &str) -> String {
     prefixed_token(STREAM_PREFIX, name)

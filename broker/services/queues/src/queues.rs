@@ -31,6 +31,7 @@ use crate::ownership::{CONSUMED, CONSUMED_KEY, is_marked_consumed};
 use crate::pending_deletions::PendingDeletions;
 use crate::permissions::Denied;
 use crate::policies;
+use crate::priorities::MAX_PRIORITY;
 use crate::routes::QueueRoutes;
 use crate::stream_queues;
 use crate::suspension::{self, Suspensions};
@@ -51,6 +52,10 @@ const LEADER_CHANGE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Delay after a failure to recreate a queue's consumer.
 const CONSUMER_RETRY_DELAY: Duration = Duration::from_secs(1);
 const CONSUMER_LOCK_STRIPES: usize = 64;
+/// The metadata key of [`QueueDeclaration::subscription`] (format 7).
+const SUBSCRIPTION_KEY: &str = "mainstem.queue.subscription";
+/// The metadata key of [`QueueDeclaration::has_implicit_priorities`] (format 7).
+const IMPLICIT_PRIORITIES_KEY: &str = "mainstem.queue.implicit_priorities";
 
 /// A client's request to find or create a queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -64,9 +69,13 @@ pub struct QueueDeclaration {
     pub lifetime: Lifetime,
     /// If `None`, any existing queue matches, and a new one has no arguments.
     pub arguments: Option<Arguments>,
+    /// The broker has chosen `x-max-priority`, not the client, so later declarations may leave it out.
+    pub has_implicit_priorities: bool,
     pub unknown_arguments: UnknownArguments,
     /// The exchange and binding key of the subscription that the queue serves.
     pub binding: Option<(Box<str>, Box<str>)>,
+    /// What a named subscription selects. A new queue stores it for [`Queues::subscription_of`].
+    pub subscription: Option<Box<str>>,
     /// The broker generated the name for a subscription, so publish and subscribe allow lists need not include it.
     pub is_implicit: bool,
     /// The client is about to consume from the queue; see [`Queues::record_consumer`].
@@ -247,7 +256,14 @@ impl Queues {
         if self.has_other_topics(account, declaration) {
             return Err(Error::StreamNameInUse.into());
         }
-        let current = streams.metadata(account, name).unwrap_or_default();
+        let mut current = streams.metadata(account, name).unwrap_or_default();
+        let requested_priorities = declaration
+            .arguments
+            .as_ref()
+            .and_then(|arguments| arguments.get(MAX_PRIORITY));
+        if requested_priorities.is_none() && current.contains_key(IMPLICIT_PRIORITIES_KEY) {
+            current.remove(MAX_PRIORITY);
+        }
         if let (Some(requested), Some(current)) = (&declaration.arguments, Arguments::from_metadata(&current))
         {
             // A declaration without a type matches a stream queue only where that is the default type.
@@ -295,6 +311,12 @@ impl Queues {
         })
     }
 
+    /// The [`QueueDeclaration::subscription`] with which the queue was created, according to this node's metadata.
+    pub fn subscription_of(&self, stream: &StreamRef) -> Option<Box<str>> {
+        let config = self.streams().ok()?.config(stream.account(), stream.name())?;
+        config.metadata.get(SUBSCRIPTION_KEY).cloned()
+    }
+
     /// Whether this is a stream queue, according to this node's metadata.
     pub fn is_stream_queue(&self, stream: &StreamRef) -> bool {
         self.is_stream_queue_by_name(stream.account(), stream.name())
@@ -338,6 +360,12 @@ impl Queues {
         let mut metadata = arguments.to_metadata();
         declaration.lifetime.add_to(&mut metadata);
         declaration.unknown_arguments.add_to(&mut metadata);
+        if let Some(subscription) = &declaration.subscription {
+            metadata.insert(SUBSCRIPTION_KEY.into(), subscription.clone());
+        }
+        if declaration.has_implicit_priorities {
+            metadata.insert(IMPLICIT_PRIORITIES_KEY.into(), "true".into());
+        }
         if arguments.text(QUEUE_TYPE).as_deref() == Some(QUORUM) {
             let (key, limit) = policies::DEFAULT_DELIVERY_LIMIT;
             metadata.insert(key.into(), limit.into());

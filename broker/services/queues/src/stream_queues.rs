@@ -7,7 +7,7 @@ use bytes::Bytes;
 use mainstem_core::{Injection, Node};
 use mainstem_streams::config::Metadata;
 use mainstem_streams::error::Error;
-use mainstem_streams::{GetMessage, StoredMessage, StreamRef, Streams, Tail, TrustedClock};
+use mainstem_streams::{GetMessage, Selector, StoredMessage, StreamRef, Streams, Tail, TrustedClock};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::AbortHandle;
@@ -34,6 +34,8 @@ pub struct StreamFilter {
     pub values: Vec<Box<str>>,
     /// Messages without the header match too.
     pub match_unfiltered: bool,
+    /// A further condition that a message must meet.
+    pub condition: Option<Selector>,
 }
 
 impl StreamFilter {
@@ -41,6 +43,13 @@ impl StreamFilter {
     pub const MATCH_UNFILTERED: &str = "x-stream-match-unfiltered";
 
     fn matches(&self, block: &[u8]) -> bool {
+        if self
+            .condition
+            .as_ref()
+            .is_some_and(|condition| !condition.selects(block))
+        {
+            return false;
+        }
         if self.values.is_empty() {
             return true;
         }

@@ -116,7 +116,7 @@ impl Authorizer for Suspensions {
     fn permits(&self, account: &str, owners: &Owners, link: Link<'_>) -> bool {
         self.principals(account, owners)
             .iter()
-            .any(|owner| permissions::bind(owner, link).is_ok())
+            .any(|owner| permissions::keep_binding(owner, link).is_ok())
     }
 
     fn alternate(&self, account: &str, source: &str) -> Option<Box<str>> {

@@ -29,6 +29,7 @@ impl FrontId {
     pub const KAFKA: Self = Self(4);
     /// The internal publisher that copies routed messages into streams, and passes the outcomes on to the frontends.
     pub const ROUTER: Self = Self(6);
+    pub const AMQP10: Self = Self(7);
 
     /// Whether the frontend needs every ticket returned, even for unknown outcomes and `no_ack` streams. NATS clients instead
     /// time out, and treat a missing response as an unknown outcome.

@@ -1,5 +1,4 @@
-//! Server-side sans-I/O codec for STOMP 1.0, 1.1 and 1.2: parses client frames and encodes server frames. [`selector`]
-//! implements the message selectors of subscriptions.
+//! Server-side sans-I/O codec for STOMP 1.0, 1.1 and 1.2: parses client frames and encodes server frames.
 //!
 //! Owns the frame formats, their validation and the error message of each violation. It must not depend on sockets, sessions or
 //! destinations.

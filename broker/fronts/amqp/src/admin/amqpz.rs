@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use front_common::ConnectionPair;
+use front_common::connection_registry::InspectSession;
+use front_common::{ConnectionPair, Local};
 use mainstem_monitoring::{Handler, Reply, Request, handler as of_function};
 use serde::Serialize;
 
+use crate::connection::WithClient;
 use crate::connection::dispatch::Session;
-use crate::connection::{Local, WithClient};
 use crate::consume::deliver::DeliveryKind;
 use crate::front::Front;
 
@@ -36,6 +37,8 @@ struct ConnectionInfo {
     #[serde(skip_serializing_if = "Option::is_none")]
     user: Option<String>,
     address: String,
+    /// The AMQP version: `0-9-1` or `1.0`.
+    version: &'static str,
     tls: bool,
     since: String,
     channels: usize,
@@ -115,7 +118,18 @@ fn parse_query(request: &Request) -> Result<ConnectionQuery, String> {
 
 /// This worker's first matching connections: one more than the limit, to detect a further page.
 fn list_on_worker(options: &ConnectionQuery) -> Vec<ConnectionInfo> {
-    let mut pairs = Local::current().map(|local| local.pairs()).unwrap_or_default();
+    let mut listed = list_version(options, describe);
+    listed.extend(list_version(options, describe_amqp10));
+    listed
+}
+
+fn list_version<S: front_common::Session>(
+    options: &ConnectionQuery,
+    describe: fn(&ConnectionPair<S>, &ConnectionQuery) -> Option<ConnectionInfo>,
+) -> Vec<ConnectionInfo> {
+    let mut pairs = Local::<S>::current()
+        .map(|local| local.pairs())
+        .unwrap_or_default();
     pairs.retain(|pair| pair.conn.id() > options.after);
     pairs.sort_by_key(|pair| pair.conn.id());
     let info = pairs.iter().filter_map(|pair| describe(pair, options));
@@ -146,6 +160,7 @@ fn describe(pair: &ConnectionPair<Session>, options: &ConnectionQuery) -> Option
             account: account.clone(),
             user: client.principal.user().map(str::to_owned),
             address: facts.peer.to_string(),
+            version: "0-9-1",
             tls: facts.tls.is_some(),
             since: jiff::Timestamp::try_from(facts.started_at)
                 .unwrap_or_default()
@@ -159,4 +174,44 @@ fn describe(pair: &ConnectionPair<Session>, options: &ConnectionQuery) -> Option
         })
     });
     info.flatten()
+}
+
+/// Describes an AMQP 1.0 connection, whose sessions count as channels and whose receiving links as consumers.
+fn describe_amqp10(
+    pair: &ConnectionPair<front_amqp10::ConnectionState>,
+    options: &ConnectionQuery,
+) -> Option<ConnectionInfo> {
+    let facts = &pair.connection.info;
+    let state = pair.connection.session.borrow();
+    let principal = state.principal()?;
+    let account = &principal.account().name;
+    if options.account.as_deref().is_some_and(|only| only != account) {
+        return None;
+    }
+    let profile = state.profile(&pair.conn);
+    let consumers = state.consumers().map(|consumer| Consumer {
+        channel: consumer.info.channel,
+        tag: consumer.info.id.into(),
+        queue: consumer.info.target.into(),
+        no_ack: !consumer.info.acknowledges,
+        unacknowledged: consumer.unsettled,
+    });
+    let max_consumers = if options.consumers { MAX_CONSUMERS } else { 0 };
+    Some(ConnectionInfo {
+        connection: pair.conn.id(),
+        account: account.clone(),
+        user: principal.user().map(str::to_owned),
+        address: facts.peer.to_string(),
+        version: "1.0",
+        tls: facts.tls.is_some(),
+        since: jiff::Timestamp::try_from(facts.started_at)
+            .unwrap_or_default()
+            .to_string(),
+        channels: profile.channels,
+        consumers: profile.subscriptions,
+        unacknowledged: profile.unacknowledged,
+        unconfirmed: state.channels().iter().map(|channel| channel.unconfirmed).sum(),
+        pending_bytes: pair.conn.pending_bytes(),
+        consumer_list: consumers.take(max_consumers).collect(),
+    })
 }

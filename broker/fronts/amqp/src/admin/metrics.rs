@@ -3,18 +3,20 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use front_common::connection_registry::InspectSession;
+use front_common::{ConnectionPair, Local};
 use mainstem_monitoring::metrics::{Family, MetricSource};
 use mainstem_monitoring::{BoxFuture, Registry};
 
 use crate::admin::{self, totals};
-use crate::connection::{Local, WithClient};
+use crate::connection::dispatch::Session;
 use crate::front::Front;
-use crate::session::client::Client;
 
 struct Metrics(Arc<Front>);
 
 /// Registers the metrics and `/amqpz`.
 pub fn register(registry: &mut Registry, front: &Arc<Front>, node_name: String) {
+    front.state.node_name.get_or_init(|| node_name.clone());
     registry.add_metric_source(Arc::new(Metrics(Arc::clone(front))));
     registry.route("/amqpz", admin::handler(front, node_name));
 }
@@ -103,22 +105,18 @@ fn add(sum: [u64; 3], other: [u64; 3]) -> [u64; 3] {
 
 /// Counts this worker's channels, consumers and unacknowledged deliveries.
 fn counts_on_worker() -> [u64; 3] {
-    let pairs = Local::current().map(|local| local.pairs()).unwrap_or_default();
-    let count_client = |client: &mut Client| {
-        let unacked: usize = client
-            .readers
-            .values()
-            .map(|reader| reader.queue_reader.unacked_count())
-            .sum();
-        let consumers: usize = client
-            .channels
-            .values()
-            .map(|channel| channel.consumers.len())
-            .sum();
-        [client.channels.len(), consumers, unacked].map(|count| count as u64)
-    };
-    let count_connection = |pair: &front_common::ConnectionPair<_>| {
-        pair.connection.with_client(count_client).unwrap_or_default()
+    let amqp091 = count_profiles::<Session>();
+    add(amqp091, count_profiles::<front_amqp10::ConnectionState>())
+}
+
+fn count_profiles<S: InspectSession>() -> [u64; 3] {
+    let pairs = Local::<S>::current()
+        .map(|local| local.pairs())
+        .unwrap_or_default();
+    let count_connection = |pair: &ConnectionPair<S>| {
+        let session = pair.connection.session.borrow();
+        let profile = session.profile(&pair.conn);
+        [profile.channels, profile.subscriptions, profile.unacknowledged].map(|count| count as u64)
     };
     pairs.iter().map(count_connection).fold([0; 3], add)
 }

@@ -4,6 +4,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use front_amqp10::TakeOver;
 use front_common::Progress;
 use front_queues::consumers;
 use mainstem_core::Conn;
@@ -120,7 +121,14 @@ fn handle_frames(connection: &Connection, conn: &Rc<Conn>, data: &[u8]) -> Resul
                     needs = PROTOCOL_HEADER.len();
                     break;
                 }
-                Greeting::Other => return Err(CloseReason::OtherProtocol),
+                Greeting::Other => match front_amqp10::take_over(connection, &data[used..]) {
+                    TakeOver::Done => return Err(CloseReason::HandedOver),
+                    TakeOver::OtherProtocol => return Err(CloseReason::OtherProtocol),
+                    TakeOver::Incomplete => {
+                        needs = PROTOCOL_HEADER.len();
+                        break;
+                    }
+                },
             }
         }
         let parsed = parse(&data[used..], max_frame_bytes);

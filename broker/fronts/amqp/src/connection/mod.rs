@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use front_common::{Close, Progress};
+use front_queues::amqp::header_cache::{DecodeCache, EncodeCache};
 use front_queues::consumers::{self, Maintenance};
 use front_queues::count;
 use mainstem_core::limits::Limit;
@@ -25,10 +26,9 @@ use mainstem_streams::{FrontId, PublishBatch};
 use wire_amqp::{Method, encode};
 
 use crate::connection::dispatch::Session;
-use crate::consume::encoder::{self, SubscriptionId};
+use crate::consume::encoder::SubscriptionId;
 use crate::error::CloseReason;
 use crate::front::Front;
-use crate::publish::header_cache::{DecodeCache, EncodeCache};
 use crate::publish::replies;
 use crate::session::channel::Channel;
 use crate::session::client::Client;
@@ -95,7 +95,7 @@ impl front_common::Session for Session {
     }
 
     fn encoder() -> &'static dyn Encoder {
-        &encoder::NO_ENCODER
+        &front_queues::amqp::NO_ENCODER
     }
 
     fn log_id_prefix(_is_websocket: bool) -> &'static str {
@@ -184,7 +184,7 @@ impl front_common::Session for Session {
                 count(&counts.errors);
                 disconnects::log_as(Level::INFO, label, format_args!("connection error: {text}"));
             }
-            CloseReason::Ended(_) | CloseReason::Closed => {
+            CloseReason::Ended(_) | CloseReason::Closed | CloseReason::HandedOver => {
                 tracing::debug!("{label} - connection closed: {text}")
             }
             _ => disconnects::log(label, text),

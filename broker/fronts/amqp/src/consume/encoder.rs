@@ -1,27 +1,4 @@
-//! Subscription IDs, and a no-op encoder for the core. Connections encode deliveries themselves, because delivery tags are per
-//! channel.
-
-use mainstem_core::{Encoder, Entry, Run};
-
-/// An encoder that writes nothing, since AMQP connections encode every delivery themselves in `Session::select_deliveries`.
-pub(crate) struct NoEncoder(u8);
-
-/// The field makes the type non-zero-sized, so that the static has a unique address.
-pub(crate) static NO_ENCODER: NoEncoder = NoEncoder(0);
-
-impl Encoder for NoEncoder {
-    fn run(&self, _out: &mut Vec<u8>, _run: &Run<'_>, _id: &[u8]) {
-        debug_assert_eq!(self.0, 0, "there is one");
-    }
-
-    fn head(&self, _out: &mut Vec<u8>, run: &Run<'_>, entry: &Entry, _id: &[u8]) -> usize {
-        run.body(entry).len()
-    }
-
-    fn tail(&self) -> &'static [u8] {
-        b""
-    }
-}
+//! The IDs of a connection's subscriptions in the core.
 
 /// Identifies one of a connection's internal subscriptions in the core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -152,6 +152,7 @@ fn parse_stream_filter(arguments: &Table<'_>) -> Result<StreamFilter, Refusal> {
         values: values
             .ok_or_else(|| Refusal::precondition("invalid arg 'x-stream-filter': expected strings"))?,
         match_unfiltered: arguments.get(StreamFilter::MATCH_UNFILTERED) == Some(Value::Bool(true)),
+        condition: None,
     })
 }
 

@@ -2,7 +2,6 @@
 
 pub(crate) mod authorization;
 pub(crate) mod confirms;
-pub(crate) mod header_cache;
 pub(crate) mod outcomes;
 pub(crate) mod pending;
 pub(crate) mod replies;

@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use front_queues::amqp::MAX_EXTRA_KEYS_BYTES;
 use front_queues::publish::replies::{inbox_of, resolve_subject};
 use front_queues::publish::{Content, RouteStatus};
 use mainstem_core::Conn;
@@ -15,9 +16,6 @@ use crate::session::queue::{requester_of, run_task};
 /// Headers with additional routing keys. `BCC` is removed before delivery.
 const CC: &str = "CC";
 const BCC: &str = "BCC";
-/// Limit on the total size of the `CC` and `BCC` routing keys. Each counts one extra byte, so that empty keys are limited too,
-/// since every key is routed separately.
-const MAX_EXTRA_KEYS_BYTES: usize = 16 << 10;
 
 /// Finds the queues of a message, and continues with [`publish::on_routed`].
 pub(crate) fn publish(

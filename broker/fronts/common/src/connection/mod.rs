@@ -40,6 +40,7 @@ const STALL_POLL_INTERVAL: Duration = Duration::from_millis(1);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Immutable properties of a connection.
+#[derive(Clone)]
 pub struct ConnectionInfo {
     pub peer: SocketAddr,
     pub start: Instant,
@@ -175,6 +176,15 @@ impl<S: Session> Connection<S> {
         });
         S::open(&connection, &conn, greeted);
         tokio::task::spawn_local(serve(conn, connection));
+    }
+
+    /// Passes the socket to a new connection of another protocol on this worker, which starts with `input`. Nothing may have been
+    /// written yet. The caller then closes this connection.
+    pub fn hand_over<T: Session>(&self, local: &Rc<Local<T>>, input: &[u8]) {
+        local.front.connection_count().increment();
+        local.front.node().assign_to_worker(local.worker.index());
+        let transport = self.transport.borrow_mut().take();
+        Connection::serve(local, transport, self.info.clone(), None, input.to_vec());
     }
 
     /// Log label: the peer address and connection ID, followed by the client's identity once known.

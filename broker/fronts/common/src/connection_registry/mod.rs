@@ -48,6 +48,9 @@ pub trait InspectSession: Session {
     }
 }
 
+/// The last part of an AMQP 1.0 client's [software](ClientProfile::software), since it shares its listener with AMQP 0-9-1.
+pub const AMQP10_SOFTWARE: &str = "(AMQP 1.0)";
+
 #[derive(Default)]
 pub struct ClientProfile<'a> {
     pub name: &'a str,

@@ -22,13 +22,13 @@ pub struct AmqpConfig {
     pub max_channels: u16,
     /// Maximum frame size, including the frame header and end marker.
     pub max_frame_bytes: usize,
-    /// Maximum size of a message body.
+    /// Maximum size of a message body, or of a whole AMQP 1.0 message.
     pub max_message_bytes: usize,
     /// Maximum number of consumers per connection, counting each queue used with `basic.get` as one.
     pub max_consumers: usize,
     /// Maximum number of unacknowledged messages per consumer.
     pub max_prefetch: u32,
-    /// Maximum size of a channel's open transaction.
+    /// Maximum size of an open transaction.
     pub max_transaction_bytes: usize,
     /// The heartbeat timeout proposed to clients, which may choose another. 0 disables heartbeats.
     pub heartbeat_s: u16,

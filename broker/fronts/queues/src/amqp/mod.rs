@@ -2,10 +2,13 @@
 
 pub mod config;
 pub mod declarations;
+mod encoder;
+pub mod header_cache;
 pub mod login;
 pub mod presence;
 mod requeues;
 
+use std::sync::OnceLock;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
@@ -19,10 +22,14 @@ use parking_lot::Mutex;
 use wire_amqp::ReplyCode;
 
 use self::config::AmqpConfig;
+pub use self::encoder::NO_ENCODER;
 pub use self::requeues::RecentRequeues;
 use crate::count;
 use crate::publish::PublishHost;
 
+/// Limit on the total size of the `CC` and `BCC` routing keys. Each counts one extra byte, so that empty keys are limited too,
+/// since every key is routed separately.
+pub const MAX_EXTRA_KEYS_BYTES: usize = 16 << 10;
 const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A session of either AMQP version.
@@ -34,6 +41,8 @@ pub trait AmqpSession:
 /// The state that all AMQP connections share.
 #[derive(Default)]
 pub struct State {
+    /// The name of this node, once the server has registered the frontend.
+    pub node_name: OnceLock<String>,
     pub recent_requeues: RecentRequeues,
     /// Channels, sessions and links that the broker has ended with an error.
     pub channel_errors: AtomicU64,

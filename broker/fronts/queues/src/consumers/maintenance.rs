@@ -28,7 +28,8 @@ pub struct Maintenance {
 pub(super) enum DeferredTask {
     Pump,
     Empty(u32),
-    CreditDrained(u32),
+    /// The queue's leader has ended the reader's drain.
+    EndDrain(u32),
     /// The reader's queue has no consumer, or was deleted.
     Restore(u32),
     Confirm(u64),
@@ -58,7 +59,14 @@ fn run_deferred<H: ConsumerHost>(local: &Local<H>) {
         match task {
             DeferredTask::Pump => pump(connection, conn),
             DeferredTask::Empty(number) => H::notify(connection, conn, Event::Empty(number)),
-            DeferredTask::CreditDrained(number) => H::notify(connection, conn, Event::CreditDrained(number)),
+            DeferredTask::EndDrain(number) => {
+                let is_for_client = with_readers(connection, |readers| {
+                    Some(readers.get_mut(&number)?.as_mut().on_drained())
+                });
+                if is_for_client == Some(true) {
+                    H::notify(connection, conn, Event::CreditDrained(number));
+                }
+            }
             DeferredTask::Restore(number) => restore(&pair, number),
             DeferredTask::Confirm(number) => {
                 if let Some(frame) = with_readers(connection, |readers| readers.unconfirmed.confirmed(number))

@@ -327,15 +327,13 @@ pub fn on_inbox_run<H: ConsumerHost>(
                 reader.request_ended();
                 defer(local, conn.id(), DeferredTask::Empty(number));
             }
-            Some(InboxNotice::Drained) if reader.on_drained() => {
-                defer(local, conn.id(), DeferredTask::CreditDrained(number));
-            }
+            Some(InboxNotice::Drained) => defer(local, conn.id(), DeferredTask::EndDrain(number)),
             Some(InboxNotice::NoConsumer) => {
                 reader.on_no_consumer();
                 defer(local, conn.id(), DeferredTask::Empty(number));
                 defer(local, conn.id(), DeferredTask::Restore(number));
             }
-            Some(InboxNotice::Drained) | None => {}
+            None => {}
         }
     }
     if was_paused && !session.is_paused() {

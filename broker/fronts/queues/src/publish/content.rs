@@ -10,6 +10,7 @@ use mainstem_core::imports::Mapped;
 use mainstem_core::telemetry::{Receive, reason};
 use mainstem_exchanges::Refusal;
 use mainstem_message::amqp::{self, ExchangeRoute};
+use mainstem_message::amqp10;
 use mainstem_queues::operations::OperationError;
 use mainstem_queues::{Backend, MAX_COPIED_BYTES, Ticket, permissions, subject_of, topics};
 use mainstem_routing::{Message, Sender};
@@ -25,6 +26,8 @@ pub struct Content {
     pub route: Route,
     /// The properties in the encoding of AMQP 0-9-1, on which exchanges match.
     pub properties: Vec<u8>,
+    /// The [stored sections](amqp10::stored_sections) of an AMQP 1.0 message.
+    pub sections: Option<Vec<u8>>,
     /// Whether the properties include a headers table.
     pub has_headers: bool,
     /// The `user-id` property.
@@ -61,7 +64,17 @@ impl Content {
     }
 
     pub fn bytes(&self) -> usize {
-        self.route.key.len() + self.properties.len() + self.body.len()
+        let sections = self.sections.as_ref().map_or(0, Vec::len);
+        self.route.key.len() + self.properties.len() + sections + self.body.len()
+    }
+
+    /// Builds the message's header block.
+    pub(super) fn header_block(&self, route: ExchangeRoute<'_>) -> Vec<u8> {
+        let block = amqp::encode(route, &self.properties);
+        match &self.sections {
+            Some(sections) => amqp10::with_sections(&block, sections),
+            None => block,
+        }
     }
 
     /// The number of outcomes that sending the message produces: one per queue and subject.
@@ -191,6 +204,7 @@ impl Content {
         if self.route.reaches_topic && self.has_headers && self.is_for_own_service(connection)? {
             // Only the broker may tell a service who its requester is.
             self.properties = amqp::without_request_info(properties);
+            self.sections = self.sections.as_deref().and_then(amqp10::without_request_info);
         }
         let Route { queues, subjects, .. } = &self.route;
         if queues.is_empty()
@@ -203,6 +217,13 @@ impl Content {
             }
         }
         Ok(RouteStatus::Done)
+    }
+
+    /// Sends a routed message to a delay queue instead, from which it is routed again after `delay_ms`. The caller
+    /// [advances](Self::advance) it once more.
+    pub fn postpone(&mut self, delay_ms: u64) {
+        self.has_looked_up_receivers = false;
+        self.route.postpone(delay_ms);
     }
 
     /// Whether one of the keys names a service that the client's own account exports.
@@ -277,7 +298,7 @@ impl Content {
                 ..Sender::new(&connection.local.worker, conn, routes.as_ref())
             };
             let message = Message {
-                headers: &self.receive.extend(amqp::encode(None, &self.properties)),
+                headers: &self.receive.extend(self.header_block(None)),
                 payload: &self.body,
                 // A mandatory message is not returned to its publisher if a persistent session matches it, so it must be stored for
                 // that session.
@@ -293,12 +314,15 @@ impl Content {
         if route.queues.is_empty() {
             return;
         }
-        let is_direct = route.exchange.is_empty() && !route.has_extra_keys();
-        let headers = encode(
+        let is_direct = route.exchange.is_empty() && !route.has_extra_keys() && route.delay.is_none();
+        let mut headers = encode(
             (!is_direct).then_some((&route.exchange, &route.key)),
             &self.properties,
         );
-        let mut headers = self.receive.extended(&headers).map_or(headers, Rc::from);
+        if let Some(sections) = &self.sections {
+            headers = amqp10::with_sections(&headers, sections).into();
+        }
+        headers = self.receive.extended(&headers).map_or(headers, Rc::from);
         if route.has_extra_keys() {
             headers = mainstem_message::with_cc_keys(&headers, &route.cc_keys, &route.bcc_keys).into();
         }

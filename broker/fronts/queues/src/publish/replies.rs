@@ -7,7 +7,6 @@ use front_common::Connection;
 use mainstem_core::account::Account;
 use mainstem_core::telemetry::reason;
 use mainstem_core::{Conn, Injection, Worker};
-use mainstem_message::amqp;
 use mainstem_message::reply::{self, DIRECT_REPLY_INBOX_PREFIX};
 use mainstem_queues::operations::OperationError;
 use mainstem_queues::{permissions, topics};
@@ -103,7 +102,7 @@ pub fn publish<H: PublishHost>(
         content.receive.lose(reason::UNROUTABLE);
         return Ok(false);
     }
-    let headers = amqp::encode(Some(("", &content.route.key)), &content.properties);
+    let headers = content.header_block(Some(("", &content.route.key)));
     let mut injection = Injection::new(&account);
     injection.push(inbox, inbox, b"", &content.receive.extend(headers), &content.body);
     connection.local.front.node.inject(injection);

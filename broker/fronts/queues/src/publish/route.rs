@@ -102,6 +102,17 @@ impl Route {
         matches!(self.stage, Stage::Done)
     }
 
+    /// Replaces the destinations with a delay queue.
+    pub(super) fn postpone(&mut self, delay_ms: u64) {
+        self.queues.clear();
+        self.subjects = Subjects::default();
+        self.reaches_topic = false;
+        self.stage = Stage::CreateDelayQueue(Held {
+            exchanges: Vec::new(),
+            delay_ms,
+        });
+    }
+
     /// Routes the message as far as this node can without waiting. Exchanges may match on its `properties`.
     pub fn advance<H: PublishHost>(
         &mut self,

@@ -242,6 +242,7 @@ fn parse_options(
                 .map(Box::from)
                 .collect(),
             match_unfiltered: flag(frame, StreamFilter::MATCH_UNFILTERED) == Some(true),
+            condition: None,
         },
         selection,
     })

@@ -2,6 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
+use front_common::connection_registry::AMQP10_SOFTWARE;
 use mainstem_queues::{Queues, stream_name_of};
 use serde_json::{Value, json};
 
@@ -55,6 +56,7 @@ fn peer(connection: &Connection) -> SocketAddr {
 
 fn render(vhost: &Vhost, connection: &Connection) -> Value {
     let protocol = match connection.protocol {
+        Protocol::Amqp if connection.client.ends_with(AMQP10_SOFTWARE) => "AMQP 1-0".to_owned(),
         Protocol::Amqp => "AMQP 0-9-1".to_owned(),
         other => format!("{other:?}").to_uppercase(),
     };

@@ -123,7 +123,7 @@ async fn port_listener(request: Request) -> Reply {
 /// Resolves the other names that RabbitMQ accepts for a listener's protocol.
 fn canonical_protocol(name: &str) -> &str {
     match name {
-        "amqp091" | "amqp0.9.1" | "amqp0-9-1" => "amqp",
+        "amqp091" | "amqp0.9.1" | "amqp0-9-1" | "amqp10" | "amqp1.0" | "amqp1-0" => "amqp",
         "amqps" => "amqp/ssl",
         "mqtts" => "mqtt/ssl",
         "stomps" => "stomp/ssl",

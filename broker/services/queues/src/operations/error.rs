@@ -30,6 +30,11 @@ impl OperationError {
         Self::new(ReplyCode::PRECONDITION_FAILED, text)
     }
 
+    /// Whether a declaration differs from the queue or exchange that exists.
+    pub fn is_inequivalent(&self) -> bool {
+        self.code == ReplyCode::PRECONDITION_FAILED && self.text.starts_with("inequivalent arg")
+    }
+
     pub fn denied(denied: &Denied, vhost: &str, principal: &Principal) -> Self {
         let user = principal.user().unwrap_or("guest");
         Self::new(

@@ -11,7 +11,7 @@ use mainstem_core::auth::{Principal, WildcardScope};
 use mainstem_exchanges::{Destination, Link};
 
 use crate::arguments::{Arguments, DEAD_LETTER_EXCHANGE, DEAD_LETTER_ROUTING_KEY};
-use crate::names::{subject_of, subject_of_exchange};
+use crate::names::{is_named_subscription, subject_of, subject_of_exchange};
 use crate::queues::QueueDeclaration;
 use crate::{delays, topics};
 
@@ -261,10 +261,21 @@ pub fn delete_exchange(principal: &Principal, name: &str) -> Decision {
     require_on_exchange(principal, CONFIGURE, name, may_delete)
 }
 
-/// Checks permission to create a binding or an alternate exchange, and to keep it active.
+/// Checks permission to create a binding or an alternate exchange.
 pub fn bind(principal: &Principal, link: Link<'_>) -> Decision {
     read_exchange(principal, link.source, link.key.unwrap_or(b"#"))?;
     check_bind_destination(principal, link.destination)
+}
+
+/// Checks permission to keep a binding or an alternate exchange active. A named subscription needs no permission to write to its
+/// own queue.
+pub(crate) fn keep_binding(principal: &Principal, link: Link<'_>) -> Decision {
+    match link.destination {
+        Destination::Queue(name) if is_named_subscription(name) => {
+            read_exchange(principal, link.source, link.key.unwrap_or(b"#"))
+        }
+        _ => bind(principal, link),
+    }
 }
 
 /// Checks permission to remove a binding. Unlike [`bind`], this allows a key that overlaps a deny rule, so that its owner can
@@ -298,6 +309,10 @@ fn read_exchange(principal: &Principal, exchange: &str, key: &[u8]) -> Decision 
 
 fn check_bind_destination(principal: &Principal, destination: Destination<'_>) -> Decision {
     match destination {
+        // Such a binding would stay active without permission to write to the queue.
+        Destination::Queue(name) if is_named_subscription(name) => {
+            require_on_queue(principal, WRITE, name, |principal, _| principal.has_full_access())
+        }
         // `.bind` is RabbitMQ's write permission on a queue, which does not include publishing to it.
         Destination::Queue(name) => require_on_queue(principal, WRITE, name, |principal, queue| {
             let binding = [queue, b".bind"].concat();

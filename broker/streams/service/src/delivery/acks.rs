@@ -32,9 +32,13 @@ impl ConsumerEngine {
             }
             return;
         };
+        let changes_message = matches!(ack.kind, AckKind::Release | AckKind::Annotated { .. });
         if let AckKind::Annotated { kind, annotations } = &ack.kind {
             self.annotate(key, &ack, Arc::clone(annotations));
             ack.kind = AckKind::clone(kind);
+        }
+        if changes_message && matches!(ack.kind, AckKind::Release | AckKind::Nak { .. }) {
+            self.confirm_requeue_after_commit(key, ack.reply.take());
         }
         if matches!(ack.kind, AckKind::Ack | AckKind::Next(_)) {
             self.sample_ack(key, &ack);
@@ -55,10 +59,7 @@ impl ConsumerEngine {
                 self.requeue_unseen(key, ack.stream_seq);
                 self.confirm_immediately(key, ack.reply);
             }
-            AckKind::Release => {
-                self.release(key, ack.stream_seq);
-                self.confirm_immediately(key, ack.reply);
-            }
+            AckKind::Release => self.release(key, ack.stream_seq),
             AckKind::Nak { delay_ns } => {
                 self.nak(key, &ack, delay_ns);
                 self.confirm_immediately(key, ack.reply);
@@ -292,6 +293,13 @@ impl ConsumerEngine {
             self.parts
                 .events
                 .on_ack_committed(consumer.handle.stream().account(), reply);
+        }
+    }
+
+    fn confirm_requeue_after_commit(&mut self, key: ConsumerKey, reply: Option<Bytes>) {
+        if let (Some(reply), Some(consumer)) = (reply, self.consumers.get_mut(&key)) {
+            consumer.delta.requeue_confirmations.push(reply);
+            self.dirty.insert(key);
         }
     }
 

@@ -119,6 +119,8 @@ pub(super) struct ProgressDelta {
     pub(super) abandoned: Vec<u64>,
     /// Acks to confirm after the commit: stream sequence and reply subject.
     pub(super) confirmations: Vec<(u64, Bytes)>,
+    /// The reply subjects of releases and annotations, to confirm after the commit. They are not forwarded to the next leader.
+    pub(super) requeue_confirmations: Vec<Bytes>,
     /// Info requests to answer after the commit.
     pub(super) info_requests: Vec<InfoRequest>,
     /// The verdicts of share consumers to confirm after the commit.
@@ -155,6 +157,7 @@ impl ProgressDelta {
             || !self.deleted.is_empty()
             || !self.abandoned.is_empty()
             || !self.confirmations.is_empty()
+            || !self.requeue_confirmations.is_empty()
             || !self.info_requests.is_empty()
             || !self.settlements.is_empty()
             || self.reserve > 0
@@ -211,6 +214,8 @@ impl ProgressDelta {
         self.position_changed |= older.position_changed;
         older.confirmations.append(&mut self.confirmations);
         self.confirmations = older.confirmations;
+        self.requeue_confirmations
+            .append(&mut older.requeue_confirmations);
         self.settlements.append(&mut older.settlements);
     }
 

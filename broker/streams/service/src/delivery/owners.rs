@@ -403,6 +403,9 @@ impl ConsumerEngine {
         }
         if let Some(consumer) = self.consumers.get_mut(&key) {
             consumer.pending.decrement_delivery_count(seq);
+            if let Some(recorded) = consumer.delta.pending.get_mut(&seq) {
+                recorded.delivery_count = recorded.delivery_count.saturating_sub(1);
+            }
         }
     }
 

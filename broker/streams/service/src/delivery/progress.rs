@@ -200,7 +200,8 @@ impl ConsumerEngine {
             if is_reset {
                 self.finish_reset(key);
             }
-            for (_, reply) in delta.confirmations {
+            let replies = delta.confirmations.into_iter().map(|(_, reply)| reply);
+            for reply in replies.chain(delta.requeue_confirmations) {
                 self.parts.events.on_ack_committed(&account, reply);
             }
             delta.info_requests.into_iter().for_each(InfoRequest::respond);

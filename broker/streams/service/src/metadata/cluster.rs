@@ -92,6 +92,13 @@ impl<'a> Cluster<'a> {
         (all, reachable)
     }
 
+    /// Returns the name of a cluster node. `None` on a standalone node.
+    pub fn node_name(self, id: u64) -> Option<String> {
+        self.streams
+            .meta
+            .with_members(|members| Some(members.node(id)?.name.to_string()))
+    }
+
     /// Returns the ID and address of each connected peer.
     pub fn connected_peers(self) -> Vec<(u64, Box<str>)> {
         let Some(peers) = &self.streams.peers else {

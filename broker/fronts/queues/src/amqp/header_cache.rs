@@ -6,7 +6,7 @@ use mainstem_message::amqp::{DecodedMessage, ExchangeRoute, encode};
 
 /// The header block most recently encoded for a publish.
 #[derive(Default)]
-pub(crate) struct EncodeCache(Option<EncodedBlock>);
+pub struct EncodeCache(Option<EncodedBlock>);
 
 struct EncodedBlock {
     address: Option<(Box<str>, Box<[u8]>)>,
@@ -16,7 +16,7 @@ struct EncodedBlock {
 
 impl EncodeCache {
     /// Returns the header block that [`encode`] produces, reusing the last result if the arguments are the same.
-    pub(crate) fn get_or_encode(&mut self, address: ExchangeRoute<'_>, raw: &[u8]) -> Rc<[u8]> {
+    pub fn get_or_encode(&mut self, address: ExchangeRoute<'_>, raw: &[u8]) -> Rc<[u8]> {
         let last = self.0.as_ref().filter(|last| {
             let last_address = last.address.as_ref().map(|(exchange, key)| (&**exchange, &**key));
             *last.raw == *raw && last_address == address
@@ -36,7 +36,7 @@ impl EncodeCache {
 
 /// The header block most recently decoded for a delivery.
 #[derive(Default)]
-pub(crate) struct DecodeCache {
+pub struct DecodeCache {
     queue: Box<str>,
     block: Box<[u8]>,
     stored: Option<Rc<DecodedMessage>>,
@@ -44,7 +44,7 @@ pub(crate) struct DecodeCache {
 
 impl DecodeCache {
     /// Decodes a stored header block with [`Stored::read`], reusing the last result if the arguments are the same.
-    pub(crate) fn get_or_decode(&mut self, block: &[u8], queue: &str) -> Rc<DecodedMessage> {
+    pub fn get_or_decode(&mut self, block: &[u8], queue: &str) -> Rc<DecodedMessage> {
         let is_last = *self.queue == *queue && *self.block == *block;
         if let Some(stored) = self.stored.as_ref().filter(|_| is_last) {
             return Rc::clone(stored);

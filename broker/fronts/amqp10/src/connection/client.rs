@@ -1,0 +1,73 @@
+//! The state of an open connection.
+
+use std::collections::BTreeMap;
+
+use front_queues::amqp::presence::ExclusiveQueues;
+use front_queues::consumers::Readers;
+use front_queues::publish::{Pending, RouteCache};
+use mainstem_core::auth::Connected;
+
+use super::Context;
+use crate::consume::QueueReader;
+use crate::publish::outcomes::Operation;
+use crate::publish::transfers::PartialDelivery;
+use crate::session::{LinkId, Session};
+use crate::transactions::Transactions;
+
+/// The number and the approximate size of the operations without an outcome, at which the socket is not read. Link credit
+/// keeps a single publisher below the first.
+const MAX_PENDING: usize = 16_384;
+const MAX_PENDING_BYTES: usize = 16 << 20;
+
+pub(crate) struct Client {
+    pub(crate) principal: Connected,
+    /// The virtual host name that the client used for its account.
+    pub(crate) vhost: Box<str>,
+    /// Names the client's durable subscriptions, together with their link names.
+    pub(crate) container_id: Box<str>,
+    /// The largest frame that the client may send.
+    pub(crate) offered_frame_bytes: usize,
+    /// The frame size and the highest channel number that both sides accept.
+    pub(crate) max_frame_bytes: usize,
+    pub(crate) max_channel: u16,
+    pub(crate) sessions: BTreeMap<u16, Session>,
+    /// The readers of all links, by connection-wide number.
+    pub(crate) readers: Readers<QueueReader>,
+    /// Whether a frame has changed what the readers should request.
+    pub(crate) needs_pump: bool,
+    pub(crate) partial_deliveries: BTreeMap<LinkId, PartialDelivery>,
+    pub(crate) pending: Pending<Operation>,
+    pub(crate) transactions: Transactions,
+    pub(crate) routes: RouteCache,
+    pub(crate) exclusive_queues: ExclusiveQueues,
+}
+
+impl Client {
+    pub(crate) fn has_too_many_pending(&self) -> bool {
+        self.pending.len() >= MAX_PENDING || self.pending.bytes() >= MAX_PENDING_BYTES
+    }
+
+    /// The size of the incomplete messages and open transactions.
+    pub(crate) fn buffered_bytes(&self) -> usize {
+        let partial = self
+            .partial_deliveries
+            .values()
+            .map(|delivery| delivery.payload.len());
+        partial.sum::<usize>() + self.transactions.bytes()
+    }
+
+    /// Requeues the unsettled messages of a closed connection, and starts deleting its exclusive queues.
+    pub(super) fn release(mut self, cx: Context<'_>) {
+        let Ok(store) = cx.store() else { return };
+        for reader in self.readers.values_mut() {
+            reader.queue.close(&store, false);
+            cx.front()
+                .state
+                .recent_requeues
+                .record(&store, reader.queue.stream());
+        }
+        let account = &self.principal.account().name;
+        self.exclusive_queues
+            .delete_all(&store, account, &cx.front().owner(cx.conn));
+    }
+}

@@ -1,0 +1,321 @@
+//! Applies the outcomes with which a client settles its deliveries.
+
+use front_queues::consumers;
+use mainstem_queues::ReaderKind;
+use mainstem_streams::AckKind;
+use wire_amqp10::{DeliveryState, Disposition, Encoded, Field, Map, Role, condition};
+
+use super::outbound::QueueMessage;
+use crate::connection::{Context, SubscriptionId};
+use crate::error::Refusal;
+use crate::publish::outcomes::{self, Operation};
+use crate::session::Link;
+use crate::transactions::{self, TransactionId};
+
+/// Maximum size of the annotations that consumers add to one message.
+const MAX_ANNOTATION_BYTES: usize = 4 << 10;
+
+/// What an outcome does with a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Accept,
+    /// Requeues the message.
+    Release,
+    /// Requeues the message, and counts a failed delivery.
+    Fail,
+    /// Dead-letters the message.
+    Reject,
+}
+
+impl Verdict {
+    /// `None` for a state that is not an outcome.
+    pub(super) fn of(state: DeliveryState<'_>) -> Option<Self> {
+        Some(match state {
+            DeliveryState::Accepted(_) => Self::Accept,
+            DeliveryState::Rejected(_) => Self::Reject,
+            DeliveryState::Modified(modified) if modified.undeliverable_here => Self::Reject,
+            DeliveryState::Modified(modified) if modified.delivery_failed => Self::Fail,
+            DeliveryState::Modified(_) | DeliveryState::Released(_) => Self::Release,
+            _ => return None,
+        })
+    }
+
+    fn to_ack(self) -> AckKind {
+        match self {
+            Self::Accept => AckKind::Ack,
+            Self::Release => AckKind::Release,
+            Self::Fail => AckKind::Nak { delay_ns: 0 },
+            Self::Reject => AckKind::Term {
+                reason: "rejected".to_owned(),
+            },
+        }
+    }
+}
+
+/// An outcome that has yet to be sent to its queue.
+#[derive(Clone)]
+pub(crate) struct Settlement {
+    message: QueueMessage,
+    ack: AckKind,
+    /// Set if the client has not settled the delivery, and waits for the broker to do so.
+    awaited: Option<AwaitedSettlement>,
+}
+
+#[derive(Clone)]
+pub(crate) struct AwaitedSettlement {
+    reader: u32,
+    delivery_id: u32,
+    outcome: Encoded,
+}
+
+impl Settlement {
+    pub(crate) fn bytes(&self) -> usize {
+        let added = match &self.ack {
+            AckKind::Annotated { annotations, .. } => annotations.len(),
+            _ => 0,
+        };
+        added
+            + self
+                .awaited
+                .as_ref()
+                .map_or(0, |awaited| awaited.outcome.as_bytes().len())
+    }
+}
+
+/// Handles `disposition`. An error ends the session, which requeues its messages.
+pub(crate) fn on_disposition(
+    cx: Context<'_>,
+    channel: u16,
+    disposition: &Disposition<'_>,
+) -> Result<(), Refusal> {
+    // The broker settles the client's own deliveries with their outcomes, so a sender has nothing to add.
+    if disposition.role == Role::Sender {
+        return Ok(());
+    }
+    let (transaction, outcome) = match disposition.state {
+        Some(DeliveryState::Transactional(state)) => (
+            Some(TransactionId::decode(state.txn_id)),
+            Option::<DeliveryState<'_>>::decode(state.outcome)?,
+        ),
+        state => (None, state),
+    };
+    let verdict = outcome.and_then(Verdict::of);
+    if verdict.is_none() && !disposition.settled {
+        return Ok(());
+    }
+    let annotations = match outcome {
+        Some(DeliveryState::Modified(modified)) => modified.message_annotations,
+        _ => Map::default(),
+    };
+    let last = disposition.last.unwrap_or(disposition.first);
+    let deliveries = take_unsettled(cx, channel, disposition.first, last);
+    if let Some(id) = transaction
+        && deliveries.len() <= last.wrapping_sub(disposition.first) as usize
+        && cx.with_client(|client| Some(client.sessions.get(&channel)?.outbound.has_requeued)) == Some(true)
+    {
+        transactions::mark_rollback_only(cx, id, &link_detached());
+    }
+    for (delivery_id, message) in deliveries {
+        let verdict = verdict
+            .or_else(|| default_verdict(cx, message.reader))
+            .unwrap_or(Verdict::Fail);
+        let mut ack = verdict.to_ack();
+        if !annotations.is_empty() {
+            ack = annotate(ack, &message, annotations)?;
+        }
+        let awaited = (!disposition.settled).then(|| AwaitedSettlement {
+            reader: message.reader,
+            delivery_id,
+            outcome: echo(outcome),
+        });
+        let settlement = Settlement {
+            message,
+            ack,
+            awaited,
+        };
+        match (transaction, &settlement.awaited) {
+            (Some(id), _) => add_to_transaction(cx, id, settlement)?,
+            (None, Some(awaited)) => {
+                let operation = Operation::Settlement(awaited.clone());
+                commit(
+                    cx,
+                    vec![Settlement {
+                        awaited: None,
+                        ..settlement
+                    }],
+                    operation,
+                );
+            }
+            (None, None) => drop(acknowledge(cx, &settlement.message, &settlement.ack, None)),
+        }
+    }
+    Ok(())
+}
+
+/// The outcome for the broker's own disposition, without the parts whose size the client chooses.
+fn echo(mut outcome: Option<DeliveryState<'_>>) -> Encoded {
+    match &mut outcome {
+        Some(DeliveryState::Modified(modified)) => modified.message_annotations = Map::default(),
+        Some(DeliveryState::Rejected(rejected)) => rejected.error = None,
+        _ => {}
+    }
+    Encoded::new(&outcome)
+}
+
+/// Removes the unsettled deliveries in a range of IDs, which may wrap. The cost does not depend on the width of the range.
+fn take_unsettled(cx: Context<'_>, channel: u16, first: u32, last: u32) -> Vec<(u32, QueueMessage)> {
+    let taken = cx.with_client(|client| {
+        let unsettled = &mut client.sessions.get_mut(&channel)?.outbound.unsettled;
+        let mut take = |ids| unsettled.extract_if(ids, |_, _| true).collect::<Vec<_>>();
+        if first <= last {
+            return Some(take(first..=last));
+        }
+        // A range is reversed, not wrapped, if it would span more than half of all IDs.
+        (last.wrapping_sub(first) <= u32::MAX / 2).then(|| [take(first..=u32::MAX), take(0..=last)].concat())
+    });
+    taken.unwrap_or_default()
+}
+
+fn default_verdict(cx: Context<'_>, reader: u32) -> Option<Verdict> {
+    cx.with_client(|client| match client.link(client.readers.get(&reader)?.link)? {
+        Link::Outgoing(link) => Some(link.default_verdict),
+        _ => None,
+    })
+}
+
+/// Merges the annotations of a `modified` outcome into those that the message has from earlier ones.
+fn annotate(ack: AckKind, message: &QueueMessage, added: Map<'_>) -> Result<AckKind, Refusal> {
+    let too_large = || {
+        let text = format!(
+            "the annotations of modified outcomes are limited to {MAX_ANNOTATION_BYTES} bytes per message"
+        );
+        Refusal::new(condition::RESOURCE_LIMIT_EXCEEDED, text)
+    };
+    if Encoded::new(&added).as_bytes().len() > MAX_ANNOTATION_BYTES {
+        return Err(too_large());
+    }
+    if !added
+        .iter()
+        .all(|(key, _)| key.text().is_some_and(|name| name.starts_with("x-")))
+    {
+        return Err(Refusal::invalid(
+            "the annotations of a modified outcome must start with x-",
+        ));
+    }
+    let earlier = message
+        .annotations
+        .iter()
+        .flat_map(|earlier| earlier.as_map().iter());
+    let kept = earlier.filter(|(key, _)| added.iter().all(|(added, _)| added.text() != key.text()));
+    let merged = Encoded::map(kept.chain(added.iter()));
+    if merged.as_bytes().len() > MAX_ANNOTATION_BYTES {
+        return Err(too_large());
+    }
+    Ok(AckKind::Annotated {
+        kind: Box::new(ack),
+        annotations: merged.as_bytes().into(),
+    })
+}
+
+fn add_to_transaction(cx: Context<'_>, id: TransactionId, settlement: Settlement) -> Result<(), Refusal> {
+    let Err(refusal) = transactions::add_settlement(cx, id, settlement.clone()) else {
+        return Ok(());
+    };
+    if refusal.condition == condition::UNKNOWN_TRANSACTION {
+        return Err(refusal);
+    }
+    transactions::mark_rollback_only(cx, id, &refusal);
+    roll_back(cx, vec![settlement]);
+    Ok(())
+}
+
+/// Sends an acknowledgement to the message's queue. Returns whether the pending operation `awaited` gets an outcome for it.
+fn acknowledge(cx: Context<'_>, message: &QueueMessage, ack: &AckKind, awaited: Option<u64>) -> bool {
+    let confirmations = cx.with_client(|client| {
+        client.needs_pump = true;
+        let store = cx.front().store()?;
+        client.readers.settle(
+            &store.streams,
+            (message.reader, message.number),
+            false,
+            ack,
+            awaited,
+        )
+    });
+    confirmations == Some(1)
+}
+
+/// Sends the settlements to their queues, and completes `operation` once they are stored.
+pub(crate) fn commit(cx: Context<'_>, settlements: Vec<Settlement>, operation: Operation) {
+    let id = SubscriptionId::Confirmations.encode();
+    if let Err(error) = consumers::expect_confirmations(cx.connection, cx.conn, ReaderKind::Amqp, &id) {
+        return cx
+            .connection
+            .close(Refusal::new(condition::INTERNAL_ERROR, error.to_string()).into());
+    }
+    // One extra outcome keeps the operation pending until all acknowledgements are sent.
+    let id = outcomes::register(cx, operation, settlements.len() + 1, 0);
+    for settlement in settlements {
+        if !acknowledge(cx, &settlement.message, &settlement.ack, Some(id)) {
+            outcomes::record(cx, id, None);
+        }
+        if let Some(awaited) = &settlement.awaited {
+            confirm(cx, awaited);
+        }
+    }
+    outcomes::record(cx, id, None);
+    consumers::pump(cx.connection, cx.conn);
+}
+
+/// Settles a delivery for a client that waits for that, unless its link has ended.
+pub(crate) fn confirm(cx: Context<'_>, awaited: &AwaitedSettlement) {
+    if let Some(link) = cx.with_client(|client| Some(client.readers.get(&awaited.reader)?.link)) {
+        let disposition = Disposition {
+            role: Role::Sender,
+            first: awaited.delivery_id,
+            last: None,
+            settled: true,
+            state: DeliveryState::decode(awaited.outcome.value()).ok(),
+        };
+        cx.send(link.channel, &disposition);
+    }
+}
+
+/// Checks that no message of a transaction has gone back to its queue, because its link has ended.
+pub(crate) fn check_held(cx: Context<'_>, settlements: &[Settlement]) -> Result<(), Refusal> {
+    let is_held = cx.with_client(|client| {
+        Some(
+            settlements
+                .iter()
+                .all(|settlement| client.readers.contains_key(&settlement.message.reader)),
+        )
+    });
+    if is_held == Some(true) {
+        return Ok(());
+    }
+    Err(link_detached())
+}
+
+fn link_detached() -> Refusal {
+    Refusal::new(
+        condition::ILLEGAL_STATE,
+        "a link that it has consumed from was detached",
+    )
+}
+
+/// Undoes a transaction's settlements. A delivery that the client has settled is requeued as failed, and any other is unsettled
+/// again.
+pub(crate) fn roll_back(cx: Context<'_>, settlements: Vec<Settlement>) {
+    for Settlement { message, awaited, .. } in settlements {
+        let Some(awaited) = awaited else {
+            acknowledge(cx, &message, &Verdict::Fail.to_ack(), None);
+            continue;
+        };
+        cx.with_client(|client| {
+            let session = client
+                .sessions
+                .get_mut(&client.readers.get(&message.reader)?.link.channel)?;
+            session.outbound.unsettled.insert(awaited.delivery_id, message)
+        });
+    }
+}

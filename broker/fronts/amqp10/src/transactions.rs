@@ -1,0 +1,285 @@
+//! Local transactions: publishes and settlements are buffered, and executed on commit.
+//!
+//! A commit stores the messages first and the acknowledgements after them, so a failure in between can repeat work, but loses none.
+
+use std::collections::HashMap;
+
+use front_queues::publish::{Content, check_copy_limit};
+use mainstem_core::limits::Limit;
+use wire_amqp10::{Field, Message, TransactionControl, Value, condition};
+
+use crate::connection::Context;
+use crate::consume::settle::{self, Settlement};
+use crate::error::Refusal;
+use crate::publish;
+use crate::publish::outcomes::{self, Operation, Outcome, conclude};
+use crate::publish::transfers::{Delivery, check_buffer_limit};
+use crate::session::LinkId;
+
+pub(crate) const CAPABILITIES: [&str; 3] = [
+    "amqp:local-transactions",
+    "amqp:multi-txns-per-ssn",
+    "amqp:multi-ssns-per-txn",
+];
+/// Approximate overhead of a transaction or a buffered operation, excluding its message.
+const OVERHEAD_BYTES: usize = 256;
+
+/// Unique within a connection. No transaction has the default.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct TransactionId(pub(crate) [u8; 8]);
+
+impl TransactionId {
+    pub(crate) fn decode(bytes: &[u8]) -> Self {
+        Self(bytes.try_into().unwrap_or_default())
+    }
+}
+
+/// A connection's open transactions.
+#[derive(Default)]
+pub(crate) struct Transactions {
+    open: HashMap<TransactionId, Transaction>,
+    bytes: usize,
+}
+
+struct Transaction {
+    coordinator: LinkId,
+    messages: Vec<Content>,
+    settlements: Vec<Settlement>,
+    bytes: usize,
+    /// Bytes that the commit will copy for queues that cannot share a message.
+    copied_bytes: usize,
+    /// The first operation that was refused. The transaction can then only be rolled back.
+    failure: Option<Refusal>,
+}
+
+/// A commit whose messages are being stored.
+pub(crate) struct Commit {
+    discharge: Delivery,
+    settlements: Vec<Settlement>,
+}
+
+impl Transactions {
+    /// The approximate size of the buffered operations.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    fn remove(&mut self, id: TransactionId) -> Option<Transaction> {
+        let transaction = self.open.remove(&id)?;
+        self.bytes -= transaction.bytes;
+        Some(transaction)
+    }
+}
+
+fn unknown() -> Refusal {
+    Refusal::new(
+        condition::UNKNOWN_TRANSACTION,
+        "no such transaction is open on this connection",
+    )
+}
+
+/// Handles a message to the coordinator. After an error the caller rejects it.
+pub(crate) fn on_control(cx: Context<'_>, delivery: Delivery, message: &Message<'_>) -> Result<(), Refusal> {
+    if delivery.is_settled {
+        return Err(Refusal::new(
+            condition::ILLEGAL_STATE,
+            "a message to a coordinator must be unsettled",
+        ));
+    }
+    match TransactionControl::decode(message.body.value()?)? {
+        TransactionControl::Declare(declare) if declare.global_id != Value::Null => {
+            Err(Refusal::unsupported("distributed transactions (XA)"))
+        }
+        TransactionControl::Declare(_) => {
+            conclude(cx, delivery, Outcome::Declared(declare(cx, delivery.link)?));
+            Ok(())
+        }
+        TransactionControl::Discharge(discharge) => {
+            let transaction = cx.with_client(|client| {
+                client
+                    .transactions
+                    .remove(TransactionId::decode(discharge.txn_id))
+            });
+            let transaction = transaction.ok_or_else(unknown)?;
+            if discharge.fail {
+                settle::roll_back(cx, transaction.settlements);
+                conclude(cx, delivery, Outcome::Accepted);
+                return Ok(());
+            }
+            commit(cx, delivery, transaction)
+        }
+    }
+}
+
+fn declare(cx: Context<'_>, coordinator: LinkId) -> Result<TransactionId, Refusal> {
+    let declared = cx.with_client(|client| {
+        Some(check_buffer_limit(cx, client, OVERHEAD_BYTES).map(|()| {
+            let id = TransactionId(client.pending.reserve_id().to_be_bytes());
+            let transaction = Transaction {
+                coordinator,
+                messages: Vec::new(),
+                settlements: Vec::new(),
+                bytes: OVERHEAD_BYTES,
+                copied_bytes: 0,
+                failure: None,
+            };
+            client.transactions.bytes += transaction.bytes;
+            client.transactions.open.insert(id, transaction);
+            id
+        }))
+    });
+    declared.ok_or_else(Refusal::not_open)?
+}
+
+/// Counts an operation of `bytes` against the limits, and lets `add` buffer it.
+fn buffer(
+    cx: Context<'_>,
+    id: TransactionId,
+    bytes: usize,
+    add: impl FnOnce(&mut Transaction) -> Result<(), Refusal>,
+) -> Result<(), Refusal> {
+    let bytes = bytes + OVERHEAD_BYTES;
+    let max_bytes = cx.front().config.load().max_transaction_bytes;
+    let mut state = cx.connection.session.borrow_mut();
+    let client = state.client.as_deref_mut().ok_or_else(Refusal::not_open)?;
+    check_buffer_limit(cx, client, bytes)?;
+    let transaction = client.transactions.open.get_mut(&id).ok_or_else(unknown)?;
+    if transaction.bytes + bytes > max_bytes {
+        Limit::AmqpTransaction.report("refused a transaction");
+        let text = format!("transaction size limit exceeded (amqp.max_transaction is {max_bytes} bytes)");
+        return Err(Refusal::new(condition::RESOURCE_LIMIT_EXCEEDED, text));
+    }
+    add(transaction)?;
+    transaction.bytes += bytes;
+    client.transactions.bytes += bytes;
+    Ok(())
+}
+
+pub(crate) fn add_publish(
+    cx: Context<'_>,
+    id: TransactionId,
+    content: Content,
+    copied_bytes: usize,
+) -> Result<(), Refusal> {
+    buffer(cx, id, content.bytes(), |transaction| {
+        transaction.copied_bytes += copied_bytes;
+        check_copy_limit(transaction.copied_bytes)?;
+        transaction.messages.push(content);
+        Ok(())
+    })
+}
+
+pub(crate) fn add_settlement(
+    cx: Context<'_>,
+    id: TransactionId,
+    settlement: Settlement,
+) -> Result<(), Refusal> {
+    buffer(cx, id, settlement.bytes(), |transaction| {
+        transaction.settlements.push(settlement);
+        Ok(())
+    })
+}
+
+/// Makes the transaction's commit fail with `refusal`. Returns whether the transaction exists.
+pub(crate) fn mark_rollback_only(cx: Context<'_>, id: TransactionId, refusal: &Refusal) -> bool {
+    let marked = cx.with_client(|client| {
+        client
+            .transactions
+            .open
+            .get_mut(&id)?
+            .failure
+            .get_or_insert_with(|| refusal.clone());
+        Some(())
+    });
+    marked.is_some()
+}
+
+/// Rolls back the transactions that were declared on a link.
+pub(crate) fn roll_back_all(cx: Context<'_>, coordinator: LinkId) {
+    let settlements = cx.with_client(|client| {
+        let transactions = &mut client.transactions;
+        let mut settlements = Vec::new();
+        for (_, transaction) in transactions
+            .open
+            .extract_if(|_, open| open.coordinator == coordinator)
+        {
+            transactions.bytes -= transaction.bytes;
+            settlements.extend(transaction.settlements);
+        }
+        Some(settlements)
+    });
+    settle::roll_back(cx, settlements.unwrap_or_default());
+}
+
+fn commit(cx: Context<'_>, discharge: Delivery, transaction: Transaction) -> Result<(), Refusal> {
+    if let Err(refusal) = check_commit(cx, &transaction) {
+        settle::roll_back(cx, transaction.settlements);
+        let text = format!("the transaction was rolled back: {}", refusal.description);
+        return Err(Refusal::new(condition::TRANSACTION_ROLLBACK, text));
+    }
+    let commit = Commit {
+        discharge,
+        settlements: transaction.settlements,
+    };
+    // One extra outcome keeps the operation pending until all messages are sent.
+    let expected = 1 + transaction
+        .messages
+        .iter()
+        .map(Content::outcome_count)
+        .sum::<usize>();
+    let id = outcomes::register(
+        cx,
+        Operation::CommitMessages(Box::new(commit)),
+        expected,
+        transaction.bytes,
+    );
+    let mut failure = None;
+    for mut content in transaction.messages {
+        if let Err(refusal) = publish::send(cx, &mut content, id, true) {
+            failure = Some(refusal);
+        }
+    }
+    outcomes::record(cx, id, failure);
+    Ok(())
+}
+
+fn check_commit(cx: Context<'_>, transaction: &Transaction) -> Result<(), Refusal> {
+    if let Some(refusal) = &transaction.failure {
+        return Err(refusal.clone());
+    }
+    transaction
+        .messages
+        .iter()
+        .try_for_each(|content| publish::check_again(cx, content))?;
+    settle::check_held(cx, &transaction.settlements)
+}
+
+/// Continues a commit with its settlements, unless storing a message has failed.
+pub(crate) fn on_messages_stored(cx: Context<'_>, commit: Commit, failure: Option<Refusal>) {
+    let checked = match failure {
+        Some(refusal) => Err(refusal),
+        None => settle::check_held(cx, &commit.settlements),
+    };
+    if let Err(refusal) = checked {
+        settle::roll_back(cx, commit.settlements);
+        let text = format!(
+            "the commit failed; its acknowledgements were rolled back, but some of its messages may be stored: {}",
+            refusal.description
+        );
+        // A client takes `rejected` for a complete rollback, so the error ends the coordinator's link instead.
+        let discharge = Delivery {
+            can_be_rejected: false,
+            ..commit.discharge
+        };
+        return conclude(
+            cx,
+            discharge,
+            Outcome::Rejected(Refusal::new(condition::INTERNAL_ERROR, text)),
+        );
+    }
+    settle::commit(
+        cx,
+        commit.settlements,
+        Operation::CommitSettlements(commit.discharge),
+    );
+}
