@@ -213,7 +213,7 @@ pub(crate) enum Work {
         #[command(subcommand)]
         work: Mqtt,
     },
-    /// Measure an AMQP 0-9-1 broker
+    /// Measure an AMQP broker
     Amqp {
         #[command(subcommand)]
         work: Amqp,

@@ -1,4 +1,4 @@
-//! The load generator behind `mainstem bench`. It runs against any NATS, MQTT, AMQP 0-9-1 or Kafka broker.
+//! The load generator behind `mainstem bench`. It runs against any NATS, MQTT, AMQP or Kafka broker.
 //!
 //! Owns minimal clients over plain sockets, the benchmarks ([`flow`], [`request`], [`latency`], [`idle`], [`listen`],
 //! [`jetstream`], [`mqtt`], [`amqp`], [`kafka`]), their reports, and the comparison of brokers ([`compare`]). It must use less

@@ -31,6 +31,20 @@ fn a_backlog_is_measured() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn amqp10_is_measured_with_and_without_outcomes() -> Result<()> {
+    let server = start("")?;
+    for work in ["queues 2", "fanout 2 --window 0 --auto-ack"] {
+        let report = bench(&server, "amqp", &format!("{work} --amqp10 --msgs 3000"))?;
+        assert_eq!(
+            (&report["count"], &report["lost"]),
+            (&6000.into(), &0.into()),
+            "{report}"
+        );
+    }
+    Ok(())
+}
+
 #[tokio::test]
 async fn offline_sessions_are_measured() -> Result<()> {
     let server = start("")?;

@@ -95,6 +95,9 @@ pub(crate) struct AmqpMessages {
     /// Use automatic acknowledgement
     #[arg(long)]
     pub(crate) auto_ack: bool,
+    /// Publish and consume with AMQP 1.0
+    #[arg(long)]
+    pub(crate) amqp10: bool,
 }
 
 /// What all work in AMQP shares.
@@ -203,6 +206,7 @@ impl AmqpMessages {
             spec: broker.queue_spec(self.transient),
             window: self.window,
             is_auto_ack: self.auto_ack,
+            is_amqp10: self.amqp10,
             payload_bytes: self.size,
             stop: volume.stop_condition(),
         }

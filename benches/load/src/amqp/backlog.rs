@@ -37,6 +37,7 @@ impl Backlog {
             spec: self.spec.clone(),
             window: DEFAULT_CONFIRM_WINDOW,
             is_auto_ack: false,
+            is_amqp10: false,
             payload_bytes: self.payload_bytes,
             stop: Stop::AfterMessages(self.messages),
         };

@@ -25,6 +25,16 @@ pub const CHANNEL: u16 = 1;
 /// A frame size that all brokers accept.
 pub const MAX_FRAME_BYTES: usize = 128 << 10;
 
+/// The response for SASL PLAIN.
+pub(super) fn credentials(address: &Address) -> String {
+    let (name, password) = match &address.login {
+        Login::None => ("guest", "guest"),
+        Login::Token(token) => (&**token, ""),
+        Login::User { name, password } => (&**name, &**password),
+    };
+    format!("\0{name}\0{password}")
+}
+
 impl Client {
     /// Connects, logs in and opens the channel.
     ///
@@ -39,12 +49,7 @@ impl Client {
         client.await_method("connection.start", |method| {
             matches!(method, Method::ConnectionStart(_))
         })?;
-        let (name, password) = match &address.login {
-            Login::None => ("guest", "guest"),
-            Login::Token(token) => (&**token, ""),
-            Login::User { name, password } => (&**name, &**password),
-        };
-        let response = format!("\0{name}\0{password}");
+        let response = credentials(address);
         let start = ConnectionStartOk {
             client_properties: Table::default(),
             mechanism: "PLAIN",

@@ -10,7 +10,7 @@ use crate::flow_runner::receive_all;
 use crate::receive::ReceiverCounts;
 
 /// Maximum unacknowledged deliveries per consumer.
-const PREFETCH: u16 = 2_000;
+pub(super) const PREFETCH: u16 = 2_000;
 
 /// A client that consumes from one queue.
 #[derive(Debug)]

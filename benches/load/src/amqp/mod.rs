@@ -1,7 +1,8 @@
-//! AMQP 0-9-1 benchmarks: publishers send to queues, with or without confirms, and consumers acknowledge.
+//! AMQP benchmarks: publishers send to queues, with or without confirms, and consumers acknowledge.
 //!
 //! Publishers send many prebuilt messages per write. Consumers acknowledge all deliveries of one read with a single frame.
 
+mod amqp10;
 pub(crate) mod args;
 mod backlog;
 mod client;
@@ -21,11 +22,12 @@ use self::consume::Consumer;
 pub use self::queues::{IdleQueues, QueueSpec};
 use self::send::Sender;
 use crate::Target;
+use crate::address::Address;
 use crate::counters::RunCounters;
 use crate::flow_runner::FlowRunner;
 use crate::progress::Progress;
 use crate::publish::Stop;
-use crate::receive::DeliveryTally;
+use crate::receive::{DeliveryTally, ReceiverCounts};
 use crate::report::{Report, Unit};
 use crate::units::format_thousands;
 
@@ -41,10 +43,34 @@ pub struct Flow {
     pub window: u32,
     /// Consumers use automatic acknowledgement (`no-ack`).
     pub is_auto_ack: bool,
+    /// Publishers and consumers use AMQP 1.0. The queues are declared through AMQP 0-9-1 all the same.
+    pub is_amqp10: bool,
     pub payload_bytes: usize,
     /// Stop condition of each publisher.
     pub stop: Stop,
 }
+
+/// The publishers and consumers of one protocol version.
+struct Clients<S, C> {
+    connect_sender: fn(&Address, &Flow, usize) -> Result<S>,
+    send: fn(&mut S, Stop, &RunCounters) -> Result<u64>,
+    connect_consumer: fn(&Address, &str, bool) -> Result<C>,
+    receive: fn(&mut [C], &RunCounters) -> Result<ReceiverCounts>,
+}
+
+const AMQP091_CLIENTS: Clients<Sender, Consumer> = Clients {
+    connect_sender: Sender::connect,
+    send: Sender::run,
+    connect_consumer: Consumer::connect,
+    receive: consume::receive,
+};
+
+const AMQP10_CLIENTS: Clients<amqp10::Sender, amqp10::Consumer> = Clients {
+    connect_sender: amqp10::Sender::connect,
+    send: amqp10::Sender::run,
+    connect_consumer: amqp10::Consumer::connect,
+    receive: amqp10::receive,
+};
 
 /// Default number of unconfirmed messages per publisher.
 pub const DEFAULT_CONFIRM_WINDOW: u32 = 500;
@@ -65,16 +91,11 @@ impl Flow {
         self.check()?;
         let mut owner = Client::open(target.address(0))?;
         let done = self.declare_topology(&mut owner).and_then(|()| {
-            let mut consumers = self.connect_consumers(target)?;
-            let mut report = Report {
-                work: self.title(),
-                payload_bytes: self.payload_bytes,
-                unit: Unit::Delivery,
-                ..Report::default()
-            };
-            progress.begin(&report.work, self.expected_deliveries());
-            self.measure(&mut consumers, target, progress, &mut report)?;
-            Ok(report)
+            if self.is_amqp10 {
+                self.measure(&AMQP10_CLIENTS, target, progress)
+            } else {
+                self.measure(&AMQP091_CLIENTS, target, progress)
+            }
         });
         // Clean up in any case; an error of the run takes precedence over a cleanup error.
         let mut owner = Client::open(target.address(0))?;
@@ -98,11 +119,11 @@ impl Flow {
         self.spec.delete(owner, 0..self.queues)
     }
 
-    fn connect_consumers(&self, target: &Target) -> Result<Vec<Consumer>> {
+    fn connect_consumers<S, C>(&self, clients: &Clients<S, C>, target: &Target) -> Result<Vec<C>> {
         (0..self.queues)
             .map(|index| {
                 let queue = self.spec.queue_name(index);
-                let consumer = Consumer::connect(target.address(index), &queue, self.is_auto_ack);
+                let consumer = (clients.connect_consumer)(target.address(index), &queue, self.is_auto_ack);
                 consumer.with_context(|| format!("consumer {} of {}", index + 1, self.queues))
             })
             .collect()
@@ -112,16 +133,23 @@ impl Flow {
         if self.is_fanout { 1 } else { self.queues }
     }
 
-    /// Runs publishers and consumers until everything is delivered, and fills in the report.
-    fn measure(
+    /// Runs publishers and consumers until everything is delivered.
+    fn measure<S: Send, C: Send>(
         &self,
-        consumers: &mut [Consumer],
+        clients: &Clients<S, C>,
         target: &Target,
         progress: &Progress,
-        report: &mut Report,
-    ) -> Result<()> {
+    ) -> Result<Report> {
+        let mut consumers = self.connect_consumers(clients, target)?;
+        let mut report = Report {
+            work: self.title(),
+            payload_bytes: self.payload_bytes,
+            unit: Unit::Delivery,
+            ..Report::default()
+        };
+        progress.begin(&report.work, self.expected_deliveries());
         let mut senders = (0..self.publisher_count())
-            .map(|index| Sender::connect(target.address(index), self, index))
+            .map(|index| (clients.connect_sender)(target.address(index), self, index))
             .collect::<Result<Vec<_>>>()?;
         let counters = &RunCounters::new(self.fanout(), self.max_outstanding());
         let runner = FlowRunner {
@@ -129,9 +157,9 @@ impl Flow {
             progress,
             counters,
         };
-        let send = |sender: &mut Sender| sender.run(self.stop, counters);
-        let (meter, published, received) = runner.run(&mut senders, consumers, send, |some| {
-            consume::receive(some, counters)
+        let send = |sender: &mut S| (clients.send)(sender, self.stop, counters);
+        let (meter, published, received) = runner.run(&mut senders, &mut consumers, send, |some| {
+            (clients.receive)(some, counters)
         })?;
         let counts = received.iter().flat_map(|received| &received.counts);
         let tally = counts
@@ -141,7 +169,8 @@ impl Flow {
         report.published = published.iter().sum();
         (report.lost, report.surplus) = (tally.lost, tally.surplus);
         let last_at = received.iter().map(|received| received.last_at).max();
-        meter.stop(last_at.unwrap_or_else(Instant::now), tally.delivered, report)
+        meter.stop(last_at.unwrap_or_else(Instant::now), tally.delivered, &mut report)?;
+        Ok(report)
     }
 
     /// Human-readable description of the benchmark.
@@ -163,7 +192,8 @@ impl Flow {
             window => format!("{window} in flight"),
         };
         let acks = if self.is_auto_ack { ", no acks" } else { "" };
-        format!("{shape}, {size} B, {durability}, {confirms}{acks}")
+        let version = if self.is_amqp10 { ", AMQP 1.0" } else { "" };
+        format!("{shape}, {size} B, {durability}, {confirms}{acks}{version}")
     }
 
     fn check(&self) -> Result<()> {
@@ -215,6 +245,7 @@ mod tests {
                 spec,
                 window: DEFAULT_CONFIRM_WINDOW,
                 is_auto_ack: false,
+                is_amqp10: false,
                 payload_bytes,
                 stop: Stop::AfterMessages(1),
             }

@@ -123,7 +123,7 @@ impl Sender {
 }
 
 /// Minimum number of writes that a full window is split into.
-const BATCHES_PER_WINDOW: u64 = 4;
+pub(super) const BATCHES_PER_WINDOW: u64 = 4;
 
 /// Enables publisher confirms on the channel.
 pub fn confirm(client: &mut Client) -> Result<()> {

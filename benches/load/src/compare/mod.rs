@@ -54,7 +54,7 @@ pub struct Args {
     /// Measure MQTT
     #[arg(long, conflicts_with_all = ["log", "cluster"])]
     pub mqtt: bool,
-    /// Measure AMQP 0-9-1
+    /// Measure AMQP
     #[arg(long, conflicts_with_all = ["log", "cluster", "mqtt"])]
     pub amqp: bool,
     /// Measure Kafka's protocol

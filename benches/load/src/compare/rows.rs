@@ -297,8 +297,13 @@ pub fn amqp(duration: Duration) -> Vec<Row> {
         spec: spec(false),
         window: amqp::DEFAULT_CONFIRM_WINDOW,
         is_auto_ack: false,
+        is_amqp10: false,
         payload_bytes: 1024,
         stop,
+    };
+    let amqp10 = amqp::Flow {
+        is_amqp10: true,
+        ..durable(1, false)
     };
     let transient = amqp::Flow {
         spec: spec(true),
@@ -319,6 +324,7 @@ pub fn amqp(duration: Duration) -> Vec<Row> {
     };
     [
         ("1-queue", Job::Amqp(durable(1, false))),
+        ("amqp10", Job::Amqp(amqp10)),
         ("transient", Job::Amqp(transient)),
         ("100-queues", Job::Amqp(durable(100, false))),
         ("fanout-100", Job::Amqp(durable(100, true))),

@@ -25,6 +25,7 @@ fn flow(queues: usize, is_fanout: bool, window: u32) -> Flow {
         spec: queue_spec(),
         window,
         is_auto_ack: false,
+        is_amqp10: false,
         payload_bytes: 100,
         stop: Stop::AfterMessages(1000),
     }
