@@ -16,7 +16,7 @@ CLIENT_SOURCES := tests/clients
 $(CLIENTS)/wanted/%: $(CLIENT_SOURCES)/% always
 	@install -D --compare -m 644 $< $@
 
-.PHONY: always clients-python clients-node clients-go clients-rust clients-natscli clients-mosquitto clients-kcat
+.PHONY: always clients-python clients-amqp10 clients-node clients-go clients-rust clients-natscli clients-mosquitto clients-kcat
 clients-python: $(CLIENTS)/python/installed
 	@install -m 644 $(CLIENT_SOURCES)/python/*.py $(CLIENTS)/python/
 
@@ -25,6 +25,14 @@ $(CLIENTS)/python/installed: $(CLIENTS)/wanted/python/requirements.txt
 	@mkdir -p $(@D)
 	python3 -m venv --clear $(@D)/venv
 	$(@D)/venv/bin/python -m pip install --quiet --disable-pip-version-check --requirement $<
+	@touch $@
+
+# Separate from the other Python clients, because Proton compiles from source.
+clients-amqp10: clients-python $(CLIENTS)/python/venv/amqp10-installed
+
+$(CLIENTS)/python/venv/amqp10-installed: $(CLIENTS)/wanted/python/amqp10.txt $(CLIENTS)/python/installed
+	@.ci/need cc
+	$(@D)/bin/python -m pip install --quiet --disable-pip-version-check --requirement $<
 	@touch $@
 
 clients-node: $(CLIENTS)/node/installed

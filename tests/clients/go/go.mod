@@ -3,6 +3,7 @@ module mainstem/tests/clients/go
 go 1.26.0
 
 require (
+	github.com/Azure/go-amqp v1.7.0
 	github.com/nats-io/nats.go v1.51.0
 	github.com/rabbitmq/amqp091-go v1.17.0
 	github.com/segmentio/kafka-go v0.4.51

@@ -353,6 +353,9 @@ func main() {
 	if os.Args[1] == "amqp" {
 		end(runAMQP(os.Args[2]))
 	}
+	if os.Args[1] == "amqp10" {
+		end(runAMQP10(os.Args[2], os.Args[3]))
+	}
 	checks := slices.Concat(coreChecks, streamChecks, bucketChecks, objectChecks)
 	if len(os.Args) > 2 && os.Args[2] != "all" {
 		checks = restartChecks[os.Args[2]]

@@ -1,9 +1,21 @@
 <project xmlns="http://maven.apache.org/POM/4.0.0">
-  <!-- The libraries of the manual's Java examples; `make test-java` copies them into the cache. -->
+  <!-- The libraries of the Java clients and examples; the targets that run them copy them into the cache. -->
   <modelVersion>4.0.0</modelVersion>
   <groupId>mainstem</groupId>
   <artifactId>clients</artifactId>
   <version>1</version>
+  <dependencyManagement>
+    <dependencies>
+      <!-- The two AMQP 1.0 clients must share one version of Netty. -->
+      <dependency>
+        <groupId>io.netty</groupId>
+        <artifactId>netty-bom</artifactId>
+        <version>4.2.20.Final</version>
+        <type>pom</type>
+        <scope>import</scope>
+      </dependency>
+    </dependencies>
+  </dependencyManagement>
   <dependencies>
     <dependency>
       <groupId>io.nats</groupId>
@@ -19,6 +31,16 @@
       <groupId>com.rabbitmq</groupId>
       <artifactId>amqp-client</artifactId>
       <version>5.26.0</version>
+    </dependency>
+    <dependency>
+      <groupId>com.rabbitmq.client</groupId>
+      <artifactId>amqp-client</artifactId>
+      <version>1.7.0</version>
+    </dependency>
+    <dependency>
+      <groupId>org.apache.qpid</groupId>
+      <artifactId>qpid-jms-client</artifactId>
+      <version>2.10.0</version>
     </dependency>
     <dependency>
       <groupId>org.apache.kafka</groupId>
