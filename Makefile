@@ -79,7 +79,7 @@ configure: ## install RocksDB, and point cargo and rust-analyzer to it and to th
 	@$(WITH_ROCKSDB) .ci/configure
 
 .PHONY: clients
-clients: clients-python clients-node clients-go clients-rust clients-natscli clients-mosquitto clients-kcat ## install the clients that the tests use
+clients: clients-python clients-amqp10 clients-node clients-go clients-rust clients-natscli clients-mosquitto clients-kcat ## install the clients that the tests use
 	@.ci/need ip chromium
 
 .PHONY: test
