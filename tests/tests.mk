@@ -95,6 +95,10 @@ test-openapi: build $(SCHEMATHESIS)/installed ## run schemathesis against the HT
 test-kafka-tools: build nextest $(KAFKA)/installed ## run Kafka's own tools, and Kafka Streams while nodes are killed
 	KAFKA_LIBRARIES=$(KAFKA) $(RUN_TESTS) $(call module,kafka) --run-ignored only -- --skip mirror_maker
 
+.PHONY: test-amqp10
+test-amqp10: build clients nextest $(CLIENTS)/java/installed ## run the AMQP 1.0 tests, with Qpid JMS and RabbitMQ's Java client
+	$(RUN_TESTS) $(call module,amqp10) --run-ignored all
+
 .PHONY: test-share-reference
 test-share-reference: clients-python clients-go $(KAFKA)/installed ## run the share group checks on Apache Kafka instead of Mainstem
 	$(CLIENTS)/python/venv/bin/python -B tests/differential/share_kafka.py

@@ -323,7 +323,22 @@ pub fn installed_command(program: &str) -> Result<Command> {
     Ok(Command::new(program))
 }
 
-fn verify_report(output: &Output, checks: &[&str]) -> Result<()> {
+/// Builds the command that runs a Java source file. A relative path starts at `tests/clients/java`.
+///
+/// # Errors
+/// Java is not installed.
+pub fn java(source: impl AsRef<Path>) -> Result<Command> {
+    let mut command = installed_command("java")?;
+    command.arg("-cp").arg(install_dir()?.join("java/*"));
+    command.arg(Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/clients/java")).join(source));
+    Ok(command)
+}
+
+/// Requires a client program's report to list exactly `checks` as passed.
+///
+/// # Errors
+/// A check has failed, or the report is malformed or incomplete.
+pub fn verify_report(output: &Output, checks: &[&str]) -> Result<()> {
     let stdout = String::from_utf8_lossy(&output.stdout);
     let stderr = String::from_utf8_lossy(&output.stderr);
     let report: Value =

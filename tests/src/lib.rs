@@ -26,6 +26,7 @@
 //! - [`golden`] records and replays transcripts of the NATS client protocol (`golden/*.txt`).
 
 pub mod amqp;
+pub mod amqp10;
 pub mod backoff;
 pub mod binaries;
 pub mod bulk;

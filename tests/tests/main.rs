@@ -3,6 +3,7 @@
 mod abuse;
 mod accounts;
 mod amqp;
+mod amqp10;
 mod apply;
 mod apply_stall;
 mod blobs;

@@ -4,6 +4,7 @@
 //! as an application would. Use the clients from plain threads, not from async code.
 
 mod amqp;
+mod amqp10;
 mod gateway;
 mod kafka;
 mod message;
@@ -22,6 +23,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::time::error::Elapsed;
 
 pub use self::amqp::Amqp;
+pub use self::amqp10::Amqp10;
 pub use self::kafka::Kafka;
 pub use self::message::{Message, Property};
 pub use self::mqtt::Mqtt;
@@ -38,23 +40,37 @@ pub enum Protocol {
     Amqp,
     Stomp,
     Kafka,
+    /// AMQP 1.0, which shares the listener and the settings of AMQP 0-9-1.
+    Amqp10,
 }
 
 impl Protocol {
+    /// The protocols that have a listener of their own.
     pub const ALL: [Self; 5] = [Self::Nats, Self::Mqtt, Self::Amqp, Self::Stomp, Self::Kafka];
     /// The protocols that can publish and subscribe to subjects directly, without a stream or topic: all but Kafka.
     pub const SUBJECT_BASED: [Self; 4] = [Self::Nats, Self::Mqtt, Self::Amqp, Self::Stomp];
+    /// [`ALL`](Self::ALL) and [`SUBJECT_BASED`](Self::SUBJECT_BASED), with AMQP 1.0.
+    pub const ALL_VERSIONS: [Self; 6] = [
+        Self::Nats,
+        Self::Mqtt,
+        Self::Amqp,
+        Self::Stomp,
+        Self::Kafka,
+        Self::Amqp10,
+    ];
+    pub const SUBJECT_BASED_VERSIONS: [Self; 5] =
+        [Self::Nats, Self::Mqtt, Self::Amqp, Self::Stomp, Self::Amqp10];
 
     /// Returns the protocol's name in command-line flags and ports files.
     #[must_use]
     pub fn name(self) -> &'static str {
-        ["nats", "mqtt", "amqp", "stomp", "kafka"][self as usize]
+        ["nats", "mqtt", "amqp", "stomp", "kafka", "amqp"][self as usize]
     }
 }
 
 impl std::fmt::Display for Protocol {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.pad(["NATS", "MQTT", "AMQP", "STOMP", "Kafka"][*self as usize])
+        f.pad(["NATS", "MQTT", "AMQP", "STOMP", "Kafka", "AMQP10"][*self as usize])
     }
 }
 
@@ -103,7 +119,7 @@ pub trait Client: Send {
 pub struct Endpoint {
     /// Listener address of each protocol, in the order of [`Protocol::ALL`].
     pub addresses: [SocketAddr; 5],
-    /// If set, [`connect`](Self::connect) goes through this HTTP gateway, except for Kafka.
+    /// If set, [`connect`](Self::connect) goes through this HTTP gateway, except for Kafka and AMQP 1.0.
     pub gateway: Option<SocketAddr>,
     pub user: String,
     /// A password or a token.
@@ -118,7 +134,10 @@ impl Endpoint {
     /// # Errors
     /// The node is unreachable or refuses the login.
     pub fn connect(&self, protocol: Protocol) -> Result<Box<dyn Client>> {
-        if let Some(address) = self.gateway.filter(|_| protocol != Protocol::Kafka) {
+        if let Some(address) = self
+            .gateway
+            .filter(|_| Protocol::SUBJECT_BASED.contains(&protocol))
+        {
             return Ok(Box::new(gateway::GatewayClient::new(self, address, protocol)));
         }
         Ok(match protocol {
@@ -126,6 +145,7 @@ impl Endpoint {
             Protocol::Mqtt => Box::new(Mqtt::connect(self)?),
             Protocol::Amqp => Box::new(Amqp::connect(self)?),
             Protocol::Stomp => Box::new(Stomp::connect(self)?),
+            Protocol::Amqp10 => Box::new(Amqp10::connect(self)?),
             Protocol::Kafka => Box::new(Kafka::connect(self)?),
         })
     }
@@ -160,7 +180,10 @@ impl Endpoint {
 
     #[must_use]
     pub fn address(&self, protocol: Protocol) -> SocketAddr {
-        self.addresses[protocol as usize]
+        match protocol {
+            Protocol::Amqp10 => self.address(Protocol::Amqp),
+            _ => self.addresses[protocol as usize],
+        }
     }
 }
 

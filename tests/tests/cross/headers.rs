@@ -20,6 +20,7 @@ fn queue_address(protocol: Protocol, queue: &str) -> String {
         Protocol::Nats => format!("$QUEUE.{queue}"),
         Protocol::Mqtt => format!("$QUEUE/{queue}"),
         Protocol::Stomp => format!("/amq/queue/{queue}"),
+        Protocol::Amqp10 => format!("/queues/{queue}"),
         Protocol::Amqp | Protocol::Kafka => queue.to_owned(),
     }
 }
@@ -36,13 +37,15 @@ fn user_headers_forge_nothing_in_a_queue() -> Result<()> {
     let brokers = start(1)?;
     let node = brokers.endpoint(0, ADMIN);
     let mut reader = declare_and_consume(&node, "q")?;
-    for protocol in Protocol::SUBJECT_BASED {
+    for protocol in Protocol::SUBJECT_BASED_VERSIONS {
         let mut sent = Message::new(protocol.name())
             .with_header("user-id", "boss")
             .with_header("AMQP-Exchange", "payments")
             .with_header("AMQP-Routing-Key", "approved")
             // Encodes the AMQP property `user_id = "boss"`.
             .with_header("AMQP-Properties", "ABAEYm9zcw")
+            // Encodes the same user as a section of AMQP 1.0.
+            .with_header("AMQP-Sections", "AFNzwAgCQKAEYm9zcw")
             .with_header("x-death", "[]");
         if protocol != Protocol::Stomp {
             sent = sent.with_header("expiration", "0").with_header("priority", "9");
@@ -145,13 +148,13 @@ fn respond_once(brokers: &Brokers, from: Protocol, to: Protocol) -> Result<()> {
     let requester_node = brokers.endpoint(0, ADMIN);
     let responder_node = brokers.endpoint(1, ADMIN);
     let service = brokers.endpoint(1, SERVICE_USER);
-    let uses_queue = matches!(to, Protocol::Amqp | Protocol::Stomp);
+    let uses_queue = matches!(to, Protocol::Amqp | Protocol::Amqp10 | Protocol::Stomp);
     if uses_queue {
         Amqp::connect(&requester_node)?.declare_queue(&name, &[])?;
     }
     let mut responder = service.connect(to)?;
     match to {
-        Protocol::Amqp => responder.resume(&name, "")?,
+        Protocol::Amqp | Protocol::Amqp10 => responder.resume(&name, "")?,
         Protocol::Stomp => {
             let mut stomp = Stomp::connect(&service)?;
             stomp.listen(&queue_address(to, &name))?;
@@ -162,7 +165,7 @@ fn respond_once(brokers: &Brokers, from: Protocol, to: Protocol) -> Result<()> {
     let mut requester = requester_node.connect(from)?;
     let inbox = requester.inbox()?;
     responder_node.propagate_interest(&requester_node)?;
-    let id = if matches!(from, Protocol::Mqtt | Protocol::Amqp) {
+    let id = if matches!(from, Protocol::Mqtt | Protocol::Amqp | Protocol::Amqp10) {
         &b"\0\xff%20"[..]
     } else {
         b"c%20"
@@ -203,8 +206,8 @@ fn respond_once(brokers: &Brokers, from: Protocol, to: Protocol) -> Result<()> {
 #[test]
 fn allow_responses_permits_one_response_across_nodes() -> Result<()> {
     let brokers = start(3)?;
-    let pairs = Protocol::SUBJECT_BASED
-        .map(|from| Protocol::SUBJECT_BASED.map(|to| (from, to)))
+    let pairs = Protocol::SUBJECT_BASED_VERSIONS
+        .map(|from| Protocol::SUBJECT_BASED_VERSIONS.map(|to| (from, to)))
         .concat();
     let results = in_parallel(&pairs, |&(from, to)| respond_once(&brokers, from, to));
     brokers.report(

@@ -4,7 +4,7 @@
 //! writer and reader use different nodes.
 
 use anyhow::{Context, Result, ensure};
-use mainstem_tests::protocols::{Amqp, Client, Endpoint, Message, Property, Protocol, retry};
+use mainstem_tests::protocols::{Amqp, Amqp10, Client, Endpoint, Message, Property, Protocol, retry};
 use serde_json::json;
 
 use crate::cross::brokers::{ADMIN, Brokers, in_parallel, user};
@@ -48,11 +48,10 @@ impl Cell {
             .iter()
             .flat_map(|writer| readers.iter().map(|reader| (*writer, *reader)));
         let pairs = pairs.flat_map(|(writer, reader)| http.iter().map(move |http| (writer, reader, *http)));
-        let pairs = pairs.filter(|pair| {
-            !matches!(
-                pair,
-                (Protocol::Kafka, _, HttpSide::Writer) | (_, Protocol::Kafka, HttpSide::Reader)
-            )
+        let pairs = pairs.filter(|(writer, reader, http)| match http {
+            HttpSide::Neither => true,
+            HttpSide::Writer => Protocol::SUBJECT_BASED.contains(writer),
+            HttpSide::Reader => Protocol::SUBJECT_BASED.contains(reader),
         });
         let cells = pairs.enumerate().map(|(number, (writer, reader, http))| {
             let via = |side| if http == side { "HTTP-" } else { "" };
@@ -154,8 +153,8 @@ impl Cell {
 
     /// Builds a message with every property that both protocols can express.
     fn message_with_properties(&self) -> Message {
-        use Protocol::{Amqp, Kafka, Mqtt, Stomp};
-        let is_binary = self.both_among(&[Mqtt, Amqp, Kafka])
+        use Protocol::{Amqp, Amqp10, Kafka, Mqtt, Stomp};
+        let is_binary = self.both_among(&[Mqtt, Amqp, Amqp10, Kafka])
             && self.writer_node.gateway.or(self.reader_node.gateway).is_none();
         let mut message = Message::new("{}")
             .with(Property::ContentType, "application/json")
@@ -176,7 +175,7 @@ impl Cell {
             )
             .with_header("tracestate", "congo=t61r%20cWkgMz, rojo@x=00f")
             .with_header("Mixed-Case", "two words");
-        if self.both_among(&[Mqtt, Amqp, Stomp]) {
+        if self.both_among(&[Mqtt, Amqp, Amqp10, Stomp]) {
             message = message.with(Property::Expiry, EXPIRY_MS.to_string());
         }
         message
@@ -243,6 +242,11 @@ fn check_reply(cell: &Cell) -> Result<()> {
 
 fn check_direct_reply(cell: &Cell) -> Result<()> {
     let (_, mut responder) = cell.connect_live()?;
+    if cell.writer == Protocol::Amqp10 {
+        let mut requester = Amqp10::connect(&cell.writer_node)?;
+        let inbox = requester.listen_dynamic("rabbitmq:volatile-queue")?;
+        return check_round_trip(cell, &mut requester, &inbox, &mut *responder);
+    }
     let mut requester = Amqp::connect(&cell.writer_node)?;
     requester.consume(DIRECT_REPLY_TO)?;
     check_round_trip(cell, &mut requester, DIRECT_REPLY_TO, &mut *responder)
@@ -334,7 +338,15 @@ fn run_cells(cells: &[Cell], check: fn(&Cell) -> Result<()>) -> Vec<(String, Res
 
 fn check_all_pairs(nodes: usize, http: &[HttpSide]) -> Result<()> {
     let mut brokers = Brokers::start(nodes, &json!({"auth": {"users": [user(ADMIN)]}}))?;
-    let pairs = |aspect| Cell::all(&brokers, aspect, http, &Protocol::ALL, &Protocol::ALL);
+    let pairs = |aspect| {
+        Cell::all(
+            &brokers,
+            aspect,
+            http,
+            &Protocol::ALL_VERSIONS,
+            &Protocol::ALL_VERSIONS,
+        )
+    };
     let mut results = run_cells(&pairs("live"), check_live_delivery);
     results.extend(run_cells(&pairs("live-properties"), check_live_properties));
     results.extend(run_cells(&pairs("stored-properties"), check_stored_properties));
@@ -343,8 +355,8 @@ fn check_all_pairs(nodes: usize, http: &[HttpSide]) -> Result<()> {
             &brokers,
             "reply",
             http,
-            &Protocol::SUBJECT_BASED,
-            &Protocol::SUBJECT_BASED,
+            &Protocol::SUBJECT_BASED_VERSIONS,
+            &Protocol::SUBJECT_BASED_VERSIONS,
         ),
         check_reply,
     ));
@@ -353,8 +365,8 @@ fn check_all_pairs(nodes: usize, http: &[HttpSide]) -> Result<()> {
             &brokers,
             "direct-reply",
             http,
-            &[Protocol::Amqp],
-            &Protocol::SUBJECT_BASED,
+            &[Protocol::Amqp, Protocol::Amqp10],
+            &Protocol::SUBJECT_BASED_VERSIONS,
         ),
         check_direct_reply,
     ));
@@ -384,17 +396,22 @@ fn check_renamed_pairs(nodes: usize, http: &[HttpSide], readers: &[Protocol]) ->
         cells.iter_mut().for_each(|cell| cell.rename(writer, reader));
         cells
     };
-    let responders: Vec<_> = Protocol::SUBJECT_BASED
+    let responders: Vec<_> = Protocol::SUBJECT_BASED_VERSIONS
         .into_iter()
         .filter(|one| readers.contains(one))
         .collect();
-    let mapped = cells("mapped", &Protocol::ALL, readers, ("shop", "shop"));
-    let streamed = cells("streamed", &Protocol::ALL, readers, ("shop", "books"));
-    let served = cells("served", &Protocol::ALL, readers, ("books", "shop"));
-    let asked = cells("asked", &Protocol::SUBJECT_BASED, &responders, ("books", "shop"));
+    let mapped = cells("mapped", &Protocol::ALL_VERSIONS, readers, ("shop", "shop"));
+    let streamed = cells("streamed", &Protocol::ALL_VERSIONS, readers, ("shop", "books"));
+    let served = cells("served", &Protocol::ALL_VERSIONS, readers, ("books", "shop"));
+    let asked = cells(
+        "asked",
+        &Protocol::SUBJECT_BASED_VERSIONS,
+        &responders,
+        ("books", "shop"),
+    );
     let asked_directly = cells(
         "asked-directly",
-        &[Protocol::Amqp],
+        &[Protocol::Amqp, Protocol::Amqp10],
         &responders,
         ("books", "shop"),
     );
@@ -432,7 +449,7 @@ fn check_renamed_pairs(nodes: usize, http: &[HttpSide], readers: &[Protocol]) ->
 
 #[test]
 fn all_pairs_work_through_mappings_and_imports_on_three_nodes() -> Result<()> {
-    check_renamed_pairs(3, &[HttpSide::Neither], &Protocol::ALL)
+    check_renamed_pairs(3, &[HttpSide::Neither], &Protocol::ALL_VERSIONS)
 }
 
 #[test]

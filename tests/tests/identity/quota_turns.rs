@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use mainstem_tests::mqtt::{Login, Publish, Version};
-use mainstem_tests::protocols::{Client, Endpoint, Mqtt, Protocol};
+use mainstem_tests::protocols::{Amqp10, Client, Endpoint, Mqtt, Protocol};
 use mainstem_tests::server::WAIT_TIMEOUT;
 use mainstem_tests::wire::encode_publish;
 use mainstem_tests::{amqp, stomp};
@@ -57,6 +57,15 @@ fn send(endpoint: &Endpoint, protocol: Protocol, id: usize, count: usize) -> Res
             )?;
             return Ok(Box::new(()));
         }
+        Protocol::Amqp10 => {
+            let mut client = Amqp10::connect(endpoint)?.client;
+            let sender = client.sender(Some(&format!("/topic/{SUBJECT}")))?;
+            for _ in 0..count {
+                let transfer = client.next_transfer(sender);
+                client.transfer(transfer, &mainstem_tests::amqp10::text_message("x"))?;
+            }
+            return Ok(Box::new(client));
+        }
         _ => {
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_all()
@@ -104,7 +113,7 @@ fn a_connection_per_message_does_not_escape_the_quota() -> Result<()> {
     first.write_all(&[nats_login(&app), encode_publish(SUBJECT, "x".repeat(600_000))].concat())?;
     assert_eq!(receive(&mut reader, 1, WAIT_TIMEOUT)?, 1);
 
-    let protocols = Protocol::SUBJECT_BASED.repeat(3);
+    let protocols = Protocol::SUBJECT_BASED_VERSIONS.repeat(3);
     let senders = protocols
         .iter()
         .enumerate()
@@ -128,7 +137,7 @@ fn the_first_messages_of_a_connection_take_their_turn() -> Result<()> {
     let brokers = Brokers::start(1, &limited)?;
     let mut reader = subscribe(&brokers)?;
     let app = brokers.endpoint(0, APP);
-    for protocol in Protocol::SUBJECT_BASED {
+    for protocol in Protocol::SUBJECT_BASED_VERSIONS {
         brokers.reload(&limited)?;
         // At one message per second, far fewer messages than connections get through, even on the slowest machine.
         let senders = (0..CONNECTIONS).map(|id| send(&app, protocol, id, PIPELINED));

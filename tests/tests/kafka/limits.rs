@@ -9,7 +9,7 @@ use mainstem_tests::jetstream::Api;
 use mainstem_tests::kafka::{Client, batch, launch, start};
 use mainstem_tests::protocols::{Client as _, Kafka, Message, Nats, Protocol, retry};
 use mainstem_tests::server::{Server, WAIT_TIMEOUT};
-use mainstem_tests::{amqp, watch};
+use mainstem_tests::{amqp, amqp10, watch};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
@@ -90,6 +90,16 @@ fn send_partial_message(server: &Server, protocol: Protocol) -> Result<TcpStream
             format!("SEND\ndestination:/topic/x\ncontent-length:{BYTES}\n\n").into(),
         ),
         Protocol::Kafka => (b"", encode_i32s(&[BYTES, 3])),
+        Protocol::Amqp10 => {
+            let mut client = amqp10::Client::connect(stream.peer_addr()?)?;
+            let sender = client.sender(None)?;
+            let transfer = client.next_transfer(sender);
+            // The payload does not fit in the frame, which therefore announces more.
+            let payload = std::mem::take(&mut piece);
+            wire_amqp10::write_transfer(&mut piece, 0, transfer, &payload, payload.len());
+            stream = client.into_stream();
+            (b"", Vec::new())
+        }
         Protocol::Amqp => {
             stream.set_nonblocking(true)?;
             Runtime::new()?.block_on(async {
@@ -123,7 +133,7 @@ fn send_partial_message(server: &Server, protocol: Protocol) -> Result<TcpStream
 #[test]
 fn half_sent_requests_of_any_protocol_share_a_budget() -> Result<()> {
     let yaml = "nats: {max_payload: 64MiB}\nmqtt: {max_packet: 64MiB}\nstomp: {max_frame: 64MiB}\namqp: {max_message: 64MiB}";
-    for protocol in Protocol::ALL {
+    for protocol in Protocol::ALL_VERSIONS {
         let server = start_with_memory_limit(yaml)?;
         let connections = std::thread::scope(|scope| {
             let senders: Vec<_> = (0..24)

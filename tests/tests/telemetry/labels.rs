@@ -16,7 +16,7 @@ fn every_span_has_the_id_state_and_flags_of_its_message() -> Result<()> {
     let node = traced.node(0);
     node.connect(Protocol::Nats)?.create_durable("pull", "shop.>")?;
     let mut reader = node.resume(Protocol::Nats, "pull", "shop.>")?;
-    for writer in Protocol::SUBJECT_BASED {
+    for writer in Protocol::SUBJECT_BASED_VERSIONS {
         let (_, id) = sampled();
         let message = Message::new("order")
             .with(Property::MessageId, ID)

@@ -65,7 +65,8 @@ fn a_message_has_one_receive_span_and_one_span_per_live_recipient_on_three_nodes
     brokers.propagate_interest()?;
 
     let writers = [false, true].map(|is_http| Protocol::SUBJECT_BASED.map(|writer| (writer, is_http)));
-    for (number, (writer, is_http)) in writers.concat().into_iter().enumerate() {
+    let writers = writers.concat().into_iter().chain([(Protocol::Amqp10, false)]);
+    for (number, (writer, is_http)) in writers.enumerate() {
         let id = trace_id(number);
         let endpoint = Endpoint {
             gateway: is_http.then(|| brokers.gateway_address(number)),
@@ -120,7 +121,7 @@ fn refusals_imports_runs_and_fan_out() -> Result<()> {
     });
     let brokers = start(1, &receiver, &json!([]), &auth)?;
 
-    for (number, writer) in Protocol::SUBJECT_BASED.into_iter().enumerate() {
+    for (number, writer) in Protocol::SUBJECT_BASED_VERSIONS.into_iter().enumerate() {
         let id = trace_id(number);
         let refused = brokers
             .endpoint(0, "guest")

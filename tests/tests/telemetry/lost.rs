@@ -56,7 +56,7 @@ fn on_subjects(traced: &Traced) -> Result<()> {
         .connect(Protocol::Mqtt)?
         .create_durable("till", "shop.paid.>")?;
     for gateway in [None, Some(traced.brokers.gateway_address(1))] {
-        for writer in Protocol::SUBJECT_BASED {
+        for writer in Protocol::SUBJECT_BASED_VERSIONS {
             let mut client = Endpoint {
                 gateway,
                 ..traced.node(1)

@@ -52,9 +52,10 @@ fn a_rule_gives_all_copies_one_context_and_breaks_nothing() -> Result<()> {
     let brokers = start(1, &receiver, &rules, &json!({"users": [user(ADMIN)]}))?;
     let node = brokers.endpoint(0, ADMIN);
     let mut readers = Vec::new();
-    for reader in Protocol::ALL {
-        node.connect(reader)?.create_durable(reader.name(), "devices.>")?;
-        readers.push(node.resume(reader, reader.name(), "devices.>")?);
+    for reader in Protocol::ALL_VERSIONS {
+        node.connect(reader)?
+            .create_durable(&reader.to_string(), "devices.>")?;
+        readers.push(node.resume(reader, &reader.to_string(), "devices.>")?);
     }
     let mut live = Nats::connect(&node)?;
     live.subscribe("devices.>")?;
@@ -69,7 +70,7 @@ fn a_rule_gives_all_copies_one_context_and_breaks_nothing() -> Result<()> {
         }
         Ok(())
     };
-    for writer in Protocol::SUBJECT_BASED {
+    for writer in Protocol::SUBJECT_BASED_VERSIONS {
         node.connect(writer)?.store("devices.7", &Message::new("21.5"))?;
         check(writer.name())?;
     }
@@ -174,7 +175,7 @@ fn without_tracing_http_adds_only_the_requests_own_context() -> Result<()> {
     let brokers = Brokers::start(1, &json!({"auth": {"users": [user(ADMIN)]}, "rest": {"port": 0}}))?;
     let node = brokers.endpoint(0, ADMIN);
     let mut readers = Vec::new();
-    for reader in Protocol::SUBJECT_BASED {
+    for reader in Protocol::SUBJECT_BASED_VERSIONS {
         readers.push(node.connect(reader)?);
         readers.last_mut().context("no reader")?.subscribe("orders.>")?;
     }

@@ -1,11 +1,11 @@
 //! Tests that data format version 7 is written only once all nodes support it, and that older nodes are then rejected.
 
 use anyhow::{Context as _, Result, ensure};
-use mainstem_tests::binaries;
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::kafka::{start_cluster_binary, start_cluster_with};
 use mainstem_tests::operator::until;
 use mainstem_tests::server::{Server, Signal};
+use mainstem_tests::{amqp10, binaries};
 use serde_json::json;
 
 use crate::identity::rabbitmq_tags::{rights, set_role, set_tags};
@@ -160,4 +160,34 @@ async fn no_user_with_rabbitmq_tags_gains_a_right() -> Result<()> {
         assert_eq!(after, kept, "{name}");
     }
     Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs a binary of format 6: make upgrade"]
+async fn amqp10_is_refused_until_the_last_upgrade() -> Result<()> {
+    let mut nodes = start_cluster_binary(&binaries::previous()?.canonicalize()?)?;
+    until_logged(&nodes, "format version 6 is now in use").await?;
+    for node in &mut nodes[..2] {
+        replace_binary(node, true)?;
+    }
+    let address = nodes[0].address("amqp")?;
+    until("the refusal names the upgrade", async || {
+        let error = amqp10::Client::connect(address)
+            .err()
+            .context("connected despite an old node")?;
+        Ok(error
+            .to_string()
+            .contains("all nodes to be upgraded")
+            .then_some(()))
+    })
+    .await?;
+
+    replace_binary(&mut nodes[2], true)?;
+    until("a message is accepted", async || {
+        let mut client = amqp10::Client::connect(address)?;
+        let sender = client.sender(Some("q"))?;
+        client.publish(sender, &amqp10::text_message("m")).map(Some)
+    })
+    .await
+    .map(drop)
 }

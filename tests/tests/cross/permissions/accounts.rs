@@ -39,7 +39,7 @@ pub fn configure(auth: &mut Value) {
 }
 
 pub fn add_paths(table: &mut AccessPathTable) {
-    for protocol in Protocol::SUBJECT_BASED {
+    for protocol in Protocol::SUBJECT_BASED_VERSIONS {
         table.add(
             format!("{protocol} mapped publish"),
             WRITE_SUBJECT,

@@ -122,7 +122,7 @@ pub fn add_paths(table: &mut AccessPathTable) {
             &json!({"client_id": cell.permitted_name, "payload": true}),
         )
     });
-    for protocol in Protocol::SUBJECT_BASED {
+    for protocol in Protocol::SUBJECT_BASED_VERSIONS {
         table.add(
             format!("{protocol} publish to internal subjects"),
             writes::WRITE_SUBJECT,

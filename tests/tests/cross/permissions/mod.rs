@@ -11,6 +11,7 @@
 //! `CROSS_PATHS=text,text` selects paths by name. `CROSS_ALL=1` runs the cells that are otherwise sampled.
 
 mod accounts;
+mod amqp10;
 mod cell;
 mod disruption;
 mod former_subjects;
@@ -202,6 +203,7 @@ fn check_rules(nodes: usize, sources: &'static [Source], disruption: Option<Disr
     let mut table = AccessPathTable::default();
     writes::add_paths(&mut table);
     reads::add_paths(&mut table);
+    amqp10::add_paths(&mut table);
     internal::add_paths(&mut table);
     gateway::add_paths(&mut table);
     registry::add_paths(&mut table);

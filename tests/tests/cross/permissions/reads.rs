@@ -11,10 +11,10 @@ use super::rules::{Resource, RuleSide};
 
 pub const READ_SUBJECT: (RuleSide, Resource) = (RuleSide::Subscribe, Resource::Subject);
 pub const READ_QUEUE: (RuleSide, Resource) = (RuleSide::Subscribe, Resource::Queue);
-const READ_EXCHANGE: (RuleSide, Resource) = (RuleSide::Subscribe, Resource::Exchange);
+pub const READ_EXCHANGE: (RuleSide, Resource) = (RuleSide::Subscribe, Resource::Exchange);
 
 pub fn add_paths(table: &mut AccessPathTable) {
-    for protocol in Protocol::SUBJECT_BASED {
+    for protocol in Protocol::SUBJECT_BASED_VERSIONS {
         table.add(
             format!("{protocol} subscription"),
             READ_SUBJECT,
@@ -59,6 +59,7 @@ pub fn add_paths(table: &mut AccessPathTable) {
     table.add("MQTT retained message", READ_SUBJECT, Filtered, read_retained);
     for (name, protocol) in [
         ("AMQP wildcard binding", Protocol::Amqp),
+        ("AMQP 1.0 wildcard binding", Protocol::Amqp10),
         ("STOMP durable subscription", Protocol::Stomp),
     ] {
         table.add_stored(name, READ_SUBJECT, Checked, move |cell| {
@@ -212,7 +213,7 @@ fn read_retained(cell: &Cell) -> Result<bool> {
 }
 
 /// Sends the probe as the administrator to the protected queue or exchange.
-fn route_probe(cell: &Cell) -> Result<()> {
+pub fn route_probe(cell: &Cell) -> Result<()> {
     let (exchange, key) = cell.protected_route();
     Amqp::connect(&cell.admin)?.publish_to(exchange, key, &cell.probe)?;
     cell.await_permitted_cases();

@@ -15,7 +15,7 @@ pub const WRITE_QUEUE: (RuleSide, Resource) = (RuleSide::Publish, Resource::Queu
 pub const WRITE_EXCHANGE: (RuleSide, Resource) = (RuleSide::Publish, Resource::Exchange);
 
 pub fn add_paths(table: &mut AccessPathTable) {
-    for protocol in Protocol::SUBJECT_BASED {
+    for protocol in Protocol::SUBJECT_BASED_VERSIONS {
         table.add(
             format!("{protocol} publish"),
             WRITE_SUBJECT,
@@ -176,6 +176,7 @@ pub fn queue_address(protocol: Protocol, queue: &str) -> String {
         Protocol::Nats => format!("$QUEUE.{queue}"),
         Protocol::Mqtt => format!("$QUEUE/{queue}"),
         Protocol::Stomp => format!("/amq/queue/{queue}"),
+        Protocol::Amqp10 => format!("/queues/{queue}"),
         Protocol::Amqp | Protocol::Kafka => queue.to_owned(),
     }
 }

@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use mainstem_tests::amqp10::{self, text_message};
 use mainstem_tests::issuer::Issuer;
 use mainstem_tests::mqtt::scram::{REAUTHENTICATE, encode_auth};
 use mainstem_tests::mqtt::{self, Login, Packet, Publish, id};
 use mainstem_tests::server::Server;
+use wire_amqp10::{Open, Value};
 
 use super::ports::{Connection, PORTS, amqp_login};
 use super::{APP, HOUR, start};
@@ -23,6 +25,19 @@ async fn mqtt_login(server: &Server, token: &str) -> Result<mqtt::Wire> {
     login.connect(mqtt::address(server)?).await
 }
 
+fn amqp10_login(server: &Server, token: &str) -> Result<amqp10::Client> {
+    let mut client = amqp10::Client::open(server.address("amqp")?)?;
+    client.log_in("", token)?;
+    client.begin(&Open::default())?;
+    Ok(client)
+}
+
+fn amqp10_renew(client: &mut amqp10::Client, token: &str) -> Result<()> {
+    client
+        .manage("PUT", "/auth/tokens", Value::Binary(token.as_bytes()))
+        .map(drop)
+}
+
 async fn mqtt_renew(wire: &mut mqtt::Wire, token: &str) -> Result<Packet> {
     wire.send(encode_auth(REAUTHENTICATE, METHOD, token)).await?;
     wire.packet().await
@@ -35,6 +50,9 @@ async fn idle_connections_are_closed_at_expiry_unless_they_have_renewed_their_to
     let short = || issuer.token("ann", APP, SHORT);
     let mut amqp = amqp_login(&server, &short()).await?;
     amqp.update_secret(&issuer.token("ann", APP, HOUR)).await?;
+    let mut amqp10 = amqp10_login(&server, &short())?;
+    amqp10_renew(&mut amqp10, &issuer.token("ann", APP, HOUR))?;
+    let mut expiring = amqp10_login(&server, &short())?;
     let mut mqtt = mqtt_login(&server, &short()).await?;
     let renewed = mqtt_renew(&mut mqtt, &issuer.token("ann", APP, HOUR)).await?;
     assert!(matches!(renewed, Packet::Auth { code: 0, .. }), "{renewed:?}");
@@ -57,9 +75,12 @@ async fn idle_connections_are_closed_at_expiry_unless_they_have_renewed_their_to
         };
         assert!(reason.contains(expected), "{port}: {reason}");
     }
+    let reason = expiring.ending(None);
+    assert!(reason.contains("the token has expired"), "{reason}");
 
     // The AMQP and MQTT connections that renewed their tokens still work, although their original tokens have expired.
     assert_eq!(amqp.declare("orders").await?, 0);
+    amqp10.sender(Some("orders"))?;
     assert_eq!(mqtt.subscribe("orders", 0).await?, 0);
     Ok(())
 }
@@ -90,6 +111,13 @@ async fn a_renewal_changes_the_roles_but_not_the_user() -> Result<()> {
     let error = amqp.publish_confirmed("orders", "2").await.unwrap_err();
     assert!(error.to_string().contains("ACCESS_REFUSED"), "{error}");
 
+    let mut amqp10 = amqp10_login(&server, &token)?;
+    let sender = amqp10.sender(Some("orders"))?;
+    amqp10.publish(sender, &text_message("1"))?;
+    amqp10_renew(&mut amqp10, &reader)?;
+    let error = amqp10.publish(sender, &text_message("2")).unwrap_err();
+    assert!(error.to_string().contains("unauthorized-access"), "{error}");
+
     for other in [
         issuer.token("bob", APP, HOUR),
         partner.token("ann", APP, HOUR),
@@ -106,6 +134,11 @@ async fn a_renewal_changes_the_roles_but_not_the_user() -> Result<()> {
             .await
             .unwrap_err();
         assert!(error.to_string().contains("New secret was refused"), "{error}");
+        let error = amqp10_renew(&mut amqp10_login(&server, &token)?, &other).unwrap_err();
+        assert!(
+            error.to_string().contains("the new token was refused: "),
+            "{error}"
+        );
     }
     Ok(())
 }

@@ -45,9 +45,9 @@ pub struct ProgressMark {
 
 fn parse(body: &str) -> Option<MessageId> {
     let (name, number) = body.split_once(' ')?;
-    let writer = Protocol::ALL
+    let writer = Protocol::ALL_VERSIONS
         .into_iter()
-        .find(|protocol| protocol.name() == name)?;
+        .find(|protocol| protocol.to_string() == name)?;
     Some((writer, number.parse().ok()?))
 }
 
@@ -104,7 +104,7 @@ impl CrossingHistory {
     pub fn next_body(&mut self, writer: Protocol) -> String {
         let sent = self.writers.entry(writer).or_default();
         sent.last += 1;
-        format!("{} {}", writer.name(), sent.last)
+        format!("{writer} {}", sent.last)
     }
 
     /// Records the acknowledgement of the writer's last message.
@@ -292,7 +292,7 @@ mod tests {
 
     #[test]
     fn messages_that_were_never_sent_are_found() {
-        for body in ["mqtt 1", "garbage"] {
+        for body in ["MQTT 1", "garbage"] {
             assert_eq!(
                 check(&CrossingHistory::new(&[Mqtt]), &[&Message::new(body)]),
                 [Violation::Invented]

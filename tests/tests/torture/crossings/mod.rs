@@ -54,7 +54,7 @@ impl CrossProtocolWorkload {
         };
         let mut protocols = Vec::new();
         let mut setup_errors = Vec::new();
-        for protocol in Protocol::ALL {
+        for protocol in Protocol::ALL_VERSIONS {
             let node = Endpoint {
                 timeout: STALL_TIMEOUT,
                 ..endpoint(0)
