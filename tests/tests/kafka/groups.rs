@@ -11,9 +11,11 @@ const OFFSET_FETCH: i16 = 9;
 const FIND_COORDINATOR: i16 = 10;
 const JOIN_GROUP: i16 = 11;
 const HEARTBEAT: i16 = 12;
+const API_VERSIONS: i16 = 18;
 
 const REBALANCE_IN_PROGRESS: i16 = 27;
 const MEMBER_ID_REQUIRED: i16 = 79;
+const COORDINATOR_NOT_AVAILABLE: i16 = 15;
 const NOT_COORDINATOR: i16 = 16;
 
 fn encode_string(text: &str) -> Vec<u8> {
@@ -121,6 +123,30 @@ async fn a_pending_member_id_survives_a_metrics_scrape() -> Result<()> {
     send_join_group(&mut client, 4, &member)?;
     assert_eq!(read_join_response(&mut client)?, (0, member));
     Ok(())
+}
+
+/// After three failed lookups, librdkafka's producer looks again only when one of its connections closes.
+#[test]
+fn librdkafka_is_disconnected_when_it_gives_up_looking_for_the_coordinator() -> Result<()> {
+    let mut nodes = start_cluster()?;
+    nodes.truncate(1);
+    let look_up = |software: &str, attempts: usize| {
+        let mut client = Client::open(&nodes[0])?;
+        // The header's tagged fields, then the software's name and version as compact strings, then the request's tagged fields.
+        let request = [&[0, software.len() as u8 + 1], software.as_bytes(), b"\x021\0"];
+        client.send(API_VERSIONS, 3, &request.concat())?;
+        client.read_response()?;
+        for _ in 0..attempts {
+            client.send(FIND_COORDINATOR, 0, &encode_string("g"))?;
+            assert_eq!(read_i16(&client.read_response()?, 0)?, COORDINATOR_NOT_AVAILABLE);
+        }
+        anyhow::Ok(client)
+    };
+    std::thread::scope(|scope| {
+        let other = scope.spawn(|| look_up("apache-kafka-java", 4));
+        look_up("librdkafka", 3)?.expect_close()?;
+        other.join().unwrap().map(drop)
+    })
 }
 
 /// librdkafka does not repeat an OffsetFetch that a former coordinator refuses.

@@ -52,6 +52,8 @@ pub(crate) enum CloseReason {
         "a transaction's offsets did not arrive; closing so that the producer looks up the group coordinator again"
     )]
     OffsetsOverdue,
+    #[error("no group coordinator is available; closing so that the client looks for it again")]
+    NoCoordinator,
     #[error("disconnected by an operator")]
     Kicked,
     #[error("server is shutting down")]
@@ -84,6 +86,7 @@ impl CloseReason {
             // An authentication failure has already been logged as an error.
             Self::Idle
             | Self::OffsetsOverdue
+            | Self::NoCoordinator
             | Self::Kicked
             | Self::Stopping
             | Self::OutOfService

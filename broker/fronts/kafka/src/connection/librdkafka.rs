@@ -1,4 +1,4 @@
-//! Workarounds for two ways in which librdkafka hangs after a coordinator failover. They would delay the failover of other
+//! Workarounds for three ways in which librdkafka hangs after a coordinator failover. They would delay the failover of other
 //! clients, so they apply only to connections that name librdkafka in ApiVersions.
 //!
 //! A consumer does not repeat an OffsetFetch that gets `NOT_COORDINATOR`, and then never reads
@@ -7,7 +7,11 @@
 //! A producer caches the group coordinator for TxnOffsetCommit. If that broker is down, the producer looks for another only
 //! when one of its connections opens or closes (confluentinc/librdkafka#5511). Metadata keeps listing the broker, so that the
 //! producer reconnects to it after a restart. For a broker that stays down, the new coordinator closes the producer's connection.
+//!
+//! A producer or admin client that fails to find the group coordinator in three attempts also waits for a connection to open or
+//! close. The broker closes the connection after the third.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
@@ -19,6 +23,8 @@ use crate::error::CloseReason;
 
 /// How long TxnOffsetCommit may take to follow AddOffsetsToTxn. librdkafka keeps its cached coordinator for the first second.
 const OFFSETS_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often librdkafka sends one FindCoordinator request, always on the same connection.
+const LOOKUP_ATTEMPTS: u32 = 3;
 
 /// A transaction whose producer has announced offsets with AddOffsetsToTxn.
 pub(super) struct ExpectedOffsets {
@@ -53,6 +59,15 @@ impl Context<'_> {
         }
     }
 
+    /// Counts the consecutive FindCoordinator requests for a group that have found no coordinator.
+    pub(crate) fn count_group_lookup(&self, is_unavailable: bool) {
+        if is_unavailable && self.client.is_librdkafka {
+            self.client.failed_lookups.fetch_add(1, Ordering::Relaxed);
+        } else {
+            self.client.failed_lookups.store(0, Ordering::Relaxed);
+        }
+    }
+
     /// Starts the timeout for the TxnOffsetCommit that follows a successful AddOffsetsToTxn.
     pub(crate) fn expect_offsets(&self, transactional_id: String) {
         if self.client.is_librdkafka && self.streams.is_clustered() {
@@ -81,6 +96,14 @@ impl Client {
 }
 
 impl Connection {
+    /// Closes the connection if its client has given up looking for the group coordinator. A consumer never does.
+    pub(super) fn check_failed_lookups(&mut self) -> Result<(), CloseReason> {
+        if *self.client.failed_lookups.get_mut() >= LOOKUP_ATTEMPTS && !self.has_fetched {
+            return Err(CloseReason::NoCoordinator);
+        }
+        Ok(())
+    }
+
     /// Closes the connection unless the expected offsets have arrived, which they do on another connection.
     pub(super) fn check_expected_offsets(&mut self) -> Result<(), CloseReason> {
         if let Some(expected) = self.client.expected_offsets.get_mut().take()

@@ -13,7 +13,7 @@ mod throttle;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -77,6 +77,7 @@ pub(crate) struct Client {
     /// Whether the client needs the workarounds in [`librdkafka`].
     pub(crate) is_librdkafka: bool,
     expected_offsets: Mutex<Option<ExpectedOffsets>>,
+    failed_lookups: AtomicU32,
 }
 
 /// An encoded Produce response, and the bytes charged for its request.
@@ -118,6 +119,7 @@ pub(crate) async fn serve(front: Arc<Front>, listener: Listener, mut accepted: A
         activity: Mutex::default(),
         is_librdkafka: false,
         expected_offsets: Mutex::default(),
+        failed_lookups: AtomicU32::new(0),
         memory: ConnectionMemory::new(front.node.budget.charge()),
     };
     match Socket::new(accepted, front.node.budget.charge()) {
@@ -178,6 +180,7 @@ impl Connection {
     }
 
     async fn step(&mut self, login_deadline: Instant) -> Result<(), CloseReason> {
+        self.check_failed_lookups()?;
         let pause_end = self.pause_end();
         if pause_end.is_some() {
             self.socket.charge(self.pending_produce_bytes);

@@ -76,6 +76,9 @@ pub(crate) async fn find_coordinator(
             "only groups and transactions have a coordinator".to_owned(),
         )),
     };
+    if request.kind == 0 {
+        context.count_group_lookup(matches!(found, Err((ErrorCode::COORDINATOR_NOT_AVAILABLE, _))));
+    }
     let coordinator_for = |key: String| {
         let allowed = match request.kind {
             0 => context.check_group(&key),
