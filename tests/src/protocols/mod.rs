@@ -134,9 +134,8 @@ impl Endpoint {
     /// # Errors
     /// The node is unreachable or refuses the login.
     pub fn connect(&self, protocol: Protocol) -> Result<Box<dyn Client>> {
-        if let Some(address) = self
-            .gateway
-            .filter(|_| Protocol::SUBJECT_BASED.contains(&protocol))
+        if let Some(address) = self.gateway
+            && Protocol::SUBJECT_BASED.contains(&protocol)
         {
             return Ok(Box::new(gateway::GatewayClient::new(self, address, protocol)));
         }
