@@ -56,6 +56,8 @@ impl<'a> Responses<'a> {
         match waiters {
             // The caller may have stopped waiting.
             Waiters::Caller { reply, .. } => drop(reply.send(outcomes)),
+            // Splitting publishes can leave an empty remainder. No publish has failed, so their pipeline must not break.
+            Waiters::Publishers(publishers) if publishers.len() == 0 => {}
             Waiters::Publishers(publishers) => {
                 publishers.trace_commits(outcomes.as_deref());
                 if let (Err(error), Some(pipeline)) = (&outcomes, publishers.pipeline()) {

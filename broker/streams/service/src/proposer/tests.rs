@@ -6,6 +6,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::chunk::{Chunk, Waiters};
+use super::pipeline::Pipeline;
 use super::proposal_queue::ProposalQueue;
 use super::responses::Responses;
 use super::tickets::{Publishers, Tickets};
@@ -132,6 +133,23 @@ fn unknown_outcomes_are_reported_to_mqtt_but_not_nats() {
             ],
         ]
     );
+}
+
+#[test]
+fn only_a_failed_publish_breaks_its_pipeline() {
+    let recorder = EventRecorder::default();
+    let pipeline = Pipeline::default();
+    let mut tickets = Tickets::new(FrontId::MQTT, Arc::from("one"));
+    tickets.pipeline = Some(pipeline.clone());
+    tickets.push(StreamId(1), "S", b"a");
+    let mut remainder = Publishers::new(tickets);
+    let publish = remainder.take(1);
+
+    let mut replies = Responses::new(&recorder);
+    replies.abandon(Waiters::Publishers(remainder));
+    assert!(!pipeline.is_broken());
+    replies.abandon(Waiters::Publishers(publish));
+    assert!(pipeline.is_broken());
 }
 
 #[test]
