@@ -110,7 +110,7 @@ impl LeafLink {
         link.feed.mark_all();
         link.refresh(worker);
         if !link.is_active() {
-            link.log_scope(worker);
+            link.log_scope();
         }
         link
     }
@@ -301,22 +301,19 @@ impl LeafLink {
         if self.is_active() != was_active {
             self.install_all(worker);
         }
-        self.log_scope(worker);
+        self.log_scope();
         self.feed.mark_all();
         true
     }
 
-    fn log_scope(&self, worker: &Worker) {
-        if worker.node.peers.count() > 0 {
-            let state = match self.scope() {
-                Scope::Nothing => "stands by for that of another node",
-                Scope::Subscribers => {
-                    "serves only subscribers until this node reaches a majority of its cluster"
-                }
-                Scope::Everything => "carries the traffic of the cluster",
-            };
-            tracing::info!(account = self.account.name, "this node's leaf link {state}");
-        }
+    /// Logs the link's role. A node without peers does so too, because a cluster's first node keeps its role when others join.
+    fn log_scope(&self) {
+        let state = match self.scope() {
+            Scope::Nothing => "stands by for that of another node",
+            Scope::Subscribers => "serves only subscribers until this node reaches a majority of its cluster",
+            Scope::Everything => "carries the traffic of the cluster",
+        };
+        tracing::info!(account = self.account.name, "this node's leaf link {state}");
     }
 
     fn publish_claim(&self, worker: &Worker, weight: u32) {
