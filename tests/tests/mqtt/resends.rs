@@ -21,8 +21,10 @@ async fn fill_stream_and_subscribe(api: &mut Api, address: SocketAddr) -> Result
         json!({"subjects": ["S.full"], "max_msgs": 1, "discard": "new"}),
     )
     .await?;
-    api.publish_stored("S.full", "filler").await?;
+    // The subscription comes first. It starts at the end of this node's replica, which may lag an acknowledged message.
     watcher.subscribe("S/#", 1).await?;
+    api.publish_stored("S.full", "filler").await?;
+    assert!(watcher.receive_until("filler").await?.is_empty());
     Ok(watcher)
 }
 
