@@ -10,6 +10,12 @@ use crate::records::scan::Scan;
 /// A record's sequence and timestamp.
 pub(crate) type Hit = (u64, i64);
 
+/// A record's timestamp and sequence, ordered so that the first record with the highest timestamp is the greatest.
+type Rank = (i64, Reverse<u64>);
+
+/// The sequences at the end of a period that are searched first for its newest record.
+const TAIL_SEQS: u64 = 16;
+
 pub(crate) struct TimestampSearch<'a> {
     streams: &'a Streams,
     stream: &'a StreamRef,
@@ -71,23 +77,18 @@ impl<'a> TimestampSearch<'a> {
             .sort_by_key(|(period, _)| Reverse(period.max_produced_ms));
         let mut best = None;
         for period in &self.periods {
-            let since_ms = best.map_or(i64::MIN, |(timestamp_ms, _)| timestamp_ms);
-            if period.0.max_produced_ms < since_ms {
+            if period.0.max_produced_ms < lower_bound_ms(best) {
                 break;
             }
             if let Some((seq, timestamp_ms)) = self.first_in(period, period.0.max_produced_ms).await? {
                 best = best.max(Some((timestamp_ms, Reverse(seq))));
                 continue;
             }
-            // The period's newest record is unknown or deleted, so scan for it.
-            let mut scan = self.scan(period, since_ms).await?;
-            while scan
-                .next(since_ms, |record| {
-                    best = best.max(Some((record.timestamp_ms, Reverse(record.seq))));
-                    ControlFlow::Continue(())
-                })
-                .await?
-            {}
+            // The period's newest record is unknown or deleted, so scan for it. Its last records come first: they usually rule out
+            // the older ones, which may be in tiered storage.
+            let tail_seq = period.1.saturating_sub(TAIL_SEQS).max(period.0.first_seq);
+            best = newest_of(Scan::new(self.streams, self.stream, tail_seq, period.1), best).await?;
+            best = newest_of(self.scan(period, lower_bound_ms(best)).await?, best).await?;
         }
         Ok(best.map(|(timestamp_ms, Reverse(seq))| (seq, timestamp_ms)))
     }
@@ -131,4 +132,20 @@ impl<'a> TimestampSearch<'a> {
             *last_seq,
         ))
     }
+}
+
+fn lower_bound_ms(best: Option<Rank>) -> i64 {
+    best.map_or(i64::MIN, |(timestamp_ms, _)| timestamp_ms)
+}
+
+/// The greatest of `best` and the scan's records.
+async fn newest_of(mut scan: Scan<'_>, mut best: Option<Rank>) -> Result<Option<Rank>, Error> {
+    while scan
+        .next(lower_bound_ms(best), |record| {
+            best = best.max(Some((record.timestamp_ms, Reverse(record.seq))));
+            ControlFlow::Continue(())
+        })
+        .await?
+    {}
+    Ok(best)
 }
