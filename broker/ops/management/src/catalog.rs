@@ -286,7 +286,11 @@ impl NodeCall for GetStreamSizes {
                 if stream.msgs > 0 {
                     sizes.push((
                         stream.id.0,
-                        if self.in_bytes { stream.bytes } else { stream.msgs },
+                        if self.in_bytes {
+                            stream.total_bytes()
+                        } else {
+                            stream.total_msgs()
+                        },
                     ));
                 }
             });
@@ -325,6 +329,8 @@ fn stats(StreamInfo { state, cluster, .. }: StreamInfo, leader: &str) -> Stats {
     Stats {
         messages: state.msgs,
         bytes: state.bytes,
+        remote_bytes: state.remote_bytes,
+        backlog_bytes: state.backlog_bytes,
         first_sequence: U64(state.first_seq),
         last_sequence: U64(state.last_seq),
         last_time: (state.last_ts_ns > 0).then(|| time(state.last_ts_ns)),

@@ -1,5 +1,7 @@
 //! Kafka topics.
 
+use std::collections::BTreeMap;
+
 use futures_util::TryFutureExt as _;
 use futures_util::future::join_all;
 use mainstem_auth::Actor;
@@ -10,7 +12,7 @@ use serde_json::Value;
 use wire_kafka::ErrorCode;
 
 use crate::catalog::{CatalogEntry, EntryClass, StatsByStream};
-use crate::model::{ListQuery, NewTopic, Page, Partition, Stats, Topic, TopicChange, U64};
+use crate::model::{ListQuery, NewTopic, Page, Partition, Stats, Topic, TopicChange, TopicTier, U64};
 use crate::partitions::describe_leaderless;
 use crate::{Error, Result, Service, version};
 
@@ -29,7 +31,11 @@ impl Service {
                     .topic(&entry.name)
                     .is_some_and(|topic| scope.may_see(&topic))
         };
-        self.list_entries(actor, query, is_wanted, topic).await
+        let has_bucket = store.streams.has_bucket();
+        self.list_entries(actor, query, is_wanted, |entry, by_stream| {
+            topic(entry, by_stream, has_bucket)
+        })
+        .await
     }
 
     /// Describes a topic. Also finds a plain stream, which Kafka clients see as a topic.
@@ -46,18 +52,15 @@ impl Service {
                 end_offset: stats.map(|stats| stats.last_sequence),
                 stats: stats.cloned(),
             });
-        let defaults = self
-            .store()?
-            .topics
-            .default_settings(&entry.stream.config)
-            .into_iter();
+        let store = self.store()?;
+        let defaults = store.topics.default_settings(&entry.stream.config).into_iter();
         Ok(Topic {
             name: name.to_owned(),
             defaults: defaults
                 .filter_map(|setting| Some((setting.name, setting.value?)))
                 .collect(),
             partition_list: partitions.collect(),
-            ..topic(&entry, &by_stream)
+            ..topic(&entry, &by_stream, store.streams.has_bucket())
         })
     }
 
@@ -189,8 +192,8 @@ impl Service {
     }
 }
 
-fn warnings(entry: &CatalogEntry, by_stream: &StatsByStream) -> Vec<String> {
-    let mut warnings = Vec::from_iter(settings::warning(&entry.stream.config).map(str::to_owned));
+fn warnings(entry: &CatalogEntry, by_stream: &StatsByStream, has_bucket: bool) -> Vec<String> {
+    let mut warnings = Vec::from_iter(settings::warning(&entry.stream.config, has_bucket));
     let unavailable = entry
         .ids()
         .zip(0..)
@@ -209,23 +212,36 @@ pub(crate) fn overrides(config: &StreamConfig) -> impl Iterator<Item = (String, 
     own.map(|setting| (setting.name, setting.value))
 }
 
-fn topic(entry: &CatalogEntry, by_stream: &StatsByStream) -> Topic {
+fn topic(entry: &CatalogEntry, by_stream: &StatsByStream, has_bucket: bool) -> Topic {
     let sum = |field: fn(&Stats) -> u64| {
         entry.ids().try_fold(0_u64, |sum, id| {
             Some(sum.saturating_add(field(by_stream.stats(id)?)))
         })
     };
+    let settings: BTreeMap<_, _> = overrides(&entry.stream.config)
+        .filter_map(|(name, value)| Some((name, value?)))
+        .collect();
+    let has_opted_in = settings
+        .get("remote.storage.enable")
+        .is_some_and(|value| value == "true");
+    let has_remote_bytes = entry
+        .ids()
+        .filter_map(|id| by_stream.stats(id))
+        .any(|stats| stats.remote_bytes > 0);
     Topic {
         name: entry.name.clone(),
         partitions: entry.other_partitions.len() as u32 + 1,
         replicas: entry.stream.config.num_replicas.max(1),
-        settings: overrides(&entry.stream.config)
-            .filter_map(|(name, value)| Some((name, value?)))
-            .collect(),
-        warnings: warnings(entry, by_stream),
+        settings,
+        warnings: warnings(entry, by_stream, has_bucket),
         version: U64(version::stream(&entry.stream)),
         messages: sum(|stats| stats.messages),
         bytes: sum(|stats| stats.bytes),
+        tier: (has_opted_in || has_remote_bytes).then(|| TopicTier {
+            local_bytes: sum(|stats| stats.bytes.saturating_sub(stats.remote_bytes)),
+            remote_bytes: sum(|stats| stats.remote_bytes),
+            backlog_bytes: sum(|stats| stats.backlog_bytes),
+        }),
         produced: sum(|stats| stats.last_sequence.0).map(U64),
         ..Topic::default()
     }

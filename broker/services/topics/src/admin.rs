@@ -328,7 +328,7 @@ impl Scope<'_> {
     }
 
     fn log_warning(&self, topic: &str, config: &StreamConfig) {
-        if let Some(warning) = settings::warning(config) {
+        if let Some(warning) = settings::warning(config, self.store.streams.has_bucket()) {
             tracing::warn!(account = self.account(), topic, "{warning}");
         }
     }

@@ -326,6 +326,15 @@ impl Error {
         text: Cow::Borrowed("the last sequence of the wildcard is not known yet"),
     };
 
+    /// The refusal for a request that needs a subject's last message, if only a scan of tiered storage could find it.
+    pub const SUBJECT_IS_REMOTE: Self = Self::Api {
+        status: 400,
+        code: 10003,
+        text: Cow::Borrowed(
+            "the last message of a subject is unknown, because some messages are in tiered storage",
+        ),
+    };
+
     /// Whether a forwarded message with this refusal can never be stored, so that the destination's forwarding mark advances
     /// past it.
     pub fn is_skipped_when_forwarding(&self) -> bool {

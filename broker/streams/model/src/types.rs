@@ -66,8 +66,13 @@ pub struct ReplicaInfo {
 /// A stream's counts and sequence range.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StreamSummary {
+    /// `msgs`, `bytes` and `first_seq` include the messages in tiered storage.
     pub msgs: u64,
     pub bytes: u64,
+    /// The part of `bytes` that is only in tiered storage.
+    pub remote_bytes: u64,
+    /// The part of `bytes` that waits for upload to tiered storage.
+    pub backlog_bytes: u64,
     pub first_seq: u64,
     /// 0 if the stream is empty.
     pub first_ts_ns: u64,
@@ -77,6 +82,13 @@ pub struct StreamSummary {
     pub num_subjects: u64,
     pub num_deleted: u64,
     pub consumers: usize,
+}
+
+impl StreamSummary {
+    /// The size on each replica, which is what storage limits count.
+    pub fn local_bytes(&self) -> u64 {
+        self.bytes.saturating_sub(self.remote_bytes)
+    }
 }
 
 /// One page of a list.

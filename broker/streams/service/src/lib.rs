@@ -31,6 +31,7 @@ mod service;
 pub mod share;
 mod spans;
 pub mod table;
+pub mod tier;
 mod trusted_time;
 mod unpack;
 pub mod version;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::tier::TierOptions;
 use crate::types::AccountLimits;
 
 /// Limits and tuning of the stream service.
@@ -29,6 +30,8 @@ pub struct Options {
     pub standalone_groups: usize,
     /// Whether this service guards the [trusted time](crate::TrustedClock). At most one service per clock may.
     pub watches_clock: bool,
+    /// `None`: there is no bucket for tiered storage.
+    pub tier: Option<TierOptions>,
     pub raft: mainstem_raft::Options,
 }
 
@@ -46,6 +49,7 @@ impl Default for Options {
             reader_threads: 4,
             standalone_groups: 1,
             watches_clock: false,
+            tier: None,
             raft: mainstem_raft::Options::default(),
         }
     }

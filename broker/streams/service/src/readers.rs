@@ -13,11 +13,13 @@ use mainstem_storage::StorageError;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot};
+use tokio::time::{Instant, timeout_at};
 
 use crate::error::Error;
 use crate::from_storage;
 use crate::integrity::RepairRequests;
-use crate::machine::{GroupMachine, MissHistory, Scan, View};
+use crate::machine::{CacheMiss, GroupMachine, MissHistory, Scan, View};
+use crate::tier::{DOWNLOAD_WAIT, Tier};
 
 /// Maximum queued reads. Further ones are refused, and may be retried by the caller.
 const MAX_QUEUED_READS: usize = 1024;
@@ -42,6 +44,7 @@ struct Pool {
     /// The same share for deferred scans, which can take seconds.
     scanning: Arc<Semaphore>,
     repairs: RepairRequests,
+    tier: Arc<Tier>,
     /// Runs the reads of a pool that has no threads of its own.
     runtime: Option<Handle>,
 }
@@ -60,7 +63,7 @@ impl Readers {
     ///
     /// # Errors
     /// A thread cannot be spawned.
-    pub(crate) fn start(threads: usize) -> io::Result<Self> {
+    pub(crate) fn start(threads: usize, tier: Arc<Tier>) -> io::Result<Self> {
         let (sender, receiver) = bounded::<ReadJob>(MAX_QUEUED_READS);
         let mut all_ended = Vec::new();
         for _ in 0..threads {
@@ -79,6 +82,7 @@ impl Readers {
             in_flight: Arc::default(),
             ended: Mutex::new(all_ended),
             repairs: RepairRequests::default(),
+            tier,
             runtime: (threads == 0).then(Handle::current),
             decompressing: Arc::new(Semaphore::new(threads.div_ceil(4).max(1))),
             scanning: Arc::new(Semaphore::new(threads.div_ceil(4).max(1))),
@@ -144,6 +148,10 @@ impl Readers {
         }
     }
 
+    pub(crate) fn tier(&self) -> &Arc<Tier> {
+        &self.0.tier
+    }
+
     pub(crate) fn repairs(&self) -> &RepairRequests {
         &self.0.repairs
     }
@@ -197,16 +205,25 @@ impl Readers {
     }
 
     /// Runs a lookup on a group's state without holding its lock during I/O. Cache misses are loaded on a reader thread, and the
-    /// lookup is repeated.
+    /// lookup is repeated. If it needs downloads for longer than [`DOWNLOAD_WAIT`], it fails, and they continue for its next attempt.
     pub(crate) async fn lookup<R>(
         &self,
         machine: &Arc<GroupMachine>,
         mut query: impl FnMut(&mut View) -> Result<R, Error>,
     ) -> Result<R, Error> {
         let mut misses = MissHistory::default();
+        let mut deadline = None;
         loop {
             let (found, missed) = machine.read_with_misses(!misses.needs_disk(), &mut query);
             let Some(missed) = missed else { return found };
+            if let CacheMiss::Block(request) = &missed {
+                let deadline = *deadline.get_or_insert_with(|| Instant::now() + DOWNLOAD_WAIT);
+                let download = Box::pin(timeout_at(deadline, self.tier().request(request).finish()));
+                if download.await != Ok(true) || Instant::now() >= deadline {
+                    return Err(Error::NotAvailable);
+                }
+                continue;
+            }
             let Some(ahead_bytes) = misses.record(&missed) else {
                 return Err(Error::TooManyRequests);
             };

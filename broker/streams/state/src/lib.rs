@@ -19,6 +19,8 @@ use mainstem_streams_model::{command, config, error, format_version, matching, t
 pub fn from_storage(error: StorageError) -> Error {
     match error {
         StorageError::Full { .. } => Error::InsufficientResources,
+        // The data is intact, and a repeated read can find it in memory.
+        StorageError::NotCached => Error::NotAvailable,
         other => Error::StoreBroken(other.to_string().into()),
     }
 }

@@ -65,7 +65,7 @@ impl Context<'_> {
                     .reads()
                     .bounds(stream.account(), stream.name())
                     .ok()?
-                    .bytes as i64;
+                    .local_bytes as i64;
                 Some(LogDirPartition {
                     partition,
                     bytes,

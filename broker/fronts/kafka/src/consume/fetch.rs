@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
+use mainstem_streams::tier::Download;
 use mainstem_streams::{StreamRef, Streams};
 use mainstem_topics::count;
 use mainstem_topics::records::{Fetch, Isolation};
@@ -35,6 +36,8 @@ struct Slot {
     bytes: usize,
     /// The partition's stream and last sequence, unless the read failed.
     end: Option<(StreamRef, u64)>,
+    /// The download from tiered storage that the partition's next records need.
+    download: Option<Download>,
     is_watched: bool,
 }
 
@@ -116,6 +119,7 @@ async fn long_poll(
     loop {
         let reserved = reserve_memory(client, max_bytes);
         let mut fetch = Fetch::new(reserved, isolation(request.isolation_level));
+        fetch.defers_downloads = true;
         read(context, partitions, &due, &mut fetch, &mut slots).await;
         let bytes: usize = slots.iter().map(|slot| slot.bytes).sum();
         let is_full = fetch.bytes > 0 && (fetch.is_full || bytes >= max_bytes);
@@ -144,7 +148,8 @@ async fn long_poll(
             let slot = &mut slots[at];
             if let Some((stream, last_seq)) = slot.end.take().filter(|_| !slot.is_watched) {
                 slot.is_watched = true;
-                watches.push(wait_for_growth(context.streams, stream, last_seq).map(move |()| at));
+                let records = wait_for_records(context.streams, stream, last_seq, slot.download.take());
+                watches.push(records.map(move |()| at));
             }
         }
         match timeout_at(deadline, watches.next()).await {
@@ -158,8 +163,13 @@ async fn long_poll(
     }
 }
 
-/// Waits until a stream has grown beyond `last_seq`, or is no longer here, which the next read reports.
-async fn wait_for_growth(streams: &Streams, stream: StreamRef, last_seq: u64) {
+/// Waits until the download has ended. Without one, waits until the stream has grown beyond `last_seq`, or is no longer here. The
+/// next read reports any error.
+async fn wait_for_records(streams: &Streams, stream: StreamRef, last_seq: u64, download: Option<Download>) {
+    if let Some(download) = download {
+        download.finish().await;
+        return;
+    }
     let (account, name) = (stream.account(), stream.name());
     if let Ok(mut watch) = streams.reads().watch_growth(account, name)
         && streams
@@ -204,6 +214,7 @@ async fn read(
             let slot = &mut slots[at];
             slot.bytes = fetch.bytes - before;
             slot.end = fetch.end.take();
+            slot.download = fetch.download.take();
             slot.result = found.unwrap_or_else(|error| FetchedPartition {
                 partition: entry.partition,
                 error,

@@ -94,7 +94,8 @@ async fn resolve_offset(
     context.check_epoch(topic, wanted.partition, wanted.leader_epoch)?;
     let seek = match wanted.timestamp_ms {
         LATEST => Seek::Latest,
-        EARLIEST | EARLIEST_LOCAL => Seek::Earliest,
+        EARLIEST => Seek::Earliest,
+        EARLIEST_LOCAL => Seek::EarliestLocal,
         MAX_TIMESTAMP => Seek::MaxTimestamp,
         0.. => Seek::Timestamp(wanted.timestamp_ms),
         _ => return Err(ErrorCode::UNSUPPORTED_VERSION),

@@ -78,6 +78,18 @@ pub struct NodeStats {
     pub groups_led: usize,
     /// The node's scrub and damage status. Null if the node has no streams, or runs an earlier release.
     pub integrity: Option<Integrity>,
+    /// The node's requests to the tiered storage bucket, by operation: `put`, `get`, `delete` or `list`. Omitted without a bucket.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub tier_requests: BTreeMap<String, TierRequests>,
+}
+
+/// Counters of one kind of request to the tiered storage bucket.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct TierRequests {
+    pub requests: u64,
+    pub errors: u64,
+    /// The bytes that successful requests transferred.
+    pub bytes: u64,
 }
 
 /// Client traffic counters. `in` is what clients sent.

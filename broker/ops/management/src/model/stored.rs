@@ -13,6 +13,12 @@ use super::{U64, yes};
 pub struct Stats {
     pub messages: u64,
     pub bytes: u64,
+    /// The part of `bytes` that is only in the tiered storage bucket. Omitted if it is 0.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub remote_bytes: u64,
+    /// The part of `bytes` that waits to be uploaded to the tiered storage bucket. Omitted if it is 0.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub backlog_bytes: u64,
     pub first_sequence: U64,
     /// The stream's last sequence, which grows by one for each stored message.
     pub last_sequence: U64,
@@ -21,6 +27,10 @@ pub struct Stats {
     pub consumers: u64,
     pub leader: String,
     pub followers: Vec<Follower>,
+}
+
+fn is_zero(value: &u64) -> bool {
+    *value == 0
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
@@ -131,6 +141,9 @@ pub struct Topic {
     pub defaults: BTreeMap<String, String>,
     pub messages: Option<u64>,
     pub bytes: Option<u64>,
+    /// Where the topic's bytes are. Present if the topic has `remote.storage.enable=true` or remote bytes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tier: Option<TopicTier>,
     /// The sum of the end offsets.
     pub produced: Option<U64>,
     /// Warnings about topic settings that do not have their usual effect.
@@ -141,6 +154,17 @@ pub struct Topic {
     /// The version of the settings, for `If-Match`.
     #[serde(default)]
     pub version: U64,
+}
+
+/// A topic's use of tiered storage, without replicas. The sizes are null unless the leaders of all partitions answer.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct TopicTier {
+    /// The size of the records on disk.
+    pub local_bytes: Option<u64>,
+    /// The size of the records that are only in the bucket.
+    pub remote_bytes: Option<u64>,
+    /// The part of `local_bytes` that is not uploaded yet.
+    pub backlog_bytes: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]

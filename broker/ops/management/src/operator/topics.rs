@@ -6,6 +6,7 @@ use std::time::Duration;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use front_common::admin_endpoint::{self, AdminEndpoint, AdminRequest};
+use futures_util::future::join;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use mainstem_core::auth::Principal;
 use mainstem_rpc::http::{Cursor, Record};
@@ -46,6 +47,8 @@ struct Request {
     cursors: Vec<(i32, i64)>,
     /// Makes `INFO` report each partition's first offset at or after this time.
     time_ms: Option<i64>,
+    /// Makes `INFO` report the topic's use of tiered storage, which takes a call to every node.
+    with_tier: bool,
 }
 
 impl admin_endpoint::AdminHandler for TopicsHandler {
@@ -104,6 +107,15 @@ async fn respond(service: &Service, admin_request: &AdminRequest) -> Result<Valu
                 name => Vec::from_iter(scope.topic(name).filter(|topic| scope.may_see(topic))),
             };
             return Ok(topics.iter().map(list_row).collect());
+        }
+        "INFO" if request.with_tier && store.streams.has_bucket() => {
+            let (response, described) =
+                join(info(&store, scope, &request), service.topic(&actor, name)).await;
+            let mut response = response?;
+            if let Some(tier) = described.ok().and_then(|topic| topic.tier) {
+                response["tier"] = json!(tier);
+            }
+            return Ok(response);
         }
         "INFO" => return info(&store, scope, &request).await,
         "FETCH" => return Ok(fetch(scope, &open_for_reading(scope, name).await?, &request.cursors).await?),

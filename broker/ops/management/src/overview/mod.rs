@@ -4,6 +4,7 @@ mod domains;
 mod health;
 mod limits;
 mod report;
+mod tier;
 mod unreadable;
 
 use std::collections::{BTreeMap, HashMap};

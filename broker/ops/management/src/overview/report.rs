@@ -8,7 +8,7 @@ use mainstem_core::account::AccountId;
 use serde::{Deserialize, Serialize};
 
 use super::health::{self, GroupView};
-use super::{domains, limits, unreadable};
+use super::{domains, limits, tier, unreadable};
 use crate::calls::NodeCall;
 use crate::catalog::EntryClass;
 use crate::model::{Alarm, NodeStats, Protocol, Totals, Traffic};
@@ -85,6 +85,11 @@ impl NodeCall for GetNodeReport {
             reply
                 .alarms
                 .extend(unreadable::alarms(&service.node_name, viewer, &status.unreadable));
+            let tier_status = store.streams.tier_status();
+            reply.stats.tier_requests = tier::requests(&tier_status.requests);
+            reply
+                .alarms
+                .extend(tier::alarms(&service.node_name, viewer, &tier_status.alarms));
         }
         reply.alarms.extend(domains::alarms(service, viewer).await);
         let refusals = limits::recent_refusals();
@@ -108,8 +113,8 @@ fn stored_totals(service: &Service, store: &Store, account: &str) -> Totals {
                 .then(|| EntryClass::of(&stream.config))
                 .filter(|class| *class != EntryClass::Internal)
             {
-                totals.messages += stream.msgs;
-                totals.bytes += stream.bytes;
+                totals.messages += stream.total_msgs();
+                totals.bytes += stream.total_bytes();
                 totals.queue_messages += if class == EntryClass::Queue {
                     stream.msgs
                 } else {

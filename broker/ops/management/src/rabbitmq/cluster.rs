@@ -142,7 +142,10 @@ pub(super) async fn health(request: Request) -> Reply {
         .iter()
         .filter(|alarm| {
             alarm.severity == Severity::Critical
-                && !matches!(&*alarm.kind, "node_down" | "messages_unreadable")
+                && !matches!(
+                    &*alarm.kind,
+                    "node_down" | "messages_unreadable" | "object_damaged"
+                )
                 && is_relevant(alarm)
         })
         .collect();

@@ -5,6 +5,7 @@ use mainstem_core::auth::WildcardScope;
 use mainstem_record::Origin;
 use mainstem_streams::command::StreamId;
 use mainstem_streams::share::AcquiredRange;
+use mainstem_streams::tier::Download;
 use mainstem_streams::{Error, FetchedRecord, RecordContent, StreamBounds, StreamRef, Streams};
 use wire_kafka::messages::FetchedPartition;
 use wire_kafka::{Batch, BatchBuilder, ErrorCode, RecordContents};
@@ -36,6 +37,10 @@ pub struct Fetch {
     pub is_full: bool,
     /// The stream that was read last, and its last sequence.
     pub end: Option<(StreamRef, u64)>,
+    /// Whether a partition's read stops at a record that must be downloaded from tiered storage, instead of waiting for it.
+    pub defers_downloads: bool,
+    /// The download at which the last read of a partition stopped.
+    pub download: Option<Download>,
     pub read_ahead: Option<ReadAhead>,
     /// The number of records read, by topic and partition. The caller counts them if it sends them.
     pub consumed: Vec<(String, StreamId, u64)>,
@@ -90,6 +95,8 @@ impl Fetch {
             bytes: 0,
             is_full: false,
             end: None,
+            defers_downloads: false,
+            download: None,
             read_ahead: None,
             consumed: Vec::new(),
             traced: Vec::new(),
@@ -127,10 +134,17 @@ impl Fetch {
             let streams = &scope.store.streams;
             records.traced = topic.is_some_and(spans::is_traced).then(Vec::new);
             records.epochs = Epochs::read(streams, &stream, ends.last_seq)?;
+            if self.defers_downloads {
+                records.local_seq = ends.local_seq;
+            }
             let read = records.read(scope, &stream, from as u64, last).await;
             records.finish_packed();
             match read {
-                Ok(()) => {}
+                Ok(()) if records.bytes > 0 => self.is_full |= records.download.is_some(),
+                Ok(()) if records.download.as_ref().is_some_and(Download::has_failed) => {
+                    return Err(ErrorCode::KAFKA_STORAGE_ERROR);
+                }
+                Ok(()) => self.download = records.download.take(),
                 // Return the records read before the failure; the next fetch reports it.
                 Err(_) if records.bytes > 0 => self.is_full = true,
                 Err(Error::NotAvailable) if !streams.is_clustered() => {
@@ -147,7 +161,9 @@ impl Fetch {
             });
         }
         self.is_full |= records.is_full;
-        if let (None, Some(from)) = (&self.read_ahead, records.first_omitted) {
+        if let (None, Some(from)) = (&self.read_ahead, records.first_omitted)
+            && from >= ends.local_seq
+        {
             let stream = stream.clone();
             let bytes = records.budget as u64;
             self.read_ahead = Some(ReadAhead { stream, from, bytes });
@@ -252,6 +268,10 @@ struct RecordCollector {
     last_seq: u64,
     /// The sequence of the first record that did not fit.
     first_omitted: Option<u64>,
+    /// Records below this sequence are in tiered storage, and their download is deferred.
+    local_seq: u64,
+    /// The download that the next record needs. Waiting for it here would delay the other partitions of the request.
+    download: Option<Download>,
     /// The batch being built from messages of other protocols.
     packed: Option<BatchBuilder>,
     epochs: Epochs,
@@ -271,6 +291,15 @@ impl RecordCollector {
         let streams = &scope.store.streams;
         let mut next = from;
         while !self.is_full && next <= last && (self.budget > 0 || self.is_first) {
+            if next < self.local_seq {
+                self.download = streams
+                    .reads()
+                    .start_download(stream.account(), stream.name(), next)
+                    .await?;
+                if self.download.is_some() {
+                    return Ok(());
+                }
+            }
             let budget = self.budget.saturating_sub(self.bytes) as u64;
             let mut found = streams
                 .reads()

@@ -17,6 +17,8 @@ use crate::topic::Topic;
 #[derive(Clone, Copy, Debug)]
 pub enum Seek {
     Earliest,
+    /// The first record that needs no download from tiered storage.
+    EarliestLocal,
     Latest,
     MaxTimestamp,
     /// The first record at or after this time, in milliseconds since the Unix epoch.
@@ -92,6 +94,7 @@ impl Scope<'_> {
         let found = match seek {
             Seek::Latest => Ok(Some((last + 1, -1))),
             Seek::Earliest => Ok(Some((ends.start_seq, -1))),
+            Seek::EarliestLocal => Ok(Some((ends.start_seq.max(ends.local_seq), -1))),
             Seek::MaxTimestamp => times()?.newest().await,
             Seek::Timestamp(timestamp_ms) => times()?.first_since(timestamp_ms).await,
         };

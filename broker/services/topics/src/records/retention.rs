@@ -61,7 +61,7 @@ async fn trim(store: &Topics, stream: &StreamRef) -> Result<(), Refused> {
     let recent_ns = streams.wall_ns().saturating_sub(GRACE_NS);
     let recent_seq = streams
         .reads()
-        .seq_at(account, name, recent_ns)
+        .local_seq_at(account, name, recent_ns)
         .await
         .map_err(refused)?;
     streams

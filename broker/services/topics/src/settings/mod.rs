@@ -175,11 +175,21 @@ pub(crate) fn has_policy(config: &StreamConfig, policy: &str) -> bool {
 }
 
 /// A warning if the settings promise a bound on disk use that does not hold.
-pub fn warning(config: &StreamConfig) -> Option<&'static str> {
-    (table::REMOTE_STORAGE.get(config).0 == "true").then_some(
-        "there is no tiered storage: remote.storage.enable and local.retention.* have no effect, \
-         and only retention.ms and retention.bytes limit the topic's disk use",
-    )
+pub fn warning(config: &StreamConfig, has_bucket: bool) -> Option<String> {
+    if table::REMOTE_STORAGE.get(config).0 != "true" {
+        return None;
+    }
+    let reason = if !has_bucket {
+        "no bucket is configured (tiered_storage.bucket)".to_owned()
+    } else if !config.is_tiered() {
+        "the topic is a stream that was not created through Kafka".to_owned()
+    } else {
+        format!("tiered storage does not work with {}", config.tiering_conflict()?)
+    };
+    Some(format!(
+        "{reason}: remote.storage.enable and local.retention.* have no effect, \
+         and only retention.ms and retention.bytes limit the topic's disk use"
+    ))
 }
 
 /// Whether records get the log append time as their timestamp.

@@ -29,6 +29,9 @@ pub fn data_loss(before: &StreamConfig, after: &StreamConfig) -> Vec<String> {
             reasons.push(format!("the effective {name} is lower"));
         }
     }
+    if after.discards_tier() && !before.discards_tier() {
+        reasons.push("remote.log.delete.on.disable drops the records in tiered storage".into());
+    }
     match [before, after].map(Compaction::from_config) {
         [None, Some(_)] => reasons.push("cleanup.policy starts compaction".into()),
         [Some(old), Some(new)]

@@ -101,7 +101,7 @@ pub(super) const STANDARD: &[Setting] = &[
     COMPRESSION,
     GZIP_LEVEL,
     ZSTD_LEVEL,
-    // The remaining settings are accepted but have no effect.
+    // The following settings are accepted but have no effect.
     setting("compression.lz4.level", Int(1, 17), "9"),
     setting("segment.bytes", SIZE, "1073741824"),
     setting("segment.index.bytes", SIZE, "10485760"),
@@ -114,6 +114,7 @@ pub(super) const STANDARD: &[Setting] = &[
     setting("unclean.leader.election.enable", Switch, "false"),
     setting("leader.replication.throttled.replicas", REPLICAS, ""),
     setting("follower.replication.throttled.replicas", REPLICAS, ""),
+    // The stream service reads the settings of tiered storage from the metadata.
     REMOTE_STORAGE,
     setting("remote.log.copy.disable", Switch, "false"),
     setting("remote.log.delete.on.disable", Switch, "false"),

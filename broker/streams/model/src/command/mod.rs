@@ -16,6 +16,7 @@ mod progress;
 mod publish;
 pub mod share;
 mod tag;
+mod tier;
 mod time;
 mod timed;
 mod write;
@@ -29,6 +30,7 @@ pub use progress::{Pending, Progress, SeqPair};
 pub use publish::{Conditions, ForwardingLink, Publish, Rollup, SourceSeq};
 pub use share::Share;
 pub use tag::{ProposalId, ProposalTag, TagKind};
+pub use tier::{BlockInfo, ObjectName, RetiredObject, TierObject, TierStep};
 pub use time::{TimeChange, UnconfirmedStep};
 pub use timed::{Timed, TimedAction};
 pub use write::{Marker, MarkerKind, ProducerSequence, Write, Writer};
@@ -173,6 +175,11 @@ pub enum Command {
     CheckJobs {
         stream: StreamId,
     },
+    /// Changes the stream's tiered storage. Requires format version 7.
+    Tier {
+        stream: StreamId,
+        step: TierStep,
+    },
 }
 
 /// The result of applying a command.
@@ -247,6 +254,7 @@ const LAST_MATCH: u8 = 90;
 const ERASE_MESSAGE: u8 = 100;
 const DISCARD_MESSAGES: u8 = 101;
 const PROPOSAL_TAG: u8 = 110;
+const TIER: u8 = 120;
 
 /// A decoded command of any kind. Messages borrow from the log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -463,6 +471,10 @@ impl Command {
             }
             Self::AdvanceJobs { stream } => put_header(out, ADVANCE_JOBS, *stream),
             Self::CheckJobs { stream } => put_header(out, CHECK_JOBS, *stream),
+            Self::Tier { stream, step } => {
+                put_header(out, TIER, *stream);
+                step.encode(out);
+            }
             Self::Moving { stream, number, step } => {
                 put_header(out, MOVING, *stream);
                 out.put_varint(*number);
@@ -557,6 +569,10 @@ impl Command {
             },
             ADVANCE_JOBS => Self::AdvanceJobs { stream },
             CHECK_JOBS => Self::CheckJobs { stream },
+            TIER => Self::Tier {
+                stream,
+                step: TierStep::decode(reader)?,
+            },
             LAST_MATCH => Self::LastMatch(LastMatch::decode(stream, reader)?),
             MOVING => Self::Moving {
                 stream,

@@ -55,6 +55,12 @@ pub enum MoveStep {
     Schedules { firings: Vec<(u64, u64)> },
     /// The encoded row of an unfinished removal.
     Job { row: Box<[u8]> },
+    /// Drops the rows of tiered storage that have arrived so far. This and the next two steps require format version 7.
+    ClearTier,
+    /// The encoded row of an object in tiered storage, with the end of its key.
+    TierObject { key: Box<[u8]>, row: Box<[u8]> },
+    /// The encoded state of tiered storage.
+    TierState { row: Box<[u8]> },
     /// Ends the copy, which then waits for the cutover. Refused unless the copy matches the source's `summary`.
     Verify {
         summary: MoveSummary,
@@ -93,6 +99,9 @@ const OUTBOX: u8 = 50;
 const SCHEDULES: u8 = 60;
 const RESTORED: u8 = 30;
 const JOB: u8 = 80;
+const CLEAR_TIER: u8 = 120;
+const TIER_OBJECT: u8 = 121;
+const TIER_STATE: u8 = 122;
 
 /// A message copied from another group, stored with its original sequence and timestamp. Ignored if already present.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -208,6 +217,16 @@ impl MoveStep {
                 out.put_u8(JOB);
                 out.put_bytes(row);
             }
+            Self::ClearTier => out.put_u8(CLEAR_TIER),
+            Self::TierObject { key, row } => {
+                out.put_u8(TIER_OBJECT);
+                out.put_bytes(key);
+                out.put_bytes(row);
+            }
+            Self::TierState { row } => {
+                out.put_u8(TIER_STATE);
+                out.put_bytes(row);
+            }
             Self::CutOver => out.put_u8(CUT_OVER),
             Self::Freeze => out.put_u8(FREEZE),
             Self::Thaw => out.put_u8(THAW),
@@ -269,6 +288,14 @@ impl MoveStep {
                 row: reader.bytes()?.into(),
             },
             JOB => Self::Job {
+                row: reader.bytes()?.into(),
+            },
+            CLEAR_TIER => Self::ClearTier,
+            TIER_OBJECT => Self::TierObject {
+                key: reader.bytes()?.into(),
+                row: reader.bytes()?.into(),
+            },
+            TIER_STATE => Self::TierState {
                 row: reader.bytes()?.into(),
             },
             CUT_OVER => Self::CutOver,

@@ -10,6 +10,7 @@ mod stream;
 mod stream_check;
 mod stream_codec;
 mod stream_flow_check;
+mod tiering;
 
 pub use codec::InvalidConfig;
 pub use consumer::{AckPolicy, ConsumerConfig, DeliverPolicy, PriorityPolicy, ReplayPolicy};
@@ -24,6 +25,7 @@ pub use stream::{
 };
 pub use stream_check::{StreamLimits, check_stream_update};
 pub use stream_flow_check::is_republish_target;
+pub use tiering::LocalRetention;
 
 use std::collections::BTreeMap;
 

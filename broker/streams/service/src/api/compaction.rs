@@ -40,11 +40,16 @@ impl Streams {
         }
     }
 
-    /// Removes the oldest whole records below `below_seq` as long as at least `keep_bytes` remain.
+    /// Removes the oldest whole records below `below_seq` as long as at least `keep_bytes` remain. Remote messages are
+    /// removed in whole objects.
     pub async fn trim(&self, stream: &StreamRef, keep_bytes: u64, below_seq: u64) -> Result<(), Error> {
         let id = stream.id();
         let (_, replica) = self.locate_complete(stream.account(), stream.name())?;
         let last_surplus = |view: &mut View| {
+            if view.stream(id).is_some_and(|state| state.has_remote()) {
+                let end = view.remote_surplus_end(id, keep_bytes).map_err(from_storage)?;
+                return Ok(end.map(|end| end.min(below_seq).saturating_sub(1)));
+            }
             let bytes = view.stream(id).map_or(0, |state| state.bytes);
             let mut surplus = bytes.saturating_sub(keep_bytes);
             let spans = view

@@ -252,7 +252,7 @@ impl<'a> Consumers<'a> {
             let highest = stream.consumers().next_back().map_or(0, |consumer| consumer.id.0);
             let start = match scanned_seq {
                 Some(seq) if config.deliver_policy == DeliverPolicy::Last => {
-                    Scan::Done(seq.max(stream.first_seq))
+                    Scan::Done(seq.max(stream.oldest_seq()))
                 }
                 _ => start_sequence(view, record.id, requested.as_ref().unwrap_or(&config))?,
             };
@@ -518,8 +518,9 @@ pub(super) fn has_many_subjects(replica: &Replica, id: StreamId) -> bool {
 /// Returns a new consumer's start sequence under its deliver policy.
 fn start_sequence(view: &mut View, id: StreamId, config: &ConsumerConfig) -> Result<Scan<u64>, Error> {
     let stream = view.stream(id).ok_or(Error::StreamNotFound)?;
-    let first = stream.first_seq;
-    let last = stream.stable_seq().max(stream.first_seq - 1);
+    let first = stream.oldest_seq();
+    let first_local = stream.first_local_seq();
+    let last = stream.stable_seq().max(first_local - 1);
     let filters = Filters::new(config.filters());
     let start = match config.deliver_policy {
         DeliverPolicy::All => first,
@@ -536,7 +537,10 @@ fn start_sequence(view: &mut View, id: StreamId, config: &ConsumerConfig) -> Res
             return Ok(scan.map(move |seq| seq.unwrap_or(last + 1).max(first)));
         }
         // The engine finds the actual first message when it activates the consumer.
-        DeliverPolicy::LastPerSubject => first,
+        DeliverPolicy::LastPerSubject => {
+            view.check_last_per_subject(id, last)?;
+            first_local
+        }
     };
     Ok(Scan::Done(start.max(first)))
 }

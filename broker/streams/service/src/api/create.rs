@@ -39,6 +39,7 @@ impl Streams {
             return Err(Error::AccountDisabled);
         }
         self.prepare_config(account, &mut config, pedantic)?;
+        self.check_tiering(account, None, &config)?;
         self.controller.await_nodes(&config).await;
         let guard = self.stream_locks.lock(account, &config.name).await;
         let created = match self.ensure_record(account, &config).await {
@@ -107,6 +108,7 @@ impl Streams {
         if let Some(before) = before {
             check_stream_update(before, &mut config)?;
         }
+        self.check_tiering(account, before, &config)?;
         self.controller.await_nodes(&config).await;
         self.controller.check_placement(&config)?;
         let total = |config: &StreamConfig| config.max_bytes.max(0).saturating_mul(count.into());

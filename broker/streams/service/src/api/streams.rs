@@ -89,6 +89,7 @@ impl Streams {
         let (before, replica) = self.locate(account, &config.name)?;
         self.prepare_config(account, &mut config, pedantic)?;
         check_stream_update(&before.config, &mut config)?;
+        self.check_tiering(account, Some(&before.config), &config)?;
         // A request that is repeated after a leader change may find its own result.
         if config != *before.config {
             version::check(expected_version, || version::stream(before.id, &before.config))?;
@@ -439,7 +440,7 @@ impl Streams {
         (info.memory_bytes, info.store_bytes, info.consumers) = (0, 0, 0);
         for stream in self.describe_all(&self.records_of(account, None)).await {
             let replicas = u64::try_from(stream.config.num_replicas).unwrap_or(1).max(1);
-            let bytes = stream.state.bytes.saturating_mul(replicas);
+            let bytes = stream.state.local_bytes().saturating_mul(replicas);
             match stream.config.storage {
                 Storage::Memory => info.memory_bytes += bytes,
                 Storage::File => info.store_bytes += bytes,
@@ -618,19 +619,22 @@ fn build_info(view: &mut View, id: StreamId, options: &InfoOptions) -> Result<St
 }
 
 pub(crate) fn summarize_stream(view: &mut View, id: StreamId) -> Result<StreamSummary, Error> {
-    let first_seq = view.stream(id).ok_or(Error::StreamNotFound)?.first_seq;
-    let first = view.position(id, first_seq).map_err(from_storage)?;
+    let first_ns = view.first_timestamp_ns(id).map_err(from_storage)?;
+    let usage = view.tier_usage(id).map_err(from_storage)?;
     let stream = view.stream(id).ok_or(Error::StreamNotFound)?;
+    let first_seq = stream.oldest_seq();
     Ok(StreamSummary {
-        msgs: stream.msgs,
-        bytes: stream.bytes,
+        msgs: stream.total_msgs(),
+        bytes: stream.total_bytes(),
+        remote_bytes: usage.remote_bytes,
+        backlog_bytes: usage.backlog_bytes,
         // A stream that never had a message reports 0.
         first_seq: if stream.last_seq == 0 { 0 } else { first_seq },
-        first_ts_ns: first.map_or(0, |first| first.timestamp_ns),
+        first_ts_ns: first_ns.unwrap_or(0),
         last_seq: stream.last_seq,
         last_ts_ns: stream.last_ns,
         num_subjects: stream.num_subjects,
-        num_deleted: stream.num_deleted(),
+        num_deleted: (stream.last_seq + 1).saturating_sub(first_seq + stream.total_msgs()),
         consumers: stream.visible_consumer_count(),
     })
 }

@@ -33,7 +33,7 @@ impl Streams {
             info.reserved_memory_bytes = reserved_bytes(&records, Storage::Memory) as u64;
             info.reserved_store_bytes = reserved_bytes(&records, Storage::File) as u64;
             for stream in self.describe_all(&records).await {
-                let bytes = stream.state.bytes.saturating_mul(replicas as u64);
+                let bytes = stream.state.local_bytes().saturating_mul(replicas as u64);
                 match stream.config.storage {
                     Storage::Memory => info.memory_bytes += bytes,
                     Storage::File => info.store_bytes += bytes,

@@ -19,7 +19,7 @@ use crate::api::streams::summarize_stream;
 use crate::command::{Command, MoveStep, StreamId};
 use crate::error::Error;
 use crate::integrity::add_range;
-use crate::machine::{Commands, GroupMachine, MsgIdWatermark, OutgoingMove};
+use crate::machine::{Commands, GroupMachine, MsgIdWatermark, OutgoingMove, View};
 use crate::meta::OperationId;
 use crate::readers::REPAIR_TIMEOUT;
 use crate::replica_manager::replica::Replica;
@@ -171,6 +171,10 @@ impl GroupCapture {
     }
 
     pub(super) async fn read(self: Arc<Self>, cursor: Cursor) -> Result<Response, BackupError> {
+        if cursor.section() == Section::Messages {
+            self.download_block(StreamId(cursor.stream), cursor.number)
+                .await?;
+        }
         // The first attempt reports all damage that it meets, so that one round of repairs covers it.
         let (response, has_skipped) = Arc::clone(&self).read_once(cursor.clone(), true).await?;
         if !has_skipped {
@@ -187,6 +191,17 @@ impl GroupCapture {
         }
         let may_skip = cursor.omits_damaged;
         Ok(self.read_once(cursor, may_skip).await?.0)
+    }
+
+    /// Downloads the block of the first message from `seq` on, if that is remote. A reader thread must not wait for it.
+    async fn download_block(self: &Arc<Self>, stream: StreamId, seq: u64) -> Result<(), BackupError> {
+        let machine = Arc::clone(self)
+            .run_on_reader_thread(|machine| Ok(Arc::clone(machine)))
+            .await?;
+        let first_record =
+            |view: &mut View| view.records(stream, seq..=u64::MAX, (1, 1)).map_err(from_storage);
+        self.replica.readers.lookup(&machine, first_record).await?;
+        Ok(())
     }
 
     /// Also returns whether it has skipped a damaged message.
@@ -219,7 +234,14 @@ impl GroupCapture {
                         add_range(&mut skipped, seq..=seq);
                         may_skip
                     };
-                    let (commands, next) = read_section(machine, cursor, omitted, skip)?;
+                    let (commands, next) = match read_section(machine, cursor.clone(), omitted, skip) {
+                        // The next message is remote. The next request starts with its download.
+                        Err(Error::NotAvailable) => {
+                            response.next = Some(cursor);
+                            break;
+                        }
+                        read => read?,
+                    };
                     has_skipped |= !skipped.is_empty();
                     omitted.extend(skipped);
                     let bytes = Bytes::from(commands.bytes);
@@ -245,7 +267,7 @@ impl GroupCapture {
 
     async fn run_on_reader_thread<R: Send + 'static>(
         self: Arc<Self>,
-        read: impl FnOnce(&GroupMachine) -> Result<R, Error> + Send + 'static,
+        read: impl FnOnce(&Arc<GroupMachine>) -> Result<R, Error> + Send + 'static,
     ) -> Result<R, BackupError> {
         let readers = self.replica.readers.clone();
         let read = move || -> Result<R, Error> {
@@ -259,6 +281,7 @@ impl GroupCapture {
                     Arc::clone(&export.state),
                     || (),
                 )
+                .inspect(|machine| machine.set_block_cache(Arc::clone(self.replica.readers.tier().blocks())))
                 .map_err(from_storage)
             };
             let machine = self.machine.get_or_init(open).clone()?;
@@ -276,10 +299,7 @@ fn read_section(
     omitted: &[RangeInclusive<u64>],
     skip: impl FnMut(u64) -> bool,
 ) -> Result<(Commands, Option<Cursor>), Error> {
-    let leaving = OutgoingMove {
-        stream: StreamId(cursor.stream),
-        move_id: 0,
-    };
+    let leaving = OutgoingMove::backup(StreamId(cursor.stream));
     let at = |section: Section, number| {
         Some(Cursor {
             section: section.into(),
@@ -369,6 +389,7 @@ fn read_section(
                 machine
                     .with(|view| view.omit_from_summary(leaving.stream, seqs, summary))
                     .map_err(from_storage)?;
+                machine.with(|view| view.add_remote_to_summary(leaving.stream, summary));
             }
             (encode_commands(marks.into_iter().chain(verify)), None)
         }

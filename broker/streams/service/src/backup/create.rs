@@ -81,6 +81,7 @@ impl Backups {
                 num_subjects: state.subjects,
                 num_deleted: state.deleted,
                 consumers: state.consumers as usize,
+                ..StreamSummary::default()
             };
             Ok::<_, BackupError>((backup, Arc::clone(&record.config), summary))
         })

@@ -353,15 +353,20 @@ fn restore_initial_messages(view: &mut View, consumer: &mut Consumer) -> Result<
     let has_earlier = view
         .stream(stream)
         .is_some_and(|stream| stream.config.max_msgs_per_subject != 1);
-    let wants_last = has_earlier && consumer.config.deliver_policy == DeliverPolicy::LastPerSubject;
+    // The subject index lacks remote messages. A consumer that has fallen behind them gets them all, rather than too few.
+    let next_seq = consumer.delivered.stream + 1;
+    let is_behind = view
+        .stream(stream)
+        .is_some_and(|stream| stream.has_remote() && next_seq < stream.first_local_seq());
+    let wants_last =
+        has_earlier && !is_behind && consumer.config.deliver_policy == DeliverPolicy::LastPerSubject;
     let replays = consumer.config.replay_policy == ReplayPolicy::Original;
     // If the consumer was created at a time that has been rewound, it is unknown which messages predate it.
     let is_rewound = consumer.created_ns.saturating_sub(view.last_timestamp_ns()) > MAX_LEAD_NS;
     if is_rewound || (!wants_last && !replays) {
         return Ok(());
     }
-    let next_seq = consumer.delivered.stream + 1;
-    let since = view.seq_at_time(stream, consumer.created_ns)?;
+    let since = view.local_seq_at_time(stream, consumer.created_ns)?;
     if next_seq >= since {
         return Ok(());
     }

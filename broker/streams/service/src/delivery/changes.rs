@@ -52,7 +52,7 @@ impl StreamStatus {
     fn new(stream: &StreamState, change: &Change) -> Self {
         Self {
             is_resident: stream.is_resident(),
-            first_seq: stream.first_seq,
+            first_seq: stream.oldest_seq(),
             last_seq: stream.last_seq,
             last_ns: stream.last_ns,
             has_aging_messages: stream.config.max_age_ns > 0
@@ -210,7 +210,7 @@ impl ConsumerEngine {
 
     /// Advances the stream's consumers past the purged messages.
     pub(crate) fn on_purged(&mut self, stream: StreamId) {
-        let first_seq = |view: &mut View| view.stream(stream).map_or(0, |stream| stream.first_seq);
+        let first_seq = |view: &mut View| view.stream(stream).map_or(0, StreamState::oldest_seq);
         let first_seq = self.parts.machine.with(first_seq);
         for key in self.by_stream.get(&stream).cloned().unwrap_or_default() {
             if let Some(consumer) = self.consumers.get_mut(&key) {
@@ -332,10 +332,11 @@ impl ConsumerEngine {
                     && state.msgs > 0
                     && !state.config.has_message_deadlines()
             })?;
-            let first_seq = state.first_seq;
+            let first_seq = state.first_local_seq();
+            let remote_ns = state.remote_expiry_ns().unwrap_or(u64::MAX);
             let max_age_ns = state.config.max_age_ns as u64;
             let first = view.position(stream, first_seq).ok().flatten()?;
-            Some((first.timestamp_ns, max_age_ns))
+            Some((first.timestamp_ns.min(remote_ns), max_age_ns))
         });
         let Some((first_ns, max_age_ns)) = oldest else {
             return;

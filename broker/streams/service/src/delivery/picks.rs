@@ -62,7 +62,10 @@ pub(super) struct Picks {
 
 impl Picks {
     pub(super) fn is_full(&self, limit: usize, bytes: u64) -> bool {
-        self.list.len() >= limit || bytes >= MAX_SLICE_BYTES
+        // Scattered redeliveries could need more downloaded blocks than fit in memory together.
+        let has_left_block = matches!(&self.list[..], [first, .., last]
+            if last.position.is_remote() && last.position.index != first.position.index);
+        self.list.len() >= limit || bytes >= MAX_SLICE_BYTES || has_left_block
     }
 }
 
@@ -236,6 +239,7 @@ fn pick_new_messages(
     if !is_cut_short {
         searched?;
     }
+    let is_remote = positions.first().is_some_and(Position::is_remote);
     positions.truncate(positions.partition_point(|position| position.seq <= stable_seq));
     let all = positions.len();
     for position in positions {
@@ -245,7 +249,7 @@ fn pick_new_messages(
         cursor.next_seq = position.seq + 1;
         cursor.matched += 1;
     }
-    if all < wanted && !is_cut_short {
+    if all < wanted && !is_cut_short && !is_remote {
         picks.stop = StopReason::End;
     }
     Ok(cursor)
@@ -311,7 +315,7 @@ pub(super) struct CachedCount {
 impl CachedCount {
     /// Whether none of the counted messages has been removed.
     fn is_valid(&self, stream: &StreamState) -> bool {
-        if stream.first_seq > self.next_seq {
+        if stream.first_local_seq() > self.next_seq {
             return false;
         }
         let cached = self.next_seq..=self.last_seq;

@@ -10,8 +10,9 @@ use mainstem_storage::{GroupId, LogStore, StorageError};
 use super::ConsumerEngine;
 use super::consumer::Consumer;
 use super::input::ConsumerKey;
-use crate::machine::{CacheMiss, Position};
+use crate::machine::{CacheMiss, Position, is_remote_index};
 use crate::readers::REPAIR_TIMEOUT;
+use crate::tier::DOWNLOAD_RETRY_DELAY;
 use crate::trusted_time::TrustedClock;
 use crate::unpack::Unpacked;
 
@@ -52,7 +53,20 @@ impl ConsumerEngine {
         if let Some(consumer) = self.consumers.get_mut(&key) {
             consumer.is_reading = true;
             match request {
-                // A scan takes no place among the concurrent reads, or it would delay other consumers.
+                // A download or a scan takes no place among the concurrent reads, or it would delay other consumers.
+                DiskRead::State(CacheMiss::Block(block), _) => {
+                    let download = self.parts.readers.tier().request(&block);
+                    let inbox = self.parts.inbox.clone();
+                    tokio::spawn(async move {
+                        let is_cached = download.finish().await;
+                        inbox.run(move |engine| {
+                            if !is_cached {
+                                engine.delay_delivery(key, DOWNLOAD_RETRY_DELAY.as_nanos() as u64);
+                            }
+                            engine.serve_after_read(key, Ok(Entries::default()));
+                        });
+                    });
+                }
                 DiskRead::State(missed, _) if missed.is_long_scan() => {
                     self.scan_then(missed, move |engine, scanned| {
                         if scanned.is_none() {
@@ -239,7 +253,8 @@ fn read_entries(
 ) -> Result<Entries, StorageError> {
     let end_ns = clock.steady_ns() + READ_BUDGET_NS;
     let mut entries = Entries::with_capacity(indexes.len());
-    for &index in indexes {
+    // The log would report a block as missing. The repeated lookup downloads it again if it was evicted.
+    for &index in indexes.iter().filter(|index| !is_remote_index(**index)) {
         if !entries.is_empty() && clock.steady_ns() > end_ns {
             break;
         }

@@ -161,7 +161,7 @@ impl Consumer {
 pub(super) fn has_skipped_messages(view: &mut View, consumer: &Consumer) -> Result<bool, StorageError> {
     let stream = consumer.key.0;
     let delivered_seq = consumer.delivered.stream;
-    let first_seq = view.stream(stream).map_or(0, |stream| stream.first_seq);
+    let first_seq = view.stream(stream).map_or(0, |stream| stream.first_local_seq());
     // Messages that reached the delivery limit also stay in the stream, and would look undelivered.
     if first_seq > delivered_seq || consumer.max_deliver().is_some() {
         return Ok(false);

@@ -159,8 +159,12 @@ pub(super) fn load(
         if last.is_none_or(|(last_index, _)| last_index != index) {
             let entry = match read.get(&index) {
                 Some(entry) => entry.clone(),
-                None => match parts.log.get_cached(GroupId(parts.group), index) {
-                    Ok(stored) => Some(mainstem_raft::payload(&stored)),
+                None => match parts
+                    .readers
+                    .tier()
+                    .cached_entry(&*parts.log, GroupId(parts.group), index)
+                {
+                    Ok(entry) => Some(entry),
                     Err(StorageError::NotCached) => break,
                     Err(StorageError::Missing { .. }) => None,
                     Err(error) => return Err(error),

@@ -45,6 +45,8 @@ struct MoveCoordinator {
     copied_ids: MsgIdWatermark,
     /// The source's count of interior deletions when the target last had all of them. `None` if it may lack any.
     removals: Option<u64>,
+    /// The version of the stream's tiered storage rows that the target has.
+    tier_version: Option<u64>,
     /// The stream's [last correction](View::last_correction_index) of timestamps when the copy began.
     correction_index: u64,
     /// Whether the target may have messages that an earlier leader copied.
@@ -73,6 +75,7 @@ impl Streams {
             target_group: to,
             copied_ids: MsgIdWatermark::default(),
             removals: None,
+            tier_version: None,
             correction_index,
             may_resume: true,
             frozen_at: None,
@@ -243,6 +246,7 @@ impl MoveCoordinator {
         let mark = self.inspect(|view, leaving| view.msg_id_watermark(leaving.stream));
         self.copy_ids(queue).await?;
         self.copied_ids = mark;
+        self.copy_tier_rows(queue).await?;
         self.copy_deletions(queue).await
     }
 
@@ -306,6 +310,9 @@ impl MoveCoordinator {
             .lookup(|view| leaving.forwarding_steps(view).map_err(from_storage))
             .await?;
         self.propose_all(queue, marks).await?;
+        self.copy_tier_rows(queue).await?;
+        let tier_state = self.inspect(|view, leaving| leaving.tier_state(view));
+        self.propose_all(queue, Vec::from_iter(tier_state)).await?;
         let settle = self
             .inspect(|view, leaving| leaving.verify_step(view))
             .ok_or(Error::StreamNotFound)?;
@@ -385,6 +392,23 @@ impl MoveCoordinator {
         }
     }
 
+    /// Copies the rows that describe the stream's objects in tiered storage, unless the target has the current ones.
+    async fn copy_tier_rows(&mut self, queue: &ProposalQueue) -> Result<(), Error> {
+        let version = self.inspect(|view, leaving| view.tier_version(leaving.stream));
+        let leaving = self.leaving;
+        let mut from = None;
+        while version != self.tier_version {
+            let query = |view: &mut View| leaving.tier_rows(view, from.as_deref()).map_err(from_storage);
+            let page = self.source.lookup(query).await?;
+            self.propose_all(queue, page.commands).await?;
+            from = page.next;
+            if from.is_none() {
+                self.tier_version = version;
+            }
+        }
+        Ok(())
+    }
+
     async fn copy_deletions(&mut self, queue: &ProposalQueue) -> Result<(), Error> {
         let known = self.removals;
         let removals = self.interior_deletion_count();
@@ -401,7 +425,10 @@ impl MoveCoordinator {
     }
 
     fn first_seq(&self) -> u64 {
-        self.inspect(|view, leaving| view.stream(leaving.stream).map_or(0, |stream| stream.first_seq))
+        self.inspect(|view, leaving| {
+            view.stream(leaving.stream)
+                .map_or(0, |stream| stream.first_local_seq())
+        })
     }
 
     /// Proposes commands in pipelined batches, repeating any that complete only partly.

@@ -12,7 +12,7 @@ use crate::{Reads, from_storage};
 /// Sequences counted per acquisition of the group's lock. Their deletion bitmap has at most 128 KiB.
 const STEP_SEQS: u64 = 1 << 20;
 
-/// A stream's sequence range and message count when counting starts.
+/// A stream's local sequence range and message count when counting starts.
 struct Extent {
     seqs: Range<u64>,
     msgs: u64,
@@ -35,7 +35,7 @@ impl<'a> Reads<'a> {
         let id = record.id;
         let extent = replica.machine.with(|view| {
             view.stream(id).map(|stream| Extent {
-                seqs: stream.first_seq..stream.last_seq + 1,
+                seqs: stream.first_local_seq()..stream.last_seq + 1,
                 msgs: stream.msgs,
             })
         });
@@ -48,10 +48,12 @@ impl<'a> Reads<'a> {
             let query = |view: &mut View| view.count_in(id, seqs.clone()).map_err(from_storage);
             replica.lookup(query).await
         };
-        Ok((
-            extent.seqs.end - 1,
-            extent.count_from_each(starts, count_step).await?,
-        ))
+        let mut counts = extent.count_from_each(starts, count_step).await?;
+        // Counting remote messages reads two rows, however many they are.
+        for (start, count) in counts.range_mut(..extent.seqs.start) {
+            *count += count_step(*start..extent.seqs.start).await?;
+        }
+        Ok((extent.seqs.end - 1, counts))
     }
 
     /// Counts the matching messages from `seq` on in the local replica.

@@ -12,6 +12,7 @@ use crate::command::StreamId;
 use crate::error::Error;
 use crate::machine::{RecordSpan, View, is_ahead};
 use crate::replica_manager::replica::{ReadEntry, Replica};
+use crate::tier::Download;
 use crate::unpack::{EntryRecord, find_record};
 use crate::{Reads, from_storage};
 
@@ -61,8 +62,12 @@ pub struct StreamBounds {
     pub last_ns: u64,
     /// The creation time, as stream info reports it.
     pub created_ns: u64,
+    /// The first sequence that can be read without a download from tiered storage.
+    pub local_seq: u64,
+    /// The totals include the messages in tiered storage.
     pub msgs: u64,
     pub bytes: u64,
+    pub local_bytes: u64,
 }
 
 /// Waits for new messages in the local replica of a stream.
@@ -109,6 +114,26 @@ impl<'a> Reads<'a> {
         }
         // An empty result would make the reader skip the remaining records.
         Err(Error::NotAvailable)
+    }
+
+    /// Starts the download from tiered storage that a [`fetch`](Self::fetch) at `from` would wait for. Returns `None` if it would
+    /// not wait.
+    ///
+    /// # Errors
+    /// As [`fetch`](Self::fetch).
+    #[crate::boxed]
+    pub async fn start_download(
+        self,
+        account: &'a str,
+        stream: &str,
+        from: u64,
+    ) -> Result<Option<Download>, Error> {
+        let (record, replica) = self.streams.locate_complete(account, stream)?;
+        let query = |view: &mut View| view.missing_block(record.id, from).map_err(from_storage);
+        let Some(block) = replica.lookup(query).await? else {
+            return Ok(None);
+        };
+        Ok(Some(replica.readers.tier().request(&block)).filter(|download| !download.is_cached()))
     }
 
     /// Loads the log entries that a [`fetch`](Self::fetch) with these arguments would read into the log cache. Does nothing
@@ -162,8 +187,14 @@ impl<'a> Reads<'a> {
                 stable_seq: stream.stable_seq(),
                 last_seq: stream.last_seq,
                 last_ns: stream.last_ns,
-                msgs: stream.msgs,
-                bytes: stream.bytes,
+                local_seq: if stream.has_remote() {
+                    stream.first_local_seq()
+                } else {
+                    0
+                },
+                msgs: stream.total_msgs(),
+                bytes: stream.total_bytes(),
+                local_bytes: stream.bytes,
             })
         };
         replica.machine.with(bounds).ok_or(Error::NotAvailable)
@@ -177,6 +208,14 @@ impl<'a> Reads<'a> {
         let (record, replica) = self.streams.locate_complete(account, stream)?;
         replica
             .lookup(|view| view.seq_at_time(record.id, at_ns).map_err(from_storage))
+            .await
+    }
+
+    /// Like [`seq_at`](Self::seq_at), but ignores the messages in tiered storage, and so needs no bucket.
+    pub async fn local_seq_at(self, account: &str, stream: &str, at_ns: u64) -> Result<u64, Error> {
+        let (record, replica) = self.streams.locate_complete(account, stream)?;
+        replica
+            .lookup(|view| view.local_seq_at_time(record.id, at_ns).map_err(from_storage))
             .await
     }
 

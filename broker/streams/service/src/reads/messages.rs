@@ -230,7 +230,7 @@ impl Batch {
         self.up_to_seq = match (get.up_to_seq, get.up_to_ns) {
             (0, None) => self.end,
             (0, Some(up_to_ns)) => {
-                let first_seq = view.stream(self.stream).map_or(1, |stream| stream.first_seq);
+                let first_seq = view.stream(self.stream).map_or(1, |stream| stream.oldest_seq());
                 match view.seq_at_time(self.stream, up_to_ns).map_err(from_storage)? {
                     seq if seq > first_seq => seq - 1,
                     // The stream had no messages at that time.
@@ -239,6 +239,7 @@ impl Batch {
             }
             (seq, _) => seq.min(self.end),
         };
+        view.check_last_per_subject(self.stream, self.up_to_seq)?;
         if self.needs_incremental_scan(get) || self.up_to_seq == 0 {
             return Ok(None);
         }
@@ -432,7 +433,7 @@ impl Batch {
                     .map_err(from_storage)
             })
             .await?;
-        let is_last = found.len() < max;
+        let is_last = found.len() < max && !found.first().is_some_and(Position::is_remote);
         let count = piece_len(&found, max).min(found.partition_point(|position| position.seq <= end));
         self.next = match found.get(count) {
             Some(left_out) => left_out.seq,

@@ -69,7 +69,7 @@ impl<'a> Reads<'a> {
         let (record, replica) = self.streams.locate_complete(account, stream)?;
         let query = |view: &mut View| {
             let state = view.stream(record.id).filter(|state| state.last_seq + 1 >= end);
-            let total = state.ok_or(Error::NotAvailable)?.msgs;
+            let total = state.ok_or(Error::NotAvailable)?.total_msgs();
             let later = view
                 .count_from(record.id, &Filters::all(), end)
                 .map_err(from_storage)?;

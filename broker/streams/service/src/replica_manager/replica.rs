@@ -13,7 +13,7 @@ use crate::delivery::EngineInbox;
 use crate::error::Error;
 use crate::events::StreamEvents;
 use crate::from_storage;
-use crate::machine::{GroupMachine, Position, View};
+use crate::machine::{GroupMachine, Position, View, is_remote_index};
 use crate::proposer::{Leader, LeaderRoute, ProposalQueue};
 use crate::readers::Readers;
 use crate::reads::watermarks::HighWatermarks;
@@ -72,15 +72,19 @@ impl Replica {
         self.readers.lookup(&self.machine, query).await
     }
 
+    /// The payload of a log entry or a downloaded block, if it is in memory.
+    fn cached_entry(&self, index: u64) -> Result<Bytes, StorageError> {
+        self.readers
+            .tier()
+            .cached_entry(&*self.log, self.group.id(), index)
+    }
+
     /// Reads one message. Returns `None` if it was removed or cannot be unpacked.
     pub(crate) async fn load_one(&self, position: &Position) -> Result<Option<StoredMessage>, Error> {
-        match self.log.get_cached(self.group.id(), position.index) {
-            Ok(stored) => {
-                let entry = mainstem_raft::payload(&stored);
-                Ok(extract_message(self, &entry, position, &mut None)
-                    .await?
-                    .into_message())
-            }
+        match self.cached_entry(position.index) {
+            Ok(entry) => Ok(extract_message(self, &entry, position, &mut None)
+                .await?
+                .into_message()),
             Err(_) => Ok(self
                 .load(&[*position])
                 .await?
@@ -138,22 +142,31 @@ impl Replica {
         is_bulk: bool,
     ) -> Result<Vec<ReadEntry>, Error> {
         indexes.dedup();
-        let cached = read_entries(&indexes, max_bytes, |index, _| {
-            self.log.get_cached(self.group.id(), index)
-        });
+        let cached = read_entries(&indexes, max_bytes, |index, _| self.cached_entry(index));
         let cached = cached.map_err(from_storage)?;
         if !cached.is_empty() || indexes.is_empty() {
             return Ok(cached);
+        }
+        // A block that was evicted since the lookup needs another one. The log would report its messages as removed.
+        indexes.truncate(
+            indexes
+                .iter()
+                .take_while(|index| !is_remote_index(**index))
+                .count(),
+        );
+        if indexes.is_empty() {
+            return Err(Error::NotAvailable);
         }
         let group = self.group.id();
         let log = Arc::clone(&self.log);
         let read = move || {
             read_entries(&indexes, max_bytes, |index, next| {
-                if is_bulk {
+                let stored = if is_bulk {
                     log.get_with_read_ahead(group, index, next)
                 } else {
                     log.get(group, index)
-                }
+                };
+                stored.map(|stored| mainstem_raft::payload(&stored))
             })
         };
         self.readers.read_log(read).await
@@ -191,7 +204,7 @@ fn read_entries(
     let mut bytes = 0;
     for (at, &index) in indexes.iter().enumerate() {
         let entry = match get(index, &indexes[at + 1..]) {
-            Ok(stored) => Some(mainstem_raft::payload(&stored)),
+            Ok(entry) => Some(entry),
             Err(StorageError::Missing { .. }) => None,
             Err(StorageError::NotCached) => break,
             // Entries before a damaged one stay readable. The next read reports the error.

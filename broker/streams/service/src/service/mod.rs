@@ -137,6 +137,7 @@ impl Streams {
     /// disk.
     #[crate::boxed]
     pub async fn shutdown(&self) {
+        self.readers.tier().stop_maintenance().await;
         self.controller.transfer_all_leadership().await;
         self.stopping.send_replace(true);
         self.controller.stop().await;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::Streams;
 use crate::error::Error;
-use crate::meta::{Members, MetaCommand, NodeState};
+use crate::meta::{Members, MetaCommand, NodeState, TierChange};
 use crate::service::start::StartError;
 
 /// Timeout for becoming leader of the metadata group, in which this node is the only voter.
@@ -34,6 +34,16 @@ impl Streams {
             let state = NodeState::Gone;
             let removed = self.change_metadata(&MetaCommand::SetState { node, state }).await;
             removed.map_err(|error: Error| StartError::Recovery(error.to_string()))?;
+        }
+        // This directory may be a copy, or outdated. So the existing objects stay readable, but this cluster never deletes them.
+        if !self.meta.with_tiers(|tiers| tiers.is_empty()) {
+            let disowned = self
+                .change_metadata(&MetaCommand::ChangeTiers(TierChange::Disown))
+                .await;
+            disowned.map_err(|error| StartError::Recovery(error.to_string()))?;
+            tracing::warn!(
+                "the existing objects in tiered storage stay readable, but this cluster will never delete them"
+            );
         }
         self.update_rejected_peers();
         // The next start must know the removed nodes before it accepts any connection.

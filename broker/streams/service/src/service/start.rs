@@ -36,6 +36,7 @@ use crate::replica_manager::availability::Alarms;
 use crate::replica_manager::cleaner::{self, Cleaner};
 use crate::replica_manager::replica::{self, GroupIngress, Replica};
 use crate::replica_manager::standalone::Standalone;
+use crate::tier::Tier;
 use crate::trusted_time::TrustedClock;
 
 /// Delay between attempts to repair the log of the metadata group.
@@ -151,7 +152,7 @@ impl Streams {
             None => None,
         };
         let opening = groups.open(GroupId(replica::META), Durability::Synced)?;
-        let readers = Readers::start(options.reader_threads)?;
+        let readers = Readers::start(options.reader_threads, Tier::start(options.tier.clone())?)?;
         repair_metadata_log(&groups, &log, &readers, cluster.as_ref()).await;
         if is_recovering_alone {
             mainstem_raft::force_single_voter(
@@ -256,6 +257,7 @@ impl Streams {
         }
         streams.watch_elections(&streams.meta_group);
         streams.start_repairs();
+        streams.start_tier_maintenance();
         let cleaner = streams.start_cleaner()?;
         *streams.cleaner.lock() = Some(cleaner);
         Ok(streams)
@@ -409,6 +411,7 @@ impl Streams {
             cleaner.wake();
             notified.on_applied();
         })?;
+        machine.set_block_cache(Arc::clone(self.readers.tier().blocks()));
         tokio::spawn(notifier.run(Arc::downgrade(&watermarks), Arc::downgrade(&machine)));
         self.log.set_liveness(
             GroupId(number),

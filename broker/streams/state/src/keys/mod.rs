@@ -20,6 +20,7 @@ pub(crate) mod run;
 pub(crate) mod sender;
 pub mod stream;
 pub(crate) mod subject;
+pub mod tier;
 pub mod transaction_state;
 pub(crate) mod writer;
 
@@ -55,10 +56,12 @@ pub enum Kind {
     Reclaim = 81,
     Erasure = 100,
     Sender = 110,
+    Tier = 120,
+    TierObject = 121,
 }
 
 /// The kinds of rows that belong to a stream.
-pub const STREAM_KINDS: [Kind; 15] = [
+pub const STREAM_KINDS: [Kind; 17] = [
     Kind::Stream,
     Kind::State,
     Kind::Runs,
@@ -74,6 +77,8 @@ pub const STREAM_KINDS: [Kind; 15] = [
     Kind::Outbox,
     Kind::Deadline,
     Kind::Job,
+    Kind::Tier,
+    Kind::TierObject,
 ];
 
 /// Error from decoding a row.

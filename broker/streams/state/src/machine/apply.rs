@@ -175,7 +175,9 @@ impl View {
             }
             Command::EraseMessage { stream, seq } => self.erase_message(stream, seq),
             Command::DiscardMessages { stream, ranges } => self.with_resident(stream, |stream, cx| {
-                Ok(stream.receive_deletions(cx, 0, &ranges)?.outcome())
+                let removal = stream.receive_deletions(cx, 0, &ranges)?;
+                stream.recount_remote(cx)?;
+                Ok(removal.outcome())
             }),
             Command::Expire { stream, before_ns } => {
                 self.with_resident(stream, |stream, cx| Ok(stream.expire(cx, before_ns)?.outcome()))
@@ -226,6 +228,9 @@ impl View {
             }
             Command::Compact { stream, ranges, note } => {
                 self.with_resident(stream, |stream, cx| stream.compact(cx, ranges, note))
+            }
+            Command::Tier { stream, step } => {
+                self.with_resident(stream, |stream, cx| stream.apply_tier_step(cx, step, now_ns))
             }
             Command::Moving {
                 stream,
@@ -308,7 +313,15 @@ impl StreamState {
             "" => Filters::all(),
             filter => Filters::new([filter]),
         };
-        let removal = self.purge(cx, &filters, below_seq, keep)?;
+        if self.has_objects() && (keep > 0 || !filters.is_all()) {
+            return Ok(Outcome::Refused(Error::PurgeFailed(
+                "a stream with messages in tiered storage can be purged only as a whole or up to a sequence"
+                    .into(),
+            )));
+        }
+        let remote = self.remove_remote_below(cx, if below_seq == 0 { u64::MAX } else { below_seq })?;
+        let mut removal = self.purge(cx, &filters, below_seq, keep)?;
+        removal.removed += remote;
         self.skip_removed(cx)?;
         Ok(removal.outcome())
     }
@@ -320,6 +333,11 @@ impl StreamState {
         if self.config.deny_delete {
             return Ok(Outcome::Refused(Error::DeleteFailed(
                 "message delete not permitted".into(),
+            )));
+        }
+        if self.is_exported(seq) {
+            return Ok(Outcome::Refused(Error::DeleteFailed(
+                "the message is in tiered storage, whose objects are deleted only as a whole".into(),
             )));
         }
         // As in nats-server, file storage reports on which side of the stored range the sequence lies, and memory storage does

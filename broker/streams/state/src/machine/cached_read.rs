@@ -10,7 +10,7 @@ use std::ops::Range;
 use mainstem_core::limits::Limit;
 use mainstem_storage::StorageError;
 
-use super::{GroupMachine, SelectionKey, View};
+use super::{BlockRequest, GroupMachine, SelectionKey, View};
 use crate::keys;
 
 /// Number of misses on already fetched data after which a query reads the disk under the lock. It still scans no long range of
@@ -36,6 +36,8 @@ pub enum CacheMiss {
     RowsBefore(Vec<u8>, Vec<u8>),
     /// The sequences that a wildcard selects among many subjects.
     Selection(SelectionKey),
+    /// A block in tiered storage, which only an async task may download.
+    Block(Box<BlockRequest>),
 }
 
 impl CacheMiss {
@@ -90,6 +92,10 @@ pub struct MissHistory {
 impl MissHistory {
     /// Records a miss. Returns the bytes to read ahead, or `None` if fetching makes no progress.
     pub fn record(&mut self, missed: &CacheMiss) -> Option<usize> {
+        // Reading under the lock cannot replace a download, however often that fails.
+        if matches!(missed, CacheMiss::Block(_)) {
+            return Some(0);
+        }
         if self.fetched.len() >= MAX_TRACKED_FETCHES {
             self.fetched.clear();
         }
@@ -141,7 +147,8 @@ impl GroupMachine {
         (found, missed)
     }
 
-    /// Runs `query`, fetching its cache misses without the lock held and retrying. Blocking.
+    /// Runs `query`, fetching its cache misses without the lock held and retrying. Blocking. Fails with
+    /// [`StorageError::NotCached`] if it needs a download.
     pub fn lookup<R>(
         &self,
         mut query: impl FnMut(&mut View) -> Result<R, StorageError>,
@@ -162,6 +169,7 @@ impl GroupMachine {
         match missed {
             CacheMiss::Entry(index) => self.fetch_entries(*index, ahead_bytes.min(MAX_LOG_READ_AHEAD_BYTES)),
             CacheMiss::Selection(key) => self.fetch_selection(key),
+            CacheMiss::Block(_) => Err(StorageError::NotCached),
             CacheMiss::Row(key) => self.store.get(key).map(drop),
             CacheMiss::Rows(key, end) => self.fetch_rows(key, key..end, ahead_bytes, false),
             CacheMiss::RowsBefore(key, start) => {

@@ -328,8 +328,7 @@ impl StreamState {
         let mut consumers = std::mem::take(&mut self.consumers);
         let mut failed = None;
         for consumer in consumers.values_mut() {
-            let first_seq = self.first_seq;
-            consumer.skip_removed(first_seq, |seq| match self.is_live(&cx.rows, seq) {
+            consumer.skip_removed(self.oldest_seq(), |seq| match self.is_retained(&cx.rows, seq) {
                 Ok(is_live) => is_live,
                 Err(error) => {
                     failed = Some(error);

@@ -15,6 +15,7 @@ use super::jobs::Jobs;
 use super::live_bytes::LiveBytes;
 use super::losses::Loss;
 use super::rows::Rows;
+use super::tier::BlockCache;
 use super::usage::UsageTracker;
 use super::wildcard_condition::Searches;
 use crate::command::{ConsumerId, StreamId, record_at};
@@ -40,6 +41,7 @@ pub(crate) struct Context {
     pub(super) proposed_ns: u64,
     pub(super) erasure_count: u64,
     pub(super) indexed_subjects: IndexedSubjects,
+    pub(super) blocks: Arc<BlockCache>,
     log: Arc<dyn LogStore>,
     /// The log entry that was read last, cached with its index.
     entry: Option<(u64, Bytes)>,
@@ -89,6 +91,7 @@ impl Context {
             has_counters: false,
             stale_entry: None,
             proposed_ns: 0,
+            blocks: Arc::default(),
             log,
             entry: None,
         })

@@ -25,7 +25,10 @@ pub(super) fn load_count(rows: &Rows) -> Result<u64, StorageError> {
 
 impl View {
     pub(super) fn erase_message(&mut self, id: StreamId, seq: u64) -> Result<Outcome, StorageError> {
-        let position = self.position(id, seq)?;
+        let position = match self.stream_and_context(id) {
+            Some((stream, cx)) => stream.position(&cx.rows, seq)?,
+            None => None,
+        };
         let outcome = self.with_resident(id, |stream, cx| stream.apply_delete(cx, seq))?;
         if let (Outcome::Done { .. }, Some(position)) = (&outcome, position) {
             self.cx.erasure_count += 1;

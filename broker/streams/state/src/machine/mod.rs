@@ -52,6 +52,7 @@ mod subject_map;
 mod subjects;
 #[cfg(test)]
 mod tests;
+mod tier;
 mod time;
 mod timed;
 mod trace;
@@ -89,6 +90,10 @@ pub use scan::{Scan, SubjectSet};
 pub use selections::SelectionKey;
 pub use seq_set::SeqSet;
 pub use stream::StreamState;
+pub use tier::{
+    Block, BlockCache, BlockRef, BlockRequest, ObjectBuilder, TierPlan, TierRowsPage, TierUsage,
+    is_remote_index,
+};
 pub use time::MAX_LEAD_NS;
 pub use trace::Trace;
 pub use usage::UsageDelta;
@@ -150,6 +155,11 @@ impl GroupMachine {
         }))
     }
 
+    /// Sets the cache in which lookups find the blocks of remote messages.
+    pub fn set_block_cache(&self, blocks: Arc<BlockCache>) {
+        self.lock().cx.blocks = blocks;
+    }
+
     #[inline]
     pub fn group(&self) -> GroupId {
         self.group
@@ -165,9 +175,12 @@ impl GroupMachine {
         Some(query(&mut *self.state.try_lock_for(timeout)?))
     }
 
-    /// Reads a log entry's payload, for [`Message::read`].
+    /// Reads the payload of a log entry or a downloaded block, for [`Message::read`].
     #[inline]
     pub fn entry(&self, index: u64) -> Result<Bytes, StorageError> {
+        if is_remote_index(index) {
+            return self.lock().cx.blocks.entry(index);
+        }
         Ok(payload(&self.log.get(self.group, index)?))
     }
 
@@ -221,6 +234,7 @@ impl Machine for GroupMachine {
         let mut view = View::open(cx)?;
         let mut state = self.lock();
         view.cx.usage.inherit_reported(&state.cx.usage);
+        view.cx.blocks = Arc::clone(&state.cx.blocks);
         self.erasure_count.store(view.cx.erasure_count, Ordering::Relaxed);
         *state = view;
         drop(state);

@@ -62,6 +62,19 @@ pub struct MsgIdWatermark {
 }
 
 impl OutgoingMove {
+    /// The move whose commands form a backup. Real moves have IDs from 1 on.
+    pub fn backup(stream: StreamId) -> Self {
+        Self { stream, move_id: 0 }
+    }
+
+    /// The sequence from which messages are copied. A backup includes the remote ones, while a move copies only their rows.
+    fn first_copied_seq(&self, view: &View) -> u64 {
+        match view.stream(self.stream) {
+            Some(stream) if self.move_id > 0 => stream.first_seq,
+            _ => 0,
+        }
+    }
+
     pub fn step(&self, step: MoveStep) -> Command {
         Command::Moving {
             stream: self.stream,
@@ -81,7 +94,8 @@ impl OutgoingMove {
         self.readable_messages(machine, from, max_bytes, |_| false)
     }
 
-    /// Like [`messages`](Self::messages), but skips each damaged message for whose sequence `omit` returns `true`.
+    /// Like [`messages`](Self::messages), but skips each damaged message for whose sequence `omit` returns `true`. Fails with
+    /// [`StorageError::NotCached`] if the first message needs a download.
     pub fn readable_messages(
         &self,
         machine: &GroupMachine,
@@ -98,12 +112,16 @@ impl OutgoingMove {
                 view.next_matches(
                     self.stream,
                     &Filters::all(),
-                    next,
+                    next.max(self.first_copied_seq(view)),
                     POSITIONS_PER_LOOKUP,
                     &mut positions,
                 )
                 .map(|()| positions)
-            })?;
+            });
+            let positions = match positions {
+                Err(StorageError::NotCached) if !commands.is_empty() => break,
+                positions => positions?,
+            };
             if positions.is_empty() {
                 break;
             }
@@ -127,6 +145,7 @@ impl OutgoingMove {
                         next = position.seq + 1;
                         continue;
                     }
+                    Err(error) if position.is_remote() => return Err(error.clone()),
                     Err(_) => None,
                 };
                 next = match encoded {
@@ -168,7 +187,11 @@ impl OutgoingMove {
         seqs: Range<u64>,
         commands: &mut Commands,
     ) -> Result<(), StorageError> {
-        let deleted = machine.lookup(|view| view.missing_seqs(self.stream, seqs.clone()))?;
+        let deleted = machine.lookup(|view| {
+            let first_seq = self.first_copied_seq(view).clamp(seqs.start, seqs.end);
+            let missing = view.missing_seqs(self.stream, first_seq..seqs.end)?;
+            Ok(Vec::from_iter((seqs.start..first_seq).chain(missing)))
+        })?;
         for chunk in deleted.chunks(MAX_MESSAGES_PER_COMMAND as usize) {
             let ranges = chunk.chunk_by(|one, next| one + 1 == *next);
             let ranges = ranges.map(|seqs| (seqs[0], seqs[seqs.len() - 1])).collect();
@@ -179,14 +202,17 @@ impl OutgoingMove {
 
     /// Skips an unreadable message that was removed in the meantime. If it is still indexed, it is lost, which is an error.
     fn skip_removed(&self, machine: &GroupMachine, position: &Position) -> Result<u64, StorageError> {
-        let current = machine.lookup(|view| view.position(self.stream, position.seq))?;
-        match current {
-            None => Ok(position.seq + 1),
-            Some(_) => Err(StorageError::Missing {
-                group: machine.group().0,
-                index: position.index,
-            }),
+        let is_removed = machine.lookup(|view| {
+            let missing = view.missing_seqs(self.stream, std::iter::once(position.seq))?;
+            Ok(!missing.is_empty() || position.seq < self.first_copied_seq(view))
+        })?;
+        if is_removed {
+            return Ok(position.seq + 1);
         }
+        Err(StorageError::Missing {
+            group: machine.group().0,
+            index: position.index,
+        })
     }
 
     /// Encodes about `max_bytes` of the message IDs after `mark`. `from` is the scan cursor, and is `None` again after the last
@@ -332,20 +358,20 @@ impl OutgoingMove {
 impl View {
     /// Builds the `Prepare` step that starts a move; `None` if the stream does not exist.
     pub fn prepare_step(&mut self, outgoing: OutgoingMove) -> Result<Option<Command>, StorageError> {
-        let Some(first_seq) = self.stream(outgoing.stream).map(|stream| stream.first_seq) else {
+        let copied_seq = outgoing.first_copied_seq(self);
+        let Some((stream, cx)) = self.stream_and_context(outgoing.stream) else {
             return Ok(None);
         };
-        let part = self
-            .position(outgoing.stream, first_seq)?
+        let part = stream
+            .position(&cx.rows, stream.first_seq)?
             .map_or(0, |position| position.part);
-        Ok(self.stream(outgoing.stream).map(|stream| {
-            outgoing.step(MoveStep::Prepare {
-                account: Box::from(&*stream.account),
-                created_ns: stream.created_ns,
-                first_seq: first_seq - u64::from(part),
-                config: (*stream.config).clone(),
-            })
-        }))
+        let remote_seq = stream.first_object_seq(cx, copied_seq)?;
+        Ok(Some(outgoing.step(MoveStep::Prepare {
+            account: Box::from(&*stream.account),
+            created_ns: stream.created_ns,
+            first_seq: remote_seq.unwrap_or(stream.first_seq - u64::from(part)),
+            config: (*stream.config).clone(),
+        })))
     }
 
     /// Returns a watermark that covers all of the stream's current message IDs.

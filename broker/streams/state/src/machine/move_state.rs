@@ -60,6 +60,10 @@ impl View {
             } => self.prepare_move((id, move_id), &account, created_ns, first_seq, config),
             MoveStep::Restored { mut summary, config } => {
                 summary.bytes = self.stream(id).map_or(0, |stream| stream.bytes);
+                // A backup does not know how many subjects the messages from tiered storage have.
+                if summary.num_subjects == 0 {
+                    summary.num_subjects = self.stream(id).map_or(0, |stream| stream.num_subjects);
+                }
                 // The outcome can be ignored: the cutover is refused unless this verification succeeded, now or earlier.
                 self.verify_move(id, move_id, &summary, config)?;
                 Ok(self.cut_over(id, move_id))
@@ -105,6 +109,18 @@ impl View {
             MoveStep::Job { row } => self
                 .arriving(id, move_id)
                 .map_or(Ok(REFUSED_MOVING), |(stream, cx)| stream.receive_job(cx, &row)),
+            MoveStep::ClearTier => Ok(self.arriving(id, move_id).map_or(REFUSED_MOVING, |(stream, cx)| {
+                stream.clear_tier(cx);
+                NOTHING_REMOVED
+            })),
+            MoveStep::TierObject { key, row } => self
+                .arriving(id, move_id)
+                .map_or(Ok(REFUSED_MOVING), |(stream, cx)| {
+                    stream.receive_tier_object(cx, &key, &row)
+                }),
+            MoveStep::TierState { row } => Ok(self
+                .arriving(id, move_id)
+                .map_or(REFUSED_MOVING, |(stream, cx)| stream.receive_tier_state(cx, &row))),
             MoveStep::Mark { source, seq } => match self.arriving(id, move_id) {
                 Some((stream, cx)) => {
                     stream.set_mark(cx, source, seq);

@@ -9,10 +9,12 @@ use super::consumer::ConsumerState;
 use super::context::Context;
 use super::matcher::Matcher;
 use super::stream::StreamState;
+use super::tier::Tier;
 use super::view::View;
 use crate::command::StreamId;
 use crate::keys::move_state::MoveStateRow;
 use crate::keys::stream::{StateRow, StreamRow};
+use crate::keys::tier::{self, TierRow};
 use crate::keys::transaction_state::{self, TransactionState};
 use crate::keys::{self, InvalidRow, Kind, consumer, group, kind_prefix, move_state, stream};
 
@@ -157,6 +159,9 @@ fn read_stream(cx: &Context, key: &[u8], value: &[u8]) -> Result<StreamState, St
     (stream.move_state, stream.arrival_move_id) = (move_row.state, move_row.arrival_move_id);
     if let Some(value) = cx.rows.get(&transaction_state::key(cx.rows.group(), id))? {
         stream.txn_state = Some(Box::new(TransactionState::decode(&value).map_err(damaged)?));
+    }
+    if let Some(value) = cx.rows.get(&tier::state_key(cx.rows.group(), id))? {
+        stream.tier = Some(Tier::new(TierRow::decode(&value).map_err(damaged)?));
     }
     Ok(stream)
 }

@@ -247,6 +247,9 @@ impl StreamState {
                 let Some(last) = self.last_matching_seq(cx, subject)? else {
                     return refused(Error::UNDECIDED);
                 };
+                if last == 0 && self.may_have_remote(subject) {
+                    return refused(Error::SUBJECT_IS_REMOTE);
+                }
                 if last != expected {
                     return refused(Error::WrongLastSequence { last });
                 }

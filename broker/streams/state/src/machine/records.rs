@@ -50,7 +50,8 @@ impl View {
         Ok(found)
     }
 
-    /// Visits the records that have live messages in `seqs`, until `visit` returns false.
+    /// Visits the records that have live messages in `seqs`, until `visit` returns false. Among remote messages, it ends with
+    /// their block.
     pub fn visit_records(
         &mut self,
         id: StreamId,
@@ -60,6 +61,9 @@ impl View {
         let Some((stream, cx)) = self.stream_and_context(id) else {
             return Ok(());
         };
+        if stream.visit_remote_records(cx, &seqs, &mut visit)? {
+            return Ok(());
+        }
         let mut seq = *seqs.start();
         while seq <= *seqs.end()
             && let Some(live) = stream.next_live(&cx.rows, seq)?

@@ -175,7 +175,7 @@ impl StreamState {
 
     /// Removes all messages, without looking up their subjects.
     pub(super) fn remove_all(&mut self, cx: &mut Context, last_seq: u64) -> Result<u64, StorageError> {
-        let removed = self.msgs;
+        let removed = self.msgs + self.remove_remote_below(cx, u64::MAX)?;
         self.clear_deadlines(&mut cx.rows);
         self.release_all(cx)?;
         self.reset_to_empty(cx, last_seq)?;
@@ -211,12 +211,14 @@ impl StreamState {
         })
     }
 
-    /// Removes the first message. It is traced as lost for the reason `loss`, or else if the stream exceeds its limits.
+    /// Removes the first local message, with any remote ones before it. It is traced as lost for the reason `loss`, or else if the
+    /// stream exceeds its limits.
     pub(super) fn remove_first(
         &mut self,
         cx: &mut Context,
         loss: Option<&'static str>,
     ) -> Result<(), StorageError> {
+        self.remove_remote_below(cx, u64::MAX)?;
         self.load_deletions_near(&cx.rows, self.first_seq)?;
         if let Some(reason) = loss {
             self.note_loss(cx, self.first_seq, reason);
@@ -363,6 +365,7 @@ impl StreamState {
 
     /// Removes messages older than `before_ns`, up to the per-command limit.
     pub(super) fn expire(&mut self, cx: &mut Context, before_ns: u64) -> Result<Removal, StorageError> {
+        self.expire_remote(cx, before_ns)?;
         // Many streams can expire at once, so they share the entry's budget.
         let max = if cx.jobs.is_stepped {
             cx.jobs.allowance()

@@ -101,6 +101,7 @@ impl View {
             return Ok(0);
         };
         stream.trim_to_first(cx, first)?;
+        stream.recount_remote(cx)?;
         stream.enforce_subject_limits(cx)?;
         while !stream.enforce_limits(cx)?.is_complete {}
         stream.skip_removed(cx)?;

@@ -68,12 +68,13 @@ impl View {
         if let Some(count) = self.count_if_cheap(id, filters, from)? {
             return Ok(Scan::Done(count));
         }
+        let remote = self.count_remote(id, filters, from)?;
         let Some((rows, subjects)) = self.snapshot_if_large(id, filters, filters)? else {
-            return self.count_by_subject(id, filters, from).map(Scan::Done);
+            return Ok(Scan::Done(remote + self.count_by_subject(id, filters, from)?));
         };
         let filters = filters.clone();
         Ok(Scan::defer(move || {
-            let mut count = 0_u64;
+            let mut count = remote;
             subjects.scan(&rows, id, &filters, |subject, row| {
                 count += count_postings(&rows, &block_prefix(&rows, id, subject), row, from)?;
                 Ok(ControlFlow::Continue(()))
@@ -173,6 +174,12 @@ impl View {
         id: StreamId,
         filters: &Filters,
     ) -> Result<Scan<Option<u64>>, StorageError> {
+        // A snapshot of the subjects lacks those that only remote messages have.
+        if self.stream(id).is_some_and(StreamState::has_remote) {
+            return Ok(Scan::Done(
+                self.last_stable(id, filters)?.map(|position| position.seq),
+            ));
+        }
         let stable = self.stable_seq(id);
         // A match among the newest messages makes the scan unnecessary.
         if let Some((stream, cx)) = self.stream_and_context(id)

@@ -16,6 +16,7 @@ use super::msg_ids::MsgIds;
 use super::rows::Rows;
 use super::runs::Runs;
 use super::subjects::Subjects;
+use super::tier::Tier;
 use super::{MAX_SEQ, Position};
 use crate::command::{ConsumerId, StreamId};
 use crate::config::StreamConfig;
@@ -37,11 +38,13 @@ pub struct StreamState {
     pub config: Arc<StreamConfig>,
     /// Nanoseconds since the Unix epoch.
     pub created_ns: u64,
+    /// The number of local messages. See [`total_msgs`](Self::total_msgs).
     pub msgs: u64,
-    /// Accounted size as in nats-server, including an overhead per message.
+    /// Their accounted size as in nats-server, including an overhead per message.
     pub bytes: u64,
-    /// Sequence of the first message, or the next sequence if the stream is empty.
-    pub first_seq: u64,
+    /// Sequence of the first local message, or the next sequence if the stream is empty. Readers start at
+    /// [`oldest_seq`](Self::oldest_seq).
+    pub(super) first_seq: u64,
     pub last_seq: u64,
     /// Timestamp of the last message stored, even if it was removed since; 0 if there was none.
     pub last_ns: u64,
@@ -69,6 +72,8 @@ pub struct StreamState {
     pub(super) deadline_cursors: Option<Box<Cursors>>,
     /// `None` until writers or compaction use the stream.
     pub txn_state: Option<Box<TransactionState>>,
+    /// `None` until the first upload to tiered storage.
+    pub(super) tier: Option<Box<Tier>>,
     /// Changes since the consumer engine last took them.
     pub(super) change: Change,
     pub(super) counts: super::meter::Counts,
@@ -137,6 +142,7 @@ impl StreamState {
             },
             deadline_cursors: None,
             txn_state: None,
+            tier: None,
             change: Change::default(),
             counts: Default::default(),
             charged: (0, None),
@@ -208,6 +214,9 @@ impl StreamState {
             if let Some(txn_state) = &self.txn_state {
                 batch.put(transaction_state::key(group, self.id), txn_state.encode());
             }
+            if let Some(tier) = &self.tier {
+                batch.put(crate::keys::tier::state_key(group, self.id), tier.row.encode());
+            }
         }
         for consumer in self.consumers.values() {
             consumer.save(batch, group, self.id);
@@ -277,7 +286,7 @@ impl StreamState {
         update(&mut self.change);
     }
 
-    /// Number of deleted sequences between the first and the last.
+    /// Number of deleted sequences between the first local message and the last.
     pub fn num_deleted(&self) -> u64 {
         self.span() - self.msgs
     }

@@ -55,6 +55,9 @@ impl StreamState {
         position: SourceSeq,
         may_lose_tail: bool,
     ) -> Result<Trace, StorageError> {
+        if let Some(trace) = self.trace_remote(cx, position)? {
+            return Ok(trace);
+        }
         let SourceSeq { seq, stored_ns } = position;
         // Look for the timestamp at the position's own sequence first, and then anywhere in the stream.
         let original_ns = self.original_ns(&cx.rows, seq)?;

@@ -55,15 +55,18 @@ impl StreamState {
         })
     }
 
-    /// Advances the start sequence to `seq`, after a removal that counts as data loss for readers behind it.
+    /// Advances the start sequence to `seq`, after a removal that counts as data loss for readers behind it. Remote messages
+    /// precede all local ones, so the start stays while there are any.
     pub(super) fn advance_start(&mut self, seq: u64) {
-        if let Some(txn_state) = &mut self.txn_state {
+        if !self.has_remote()
+            && let Some(txn_state) = &mut self.txn_state
+        {
             txn_state.start_seq = txn_state.start_seq.max(seq);
             self.state_changed = true;
         }
     }
 
-    /// Removes aborted or compacted messages without advancing the start sequence, up to the per-command limit. The remainder
+    /// Removes aborted, compacted or evicted messages without advancing the start sequence, up to the per-command limit. The remainder
     /// stays in `ranges`.
     pub(super) fn remove_keeping_start(
         &mut self,
@@ -96,7 +99,7 @@ impl StreamState {
         ranges: Vec<(u64, u64)>,
         note: Box<[u8]>,
     ) -> Result<Outcome, StorageError> {
-        if self.config.sealed || self.config.deny_delete {
+        if self.config.sealed || self.config.deny_delete || self.has_objects() {
             return Ok(Outcome::Refused(Error::DeleteFailed(
                 "message delete not permitted".into(),
             )));
@@ -156,6 +159,19 @@ impl View {
     /// The last matching message at or below the stable sequence.
     #[inline]
     pub fn last_stable(&mut self, id: StreamId, filters: &Filters) -> Result<Option<Position>, StorageError> {
+        let local = self.last_stable_local(id, filters)?;
+        match self.stream_and_context(id) {
+            Some((stream, cx)) if local.is_none() => stream.last_remote_match(cx, filters),
+            _ => Ok(local),
+        }
+    }
+
+    #[inline]
+    fn last_stable_local(
+        &mut self,
+        id: StreamId,
+        filters: &Filters,
+    ) -> Result<Option<Position>, StorageError> {
         match (self.last_match(id, filters)?, self.stable_seq(id)) {
             (_, 0) => Ok(None),
             (Some(last), stable) if last.seq > stable => {

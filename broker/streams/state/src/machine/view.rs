@@ -1,4 +1,4 @@
-//! The state machine's read interface.
+//! The state machine's read interface. Lookups by sequence or time include remote messages; the subject index has only local ones.
 
 use std::collections::HashMap;
 use std::ops::{ControlFlow, RangeInclusive};
@@ -125,6 +125,7 @@ impl View {
     #[inline]
     pub fn position(&mut self, id: StreamId, seq: u64) -> Result<Option<Position>, StorageError> {
         match self.stream_and_context(id) {
+            Some((stream, cx)) if seq < stream.first_seq => stream.remote_position(cx, seq),
             Some((stream, cx)) => stream.position(&cx.rows, seq),
             None => Ok(None),
         }
@@ -146,7 +147,7 @@ impl View {
                 // Cache the block, since neighboring sequences are likely to be checked next.
                 stream.deleted.load_range(&cx.rows, id, seq, seq)?;
             }
-            if !stream.is_live(&cx.rows, seq)? {
+            if !stream.is_retained(&cx.rows, seq)? {
                 missing.push(seq);
             }
         }
@@ -177,13 +178,17 @@ impl View {
         let Some(stream) = self.streams.get_mut(&id) else {
             return Ok(None);
         };
+        if let Some(remote) = stream.next_remote_matches(&self.cx, filters, from, 1)?.pop() {
+            return Ok(Some(remote));
+        }
         match self.matcher.next_once(&mut self.cx, stream, filters, from)? {
             Some(seq) => stream.runs.position(&self.cx.rows, id, seq),
             None => Ok(None),
         }
     }
 
-    /// Appends up to `limit` matching messages at or after `from` to `into`.
+    /// Appends up to `limit` matching messages at or after `from` to `into`. Fewer than that are the stream's last ones, unless
+    /// they are [remote](Position::is_remote).
     pub fn next_matches(
         &mut self,
         id: StreamId,
@@ -196,6 +201,11 @@ impl View {
             return Ok(());
         };
         let cx = &mut self.cx;
+        let remote = stream.next_remote_matches(cx, filters, from, limit)?;
+        if !remote.is_empty() {
+            into.extend(remote);
+            return Ok(());
+        }
         if stream.is_covered(filters) {
             return stream.next_positions(cx, from, limit, into);
         }
@@ -207,6 +217,9 @@ impl View {
             let position = stream.runs.position(&cx.rows, id, seq)?;
             into.push(position.ok_or_else(|| cx.missing_from_index(id, seq))?);
             from = seq + 1;
+        }
+        if into.len() < end {
+            stream.record_unmatched(filters, from..stream.last_seq + 1);
         }
         Ok(())
     }
@@ -240,7 +253,7 @@ impl View {
             .map_or(Ok(0), |(stream, cx)| stream.weight(&cx.rows))
     }
 
-    /// The exact number of matching messages at or after `from`.
+    /// The number of matching messages at or after `from`. It is exact, unless a filter meets remote messages of several subjects.
     pub fn count_from(&mut self, id: StreamId, filters: &Filters, from: u64) -> Result<u64, StorageError> {
         if let Some(count) = self.count_if_cheap(id, filters, from)? {
             return Ok(count);
@@ -248,7 +261,17 @@ impl View {
         if let Some(stream) = self.stream(id) {
             stream.defer_long_scan(&self.cx.rows, filters, Rule::All)?;
         }
-        self.count_by_subject(id, filters, from)
+        Ok(self.count_remote(id, filters, from)? + self.count_by_subject(id, filters, from)?)
+    }
+
+    pub(super) fn count_remote(
+        &self,
+        id: StreamId,
+        filters: &Filters,
+        from: u64,
+    ) -> Result<u64, StorageError> {
+        self.stream(id)
+            .map_or(Ok(0), |stream| stream.count_remote(&self.cx, filters, from))
     }
 
     /// Counts by visiting every matching subject.
@@ -278,6 +301,18 @@ impl View {
 
     /// Like [`count_from`](View::count_from), but returns `None` if that would scan all matching subjects or many messages.
     pub fn count_if_cheap(
+        &mut self,
+        id: StreamId,
+        filters: &Filters,
+        from: u64,
+    ) -> Result<Option<u64>, StorageError> {
+        let remote = self.count_remote(id, filters, from)?;
+        Ok(self
+            .count_local_if_cheap(id, filters, from)?
+            .map(|local| remote + local))
+    }
+
+    fn count_local_if_cheap(
         &mut self,
         id: StreamId,
         filters: &Filters,
@@ -454,6 +489,17 @@ impl View {
 
     /// Sequence of the first message stored at or after `at_ns`, or the next sequence if there is none.
     pub fn seq_at_time(&mut self, id: StreamId, at_ns: u64) -> Result<u64, StorageError> {
+        let local = self.local_seq_at_time(id, at_ns)?;
+        match self.stream(id) {
+            Some(stream) if local == stream.first_seq => {
+                Ok(stream.remote_seq_at_time(&self.cx, at_ns)?.unwrap_or(local))
+            }
+            _ => Ok(local),
+        }
+    }
+
+    /// Like [`seq_at_time`](View::seq_at_time), but ignores remote messages, and so never needs a download.
+    pub fn local_seq_at_time(&mut self, id: StreamId, at_ns: u64) -> Result<u64, StorageError> {
         let Some((stream, cx)) = self.stream_and_context(id) else {
             return Ok(1);
         };
@@ -464,10 +510,13 @@ impl View {
 
     /// Timestamp of the first message, in nanoseconds since the Unix epoch; `None` if the stream is empty.
     pub fn first_timestamp_ns(&mut self, id: StreamId) -> Result<Option<u64>, StorageError> {
-        let Some(seq) = self.stream(id).map(|stream| stream.first_seq) else {
+        let Some((stream, cx)) = self.stream_and_context(id) else {
             return Ok(None);
         };
-        Ok(self.position(id, seq)?.map(|position| position.timestamp_ns))
+        let local = stream.position(&cx.rows, stream.first_seq)?;
+        Ok(stream
+            .remote_first_ns()
+            .or(local.map(|position| position.timestamp_ns)))
     }
 
     /// Up to `limit` deleted sequences between the first and the last.

@@ -10,6 +10,7 @@ use super::RestoreCommand;
 use super::catalog::StreamRecord;
 use super::members::{GroupRecord, NodeRecord, NodeState, StartId};
 use super::rows::{self, InvalidMetadata, read_name};
+use super::tiers::TierChange;
 use crate::command::StreamId;
 use crate::config::StreamConfig;
 use crate::error::Error;
@@ -31,6 +32,7 @@ const UPDATE_IF: u8 = 37;
 const DELETE_IF: u8 = 38;
 const RESTORE: u8 = 40;
 const CHANGE_DIRECTORY: u8 = 41;
+const CHANGE_TIERS: u8 = 42;
 
 /// A change to the metadata. The leader puts timestamps and limits into the command, so that applying it is deterministic.
 #[derive(Clone, Debug, PartialEq)]
@@ -104,6 +106,8 @@ pub enum MetaCommand {
         revision: u64,
         rows: Vec<Row>,
     },
+    /// Requires format version 7.
+    ChangeTiers(TierChange),
 }
 
 /// The result of applying a metadata command.
@@ -218,6 +222,10 @@ impl MetaCommand {
                     out.put_bytes(row.value.as_deref().unwrap_or_default());
                 }
             }
+            Self::ChangeTiers(change) => {
+                out.put_u8(CHANGE_TIERS);
+                change.encode(&mut out);
+            }
             Self::ActivateFormat(version) => {
                 out.put_u8(ACTIVATE_FORMAT);
                 out.put_u32(*version);
@@ -310,6 +318,7 @@ impl MetaCommand {
                 }
                 Ok(Self::ChangeDirectory { revision, rows })
             }
+            CHANGE_TIERS => TierChange::decode(&mut bytes).map(Self::ChangeTiers),
             ACTIVATE_FORMAT => Ok(Self::ActivateFormat(bytes.u32()?)),
             REMOVE_GROUP => Ok(Self::RemoveGroup {
                 group: u32::try_from(bytes.varint()?).map_err(|_| InvalidMetadata::Key)?,

@@ -11,6 +11,7 @@ mod machine;
 mod members;
 mod repair;
 mod rows;
+mod tiers;
 pub mod totals;
 mod zones;
 
@@ -23,4 +24,5 @@ pub use members::{FIRST_CLUSTER_GROUP, GroupRecord, Members, NodeRecord};
 pub use members::{NodeState, StartId};
 pub use repair::repair_catalog;
 pub use rows::InvalidMetadata;
+pub use tiers::{TierChange, TierOwner, Tiers};
 pub use zones::ZONE_TAG;

@@ -9,6 +9,7 @@
 //! - `[group u32][7]`: the move ID of the last cluster restore
 //! - `[group u32][8]`: the revision of the directory, unless it is 0
 //! - `[group u32][9][key]`: a row of the directory
+//! - `[group u32][10][tier u64]`: the owner of a directory in the bucket
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use mainstem_storage::{GroupId, StorageError};
 use super::StagedStream;
 use super::catalog::{Moves, StreamRecord};
 use super::members::{FIRST_CLUSTER_GROUP, GroupRecord, NodeRecord, NodeState, StartId};
+use super::tiers::TierOwner;
 use crate::command::StreamId;
 use crate::config::{InvalidConfig, StreamConfig};
 
@@ -39,6 +41,7 @@ const STAGED: u8 = 6;
 const LAST_RESTORE: u8 = 7;
 const DIRECTORY_REVISION: u8 = 8;
 const DIRECTORY: u8 = 9;
+const TIER: u8 = 10;
 
 /// A decoded row.
 #[derive(Debug, PartialEq)]
@@ -53,6 +56,7 @@ pub(super) enum Row {
     LastRestore(u64),
     DirectoryRevision(u64),
     Directory(Arc<str>, Bytes),
+    Tier(u64, TierOwner),
 }
 
 /// Error from decoding a row or command of the metadata group.
@@ -150,6 +154,16 @@ pub(super) fn directory_key(group: GroupId, name: &str) -> Vec<u8> {
 pub(super) fn encode_directory_value(bytes: &[u8]) -> Vec<u8> {
     let mut value = vec![VERSION];
     value.put_bytes(bytes);
+    value
+}
+
+pub(super) fn tier_key(group: GroupId, tier: u64) -> Vec<u8> {
+    [&key(group, TIER)[..], &tier.to_be_bytes()[..]].concat()
+}
+
+pub(super) fn encode_tier(owner: TierOwner) -> Vec<u8> {
+    let mut value = vec![VERSION];
+    owner.encode(&mut value);
     value
 }
 
@@ -269,6 +283,13 @@ pub(super) fn decode(key: &[u8], value: &[u8]) -> Result<Row, InvalidMetadata> {
             Ok(Row::Directory(
                 name.into(),
                 Bytes::copy_from_slice(value.bytes()?),
+            ))
+        }
+        TIER => {
+            let tier = rest.try_into().map_err(|_| InvalidMetadata::Key)?;
+            Ok(Row::Tier(
+                u64::from_be_bytes(tier),
+                TierOwner::decode(&mut value)?,
             ))
         }
         GROUP if is_new => GroupRecord::decode(&mut value).map(Row::Group),

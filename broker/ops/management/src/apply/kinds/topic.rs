@@ -57,7 +57,7 @@ impl Handler for Topic {
             self.config = own_settings(&after);
             assessment
                 .warnings
-                .extend(settings::warning(&after).map(String::from));
+                .extend(settings::warning(&after, store.streams.has_bucket()));
             return Ok(assessment);
         };
         self.partitions = self.partitions.or(current.partitions);
@@ -85,7 +85,7 @@ impl Handler for Topic {
             assessment.data_loss = preview::data_loss(&before.config, &after);
             assessment
                 .warnings
-                .extend(settings::warning(&after).map(String::from));
+                .extend(settings::warning(&after, store.streams.has_bucket()));
         }
         if let Some(partitions) = change.partitions {
             check(

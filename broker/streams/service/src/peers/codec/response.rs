@@ -215,6 +215,11 @@ impl ResponseBody for Vec<(StreamId, StreamInfo)> {
             ];
             numbers.iter().for_each(|number| out.put_varint(*number));
         }
+        // The sizes in tiered storage go last, where older nodes ignore them.
+        for (_, info) in self {
+            out.put_varint(info.state.remote_bytes);
+            out.put_varint(info.state.backlog_bytes);
+        }
     }
 
     fn read(bytes: &mut Reader<'_>) -> Result<Self, Malformed> {
@@ -233,6 +238,7 @@ impl ResponseBody for Vec<(StreamId, StreamInfo)> {
                 num_subjects: number()?,
                 num_deleted: number()?,
                 consumers: number()? as usize,
+                ..StreamSummary::default()
             };
             let info = StreamInfo {
                 config,
@@ -245,6 +251,11 @@ impl ResponseBody for Vec<(StreamId, StreamInfo)> {
             Ok((id, info))
         };
         let count = read_count(bytes, MAX_STREAMS)?;
-        (0..count).map(|_| one(bytes)).collect()
+        let mut all: Self = (0..count).map(|_| one(bytes)).collect::<Result<_, Malformed>>()?;
+        for (_, info) in &mut all {
+            info.state.remote_bytes = bytes.varint().unwrap_or_default();
+            info.state.backlog_bytes = bytes.varint().unwrap_or_default();
+        }
+        Ok(all)
     }
 }

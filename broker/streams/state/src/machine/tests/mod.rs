@@ -9,6 +9,7 @@ mod receipts;
 mod scans;
 mod selections;
 mod store;
+mod tier;
 mod time;
 mod wildcard_conditions;
 mod writers;

@@ -422,6 +422,7 @@ impl Model {
             | Command::SetTime(_)
             | Command::AdvanceJobs { .. }
             | Command::CheckJobs { .. }
+            | Command::Tier { .. }
             | Command::LastMatch(_)
             | Command::ImportConsumer { .. }
             | Command::Compact { .. }

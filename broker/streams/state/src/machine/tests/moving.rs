@@ -187,6 +187,7 @@ impl Move {
         {
             assert_eq!(apply_until_done(&mut self.target, &command), NOTHING_REMOVED);
         }
+        self.copy_tier();
         let verify = self
             .source
             .machine
@@ -194,6 +195,29 @@ impl Move {
             .unwrap();
         self.target.reopen();
         assert_eq!(apply_until_done(&mut self.target, &verify), NOTHING_REMOVED);
+    }
+
+    fn copy_tier(&mut self) {
+        let outgoing = self.outgoing;
+        let Some(state) = self.source.machine.with(|view| outgoing.tier_state(view)) else {
+            return;
+        };
+        let mut from = None;
+        loop {
+            let page = self
+                .source
+                .machine
+                .with(|view| outgoing.tier_rows(view, from.as_deref()))
+                .unwrap();
+            for command in &page.commands {
+                assert_eq!(apply_until_done(&mut self.target, command), NOTHING_REMOVED);
+            }
+            from = page.next;
+            if from.is_none() {
+                break;
+            }
+        }
+        assert_eq!(apply_until_done(&mut self.target, &state), NOTHING_REMOVED);
     }
 
     fn end(&mut self, moved: bool) {

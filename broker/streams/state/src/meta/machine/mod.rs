@@ -16,6 +16,7 @@ use super::command::{MetaChange, MetaCommand, MetaOutcome};
 use super::directory::DirectoryRows;
 use super::members::{FIRST_CLUSTER_GROUP, GroupRecord, Members, NodeState};
 use super::rows;
+use super::tiers::{TierChange, Tiers};
 use crate::command::StreamId;
 use crate::error::Error;
 
@@ -34,6 +35,7 @@ struct State {
     catalog: StreamCatalog,
     members: Members,
     directory: DirectoryRows,
+    tiers: Tiers,
     next_id: u64,
     dirty: Dirty,
     /// Streams that changed since the last `take_changed`.
@@ -48,6 +50,7 @@ struct Dirty {
     nodes: BTreeSet<u64>,
     groups: BTreeSet<u32>,
     directory: BTreeSet<String>,
+    tiers: BTreeSet<u64>,
     bytes: usize,
 }
 
@@ -86,6 +89,11 @@ impl MetaMachine {
     /// Runs `query` on the directory.
     pub fn with_directory<R>(&self, query: impl FnOnce(&DirectoryRows) -> R) -> R {
         query(&self.lock().directory)
+    }
+
+    /// Runs `query` on the cluster's directories in the bucket.
+    pub fn with_tiers<R>(&self, query: impl FnOnce(&Tiers) -> R) -> R {
+        query(&self.lock().tiers)
     }
 
     /// Signals each change of the directory.
@@ -132,6 +140,7 @@ impl State {
                 rows::Row::ActiveFormat(version) => state.members.format_version = version,
                 rows::Row::DirectoryRevision(revision) => state.directory.load_revision(revision),
                 rows::Row::Directory(key, value) => state.directory.load(key, value),
+                rows::Row::Tier(tier, owner) => state.tiers.set(tier, owner),
                 rows::Row::Group(group) => state.members.put_group(group),
                 rows::Row::Stream(record) => {
                     state.next_id = state.next_id.max(record.id.0 + 1);
@@ -214,6 +223,7 @@ impl State {
                     return Err(Error::StreamNotFound);
                 };
                 self.mark_stream_dirty(id, 16);
+                self.dirty.tiers.extend(self.tiers.on_stream_deleted(id));
                 Ok(MetaChange::Stream(record))
             }
             MetaCommand::PutNode(node) => {
@@ -284,6 +294,16 @@ impl State {
                     self.dirty.bytes += row.key.len() + row.value.map_or(0, |value| value.len());
                     self.dirty.directory.insert(row.key);
                 }
+                Ok(MetaChange::Members)
+            }
+            MetaCommand::ChangeTiers(TierChange::Add { stream, .. })
+                if self.catalog.get(stream).is_none() =>
+            {
+                Err(Error::StreamNotFound)
+            }
+            MetaCommand::ChangeTiers(change) => {
+                self.dirty.tiers.extend(self.tiers.apply(change));
+                self.dirty.bytes += 32;
                 Ok(MetaChange::Members)
             }
             MetaCommand::Restore(command) => self.restore(command),
@@ -404,6 +424,13 @@ impl Machine for MetaMachine {
             let key = rows::directory_key(self.group, name);
             match state.directory.get(name) {
                 Some(value) => batch.put(key, rows::encode_directory_value(value)),
+                None => batch.delete(key),
+            }
+        }
+        for &tier in &state.dirty.tiers {
+            let key = rows::tier_key(self.group, tier);
+            match state.tiers.owner(tier) {
+                Some(owner) => batch.put(key, rows::encode_tier(owner)),
                 None => batch.delete(key),
             }
         }

@@ -1,0 +1,175 @@
+//! Downloads blocks into the cache. Readers of the same block share one request.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use mainstem_core::limits::Limit;
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, watch};
+
+use super::{BucketError, Client, Tier, TierOptions};
+use crate::command::StreamId;
+use crate::machine::{Block, BlockRef, BlockRequest};
+
+/// Time that a get or a lookup waits for downloads. NATS clients give up after 5 s.
+pub(crate) const DOWNLOAD_WAIT: Duration = Duration::from_secs(4);
+/// Time for which a failed download is reported instead of repeated.
+pub(crate) const DOWNLOAD_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Maximum blocks that are downloading, waiting for memory, or have just failed.
+const MAX_DOWNLOADS: usize = 1024;
+/// The least memory that a download is charged, which also bounds the number of connections.
+const MIN_DOWNLOAD_KIB: u32 = 1024;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Progress {
+    Running,
+    Cached,
+    Failed,
+}
+
+/// The download of a block. It continues if this handle is dropped.
+#[derive(Clone, Debug)]
+pub struct Download(watch::Receiver<Progress>);
+
+#[derive(Default)]
+pub(super) struct Downloads(Mutex<HashMap<BlockRef, Download>>);
+
+impl Download {
+    fn ended(progress: Progress) -> Self {
+        Self(watch::channel(progress).1)
+    }
+
+    pub fn is_cached(&self) -> bool {
+        *self.0.borrow() == Progress::Cached
+    }
+
+    pub fn has_failed(&self) -> bool {
+        *self.0.borrow() == Progress::Failed
+    }
+
+    /// Waits for the end of the download, and returns whether it succeeded. Cancel safe.
+    pub async fn finish(mut self) -> bool {
+        // An error means that the node is stopping.
+        let _ = self.0.wait_for(|progress| *progress != Progress::Running).await;
+        self.is_cached()
+    }
+}
+
+pub(super) fn memory_kib(options: &TierOptions) -> u32 {
+    u32::try_from(options.memory_bytes / 4 / 1024)
+        .unwrap_or(u32::MAX)
+        .max(MIN_DOWNLOAD_KIB)
+}
+
+impl Client {
+    /// The memory that a download takes. A block that exceeds the budget is downloaded alone.
+    fn charge_kib(&self, block: &BlockRef) -> u32 {
+        block
+            .len
+            .div_ceil(1024)
+            .clamp(MIN_DOWNLOAD_KIB, memory_kib(&self.options))
+    }
+}
+
+impl Tier {
+    /// Makes a block available to lookups, and reads ahead as far as memory allows.
+    pub(crate) fn request(self: &Arc<Self>, request: &BlockRequest) -> Download {
+        let Some(client) = &self.client else {
+            let error = BucketError::Failed("this node has no bucket: set tiered_storage.bucket".into());
+            self.record_read_failure("read a message", &error);
+            return Download::ended(Progress::Failed);
+        };
+        // A download is in this map until its block is in the cache, so holding the lock rules out a second request for it.
+        let mut downloads = self.downloads.0.lock();
+        let known = if self.blocks.claim(&request.block) {
+            Some(Download::ended(Progress::Cached))
+        } else {
+            downloads.get(&request.block).cloned()
+        };
+        // A reader that reaches a block which was read ahead is sequential. Any other gets one block more, to find out.
+        let ahead = if known.is_some() { request.ahead.len() } else { 1 };
+        let download = match known {
+            Some(download) => download,
+            None if downloads.len() >= MAX_DOWNLOADS => {
+                Limit::PendingReads.report("refused a read, because too many wait for tiered storage");
+                return Download::ended(Progress::Failed);
+            }
+            None => {
+                let download = self.start_download(client, request.stream, request.block, None);
+                downloads.insert(request.block, download.clone());
+                download
+            }
+        };
+        if download.has_failed() || !self.is_available() || !self.blocks.has_room_to_read_ahead() {
+            return download;
+        }
+        for block in request.ahead.iter().take(ahead) {
+            if downloads.contains_key(block) || self.blocks.contains(block) {
+                continue;
+            }
+            let memory = Arc::clone(&client.download_memory).try_acquire_many_owned(client.charge_kib(block));
+            let Ok(memory) = memory else { break };
+            downloads.insert(
+                *block,
+                self.start_download(client, request.stream, *block, Some(memory)),
+            );
+        }
+        download
+    }
+
+    /// A read-ahead brings its `memory`. A download for a waiting reader queues for it.
+    fn start_download(
+        self: &Arc<Self>,
+        client: &Client,
+        stream: StreamId,
+        block: BlockRef,
+        memory: Option<OwnedSemaphorePermit>,
+    ) -> Download {
+        let (progress, download) = watch::channel(Progress::Running);
+        let tier = Arc::clone(self);
+        client.spawn(async move {
+            let is_claimed = memory.is_none();
+            if let Ok(decoded) = tier.download(stream, block, memory).await {
+                let mut downloads = tier.downloads.0.lock();
+                tier.blocks.insert(block, decoded, is_claimed);
+                downloads.remove(&block);
+                progress.send_replace(Progress::Cached);
+                return;
+            }
+            progress.send_replace(Progress::Failed);
+            tokio::time::sleep(DOWNLOAD_RETRY_DELAY).await;
+            tier.downloads.0.lock().remove(&block);
+        });
+        Download(download)
+    }
+
+    /// Reads and verifies a block. A failure raises an alarm.
+    pub(super) async fn download(
+        &self,
+        stream: StreamId,
+        block: BlockRef,
+        memory: Option<OwnedSemaphorePermit>,
+    ) -> Result<Block, BucketError> {
+        let client = self.client.as_ref().ok_or(BucketError::NotFound)?;
+        let _memory = match memory {
+            Some(memory) => Some(memory),
+            None => Arc::clone(&client.download_memory)
+                .acquire_many_owned(client.charge_kib(&block))
+                .await
+                .ok(),
+        };
+        let key = block.name.to_string();
+        let data = client
+            .bucket
+            .get(&key, block.offset..block.offset + u64::from(block.len))
+            .await;
+        let decoded = data.and_then(|data| Block::decode(&block, &data).ok_or(BucketError::Corrupt));
+        match &decoded {
+            Ok(_) => self.damaged.clear(&block),
+            Err(error @ BucketError::Failed(_)) => self.record_read_failure(&format!("read {key}"), error),
+            Err(error) => self.damaged.record(stream, block, error),
+        }
+        decoded
+    }
+}

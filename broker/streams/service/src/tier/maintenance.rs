@@ -1,0 +1,273 @@
+//! The task that probes the bucket and starts the passes over the partitions that this node leads. It runs only with a bucket.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use mainstem_core::retry::Backoff;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::partition::{CheckCursor, Failure, Pass};
+use super::{BucketError, Client, Tier, TierOptions, sweep};
+use crate::Streams;
+use crate::command::StreamId;
+use crate::config::StreamConfig;
+use crate::machine::StreamState;
+use crate::replica_manager::replica::Replica;
+
+const INTERVAL: Duration = Duration::from_secs(2);
+/// The longest time between two passes over a partition that does not change, and between two reads of a damaged object.
+const MAX_IDLE: Duration = Duration::from_secs(60);
+/// Time for which a failed read keeps the alarm raised. A stalled reader retries sooner.
+const READ_ALARM_TIME: Duration = Duration::from_secs(4);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
+
+/// The state of a partition whose change can make work due before time does.
+#[derive(PartialEq)]
+struct Fingerprint {
+    oldest_seq: u64,
+    last_seq: u64,
+    config: Arc<StreamConfig>,
+}
+
+/// When a partition gets its next pass.
+struct Schedule {
+    /// The partition as of its last successful pass. `None` after a failure.
+    seen: Option<Fingerprint>,
+    due: Instant,
+    backoff: Backoff,
+    check: CheckCursor,
+    is_running: bool,
+}
+
+/// A pass that has ended.
+struct Finished {
+    stream: StreamId,
+    /// `None` if it failed.
+    seen: Option<Fingerprint>,
+    check: CheckCursor,
+}
+
+impl Streams {
+    pub(crate) fn start_tier_maintenance(self: &Arc<Self>) {
+        let tier = self.readers.tier();
+        let Some(client) = &tier.client else { return };
+        let passes = schedule_passes(Arc::downgrade(self), client.options.clone());
+        let upkeep = watch_bucket(Arc::downgrade(self));
+        let sweeps = sweep_deleted(Arc::downgrade(self));
+        *tier.maintenance.lock() = client.spawn(async move {
+            tokio::join!(passes, upkeep, sweeps);
+        });
+    }
+
+    /// The tiered partitions that this node leads.
+    fn led_partitions(&self) -> HashMap<StreamId, (Arc<Replica>, Fingerprint)> {
+        let mut led = HashMap::new();
+        for replica in self.replicas.all().iter().filter(|replica| replica.is_leader()) {
+            replica.machine.with(|view| {
+                for stream in view
+                    .streams()
+                    .filter(|stream| stream.is_resident() && stream.uses_tier())
+                {
+                    led.insert(stream.id, (Arc::clone(replica), Fingerprint::of(stream)));
+                }
+            });
+        }
+        led
+    }
+}
+
+impl Fingerprint {
+    fn of(stream: &StreamState) -> Self {
+        Self {
+            oldest_seq: stream.oldest_seq(),
+            last_seq: stream.last_seq,
+            config: Arc::clone(&stream.config),
+        }
+    }
+
+    /// The time that an unchanged partition can wait. Short settings shorten it, so that they take effect in time.
+    fn idle_time(&self, options: &TierOptions) -> Duration {
+        let local_age = self
+            .config
+            .local_retention()
+            .age_ns
+            .map_or(MAX_IDLE, Duration::from_nanos);
+        let intervals = [
+            options.upload_interval,
+            options.delete_delay,
+            options.check_interval,
+            local_age,
+        ];
+        intervals
+            .into_iter()
+            .fold(MAX_IDLE, |idle, interval| idle.min(interval / 2))
+    }
+}
+
+impl Schedule {
+    fn new(options: &TierOptions) -> Self {
+        Self {
+            seen: None,
+            due: Instant::now(),
+            backoff: Backoff::new(INTERVAL / 2, MAX_RETRY_DELAY),
+            check: CheckCursor::new(options.check_interval),
+            is_running: false,
+        }
+    }
+
+    fn is_due(&self, current: &Fingerprint) -> bool {
+        !self.is_running
+            && (Instant::now() >= self.due || self.seen.as_ref().is_some_and(|seen| seen != current))
+    }
+}
+
+impl Tier {
+    pub(crate) async fn stop_maintenance(&self) {
+        let task = self.maintenance.lock().take();
+        if let Some(task) = task {
+            task.abort();
+            let _ = task.await;
+        }
+    }
+}
+
+impl Client {
+    /// Writes, reads and deletes a small object.
+    async fn probe(&self) -> Result<(), BucketError> {
+        let key = format!("probe/{:016x}", rand::random::<u64>());
+        let written = self.put_verified(&key, &[Bytes::from(key.clone())]).await;
+        if written.is_ok() || written == Err(BucketError::Corrupt) {
+            self.bucket.delete(&key).await?;
+        }
+        written
+    }
+}
+
+async fn schedule_passes(streams: Weak<Streams>, options: TierOptions) {
+    let mut schedules: HashMap<StreamId, Schedule> = HashMap::new();
+    let mut passes: JoinSet<Finished> = JoinSet::new();
+    loop {
+        let Some(streams) = streams.upgrade() else { return };
+        let tier = Arc::clone(streams.readers.tier());
+        let led = streams.led_partitions();
+        schedules.retain(|stream, schedule| schedule.is_running || led.contains_key(stream));
+        tier.reports.lock().retain(|stream, _| led.contains_key(stream));
+        for (stream, (replica, fingerprint)) in led {
+            let schedule = schedules.entry(stream).or_insert_with(|| Schedule::new(&options));
+            if schedule.is_due(&fingerprint) {
+                schedule.is_running = true;
+                passes.spawn(run_pass(
+                    Arc::clone(&streams),
+                    replica,
+                    stream,
+                    fingerprint,
+                    schedule.check,
+                ));
+            }
+        }
+        tier.forget_unneeded_damage(&streams);
+        drop(streams);
+
+        sleep(INTERVAL).await;
+        while let Some(Ok(finished)) = passes.try_join_next() {
+            let Some(schedule) = schedules.get_mut(&finished.stream) else {
+                continue;
+            };
+            let wait = match &finished.seen {
+                Some(seen) => {
+                    schedule.backoff.reset();
+                    seen.idle_time(&options)
+                }
+                // Each failed upload leaves an object to delete. During an outage, none is attempted.
+                None if tier.is_available() => schedule.backoff.next_delay(),
+                None => INTERVAL,
+            };
+            schedule.due = Instant::now() + wait.saturating_sub(INTERVAL);
+            schedule.seen = finished.seen;
+            schedule.check = finished.check;
+            schedule.is_running = false;
+        }
+    }
+}
+
+async fn run_pass(
+    streams: Arc<Streams>,
+    replica: Arc<Replica>,
+    stream: StreamId,
+    fingerprint: Fingerprint,
+    mut check: CheckCursor,
+) -> Finished {
+    let tier = streams.readers.tier();
+    let mut seen = None;
+    if let Some(client) = &tier.client {
+        let pass = Pass {
+            streams: &streams,
+            tier,
+            client,
+            replica,
+            stream,
+        };
+        seen = pass.run(&mut check).await.then_some(fingerprint);
+    }
+    Finished { stream, seen, check }
+}
+
+/// Probes the bucket at startup and after each failure, and reads damaged objects again now and then.
+async fn watch_bucket(streams: Weak<Streams>) {
+    let Some(tier) = streams
+        .upgrade()
+        .map(|streams| Arc::clone(streams.readers.tier()))
+    else {
+        return;
+    };
+    let Some(client) = &tier.client else { return };
+    let mut has_probed = false;
+    let mut retry_at = Instant::now();
+    while streams.strong_count() > 0 {
+        let next = Instant::now() + INTERVAL;
+        tier.read_failure
+            .lock()
+            .take_if(|failure| failure.at.elapsed() >= READ_ALARM_TIME && tier.is_available());
+        if !has_probed || !tier.is_available() || tier.read_failure.lock().is_some() {
+            match client.probe().await {
+                Ok(()) if has_probed && tier.is_available() => {}
+                Ok(()) => {
+                    *tier.failure.lock() = None;
+                    tracing::info!(
+                        "tiered storage is available: the bucket accepted a write, a read and a delete"
+                    );
+                }
+                Err(error) => tier.record_failure("write, read and delete a probe object", &error),
+            }
+            has_probed = true;
+        } else if Instant::now() >= retry_at {
+            tier.retry_damaged().await;
+            retry_at = Instant::now() + MAX_IDLE.min(client.options.check_interval);
+        }
+        sleep_until(next).await;
+    }
+}
+
+async fn sweep_deleted(streams: Weak<Streams>) {
+    loop {
+        sleep(INTERVAL).await;
+        let Some(streams) = streams.upgrade() else { return };
+        let tier = streams.readers.tier();
+        let Some(client) = &tier.client else { return };
+        if !streams.meta_group.is_leader() || !tier.is_available() {
+            continue;
+        }
+        match sweep::sweep(&streams, client).await {
+            Ok(()) => {}
+            Err(Failure::Bucket(error)) => {
+                tier.record_failure("delete a deleted partition's objects", &error)
+            }
+            Err(Failure::Stream(error)) => {
+                tracing::debug!(%error, "cannot update the list of tiers; will retry")
+            }
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! A node's downloaded blocks. Each gets an index that no log entry has, by which [`Position`](crate::machine::Position)s name it.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use mainstem_storage::StorageError;
+use parking_lot::Mutex;
+
+use super::{Block, BlockRef};
+
+const FIRST_REMOTE_INDEX: u64 = 1 << 63;
+/// The least size that a block is charged, which bounds the number of blocks that an eviction compares.
+const MIN_BLOCK_BYTES: usize = 64 << 10;
+
+/// Whether an entry index names a downloaded block.
+#[inline]
+pub fn is_remote_index(index: u64) -> bool {
+    index >= FIRST_REMOTE_INDEX
+}
+
+/// A cache that evicts the least recently used block.
+#[derive(Default)]
+pub struct BlockCache {
+    max_bytes: usize,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    indexes: HashMap<BlockRef, u64>,
+    slots: HashMap<u64, Slot>,
+    bytes: usize,
+    /// Counts insertions and uses.
+    clock: u64,
+}
+
+struct Slot {
+    location: BlockRef,
+    block: Arc<Block>,
+    bytes: usize,
+    last_used: u64,
+    /// A block that was read ahead is a miss until it is claimed, so that its reader keeps the read-ahead going.
+    is_claimed: bool,
+}
+
+impl State {
+    fn touch(&mut self, index: u64) -> Option<&mut Slot> {
+        self.clock += 1;
+        let slot = self.slots.get_mut(&index)?;
+        slot.last_used = self.clock;
+        Some(slot)
+    }
+}
+
+impl BlockCache {
+    pub fn new(max_bytes: usize) -> Self {
+        Self {
+            max_bytes,
+            state: Mutex::default(),
+        }
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.state.lock().bytes
+    }
+
+    /// Adds a block, even if it is larger than the cache.
+    pub fn insert(&self, location: BlockRef, block: Block, is_claimed: bool) {
+        let bytes = MIN_BLOCK_BYTES.max(block.entry.len() + size_of_val(&block.records[..]));
+        let state = &mut *self.state.lock();
+        if state.indexes.contains_key(&location) {
+            return;
+        }
+        while state.bytes + bytes > self.max_bytes
+            && let Some((&index, _)) = state.slots.iter().min_by_key(|(_, slot)| slot.last_used)
+            && let Some(evicted) = state.slots.remove(&index)
+        {
+            state.indexes.remove(&evicted.location);
+            state.bytes -= evicted.bytes;
+        }
+        state.clock += 1;
+        let index = FIRST_REMOTE_INDEX + state.clock;
+        let slot = Slot {
+            location,
+            block: Arc::new(block),
+            bytes,
+            last_used: state.clock,
+            is_claimed,
+        };
+        state.bytes += bytes;
+        state.indexes.insert(location, index);
+        state.slots.insert(index, slot);
+    }
+
+    pub fn contains(&self, location: &BlockRef) -> bool {
+        self.state.lock().indexes.contains_key(location)
+    }
+
+    /// Makes a block visible to lookups. Returns `false` if it is not cached.
+    pub fn claim(&self, location: &BlockRef) -> bool {
+        let mut state = self.state.lock();
+        let index = state.indexes.get(location).copied();
+        let Some(slot) = index.and_then(|index| state.touch(index)) else {
+            return false;
+        };
+        slot.is_claimed = true;
+        true
+    }
+
+    /// Whether unclaimed blocks fill less than half of the cache. More of them would evict each other.
+    pub fn has_room_to_read_ahead(&self) -> bool {
+        let state = self.state.lock();
+        let unclaimed = state.slots.values().filter(|slot| !slot.is_claimed);
+        unclaimed.map(|slot| slot.bytes).sum::<usize>() < self.max_bytes / 2
+    }
+
+    /// A claimed block, with its index.
+    pub(super) fn get(&self, location: &BlockRef) -> Option<(u64, Arc<Block>)> {
+        let mut state = self.state.lock();
+        let index = *state.indexes.get(location)?;
+        let slot = state.touch(index).filter(|slot| slot.is_claimed)?;
+        Some((index, Arc::clone(&slot.block)))
+    }
+
+    /// A block's entry.
+    ///
+    /// # Errors
+    /// [`StorageError::NotCached`]: the block was evicted. Its messages still exist, and must be looked up again.
+    pub fn entry(&self, index: u64) -> Result<Bytes, StorageError> {
+        let mut state = self.state.lock();
+        let slot = state.touch(index).ok_or(StorageError::NotCached)?;
+        Ok(slot.block.entry.clone())
+    }
+}

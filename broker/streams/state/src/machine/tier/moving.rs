@@ -1,0 +1,118 @@
+//! The tier in moves, which copy its rows, and in backups, which copy its messages.
+
+use std::ops::ControlFlow;
+
+use mainstem_storage::StorageError;
+
+use super::Tier;
+use crate::command::{Command, MoveStep, MoveSummary, Outcome, StreamId};
+use crate::error::Error;
+use crate::keys::tier::TierRow;
+use crate::keys::{Kind, STREAM_PREFIX_BYTES, stream_prefix};
+use crate::machine::context::Context;
+use crate::machine::stream::StreamState;
+use crate::machine::{OutgoingMove, View};
+
+/// The size of the rows that are read under one hold of the state lock.
+const PAGE_BYTES: usize = if cfg!(test) { 100 } else { 256 << 10 };
+
+/// Commands that copy some of a tier's rows.
+#[derive(Default)]
+pub struct TierRowsPage {
+    pub commands: Vec<Command>,
+    /// The key to continue at; `None` after the last page.
+    pub next: Option<Vec<u8>>,
+}
+
+impl OutgoingMove {
+    /// Builds the commands for the rows from the key `from` on. The first page, without a key, discards any earlier copy.
+    pub fn tier_rows(&self, view: &View, from: Option<&[u8]>) -> Result<TierRowsPage, StorageError> {
+        let rows = &view.cx.rows;
+        let prefix = stream_prefix(rows.group(), Kind::TierObject, self.stream);
+        let mut page = TierRowsPage::default();
+        if from.is_none() {
+            page.commands.push(self.step(MoveStep::ClearTier));
+        }
+        let mut bytes = 0;
+        rows.scan_prefix_from(from.unwrap_or(&prefix), &prefix, |key, value| {
+            if bytes >= PAGE_BYTES {
+                page.next = Some(key.to_vec());
+                return Ok(ControlFlow::Break(()));
+            }
+            bytes += value.len();
+            page.commands.push(self.step(MoveStep::TierObject {
+                key: key[STREAM_PREFIX_BYTES..].into(),
+                row: value[..].into(),
+            }));
+            Ok(ControlFlow::Continue(()))
+        })?;
+        Ok(page)
+    }
+
+    /// Builds the command for the tier's state, which follows its rows and the stream's deletions.
+    pub fn tier_state(&self, view: &View) -> Option<Command> {
+        let row = view.stream(self.stream)?.tier.as_ref()?.row.encode().into();
+        Some(self.step(MoveStep::TierState { row }))
+    }
+}
+
+impl View {
+    /// A number that changes with the rows of a stream's tier; `None` if it has no tier.
+    pub fn tier_version(&self, id: StreamId) -> Option<u64> {
+        Some(self.stream(id)?.tier.as_ref()?.row.version)
+    }
+
+    /// Adds the remote messages to a stream's summary, for a backup. The number of subjects becomes 0, for unknown.
+    pub fn add_remote_to_summary(&self, id: StreamId, summary: &mut MoveSummary) {
+        if let Some(stream) = self.stream(id).filter(|stream| stream.has_remote()) {
+            summary.msgs += stream.remote_totals().msgs;
+            summary.bytes += stream.remote_totals().bytes;
+            summary.first_seq = stream.oldest_seq();
+            summary.num_subjects = 0;
+        }
+    }
+}
+
+impl StreamState {
+    /// A sequence at or before the record of the first remote message from `seq` on.
+    pub(in crate::machine) fn first_object_seq(
+        &self,
+        cx: &Context,
+        seq: u64,
+    ) -> Result<Option<u64>, StorageError> {
+        Ok(self
+            .next_remote(&cx.rows, seq)?
+            .map(|(_, row)| row.object.name.first_seq))
+    }
+
+    pub(in crate::machine) fn clear_tier(&mut self, cx: &mut Context) {
+        cx.rows
+            .delete_prefix(&stream_prefix(cx.rows.group(), Kind::TierObject, self.id));
+        *self.tier_mut(cx) = Tier::default();
+    }
+
+    pub(in crate::machine) fn receive_tier_object(
+        &mut self,
+        cx: &mut Context,
+        suffix: &[u8],
+        row: &[u8],
+    ) -> Result<Outcome, StorageError> {
+        let key = [&stream_prefix(cx.rows.group(), Kind::TierObject, self.id), suffix].concat();
+        if cx.rows.get(&key)?.is_none() {
+            self.add_tier_row(cx, key, row.to_vec());
+        }
+        Ok(Outcome::Done { removed: 0 })
+    }
+
+    /// Takes over the source's state, unless some of its rows have not arrived.
+    pub(in crate::machine) fn receive_tier_state(&mut self, cx: &mut Context, row: &[u8]) -> Outcome {
+        let tier = self.tier_mut(cx);
+        match TierRow::decode(row) {
+            Ok(row) if row.row_count == tier.row.row_count => {
+                tier.row = row;
+                Outcome::Done { removed: 0 }
+            }
+            _ => Outcome::Refused(Error::BadRequest),
+        }
+    }
+}
