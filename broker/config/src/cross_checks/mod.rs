@@ -29,6 +29,9 @@ pub fn check(options: &Options, report: &mut Report) {
     check_nats_limits(options, report);
     check_directories(options, report);
     check_cluster(options, report);
+    if let Err(error) = options.tiered_storage.load() {
+        report.problem_at_key(&format!("tiered_storage.{}", error.key), error.reason);
+    }
 }
 
 fn check_cluster(options: &Options, report: &mut Report) {

@@ -24,6 +24,7 @@ mod sharing;
 mod stomp;
 mod streams;
 pub mod telemetry;
+mod tiered_storage;
 
 use mainstem_core::config::CoreLimits;
 use mainstem_monitoring::config::AdminConfig;
@@ -157,6 +158,11 @@ pub static ROOT: &[Key<Options>] = &[
         "streams",
         section!(Options, streams, streams::STREAMS),
         "Stream storage under data_dir, and its limits.",
+    ),
+    Key::tree(
+        "tiered_storage",
+        section!(Options, tiered_storage, tiered_storage::TIERED_STORAGE),
+        "The S3-compatible bucket for topics with remote.storage.enable. Changes need a restart.",
     ),
     Key::tree(
         "cluster",

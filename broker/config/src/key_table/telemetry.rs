@@ -9,7 +9,7 @@ use super::rules::{FILE, SUBJECT, TEXT, WORD, host_of_url};
 use crate::kind::{Kind, Rule, Value};
 use crate::schema::{Key, KeyError, Records, Section};
 
-const ENDPOINT: Rule = Rule {
+pub(super) const ENDPOINT: Rule = Rule {
     allowed: "an https or http URL, without credentials, a query or a fragment",
     accepts: |text| host_of_url(text).is_some() && !text.contains('?'),
 };

@@ -14,6 +14,7 @@ use front_nats::config::NatsConfig;
 use front_nats::leaf::LeafConfig;
 use front_stomp::config::StompConfig;
 use mainstem_bridge::config::BridgeConfig;
+use mainstem_bucket::TieredStorageConfig;
 use mainstem_core::config::{AuthConfig, CoreLimits};
 use mainstem_monitoring::config::AdminConfig;
 use mainstem_net::config::TlsConfig;
@@ -60,6 +61,7 @@ pub struct Options {
     /// In nats-server mode, the arguments without the program name, which a reload reapplies over the file. Default empty.
     pub command_line: Vec<OsString>,
     pub streams: StreamsOptions,
+    pub tiered_storage: TieredStorageConfig,
     pub cluster: ClusterOptions,
     /// Warnings to log at startup, such as for unsupported directives.
     pub warnings: Vec<String>,
@@ -376,6 +378,7 @@ impl Default for Options {
             config_digest: None,
             command_line: Vec::new(),
             streams: StreamsOptions::default(),
+            tiered_storage: TieredStorageConfig::default(),
             cluster: ClusterOptions::default(),
             warnings: Vec::new(),
         }

@@ -182,7 +182,7 @@ fn values_of_the_wrong_type() {
             "- nats\n",
             &[
                 "1:1: a list is not a section; allowed: a mapping with the keys server_name, data_dir, pid_file, \
-             ports_file_dir, drain_timeout, reload_interval, nats, mqtt, stomp, amqp, kafka, http, rest, registry, console, management, leafnodes, bridges, fixtures, streams, cluster, admin, telemetry, limits, auth, log",
+             ports_file_dir, drain_timeout, reload_interval, nats, mqtt, stomp, amqp, kafka, http, rest, registry, console, management, leafnodes, bridges, fixtures, streams, tiered_storage, cluster, admin, telemetry, limits, auth, log",
             ],
         ),
         (

@@ -13,6 +13,7 @@ mod reference;
 mod round_trip;
 mod sources;
 mod telemetry;
+mod tiered_storage;
 mod variables;
 
 use std::fs;

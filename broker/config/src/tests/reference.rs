@@ -7,7 +7,7 @@ use crate::print::table;
 use crate::{default_entries, reference};
 
 /// The page's headings, each with its section of the key table. "General" has the keys outside any section.
-const HEADINGS: [(&str, &str); 22] = [
+const HEADINGS: [(&str, &str); 23] = [
     ("General", ""),
     ("NATS", "nats"),
     ("MQTT", "mqtt"),
@@ -22,6 +22,7 @@ const HEADINGS: [(&str, &str); 22] = [
     ("TLS", ANY_LISTENER),
     ("Authentication", "auth"),
     ("Streams", "streams"),
+    ("Tiered storage", "tiered_storage"),
     ("Cluster", "cluster"),
     ("Threads and memory", "limits"),
     ("Monitoring", "admin"),

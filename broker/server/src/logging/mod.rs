@@ -37,7 +37,7 @@ const OWN_CRATES: &[&str] = &["mainstem", "front_", "wire_", "nats_conf"];
 
 /// Libraries whose warnings are hidden unless debug logging is on. They are harmless or duplicate our own, such as one per
 /// heartbeat to a node that is down. Their errors are still logged.
-const NOISY_CRATES: &[&str] = &["openraft"];
+const NOISY_CRATES: &[&str] = &["openraft", "object_store"];
 /// A tracing target whose errors are also hidden unless debug logging is on: its only error is that its Raft group has stopped,
 /// which happens in every shutdown.
 const HEARTBEAT_WORKER_TARGET: &str = "openraft::core::heartbeat::worker";

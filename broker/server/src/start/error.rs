@@ -35,6 +35,8 @@ pub enum StartError {
     Issuer(mainstem_identity::IssuerError),
     #[error(transparent)]
     Telemetry(#[from] mainstem_otlp::BadSetting),
+    #[error(transparent)]
+    TieredStorage(#[from] mainstem_bucket::BadSetting),
     /// A cluster node has lost part of its data, and must not participate with the remainder.
     #[error("{} is damaged: {what}", .directory.display())]
     Damaged { what: String, directory: PathBuf },
@@ -54,7 +56,8 @@ impl StartError {
             | Self::Tls(_)
             | Self::Fixtures(_)
             | Self::Issuer(_)
-            | Self::Telemetry(_) => Exit::Config,
+            | Self::Telemetry(_)
+            | Self::TieredStorage(_) => Exit::Config,
             Self::Admin(_) => Exit::Unavailable,
             Self::File { .. } => Exit::CannotCreate,
             Self::Threads(_) => Exit::OsError,

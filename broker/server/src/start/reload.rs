@@ -289,6 +289,7 @@ fn revert_restart_only_settings(old: &Options, new: &mut Options) -> Vec<&'stati
     }
     if old.streams.enabled && new.streams.enabled {
         pending.revert_if_changed("the data directory", &old.data_dir, &mut new.data_dir);
+        pending.revert_if_changed("tiered_storage", &old.tiered_storage, &mut new.tiered_storage);
         // The store's caches and the API's domain are fixed when streams start.
         let old_api = &old.streams;
         let new_api = &mut new.streams;

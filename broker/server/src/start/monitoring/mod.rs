@@ -7,6 +7,7 @@ pub(super) mod limits;
 pub(super) mod login_metrics;
 pub(super) mod readiness;
 mod store_metrics;
+mod tier_metrics;
 pub(super) mod traffic_metrics;
 
 use std::sync::Arc;
@@ -77,6 +78,7 @@ pub(super) async fn start(
     frontends.register(&mut registry, front);
     mainstem_bridge::register(&mut registry, bridges);
     registry.add_metric_source(Arc::new(streams.clone()));
+    registry.add_metric_source(Arc::new(tier_metrics::TierMetrics(streams.clone())));
     registry.add_health_check("JETSTREAM", streams.health());
     let system = System::start(front, &source, &registry, frontends.connections.clone());
     readiness::register(&mut registry, readiness, &front.node);

@@ -126,6 +126,7 @@ pub(super) async fn start(
     if !options.streams.enabled {
         return Ok(None);
     }
+    let tier = options.tiered_storage.load()?;
     tracing::info!("Starting JetStream");
     let began = Instant::now();
     let OpenedStore { dir, bounds, store } = match cluster {
@@ -172,6 +173,7 @@ pub(super) async fn start(
     if is_operator_mode {
         operator::set_initial_limits(&mut settings, &front.access.users());
     }
+    settings.tier = tier;
     settings.reader_threads = pools.reader_threads();
     settings.standalone_groups = pools.stream_groups();
     if let Some(cluster) = cluster {
