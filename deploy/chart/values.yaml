@@ -59,6 +59,13 @@ issuerSecrets: {}
 # For example {headers: {name: otel-login, key: headers}}
 telemetrySecrets: {}
 
+# Keys of existing Secrets for the bucket of config.tiered_storage (docs/operate/tiered-storage.md): `accessKeyId`, `secretAccessKey`
+# and the store's `ca`. Pods read them at startup. For example
+# {accessKeyId: {name: s3, key: id}, secretAccessKey: {name: s3, key: secret}}
+# For an IAM role on EKS, set eks.amazonaws.com/role-arn in serviceAccount.annotations instead, and in config.tiered_storage:
+# {role_arn: "${AWS_ROLE_ARN}", web_identity_token_file: "${AWS_WEB_IDENTITY_TOKEN_FILE}"}
+tieredStorageSecrets: {}
+
 # Existing Secrets with credentials and certificates for config.leafnodes, each mounted at /etc/mainstem/leaf/NAME.
 leafSecrets: []
 

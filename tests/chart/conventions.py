@@ -74,6 +74,22 @@ config:
     endpoint: https://otel.example.com:4317
     traces: {sample: [{subject: "devices.>", ratio: 0.01}]}
 """
+TIERED_STORAGE = """
+usersSecret: users
+tieredStorageSecrets:
+  accessKeyId: {name: 2024, key: id}
+  secretAccessKey: {name: 2024, key: secret}
+  ca: {name: store, key: ca.crt}
+config: {tiered_storage: {bucket: records, endpoint: "https://s3.example.com"}}
+"""
+WEB_IDENTITY = """
+serviceAccount: {annotations: {eks.amazonaws.com/role-arn: "arn:aws:iam::1:role/mainstem"}}
+config:
+  tiered_storage:
+    bucket: records
+    role_arn: ${AWS_ROLE_ARN}
+    web_identity_token_file: ${AWS_WEB_IDENTITY_TOKEN_FILE}
+"""
 
 
 def conventions_hold(world: World) -> None:
@@ -84,6 +100,7 @@ def conventions_hold(world: World) -> None:
         _issuers(helm)
         _leaf_port(helm)
         _telemetry(helm)
+        _tiered_storage(helm)
 
 
 def _render(world: World, values: str, *arguments: str, chart: Path = CHART, name: str = "mainstem") -> Object:
@@ -175,6 +192,27 @@ def _telemetry(world: World) -> None:
     }
     changed = _render(world, TELEMETRY, "--set=config.telemetry.protocol=grpc")
     assert changed["StatefulSet/mainstem"] == objects["StatefulSet/mainstem"], "a reload would have been enough"
+
+
+def _tiered_storage(world: World) -> None:
+    def section(objects: Object) -> Object:
+        return yaml.safe_load(objects["Secret/mainstem-config"]["stringData"]["mainstem.yaml"])["tiered_storage"]
+
+    objects = _render(world, TIERED_STORAGE)
+    settings = section(objects)
+    assert _mounted_keys(objects) == {
+        settings["secret_access_key_file"]: ("2024", "secret"),
+        settings["ca_file"]: ("store", "ca.crt"),
+    }
+    variables = objects["StatefulSet/mainstem"]["spec"]["template"]["spec"]["containers"][0]["env"]
+    (key_id,) = (variable for variable in variables if settings["access_key_id"] == "${" + variable["name"] + "}")
+    assert key_id["valueFrom"] == {"secretKeyRef": {"name": "2024", "key": "id"}}
+    changed = _render(world, TIERED_STORAGE, "--set=config.tiered_storage.memory=1GiB")
+    assert changed["StatefulSet/mainstem"] != objects["StatefulSet/mainstem"], "a reload does not apply this section"
+
+    objects = _render(world, WEB_IDENTITY)
+    assert section(objects) == yaml.safe_load(WEB_IDENTITY)["config"]["tiered_storage"]
+    assert "eks.amazonaws.com/role-arn" in objects["ServiceAccount/mainstem"]["metadata"]["annotations"]
 
 
 def _leaf_port(world: World) -> None:

@@ -21,6 +21,11 @@ REFUSED = {
     "config.telemetry.traces.sample[0].ratio=2": "ratio",
     "telemetrySecrets.cert.name=a,telemetrySecrets.cert.key=b": "key",
     "telemetrySecrets.ca.name=a,telemetrySecrets.ca.key=b,config.telemetry.tls.ca_file=c": "telemetrySecrets replaces",
+    "config.tiered_storage.memory=256": "memory",
+    "tieredStorageSecrets.ca.name=a": "key",
+    "tieredStorageSecrets.ca.name=a,tieredStorageSecrets.ca.key=b": "requires config.tiered_storage.bucket",
+    "tieredStorageSecrets.secretAccessKey.name=a,tieredStorageSecrets.secretAccessKey.key=b,"
+    "config.tiered_storage.bucket=c,config.tiered_storage.secret_access_key=d": "replaces secret_access_key",
     "config.nats.port=70000": "port",
     "terminationGracePeriodSeconds=14": "terminationGracePeriodSeconds",
     "config.admin.port=off": "monitoring port",

@@ -145,11 +145,32 @@ async fn scrape_with_leaf_link() -> Result<String> {
     .await
 }
 
+/// Returns the metrics of a broker with a tiered topic, whose bucket does not answer.
+async fn scrape_with_tiered_topic() -> Result<String> {
+    let silent_store = TcpListener::bind("127.0.0.1:0")?;
+    let server = kafka::start(&format!(
+        "tiered_storage: {{bucket: b, endpoint: 'http://{}', access_key_id: id, secret_access_key: secret}}",
+        silent_store.local_addr()?
+    ))?;
+    run_cli(
+        &server,
+        "topic create orders.eu --partitions 2 --config remote.storage.enable=true",
+    )?;
+    run_cli(&server, "topic produce orders.eu a")?;
+    let sample = r#"mainstem_tier_remote_bytes{account="$G",topic="orders.eu"} 0"#;
+    until("the tiered topic is reported", async || {
+        let scrape = watch::get_text(&server, "/metrics")?;
+        Ok(scrape.contains(sample).then_some(scrape))
+    })
+    .await
+}
+
 #[tokio::test]
 async fn every_dashboard_and_alert_metric_is_exported() -> Result<()> {
     let mut backlogs = scrape_with_backlogs().await?;
     backlogs += &scrape_with_held_dead_letter().await?;
     backlogs += &scrape_with_leaf_link().await?;
+    backlogs += &scrape_with_tiered_topic().await?;
     Cluster::run(2, async |cluster| {
         cluster
             .create_stream(0, "ORDERS", json!({"num_replicas": 2}))

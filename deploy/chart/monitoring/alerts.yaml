@@ -203,6 +203,36 @@ groups:
           action: "Check for competing I/O (iostat -x 1). Network storage and exhausted burst credits are common causes."
           page: docs/operate/troubleshooting.md#slow-node
 
+  - name: mainstem-tiered-storage
+    rules:
+      - alert: MainstemBucketUnavailable
+        expr: mainstem_tier_alarm{job="mainstem", kind="bucket_unavailable"} == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot use its bucket; uploads and readers of remote records are waiting"
+          action: "Find the store's error in the log, then check the network and the credentials. Records stay on disk meanwhile, so watch the free space."
+          page: docs/operate/tiered-storage.md#alarms
+      - alert: MainstemObjectDamaged
+        expr: max without (instance, pod) (mainstem_tier_alarm{job="mainstem", kind="object_damaged"}) == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "An object with retained records is missing from the bucket or corrupt; its readers are waiting"
+          action: "Find the topic in mainstem_tier_damaged_objects, and the object in the log. Check the bucket's lifecycle rules, and restore the object."
+          page: docs/operate/tiered-storage.md#alarms
+      # A healthy backlog rises and falls with each upload, so this compares it with its earlier peak.
+      - alert: MainstemUploadBacklog
+        expr: |-
+          sum without (instance, pod) (mainstem_tier_backlog_bytes{job="mainstem"}) > 1024 * 1024 * 1024
+            > max_over_time(sum without (instance, pod) (mainstem_tier_backlog_bytes{job="mainstem"})[30m:1m] offset 15m)
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "Topic {{ $labels.topic }} has {{ $value | humanize1024 }}B that are not uploaded, and the backlog is growing"
+          action: "Check the bucket's errors and throughput on the tiered storage dashboard, and the warnings of `mainstem topic info`. The backlog stays on disk."
+          page: docs/operate/tiered-storage.md#alarms
+
   - name: mainstem-limits
     rules:
       # MainstemConnectionsNearLimit covers nats.max_connections.

@@ -376,3 +376,24 @@ tests:
           - { labels: '{alertname="MainstemDamageFound", instance="unrepaired"}', value: 1 }
           - { labels: '{alertname="MainstemScrubOverdue", instance="ill"}', value: 1 }
           - { labels: '{alertname="MainstemErasuresStuck", instance="ill"}', value: 1 }
+
+  - name: tiered storage
+    interval: 1m
+    input_series:
+      - { series: 'up{job="mainstem"}', values: 1x120 }
+      - { series: 'mainstem_tier_alarm{job="mainstem", instance="ill", kind="bucket_unavailable"}', values: 1x120 }
+      - { series: 'mainstem_tier_alarm{job="mainstem", instance="well", kind="bucket_unavailable"}', values: 0x87 1x3 }
+      - { series: 'mainstem_tier_alarm{job="mainstem", cluster="ill", kind="object_damaged"}', values: 1x120 }
+      - { series: 'mainstem_tier_alarm{job="mainstem", cluster="well", kind="object_damaged"}', values: 0x120 }
+      - { series: 'mainstem_tier_backlog_bytes{job="mainstem", instance="n1", topic="growing"}', values: 0+1e8x79 stale }
+      - { series: 'mainstem_tier_backlog_bytes{job="mainstem", instance="n2", topic="growing"}', values: _x80 8e9+1e8x40 }
+      - { series: 'mainstem_tier_backlog_bytes{job="mainstem", topic="small"}', values: 0+1e6x120 }
+      - { series: 'mainstem_tier_backlog_bytes{job="mainstem", topic="draining"}', values: 9e10-1e8x120 }
+      - { series: 'mainstem_tier_backlog_bytes{job="mainstem", topic="periodic"}', values: 2e9+1e8x24 2e9+1e8x24 2e9+1e8x24 2e9+1e8x24 }
+    promql_expr_test:
+      - expr: count without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 90m
+        exp_samples:
+          - { labels: '{alertname="MainstemBucketUnavailable", instance="ill", kind="bucket_unavailable"}', value: 1 }
+          - { labels: '{alertname="MainstemObjectDamaged", cluster="ill", kind="object_damaged"}', value: 1 }
+          - { labels: '{alertname="MainstemUploadBacklog", topic="growing"}', value: 1 }

@@ -31,6 +31,7 @@ leafnodes: {}
 {{- include "mainstem.config.listeners" (list . $config) -}}
 {{- include "mainstem.config.clientTls" (list . $config) -}}
 {{- include "mainstem.config.telemetry" (list . $config) -}}
+{{- include "mainstem.config.tieredStorage" (list . $config) -}}
 {{- range $user := ($config.auth).users -}}
   {{- if include "mainstem.needsPassword" $user -}}
     {{- $_ := set $user "password_file" (print "/etc/mainstem/users/" (include "mainstem.text" $user.name)) -}}

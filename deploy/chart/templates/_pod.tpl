@@ -35,6 +35,10 @@
 - name: MAINSTEM_KAFKA_EXTERNAL_ADVERTISE
   value: {{ replace "{index}" "$(BROKER_INDEX)" .Values.externalKafka.host | quote }}
 {{- end }}
+{{- with (.Values.tieredStorageSecrets).accessKeyId }}
+- name: BUCKET_ACCESS_KEY_ID
+  valueFrom: {secretKeyRef: {{ toJson (dict "name" (include "mainstem.text" .name) "key" .key) }}}
+{{- end }}
 # For `kubectl exec ... -- mainstem ...`.
 - name: NATS_URL
 {{- if include "mainstem.tlsSecret" (list . "clients") }}
@@ -48,7 +52,7 @@
 
 {{- /* The single keys of existing Secrets that are mounted, by volume name. */}}
 {{- define "mainstem.secretFiles" -}}
-{{ merge (include "mainstem.issuerFiles" . | fromYaml) (include "mainstem.telemetryFiles" . | fromYaml) | toYaml }}
+{{ merge (include "mainstem.issuerFiles" . | fromYaml) (include "mainstem.telemetryFiles" . | fromYaml) (include "mainstem.tieredStorageFiles" . | fromYaml) | toYaml }}
 {{- end }}
 
 {{- define "mainstem.container" -}}

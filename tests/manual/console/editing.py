@@ -127,7 +127,7 @@ def edit_topic(console: Console) -> None:
     console.button("Add setting").click()
     console.fill({"setting name": "remote.storage.enable", "setting value": "true"})
     console.finish()
-    console.sees("There is no tiered storage")
+    console.sees("No bucket is configured (tiered_storage.bucket)", "Upload backlog")
     console.screenshot("topic-warning")
 
     console.button("Partitions").click()

@@ -113,6 +113,15 @@ struct ListedTopic {
 struct TopicInfo {
     partitions: Vec<Partition>,
     config: Vec<Setting>,
+    tier: Option<Tier>,
+}
+
+/// A topic's use of tiered storage. The sizes are absent if a partition has no leader.
+#[derive(Deserialize)]
+struct Tier {
+    local_bytes: Option<u64>,
+    remote_bytes: Option<u64>,
+    backlog_bytes: Option<u64>,
 }
 
 /// A partition's offsets, which are absent if it has no leader.
@@ -268,7 +277,7 @@ impl Server {
 
     async fn show_topic(&self, topic: &str) -> Result<()> {
         let info: WithJson<TopicInfo> = self
-            .topic_request("INFO", topic, &json!({"topic": topic}))
+            .topic_request("INFO", topic, &json!({"topic": topic, "with_tier": true}))
             .await?;
         for one in info.partitions.iter().filter(|one| one.end.is_none()) {
             warn(&format!(
@@ -289,6 +298,15 @@ impl Server {
             ]
         });
         print::table(&mut out, &["PARTITION", "START", "END"], rows.collect())?;
+        if let Some(tier) = &info.tier {
+            let sizes = [tier.local_bytes, tier.remote_bytes, tier.backlog_bytes];
+            let row = sizes.map(|size| print::or_dash(size.map(|size| print::bytes(&size.into()))));
+            print::table(
+                &mut out,
+                &["LOCAL", "REMOTE", "UPLOAD BACKLOG"],
+                vec![row.to_vec()],
+            )?;
+        }
         let rows = info.config.iter();
         let rows = rows.map(|one| vec![one.setting.clone(), print::or_dash(one.value.as_ref())]);
         print::table(&mut out, &["SETTING", "VALUE"], rows.collect())

@@ -10,7 +10,7 @@ export interface Overview {
   partial_totals?: string[];
   nodes: ClusterNode[];
   replication: Record<"groups" | "healthy" | "degraded" | "unavailable" | "max_lag" | "under_replicated", number>;
-  alarms: { severity: "critical" | "warning"; node: string | null; message: string }[];
+  alarms: { severity: "critical" | "warning"; kind: string; node: string | null; message: string }[];
 }
 
 export interface ClusterNode {
@@ -35,6 +35,7 @@ export interface NodeStats {
   groups: number;
   groups_led: number;
   integrity?: Integrity | null;
+  tier_requests?: Record<string, Record<"requests" | "errors" | "bytes", number>>;
 }
 
 export interface Integrity {

@@ -66,6 +66,7 @@ export interface Topic {
   defaults: Record<string, string>;
   messages: number | null;
   bytes: number | null;
+  tier?: Record<"local_bytes" | "remote_bytes" | "backlog_bytes", number | null>;
   produced: U64 | null;
   warnings: string[];
   partition_list: Partition[];

@@ -43,6 +43,9 @@
   const limit = (settings: Record<string, string>, policy: string, name: string) =>
     cleans(settings, policy) ? limitOf(effective(settings, name)) : Infinity;
   const isLowered = (policy: string, name: string) => limit(after, policy, name) < limit(before, policy, name);
+  const dropsRemote = (settings: Record<string, string>) =>
+    effective(settings, "remote.storage.enable").toLowerCase() === "false" &&
+    effective(settings, "remote.log.delete.on.disable").toLowerCase() === "true";
   const spelled = (name: keyof typeof NUMBERS) =>
     limitOf(effective(after, name)) < Infinity
       ? NUMBERS[name](Number(effective(after, name)))
@@ -112,6 +115,7 @@
         isLowered("delete", "retention.ms") && `Records older than ${spelled("retention.ms")} will be removed.`,
         isLowered("delete", "retention.bytes") &&
           `Each partition will be trimmed to about ${spelled("retention.bytes")}.`,
+        !!topic.tier && dropsRemote(after) && "The records that are only in tiered storage will be removed.",
         COMPACTION_DELAYS.some((name) => isLowered("compact", name)) &&
           (cleans(before, "compact")
             ? "Compaction will remove records sooner."

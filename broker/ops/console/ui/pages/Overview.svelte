@@ -14,6 +14,7 @@
   import Integrity from "../overview/Integrity.svelte";
   import Nodes from "../overview/Nodes.svelte";
   import Replication from "../overview/Replication.svelte";
+  import TieredStorage from "../overview/TieredStorage.svelte";
   import { getMonitor } from "../overview/monitor.svelte";
 
   const monitor = getMonitor();
@@ -84,5 +85,6 @@
     {#if nodes.length}<Nodes {nodes} />{/if}
     <Replication {replication} />
     {#if nodes.length}<Integrity {nodes} />{/if}
+    <TieredStorage {nodes} {alarms} />
   {/snippet}
 </Loaded>

@@ -49,6 +49,11 @@
       figures={{
         Messages: topic.messages,
         Size: bytes(topic.bytes),
+        ...(topic.tier && {
+          Local: bytes(topic.tier.local_bytes),
+          Remote: bytes(topic.tier.remote_bytes),
+          "Upload backlog": bytes(topic.tier.backlog_bytes),
+        }),
         In: perSecond(resource.rate((data) => data.produced)),
         Partitions: topic.partitions,
         Replicas: topic.replicas,
