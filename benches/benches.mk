@@ -142,6 +142,11 @@ bench-kafka: build $(KAFKA)/installed ## measure Kafka's protocol against Kafka 
 	    --name-b kafka --server-b "benches/kafka/start $(KAFKA) {port} {dir}" \
 	    --name-b synced --server-b "benches/kafka/start $(KAFKA) {port} {dir} log.flush.interval.messages=1" $(ARGS)
 
+.PHONY: bench-tier
+bench-tier: build nextest $(SEAWEEDFS_DIR)/installed ## measure producing, cold reads and replacing a node with tiered storage against without, with GB (2) per topic
+	SEAWEEDFS=$(SEAWEEDFS_DIR)/bin/weed TIER_GB=$(or $(GB),2) \
+	    $(RUN_TESTS) $(LONG) $(call module,tier::bench) --run-ignored only
+
 PERF_TEST := $(CACHE)/perf-test
 
 .PHONY: bench-report

@@ -154,6 +154,12 @@ torture-leaf: build nextest ## the same faults, link outages and kills under mir
 	TORTURE_MINUTES=$(MINUTES) TORTURE_SEED=$(SEED) TORTURE_NODES=$(NODES) \
 	    $(RUN_TESTS) $(LONG) $(call module,torture) _and_its_
 
+.PHONY: test-tier
+test-tier: MINUTES = 1
+test-tier: build clients-python nextest $(SEAWEEDFS_DIR)/installed ## run all tests of tiered storage, also on SeaweedFS, with a torture of MINUTES (1) and SEED (1)
+	SEAWEEDFS=$(SEAWEEDFS_DIR)/bin/weed TORTURE_MINUTES=$(MINUTES) TORTURE_SEED=$(SEED) \
+	    $(RUN_TESTS) --profile long $(call module,tier) --run-ignored all -- --skip tier::bench::
+
 .PHONY: soak
 soak: MINUTES = 120
 soak: REPORT = bin/soak

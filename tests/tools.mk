@@ -10,6 +10,12 @@ $(NEXTEST)/installed:
 	    { .ci/need cargo cc && cargo install --locked --root $(@D) cargo-nextest@$(notdir $(@D)); }
 	@touch $@
 
+SEAWEEDFS_DIR := $(CACHE)/seaweedfs/4.18
+
+$(SEAWEEDFS_DIR)/installed:
+	@.ci/conda $(@D) seaweedfs==$(notdir $(@D))
+	@touch $@
+
 CLIENT_SOURCES := tests/clients
 
 # This copy's timestamp changes only with its content, whereas every file of a new checkout has a new timestamp.

@@ -50,7 +50,16 @@ pub fn start_cluster() -> Result<Vec<Server>> {
 /// As for [`start_cluster`], or the wait times out.
 pub fn start_balanced_cluster() -> Result<Vec<Server>> {
     let nodes = start_cluster()?;
-    for node in &nodes {
+    await_balanced(&nodes)?;
+    Ok(nodes)
+}
+
+/// Waits until each replicated group of a three-node cluster has three replicas and its preferred leader.
+///
+/// # Errors
+/// The wait times out.
+pub fn await_balanced(nodes: &[Server]) -> Result<()> {
+    for node in nodes {
         retry(WAIT_TIMEOUT, || {
             let raftz = watch::get_json(node, "/raftz")?;
             let groups = raftz["$SYS"].as_object().context("no groups")?;
@@ -64,7 +73,7 @@ pub fn start_balanced_cluster() -> Result<Vec<Server>> {
             Ok(())
         })?;
     }
-    Ok(nodes)
+    Ok(())
 }
 
 /// Like [`start_cluster`], running the binary `program`.

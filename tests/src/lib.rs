@@ -20,6 +20,7 @@
 //! - [`kafka`] starts brokers for Kafka, and runs Kafka clients.
 //! - [`http`] is a client for the HTTP frontends.
 //! - [`issuer`] is an OpenID Connect provider that signs any token.
+//! - [`bucket`] has S3 servers: one in memory that injects faults, and SeaweedFS.
 //! - [`otlp`] is an OpenTelemetry collector that records spans and metrics.
 //! - [`protocols`] writes and reads through any of the five protocols with one interface.
 //! - [`watch`] queries a running broker and the operating system for the broker's state.
@@ -29,6 +30,7 @@ pub mod amqp;
 pub mod amqp10;
 pub mod backoff;
 pub mod binaries;
+pub mod bucket;
 pub mod bulk;
 pub mod clients;
 pub mod cluster;

@@ -46,6 +46,7 @@ mod slow_consumers;
 mod stomp;
 mod systemd;
 mod telemetry;
+mod tier;
 mod tls;
 mod torture;
 mod upgrade;

@@ -24,7 +24,7 @@ use tokio::time::error::Elapsed;
 
 pub use self::amqp::Amqp;
 pub use self::amqp10::Amqp10;
-pub use self::kafka::Kafka;
+pub use self::kafka::{Kafka, numbered};
 pub use self::message::{Message, Property};
 pub use self::mqtt::Mqtt;
 pub use self::nats::Nats;

@@ -37,10 +37,13 @@ fn a_topic_with_remote_storage_is_created_with_a_warning() -> Result<()> {
     api.create("topics", &json!({"name": "plain"}))?;
     let settings = json!({"remote.storage.enable": "true"});
     api.create("topics", &json!({"name": "archive", "settings": settings}))?;
-    let line = server.await_log("no tiered storage")?;
+    let line = server.await_log("no bucket is configured")?;
     ensure!(line.contains("archive"), "{line}");
     let warnings = api.get("topic?name=archive")?["warnings"].to_string();
-    ensure!(warnings.contains("no tiered storage"), "{warnings}");
-    assert_eq!(api.get("topic?name=plain")?["warnings"], json!([]));
+    ensure!(warnings.contains("no bucket is configured"), "{warnings}");
+    assert_eq!(api.get("topic?name=archive")?["tier"]["remote_bytes"], 0);
+    let plain = api.get("topic?name=plain")?;
+    assert_eq!(plain["warnings"], json!([]));
+    assert_eq!(plain.get("tier"), None);
     Ok(())
 }

@@ -46,7 +46,10 @@ use nemesis::{FAILING_DISKS, FAULTS, Fault};
 use nodes::ClusterOptions;
 use run::RunPlan;
 
-fn env_or<T: FromStr<Err: std::error::Error + Send + Sync + 'static>>(name: &str, default: T) -> Result<T> {
+pub fn env_or<T: FromStr<Err: std::error::Error + Send + Sync + 'static>>(
+    name: &str,
+    default: T,
+) -> Result<T> {
     match std::env::var(name) {
         Ok(text) => text.parse().with_context(|| format!("{name}={text}")),
         Err(_) => Ok(default),

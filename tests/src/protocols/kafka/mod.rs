@@ -1,6 +1,7 @@
 //! An idempotent producer and a consumer of single-partition topics, linked to subjects by `mainstem.to` and `mainstem.from`.
 //! Like stock clients, it follows the leader and keeps its offset when it reconnects after an error.
 
+pub mod numbered;
 mod records;
 
 use std::collections::VecDeque;

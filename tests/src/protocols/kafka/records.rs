@@ -58,7 +58,7 @@ pub(super) fn decode(batches: &[u8]) -> Result<Vec<(u64, Message)>> {
     Ok(messages)
 }
 
-fn put_length(out: &mut Vec<u8>, length: usize) {
+pub(super) fn put_length(out: &mut Vec<u8>, length: usize) {
     let mut zigzag = length << 1;
     while zigzag > 0x7F {
         out.push(zigzag as u8 | 0x80);
