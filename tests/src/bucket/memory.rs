@@ -26,6 +26,8 @@ pub enum Fault {
     Hang,
     /// Fails a PUT with a status that clients do not retry, and stores its object afterwards. The broker's probes are exempt.
     LatePut,
+    /// Accepts a PUT, but stores its object with the last bit flipped. The broker's probes are exempt.
+    CorruptPut,
     /// Closes the connection in the middle of the response to a GET.
     TruncatedBody,
 }
@@ -172,7 +174,7 @@ impl Shared {
             self.fault_changed.wait(&mut state);
         }
         let fault = state.fault.filter(|fault| match fault {
-            Fault::LatePut => request.method == "PUT" && !is_probe(&request.key),
+            Fault::LatePut | Fault::CorruptPut => request.method == "PUT" && !is_probe(&request.key),
             Fault::TruncatedBody => request.method == "GET",
             Fault::Down | Fault::SlowDown | Fault::Hang => true,
         });
@@ -186,8 +188,12 @@ fn serve(shared: &Shared, stream: &TcpStream) -> Result<()> {
     stream.set_nodelay(true)?;
     let mut input = BufReader::new(stream);
     loop {
-        let request = Request::read(&mut input)?;
-        match shared.admit(&request) {
+        let mut request = Request::read(&mut input)?;
+        let fault = shared.admit(&request);
+        if let (Some(Fault::CorruptPut), Some(last)) = (fault, request.body.last_mut()) {
+            *last ^= 1;
+        }
+        match fault {
             Some(Fault::Down) => return Ok(()),
             Some(Fault::SlowDown) => send(stream, &Response::error(503, "SlowDown"), usize::MAX)?,
             Some(Fault::LatePut) => {
@@ -201,7 +207,7 @@ fn serve(shared: &Shared, stream: &TcpStream) -> Result<()> {
                 let response = s3::respond(&mut shared.state.lock().objects, request)?;
                 return send(stream, &response, response.body.len() / 2);
             }
-            Some(Fault::Hang) | None => {
+            Some(Fault::Hang | Fault::CorruptPut) | None => {
                 let response = s3::respond(&mut shared.state.lock().objects, request)?;
                 send(stream, &response, usize::MAX)?;
             }

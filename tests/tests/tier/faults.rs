@@ -138,6 +138,20 @@ fn the_objects_of_late_puts_are_never_used_and_are_deleted() -> Result<()> {
     topic.check(0..RECORDS)
 }
 
+#[test]
+fn records_stay_local_while_the_bucket_corrupts_uploads() -> Result<()> {
+    let site = Site::start()?;
+    site.bucket.inject(Fault::CorruptPut);
+    let mut topic = Topic::create(&site.nodes, "t", TIERED)?;
+    topic.produce(0..RECORDS)?;
+    site.await_alarm(UNAVAILABLE, true)?;
+    assert_eq!(topic_metric(&site.nodes, "remote_bytes", "t"), 0);
+
+    site.bucket.heal();
+    site.await_offloaded("t", RECORDS)?;
+    topic.check(0..RECORDS)
+}
+
 /// Checks that the damaged first object of `t` stalls its readers and nothing else, until DeleteRecords passes it.
 async fn check_damage_is_contained(site: &Site, topic: &mut Topic) -> Result<()> {
     const BEYOND_FIRST_OBJECT: u64 = 100;

@@ -8,7 +8,7 @@ use mainstem_core::limits::Limit;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 
-use super::{BucketError, Client, Tier, TierOptions};
+use super::{BucketError, Client, Tier};
 use crate::command::StreamId;
 use crate::machine::{Block, BlockRef, BlockRequest};
 
@@ -19,7 +19,7 @@ pub(crate) const DOWNLOAD_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Maximum blocks that are downloading, waiting for memory, or have just failed.
 const MAX_DOWNLOADS: usize = 1024;
 /// The least memory that a download is charged, which also bounds the number of connections.
-const MIN_DOWNLOAD_KIB: u32 = 1024;
+pub(super) const MIN_DOWNLOAD_KIB: u32 = 1024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Progress {
@@ -56,19 +56,13 @@ impl Download {
     }
 }
 
-pub(super) fn memory_kib(options: &TierOptions) -> u32 {
-    u32::try_from(options.memory_bytes / 4 / 1024)
-        .unwrap_or(u32::MAX)
-        .max(MIN_DOWNLOAD_KIB)
-}
-
 impl Client {
     /// The memory that a download takes. A block that exceeds the budget is downloaded alone.
     fn charge_kib(&self, block: &BlockRef) -> u32 {
         block
             .len
             .div_ceil(1024)
-            .clamp(MIN_DOWNLOAD_KIB, memory_kib(&self.options))
+            .clamp(MIN_DOWNLOAD_KIB, self.options.transfer_kib())
     }
 }
 

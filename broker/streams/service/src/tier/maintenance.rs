@@ -138,11 +138,14 @@ impl Client {
     /// Writes, reads and deletes a small object.
     async fn probe(&self) -> Result<(), BucketError> {
         let key = format!("probe/{:016x}", rand::random::<u64>());
-        let written = self.put_verified(&key, &[Bytes::from(key.clone())]).await;
-        if written.is_ok() || written == Err(BucketError::Corrupt) {
-            self.bucket.delete(&key).await?;
+        self.bucket.put(&key, vec![Bytes::from(key.clone())]).await?;
+        let read = self.bucket.get(&key, 0..key.len() as u64).await;
+        // The delete is sent after a failed read too, or every probe would leave an object behind.
+        let deleted = self.bucket.delete(&key).await;
+        if read? != key {
+            return Err(BucketError::Corrupt);
         }
-        written
+        deleted
     }
 }
 

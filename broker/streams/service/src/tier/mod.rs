@@ -56,6 +56,14 @@ pub struct TierOptions {
     pub check_interval: Duration,
 }
 
+impl TierOptions {
+    /// The memory for uploads, and that for downloads in flight.
+    fn transfer_kib(&self) -> u32 {
+        let kib = u32::try_from(self.memory_bytes / 4 / 1024).unwrap_or(u32::MAX);
+        kib.max(download::MIN_DOWNLOAD_KIB)
+    }
+}
+
 /// A node's part of tiered storage. It exists without a bucket too, to report the reads that would need one.
 #[derive(Default)]
 pub(crate) struct Tier {
@@ -83,8 +91,8 @@ struct Client {
     options: TierOptions,
     /// `None` only while it is dropped.
     runtime: Option<Runtime>,
-    /// One permit for each object that may be in memory.
-    upload_slots: Semaphore,
+    /// One permit for each KiB that may be uploading.
+    upload_memory: Semaphore,
     /// One permit for each KiB that may be downloading.
     download_memory: Arc<Semaphore>,
 }
@@ -101,8 +109,8 @@ impl Client {
         Ok(Self {
             bucket: MeteredBucket::new(Arc::clone(&options.bucket)),
             runtime: Some(runtime),
-            upload_slots: Semaphore::new(upload::slots(&options)),
-            download_memory: Arc::new(Semaphore::new(download::memory_kib(&options) as usize)),
+            upload_memory: Semaphore::new(options.transfer_kib() as usize),
+            download_memory: Arc::new(Semaphore::new(options.transfer_kib() as usize)),
             options,
         })
     }

@@ -129,7 +129,7 @@ impl Pass<'_> {
         }
         // The upload goes first, so that a failure to delete does not fill the disk.
         if uploads {
-            self.upload(plan.upload_seq).await?;
+            self.upload(&plan).await?;
         }
         if !plan.deletable.is_empty() {
             self.delete(plan.deletable).await?;

@@ -2,25 +2,20 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
+use futures_util::future::try_join_all;
 
 use super::partition::{Failure, Pass};
 use super::{BucketError, Client, TierOptions};
-use crate::command::{ObjectName, TierStep};
+use crate::command::{ObjectName, TierObject, TierStep};
 use crate::error::Error;
-use crate::machine::{ObjectBuilder, TierPlan};
+use crate::machine::{Block, BlockRef, ObjectBuilder, TierPlan};
 use crate::meta::{MetaCommand, TierChange};
 
 /// The least size that is uploaded because of its age. Each PUT costs money, and most partitions are slow.
 const MIN_OBJECT_BYTES: usize = 1 << 20;
 /// The blocks that one request reads back.
 const BLOCKS_PER_VERIFICATION: usize = 8;
-const MAX_CONCURRENT_UPLOADS: usize = 16;
-
-/// The number of concurrent uploads. Each holds its object, and up to as much again while it is verified.
-pub(super) fn slots(options: &TierOptions) -> usize {
-    (options.memory_bytes / 4 / (2 * options.object_bytes)).clamp(1, MAX_CONCURRENT_UPLOADS)
-}
+const MAX_CONCURRENT_UPLOADS: u32 = 16;
 
 pub(super) fn is_due(plan: &TierPlan, options: &TierOptions, now_ns: u64) -> bool {
     let Some(since_ns) = plan.backlog_since_ns else {
@@ -36,24 +31,32 @@ pub(super) fn is_due(plan: &TierPlan, options: &TierOptions, now_ns: u64) -> boo
 }
 
 impl Pass<'_> {
-    /// Uploads the object that starts at `first_seq`.
-    pub(super) async fn upload(&self, first_seq: u64) -> Result<(), Failure> {
-        let _slot = self.client.upload_slots.acquire().await;
+    /// Uploads the next object. It is in memory once at a time: until it is written, and again while it is read back.
+    pub(super) async fn upload(&self, plan: &TierPlan) -> Result<(), Failure> {
+        let options = &self.client.options;
+        // The backlog is an estimate, and grows while the upload waits for memory.
+        let max_bytes =
+            (options.object_bytes as u64).min(plan.stable_backlog_bytes.saturating_mul(2)) as usize;
+        let budget_kib = options.transfer_kib();
+        let charge_kib =
+            (max_bytes.div_ceil(1024) as u32).clamp(budget_kib / MAX_CONCURRENT_UPLOADS, budget_kib);
+        let _memory = self.client.upload_memory.acquire_many(charge_kib).await;
         if !self.tier.is_available() || !self.replica.is_leader() {
             return Err(Error::NotAvailable.into());
         }
         let name = ObjectName {
             tier: self.own_tier().await?,
-            first_seq,
+            first_seq: plan.upload_seq,
             nonce: rand::random(),
         };
-        let ObjectBuilder { object, parts, .. } = self.build(name).await?;
+        let ObjectBuilder { object, parts, .. } = self.build(name, max_bytes).await?;
         if parts.is_empty() {
             return Err(Error::NotAvailable.into());
         }
         let last_seq = object.last_seq();
         self.propose(TierStep::Begin { name, last_seq }).await?;
-        self.client.put_verified(&name.to_string(), &parts).await?;
+        self.client.bucket.put(&name.to_string(), parts).await?;
+        self.client.verify(&object).await?;
         self.propose(TierStep::Commit(object)).await
     }
 
@@ -76,8 +79,8 @@ impl Pass<'_> {
     }
 
     /// Reads an object's messages, one block per read, so that other readers get the threads in between.
-    async fn build(&self, name: ObjectName) -> Result<ObjectBuilder, Error> {
-        let mut builder = ObjectBuilder::new(self.stream, name, self.client.options.object_bytes);
+    async fn build(&self, name: ObjectName, max_bytes: usize) -> Result<ObjectBuilder, Error> {
+        let mut builder = ObjectBuilder::new(self.stream, name, max_bytes);
         loop {
             let machine = Arc::clone(&self.replica.machine);
             let events = Arc::clone(&self.replica.events);
@@ -96,20 +99,23 @@ impl Pass<'_> {
 }
 
 impl Client {
-    /// Writes an object, and compares all of it with what the bucket returns. Some stores do not verify a PUT's checksum.
-    pub(super) async fn put_verified(&self, key: &str, parts: &[Bytes]) -> Result<(), BucketError> {
-        self.bucket.put(key, parts.to_vec()).await?;
-        let mut offset = 0;
-        for parts in parts.chunks(BLOCKS_PER_VERIFICATION) {
-            let end = offset + parts.iter().map(|part| part.len() as u64).sum::<u64>();
-            let stored = self.bucket.get(key, offset..end).await?;
-            let rest = parts
-                .iter()
-                .try_fold(&stored[..], |rest, part| rest.strip_prefix(&part[..]));
-            if rest != Some(&[]) {
-                return Err(BucketError::Corrupt);
-            }
-            offset = end;
+    /// Reads a whole object back, and checks its blocks as a reader would. Some stores do not verify a PUT's checksum.
+    async fn verify(&self, object: &TierObject) -> Result<(), BucketError> {
+        let blocks = Vec::from_iter(BlockRef::all(object));
+        let requests = blocks.chunks(BLOCKS_PER_VERIFICATION);
+        try_join_all(requests.map(|blocks| self.verify_blocks(blocks))).await?;
+        Ok(())
+    }
+
+    async fn verify_blocks(&self, blocks: &[BlockRef]) -> Result<(), BucketError> {
+        let (Some(first), Some(last)) = (blocks.first(), blocks.last()) else {
+            return Ok(());
+        };
+        let range = first.offset..last.offset + u64::from(last.len);
+        let mut rest = self.bucket.get(&first.name.to_string(), range).await?;
+        for block in blocks {
+            let data = rest.split_to(rest.len().min(block.len as usize));
+            Block::decode(block, &data).ok_or(BucketError::Corrupt)?;
         }
         Ok(())
     }
