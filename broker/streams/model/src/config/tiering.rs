@@ -77,11 +77,14 @@ impl StreamConfig {
         Some(setting)
     }
 
-    /// Whether `local.retention.*` asks to keep more than the topic retains at all.
-    pub fn local_retention_exceeds_total(&self) -> bool {
+    /// Names a limit of the topic that its `local.*` counterpart exceeds.
+    pub fn exceeded_retention(&self) -> Option<&'static str> {
         let exceeds = |local: Option<u64>, total: i64| total > 0 && local > Some(total as u64);
         let local = self.local_retention();
-        exceeds(local.age_ns, self.max_age_ns) || exceeds(local.bytes, self.max_bytes)
+        if exceeds(local.age_ns, self.max_age_ns) {
+            return Some("retention.ms");
+        }
+        exceeds(local.bytes, self.max_bytes).then_some("retention.bytes")
     }
 
     fn is_switched_on(&self, key: &str) -> bool {

@@ -19,10 +19,11 @@ use crate::api::streams::summarize_stream;
 use crate::command::{Command, MoveStep, StreamId};
 use crate::error::Error;
 use crate::integrity::add_range;
-use crate::machine::{Commands, GroupMachine, MsgIdWatermark, OutgoingMove, View};
+use crate::machine::{BlockLoss, BlockRef, Commands, GroupMachine, MsgIdWatermark, OutgoingMove, View};
 use crate::meta::OperationId;
 use crate::readers::REPAIR_TIMEOUT;
 use crate::replica_manager::replica::Replica;
+use crate::tier::DOWNLOAD_WAIT;
 use crate::{Streams, from_storage};
 use mainstem_streams_state::backup::BackupError;
 
@@ -170,10 +171,9 @@ impl GroupCapture {
         .await
     }
 
-    pub(super) async fn read(self: Arc<Self>, cursor: Cursor) -> Result<Response, BackupError> {
+    pub(super) async fn read(self: Arc<Self>, mut cursor: Cursor) -> Result<Response, BackupError> {
         if cursor.section() == Section::Messages {
-            self.download_block(StreamId(cursor.stream), cursor.number)
-                .await?;
+            cursor.number = self.download_block(&cursor).await?;
         }
         // The first attempt reports all damage that it meets, so that one round of repairs covers it.
         let (response, has_skipped) = Arc::clone(&self).read_once(cursor.clone(), true).await?;
@@ -193,15 +193,45 @@ impl GroupCapture {
         Ok(self.read_once(cursor, may_skip).await?.0)
     }
 
-    /// Downloads the block of the first message from `seq` on, if that is remote. A reader thread must not wait for it.
-    async fn download_block(self: &Arc<Self>, stream: StreamId, seq: u64) -> Result<(), BackupError> {
+    /// Downloads the block of the cursor's next message, if that is remote. A reader thread must not wait for it. Returns the
+    /// sequence to continue at, which is after the block if that is damaged and may be omitted.
+    async fn download_block(self: &Arc<Self>, cursor: &Cursor) -> Result<u64, BackupError> {
+        let stream = StreamId(cursor.stream);
+        let readers = &self.replica.readers;
         let machine = Arc::clone(self)
             .run_on_reader_thread(|machine| Ok(Arc::clone(machine)))
             .await?;
-        let first_record =
-            |view: &mut View| view.records(stream, seq..=u64::MAX, (1, 1)).map_err(from_storage);
-        self.replica.readers.lookup(&machine, first_record).await?;
-        Ok(())
+        let missing = |view: &mut View| view.missing_block(stream, cursor.number).map_err(from_storage);
+        let Some(request) = readers.lookup(&machine, missing).await? else {
+            return Ok(cursor.number);
+        };
+        let download = readers.tier().request(&request);
+        if timeout(DOWNLOAD_WAIT, download.clone().finish()).await == Ok(true) {
+            return Ok(cursor.number);
+        }
+        if !download.is_damaged() {
+            return Err(Error::NotAvailable.into());
+        }
+        let BlockRef {
+            name,
+            offset,
+            last_seq,
+            ..
+        } = request.block;
+        if !cursor.omits_damaged {
+            let reason = format!("the object {name} in tiered storage is damaged at byte {offset}");
+            return Err(BackupError::Failed(reason));
+        }
+        let loss = |view: &mut View| {
+            view.lost_with_block(stream, cursor.number..=last_seq)
+                .map_err(from_storage)
+        };
+        let BlockLoss { seqs, next_seq } = readers.lookup(&machine, loss).await?;
+        let mut by_stream = self.omitted.lock();
+        let omitted = by_stream.entry(stream.0).or_default();
+        omitted.retain(|seqs| *seqs.start() < cursor.number);
+        omitted.extend(seqs);
+        Ok(next_seq)
     }
 
     /// Also returns whether it has skipped a damaged message.
@@ -385,11 +415,14 @@ fn read_section(
                 ..
             }) = &mut verify
             {
-                let seqs = omitted.iter().cloned().flatten();
+                let (remote, local) =
+                    omitted.split_at(omitted.partition_point(|seqs| *seqs.start() < summary.first_seq));
                 machine
-                    .with(|view| view.omit_from_summary(leaving.stream, seqs, summary))
+                    .with(|view| {
+                        view.omit_from_summary(leaving.stream, local.iter().cloned().flatten(), summary)?;
+                        view.add_remote_to_summary(leaving.stream, remote, summary)
+                    })
                     .map_err(from_storage)?;
-                machine.with(|view| view.add_remote_to_summary(leaving.stream, summary));
             }
             (encode_commands(marks.into_iter().chain(verify)), None)
         }

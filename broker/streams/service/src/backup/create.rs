@@ -338,6 +338,10 @@ impl Backup {
                     let mut reason = describe_read_failure(record, &error);
                     if reason.contains(" is damaged at ") {
                         reason.push_str("; `mainstem backup --skip-unavailable` omits damaged messages");
+                    } else if record.config.is_tiered()
+                        && matches!(error, BackupError::Streams(Error::NotAvailable))
+                    {
+                        reason.push_str("; its older messages need the bucket of tiered storage");
                     }
                     BackupError::Failed(reason)
                 })?;

@@ -190,9 +190,15 @@ impl Controller {
             if not_before.get(&number).is_some_and(|time| *time > Instant::now()) {
                 continue;
             }
-            let Some(to) = self.balancing_target(&replica.group, &preferred) else {
-                continue;
-            };
+            let mut target = self.balancing_target(&replica.group, &preferred);
+            let may_transfer = target.is_some() || !replica.readers.tier().has_working_bucket();
+            if may_transfer && self.needs_bucket(replica) {
+                target = self.leader_with_bucket(replica, target).await;
+                if target.is_none() {
+                    not_before.insert(number, Instant::now() + CONTROL_INTERVAL);
+                }
+            }
+            let Some(to) = target else { continue };
             if let Err(error) = self.transfer_leadership(&replica.group, to).await {
                 tracing::info!(group = number, to, %error, "leadership transfer failed");
                 // Retry sooner after startup: in a new cluster, one node tends to win the first election of every group.
@@ -216,13 +222,18 @@ impl Controller {
             let preferred = leaders.get(&record.id).copied();
             preferred.filter(|id| record.members.contains(id) && !record.members.iter().any(is_joining))
         })?;
-        // Skip a node that responds too slowly to lead. It may have lost leadership for that reason.
-        let can_take_over = preferred != self.node_id()
-            && self.may_lead(preferred)
-            && self.member_health(group)?.is_ready(preferred)
-            && group.is_responsive(preferred)
-            && group.can_take_over(preferred);
-        can_take_over.then_some(preferred)
+        self.can_take_over(group, preferred).then_some(preferred)
+    }
+
+    /// Whether another node can lead the group now. One that responds too slowly cannot: it may have lost leadership for that reason.
+    pub(super) fn can_take_over(&self, group: &Group, node: u64) -> bool {
+        node != self.node_id()
+            && self.may_lead(node)
+            && self
+                .member_health(group)
+                .is_some_and(|health| health.is_ready(node))
+            && group.is_responsive(node)
+            && group.can_take_over(node)
     }
 }
 

@@ -1,6 +1,7 @@
 //! The cluster controller: node membership, the set of data groups, and their replicas and leaders. Frontends never use it.
 
 mod balance;
+mod bucket_access;
 mod converge;
 mod crowding;
 mod full_node;

@@ -94,6 +94,10 @@ impl Handler for PeerService {
                 responder,
                 &PeerResponse::Done(streams.controller.leader_reports()),
             ),
+            Ok(PeerRequest::ConfirmBucket) => {
+                let is_confirmed = streams.readers.tier().confirm_bucket();
+                send::<u64>(responder, &PeerResponse::Done(is_confirmed.into()));
+            }
             Ok(PeerRequest::IsMember { group }) => {
                 tokio::spawn(async move {
                     send::<u64>(responder, &streams.handle_membership_query(group, from).await)

@@ -12,20 +12,59 @@ use crate::machine::BlockRef;
 /// Maximum damaged objects that a node lists. The alarm is the same for more.
 const MAX_DAMAGED: usize = 10_000;
 
-/// For each damaged object, its stream and a block that could not be read.
 #[derive(Default)]
-pub(super) struct DamagedObjects(Mutex<BTreeMap<ObjectName, (StreamId, BlockRef)>>);
+pub(super) struct DamagedObjects(Mutex<BTreeMap<ObjectName, Damage>>);
+
+#[derive(Clone)]
+pub(super) struct Damage {
+    pub(super) stream: StreamId,
+    /// A block that could not be read.
+    block: BlockRef,
+    error: BucketError,
+    is_logged: bool,
+}
+
+impl Damage {
+    /// Names the object and its records. A record's offset is its sequence minus one.
+    pub(super) fn describe(&self, streams: &Streams) -> String {
+        let owner = match streams.by_id(self.stream) {
+            Some(stream) => format!("stream {:?} of account {:?}", stream.name(), stream.account()),
+            None => "a deleted stream".to_owned(),
+        };
+        let BlockRef {
+            name,
+            object_last_seq,
+            ..
+        } = self.block;
+        format!(
+            "{name}, with offsets {} to {} of {owner}",
+            name.first_seq.saturating_sub(1),
+            object_last_seq.saturating_sub(1)
+        )
+    }
+
+    fn is_retained(&self, streams: &Streams) -> bool {
+        let record = streams.meta.with(|catalog| catalog.get(self.stream));
+        let replica = record.and_then(|record| streams.replica_for(&record));
+        replica.is_some_and(|replica| {
+            replica.machine.with(|view| {
+                view.stream(self.stream)
+                    .is_some_and(|stream| stream.has_objects() && stream.oldest_seq() <= self.block.last_seq)
+            })
+        })
+    }
+}
 
 impl DamagedObjects {
     pub(super) fn record(&self, stream: StreamId, block: BlockRef, error: &BucketError) {
         let mut damaged = self.0.lock();
-        if damaged.len() < MAX_DAMAGED && !damaged.contains_key(&block.name) {
-            damaged.insert(block.name, (stream, block));
-            tracing::error!(
-                stream = stream.0,
-                key = %block.name,
-                "an object in tiered storage is damaged, and its readers are stalled: {error}"
-            );
+        if damaged.len() < MAX_DAMAGED {
+            damaged.entry(block.name).or_insert_with(|| Damage {
+                stream,
+                block,
+                error: error.clone(),
+                is_logged: false,
+            });
         }
     }
 
@@ -34,15 +73,15 @@ impl DamagedObjects {
         let mut damaged = self.0.lock();
         if damaged
             .get(&block.name)
-            .is_some_and(|(_, failed)| failed == block)
+            .is_some_and(|damage| damage.block == *block)
         {
             damaged.remove(&block.name);
             tracing::info!(key = %block.name, "an object in tiered storage is readable again");
         }
     }
 
-    pub(super) fn all(&self) -> Vec<(StreamId, BlockRef)> {
-        self.0.lock().values().copied().collect()
+    pub(super) fn all(&self) -> Vec<Damage> {
+        self.0.lock().values().cloned().collect()
     }
 }
 
@@ -87,26 +126,31 @@ impl Tier {
         Ok(next_seq)
     }
 
-    /// Forgets the damaged objects whose messages are no longer retained here.
-    pub(super) fn forget_unneeded_damage(&self, streams: &Streams) {
-        for (stream, block) in self.damaged.all() {
-            let record = streams.meta.with(|catalog| catalog.get(stream));
-            let replica = record.and_then(|record| streams.replica_for(&record));
-            let is_needed = replica.is_some_and(|replica| {
-                replica.machine.with(|view| {
-                    view.stream(stream)
-                        .is_some_and(|stream| stream.has_objects() && stream.oldest_seq() <= block.last_seq)
-                })
-            });
-            if !is_needed {
-                self.damaged.0.lock().remove(&block.name);
+    /// Logs the objects that were found damaged, and forgets those whose messages are no longer retained here.
+    pub(super) fn review_damage(&self, streams: &Streams) {
+        for damage in self.damaged.all() {
+            let key = damage.block.name;
+            if !damage.is_retained(streams) {
+                self.damaged.0.lock().remove(&key);
+                tracing::info!(%key, "a damaged object in tiered storage is no longer needed on this node");
+            } else if !damage.is_logged {
+                self.damaged
+                    .0
+                    .lock()
+                    .entry(key)
+                    .and_modify(|damage| damage.is_logged = true);
+                tracing::error!(
+                    "an object in tiered storage is damaged, and its readers are stalled: {}: {}",
+                    damage.describe(streams),
+                    damage.error
+                );
             }
         }
     }
 
     /// Reads the damaged objects again, which clears the alarm for those that were restored.
     pub(super) async fn retry_damaged(&self) {
-        for (stream, block) in self.damaged.all() {
+        for Damage { stream, block, .. } in self.damaged.all() {
             // The download records its own outcome.
             let _ = self.download(stream, block, None).await;
         }

@@ -26,6 +26,8 @@ enum Progress {
     Running,
     Cached,
     Failed,
+    /// The object is missing, or the block is corrupt.
+    Damaged,
 }
 
 /// The download of a block. It continues if this handle is dropped.
@@ -45,7 +47,11 @@ impl Download {
     }
 
     pub fn has_failed(&self) -> bool {
-        *self.0.borrow() == Progress::Failed
+        matches!(*self.0.borrow(), Progress::Failed | Progress::Damaged)
+    }
+
+    pub(crate) fn is_damaged(&self) -> bool {
+        *self.0.borrow() == Progress::Damaged
     }
 
     /// Waits for the end of the download, and returns whether it succeeded. Cancel safe.
@@ -124,14 +130,18 @@ impl Tier {
         let tier = Arc::clone(self);
         client.spawn(async move {
             let is_claimed = memory.is_none();
-            if let Ok(decoded) = tier.download(stream, block, memory).await {
-                let mut downloads = tier.downloads.0.lock();
-                tier.blocks.insert(block, decoded, is_claimed);
-                downloads.remove(&block);
-                progress.send_replace(Progress::Cached);
-                return;
-            }
-            progress.send_replace(Progress::Failed);
+            let failure = match tier.download(stream, block, memory).await {
+                Ok(decoded) => {
+                    let mut downloads = tier.downloads.0.lock();
+                    tier.blocks.insert(block, decoded, is_claimed);
+                    downloads.remove(&block);
+                    progress.send_replace(Progress::Cached);
+                    return;
+                }
+                Err(BucketError::Failed(_)) => Progress::Failed,
+                Err(BucketError::NotFound | BucketError::Corrupt) => Progress::Damaged,
+            };
+            progress.send_replace(failure);
             tokio::time::sleep(DOWNLOAD_RETRY_DELAY).await;
             tier.downloads.0.lock().remove(&block);
         });
@@ -158,7 +168,14 @@ impl Tier {
             .bucket
             .get(&key, block.offset..block.offset + u64::from(block.len))
             .await;
-        let decoded = data.and_then(|data| Block::decode(&block, &data).ok_or(BucketError::Corrupt));
+        let decoded = match data {
+            Ok(data) => Block::decode(&block, &data).ok_or(BucketError::Corrupt),
+            // This node may be looking in the wrong bucket.
+            Err(error @ BucketError::NotFound) if !self.is_available() => {
+                Err(BucketError::Failed(error.to_string()))
+            }
+            Err(error) => Err(error),
+        };
         match &decoded {
             Ok(_) => self.damaged.clear(&block),
             Err(error @ BucketError::Failed(_)) => self.record_read_failure(&format!("read {key}"), error),

@@ -1,27 +1,25 @@
-//! The task that probes the bucket and starts the passes over the partitions that this node leads. It runs only with a bucket.
+//! The task that starts the passes over the partitions that this node leads. It runs only with a bucket.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use bytes::Bytes;
 use mainstem_core::retry::Backoff;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep};
 
 use super::partition::{CheckCursor, Failure, Pass};
-use super::{BucketError, Client, Tier, TierOptions, sweep};
+use super::probe::watch_bucket;
+use super::{Tier, TierOptions, sweep};
 use crate::Streams;
 use crate::command::StreamId;
 use crate::config::StreamConfig;
 use crate::machine::StreamState;
 use crate::replica_manager::replica::Replica;
 
-const INTERVAL: Duration = Duration::from_secs(2);
+pub(super) const INTERVAL: Duration = Duration::from_secs(2);
 /// The longest time between two passes over a partition that does not change, and between two reads of a damaged object.
-const MAX_IDLE: Duration = Duration::from_secs(60);
-/// Time for which a failed read keeps the alarm raised. A stalled reader retries sooner.
-const READ_ALARM_TIME: Duration = Duration::from_secs(4);
+pub(super) const MAX_IDLE: Duration = Duration::from_secs(60);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// The state of a partition whose change can make work due before time does.
@@ -134,21 +132,6 @@ impl Tier {
     }
 }
 
-impl Client {
-    /// Writes, reads and deletes a small object.
-    async fn probe(&self) -> Result<(), BucketError> {
-        let key = format!("probe/{:016x}", rand::random::<u64>());
-        self.bucket.put(&key, vec![Bytes::from(key.clone())]).await?;
-        let read = self.bucket.get(&key, 0..key.len() as u64).await;
-        // The delete is sent after a failed read too, or every probe would leave an object behind.
-        let deleted = self.bucket.delete(&key).await;
-        if read? != key {
-            return Err(BucketError::Corrupt);
-        }
-        deleted
-    }
-}
-
 async fn schedule_passes(streams: Weak<Streams>, options: TierOptions) {
     let mut schedules: HashMap<StreamId, Schedule> = HashMap::new();
     let mut passes: JoinSet<Finished> = JoinSet::new();
@@ -171,7 +154,7 @@ async fn schedule_passes(streams: Weak<Streams>, options: TierOptions) {
                 ));
             }
         }
-        tier.forget_unneeded_damage(&streams);
+        tier.review_damage(&streams);
         drop(streams);
 
         sleep(INTERVAL).await;
@@ -216,42 +199,6 @@ async fn run_pass(
         seen = pass.run(&mut check).await.then_some(fingerprint);
     }
     Finished { stream, seen, check }
-}
-
-/// Probes the bucket at startup and after each failure, and reads damaged objects again now and then.
-async fn watch_bucket(streams: Weak<Streams>) {
-    let Some(tier) = streams
-        .upgrade()
-        .map(|streams| Arc::clone(streams.readers.tier()))
-    else {
-        return;
-    };
-    let Some(client) = &tier.client else { return };
-    let mut has_probed = false;
-    let mut retry_at = Instant::now();
-    while streams.strong_count() > 0 {
-        let next = Instant::now() + INTERVAL;
-        tier.read_failure
-            .lock()
-            .take_if(|failure| failure.at.elapsed() >= READ_ALARM_TIME && tier.is_available());
-        if !has_probed || !tier.is_available() || tier.read_failure.lock().is_some() {
-            match client.probe().await {
-                Ok(()) if has_probed && tier.is_available() => {}
-                Ok(()) => {
-                    *tier.failure.lock() = None;
-                    tracing::info!(
-                        "tiered storage is available: the bucket accepted a write, a read and a delete"
-                    );
-                }
-                Err(error) => tier.record_failure("write, read and delete a probe object", &error),
-            }
-            has_probed = true;
-        } else if Instant::now() >= retry_at {
-            tier.retry_damaged().await;
-            retry_at = Instant::now() + MAX_IDLE.min(client.options.check_interval);
-        }
-        sleep_until(next).await;
-    }
 }
 
 async fn sweep_deleted(streams: Weak<Streams>) {

@@ -8,6 +8,7 @@ mod check;
 mod download;
 mod maintenance;
 mod partition;
+mod probe;
 mod settings;
 mod status;
 mod sweep;
@@ -89,6 +90,7 @@ struct ReadFailure {
 struct Client {
     bucket: MeteredBucket,
     options: TierOptions,
+    probes: Mutex<probe::Probes>,
     /// `None` only while it is dropped.
     runtime: Option<Runtime>,
     /// One permit for each KiB that may be uploading.
@@ -108,6 +110,7 @@ impl Client {
             .build()?;
         Ok(Self {
             bucket: MeteredBucket::new(Arc::clone(&options.bucket)),
+            probes: Mutex::default(),
             runtime: Some(runtime),
             upload_memory: Semaphore::new(options.transfer_kib() as usize),
             download_memory: Arc::new(Semaphore::new(options.transfer_kib() as usize)),

@@ -151,6 +151,7 @@ impl Pass<'_> {
     async fn delete(&self, objects: Vec<RetiredObject>) -> Result<(), Failure> {
         // An outdated replica of the metadata group could take a new tier for one that was disowned.
         self.streams.cluster().barrier().await?;
+        self.client.check_marker(self.streams).await?;
         let mut keys = Vec::new();
         for RetiredObject { name, .. } in &objects {
             if self

@@ -20,13 +20,10 @@ impl Streams {
     ) -> Result<(), Error> {
         let refuse = |reason: String| Err(Error::InvalidStream(reason.into()));
         if self.has_bucket()
-            && config.local_retention_exceeds_total()
-            && !before.is_some_and(StreamConfig::local_retention_exceeds_total)
+            && let Some(setting) = config.exceeded_retention()
+            && before.and_then(StreamConfig::exceeded_retention).is_none()
         {
-            return refuse(
-                "local.retention.ms and local.retention.bytes cannot exceed retention.ms and retention.bytes"
-                    .into(),
-            );
+            return refuse(format!("local.{setting} cannot exceed {setting}"));
         }
         let Some(setting) = config.tiering_conflict() else {
             return Ok(());

@@ -101,7 +101,7 @@ impl Streams {
                 local_bytes: report.usage.local_bytes,
                 remote_bytes: report.usage.remote_bytes,
                 backlog_bytes: report.usage.backlog_bytes,
-                damaged_objects: damaged.iter().filter(|(stream, _)| *stream == id).count() as u64,
+                damaged_objects: damaged.iter().filter(|damage| damage.stream == id).count() as u64,
             });
         }
         if let Some(failure) = failure {
@@ -110,13 +110,13 @@ impl Streams {
                 message: format!("Tiered storage is failing: {failure}."),
             });
         }
-        if let Some((_, first)) = damaged.first() {
+        if let Some(first) = damaged.first() {
             status.alarms.push(TierAlarm {
                 kind: TierAlarmKind::ObjectDamaged,
                 message: format!(
                     "Objects in tiered storage are missing or corrupt: {}, starting with {}.",
                     damaged.len(),
-                    first.name
+                    first.describe(self)
                 ),
             });
         }

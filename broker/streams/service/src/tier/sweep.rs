@@ -19,6 +19,7 @@ pub(super) async fn sweep(streams: &Streams, client: &Client) -> Result<(), Fail
         if u128::from(age_ns) <= client.options.delete_delay.as_nanos() {
             continue;
         }
+        client.check_marker(streams).await?;
         let directory = ObjectName::directory(tier);
         let mut after = String::new();
         loop {

@@ -44,6 +44,8 @@ impl Pass<'_> {
         if !self.tier.is_available() || !self.replica.is_leader() {
             return Err(Error::NotAvailable.into());
         }
+        self.client.create_marker(self.streams).await?;
+        self.client.check_marker(self.streams).await?;
         let name = ObjectName {
             tier: self.own_tier().await?,
             first_seq: plan.upload_seq,

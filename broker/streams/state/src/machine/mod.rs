@@ -91,7 +91,7 @@ pub use selections::SelectionKey;
 pub use seq_set::SeqSet;
 pub use stream::StreamState;
 pub use tier::{
-    Block, BlockCache, BlockRef, BlockRequest, ObjectBuilder, TierPlan, TierRowsPage, TierUsage,
+    Block, BlockCache, BlockLoss, BlockRef, BlockRequest, ObjectBuilder, TierPlan, TierRowsPage, TierUsage,
     is_remote_index,
 };
 pub use time::MAX_LEAD_NS;

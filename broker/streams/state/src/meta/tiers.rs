@@ -14,12 +14,16 @@ pub enum TierOwner {
     Deleted {
         since_ns: Option<u64>,
     },
+    /// The ID is not that of a directory, but of the object by which a node recognizes the cluster's bucket.
+    Marker,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TierChange {
     /// Gives a stream a tier, unless it has one.
     Add { stream: StreamId, tier: u64 },
+    /// Records the marker object, unless there is one.
+    Mark { marker: u64 },
     /// Dates the tiers of deleted streams that have no time yet.
     Date { now_ns: u64 },
     /// Forgets a tier whose objects have been deleted.
@@ -32,11 +36,16 @@ pub enum TierChange {
 pub struct Tiers {
     owners: BTreeMap<u64, TierOwner>,
     by_stream: BTreeMap<StreamId, u64>,
+    marker: Option<u64>,
 }
 
 impl Tiers {
     pub fn is_empty(&self) -> bool {
         self.owners.is_empty()
+    }
+
+    pub fn marker(&self) -> Option<u64> {
+        self.marker
     }
 
     pub fn of_stream(&self, stream: StreamId) -> Option<u64> {
@@ -49,11 +58,11 @@ impl Tiers {
 
     /// The tiers of deleted streams, each with the time of the deletion if it is known.
     pub fn deleted(&self) -> Vec<(u64, Option<u64>)> {
-        if self.owners.len() == self.by_stream.len() {
+        if self.owners.len() == self.by_stream.len() + usize::from(self.marker.is_some()) {
             return Vec::new();
         }
         let deleted = self.owners.iter().filter_map(|(tier, owner)| match owner {
-            TierOwner::Stream(_) => None,
+            TierOwner::Stream(_) | TierOwner::Marker => None,
             TierOwner::Deleted { since_ns } => Some((*tier, *since_ns)),
         });
         deleted.collect()
@@ -61,8 +70,12 @@ impl Tiers {
 
     pub(super) fn set(&mut self, tier: u64, owner: TierOwner) {
         self.owners.insert(tier, owner);
-        if let TierOwner::Stream(stream) = owner {
-            self.by_stream.insert(stream, tier);
+        match owner {
+            TierOwner::Stream(stream) => {
+                self.by_stream.insert(stream, tier);
+            }
+            TierOwner::Marker => self.marker = Some(tier),
+            TierOwner::Deleted { .. } => {}
         }
     }
 
@@ -81,6 +94,10 @@ impl Tiers {
             {
                 self.set(tier, TierOwner::Stream(stream));
                 vec![tier]
+            }
+            TierChange::Mark { marker } if self.marker.is_none() && self.owner(marker).is_none() => {
+                self.set(marker, TierOwner::Marker);
+                vec![marker]
             }
             TierChange::Date { now_ns } => {
                 let undated = self
@@ -103,7 +120,7 @@ impl Tiers {
                 vec![tier]
             }
             TierChange::Disown => std::mem::take(self).owners.into_keys().collect(),
-            TierChange::Add { .. } | TierChange::Remove { .. } => Vec::new(),
+            TierChange::Add { .. } | TierChange::Mark { .. } | TierChange::Remove { .. } => Vec::new(),
         }
     }
 }
@@ -116,6 +133,7 @@ impl TierOwner {
             Self::Deleted {
                 since_ns: Some(since_ns),
             } => (2, since_ns),
+            Self::Marker => (3, 0),
         };
         out.put_u8(kind);
         out.put_varint(number);
@@ -128,6 +146,7 @@ impl TierOwner {
             (2, since_ns) => Ok(Self::Deleted {
                 since_ns: Some(since_ns),
             }),
+            (3, _) => Ok(Self::Marker),
             (other, _) => Err(InvalidMetadata::Kind(other)),
         }
     }
@@ -150,6 +169,10 @@ impl TierChange {
                 out.put_u64(tier);
             }
             Self::Disown => out.put_u8(3),
+            Self::Mark { marker } => {
+                out.put_u8(4);
+                out.put_u64(marker);
+            }
         }
     }
 
@@ -164,6 +187,7 @@ impl TierChange {
             }),
             2 => Ok(Self::Remove { tier: bytes.u64()? }),
             3 => Ok(Self::Disown),
+            4 => Ok(Self::Mark { marker: bytes.u64()? }),
             other => Err(InvalidMetadata::Kind(other)),
         }
     }
@@ -179,12 +203,12 @@ mod tests {
         #[test]
         fn changes_and_owners_round_trip(tier: u64, number: u64, since_ns: Option<u64>) {
             let stream = StreamId(number);
-            for change in [TierChange::Add { stream, tier }, TierChange::Date { now_ns: number }, TierChange::Remove { tier }, TierChange::Disown] {
+            for change in [TierChange::Add { stream, tier }, TierChange::Date { now_ns: number }, TierChange::Remove { tier }, TierChange::Disown, TierChange::Mark { marker: tier }] {
                 let mut out = Vec::new();
                 change.encode(&mut out);
                 prop_assert_eq!(TierChange::decode(&mut Reader::new(&out)).unwrap(), change);
             }
-            for owner in [TierOwner::Stream(stream), TierOwner::Deleted { since_ns }] {
+            for owner in [TierOwner::Stream(stream), TierOwner::Deleted { since_ns }, TierOwner::Marker] {
                 let mut out = Vec::new();
                 owner.encode(&mut out);
                 prop_assert_eq!(TierOwner::decode(&mut Reader::new(&out)).unwrap(), owner);
@@ -200,6 +224,8 @@ mod tests {
         assert!(tiers.apply(TierChange::Add { stream, tier: 8 }).is_empty());
         assert!(tiers.apply(TierChange::Remove { tier: 7 }).is_empty());
         tiers.on_stream_deleted(stream);
+        tiers.apply(TierChange::Mark { marker: 1 });
+        assert!(tiers.apply(TierChange::Mark { marker: 2 }).is_empty());
         tiers.apply(TierChange::Add { stream, tier: 8 });
         tiers.apply(TierChange::Date { now_ns: 5 });
         tiers.apply(TierChange::Date { now_ns: 6 });

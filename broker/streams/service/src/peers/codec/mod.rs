@@ -112,6 +112,7 @@ mod tests {
                 PeerRequest::PinLeadership { group },
                 PeerRequest::IsMember { group },
                 PeerRequest::LedGroups,
+                PeerRequest::ConfirmBucket,
                 PeerRequest::ConfirmStreams(ids),
                 PeerRequest::ListCaptures { version: term, after: StreamId(term), limit: 9 },
                 PeerRequest::Join(NodeRecord { id: 7, name: "n".into(), ..NodeRecord::default() }),

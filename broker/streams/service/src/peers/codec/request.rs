@@ -19,6 +19,7 @@ const IS_MEMBER: u8 = 32;
 const LED_GROUPS: u8 = 33;
 const CONFIRM_STREAMS: u8 = 34;
 const LIST_CAPTURES: u8 = 35;
+const CONFIRM_BUCKET: u8 = 36;
 
 /// A request from one node's stream service to another's.
 #[derive(Clone, Debug, PartialEq)]
@@ -51,6 +52,8 @@ pub(crate) enum PeerRequest {
     IsMember { group: u32 },
     /// Lists the data groups that the receiver leads, with their members.
     LedGroups,
+    /// Queries whether the receiver can use the bucket of tiered storage. Format 7.
+    ConfirmBucket,
     /// Queries which of these streams exist in the metadata. A client-only node instead refreshes their captured subjects.
     ConfirmStreams(Vec<StreamId>),
     /// Lists the captured subjects of up to `limit` streams with IDs above `after`. Returns none if the catalog is still at
@@ -112,6 +115,7 @@ impl PeerRequest {
                 out.put_varint(u64::from(*group));
             }
             Self::LedGroups => out.put_u8(LED_GROUPS),
+            Self::ConfirmBucket => out.put_u8(CONFIRM_BUCKET),
             Self::ConfirmStreams(ids) => {
                 out.put_u8(CONFIRM_STREAMS);
                 ids.write(&mut out);
@@ -177,6 +181,7 @@ impl PeerRequest {
                 group: read_group(&mut bytes)?,
             }),
             LED_GROUPS => Ok(Self::LedGroups),
+            CONFIRM_BUCKET => Ok(Self::ConfirmBucket),
             LIST_CAPTURES => Ok(Self::ListCaptures {
                 version: bytes.varint()?,
                 after: StreamId(bytes.varint()?),

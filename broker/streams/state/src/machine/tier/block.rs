@@ -29,6 +29,7 @@ pub struct BlockRef {
     pub offset: u64,
     pub len: u32,
     pub last_seq: u64,
+    pub object_last_seq: u64,
 }
 
 /// A downloaded and verified block.
@@ -48,6 +49,7 @@ impl BlockRef {
                 offset,
                 len: block.len,
                 last_seq: block.last_seq,
+                object_last_seq: object.last_seq(),
             })
         })
     }

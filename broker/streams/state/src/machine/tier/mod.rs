@@ -19,7 +19,7 @@ use mainstem_storage::StorageError;
 
 pub use block::{Block, BlockRef, ObjectBuilder};
 pub use cache::{BlockCache, is_remote_index};
-pub use moving::TierRowsPage;
+pub use moving::{BlockLoss, TierRowsPage};
 pub use plan::{TierPlan, TierUsage};
 pub use read::BlockRequest;
 

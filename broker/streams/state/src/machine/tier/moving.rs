@@ -1,6 +1,6 @@
 //! The tier in moves, which copy its rows, and in backups, which copy its messages.
 
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, RangeInclusive};
 
 use mainstem_storage::StorageError;
 
@@ -22,6 +22,14 @@ pub struct TierRowsPage {
     pub commands: Vec<Command>,
     /// The key to continue at; `None` after the last page.
     pub next: Option<Vec<u8>>,
+}
+
+/// The effect of a damaged block on a backup.
+pub struct BlockLoss {
+    /// The messages that have no other copy.
+    pub seqs: Option<RangeInclusive<u64>>,
+    /// The sequence at which the backup continues.
+    pub next_seq: u64,
 }
 
 impl OutgoingMove {
@@ -62,14 +70,60 @@ impl View {
         Some(self.stream(id)?.tier.as_ref()?.row.version)
     }
 
-    /// Adds the remote messages to a stream's summary, for a backup. The number of subjects becomes 0, for unknown.
-    pub fn add_remote_to_summary(&self, id: StreamId, summary: &mut MoveSummary) {
-        if let Some(stream) = self.stream(id).filter(|stream| stream.has_remote()) {
-            summary.msgs += stream.remote_totals().msgs;
-            summary.bytes += stream.remote_totals().bytes;
-            summary.first_seq = stream.oldest_seq();
-            summary.num_subjects = 0;
+    /// Adds the remote messages to a stream's summary for a backup, except those in the ascending ranges `omitted`. The number of
+    /// subjects becomes 0, for unknown.
+    pub fn add_remote_to_summary(
+        &self,
+        id: StreamId,
+        omitted: &[RangeInclusive<u64>],
+        summary: &mut MoveSummary,
+    ) -> Result<(), StorageError> {
+        let Some(stream) = self.stream(id).filter(|stream| stream.has_remote()) else {
+            return Ok(());
+        };
+        let rows = &self.cx.rows;
+        let mut totals = stream.remote_totals();
+        let mut first_seq = Some(stream.oldest_seq());
+        for seqs in omitted {
+            let lost = stream.uploaded_in(rows, *seqs.start()..seqs.end() + 1)?;
+            totals.msgs = totals.msgs.saturating_sub(lost.msgs);
+            totals.bytes = totals.bytes.saturating_sub(lost.bytes);
+            if first_seq.is_some_and(|seq| seqs.contains(&seq)) {
+                first_seq = stream.next_remote(rows, seqs.end() + 1)?.map(|(seq, _)| seq);
+            }
         }
+        summary.msgs += totals.msgs;
+        summary.bytes += totals.bytes;
+        summary.first_seq = first_seq.unwrap_or(summary.first_seq);
+        summary.num_subjects = 0;
+        Ok(())
+    }
+
+    /// Describes what a backup lacks without the block that covers `seqs`.
+    pub fn lost_with_block(
+        &mut self,
+        id: StreamId,
+        seqs: RangeInclusive<u64>,
+    ) -> Result<BlockLoss, StorageError> {
+        let end = seqs.end() + 1;
+        let Some((stream, cx)) = self.stream_and_context(id) else {
+            return Ok(BlockLoss {
+                seqs: None,
+                next_seq: end,
+            });
+        };
+        // The batch of the first local message is on disk as a whole, with any remote messages in it.
+        let part = stream
+            .position(&cx.rows, stream.first_seq)?
+            .map_or(0, |position| position.part);
+        let lost_end = end.min(stream.first_seq - u64::from(part));
+        let first = stream.next_remote(&cx.rows, *seqs.start())?.map(|(seq, _)| seq);
+        Ok(BlockLoss {
+            seqs: first
+                .filter(|first| *first < lost_end)
+                .map(|first| first..=lost_end - 1),
+            next_seq: if lost_end < end { stream.first_seq } else { end },
+        })
     }
 }
 

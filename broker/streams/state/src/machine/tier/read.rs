@@ -16,8 +16,8 @@ use crate::machine::stream::StreamState;
 use crate::machine::{CacheMiss, Position, RecordSpan, Trace, View};
 use crate::matching::Filters;
 
-/// The most blocks that a miss offers for read-ahead.
-const MAX_BLOCKS_AHEAD: usize = 32;
+/// The most blocks that a miss offers for read-ahead. With 100 ms of latency, they limit a reader to 500 MB/s.
+const MAX_BLOCKS_AHEAD: usize = 48;
 /// The most filtered readers per stream whose progress is remembered.
 const MAX_UNMATCHED_RANGES: usize = 256;
 
