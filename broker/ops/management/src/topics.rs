@@ -1,7 +1,5 @@
 //! Kafka topics.
 
-use std::collections::BTreeMap;
-
 use futures_util::TryFutureExt as _;
 use futures_util::future::join_all;
 use mainstem_auth::Actor;
@@ -218,12 +216,6 @@ fn topic(entry: &CatalogEntry, by_stream: &StatsByStream, has_bucket: bool) -> T
             Some(sum.saturating_add(field(by_stream.stats(id)?)))
         })
     };
-    let settings: BTreeMap<_, _> = overrides(&entry.stream.config)
-        .filter_map(|(name, value)| Some((name, value?)))
-        .collect();
-    let has_opted_in = settings
-        .get("remote.storage.enable")
-        .is_some_and(|value| value == "true");
     let has_remote_bytes = entry
         .ids()
         .filter_map(|id| by_stream.stats(id))
@@ -232,12 +224,14 @@ fn topic(entry: &CatalogEntry, by_stream: &StatsByStream, has_bucket: bool) -> T
         name: entry.name.clone(),
         partitions: entry.other_partitions.len() as u32 + 1,
         replicas: entry.stream.config.num_replicas.max(1),
-        settings,
+        settings: overrides(&entry.stream.config)
+            .filter_map(|(name, value)| Some((name, value?)))
+            .collect(),
         warnings: warnings(entry, by_stream, has_bucket),
         version: U64(version::stream(&entry.stream)),
         messages: sum(|stats| stats.messages),
         bytes: sum(|stats| stats.bytes),
-        tier: (has_opted_in || has_remote_bytes).then(|| TopicTier {
+        tier: (entry.stream.config.is_tiered() || has_remote_bytes).then(|| TopicTier {
             local_bytes: sum(|stats| stats.bytes.saturating_sub(stats.remote_bytes)),
             remote_bytes: sum(|stats| stats.remote_bytes),
             backlog_bytes: sum(|stats| stats.backlog_bytes),

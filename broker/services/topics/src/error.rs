@@ -19,6 +19,7 @@ pub fn describe((code, reason): Refused) -> String {
         ErrorCode::LEADER_NOT_AVAILABLE | ErrorCode::NOT_LEADER_OR_FOLLOWER => {
             "the partition has no leader".into()
         }
+        ErrorCode::KAFKA_STORAGE_ERROR => "the partition's disk or tiered storage is unavailable".into(),
         _ => format!("Kafka error {}", code.0),
     }
 }

@@ -54,6 +54,9 @@ struct FetchedPartition {
     /// Whether the partition has no leader. An older node does not say.
     #[serde(default)]
     unavailable: bool,
+    /// Whether the next records cannot be read from tiered storage now.
+    #[serde(default)]
+    stalled: bool,
 }
 
 /// The key, value and exact headers are in Base64.
@@ -100,6 +103,8 @@ struct Progress {
     /// The offsets that remain to be printed, for each partition whose start is known.
     unread: BTreeMap<u32, Range<i64>>,
     leaderless: BTreeSet<u32>,
+    /// The offset at which each partition has last waited for tiered storage.
+    stalled: BTreeMap<u32, i64>,
 }
 
 impl Progress {
@@ -196,6 +201,11 @@ impl Server {
             for ((partition, offset), fetched) in cursors.into_iter().zip(response.fetched) {
                 if fetched.unavailable {
                     progress.mark_leaderless(partition);
+                }
+                if fetched.stalled && progress.stalled.insert(partition, offset) != Some(offset) {
+                    warn(&format!(
+                        "partition {partition} is waiting for tiered storage at offset {offset}"
+                    ));
                 }
                 let unread = progress.unread.entry(partition).or_default();
                 let records = fetched.records.iter().filter(|record| record.offset < unread.end);

@@ -241,6 +241,9 @@ impl Server {
 
     async fn change_topic(&self, verb: &str, topic: &str, request: &Value) -> Result<()> {
         let done: Value = self.topic_request(verb, topic, request).await?;
+        if let Some(warning) = done["warning"].as_str() {
+            warn(warning);
+        }
         self.report_success(&done, &format!("{}d topic {topic}", verb.to_lowercase()))
     }
 

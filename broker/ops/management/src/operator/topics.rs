@@ -12,7 +12,7 @@ use mainstem_core::auth::Principal;
 use mainstem_rpc::http::{Cursor, Record};
 use mainstem_topics::error::{Refused, describe};
 use mainstem_topics::records::{BEGINNING, Produced};
-use mainstem_topics::{Scope, Topic, TopicSpec};
+use mainstem_topics::{Scope, Topic, TopicSpec, settings};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use wire_kafka::{ErrorCode, RecordContents};
@@ -134,7 +134,16 @@ async fn respond(service: &Service, admin_request: &AdminRequest) -> Result<Valu
         "UPDATE" => service.update_topic(&actor, &spec).await?,
         _ => service.delete_topic(&actor, name).await?,
     }
-    Ok(json!({"topic": name}))
+    let mut response = json!({"topic": name});
+    let has_bucket = store.streams.has_bucket();
+    if admin_request.verb != "DELETE"
+        && let Some(warning) = scope
+            .topic(name)
+            .and_then(|topic| settings::warning(&topic.config, has_bucket))
+    {
+        response["warning"] = warning.into();
+    }
+    Ok(response)
 }
 
 fn list_row(topic: &Topic) -> Value {
@@ -258,14 +267,20 @@ async fn fetch(scope: Scope<'_>, topic: &Topic, cursors: &[(i32, i64)]) -> Resul
         .zip(&cursors)
     {
         let error = ErrorCode(found.error as i16);
+        let is_stalled = error == ErrorCode::KAFKA_STORAGE_ERROR && topic.config.is_tiered();
         let next = match error {
             ErrorCode::NONE => found.next_offset,
             _ if is_leaderless(error) => found.next_offset,
+            _ if is_stalled => cursor.offset,
             ErrorCode::OFFSET_OUT_OF_RANGE => offset(scope, topic, cursor.partition, BEGINNING).await?,
             error => return Err((error, String::new())),
         };
         let records: Value = found.records.iter().map(to_json).collect();
-        fetched.push(json!({"next": next, "records": records, "unavailable": is_leaderless(error)}));
+        let mut partition = json!({"next": next, "records": records, "unavailable": is_leaderless(error)});
+        if is_stalled {
+            partition["stalled"] = true.into();
+        }
+        fetched.push(partition);
     }
     Ok(json!({"partitions": topic.partitions, "fetched": fetched}))
 }

@@ -147,7 +147,7 @@ impl Fetch {
                 Ok(()) => self.download = records.download.take(),
                 // Return the records read before the failure; the next fetch reports it.
                 Err(_) if records.bytes > 0 => self.is_full = true,
-                Err(Error::NotAvailable) if !streams.is_clustered() => {
+                Err(Error::NotAvailable) if !streams.is_clustered() || (from as u64) < ends.local_seq => {
                     return Err(ErrorCode::KAFKA_STORAGE_ERROR);
                 }
                 Err(error) => return Err(kafka_code(&error)),

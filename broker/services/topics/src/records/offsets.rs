@@ -1,6 +1,6 @@
 //! Offset lookups by position or timestamp, and deletion of old records.
 
-use mainstem_streams::PurgeOptions;
+use mainstem_streams::{Error, PurgeOptions};
 use wire_kafka::ErrorCode;
 
 use super::convert::offset_of;
@@ -98,7 +98,10 @@ impl Scope<'_> {
             Seek::MaxTimestamp => times()?.newest().await,
             Seek::Timestamp(timestamp_ms) => times()?.first_since(timestamp_ms).await,
         };
-        let found = found.map_err(|error| kafka_code(&error))?;
+        let found = found.map_err(|error| match error {
+            Error::NotAvailable if ends.local_seq > 0 => ErrorCode::KAFKA_STORAGE_ERROR,
+            error => kafka_code(&error),
+        })?;
         Ok(found.map_or((-1, -1), |(seq, timestamp_ms)| (offset_of(seq), timestamp_ms)))
     }
 }

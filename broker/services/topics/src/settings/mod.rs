@@ -9,7 +9,7 @@ mod table;
 use std::ops::{Bound, RangeInclusive};
 
 use mainstem_schema_registry::Strategy;
-use mainstem_streams::config::{SOFT_LIMIT_KEY, StreamConfig};
+use mainstem_streams::config::{LocalRetention, SOFT_LIMIT_KEY, StreamConfig};
 use wire_kafka::Compression;
 use wire_kafka::messages::{ConfigSynonym, DescribedConfig};
 
@@ -183,8 +183,12 @@ pub fn warning(config: &StreamConfig, has_bucket: bool) -> Option<String> {
         "no bucket is configured (tiered_storage.bucket)".to_owned()
     } else if !config.is_tiered() {
         "the topic is a stream that was not created through Kafka".to_owned()
+    } else if let Some(setting) = config.tiering_conflict() {
+        format!("tiered storage does not work with {setting}")
     } else {
-        format!("tiered storage does not work with {}", config.tiering_conflict()?)
+        let keeps_everything = config.local_retention() == LocalRetention::default();
+        let warning = "uploaded records also stay on disk, because neither local.retention.ms nor local.retention.bytes is set";
+        return keeps_everything.then(|| warning.to_owned());
     };
     Some(format!(
         "{reason}: remote.storage.enable and local.retention.* have no effect, \

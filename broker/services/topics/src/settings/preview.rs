@@ -5,6 +5,7 @@ use mainstem_streams::config::StreamConfig;
 use super::Compaction;
 use crate::commands::ConfigChange;
 use crate::error::Refused;
+use crate::topic::MARK_KEY;
 
 /// Returns the configuration that a topic has after a change of settings.
 pub fn changed(
@@ -16,6 +17,13 @@ pub fn changed(
         ..ConfigChange::default()
     }
     .apply(config)
+}
+
+/// Returns the configuration of a new topic with these settings.
+pub fn created(settings: Vec<(String, Option<String>)>) -> Result<StreamConfig, Refused> {
+    let mut config = changed(&StreamConfig::default(), settings)?;
+    config.metadata.insert(MARK_KEY.into(), "".into());
+    Ok(config)
 }
 
 /// The ways in which a new configuration can delete records that the old one keeps.

@@ -53,7 +53,7 @@ impl Handler for Topic {
                 Some(2) if default == 3 => Some(3),
                 other => other,
             };
-            let after = preview::changed(&StreamConfig::default(), self.spec().settings)?;
+            let after = preview::created(self.spec().settings)?;
             self.config = own_settings(&after);
             assessment
                 .warnings
