@@ -20,13 +20,15 @@ const LATE_PUT_DELAY: Duration = Duration::from_millis(100);
 pub enum Fault {
     /// Closes connections without a response.
     Down,
+    /// Answers 403 to the requests with this access key ID.
+    Deny(&'static str),
     /// Answers 503.
     SlowDown,
     /// Holds requests until the fault ends.
     Hang,
-    /// Fails a PUT with a status that clients do not retry, and stores its object afterwards. The broker's probes are exempt.
+    /// Fails a PUT with a status that clients do not retry, and stores its object afterwards. The broker's probes and marker are exempt.
     LatePut,
-    /// Accepts a PUT, but stores its object with the last bit flipped. The broker's probes are exempt.
+    /// Accepts a PUT, but stores its object with the last bit flipped. The broker's probes and marker are exempt.
     CorruptPut,
     /// Closes the connection in the middle of the response to a GET.
     TruncatedBody,
@@ -111,14 +113,14 @@ impl MemoryBucket {
         self.shared.state.lock().late_keys.clone()
     }
 
-    /// Returns the keys in order, without those of the broker's probes.
+    /// Returns the keys in order, without those of the broker's probes and marker.
     #[must_use]
     pub fn keys(&self) -> Vec<String> {
         let state = self.shared.state.lock();
         state
             .objects
             .keys()
-            .filter(|key| !is_probe(key))
+            .filter(|key| !is_probe_or_marker(key))
             .cloned()
             .collect()
     }
@@ -157,8 +159,8 @@ impl Drop for MemoryBucket {
     }
 }
 
-fn is_probe(key: &str) -> bool {
-    key.contains("/probe/")
+fn is_probe_or_marker(key: &str) -> bool {
+    key.contains("/probe/") || key.contains("/marker/")
 }
 
 impl Shared {
@@ -174,7 +176,10 @@ impl Shared {
             self.fault_changed.wait(&mut state);
         }
         let fault = state.fault.filter(|fault| match fault {
-            Fault::LatePut | Fault::CorruptPut => request.method == "PUT" && !is_probe(&request.key),
+            Fault::LatePut | Fault::CorruptPut => {
+                request.method == "PUT" && !is_probe_or_marker(&request.key)
+            }
+            Fault::Deny(key_id) => request.authorization.contains(&format!("Credential={key_id}/")),
             Fault::TruncatedBody => request.method == "GET",
             Fault::Down | Fault::SlowDown | Fault::Hang => true,
         });
@@ -195,6 +200,7 @@ fn serve(shared: &Shared, stream: &TcpStream) -> Result<()> {
         }
         match fault {
             Some(Fault::Down) => return Ok(()),
+            Some(Fault::Deny(_)) => send(stream, &Response::error(403, "AccessDenied"), usize::MAX)?,
             Some(Fault::SlowDown) => send(stream, &Response::error(503, "SlowDown"), usize::MAX)?,
             Some(Fault::LatePut) => {
                 send(stream, &Response::error(400, "RequestTimeout"), usize::MAX)?;

@@ -33,6 +33,7 @@ pub(super) struct Request {
     pub(super) key: String,
     query: BTreeMap<String, String>,
     range: Option<String>,
+    pub(super) authorization: String,
     pub(super) body: Vec<u8>,
 }
 
@@ -70,6 +71,7 @@ impl Request {
             key: percent_decode(key.trim_start_matches('/'))?,
             query: parameters,
             range: headers.remove("range"),
+            authorization: headers.remove("authorization").unwrap_or_default(),
             body,
         })
     }

@@ -8,7 +8,7 @@ use mainstem_tests::bucket::MemoryBucket;
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::protocols::numbered::{Topic, number_of};
 use mainstem_tests::protocols::{block_on, retry};
-use mainstem_tests::server::{Server, Signal, WAIT_TIMEOUT};
+use mainstem_tests::server::{Launch, Server, Signal, WAIT_TIMEOUT};
 use mainstem_tests::wire::Message;
 use mainstem_tests::{binaries, kafka, watch};
 use serde_json::{Value, json};
@@ -38,7 +38,14 @@ pub fn config(mut settings: Value, overrides: Value) -> String {
 
 /// Starts three nodes, and waits until they tolerate the loss of one.
 pub fn start_cluster(config: &str) -> Result<Vec<Server>> {
-    let nodes = kafka::start_cluster_with(&binaries::broker()?, config)?;
+    start_nodes(kafka::launch_cluster(&binaries::broker()?, config)?)
+}
+
+pub fn start_nodes(launches: impl IntoIterator<Item = Launch>) -> Result<Vec<Server>> {
+    let nodes = launches
+        .into_iter()
+        .map(Launch::start)
+        .collect::<Result<Vec<_>>>()?;
     kafka::await_balanced(&nodes)?;
     for node in &nodes {
         retry(WAIT_TIMEOUT, || {
