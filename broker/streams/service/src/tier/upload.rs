@@ -13,8 +13,8 @@ use crate::meta::{MetaCommand, TierChange};
 
 /// The least size that is uploaded because of its age. Each PUT costs money, and most partitions are slow.
 const MIN_OBJECT_BYTES: usize = 1 << 20;
-/// The blocks that one request reads back.
-const BLOCKS_PER_VERIFICATION: usize = 8;
+/// The blocks that one request reads back. jemalloc does not reuse buffers of 8 MiB or more, so each would cause page faults.
+const BLOCKS_PER_VERIFICATION: usize = 4;
 const MAX_CONCURRENT_UPLOADS: u32 = 16;
 
 pub(super) fn is_due(plan: &TierPlan, options: &TierOptions, now_ns: u64) -> bool {
