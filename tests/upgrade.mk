@@ -2,7 +2,8 @@
 
 # The oldest commit that a rolling upgrade can start from. It has format 6.
 OLDEST_FROM := 379b8e16
-FROM ?= $(OLDEST_FROM)
+# The last release. It has format 7.
+FROM ?= ab0398f2
 PREVIOUS := $(CACHE)/previous
 PREVIOUS_BIN = $(PREVIOUS)/$(shell git rev-parse --verify --short=12 '$(FROM)^{commit}')/mainstem
 
@@ -11,7 +12,7 @@ NOT_FROM = $(if $(shell git grep -l 'const FORMAT_VERSION: u32 = 6' '$(FROM)' --
 
 # The old binary is built first, so that the target directory ends up with the current one.
 .PHONY: upgrade
-upgrade: ## upgrade three nodes of commit FROM (379b8e16) under load, one after the other, and one of them back and forth
+upgrade: ## upgrade three nodes of commit FROM (ab0398f2) under load, one after the other, and one of them back and forth
 	@git merge-base --is-ancestor $(OLDEST_FROM) '$(FROM)' || \
 	    { echo 'FROM=$(FROM): a rolling upgrade starts from $(OLDEST_FROM) or a later commit; see docs/operate/upgrading.md' >&2; exit 1; }
 	@$(MAKE) --no-print-directory $(PREVIOUS_BIN)

@@ -9,6 +9,7 @@ use mainstem_tests::{amqp, kafka, operator, stomp, watch};
 use serde_json::{Value, json};
 
 const AUTO_DELETE: (&str, &str) = ("auto-delete", "true");
+const TRANSIENT: (&str, &str) = ("durable", "false");
 
 /// Waits until an internal stream's subjects that match `filter` are exactly `expected`.
 async fn until_rows(api: &mut Api, stream: &str, filter: &str, expected: &[&str]) -> Result<()> {
@@ -24,33 +25,84 @@ async fn until_rows(api: &mut Api, stream: &str, filter: &str, expected: &[&str]
     .await
 }
 
+/// Waits until the streams of all queues are exactly `expected`.
+async fn until_queues(api: &mut Api, expected: &[&str]) -> Result<()> {
+    operator::until(&format!("the queues are {expected:?}"), async || {
+        let response = api
+            .call_ok("STREAM.NAMES", &json!({"subject": "$QUEUE.>"}))
+            .await?;
+        let names = response["streams"].as_array().into_iter().flatten();
+        Ok(names.eq(expected).then_some(()))
+    })
+    .await
+}
+
 #[tokio::test]
-async fn auto_delete_queues_go_when_the_node_of_their_last_consumer_does() -> Result<()> {
+async fn only_transient_auto_delete_queues_go_when_the_node_of_their_last_consumer_does() -> Result<()> {
     let nodes = stomp::start_cluster()?;
     let mut survivor = stomp::Client::connect(stomp::address(&nodes[1])?)?;
-    survivor.subscribe("0", "/queue/shared", "auto", &[AUTO_DELETE])?;
+    survivor.subscribe("0", "/queue/shared", "auto", &[AUTO_DELETE, TRANSIENT])?;
     for queue in ["/queue/amqp", "/queue/unread"] {
-        survivor.send_with_receipt("SEND", &[("destination", queue), AUTO_DELETE], "")?;
+        survivor.send_with_receipt("SEND", &[("destination", queue), AUTO_DELETE, TRANSIENT], "")?;
     }
     let mut subscriber = stomp::Client::connect(stomp::address(&nodes[0])?)?;
+    subscriber.subscribe("0", "/queue/durable", "client", &[AUTO_DELETE])?;
+    survivor.put("/queue/durable", "kept")?;
     for queue in ["/queue/shared", "/queue/stomp"] {
-        subscriber.subscribe(queue, queue, "auto", &[AUTO_DELETE])?;
+        subscriber.subscribe(queue, queue, "auto", &[AUTO_DELETE, TRANSIENT])?;
     }
     let mut consumer = amqp::Client::connect(amqp::address(&nodes[0])?).await?;
     consumer.consume("amqp", 1).await?;
     nodes[0].signal(Signal::KILL)?;
 
     let mut api = Api::open(&nodes[1]).await?;
-    operator::until(
-        "only the queues that have or await a consumer remain",
-        async || {
-            let names = api
-                .call_ok("STREAM.NAMES", &json!({"subject": "$QUEUE.>"}))
-                .await?;
-            Ok((names["streams"] == json!(["$QUEUE_shared", "$QUEUE_unread"])).then_some(()))
-        },
-    )
-    .await
+    until_queues(&mut api, &["$QUEUE_durable", "$QUEUE_shared", "$QUEUE_unread"]).await?;
+    survivor.subscribe("1", "/queue/durable", "auto", &[])?;
+    assert_eq!(survivor.message()?.body, "kept");
+    Ok(())
+}
+
+#[tokio::test]
+async fn only_transient_auto_delete_queues_go_when_their_consumers_user_does() -> Result<()> {
+    let users = "auth: { users: [{ name: alice, password: p }, { name: bob, password: p }] }";
+    let server = stomp::start(users)?;
+    let login = |user| -> Result<stomp::Client> {
+        let mut client = stomp::Client::open(stomp::address(&server)?)?;
+        let headers = [("accept-version", "1.2"), ("login", user), ("passcode", "p")];
+        client.send("CONNECT", &headers, "")?;
+        assert_eq!(client.frame()?.command, "CONNECTED");
+        Ok(client)
+    };
+    let mut bob = login("bob")?;
+    bob.subscribe("0", "/queue/durable", "client", &[AUTO_DELETE])?;
+    bob.subscribe("1", "/queue/transient", "client", &[AUTO_DELETE, TRANSIENT])?;
+    let mut alice = login("alice")?;
+    alice.put("/amq/queue/durable", "kept")?;
+    std::fs::write(server.dir().join("mainstem.yaml"), users.replace("bob", "carol"))?;
+    server.signal(Signal::HUP)?;
+
+    let mut api = Api::login(&server, r#""user":"alice","pass":"p""#).await?;
+    until_queues(&mut api, &["$QUEUE_durable"]).await?;
+    alice.subscribe("0", "/amq/queue/durable", "auto", &[])?;
+    assert_eq!(alice.message()?.body, "kept");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_durable_auto_delete_queue_outlasts_restarts_until_a_consumer_leaves() -> Result<()> {
+    let mut server = stomp::start("")?;
+    let mut client = stomp::Client::connect(stomp::address(&server)?)?;
+    client.send_with_receipt("SEND", &[("destination", "/queue/q"), AUTO_DELETE], "kept")?;
+    for signal in [Some(Signal::TERM), Some(Signal::INT), Some(Signal::KILL), None] {
+        client = stomp::Client::connect(stomp::address(&server)?)?;
+        client.subscribe("0", "/amq/queue/q", "client", &[])?;
+        assert_eq!(client.message()?.body, "kept");
+        if let Some(signal) = signal {
+            server.restart(signal)?;
+        }
+    }
+    drop(client);
+    until_queues(&mut Api::open(&server).await?, &[]).await
 }
 
 #[tokio::test]

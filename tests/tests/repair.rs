@@ -7,11 +7,13 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use data_encoding::BASE64;
 use mainstem_tests::jetstream::Api;
+use mainstem_tests::mqtt::{Broker, Login, Publish};
 use mainstem_tests::operator::until;
 use mainstem_tests::server::{Server, Signal};
 use mainstem_tests::{amqp, binaries, bulk, kafka, watch};
 use serde_json::{Value, json};
 
+use crate::bridges::peer::{bridge_yaml, retained_messages};
 use crate::management::commands::{run_failing, run_json, run_ok};
 
 /// Settings that give each message its own SST block, and let later messages evict the first from memory. Blob files are off,
@@ -256,6 +258,69 @@ async fn a_damaged_standalone_broker_is_backed_up_and_outlives_the_damage() -> R
     assert_eq!(api.state("S").await?["num_subjects"], COUNT - 2);
     watch::until_metric(&server, "mainstem_storage_damage_outstanding 0").await?;
     watch::until_metric(&server, "mainstem_storage_unreadable_messages 0").await
+}
+
+/// Waits until the broker's bridge has given its peer `count` retained values, and recorded them.
+async fn until_synchronized(broker: &Broker, peer: &Broker, count: usize) -> Result<()> {
+    let mut api = Api::open(&broker.server).await?;
+    // One more record holds the bridge's filters.
+    until("the bridge has saved its records", async || {
+        let is_recorded = api.state("$MQTT_bridges").await?["messages"] == count + 1;
+        let at_peer = retained_messages(peer.address()?, "house/#").await?;
+        Ok((is_recorded && at_peer.len() == count).then_some(()))
+    })
+    .await
+}
+
+#[tokio::test]
+async fn readers_of_retained_messages_skip_a_damaged_one() -> Result<()> {
+    let peer = Broker::start()?;
+    let bridge = bridge_yaml(
+        peer.address()?,
+        "",
+        "{filter: 'house/#', direction: out, qos: 1}, {filter: 'in/#', direction: in}",
+    );
+    let mut broker = Broker::start_with(CONFIG)?;
+    let mut meter = Login::v5("meter").connect(broker.address()?).await?;
+    for sequence in 1..=COUNT {
+        let topic = format!("{}/{sequence}", if sequence <= 3 { "house" } else { "other" });
+        // At QoS 0, a value has no second copy for sessions. The last one's acknowledgement covers all of them.
+        let qos = u8::from(sequence == COUNT);
+        meter
+            .publish(&Publish::new(&topic, payload(sequence)).qos(qos).retained())
+            .await?;
+    }
+    // Add the bridge only now, so that its records do not share a block with the damaged value.
+    fs::write(
+        broker.server.dir().join("mainstem.yaml"),
+        format!("{CONFIG}{bridge}"),
+    )?;
+    broker.server.restart(Signal::TERM)?;
+    until_synchronized(&broker, &peer, 3).await?;
+    broker.server.restart(Signal::TERM)?;
+    damage(&broker.server, 2)?;
+    broker.server.restart(Signal::TERM)?;
+
+    let found = retained_messages(broker.address()?, "house/#").await?;
+    assert_eq!(Vec::from_iter(found.keys()), ["house/1", "house/3"]);
+    watch::until_metric(
+        &broker.server,
+        r#"mainstem_mqtt_dropped_messages_total{reason="unreadable"} 1"#,
+    )
+    .await?;
+    broker.server.await_log("messages are unreadable")?;
+    let listed = run_ok(
+        &broker.server,
+        "mqtt retained ls house/# --user app --password app",
+    )?;
+    ensure!(listed.contains("house/3"), "{listed}");
+
+    // The bridge keeps working, and does not take the damaged value for a deletion.
+    let mut meter = Login::v5("meter").connect(broker.address()?).await?;
+    meter
+        .publish(&Publish::new("house/4", "new").retained().qos(1))
+        .await?;
+    until_synchronized(&broker, &peer, 4).await
 }
 
 #[tokio::test]

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use arc_swap::ArcSwap;
 use mainstem_core::account::{Account, Accounts};
-use mainstem_core::auth::{AuthError, Connected, Principal, Proof, ScramError, importer_of};
+use mainstem_core::auth::{AuthError, Connected, Principal, Proof, ScramError};
 use mainstem_core::config::AuthConfig;
 use mainstem_core::limits::Limit;
 use parking_lot::Mutex;
@@ -19,8 +19,8 @@ use super::jwt::{AccountChanges, log_refusal};
 use super::scram::Mechanism;
 use super::token::MAX_TOKEN_BYTES;
 use super::{
-    Audit, Authenticator, Credentials, HashPool, Managed, ScramLogin, TokenClaims, TokenVerifier, Verdict,
-    Verification,
+    Audit, Authenticator, Credentials, HashPool, Managed, OwnersToRecord, ScramLogin, TokenClaims,
+    TokenVerifier, Verdict, Verification,
 };
 
 /// Log filters and queries rely on this target, so it does not follow the module's path.
@@ -33,6 +33,7 @@ const MAX_LOGGED_NAME_CHARS: usize = 256;
 #[derive(SendSync)]
 pub struct Access {
     pub audit: Audit,
+    pub owners_to_record: OwnersToRecord,
     users: ArcSwap<Authenticator>,
     /// Serializes the replacements of `users`.
     pub(super) updating: Mutex<()>,
@@ -74,6 +75,7 @@ impl Access {
         accounts.configure(users.configured_accounts());
         Ok(Arc::new(Self {
             audit: Audit::default(),
+            owners_to_record: OwnersToRecord::default(),
             users: ArcSwap::from_pointee(users),
             updating: Mutex::default(),
             account_changes: AccountChanges::default(),
@@ -402,7 +404,7 @@ impl Access {
         connected.apply_renewal(renewed)
     }
 
-    /// Returns the current principal for the [grant](Principal::owner) of the user who set up a binding, a will or the like, or
+    /// Returns the current principal for the [grant](Principal::owner) of the user who left a will, sent a forwarded request or the like, or
     /// `None` if the grant is unknown, revoked or has lost access to the account. A changed password or an expired token does not
     /// matter. If no users or issuers are configured, everything is allowed.
     pub fn owner_principal(
@@ -411,15 +413,7 @@ impl Access {
         account: &Arc<Account>,
         client_id: Option<&str>,
     ) -> Option<Principal> {
-        if let Some(importer) = importer_of(owner) {
-            return account.importer_principal(importer).as_deref().cloned();
-        }
-        let users = self.users.load();
-        if users.has_users() {
-            users.owner_principal(owner, &account.name, client_id.map(Arc::from))
-        } else {
-            Some(Principal::new(Proof::Anonymous, Arc::clone(account), None))
-        }
+        self.users.load().restore_principal(owner, account, client_id)
     }
 }
 

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use mainstem_core::account::Account;
 use mainstem_core::auth::{
     AccountAccess, AuthError, ManagedUser, PatternRule, Permissions, Principal, Proof, Role, TokenGrant,
-    merge,
+    importer_of, merge,
 };
 use mainstem_core::config::{self, IssuerConfig, Quota, RoleConfig};
 use mainstem_core::quota::Throttle;
@@ -159,6 +160,40 @@ impl Authenticator {
         };
         let renewed = renewed.ok_or(AuthError::NoAccess)?;
         is_valid.then_some(renewed).ok_or(AuthError::Credentials)
+    }
+
+    /// See [`Access::owner_principal`](super::Access::owner_principal).
+    pub(super) fn restore_principal(
+        &self,
+        owner: &str,
+        account: &Arc<Account>,
+        client_id: Option<&str>,
+    ) -> Option<Principal> {
+        if let Some(importer) = importer_of(owner) {
+            account.importer_principal(importer).as_deref().cloned()
+        } else if self.has_users() {
+            self.owner_principal(owner, &account.name, client_id.map(Arc::from))
+        } else {
+            Some(Principal::new(Proof::Anonymous, Arc::clone(account), None))
+        }
+    }
+
+    /// Returns a principal with the recorded permissions of a user that this node does not have. `None` if the user had no access
+    /// to the account, or the account was removed too.
+    pub(super) fn recorded_principal(
+        &self,
+        user: &str,
+        recorded: &[AccountAccess],
+        account: &Arc<Account>,
+    ) -> Option<Principal> {
+        let name = &account.name;
+        let access = recorded.iter().find(|access| access.account == *name)?;
+        let is_granted = |issuer: &IssuerConfig| issuer.account == *name || issuer.accounts.contains(name);
+        let exists = self.has_account(name)
+            || self.issuers().iter().any(is_granted)
+            || self.all().any(|user| user.account == *name);
+        let permissions = self.rules_of(access).compile(user, None);
+        exists.then(|| Principal::new(Proof::Service(user.into()), Arc::clone(account), permissions))
     }
 
     /// Returns the principal for a [grant](Principal::owner) in one of its accounts, with placeholders expanded.

@@ -16,6 +16,7 @@ mod leaf;
 mod managed;
 mod password;
 mod placeholders;
+mod route_owners;
 pub mod scram;
 mod scram_login;
 mod token;
@@ -54,6 +55,9 @@ pub use jwt::{
 pub use managed::{Managed, QuotaKey};
 pub use password::{
     BadHash, MAX_PASSWORD_BYTES, check_stored, digest_of_hashes, is_hashed, is_too_slow, matches_hash,
+};
+pub use route_owners::{
+    CurrentOwner, OwnedRoute, OwnerId, OwnersToRecord, RecordedAccess, RouteKind, RouteOwner,
 };
 pub use scram_login::ScramLogin;
 pub use token::{MAX_TOKEN_BYTES, TokenClaims, TokenVerifier, Verification, is_jwt, owner_name};
@@ -237,7 +241,9 @@ impl Authenticator {
         self
     }
 
-    fn with_managed(&self, accounts: &Accounts, change: impl FnOnce(&mut Managed)) -> Self {
+    /// Returns the authenticator that a change of the managed users, roles or the like would lead to.
+    #[must_use]
+    pub fn with_managed(&self, accounts: &Accounts, change: impl FnOnce(&mut Managed)) -> Self {
         let mut next = self.clone();
         change(&mut next.managed);
         if !next.managed.has_same_policy(&self.managed) {

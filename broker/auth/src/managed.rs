@@ -9,6 +9,7 @@ use mainstem_core::config::{AccountConfig, Quota, RoleConfig};
 use super::Affected;
 use super::evaluate::CompiledRole;
 use super::password::{VerifiedPassword, digest_of_hashes};
+use super::route_owners::{CurrentOwner, OwnerId, OwnerRecords, RecordedAccess};
 use super::scram::{Mechanism, Verifier};
 
 pub(super) fn verifier(user: &ManagedUser, mechanism: Mechanism) -> Option<Verifier> {
@@ -63,6 +64,8 @@ pub struct Managed {
     /// The names of all managed accounts and of managed users' accounts. Like the node's list of accounts, the set only grows.
     account_names: Arc<HashSet<String>>,
     policy: Arc<Policy>,
+    /// The records of route owners. They affect no connection.
+    pub(super) owners: Arc<OwnerRecords>,
     /// The principals that the changes since [`take_affected`](Self::take_affected) affect. Every setter must add to it.
     affected: Affected,
     /// The names of the roles among those changes, by account.
@@ -146,6 +149,18 @@ impl Managed {
         self.affected.users.insert(user.to_owned());
         let revocations = &mut Arc::make_mut(&mut self.policy).revocations;
         set(revocations, (account.to_owned(), user.to_owned()), until);
+    }
+
+    pub fn set_current_owner(&mut self, name: &str, owner: Option<CurrentOwner>) {
+        set(
+            &mut Arc::make_mut(&mut self.owners).current,
+            name.to_owned(),
+            owner,
+        );
+    }
+
+    pub fn set_former_owner(&mut self, owner: OwnerId, access: Option<RecordedAccess>) {
+        set(&mut Arc::make_mut(&mut self.owners).former, owner, access);
     }
 
     /// Returns the principals that the changes since the last call can affect.

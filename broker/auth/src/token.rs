@@ -55,11 +55,11 @@ pub fn is_jwt(secret: &str) -> bool {
         && secret.bytes().filter(|byte| *byte == b'.').count() == 2
 }
 
-/// Extracts the user name from an encoded [grant](super::Principal::owner).
+/// Extracts the user name from an encoded [grant](super::Principal::owner), also that of a route.
 pub fn owner_name(owner: &str) -> Cow<'_, str> {
     let of_token = decode_token_grant(owner).map(|grant| grant.user);
     let user = of_token.or_else(|| Some(super::JwtGrant::decode(owner)?.user));
-    user.map_or(owner.into(), Cow::Owned)
+    Cow::Owned(user.unwrap_or_else(|| super::OwnerId::from_grant(owner).name))
 }
 
 pub(super) fn new_token_grant(user: String, account: String, roles: Vec<String>, after: u64) -> TokenGrant {

@@ -208,6 +208,15 @@ impl Account {
         self.interest.has_exact_subscribers(subject)
     }
 
+    /// Whether a push consumer's deliver subject has a subscription without wildcards, here or behind a stream import. The
+    /// subscription must be in the queue group `group`, or in no group if that is `None`.
+    pub fn has_push_subscriber(&self, subject: &[u8], group: Option<&[u8]>) -> bool {
+        self.interest.has_exact_member(subject, group)
+            || self.any_importer(subject, |account, subject| {
+                account.interest.has_exact_member(subject, group)
+            })
+    }
+
     /// Returns the account's own limit on subscriptions per connection, if any.
     pub fn max_subscriptions_per_connection(&self) -> Option<u32> {
         self.limits.load().max_subscriptions_per_connection

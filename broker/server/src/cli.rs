@@ -11,7 +11,7 @@ use mainstem_load::cli::Args as BenchArgs;
 
 use crate::client;
 use crate::client::identity;
-use crate::client::identity::args::{AccountVerb, Noun, QuotaVerb, RevocationVerb, RoleVerb};
+use crate::client::identity::args::{AccountVerb, Noun, QuotaVerb, RevocationVerb, RoleVerb, RouteVerb};
 use crate::client::mqtt::args::Trace;
 use crate::doctor::Doctor;
 use crate::exit::{Exit, Failure};
@@ -109,6 +109,7 @@ pub fn parse(args: &[OsString]) -> Result<Action, Failure> {
         Some(("account", matches)) => identity_action(matches, identity::Command::Account),
         Some(("quota", matches)) => identity_action(matches, identity::Command::Quota),
         Some(("revocation", matches)) => identity_action(matches, identity::Command::Revocation),
+        Some(("route", matches)) => identity_action(matches, identity::Command::Route),
         Some(("apply", matches)) => identity_action(matches, identity::Command::Apply),
         Some(("export", matches)) => identity_action(matches, identity::Command::Export),
         Some(("nats-server", matches)) => Ok(Action::NatsServer(
@@ -284,6 +285,10 @@ fn ungrouped_command() -> Command {
         .subcommand(subcommand::<Noun<RevocationVerb>>(
             "revocation",
             "Revoke the OIDC tokens of a user",
+        ))
+        .subcommand(subcommand::<Noun<RouteVerb>>(
+            "route",
+            "List the owners of bindings and other routes, and suspend a deleted user's",
         ))
         .subcommand(
             Command::new("nats-server")

@@ -25,7 +25,7 @@ const TASKS: &[(&str, &[&str])] = &[
     ),
     (
         "Control access",
-        &["user", "role", "account", "quota", "revocation"],
+        &["user", "role", "account", "quota", "revocation", "route"],
     ),
     (
         "Operate a cluster",

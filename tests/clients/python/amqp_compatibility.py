@@ -71,6 +71,27 @@ def busy_consumer(channel):
         expect_equal([int(body) for _, body in got], list(range(48)), queue)
 
 
+def shared_prefetch_keeps_order(channel):
+    """Each queue offers more than the channel's prefetch has room for, so deliveries go back all the time."""
+    queues = [declare(channel, f"shared.{number}") for number in range(4)]
+    got = {queue: [] for queue in queues}
+    everything = []
+
+    def on_message(_, method, __, body):
+        got[method.routing_key].append(int(body))
+        everything.append(body)
+        channel.basic_ack(method.delivery_tag)
+
+    for queue in queues:
+        publish(channel, queue, (f"{number:100000}" for number in range(100)))
+    channel.basic_qos(prefetch_count=8, global_qos=True)
+    for queue in queues:
+        channel.basic_consume(queue, on_message)
+    collect(channel.connection, everything, 400)
+    for queue in queues:
+        expect_equal(got[queue], list(range(100)), queue)
+
+
 def length_limits(channel):
     declare(channel, "bytes", max_length_bytes=100)
     publish(channel, "bytes", [f"{number:10}" for number in range(12)], message_id="m" * 100)

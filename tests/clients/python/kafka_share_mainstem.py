@@ -24,7 +24,7 @@ from kafka_share_wire import (
     error,
     partitions,
 )
-from kafka_wire import TIMEOUT_MS, batch, batches, until
+from kafka_wire import GZIP, TIMEOUT_MS, batch, batches, until
 
 OFFSET_OUT_OF_RANGE, TOPIC_DENIED, GROUP_DENIED, INVALID_CONFIG, INVALID_REQUEST = 1, 29, 30, 40, 42
 DELAY_MS = "mainstem.redelivery.delay.ms"
@@ -283,6 +283,28 @@ def full_dead_letter_topic():
     api("STREAM.UPDATE.full", **config)
     expect_equal(letter_offsets(broker, "full", 2), [0, 1], "dead letters")
     member.await_progress(3, 0)
+
+
+def large_dead_letters():
+    """One record fills its batch, and the other is over the limit once it is decompressed."""
+    broker = connect()
+    topic = broker.create_queue("large", {LETTERS: create_letter_topic(broker, "large-letters"), COPY: "true"})
+    member = Member(broker, topic)
+    sizes = [(1 << 20) - 80, 3 << 20]
+    for size, attributes in zip(sizes, [0, GZIP], strict=True):
+        offset = broker.append(topic, attributes=attributes, value=bytes(size))
+        member.expect([offset])
+        member.settle(offset, offset, REJECT)
+    expect_equal(sorted(len(value) for _, value, _ in letters(broker, "large-letters", 2)), sizes, "dead letters")
+
+
+def own_dead_letter_topic():
+    broker = connect()
+    holder(broker, "read", 1, topic_settings={OPT_IN: "true"})
+    expect_equal(broker.configure("read", {LETTERS: "read"}), INVALID_CONFIG, "naming a topic that the group reads")
+    broker.set_up_group("later", {LETTERS: "read"})
+    refusal = broker.share("ShareGroupHeartbeat", "later", "first", 0, None, ["read"])
+    expect_equal(refusal.error, INVALID_REQUEST, "subscribing to the dead-letter topic")
 
 
 def survives(name, disrupt):

@@ -457,6 +457,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         self.send_method(CHANNEL, NACK, &nack).await
     }
 
+    /// Closes the channel. The deliveries that arrive before the response stay buffered.
+    ///
+    /// # Errors
+    /// The connection has ended.
+    pub async fn close_channel(&mut self) -> Result<()> {
+        // Reply code 200, without a text or a failed method.
+        let close = b"\0\xc8\0\0\0\0\0";
+        self.call(CHANNEL_CLOSE, close, (20, 41)).await.map(drop)
+    }
+
     /// Sends `tx.select`: from now on, acknowledgements take effect at the next [`commit`](Client::commit).
     ///
     /// # Errors

@@ -130,6 +130,8 @@ async fn streams_reach_subscribers_streams_and_consumers_while_they_are_imported
 
     bank.stream("ledger", json!({"subjects": ["ledger"]})).await?;
     bank.publish_stored("ledger", "2").await?;
+    // The consumer needs this subscription. The wildcard subscription then gets the delivery too.
+    app.subscribe("bank.news.feed").await?;
     bank.consumer(
         "ledger",
         "feed",

@@ -46,6 +46,13 @@ fn a_busy_consumer_gets_backpressure() -> Result<()> {
     )
 }
 
+#[test]
+fn returned_deliveries_are_not_overtaken() -> Result<()> {
+    let checks = ["shared_prefetch_keeps_order"];
+    run_pika_checks(&start("")?, "%2F", &checks)?;
+    run_pika_checks(&start_cluster()?[1], "%2F", &checks)
+}
+
 #[tokio::test]
 async fn unacknowledged_messages_come_first_after_a_kill() -> Result<()> {
     let mut server = start("")?;

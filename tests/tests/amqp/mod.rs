@@ -13,6 +13,7 @@ use crate::management::support::endpoint;
 mod bench;
 mod compatibility;
 mod delays;
+mod deleted_queues;
 mod fan_out_failover;
 mod frames;
 mod imported_users;
@@ -23,6 +24,7 @@ mod protocols;
 mod queue_settings;
 mod retry_limit;
 mod stomp_exchanges;
+mod storage_limits;
 mod unconfirmed;
 
 fn amqp_url(server: &Server) -> Result<String> {

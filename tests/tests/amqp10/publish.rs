@@ -4,7 +4,9 @@ use anyhow::Result;
 use mainstem_tests::amqp10::{Client, text_message};
 use mainstem_tests::protocols::{Amqp10, Message, Property};
 use mainstem_tests::stomp::{start, start_cluster};
-use wire_amqp10::{Encoded, Field, Open, Properties, Section, Target, TargetKind, Transfer, Value};
+use wire_amqp10::{
+    Encoded, Field, Open, Properties, Section, Target, TargetKind, Timestamp, Transfer, Value,
+};
 
 use super::{ACCEPTED, assert_contains, assert_fails, connect, send_all, texts};
 
@@ -273,5 +275,40 @@ fn a_queue_that_jms_has_created_can_be_declared_without_its_priorities() -> Resu
         client.declare_queue("q", &[("x-max-priority", Value::Int(3))]),
         "409",
     );
+    Ok(())
+}
+
+#[test]
+fn a_dead_letter_loses_its_absolute_expiry_time() -> Result<()> {
+    let server = start("")?;
+    let mut client = connect(&server)?;
+    client.declare_queue("dead", &[])?;
+    let arguments = [
+        ("x-message-ttl", Value::Long(0)),
+        ("x-dead-letter-exchange", Value::String("")),
+        ("x-dead-letter-routing-key", Value::String("dead")),
+    ];
+    client.declare_queue("q", &arguments)?;
+    let properties = Properties {
+        subject: Some("kept"),
+        absolute_expiry_time: Some(Timestamp(1)),
+        ..Properties::default()
+    };
+    let mut encoded = Vec::new();
+    properties.encode(&mut encoded);
+    Section::ApplicationProperties.write_map(&mut encoded, [(Value::String("n"), Value::Int(7))]);
+    let sender = client.sender(Some("/queues/q"))?;
+    client.publish(sender, &[encoded, text_message("m")].concat())?;
+
+    let receiver = client.receiver("/queues/dead")?;
+    client.grant(receiver, 1)?;
+    let letter = client.receive(Some(receiver))?;
+    let expected = Properties {
+        absolute_expiry_time: None,
+        ..properties
+    };
+    assert_eq!(letter.message()?.properties, expected);
+    assert_eq!(letter.message()?.application_properties.get("n"), Value::Int(7));
+    assert_eq!(letter.text()?, "m");
     Ok(())
 }

@@ -35,12 +35,17 @@ impl Transaction {
         })
     }
 
-    pub fn publish(&self, client: &mut Client, sender: u32, text: &str) -> Result<()> {
+    /// Sends a message without waiting for its outcome, as Qpid JMS does. Returns its delivery ID.
+    fn send(&self, client: &mut Client, sender: u32, text: &str) -> Result<u32> {
         let transfer = Transfer {
             state: Some(self.state(Value::Null)),
             ..client.next_transfer(sender)
         };
-        let id = client.transfer(transfer, &text_message(text))?;
+        client.transfer(transfer, &text_message(text))
+    }
+
+    pub fn publish(&self, client: &mut Client, sender: u32, text: &str) -> Result<()> {
+        let id = self.send(client, sender, text)?;
         client.outcome(sender, id).map(drop)
     }
 
@@ -78,6 +83,24 @@ fn a_refused_message_rolls_its_transaction_back() -> Result<()> {
     );
     assert_eq!(client.declare_queue("output", &[])?, 0);
     assert_eq!(texts(&client.drain(receiver, 2)?)?, ["work"]);
+    Ok(())
+}
+
+#[test]
+fn a_message_that_ends_its_link_or_follows_its_end_rolls_its_transaction_back() -> Result<()> {
+    let server = start("amqp: {max_message: 64KiB}")?;
+    let mut client = connect(&server)?;
+    let [sender, other_sender] = [client.sender(Some("q"))?, client.sender(Some("q"))?];
+    for (text, reason) in [
+        ("x".repeat(70_000), "amqp.max_message"),
+        ("late".to_owned(), "was detached"),
+    ] {
+        let transaction = Transaction::declare(&mut client)?;
+        transaction.publish(&mut client, other_sender, "fits")?;
+        transaction.send(&mut client, sender, &text)?;
+        assert_fails(transaction.commit(&mut client), reason);
+    }
+    assert_eq!(client.declare_queue("q", &[])?, 0);
     Ok(())
 }
 

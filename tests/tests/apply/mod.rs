@@ -5,6 +5,7 @@ mod groups;
 mod identity;
 mod property;
 mod queues;
+mod routes;
 mod streams;
 
 use std::io::{Seek as _, Write as _};

@@ -36,7 +36,7 @@ async fn join(cluster: &Cluster, node: &Server, user: &str, filter: &str) -> Res
 #[tokio::test]
 async fn a_message_reaches_the_only_permitted_member_once() -> Result<()> {
     let cluster = Cluster::start_with(3, USERS).await?;
-    let activated = "format version 7 is now in use";
+    let activated = "format version 8 is now in use";
     until(activated, async || Ok(cluster.logs().find(activated))).await?;
     for node in 0..3 {
         cluster.await_node(node).await?;

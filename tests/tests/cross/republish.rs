@@ -73,12 +73,13 @@ fn queues_topics_and_sessions_ignore_the_id_of_a_republished_message() -> Result
 
 #[test]
 fn the_permissions_of_the_owner_hold_after_a_reload() -> Result<()> {
-    let denied = json!({"publish": {"deny": ["out.s.closed"]}, "subscribe": {"deny": ["s.secret"]}});
+    let denied = json!({"publish": {"deny": ["out.*.closed"]}, "subscribe": {"deny": ["*.secret"]}});
     let brokers = Brokers::start(1, &config(None))?;
     let connect = |user: &str| Nats::connect(&brokers.endpoint(0, user));
     let stream =
         json!({"subject_transform": {"src": "s.secret", "dest": "renamed"}, "republish": {"dest": "out.>"}});
     connect("app")?.create_stream("s", stream)?;
+    connect("app")?.create_stream("r", json!({"republish": {"dest": "out.>"}}))?;
     let mut admin = connect(ADMIN)?;
     let mut reader = connect(ADMIN)?;
     reader.subscribe("out.>")?;
@@ -87,10 +88,16 @@ fn the_permissions_of_the_owner_hold_after_a_reload() -> Result<()> {
 
     brokers.reload(&config(Some(denied)))?;
     brokers.server(0).await_log("subject transform is suspended")?;
-    for subject in ["s.secret", "s.closed", "s.open"] {
+    let refusal = admin.store("s.secret", &Message::new("after")).unwrap_err();
+    ensure!(
+        format!("{refusal:#}").contains("transform is suspended"),
+        "{refusal:#}"
+    );
+    assert_eq!(admin.call("STREAM.INFO.s", &json!({}))?["state"]["messages"], 1);
+    for subject in ["r.secret", "r.closed", "r.open"] {
         admin.store(subject, &Message::new("after"))?;
     }
-    assert_eq!(reader.receive()?.subject, "out.s.open");
+    assert_eq!(reader.receive()?.subject, "out.r.open");
     for setting in ["republish", "subject_transform"] {
         for (src, dest) in [("s.secret", "mine"), ("s.open", "out.s.closed")] {
             let update = json!({"name": "s", "subjects": ["s.>"], setting: {"src": src, "dest": dest}});
@@ -115,7 +122,7 @@ fn the_permissions_of_the_owner_hold_after_a_reload() -> Result<()> {
 }
 
 #[test]
-fn removing_the_owner_stops_republishing_transforms_and_schedules() -> Result<()> {
+fn republishing_transforms_and_schedules_outlive_their_owner() -> Result<()> {
     let brokers = Brokers::start(1, &config(None))?;
     let connect = |name: &str| Nats::connect(&brokers.endpoint(0, name));
     let stream = json!({
@@ -123,29 +130,20 @@ fn removing_the_owner_stops_republishing_transforms_and_schedules() -> Result<()
         "subjects": ["s.>"],
         "allow_msg_schedules": true,
         "subject_transform": {"src": "s.old", "dest": "s.new"},
-        "republish": {"src": "s.copied.*", "dest": "out.$1"},
+        "republish": {"src": "s.new", "dest": "out"},
     });
     connect("app")?.call("STREAM.CREATE.s", &stream)?;
     let schedule = Message::new("x")
         .with_header("Nats-Schedule", "@every 1s")
-        .with_header("Nats-Schedule-Target", "s.fired");
+        .with_header("Nats-Schedule-Target", "s.old");
     connect("app")?.store("s.schedule", &schedule)?;
 
     brokers.reload(&json!({"auth": {"users": [user(ADMIN)]}}))?;
-    let mut admin = connect(ADMIN)?;
     let mut reader = connect(ADMIN)?;
-    reader.subscribe("out.>")?;
-    admin.store("s.copied.orphaned", &Message::new("x"))?;
-    for line in [
-        "owner was removed",
-        "subject transform is suspended",
-        "message schedule is postponed",
-    ] {
-        brokers.server(0).await_log(line)?;
+    reader.subscribe("out")?;
+    // The first message may have fired before the reload.
+    for _ in 0..2 {
+        assert_eq!(reader.receive()?.body, "x");
     }
-
-    admin.call("STREAM.UPDATE.s", &stream)?;
-    admin.store("s.copied.adopted", &Message::new("x"))?;
-    assert_eq!(reader.receive()?.subject, "out.adopted");
     Ok(())
 }

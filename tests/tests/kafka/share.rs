@@ -181,6 +181,16 @@ fn a_refused_dead_letter_waits() -> Result<()> {
 }
 
 #[test]
+fn the_letter_of_any_accepted_record_fits() -> Result<()> {
+    run_own_checks(vec![start("")?], "large_dead_letters")
+}
+
+#[test]
+fn a_group_cannot_read_its_dead_letter_topic() -> Result<()> {
+    run_own_checks(vec![start("")?], "own_dead_letter_topic")
+}
+
+#[test]
 fn a_dead_letter_without_its_copy_is_logged() -> Result<()> {
     run_own_checks(vec![start("")?], "unreadable_original")
 }

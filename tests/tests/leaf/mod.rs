@@ -10,6 +10,7 @@ mod logins;
 mod monitoring;
 mod origins;
 mod permissions;
+mod push;
 mod queue_groups;
 mod sources;
 pub mod support;

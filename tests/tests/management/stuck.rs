@@ -52,7 +52,14 @@ fn every_node_links_members_with_connections_and_sorts_sessions_by_backlog() -> 
         });
         let expected = json!({"protocol": group, "members": 1, "member_list": [member]});
         for api in &apis {
-            let found = api.await_matching(&format!("group?name={group}"), &expected)?;
+            // A member is linked to its connection only once its request to join has been answered.
+            let found = retry(WAIT_TIMEOUT, || {
+                let found = api.await_matching(&format!("group?name={group}"), &expected)?;
+                found["member_list"][0]["connection"]
+                    .as_str()
+                    .context("no connection")?;
+                Ok(found)
+            })?;
             let id = &found["member_list"][0]["id"];
             assert_eq!(found["partitions"][0]["owner"], *id);
             let consumed =

@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use mainstem_tests::cluster::Cluster;
 use mainstem_tests::deadline::Deadline;
 use mainstem_tests::jetstream::Api;
-use mainstem_tests::mqtt::{Login, Publish, Version, Wire, id};
+use mainstem_tests::mqtt::{Login, Publish, Version, Wire, frame, id, text};
 use mainstem_tests::operator::until;
 use mainstem_tests::watch;
 use serde_json::json;
@@ -301,4 +301,34 @@ async fn a_clean_session_is_taken_over_and_fenced_while_the_store_is_full() -> R
     })
     .await?;
     cluster.resume(paused)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_subscription_on_a_lagging_node_gets_no_earlier_messages() -> Result<()> {
+    let (cluster, [leader, lagging, _]) = start().await?;
+    let nodes = addresses(&cluster)?;
+    let mut publisher = Login::v5("p").connect(nodes[leader]).await?;
+    let mut device = Login::v5("d").connect(nodes[lagging]).await?;
+    // Announce the first topic level now, because that waits for the other nodes.
+    device.subscribe("commands/all", 1).await?;
+    for round in 0..3 {
+        let topics = [0, 1].map(|number| format!("commands/{round}/{number}"));
+        cluster.node(lagging).pause()?;
+        for topic in &topics {
+            publisher.publish(&Publish::new(topic, "past").qos(1)).await?;
+        }
+        // The two SUBSCRIBEs arrive together, so they share one read of the stream's end.
+        let subscribes = topics.each_ref().map(|topic| {
+            let packet_id = device.next_packet_id().to_be_bytes();
+            frame(0x82, &[&packet_id[..], &[0], &text(topic), &[1]].concat())
+        });
+        device.send(subscribes.concat()).await?;
+        cluster.resume(lagging)?;
+        for _ in &topics {
+            device.packet().await?;
+        }
+        publisher.publish(&Publish::new(&topics[1], "end").qos(1)).await?;
+        assert_eq!(device.receive_until("end").await?, [""; 0]);
+    }
+    Ok(())
 }

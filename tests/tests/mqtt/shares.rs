@@ -94,7 +94,7 @@ async fn an_unsubscribed_member_receives_no_more_messages() -> Result<()> {
     assert_eq!(member.receive_until("end").await?, [""; 0]);
     member.subscribe(SHARED_FILTER, 1).await?;
     publish(&mut publisher, 5..6, 1).await?;
-    let next = member.receive_and_ack().await?;
-    ensure!(next.payload_text().parse::<u32>()? <= 5, "{next:?}");
+    // The group ended with its last member, so the messages in between are nobody's.
+    assert_eq!(member.receive_and_ack().await?.payload_text(), "5");
     Ok(())
 }

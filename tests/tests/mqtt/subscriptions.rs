@@ -155,3 +155,23 @@ async fn resubscribing_loses_no_messages() -> Result<()> {
     assert_eq!(numbers, (0..COUNT).collect::<Vec<_>>());
     Ok(())
 }
+
+#[tokio::test]
+async fn a_subscription_added_during_a_backlog_keeps_its_start_when_the_session_resumes() -> Result<()> {
+    let broker = Broker::start()?;
+    let login = Login::v5("c").persistent().with(id::RECEIVE_MAXIMUM, 1_u32);
+    let mut client = login.connect(broker.address()?).await?;
+    client.subscribe("old", 1).await?;
+    let mut publisher = Login::v5("p").connect(broker.address()?).await?;
+    for (topic, payload) in [("old", "1"), ("old", "2"), ("new", "past")] {
+        publisher.publish(&Publish::new(topic, payload).qos(1)).await?;
+    }
+    // The unacknowledged message holds the session's cursor before the others.
+    client.message().await?;
+    client.subscribe("new", 1).await?;
+    client.disconnect().await?;
+    publisher.publish(&Publish::new("new", "end").qos(1)).await?;
+    let mut client = login.connect(broker.address()?).await?;
+    assert_eq!(client.receive_until("end").await?, ["1", "2"]);
+    Ok(())
+}

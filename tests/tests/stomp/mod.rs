@@ -6,6 +6,8 @@ mod clients;
 mod cluster;
 mod compatibility;
 mod connect;
+mod delivery_limit;
+mod full_dead_letter_queue;
 mod queues;
 mod selectors;
 mod topics;

@@ -9,5 +9,6 @@ mod readers;
 mod refusals;
 mod removal;
 mod seaweedfs;
+mod share_deliveries;
 mod support;
 mod torture;

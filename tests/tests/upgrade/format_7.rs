@@ -12,14 +12,14 @@ use crate::identity::rabbitmq_tags::{rights, set_role, set_tags};
 use crate::repair::{logs, until_erased};
 use crate::upgrade::replace_binary;
 
-const ACTIVATED: &str = "format version 7 is now in use";
+pub(super) const ACTIVATED: &str = "format version 8 is now in use";
 const NOT_ERASED: &str = "a deleted message is not erased";
 
-async fn until_logged(nodes: &[Server], text: &str) -> Result<()> {
+pub(super) async fn until_logged(nodes: &[Server], text: &str) -> Result<()> {
     until(text, async || Ok(logs(nodes).contains(text).then_some(()))).await
 }
 
-async fn create_stream(node: &Server, name: &str) -> Result<()> {
+pub(super) async fn create_stream(node: &Server, name: &str) -> Result<()> {
     until("the stream exists", async || {
         Api::open(node)
             .await?
@@ -47,18 +47,18 @@ async fn store_and_erase(node: &Server, stream: &str) -> Result<String> {
 
 /// Checks that the old binary can neither open the last node's data nor join with an empty directory. Then
 /// upgrades the node again.
-async fn check_downgrade_is_refused(nodes: &mut [Server]) -> Result<()> {
+pub(super) async fn check_downgrade_is_refused(nodes: &mut [Server]) -> Result<()> {
     ensure!(
         replace_binary(&mut nodes[2], false).is_err(),
         "the old binary started"
     );
     nodes[2].await_exit()?;
-    nodes[2].await_log("the data directory uses format version 7")?;
+    nodes[2].await_log("the data directory uses format version 8")?;
 
     let [data_dir, aside] = ["mainstem-data", "aside"].map(|name| nodes[2].dir().join(name));
     std::fs::rename(&data_dir, &aside)?;
     nodes[2].start_again()?;
-    until_logged(nodes, "uses format version 7: upgrade it").await?;
+    until_logged(nodes, "uses format version 8: upgrade it").await?;
     nodes[2].signal(Signal::KILL)?;
     nodes[2].await_exit()?;
 

@@ -4,6 +4,7 @@
 
 mod durable_consumer;
 mod format_7;
+mod format_8;
 mod forwarding;
 mod identity;
 mod leadership;

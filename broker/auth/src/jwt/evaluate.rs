@@ -164,7 +164,7 @@ impl Authenticator {
         Ok(Some(account))
     }
 
-    fn has_account(&self, name: &str) -> bool {
+    pub(crate) fn has_account(&self, name: &str) -> bool {
         self.is_configured_account(name) || self.managed.accounts().any(|account| account.name == name)
     }
 }

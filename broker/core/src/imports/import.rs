@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::{DropReason, may_handle};
 use crate::account::Account;
 use crate::config::{AccountConfig, ExportConfig, GLOBAL_ACCOUNT, ImportConfig, ResponseType, ShareKind};
-use crate::subject::{is_literal, is_subset, is_valid_filter};
+use crate::subject::{is_literal, is_subset, is_valid_filter, matches};
 use crate::transform::{InvalidTransform, SubjectTransform};
 
 const DEFAULT_RESPONSE_THRESHOLD: Duration = Duration::from_secs(120);
@@ -76,6 +76,8 @@ pub(super) struct Terms {
     /// The filter of the export that grants the import.
     export_filter: String,
     rename: Rename,
+    /// For a stream import, the inverse of `rename`.
+    inverse: Option<Rename>,
     pub(super) responses: Responses,
 }
 
@@ -85,6 +87,19 @@ enum Rename {
     Same,
     Fixed(String),
     Transform(SubjectTransform),
+}
+
+impl Rename {
+    fn apply<'a>(&'a self, subject: &'a [u8], buffer: &'a mut Vec<u8>) -> Option<&'a [u8]> {
+        match self {
+            Self::Same => Some(subject),
+            Self::Fixed(subject) => Some(subject.as_bytes()),
+            Self::Transform(transform) => {
+                transform.write(subject, || 0, buffer)?;
+                Some(buffer)
+            }
+        }
+    }
 }
 
 /// An active import, shared by the importer's and the exporter's tables. It survives reloads that do not change it.
@@ -122,15 +137,26 @@ impl Link {
 
     /// Returns the subject in the receiving account, or `None` if it is invalid or may not enter.
     pub(super) fn rename<'a>(&'a self, subject: &'a [u8], buffer: &'a mut Vec<u8>) -> Option<&'a [u8]> {
-        let renamed = match &self.terms.rename {
-            Rename::Same => subject,
-            Rename::Fixed(subject) => subject.as_bytes(),
-            Rename::Transform(transform) => {
-                transform.write(subject, || 0, buffer)?;
-                buffer
-            }
-        };
+        let renamed = self.terms.rename.apply(subject, buffer)?;
         may_handle(renamed, self.destination_filter()).then_some(renamed)
+    }
+
+    /// For a stream import, returns the exporter's subject whose announcement to leaf links depends on the importer's interest
+    /// in `filter`. With wildcards in the import, only a literal `filter` has one.
+    pub(super) fn announced_subject<'a>(
+        &'a self,
+        filter: &'a [u8],
+        buffer: &'a mut Vec<u8>,
+    ) -> Option<&'a [u8]> {
+        let inverse = self.terms.inverse.as_ref()?;
+        let local = self.terms.local_filter.as_bytes();
+        if is_literal(local) {
+            matches(local, filter).then_some(self.config.subject.as_bytes())
+        } else if is_literal(filter) && matches(filter, local) {
+            inverse.apply(filter, buffer)
+        } else {
+            None
+        }
     }
 
     pub(super) fn count(&self, messages: usize, bytes: u64) {
@@ -179,10 +205,20 @@ fn compile(importer: &str, import: &ImportConfig, accounts: &Directory<'_>) -> R
     };
     let (local_filter, rename) = compile_rename(import)?;
     let export = find_export(importer, import, exports)?;
+    // A service import of the same subjects renames in the opposite direction.
+    let as_service = ImportConfig {
+        kind: ShareKind::Service,
+        ..import.clone()
+    };
+    let inverse = match import.kind {
+        ShareKind::Stream => Some(compile_rename(&as_service)?.1),
+        ShareKind::Service => None,
+    };
     Ok(Terms {
         local_filter,
         export_filter: export.subject.clone(),
         rename,
+        inverse,
         responses: Responses {
             is_singleton: export.response_type == ResponseType::Singleton,
             threshold: export

@@ -124,7 +124,7 @@ impl Account {
         hops
     }
 
-    fn visit_stream_hops(&self, subject: &[u8], mut visit: impl FnMut(&Arc<Account>, &[u8])) {
+    pub(crate) fn visit_stream_hops(&self, subject: &[u8], mut visit: impl FnMut(&Arc<Account>, &[u8])) {
         let mut buffer = Vec::new();
         self.imports.with_table(|table| {
             table.visit(ShareKind::Stream, subject, |link| {

@@ -238,16 +238,22 @@ impl Account {
 
     /// Whether a mapping, a service import or another account's stream import has exactly this filter.
     pub(crate) fn has_import_or_mapping_at(&self, filter: &[u8]) -> bool {
-        let is_taken = |entries: &Entries| entries.mapping.is_some() || !entries.links.is_empty();
+        let is_taken = |entries: &Entries| {
+            entries.mapping.is_some() || entries.links.iter().any(|link| link.is_announced())
+        };
         self.imports
             .with_table(|table| table.filters.get(filter).is_some_and(is_taken))
             == Some(true)
     }
 
     /// Visits the subject filters of the account's mappings and service exports, and of the imports that carry its messages.
+    /// Also visits the subjects that the importers of its streams subscribe to.
     pub(crate) fn visit_table_filters(&self, visit: &mut dyn FnMut(&[u8])) {
-        self.imports
-            .with_table(|table| table.filters.for_each(&mut |filter, _| visit(filter)));
+        let Some(table) = self.imports.table() else { return };
+        table.filters.for_each(&mut |filter, _| visit(filter));
+        for link in &table.importers {
+            link.visit_announced_subjects(visit);
+        }
     }
 
     fn is_table_current(&self) -> bool {
@@ -267,6 +273,7 @@ impl Account {
         if links.any(|link| link.config.kind == ShareKind::Service) {
             self.take_responses();
         }
+        self.interest.feeds.imports.replace(table.as_ref());
         self.imports.table.store(table.map(Arc::new));
         self.imports.is_used.store(true, Ordering::Release);
         self.interest.invalidate_routes();

@@ -270,6 +270,19 @@ impl NodeInterest {
             .is_some_and(|interest| interest.has_subscribers(subject))
     }
 
+    /// Whether exactly this subject has a member of the queue group `group`, or a plain subscription if that is `None`.
+    pub(crate) fn has_exact_member(&self, subject: &[u8], group: Option<&[u8]>) -> bool {
+        let has_member = |interest: &Interest| {
+            let is_in_cluster = match group {
+                Some(group) => interest.queues.iter().any(|queue| *queue.name == *group),
+                None => interest.plain != 0,
+            };
+            is_in_cluster
+                || (interest.links.iter().any(|link| link.queue() == group) && leaf::crosses(subject))
+        };
+        self.with_filter(subject, has_member) == Some(true)
+    }
+
     fn update<R>(&self, filter: &[u8], change: impl FnOnce(&mut Interest) -> R) -> R {
         let shard = &self.shards[shard_of(filter)];
         let mut writer = shard.lock_writer();

@@ -19,6 +19,7 @@ use super::loops::LOOP_PREFIX;
 use super::rules::Policy;
 use crate::account::Account;
 use crate::domain::Domain;
+use crate::imports::ImportedStreams;
 use crate::interest::Interest;
 use crate::node::Node;
 use crate::subject;
@@ -39,6 +40,8 @@ pub(crate) struct Feeds {
     pub(super) votes: Votes,
     pub(super) runners_up: RunnersUp,
     pub(super) watch: OnceLock<InterestWatch>,
+    /// The account's stream imports, whose exporters' links announce its subscriptions too.
+    pub(crate) imports: ImportedStreams,
 }
 
 impl Feeds {
@@ -53,10 +56,11 @@ impl Feeds {
         if self.is_used() {
             self.mark(filter);
         }
+        self.imports.notify_exporters(filter);
     }
 
     #[cold]
-    fn mark(&self, filter: &[u8]) {
+    pub(crate) fn mark(&self, filter: &[u8]) {
         if filter.starts_with(CLAIM_PREFIX.as_bytes()) {
             self.wake();
         } else if !subject::is_internal(filter) || filter.starts_with(DOMAIN_PREFIX.as_bytes()) {
@@ -210,6 +214,14 @@ impl View<'_> {
         self.account.interest.with_filter(filter, |interest| {
             is_plain |= self.add_interest(filter, interest, &mut weights);
         });
+        // A remote push consumer needs interest in its deliver subject itself, so the filter of a stream import is not enough.
+        if subject::is_literal(filter) {
+            self.account.visit_stream_hops(filter, |importer, imported| {
+                importer.interest.with_filter(imported, |interest| {
+                    is_plain |= self.add_interest(filter, interest, &mut weights);
+                });
+            });
+        }
         if is_plain {
             weights.push(QueueWeight {
                 queue: None,

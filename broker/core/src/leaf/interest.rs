@@ -65,7 +65,7 @@ pub(crate) struct LinkInterest {
 }
 
 impl LinkInterest {
-    pub(super) fn queue(&self) -> Option<&[u8]> {
+    pub(crate) fn queue(&self) -> Option<&[u8]> {
         let entry = split_conditions(&self.name).0;
         entry.get(KEY_BYTES..).filter(|queue| !queue.is_empty())
     }

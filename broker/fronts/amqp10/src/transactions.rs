@@ -95,10 +95,15 @@ pub(crate) fn on_control(cx: Context<'_>, delivery: Delivery, message: &Message<
             Ok(())
         }
         TransactionControl::Discharge(discharge) => {
+            let id = TransactionId::decode(discharge.txn_id);
             let transaction = cx.with_client(|client| {
-                client
-                    .transactions
-                    .remove(TransactionId::decode(discharge.txn_id))
+                let mut transaction = client.transactions.remove(id)?;
+                let mut partials = client.partial_deliveries.values();
+                if partials.any(|partial| partial.transaction() == Some(id)) {
+                    let refusal = Refusal::new(condition::ILLEGAL_STATE, "one of its messages is incomplete");
+                    transaction.failure.get_or_insert(refusal);
+                }
+                Some(transaction)
             });
             let transaction = transaction.ok_or_else(unknown)?;
             if discharge.fail {
@@ -192,6 +197,14 @@ pub(crate) fn mark_rollback_only(cx: Context<'_>, id: TransactionId, refusal: &R
         Some(())
     });
     marked.is_some()
+}
+
+/// Makes the commit of a message's transaction fail, if it has one, because the message's link or session has ended.
+pub(crate) fn on_message_discarded(cx: Context<'_>, transaction: Option<TransactionId>) {
+    if let Some(id) = transaction {
+        let text = "a message was sent on a link that was detached";
+        mark_rollback_only(cx, id, &Refusal::new(condition::ILLEGAL_STATE, text));
+    }
 }
 
 /// Rolls back the transactions that were declared on a link.

@@ -56,6 +56,8 @@ pub struct Message {
 pub enum Verdict {
     Ack,
     Requeue,
+    /// Requeue a message that no application has failed to process. The delivery does not count towards a delivery limit.
+    Release,
     /// Do not deliver the message again. A queue dead-letters it.
     Reject,
 }

@@ -185,7 +185,7 @@ impl Client {
     pub async fn settle(&mut self, verdicts: &[(u64, Verdict)]) -> Result<()> {
         for &(tag, verdict) in verdicts {
             let id = tag as u16;
-            if verdict == Verdict::Requeue {
+            if matches!(verdict, Verdict::Requeue | Verdict::Release) {
                 if let Some((_, message)) = self.unsettled.get(&id) {
                     self.inbox.push(Message {
                         redelivered: true,

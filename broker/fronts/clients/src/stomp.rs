@@ -104,7 +104,8 @@ impl Client {
                 command,
                 &[
                     ("id", &id),
-                    ("requeue", &(*verdict == Verdict::Requeue).to_string()),
+                    ("requeue", &(*verdict != Verdict::Reject).to_string()),
+                    ("x-release", &(*verdict == Verdict::Release).to_string()),
                 ],
                 &[],
                 b"",

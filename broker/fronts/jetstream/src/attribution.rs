@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use mainstem_auth::owner_name;
+use mainstem_auth::{Access, owner_name};
 use mainstem_core::account::Account;
 use mainstem_core::auth::{Reader, WildcardScope};
 use mainstem_core::{Entry, ImportContext, Run, Source, Span, address, subject};
@@ -110,7 +110,12 @@ pub(super) struct AttributedRun<'a> {
 impl<'a> AttributedRun<'a> {
     /// Returns `None` unless a local user pulls, schedules, configures a consumer or stream, or reads under deny rules. Must be
     /// called on the publisher's worker.
-    pub(super) fn new(source: Source, import: Option<&ImportContext<'_>>, run: &Run<'a>) -> Option<Self> {
+    pub(super) fn new(
+        access: &Access,
+        source: Source,
+        import: Option<&ImportContext<'_>>,
+        run: &Run<'a>,
+    ) -> Option<Self> {
         let parts = |entry: &Entry| run.body(entry).split_at(entry.header_len as usize);
         let is_pull = |entry| guard::pull_target(run.subject, parts(entry).1).is_some();
         let is_schedule = |entry: &Entry| headers::value(parts(entry).0, timed::SCHEDULE_HEADER).is_some();
@@ -150,6 +155,12 @@ impl<'a> AttributedRun<'a> {
         if names == [None, None] {
             return None;
         }
+        // A scheduled message stores its publisher as a route does.
+        let owner = if is_request {
+            owner
+        } else {
+            access.to_route_grant(&owner).into()
+        };
         let prefix = user_header_block(&owner, names.into_iter().flatten());
         let mut buffer = Vec::new();
         let mut entries = Vec::new();

@@ -4,6 +4,7 @@
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 
+use mainstem_auth::Access;
 use mainstem_core::account::Account;
 use mainstem_core::{ImportContext, Node, Run, Source, Tap, TapId, domain};
 use mainstem_streams::command::StreamId;
@@ -111,6 +112,7 @@ impl ClientOnlyFront {
             return Arc::clone(tap);
         }
         let tap = Arc::new(ForwardingTap {
+            access: Arc::clone(&self.front.access),
             node: Arc::clone(&self.front.node),
             account: Arc::clone(account),
             client_only: Arc::clone(client_only),
@@ -124,6 +126,7 @@ impl ClientOnlyFront {
 }
 
 struct ForwardingTap {
+    access: Arc<Access>,
     node: Arc<Node>,
     account: Arc<Account>,
     client_only: Arc<ClientOnlyNode>,
@@ -152,7 +155,7 @@ impl Tap for ForwardingTap {
         if !self.responds(run) {
             return;
         }
-        let attributed = AttributedRun::new(source, import, run);
+        let attributed = AttributedRun::new(&self.access, source, import, run);
         let run = &attributed.as_ref().map_or(*run, AttributedRun::run);
         let host = self.client_only.host();
         let is_forwarded =

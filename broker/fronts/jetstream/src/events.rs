@@ -84,20 +84,12 @@ impl StreamEvents for JetStream {
         self.account(account).has_interest(subject)
     }
 
-    fn has_exact_interest(&self, account: &str, subject: &[u8]) -> bool {
-        let account = self.account(account);
-        account.has_exact_interest(subject)
-            || account
-                .stream_hops(subject)
-                .iter()
-                .any(|hop| hop.account.has_exact_interest(&hop.subject))
+    fn has_push_subscriber(&self, to: &Target, group: Option<&[u8]>) -> bool {
+        self.account(&to.account).has_push_subscriber(&to.subject, group)
     }
 
     fn may_fire_schedule(&self, account: &str, owner: &str, headers: &[u8]) -> bool {
-        let owner = self
-            .front
-            .access
-            .owner_principal(owner, &self.account(account), None);
+        let owner = self.front.access.route_principal(owner, &self.account(account));
         owner.is_some_and(|owner| mainstem_streams::timed::permits(&owner, headers))
     }
 

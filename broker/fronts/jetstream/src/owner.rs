@@ -22,9 +22,10 @@ pub(super) fn authorize_push(
     config: &ConsumerConfig,
 ) -> Result<Vec<Reader>, String> {
     let account = || jetstream.account(&to.account);
-    let principal = |user: &str| jetstream.front.access.owner_principal(user, &account(), None);
+    let access = &jetstream.front.access;
     if let Some(owner) = config.owner()
-        && principal(owner).is_some_and(|owner| !importer::may_deliver_to(&owner, &to.subject))
+        && let Some(principal) = access.route_principal(owner, &account())
+        && !importer::may_deliver_to(&principal, &to.subject)
     {
         return Err(format!(
             "its owner {:?} is denied the deliver subject",
@@ -39,7 +40,8 @@ pub(super) fn authorize_push(
     let members = account().restricted_members(&to.subject, config.deliver_group.as_bytes());
     let mut readers = Vec::new();
     for grant in &members {
-        let member = principal(grant)
+        let member = access
+            .owner_principal(grant, &account(), None)
             .ok_or_else(|| format!("group member {:?} is unknown on this node", owner_name(grant)))?;
         if !guard::may_share_consumer(&member, stream, config, &catalog) {
             return Err(format!(

@@ -49,7 +49,8 @@ impl Admission for JetStream {
     }
 
     fn user(&self, source: Source) -> Box<str> {
-        super::attribution::requesting_user(source, None, b"")
+        let grant = super::attribution::requesting_user(source, None, b"");
+        self.front.access.to_route_grant(&grant).into()
     }
 
     fn take_batched(&self, to: &Ingest, message: &Message<'_>, reply: &[u8]) -> bool {

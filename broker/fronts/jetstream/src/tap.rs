@@ -193,7 +193,7 @@ impl Tap for ApiTap {
         };
         let attributed = location
             .filter(|location| *location != LeaderLocation::Local)
-            .and_then(|_| AttributedRun::new(source, import, run));
+            .and_then(|_| AttributedRun::new(&self.jetstream.front.access, source, import, run));
         let run = &attributed.as_ref().map_or(*run, AttributedRun::run);
         if forward_to_leader(&self.jetstream, source, location, run) {
             return;
@@ -494,7 +494,7 @@ impl Tap for AckTap {
             .leader_location_by_name(&self.account.name, stream);
         let attributed = location
             .filter(|location| *location != LeaderLocation::Local)
-            .and_then(|_| AttributedRun::new(source, import, run));
+            .and_then(|_| AttributedRun::new(&self.jetstream.front.access, source, import, run));
         let run = &attributed.as_ref().map_or(*run, AttributedRun::run);
         if forward_to_leader(&self.jetstream, source, location, run) {
             return;

@@ -44,6 +44,8 @@ pub(crate) struct Counts {
     pub(crate) dropped: AtomicU64,
     /// Messages that expired before delivery.
     pub(crate) expired: AtomicU64,
+    /// Damaged retained messages that new subscriptions did not get.
+    pub(crate) unreadable: AtomicU64,
     pub(crate) wills: AtomicU64,
     /// Peak number of concurrent connections.
     pub(crate) peak_clients: AtomicU64,

@@ -138,8 +138,9 @@ impl Serving {
         self.accepting.stop().await;
     }
 
-    /// Announces lame duck mode, waits for `grace`, then closes the connections gradually over the rest of `total`.
-    pub async fn run_lame_duck(&mut self, total: Duration, grace: Duration) {
+    /// Announces lame duck mode, waits for `grace`, then closes the connections gradually over the rest of `total`. Calls
+    /// `on_closed` after each.
+    pub async fn run_lame_duck(&mut self, total: Duration, grace: Duration, on_closed: impl Fn()) {
         self.stop_accepting().await;
         if self.front.open_connections.count() == 0 {
             return;
@@ -152,6 +153,7 @@ impl Serving {
             if close_some::<Session>(&self.front, 1, &CloseReason::ServerShutdown).await == 0 {
                 break;
             }
+            on_closed();
             if !delay.is_zero() {
                 tokio::time::sleep(delay).await;
             }

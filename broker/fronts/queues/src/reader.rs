@@ -11,7 +11,7 @@ use mainstem_queues::inboxes::is_consumer_inbox;
 use mainstem_queues::{Backend, CONSUMER, DeliveryId, Presence, QueueDeclaration, Queues, StreamCursor};
 use mainstem_streams::{AckKind, ConsumerInput, LeaderLocation, PullRequest, StreamRef, Streams, Window};
 
-use crate::consumers::ReaderOptions;
+use crate::consumers::{Delivery, ReaderOptions};
 use crate::fence::Fence;
 
 /// Maximum messages in one pull request.
@@ -24,15 +24,14 @@ const PULL_OVERLAP: Duration = Duration::from_secs(1);
 const CLAIM_RENEWAL_INTERVAL: Duration = Duration::from_secs(300);
 /// The value of [`Reader::requested`] while the queue has no consumer.
 const SUSPENDED: u32 = u32::MAX;
-/// The acknowledgement that requeues a delivery that is stale or surplus after a leader change. It raises the delivery count
-/// although the client never got the message, because the message may now be duplicated or reordered, and only redeliveries are
-/// allowed to be.
-const REQUEUE_STALE: AckKind = AckKind::Nak { delay_ns: 0 };
+/// The acknowledgement that requeues a delivery that is stale or surplus after a leader change. It marks the message as redelivered
+/// although the client never got it, because the message may now be duplicated or reordered, and only redeliveries are allowed to be.
+const REQUEUE_STALE: AckKind = AckKind::Release;
 
 /// A drain whose end the leader has yet to report. The reader requests nothing else meanwhile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PendingDrain {
-    /// Withdraws credit that the client has taken back, or announces a reader without credit.
+    /// Withdraws credit that the client has taken back, ends an overrun, or announces a reader without credit.
     WithoutCredit,
     /// Takes the messages that are ready, as the client has asked.
     ForClient,
@@ -49,7 +48,9 @@ pub struct Reader {
     /// The highest prefetch so far, since a pull request made under an earlier, higher prefetch may still be served.
     max_prefetch: u32,
     is_withdrawn: bool,
-    /// The client's buffer is full. Deliveries are requeued until the next pull request, which keeps their order.
+    /// The broker is disconnecting the client through no fault of its own, so its unacknowledged messages have not failed.
+    pub(crate) is_interrupted: bool,
+    /// The client could not take a delivery. All others are requeued too until a drain has ended, so that none overtakes it.
     pub(crate) is_overrun: bool,
     claims_renewed_at: Instant,
     /// Delivery numbers, each with a time by which it had been delivered. Used for the consumer timeout.
@@ -107,6 +108,7 @@ impl Reader {
             prefetch: options.prefetch,
             max_prefetch: options.prefetch,
             is_withdrawn: false,
+            is_interrupted: false,
             is_overrun: false,
             claims_renewed_at: Instant::now(),
             delivered_by: VecDeque::new(),
@@ -151,9 +153,9 @@ impl Reader {
         self.unacked.len()
     }
 
-    /// Handles a delivery. `is_done`: the message was already acknowledged. `is_wanted`: the client can accept it. Returns its
-    /// delivery number if it is to be sent to the client.
-    pub fn on_delivery(&mut self, delivery_id: DeliveryId, is_done: bool, is_wanted: bool) -> Option<u64> {
+    /// Handles a delivery. `is_wanted`: the client can accept it. Returns its delivery number if it is to be sent to the client.
+    pub fn on_delivery(&mut self, delivery: &Delivery<'_>, is_wanted: bool) -> Option<u64> {
+        let delivery_id = delivery.delivery_id;
         if self.is_stream_queue() {
             return is_wanted.then(|| self.accept(delivery_id));
         }
@@ -162,12 +164,13 @@ impl Reader {
             if self.unacked.values().all(|known| known.seq != delivery_id.seq) {
                 self.withheld.push((delivery_id, REQUEUE_STALE));
             }
-        } else if is_done {
+        } else if delivery.is_acknowledged {
             self.withhold(delivery_id, AckKind::Ack);
-        } else if delivery_id.delivery_count > 1 && self.replace_if_unacked(delivery_id) {
+        } else if delivery.is_redelivery && self.replace_if_unacked(delivery_id) {
             // The client already has the message, but the previous leader did not pass that on.
             self.record_receipt(delivery_id);
         } else if !is_wanted || self.is_overrun || self.is_withdrawn {
+            self.is_overrun = is_consumer_inbox(&self.inbox);
             self.withhold(delivery_id, AckKind::Unseen);
         } else if self.unacked.len() < self.max_prefetch as usize {
             return Some(self.accept(delivery_id));
@@ -231,6 +234,7 @@ impl Reader {
     pub(crate) fn on_drained(&mut self) -> bool {
         if self.drain.is_some() && !self.is_stream_queue() {
             self.requested = 0;
+            self.is_overrun = false;
         }
         self.drain.take() == Some(PendingDrain::ForClient)
     }
@@ -239,6 +243,7 @@ impl Reader {
     /// until the request goes stale.
     pub(crate) fn on_no_consumer(&mut self) {
         self.requested = SUSPENDED;
+        self.is_overrun = false;
         self.drain = None;
         self.requested_at = Instant::now();
     }
@@ -287,9 +292,14 @@ impl Reader {
     }
 
     /// Requeues all of the client's unacknowledged messages.
-    pub fn requeue_all(&self, streams: &Streams) {
+    fn requeue_all(&self, streams: &Streams) {
+        let kind = if self.is_interrupted {
+            AckKind::Release
+        } else {
+            AckKind::Nak { delay_ns: 0 }
+        };
         for &delivery_id in self.unacked.values() {
-            self.send_ack(streams, delivery_id, AckKind::Nak { delay_ns: 0 }, None);
+            self.send_ack(streams, delivery_id, kind.clone(), None);
         }
     }
 
@@ -336,7 +346,7 @@ impl Reader {
         self.ack_withheld(&backend.streams);
         self.withdraw(&backend.streams);
         if is_consumer_inbox(&self.inbox) {
-            backend.on_consumer_left(&self.stream);
+            backend.on_consumer_left(&self.stream, self.is_interrupted);
         }
     }
 
@@ -364,7 +374,15 @@ impl Reader {
 
     /// Tops up the pull request to the client's free prefetch capacity, but to at most `limit`.
     pub(crate) fn pull_up_to(&mut self, streams: &Streams, limit: usize) {
-        self.is_overrun = false;
+        if self.is_overrun && !self.is_stream_queue() {
+            // Later messages may still be in flight. The leader answers a drain only after them.
+            if self.drain.is_none() || self.is_pull_stale() {
+                self.drain = Some(PendingDrain::WithoutCredit);
+                self.requested = 0;
+                self.send_pull(streams, 0, true);
+            }
+            return;
+        }
         self.cursor.iter().for_each(StreamCursor::resume);
         if self.is_pull_stale() && !self.is_stream_queue() {
             self.requested = 0;

@@ -14,6 +14,7 @@ use mainstem_auth::Affected;
 use mainstem_core::Conn;
 use mainstem_core::auth::{AuthError, Connected, Principal};
 
+use crate::consumers::{ConsumerHost, interrupt};
 use crate::front::Front;
 
 /// The protocol-specific part of a [`Front`], implemented by the protocol's session.
@@ -23,7 +24,7 @@ pub trait Protocol: Session<Front = Front<Self>, Greeting = (), Close: Sync> {
     type State: Default + Send + Sync;
     /// The session type of another protocol version, to which connections may be [handed over](Connection::hand_over); otherwise
     /// `Self`.
-    type OtherVersion: Protocol<Config = Self::Config, State = Self::State>;
+    type OtherVersion: ConsumerHost<Config = Self::Config, State = Self::State>;
     /// The connection type names for TCP and for WebSocket.
     const CONNECTION_TYPES: [&'static str; 2];
 
@@ -44,7 +45,7 @@ pub trait Protocol: Session<Front = Front<Self>, Greeting = (), Close: Sync> {
     }
 }
 
-impl<P: Protocol> FrontLifecycle for Front<P> {
+impl<P: ConsumerHost> FrontLifecycle for Front<P> {
     type Config = P::Config;
 
     fn ports(config: &P::Config) -> Option<Ports<'_>> {
@@ -72,19 +73,25 @@ impl<P: Protocol> FrontLifecycle for Front<P> {
     }
 
     async fn disconnect_clients(self: &Arc<Self>, timeout: Duration) {
-        close_all::<P>(self, &P::shutdown_reason()).await;
+        disconnect_all::<P>(self).await;
         if has_other_version::<P>() {
-            close_all::<P::OtherVersion>(&self.for_version(), &P::OtherVersion::shutdown_reason()).await;
+            disconnect_all::<P::OtherVersion>(&self.for_version()).await;
         }
         wait_until_closed(&**self, timeout).await;
     }
+}
+
+async fn disconnect_all<P: ConsumerHost>(front: &Front<P>) {
+    let interrupt_all = |_: &_| open_pairs::<P>().for_each(|pair| interrupt(&pair.connection));
+    front.node.query_workers(interrupt_all).await;
+    close_all::<P>(front, &P::shutdown_reason()).await;
 }
 
 fn has_other_version<P: Protocol>() -> bool {
     TypeId::of::<P>() != TypeId::of::<P::OtherVersion>()
 }
 
-fn recheck_worker<P: Protocol>(affected: &Affected) {
+fn recheck_worker<P: ConsumerHost>(affected: &Affected) {
     let Some(local) = Local::<P>::current() else {
         return;
     };
@@ -107,10 +114,11 @@ fn recheck_worker<P: Protocol>(affected: &Affected) {
 ///
 /// # Errors
 /// The connection must be closed.
-pub fn recheck<P: Protocol>(connection: &Connection<P>, conn: &Rc<Conn>) -> Result<(), P::Close> {
+pub fn recheck<P: ConsumerHost>(connection: &Connection<P>, conn: &Rc<Conn>) -> Result<(), P::Close> {
     reauthorize(connection, conn).map_err(|reason| {
         // Nothing may be delivered while the connection closes.
         connection.local.worker.unsubscribe_all(conn);
+        interrupt(connection);
         P::revoked_reason(reason)
     })
 }

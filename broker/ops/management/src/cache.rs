@@ -25,6 +25,7 @@ pub(crate) struct Caches {
     pub(crate) sessions: Cache<SessionDirectory>,
     pub(crate) sessions_by_backlog: Cache<SessionDirectory>,
     pub(crate) backlog_counts: BacklogCounts,
+    pub(crate) clean_accounts: crate::routes::CleanAccounts,
 }
 
 /// Cached scan results by account.

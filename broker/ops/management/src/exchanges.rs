@@ -355,5 +355,6 @@ pub(crate) fn binding((row_ref, found): &(RowRef, topology::Binding)) -> Binding
         },
         routing_key: String::from_utf8_lossy(&found.key).into_owned(),
         arguments: table::read(&Table::new(&found.arguments).unwrap_or_default()),
+        suspended: found.is_suspended,
     }
 }

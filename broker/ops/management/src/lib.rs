@@ -1,7 +1,8 @@
 //! The administration service: what operators see and change, for all protocols and the whole cluster.
 //!
 //! Each feature is a module that adds typed methods to [`Service`]. [`http`] and [`operator`] are adapters and hold no rules.
-//! The service changes things through the same layers as clients do. In the background, it only records the history of what changes.
+//! The service changes things through the same layers as clients do. In the background, it only records the history of
+//! what changes, and looks after the routes of deleted users.
 
 mod access;
 mod apply;
@@ -32,6 +33,7 @@ mod partitions;
 mod policies;
 mod queues;
 pub mod rabbitmq;
+mod routes;
 mod service;
 mod session_backlogs;
 mod sessions;

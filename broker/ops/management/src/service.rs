@@ -112,6 +112,8 @@ impl Service {
             store: ArcSwapOption::empty(),
         });
         tokio::spawn(crate::history::record(Arc::downgrade(&service)));
+        tokio::spawn(crate::routes::log_orphaned_routes(Arc::downgrade(&service)));
+        tokio::spawn(crate::routes::forget_former_owners(Arc::downgrade(&service)));
         service
     }
 

@@ -52,9 +52,11 @@ impl Broker {
         let telemetry = Plan::load(&new.telemetry).map_err(|error| error.to_string())?;
         let front = &self.serving.front;
         let was_open = front.access.users().admits_anonymous();
+        self.frontends.identity.directory.prepare_reload().await;
         // The signing keys change first, because principals are renewed against them.
         self.frontends.identity.set_issuers(issuers, &new);
         front.access.reload(&new.auth, &front.node.accounts);
+        self.frontends.identity.directory.record_configuration();
         if let (Some(resolver), Some(operator)) = (&self.frontends.identity.resolver, &new.auth.operator) {
             resolver.reload(&operator.preload);
         }

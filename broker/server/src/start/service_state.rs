@@ -11,6 +11,7 @@ use tokio::sync::watch;
 
 use super::data_dir::removed;
 use super::fronts::Frontends;
+use super::stop::report_dropped_clients;
 use super::streams::{RunningStreams, store_dir};
 use super::{Broker, bridges};
 
@@ -101,6 +102,7 @@ impl Broker {
             self.frontends.release_clients(includes_kafka),
             self.serving.release_clients()
         );
+        report_dropped_clients(self.streams.as_ref(), self.cluster.as_ref());
     }
 
     async fn return_to_service(&mut self) {

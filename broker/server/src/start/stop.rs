@@ -7,10 +7,12 @@ use std::time::{Duration, Instant};
 use front_nats::CloseReason;
 use mainstem_config::options::Personality;
 
+use super::cluster::ClusterNode;
 use super::config_watcher::ConfigWatcher;
 use super::process::signals::{SignalAction, Signals};
 use super::process::systemd;
 use super::service_state::ServiceStates;
+use super::streams::RunningStreams;
 use super::{Broker, NOTIFY_TIMEOUT, Reload};
 use crate::logging::LogHandle;
 
@@ -90,14 +92,14 @@ impl Broker {
         let began = Instant::now();
         let timeout = Duration::from_millis(self.options.drain_timeout_ms);
         systemd::stopping(timeout);
-        self.stop_fixtures().await;
-        self.bridges.stop().await;
+        self.begin_shutdown().await;
         self.wait_for_quorum_without_self(timeout / 2).await;
         self.stop_advertising();
         self.leaf.drain().await;
         let remaining = timeout.saturating_sub(began.elapsed());
         tracing::info!("draining connections for at most {} ms", remaining.as_millis());
         tokio::join!(self.frontends.drain(remaining), self.serving.drain(remaining));
+        report_dropped_clients(self.streams.as_ref(), self.cluster.as_ref());
     }
 
     /// Like [`drain`](Self::drain), but with nats-server's lame duck behavior and timeouts.
@@ -107,17 +109,26 @@ impl Broker {
         let duration = Duration::from_millis(config.lame_duck_duration_ms);
         systemd::stopping(duration);
         let grace = Duration::from_millis(config.lame_duck_grace_ms);
-        self.stop_fixtures().await;
-        self.bridges.stop().await;
+        self.begin_shutdown().await;
         self.wait_for_quorum_without_self(duration / 2).await;
         tracing::info!("Entering lame duck mode, stop accepting new clients");
         self.stop_advertising();
         self.leaf.drain().await;
         let remaining = duration.saturating_sub(began.elapsed());
+        let report = || report_dropped_clients(self.streams.as_ref(), self.cluster.as_ref());
         tokio::join!(
             self.frontends.drain(remaining),
-            self.serving.run_lame_duck(remaining, grace)
+            self.serving.run_lame_duck(remaining, grace, report)
         );
+    }
+
+    /// Tells the queues that consumers now leave because of the shutdown, and stops the embedded clients.
+    async fn begin_shutdown(&mut self) {
+        if let Some(running) = &self.streams {
+            running.queues.begin_shutdown();
+        }
+        self.stop_fixtures().await;
+        self.bridges.stop().await;
     }
 
     /// Marks the node as not ready, and stops advertising it to the cluster's clients.
@@ -145,8 +156,7 @@ impl Broker {
 
     pub(super) async fn stop(mut self) {
         tracing::info!("Initiating Shutdown...");
-        self.stop_fixtures().await;
-        self.bridges.stop().await;
+        self.begin_shutdown().await;
         self.serving.stop_accepting().await;
         self.frontends.drain(NOTIFY_TIMEOUT).await;
         if let Some(streams) = &self.streams {
@@ -157,6 +167,7 @@ impl Broker {
         self.leaf.stop().await;
         self.system.announce_shutdown().await;
         self.serving.close_all(&CloseReason::ServerShutdown).await;
+        report_dropped_clients(self.streams.as_ref(), self.cluster.as_ref());
         self.system.flush().await;
         self.readiness.mark_leaving();
         self.stop_admin.send_replace(true);
@@ -174,6 +185,16 @@ impl Broker {
         self.files.remove();
         self.telemetry.stop().await;
         tracing::info!("Server Exiting..");
+    }
+}
+
+/// Tells the consumers on all nodes that this node has disconnected NATS clients, which may have missed deliveries.
+pub(super) fn report_dropped_clients(running: Option<&RunningStreams>, cluster: Option<&ClusterNode>) {
+    if let Some(running) = running {
+        running.streams.consumers().on_clients_dropped();
+    }
+    if let Some(cluster) = cluster {
+        mainstem_streams::announce_dropped_clients(&cluster.transport);
     }
 }
 

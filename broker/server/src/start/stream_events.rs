@@ -70,8 +70,8 @@ impl StreamEvents for EventDispatcher {
         }
     }
 
-    fn has_exact_interest(&self, account: &str, subject: &[u8]) -> bool {
-        self.jetstream.has_exact_interest(account, subject)
+    fn has_push_subscriber(&self, to: &Target, group: Option<&[u8]>) -> bool {
+        self.jetstream.has_push_subscriber(to, group)
     }
 
     fn may_fire_schedule(&self, account: &str, owner: &str, headers: &[u8]) -> bool {

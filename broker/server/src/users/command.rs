@@ -10,7 +10,7 @@ use mainstem_config::users::line::{ADMINISTRATOR, Line, is_field, name_of, optio
 
 use super::edit::edit;
 use super::import::{self, ImportArgs};
-use crate::client::identity::args::{Name, UserVerb, WithApi};
+use crate::client::identity::args::{UserRemoval, UserVerb, WithApi};
 use crate::client::identity::{self, Command};
 use crate::client::password::read_password;
 use crate::exit::{Exit, Failure};
@@ -66,7 +66,7 @@ enum FileVerb {
     /// Remove a user from the users file or, without one, a managed user
     Rm {
         #[command(flatten)]
-        target: WithApi<Name>,
+        target: WithApi<UserRemoval>,
         /// Remove the managed user, although MAINSTEM_AUTH_USERS_FILE is set
         #[arg(long)]
         managed: bool,
@@ -92,6 +92,10 @@ pub fn run(User { file, verb }: &User) -> Result<Exit, Failure> {
         Verb::Managed(verb) => Command::User(verb.clone()),
         Verb::File(FileVerb::Rm { target, managed }) if *managed || file.is_none() => {
             Command::RemoveUser(target.clone())
+        }
+        Verb::File(FileVerb::Rm { target, .. }) if target.args.suspend_routes => {
+            let reason = "--suspend-routes applies to managed users: reload the broker, then run `mainstem route suspend`";
+            return Err(Failure::new(Exit::Usage, reason));
         }
         Verb::File(verb) => return edit_file(file.as_deref(), verb),
     };

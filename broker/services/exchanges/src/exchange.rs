@@ -40,6 +40,8 @@ pub struct Binding {
     pub key: Box<[u8]>,
     /// An encoded AMQP table, from [`Table::as_bytes`].
     pub arguments: Box<[u8]>,
+    /// Whether this node routes nothing through the binding, because no owner is permitted to forward its messages.
+    pub is_suspended: bool,
 }
 
 /// Names and types of the exchanges that every account has. They are numbered from 1.

@@ -62,7 +62,7 @@ use tokio::runtime::Handle;
 
 pub use crate::delays::{Delays, Held};
 pub use crate::exchange::{Binding, Destination, Exchange, is_predeclared, is_reserved};
-pub use crate::owners::{Authorizer, Link, Owners};
+pub use crate::owners::{Authorizer, Link, Owners, log_change};
 pub use crate::refusal::Refusal;
 pub use crate::row::RowRef;
 pub use crate::shared::{Limits, STREAM};

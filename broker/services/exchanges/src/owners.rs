@@ -69,19 +69,6 @@ impl Owners {
         ))
     }
 
-    /// Logs that `what`, which these users own, was suspended or resumed.
-    pub fn log_change(&self, account: &str, what: &dyn fmt::Display, is_suspended: bool) {
-        let owners: Vec<String> = self
-            .names()
-            .map(|owner| mainstem_auth::owner_name(&owner).into_owned())
-            .collect();
-        if is_suspended {
-            tracing::warn!("suspended {what} in account {account:?}: no longer permitted for {owners:?}")
-        } else {
-            tracing::info!("resumed {what} in account {account:?}")
-        }
-    }
-
     pub(crate) fn to_headers(&self) -> Vec<u8> {
         if self.is_empty() {
             Vec::new()
@@ -92,6 +79,23 @@ impl Owners {
 
     pub(crate) fn from_headers(block: &[u8]) -> Option<Self> {
         headers::value(block, OWNERS_HEADER).map(Self::decode)
+    }
+}
+
+/// Logs that `what`, which the users with these grants own, was suspended or resumed.
+pub fn log_change(
+    grants: impl Iterator<Item = String>,
+    account: &str,
+    what: &dyn fmt::Display,
+    is_suspended: bool,
+) {
+    let owners: Vec<String> = grants
+        .map(|grant| mainstem_auth::owner_name(&grant).into_owned())
+        .collect();
+    if is_suspended {
+        tracing::warn!("suspended {what} in account {account:?}: no longer permitted for {owners:?}")
+    } else {
+        tracing::info!("resumed {what} in account {account:?}")
     }
 }
 

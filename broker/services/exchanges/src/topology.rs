@@ -283,6 +283,21 @@ impl Topology {
         self.catalog().bindings_of(link).unwrap_or_default()
     }
 
+    /// Calls `visit` for each binding and alternate exchange that has owners. It must not block.
+    pub async fn visit_owned_links(&self, visit: &mut (dyn FnMut(crate::Link<'_>, &crate::Owners) + Send)) {
+        let mut after = Bound::Unbounded;
+        loop {
+            tokio::task::yield_now().await;
+            let catalog = self.catalog();
+            let page = catalog.owned_links(after);
+            let Some(&last) = page.last() else { return };
+            after = Bound::Excluded(last);
+            for (link, owners) in page.into_iter().filter_map(|row_ref| catalog.owned_link(row_ref)) {
+                visit(link, owners);
+            }
+        }
+    }
+
     /// Whether the queue has a binding, according to this node.
     pub fn has_bindings_to(&self, queue: &str) -> bool {
         let target = Target::Queue(row::queue_number(queue));

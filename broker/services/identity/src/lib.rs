@@ -16,7 +16,7 @@ mod resolver;
 pub mod validate;
 
 pub use callout::{Callout, CalloutCounts, CalloutServer};
-pub use directory::{Applied, Change, CreationState, Directory, Ownership, Rows};
+pub use directory::{Applied, Change, CreationState, Directory, FormerOwner, OwnerRecord, Ownership, Rows};
 pub use error::{Error, Result};
 pub use oidc::{
     AuthorizationRequest, IssuerError, IssuerStatus, Oidc, PreparedIssuers, SignOnError, TokenError,

@@ -103,7 +103,8 @@ impl Store {
             .streams
             .reads()
             .get_batch(account, RETAINED.name, &get)
-            .await?;
+            .await?
+            .on_damage(crate::tables::on_damage(RETAINED.name));
         let messages = batch.read().await?;
         let Some(last) = messages.last().map(|last| last.seq) else {
             return Ok(false);

@@ -44,6 +44,10 @@ struct Row {
 pub(crate) struct Index {
     /// The indexed stream, and the time at which loading it began.
     source: Option<(StreamId, Instant)>,
+    /// The start of the last refresh, if that succeeded.
+    pub(super) current_as_of: Option<tokio::time::Instant>,
+    /// For the filter of a shared subscription that was found without members, the last message sequence at that time.
+    pub(super) group_starts: HashMap<Box<str>, u64>,
     /// Rows below this sequence have been read.
     pub(super) position: u64,
     /// Incremented whenever `needs` (the messages that sessions still require) may have changed.
@@ -69,6 +73,8 @@ impl Index {
     /// Applies the session rows that were written or removed since the last call. After an error, the index must not be used
     /// until a refresh succeeds.
     pub(super) async fn refresh(&mut self, store: &Store, account: &str) -> Result<(), Error> {
+        let started = tokio::time::Instant::now();
+        self.current_as_of = None;
         let streams = &store.streams;
         let table = store.table(account, &SESSIONS);
         let stream = streams.find(account, SESSIONS.name)?.id();
@@ -94,6 +100,7 @@ impl Index {
             self.read_new_rows(table).await?;
         }
         if streams.find(account, SESSIONS.name)?.id() == stream {
+            self.current_as_of = Some(started);
             Ok(())
         } else {
             Err(Error::NotAvailable)

@@ -28,6 +28,7 @@ mod route;
 mod shared_groups;
 pub mod store;
 pub mod subscription;
+mod subscription_start;
 mod tables;
 pub mod takeover;
 pub mod will;

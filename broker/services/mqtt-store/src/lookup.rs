@@ -1,16 +1,18 @@
 //! Reads from the frontend's streams: sessions, retained messages and backlogs.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use mainstem_core::retry::LogThrottle;
 use mainstem_streams::StoredMessage;
 use mainstem_streams::error::Error;
 use mainstem_streams::table::{Mode, Page, Query, Scan};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use wire_mqtt::QoS;
 
 use crate::journal;
-use crate::message::{Message, RETAINED_FLAG, SHARED_FLAG};
+use crate::message::{Message, RETAINED_FLAG, SHARED_FLAG, set_topic};
 use crate::record::{InFlightDelivery, Record};
 use crate::remote::{MqttPeerRequest, internal_stream_index};
 use crate::store::{
@@ -20,6 +22,8 @@ use crate::store::{
 /// Time limit and poll interval for waiting on the final writes of a client's previous connection.
 const DEPARTURE_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// Minimum interval between warnings about unreadable retained messages.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Store {
     fn is_departing(&self, account_streams: &AccountStreams, client_id: &str) -> bool {
@@ -114,7 +118,7 @@ impl Store {
     }
 
     /// Reads a page of the matching retained messages, including all that were acknowledged before this call. Continues after
-    /// `previous_page` if given.
+    /// `previous_page` if given. Damaged ones are [skipped](Self::unreadable_topics).
     #[crate::boxed]
     pub async fn read_retained(
         &self,
@@ -142,6 +146,16 @@ impl Store {
         if query.up_to > 0 {
             page.last_seq = query.up_to;
         }
+        static WARNINGS: LazyLock<Mutex<LogThrottle>> = LazyLock::new(Mutex::default);
+        if let Some(topic) = Self::unreadable_topics(&page).next()
+            && WARNINGS.lock().should_log(WARNING_INTERVAL)
+        {
+            tracing::warn!(
+                account,
+                topic,
+                "skipped an unreadable retained message: publish it again"
+            );
+        }
         let messages = std::mem::take(&mut page.messages);
         let messages = messages.iter().filter(|stored| !stored.payload.is_empty());
         let messages = messages.map(|stored| Message::new(stored, RETAINED.prefix, true));
@@ -150,6 +164,15 @@ impl Store {
             .collect();
         found.sort_by(|one, other| one.topic.cmp(&other.topic));
         Ok((found, page))
+    }
+
+    /// The topics whose retained messages a page lacks because they are damaged.
+    pub fn unreadable_topics(page: &Page) -> impl Iterator<Item = String> {
+        page.unreadable_keys.iter().filter_map(|key| {
+            let mut topic = Vec::new();
+            set_topic(key.strip_prefix(RETAINED.prefix.as_bytes())?, &mut topic);
+            String::from_utf8(topic).ok()
+        })
     }
 
     /// Reads up to `max` matching messages from sequence `from` on. Also returns the sequence to continue at.
@@ -183,12 +206,15 @@ impl Store {
 
     pub(crate) async fn has_sessions(&self, account: &str) -> Result<bool, Error> {
         let mut rows = self.scan_sessions(account);
-        while let Some(row) = rows.next().await? {
-            if !row.payload.is_empty() {
-                return Ok(true);
+        loop {
+            match rows.next().await {
+                Ok(None) => return Ok(false),
+                Ok(Some(row)) if row.payload.is_empty() => {}
+                // A damaged row may be a session. It must not keep the account's other clients from connecting.
+                Ok(Some(_)) | Err(Error::StoreBroken(_)) => return Ok(true),
+                Err(error) => return Err(error),
             }
         }
-        Ok(false)
     }
 
     /// Reads the session stream's rows that match `filter`. If a subject appears twice, the later row is the current one.

@@ -21,11 +21,10 @@ pub(super) const MAX_CONCURRENT_WRITES: usize = 128;
 
 #[derive(Default)]
 struct Maintenance {
-    index: Index,
     retention: Retention,
     empty_groups: HashSet<Box<str>>,
     liveness: Liveness,
-    /// The generation of the trusted time to which the times in `index` belong.
+    /// The generation of the trusted time to which the times in the session index belong.
     time_generation: u64,
 }
 
@@ -78,27 +77,31 @@ impl Store {
 impl Maintenance {
     async fn tick(&mut self, store: &Arc<Store>, account_streams: &Arc<AccountStreams>) -> Result<(), Error> {
         let account = &*account_streams.account.name;
+        let index = &mut *account_streams.index.lock().await;
         let generation = store.streams.clock().generation();
         if std::mem::replace(&mut self.time_generation, generation) != generation {
-            self.index.reload();
+            index.reload();
         }
         let leads_sessions =
             store.streams.cluster().leader_location(&account_streams.sessions) == LeaderLocation::Local;
         let leads_messages =
             store.streams.cluster().leader_location(&account_streams.messages) == LeaderLocation::Local;
         if leads_sessions {
-            log_failure(account, self.maintain_sessions(store, account_streams).await);
+            log_failure(
+                account,
+                self.maintain_sessions(store, account_streams, index).await,
+            );
         } else {
             account_streams.offline_sessions.store(0, Ordering::Relaxed);
             self.liveness = Liveness::default();
         }
         if leads_messages {
-            return self.maintain_messages(store, account_streams).await;
+            return self.maintain_messages(store, account_streams, index).await;
         }
         self.retention = Retention::default();
         self.empty_groups.clear();
         if !leads_sessions {
-            self.index = Index::default();
+            *index = Index::default();
         }
         Ok(())
     }
@@ -107,31 +110,33 @@ impl Maintenance {
         &mut self,
         store: &Arc<Store>,
         account_streams: &Arc<AccountStreams>,
+        index: &mut Index,
     ) -> Result<(), Error> {
         let account = &*account_streams.account.name;
-        self.index.refresh(store, account).await?;
+        index.refresh(store, account).await?;
         account_streams
             .offline_sessions
-            .store(self.index.offline_count() as u64, Ordering::Relaxed);
+            .store(index.offline_count() as u64, Ordering::Relaxed);
         store
-            .process_due_sessions(account_streams, &self.index, &mut self.liveness)
+            .process_due_sessions(account_streams, index, &mut self.liveness)
             .await?;
-        self.index.purge_journals(store.table(account, &SESSIONS)).await
+        index.purge_journals(store.table(account, &SESSIONS)).await
     }
 
     async fn maintain_messages(
         &mut self,
         store: &Arc<Store>,
         account_streams: &Arc<AccountStreams>,
+        index: &mut Index,
     ) -> Result<(), Error> {
         let account = &*account_streams.account.name;
         let end = store.last_seq_of(account, &MESSAGES).await?;
         // Read the shared subscription groups before the sessions: a delivery enters a session's record before it leaves its
         // group, so none is missed.
         let groups = store.list_groups(account).await?;
-        self.index.refresh(store, account).await?;
+        index.refresh(store, account).await?;
         // In a cluster, another replica may still have an unreadable session.
-        if self.index.has_gaps && store.streams.is_clustered() {
+        if index.has_gaps && store.streams.is_clustered() {
             tracing::warn!(
                 account,
                 "MQTT messages are not removed while a session record is unreadable"
@@ -142,10 +147,10 @@ impl Maintenance {
             return Err(Error::NotAvailable);
         }
         store
-            .remove_empty_groups(account, &groups, &self.index, &mut self.empty_groups)
+            .remove_empty_groups(account, &groups, index, &mut self.empty_groups)
             .await?;
         self.retention
-            .tick(store, account_streams, &mut self.index, groups, end)
+            .tick(store, account_streams, index, groups, end)
             .await
     }
 }

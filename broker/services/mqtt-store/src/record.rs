@@ -56,6 +56,16 @@ pub struct Extension {
     pub resends: Resends,
     /// The session has ended, and the record remains only for `resends`.
     pub has_ended: bool,
+    /// The subscriptions that start after the session's cursor. From format 8.
+    pub subscription_starts: Vec<SubscriptionStart>,
+}
+
+/// The start of a subscription in the message stream.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SubscriptionStart {
+    pub filter: Box<str>,
+    /// Messages up to this sequence predate the subscription.
+    pub since: u64,
 }
 
 impl Extension {
@@ -77,9 +87,16 @@ impl Extension {
             out.put_u64(*seq);
             out.put_bytes(copy);
         }
-        if !self.resends.is_empty() || self.has_ended {
+        if !self.resends.is_empty() || self.has_ended || !self.subscription_starts.is_empty() {
             out.put_u8(self.has_ended.into());
             self.resends.encode(out);
+        }
+        if !self.subscription_starts.is_empty() {
+            out.put_varint(self.subscription_starts.len() as u64);
+            for start in &self.subscription_starts {
+                out.put_bytes(start.filter.as_bytes());
+                out.put_varint(start.since);
+            }
         }
     }
 
@@ -104,6 +121,14 @@ impl Extension {
         if !reader.is_empty() {
             extension.has_ended = reader.u8()? != 0;
             extension.resends = Resends::read(reader)?;
+        }
+        if !reader.is_empty() {
+            for _ in 0..reader.varint()? {
+                extension.subscription_starts.push(SubscriptionStart {
+                    filter: read_text(reader)?,
+                    since: reader.varint()?,
+                });
+            }
         }
         Ok(extension)
     }
@@ -261,6 +286,9 @@ mod tests {
                 received_qos2: received,
                 extension: extension.map_or_else(Extension::default, |(client_id, (id, name, bytes, first, last))| Extension {
                     client_id: client_id.map(Into::into),
+                    subscription_starts: Vec::from_iter(
+                        (id % 2 == 0).then(|| SubscriptionStart { filter: name.as_str().into(), since: first }),
+                    ),
                     claims: vec![(id, name.into())],
                     retained_replays: vec![(bytes.clone(), first, last)],
                     retained_copies: vec![(last, bytes)],

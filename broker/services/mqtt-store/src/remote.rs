@@ -191,8 +191,12 @@ impl Store {
                     .then(Bytes::new)
             }
             MqttPeerRequest::EnsureShareConsumer { account, filter } => {
-                let created = self.create_share_consumer_locally(&account, &filter).await;
-                created.ok().map(|()| Bytes::new())
+                let since = self.create_share_consumer_locally(&account, &filter).await.ok()?;
+                let mut out = Vec::new();
+                if self.streams.cluster().load_format_version() >= 8 {
+                    out.put_varint(since);
+                }
+                Some(out.into())
             }
             MqttPeerRequest::FindRemoved { account, end, seqs } => {
                 let found = self

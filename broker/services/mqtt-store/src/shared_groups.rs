@@ -75,8 +75,9 @@ impl Store {
         CONSUMER_NAME_PREFIX.to_owned() + &digits.collect::<String>()
     }
 
-    /// Ensures that a shared subscription's consumer exists, retrying while the stream has no leader.
-    pub async fn ensure_share_consumer(self: &Arc<Self>, account: &str, filter: &str) -> Result<(), Error> {
+    /// Ensures that a shared subscription's consumer exists, retrying while the stream has no leader. Returns the sequence up to
+    /// which its messages predate the group's members.
+    pub async fn ensure_share_consumer(self: &Arc<Self>, account: &str, filter: &str) -> Result<u64, Error> {
         self.start_share_refresh();
         let deadline = Instant::now() + LEADER_TIMEOUT;
         loop {
@@ -89,23 +90,24 @@ impl Store {
         }
     }
 
-    async fn try_ensure_share_consumer(&self, account: &str, filter: &str) -> Result<(), Error> {
+    async fn try_ensure_share_consumer(self: &Arc<Self>, account: &str, filter: &str) -> Result<u64, Error> {
         let request = MqttPeerRequest::EnsureShareConsumer {
             account: account.into(),
             filter: filter.into(),
         };
         match self.request_leader(account, &MESSAGES, &request).await? {
-            Some(_) => Ok(()),
+            // The response is empty before format 8.
+            Some(response) => Ok(Reader::new(&response).varint().unwrap_or(0)),
             None => self.create_share_consumer_locally(account, filter).await,
         }
     }
 
-    /// Creates or updates the consumer. This node must lead the stream.
+    /// Creates or updates the consumer, and returns the [group's start](Self::group_start). This node must lead the stream.
     pub(crate) async fn create_share_consumer_locally(
-        &self,
+        self: &Arc<Self>,
         account: &str,
         filter: &str,
-    ) -> Result<(), Error> {
+    ) -> Result<u64, Error> {
         let subjects = Subjects::parse(filter, usize::MAX).map(|subjects| subjects.filters);
         let with_prefix =
             |subject: &Vec<u8>| format!("{}{}", MESSAGES.prefix, String::from_utf8_lossy(subject)).into();
@@ -121,12 +123,15 @@ impl Store {
             max_ack_pending: -1,
             ..ConsumerConfig::default()
         };
-        let result = self
+        let info = self
             .streams
             .consumers()
             .create(account, MESSAGES.name, config, Action::CreateOrUpdate, false)
-            .await;
-        result.map(drop)
+            .await?;
+        if info.num_pending == 0 && info.num_ack_pending == 0 {
+            return Ok(0);
+        }
+        self.group_start(account, filter).await
     }
 
     /// Lists an account's groups, asking the stream's leader if necessary.
@@ -145,7 +150,7 @@ impl Store {
         &self,
         account: &str,
         groups: &[SharedGroup],
-        index: &Index,
+        index: &mut Index,
         empty: &mut HashSet<Box<str>>,
     ) -> Result<(), Error> {
         let was_empty = std::mem::take(empty);
@@ -158,6 +163,7 @@ impl Store {
                     .consumers()
                     .delete(account, MESSAGES.name, &group.name)
                     .await?;
+                index.group_starts.remove(&group.filter);
             } else {
                 empty.insert(group.name.clone());
             }

@@ -21,10 +21,12 @@ use parking_lot::{Mutex, MutexGuard};
 use send_sync::SendSync;
 use tokio::runtime::Handle;
 
+use crate::index::Index;
 use crate::message::Message;
 use crate::outcomes::TicketDispatcher;
 use crate::record::{InFlightDelivery, Record};
 use crate::route::SessionRoute;
+use crate::subscription_start::EndRead;
 use crate::takeover::{self, TakeoverTap};
 use crate::{claims, cleanup, expiry, feed, fence, maintenance, shared_groups};
 
@@ -99,6 +101,10 @@ pub struct AccountStreams {
     pub offline_sessions: AtomicU64,
     /// The time of each failed process's last heartbeat, in nanoseconds since the Unix epoch.
     pub(crate) last_heartbeats: Mutex<HashMap<u64, u64>>,
+    /// The summary of all sessions. Empty unless this node leads the session stream or the message stream.
+    pub(crate) index: tokio::sync::Mutex<Index>,
+    /// The latest read of the message stream's end for new subscriptions.
+    pub(crate) end_read: tokio::sync::Mutex<Option<EndRead>>,
 }
 
 /// An unacknowledged delivery to resend, with its message unless only PUBREL remains.
@@ -273,6 +279,8 @@ impl Store {
             has_sessions: AtomicBool::new(self.streams.is_clustered()),
             offline_sessions: AtomicU64::new(0),
             last_heartbeats: Mutex::default(),
+            index: tokio::sync::Mutex::default(),
+            end_read: tokio::sync::Mutex::default(),
         });
         match self.write_heartbeat(&account_streams.sessions).await {
             // Continue despite full storage, since session maintenance is what frees space.

@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use mainstem_record::{Origin, Reader, Truncated, Writer};
-use mainstem_streams::table::{Mode, Page, Query, RemoteReadCodec, Schema, Table};
+use mainstem_streams::table::{Mode, OnDamage, Page, Query, RemoteReadCodec, Schema, Table};
 use mainstem_streams::{Error, StoredMessage};
 
 use crate::record::read_text;
 use crate::remote::{MqttPeerRequest, internal_stream_index};
-use crate::store::{InternalStream, Store};
+use crate::store::{InternalStream, RETAINED, Store};
 
 const REMOTE_READ_CODEC: RemoteReadCodec = RemoteReadCodec {
     request: |account, stream, query| {
@@ -21,6 +21,16 @@ const REMOTE_READ_CODEC: RemoteReadCodec = RemoteReadCodec {
     response: decode_page,
 };
 
+/// What readers do at a damaged message of the stream with this name. Retained values are independent of each other, so one
+/// that cannot be read must not keep clients from the rest.
+pub fn on_damage(stream: &str) -> OnDamage {
+    if stream == RETAINED.name {
+        OnDamage::Skip
+    } else {
+        OnDamage::Fail
+    }
+}
+
 impl InternalStream {
     pub(crate) fn schema(&self) -> Schema {
         Schema {
@@ -33,7 +43,10 @@ impl InternalStream {
 
 impl Store {
     pub fn table<'a>(&'a self, account: &'a str, internal_stream: &InternalStream) -> Table<'a> {
-        internal_stream.schema().table(&self.streams, account)
+        internal_stream
+            .schema()
+            .table(&self.streams, account)
+            .on_damage(on_damage(internal_stream.name))
     }
 
     /// The stream's last sequence, covering every write acknowledged before this call.
@@ -114,6 +127,10 @@ pub(crate) fn encode_page(page: &Page) -> Bytes {
         out.put_bytes(&message.headers);
         out.put_bytes(&message.payload);
     }
+    // Nodes from before format 8 ignore this optional end.
+    for key in &page.unreadable_keys {
+        out.put_bytes(key);
+    }
     out.into()
 }
 
@@ -134,8 +151,13 @@ fn decode_page(response: &Bytes) -> Result<Page, Truncated> {
             pending: 0,
         });
     }
+    let mut unreadable_keys = Vec::new();
+    while !reader.is_empty() {
+        unreadable_keys.push(response.slice_ref(reader.bytes()?));
+    }
     Ok(Page {
         messages,
+        unreadable_keys,
         next,
         last_seq,
         has_more: is_cut,
@@ -168,6 +190,7 @@ mod tests {
                 next: numbers.0,
                 last_seq: numbers.1,
                 has_more: numbers.2,
+                unreadable_keys: vec![Bytes::from_static(b"key"); (numbers.0 % 3) as usize],
             };
             let bytes = encode_page(&piece);
             prop_assert_eq!(decode_page(&bytes), Ok(piece));

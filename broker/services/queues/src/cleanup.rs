@@ -1,11 +1,12 @@
 //! Deletes auto-delete queues after their last consumer leaves, and exclusive queues after their connection closes.
 
 use std::collections::HashMap;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use mainstem_core::account::Account;
 use mainstem_streams::command::StreamId;
-use mainstem_streams::{Error, StreamRef, Streams, TrustedClock};
+use mainstem_streams::{Error, ServiceState, StreamRef, Streams, TrustedClock};
 use parking_lot::MutexGuard;
 use tokio::time::{Instant, sleep};
 
@@ -36,9 +37,18 @@ pub(crate) fn clock_us(clock: &TrustedClock) -> u64 {
 }
 
 impl Backend {
-    /// Deletes an auto-delete queue if the consumer that has just left was its last.
-    pub fn on_consumer_left(&self, queue: &StreamRef) {
-        if !self.queues.lifetime_of(queue).is_auto_delete {
+    /// Whether this node disconnects its clients, because it is stopping or out of service.
+    fn is_releasing_clients(&self) -> bool {
+        self.queues.is_shutting_down.load(Ordering::Relaxed)
+            || *self.streams.controller().service_state().borrow() != ServiceState::InService
+    }
+
+    /// Deletes an auto-delete queue if the consumer that has just left was its last. A durable queue stays if the broker made the
+    /// consumer leave: by disconnecting its client alone (`is_interrupted`), or all clients.
+    pub fn on_consumer_left(&self, queue: &StreamRef, is_interrupted: bool) {
+        let lifetime = self.queues.lifetime_of(queue);
+        let is_forced = is_interrupted || self.is_releasing_clients();
+        if !lifetime.is_auto_delete || (lifetime.is_durable() && is_forced) {
             return;
         }
         let mut pending_deletion = Some(
@@ -107,6 +117,11 @@ impl Backend {
 }
 
 impl Queues {
+    /// Call it before a stopping node disconnects any client, so that durable auto-delete queues outlast the restart.
+    pub fn begin_shutdown(&self) {
+        self.is_shutting_down.store(true, Ordering::Relaxed);
+    }
+
     /// When each auto-delete queue that this node leads was last declared, by [`clock_us`].
     pub(crate) fn declaration_times(&self) -> MutexGuard<'_, HashMap<StreamId, u64>> {
         self.declared_at_us.lock()

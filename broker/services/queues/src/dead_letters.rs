@@ -263,7 +263,7 @@ impl Queues {
             let outcomes = routed
                 .copies
                 .iter()
-                .map(|copy| self.publish_copy(&mut batch, (letter, copy), &id));
+                .map(|copy| self.publish_copy(&streams, &mut batch, (letter, copy), &id));
             stored.push((letter, outcomes.collect::<Vec<_>>(), publications, is_done, span));
         }
         batch.send();
@@ -517,6 +517,7 @@ impl Queues {
 
     fn publish_copy(
         &self,
+        streams: &Streams,
         batch: &mut PublishBatch,
         (letter, copy): (&DeadLetter, &QueueCopy),
         id: &str,
@@ -530,7 +531,13 @@ impl Queues {
             &letter.payload,
         );
         message.conditions.msg_id = id.as_bytes();
-        match batch.to(&copy.to, 1, bytes) {
+        // A letter frees its room only once its copy is stored, so letters that fill a storage limit would otherwise never move.
+        let admitted = if copy.to.needs_reserve(bytes) && streams.disk_usage().free_bytes > bytes as u64 {
+            Ok(batch.to_free_space(&copy.to, bytes))
+        } else {
+            batch.to(&copy.to, 1, bytes)
+        };
+        match admitted {
             Ok(mut publishing) => publishing.push(&message, &number.to_le_bytes()),
             Err(error) => {
                 copy.to.trace_refusal(&copy.headers, &letter.payload, &error);

@@ -44,7 +44,7 @@ impl Queues {
             .await;
         let queue = match denied {
             None => {
-                self.get_or_create(account, declaration, principal.owner())
+                self.get_or_create(account, declaration, self.route_grant(principal).as_deref())
                     .await?
             }
             Some(denied) if declaration.arguments.is_some() => return Err(denied.into()),
@@ -68,7 +68,8 @@ impl Queues {
             .as_ref()
             .is_some_and(|arguments| arguments.text(DEAD_LETTER_EXCHANGE).is_some());
         if declaration.create_if_missing && (dead_letters || !declaration.topics.is_empty()) {
-            self.add_owner(&queue, principal.owner()).await?;
+            self.add_owner(&queue, self.route_grant(principal).as_deref())
+                .await?;
         }
         if !declaration.topics.is_empty() {
             self.enforce_subscription(&queue).await?;
@@ -132,6 +133,7 @@ impl Queues {
     /// Deletes an auto-delete queue unless a client on any node has declared it since `since_us` (on the leader's clock), and so
     /// may have published to it.
     pub(crate) async fn expire_unless_declared(&self, queue: &StreamRef, since_us: u64) -> Result<(), Error> {
+        let is_conditional = since_us < u64::MAX;
         let id = queue.id().0.to_string();
         let since_us = since_us.to_string();
         match self
@@ -140,6 +142,11 @@ impl Queues {
         {
             Ok(kept) if !kept.is_empty() => return Ok(()),
             Ok(_) | Err(Error::StreamNotFound) => {}
+            Err(Error::NotAvailable | Error::OutcomeUnknown)
+                if self.lifetime_of(queue).owner.is_some() && !is_conditional =>
+            {
+                self.delete_without_leader(queue).await?;
+            }
             Err(error) => return Err(error),
         }
         if let Err(error) = self
@@ -151,6 +158,24 @@ impl Queues {
         Ok(())
     }
 
+    /// Deletes an exclusive queue from the metadata. Its memory group may wait for an offline node, while a client that has
+    /// reconnected needs the name.
+    async fn delete_without_leader(&self, queue: &StreamRef) -> Result<(), Error> {
+        let streams = self.streams()?;
+        let Some(config) = streams.config(queue.account(), queue.name()) else {
+            return Ok(());
+        };
+        // The version includes the ID, which protects a new queue of the same name.
+        let version = mainstem_streams::version::stream(queue.id(), &config);
+        match streams
+            .delete_stream_if(queue.account(), queue.name(), Some(version))
+            .await
+        {
+            Err(Error::StreamNotFound) => Ok(()),
+            deleted => deleted,
+        }
+    }
+
     /// An account's exchanges and bindings, for routing and listing.
     pub async fn topology(&self, account: &str) -> Result<Arc<Topology>, QueueError> {
         self.check_enabled(account)?;
@@ -158,6 +183,11 @@ impl Queues {
             .load(account)
             .await
             .map_err(|error| QueueError::Topology(error.into()))
+    }
+
+    /// The grant to store with a route that the principal sets up.
+    fn route_grant(&self, principal: &Principal) -> Option<String> {
+        self.suspensions.access.route_grant(principal)
     }
 
     fn check_enabled(&self, account: &str) -> Result<(), QueueError> {
@@ -176,7 +206,9 @@ impl Queues {
     ) -> Result<(), QueueError> {
         permissions::declare_exchange(principal, name, exchange.alternate())?;
         let topology = self.topology(&principal.account().name).await?;
-        Ok(topology.declare(name, exchange, principal.owner()).await?)
+        Ok(topology
+            .declare(name, exchange, self.route_grant(principal).as_deref())
+            .await?)
     }
 
     #[crate::boxed]
@@ -200,8 +232,13 @@ impl Queues {
         arguments: &Table<'_>,
     ) -> Result<(), QueueError> {
         permissions::bind(principal, link)?;
-        self.add_binding(&principal.account().name, link, arguments, principal.owner())
-            .await
+        self.add_binding(
+            &principal.account().name,
+            link,
+            arguments,
+            self.route_grant(principal).as_deref(),
+        )
+        .await
     }
 
     /// Creates the [`QueueDeclaration::binding`] of a subscription whose queue exists.
@@ -216,9 +253,16 @@ impl Queues {
             return Ok(());
         };
         // An exclusive queue needs no owner: losing the permission closes its connection.
-        let owner = principal.owner().filter(|_| declaration.lifetime.owner.is_none());
-        self.add_binding(&principal.account().name, link, &Table::default(), owner)
-            .await
+        let owner = self
+            .route_grant(principal)
+            .filter(|_| declaration.lifetime.owner.is_none());
+        self.add_binding(
+            &principal.account().name,
+            link,
+            &Table::default(),
+            owner.as_deref(),
+        )
+        .await
     }
 
     async fn add_binding(

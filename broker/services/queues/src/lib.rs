@@ -21,6 +21,7 @@ mod limits;
 mod names;
 pub mod operations;
 mod overflow;
+mod owned_routes;
 mod ownership;
 mod pattern;
 mod pending_deletions;
@@ -57,6 +58,7 @@ pub use names::{
     name_of, queue_of, stream_name_of, subject_of, subject_of_exchange, subject_of_stream, topic_prefix_of,
 };
 pub use overflow::MAX_COPIED_BYTES;
+pub use owned_routes::queue_routes;
 pub use pattern::Pattern;
 pub use pending_deletions::{PendingDeletion, PendingDeletions};
 pub use policies::{Policy, PolicyError, applied_policy_name as applied_policy};

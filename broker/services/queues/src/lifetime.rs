@@ -41,12 +41,21 @@ impl Lifetime {
         }
     }
 
-    /// Transient and exclusive queues do not survive a restart, so their messages are kept in memory.
+    /// Whether the queue outlasts a restart, and the failure of its clients' nodes.
+    pub(crate) fn is_durable(&self) -> bool {
+        !self.is_transient && self.owner.is_none()
+    }
+
+    /// Whether the queue is deleted once its consumers are lost with their nodes. An exclusive queue goes with its owner instead.
+    pub(crate) fn ends_with_lost_consumers(&self) -> bool {
+        self.is_auto_delete && self.is_transient && self.owner.is_none()
+    }
+
     pub(crate) fn storage(&self) -> Storage {
-        if self.is_transient || self.owner.is_some() {
-            Storage::Memory
-        } else {
+        if self.is_durable() {
             Storage::File
+        } else {
+            Storage::Memory
         }
     }
 }

@@ -8,8 +8,8 @@ use crate::commands::QueueCommand;
 use crate::lifetime::owner_subject;
 use crate::queues::{Backend, CONSUMER, Queues};
 
-/// Consumer metadata that is present while an auto-delete queue has consumers. If they are lost with their nodes, it tells the
-/// queue from one that still awaits its first consumer.
+/// Consumer metadata that is present while a transient auto-delete queue has consumers. If they are lost with their nodes, it
+/// tells the queue from one that still awaits its first consumer.
 pub(crate) const CONSUMED_KEY: &str = "mainstem.queue.consumed";
 /// The argument of [`QueueCommand::CreateConsumer`] that sets [`CONSUMED_KEY`].
 pub(crate) const CONSUMED: &str = "consumed";
@@ -31,8 +31,7 @@ impl Backend {
     /// Undoes [`Queues::record_consumer`] for a consumer that did not start. The leader takes it for a declaration, which clears
     /// the mark unless the queue has other consumers.
     pub fn on_consumer_refused(&self, queue: &StreamRef) {
-        let lifetime = self.queues.lifetime_of(queue);
-        if !lifetime.is_auto_delete || lifetime.owner.is_some() {
+        if !self.queues.lifetime_of(queue).ends_with_lost_consumers() {
             return;
         }
         let queues = self.queues.clone();
@@ -56,12 +55,10 @@ impl Queues {
         account.has_named_interest(keepalive_subject(queue).as_bytes())
     }
 
-    /// Call it before a consumer starts, so that an auto-delete queue is deleted even if this node fails.
+    /// Call it before a consumer starts, so that a transient auto-delete queue is deleted even if this node fails.
     #[crate::boxed]
     pub async fn record_consumer(&self, queue: &StreamRef) {
-        let lifetime = self.lifetime_of(queue);
-        // An exclusive queue goes with its owner.
-        if !lifetime.is_auto_delete || lifetime.owner.is_some() {
+        if !self.lifetime_of(queue).ends_with_lost_consumers() {
             return;
         }
         let arguments = [CONSUMED.as_bytes()];

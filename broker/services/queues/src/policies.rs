@@ -66,7 +66,7 @@ pub struct Policy {
     pub priority: i64,
     /// The user who set it last. It is neither taken from requests nor listed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    owner: Option<Box<str>>,
+    pub(crate) owner: Option<Box<str>>,
 }
 
 fn default_apply_to() -> Box<str> {
@@ -152,16 +152,20 @@ impl ExchangePolicies {
             .then_some(Self(all))
     }
 
-    pub(crate) fn alternate(&self, exchange: &str) -> Option<(&str, Owners)> {
+    /// The policy that gives an exchange an alternate exchange, and the name of that.
+    pub(crate) fn alternate(&self, exchange: &str) -> Option<(&Policy, &str)> {
         let (_, policy) = self.0.iter().rfind(|(pattern, _)| pattern.is_match(exchange))?;
-        Some((
-            policy.definition.get(ALTERNATE_EXCHANGE_KEY)?.as_str()?,
-            Owners::of(policy.owner.as_deref()),
-        ))
+        Some((policy, policy.definition.get(ALTERNATE_EXCHANGE_KEY)?.as_str()?))
     }
 }
 
 impl Policy {
+    /// Whether the policy sends messages to an exchange.
+    pub(crate) fn forwards(&self) -> bool {
+        let is_route = |key: &String| key == ALTERNATE_EXCHANGE_KEY || key.starts_with("dead-letter-");
+        self.definition.keys().any(is_route)
+    }
+
     /// A digest of the policy's settings, for detecting a concurrent edit.
     pub fn version(&self) -> u64 {
         let settings = (&self.pattern, &self.apply_to, &self.definition, self.priority);
@@ -375,7 +379,7 @@ impl Queues {
             return Err(PolicyError::NeedsUpgrade("delayed retry"));
         }
         let policy = &Policy {
-            owner: principal.owner().map(Box::from),
+            owner: self.suspensions.access.route_grant(principal).map(Box::from),
             ..policy.clone()
         };
         // Strings and numbers always serialize.

@@ -1,7 +1,7 @@
 //! Creates and finds queues, and routes commands to their leaders.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -145,6 +145,8 @@ pub struct Queues {
     /// its messages would never expire.
     pub(crate) confirmed_delay_queues: Mutex<HashSet<StreamId>>,
     pub(crate) sweep_inbox: SweepInbox,
+    /// Set by [`Queues::begin_shutdown`].
+    pub(crate) is_shutting_down: AtomicBool,
     pub(crate) default_consumer_timeout_ms: AtomicU64,
     ignored_argument_log: Mutex<IgnoredArgumentLog>,
     /// Serialize the updates of an auto-delete queue's consumer, by stream ID.
@@ -166,6 +168,7 @@ impl Queues {
             declared_at_us: Mutex::default(),
             confirmed_delay_queues: Mutex::default(),
             sweep_inbox: SweepInbox::default(),
+            is_shutting_down: AtomicBool::default(),
             default_consumer_timeout_ms: AtomicU64::default(),
             ignored_argument_log: Mutex::default(),
             consumer_locks: std::array::from_fn(|_| tokio::sync::Mutex::default()),

@@ -1,25 +1,24 @@
 //! Suspends bindings, dead-lettering and durable subscriptions whose owners have lost the permission for them. Only the owners
-//! are stored: each node decides by its own configuration, at startup and after a reload.
+//! are stored: each node decides at startup, and whenever the users change.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use mainstem_auth::Access;
+use mainstem_auth::{Access, OwnedRoute, RouteKind};
 use mainstem_core::Node;
 use mainstem_core::auth::Principal;
-use mainstem_exchanges::{Authorizer, Destination, Link, Owners};
+use mainstem_exchanges::{Authorizer, Destination, Link, Owners, log_change};
 use mainstem_streams::StreamRef;
 use mainstem_streams::command::StreamId;
 use mainstem_streams::config::{Metadata, StreamConfig};
 use mainstem_streams::error::Error;
 use parking_lot::Mutex;
 
-use crate::arguments::{Arguments, DEAD_LETTER_EXCHANGE, DEAD_LETTER_ROUTING_KEY};
 use crate::commands::QueueCommand;
 use crate::policies::ExchangePolicies;
 use crate::queues::Queues;
-use crate::{names, permissions, policies};
+use crate::{names, owned_routes, permissions, policies};
 
 /// The metadata key for the users who declared a queue.
 const OWNERS_KEY: &str = "mainstem.queue.users";
@@ -95,20 +94,35 @@ impl Suspensions {
 
     /// The owners who still have access to the account.
     pub(crate) fn principals(&self, account: &str, owners: &Owners) -> Vec<Principal> {
-        let mut cache = self.principals.lock();
-        let look_up = |(_, user): &(String, String)| {
-            self.access
-                .owner_principal(user, &self.node.accounts.get_or_create(account), None)
-        };
         owners
             .names()
-            .filter_map(|user| {
-                cache
-                    .entry((account.to_owned(), user))
-                    .or_insert_with_key(look_up)
-                    .clone()
-            })
+            .filter_map(|grant| self.principal(account, grant))
             .collect()
+    }
+
+    fn principal(&self, account: &str, grant: String) -> Option<Principal> {
+        let look_up = |(_, grant): &(String, String)| {
+            self.access
+                .route_principal(grant, &self.node.accounts.get_or_create(account))
+        };
+        let mut cache = self.principals.lock();
+        cache
+            .entry((account.to_owned(), grant))
+            .or_insert_with_key(look_up)
+            .clone()
+    }
+
+    /// Whether the route has owners, and none of them is permitted to forward its messages.
+    fn is_denied(&self, account: &str, route: &OwnedRoute) -> bool {
+        let mut owners = route
+            .grants
+            .iter()
+            .filter_map(|grant| self.principal(account, grant.clone()));
+        !route.grants.is_empty() && !owners.any(|owner| (route.permits)(&owner))
+    }
+
+    pub(crate) fn exchange_policies(&self, account: &str) -> Option<Arc<ExchangePolicies>> {
+        self.exchange_policies.load().get(account).cloned()
     }
 }
 
@@ -121,7 +135,8 @@ impl Authorizer for Suspensions {
 
     fn alternate(&self, account: &str, source: &str) -> Option<Box<str>> {
         let policies = self.exchange_policies.load();
-        let (alternate, owners) = policies.get(account)?.alternate(source)?;
+        let (policy, alternate) = policies.get(account)?.alternate(source)?;
+        let owners = Owners::of(policy.owner.as_deref());
         let link = Link {
             source,
             destination: Destination::Exchange(alternate),
@@ -212,66 +227,28 @@ impl Queues {
         self.reauthorize_dead_lettering(queue);
         self.update_suspension(
             &self.suspensions.subscriptions,
-            "durable subscription",
+            RouteKind::Subscription,
             queue,
-            |config| {
-                let topics = names::collected_topics(config);
-                self.unauthorized_owners(queue, owners_of(&config.metadata), |owner| {
-                    topics
-                        .iter()
-                        .all(|filter| permissions::collect_topics(owner, filter).is_ok())
-                })
-            },
+            |config| Vec::from_iter(owned_routes::subscription(config)),
         );
     }
 
-    /// Re-checks dead-lettering and returns whether it is suspended. The queue's owners must be permitted its declared target,
-    /// and the policy's owner any target that the policy sets or completes.
+    /// Re-checks dead-lettering and returns whether it is suspended.
     pub(crate) fn reauthorize_dead_lettering(&self, queue: &StreamRef) -> bool {
-        let revoked = |owners, arguments: &Arguments| {
-            self.unauthorized_owners(queue, owners, |owner| {
-                permissions::dead_letter(owner, &names::name_of(queue), arguments).is_ok()
-            })
-        };
         self.update_suspension(
             &self.suspensions.dead_letters,
-            "dead-lettering of queue",
+            RouteKind::DeadLetter,
             queue,
-            |config| {
-                let own = Arguments::from_metadata(&config.metadata)?;
-                revoked(owners_of(&config.metadata), &own).or_else(|| {
-                    let target = [DEAD_LETTER_EXCHANGE, DEAD_LETTER_ROUTING_KEY];
-                    let changed = Arguments::effective(&config.metadata).filter(|effective| {
-                        target.iter().any(|name| effective.text(name) != own.text(name))
-                    })?;
-                    revoked(policies::owner_of(&config.metadata), &changed)
-                })
-            },
+            owned_routes::dead_lettering,
         )
-    }
-
-    /// Returns the owners if there are any, and none of them has the permission.
-    fn unauthorized_owners(
-        &self,
-        queue: &StreamRef,
-        owners: Owners,
-        permits: impl Fn(&Principal) -> bool,
-    ) -> Option<Owners> {
-        let mut principals = self.suspensions.principals(queue.account(), &owners);
-        // An unauthenticated principal passes only checks that need no permission, so a queue that forwards nothing is not
-        // suspended even if its owners were deleted.
-        principals.push(Principal::unauthenticated(
-            self.suspensions.node.accounts.global(),
-        ));
-        (!owners.is_empty() && !principals.iter().any(permits)).then_some(owners)
     }
 
     fn update_suspension(
         &self,
         suspended: &SuspendedQueues,
-        label: &str,
+        kind: RouteKind,
         queue: &StreamRef,
-        revoked: impl FnOnce(&StreamConfig) -> Option<Owners>,
+        routes: fn(&StreamConfig) -> Vec<OwnedRoute>,
     ) -> bool {
         suspended.update(queue.id(), |was_suspended| {
             let account = queue.account();
@@ -282,12 +259,15 @@ impl Queues {
             else {
                 return false;
             };
-            let owners = revoked(&config);
-            let is_suspended = owners.is_some();
+            let denied = routes(&config)
+                .into_iter()
+                .find(|route| self.suspensions.is_denied(account, route));
+            let is_suspended = denied.is_some();
             if is_suspended != was_suspended {
-                owners.unwrap_or_default().log_change(
+                log_change(
+                    denied.into_iter().flat_map(|route| route.grants),
                     account,
-                    &format_args!("{label} {:?}", names::name_of(queue)),
+                    &format_args!("{kind} {:?}", names::name_of(queue)),
                     is_suspended,
                 );
             }

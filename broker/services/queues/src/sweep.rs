@@ -1,5 +1,5 @@
-//! Removes what a failed node leaves behind: the exclusive and auto-delete queues of its clients, and the bindings of queues
-//! that it was deleting. The timer runs only while there are such queues, or after a deletion.
+//! Removes what a failed node leaves behind: the exclusive and transient auto-delete queues of its clients, and the bindings of
+//! queues that it was deleting. The timer runs only while there are such queues, or after a deletion.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Weak};
@@ -18,7 +18,7 @@ use crate::ownership::{is_marked_consumed, is_owner_connected};
 use crate::queues::{Backend, QueueError, Queues};
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
-/// How long an auto-delete queue is kept after losing its consumers, which may reconnect through another node.
+/// How long a transient auto-delete queue is kept after losing its consumers, which may reconnect through another node.
 const CONSUMER_GRACE: Duration = SWEEP_INTERVAL;
 /// How long a cluster keeps an exclusive queue whose owner is gone, because the owner's node may only be unreachable.
 const OWNER_GRACE: Duration = Duration::from_secs(60);
@@ -50,7 +50,7 @@ impl SweepInbox {
 
 fn is_temporary(config: &StreamConfig) -> bool {
     let lifetime = Lifetime::from_metadata(&config.metadata);
-    names::is_queue_name(&config.name) && (lifetime.is_auto_delete || lifetime.owner.is_some())
+    names::is_queue_name(&config.name) && (lifetime.ends_with_lost_consumers() || lifetime.owner.is_some())
 }
 
 /// An exclusive or auto-delete queue that this node leads, and whose owner or consumers are gone.

@@ -2,6 +2,7 @@
 
 use mainstem_core::Node;
 use mainstem_streams::Published;
+use mainstem_streams::command::StreamId;
 use mainstem_streams::error::Error;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -10,27 +11,36 @@ pub struct Ticket {
     pub conn: u64,
     /// Identifies the frame among those for which the client awaits an outcome.
     pub number: u64,
+    /// The queue that this copy goes to, if a binding selected it rather than the publisher.
+    pub bound_queue: Option<StreamId>,
 }
 
 /// The outcome of a publish; no error means that it is stored.
 pub type Outcome = (Ticket, Option<Error>);
 
+/// Encodes the absence of [`Ticket::bound_queue`].
+const NO_QUEUE: StreamId = StreamId(u64::MAX);
+
 impl Ticket {
-    pub fn encode(self) -> [u8; 18] {
-        let mut bytes = [0; 18];
+    pub fn encode(self) -> [u8; 26] {
+        let mut bytes = [0; 26];
         bytes[..2].copy_from_slice(&self.worker.to_le_bytes());
         bytes[2..10].copy_from_slice(&self.conn.to_le_bytes());
-        bytes[10..].copy_from_slice(&self.number.to_le_bytes());
+        bytes[10..18].copy_from_slice(&self.number.to_le_bytes());
+        bytes[18..].copy_from_slice(&self.bound_queue.unwrap_or(NO_QUEUE).0.to_le_bytes());
         bytes
     }
 
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (worker, rest) = bytes.split_first_chunk()?;
         let (conn, rest) = rest.split_first_chunk()?;
+        let (number, rest) = rest.split_first_chunk()?;
+        let queue = StreamId(u64::from_le_bytes(rest.try_into().ok()?));
         Some(Self {
             worker: u16::from_le_bytes(*worker),
             conn: u64::from_le_bytes(*conn),
-            number: u64::from_le_bytes(rest.try_into().ok()?),
+            number: u64::from_le_bytes(*number),
+            bound_queue: (queue != NO_QUEUE).then_some(queue),
         })
     }
 }
@@ -66,12 +76,15 @@ mod tests {
 
     #[test]
     fn tickets_round_trip() {
-        let ticket = Ticket {
-            worker: 47,
-            conn: u64::MAX,
-            number: 7,
-        };
-        assert_eq!(Ticket::decode(&ticket.encode()), Some(ticket));
+        for bound_queue in [None, Some(StreamId(0))] {
+            let ticket = Ticket {
+                worker: 47,
+                conn: u64::MAX,
+                number: 7,
+                bound_queue,
+            };
+            assert_eq!(Ticket::decode(&ticket.encode()), Some(ticket));
+        }
         assert_eq!(Ticket::decode(b"short"), None);
     }
 }

@@ -430,8 +430,10 @@ impl Shared {
     /// deleted, the outcome becomes a success.
     fn record_failure(&self, account: &str, stream: &str, outcome: Outcome) -> Outcome {
         let is_deleted = || {
-            self.streams()
-                .is_some_and(|streams| streams.config(account, stream).is_none())
+            self.streams().is_some_and(|streams| {
+                let registered = streams.find(account, stream).ok();
+                registered.is_none_or(|registered| streams.is_deleted(registered.id()))
+            })
         };
         match &outcome {
             Err(Error::StreamNotFound) if is_deleted() => return Ok(SUCCESS),

@@ -1,14 +1,14 @@
 //! Updates an account's routing table and keeps the core's taps in sync with it.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use foldhash::HashMap;
 use mainstem_core::account::Account;
 use mainstem_core::{Tap, TapId, subject};
 use mainstem_streams::command::StreamId;
-use mainstem_streams::{Error, StreamRef};
+use mainstem_streams::{Error, Headroom, StorageQuota, StreamRef};
 use parking_lot::Mutex;
 use send_sync::SendSync;
 
@@ -34,6 +34,7 @@ pub struct Routes {
     pub(crate) buffered_bytes: AtomicUsize,
     /// JetStream publishes in flight that arrived while the table was not current.
     pub(crate) early_publishes: AtomicUsize,
+    quota: OnceLock<StorageQuota>,
     registry: Mutex<Registry>,
     is_closed: AtomicBool,
 }
@@ -66,7 +67,7 @@ impl Routes {
             committed: Backlog::default(),
             buffered_bytes: AtomicUsize::new(0),
             early_publishes: AtomicUsize::new(0),
-
+            quota: OnceLock::new(),
             registry: Mutex::default(),
             is_closed: AtomicBool::new(false),
         }
@@ -132,6 +133,25 @@ impl Routes {
             is_placeholder: true,
             ..*message
         })
+    }
+
+    /// The tightest headroom among a message's destinations, if it is below `bytes`. Far from the limits, this matches no routes.
+    pub fn headroom_below(&self, message: &Message<'_>, bytes: usize) -> Option<Headroom> {
+        let quota = match self.quota.get() {
+            Some(quota) => quota,
+            None => {
+                let quota = self.shared.streams()?.storage_quota(&self.account.name);
+                self.quota.get_or_init(|| quota)
+            }
+        };
+        if quota.has_room(bytes) {
+            return None;
+        }
+        let (targets, _) = self.probe(message);
+        let headrooms = targets.iter().filter_map(|target| target.stream.headroom());
+        headrooms
+            .reduce(Headroom::tighter)
+            .filter(|headroom| headroom.free_bytes < bytes as u64)
     }
 
     /// Returns false if the message would have no receiver, regardless of its headers and payload.

@@ -18,6 +18,8 @@ pub struct Scope<'a> {
     pub(crate) is_enabled: bool,
     pub(crate) client: Client<'a>,
     pub(crate) expected_version: Option<u64>,
+    /// Whether the records that it writes are dead letters, to which the default size limits do not apply.
+    pub(crate) writes_dead_letters: bool,
 }
 
 impl<'a> Scope<'a> {

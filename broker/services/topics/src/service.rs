@@ -201,6 +201,7 @@ impl Topics {
             is_enabled: self.streams.is_enabled(&principal.account().name),
             client: spans::Client::default(),
             expected_version: None,
+            writes_dead_letters: false,
         }
     }
 

@@ -80,6 +80,11 @@ impl AccountUsage {
                 > limit
     }
 
+    /// Whether the usage is at most an eighth above the limit. Messages that only move between streams may use that reserve.
+    pub(crate) fn has_reserve(&self, storage: Storage) -> bool {
+        u64::try_from(self.max_bytes(storage)).map_or(true, |limit| self.bytes(storage) <= limit + limit / 8)
+    }
+
     fn used_bytes(&self, storage: Storage) -> &AtomicI64 {
         match storage {
             Storage::Memory => &self.memory_bytes,

@@ -52,9 +52,10 @@ pub trait StreamEvents: Send + Sync + 'static {
     /// Whether the subject has a subscriber.
     fn has_interest(&self, account: &str, subject: &[u8]) -> bool;
 
-    /// Like [`has_interest`](Self::has_interest), but ignores subscriptions with wildcards.
-    fn has_exact_interest(&self, account: &str, subject: &[u8]) -> bool {
-        self.has_interest(account, subject)
+    /// Whether a push consumer's deliver subject has a subscription without wildcards: in the consumer's deliver group if it has
+    /// one, and otherwise in no queue group.
+    fn has_push_subscriber(&self, to: &Target, _group: Option<&[u8]>) -> bool {
+        self.has_interest(&to.account, &to.subject)
     }
 
     /// Whether the user who published a schedule may still use the target and the source in its headers.

@@ -17,7 +17,7 @@ use crate::delivery::EngineInbox;
 use crate::error::Error;
 use crate::ingress::{RedirectLock, StreamIngress};
 use crate::kind::{StreamKind, TOPIC_KEY};
-use crate::limits::{account_limit, node_limit};
+use crate::limits::{Headroom, account_limit, node_limit};
 use crate::meta::StreamRecord;
 use crate::proposer::ProposalQueue;
 use crate::spans::CommitFilter;
@@ -209,7 +209,7 @@ impl StreamRef {
         self.ingress().proposals().is_full()
     }
 
-    /// While the transform is suspended, messages keep their subjects. Returns the previous state.
+    /// While the transform is suspended, the stream refuses messages. Returns the previous state.
     pub fn suspend_transform(&self, is_suspended: bool) -> bool {
         self.0
             .is_transform_suspended
@@ -217,18 +217,13 @@ impl StreamRef {
     }
 
     #[inline]
-    pub(crate) fn has_active_transform(&self) -> bool {
-        self.0.has_transform.load(Ordering::Relaxed) && !self.0.is_transform_suspended.load(Ordering::Relaxed)
+    pub(crate) fn has_transform(&self) -> bool {
+        self.0.has_transform.load(Ordering::Relaxed)
     }
 
     /// The subject under which a publisher's message is stored, if the stream's transform renames it.
     pub fn transformed_subject(&self, subject: &[u8]) -> Option<Vec<u8>> {
-        self.0
-            .transform
-            .load()
-            .as_ref()
-            .filter(|_| self.has_active_transform())?
-            .apply(subject)
+        self.0.transform.load().as_ref()?.apply(subject)
     }
 
     /// Whether a message is larger than the stream's `max_msg_size`.
@@ -257,7 +252,7 @@ impl StreamRef {
 
     #[inline]
     fn encode_whole(&self, message: &(impl Storable + ?Sized), out: &mut Vec<u8>) {
-        if self.has_active_transform()
+        if self.has_transform()
             && let Some(transform) = &*self.0.transform.load()
         {
             return message.encode_transformed(self.id(), transform, out);
@@ -299,9 +294,27 @@ impl StreamRef {
         self.0.usage.is_enabled()
     }
 
-    /// Returns the error for storing `extra_bytes` more, if the account is disabled or an account or node limit would be
-    /// exceeded. The limit is reported, so the caller must refuse the write.
+    /// Returns the error for storing anything, if the account is disabled or the transform is suspended.
+    #[inline]
+    pub(crate) fn closed_error(&self) -> Option<Error> {
+        if !self.is_enabled() {
+            return Some(Error::AccountDisabled);
+        }
+        if self.has_transform() && self.0.is_transform_suspended.load(Ordering::Relaxed) {
+            let reason = "the stream's subject transform is suspended: its owner lacks permission";
+            return Some(Error::api(403, 10003, reason));
+        }
+        None
+    }
+
+    /// Returns the error for storing `extra_bytes` more, if the stream [stores nothing](Self::closed_error) or an account or node
+    /// limit would be exceeded. The limit is reported, so the caller must refuse the write.
     pub(crate) fn limit_error(&self, extra_bytes: usize) -> Option<Error> {
+        self.closed_error().or_else(|| self.quota_error(extra_bytes))
+    }
+
+    /// As [`limit_error`](Self::limit_error), for a write that another node has already transformed.
+    pub(crate) fn quota_error(&self, extra_bytes: usize) -> Option<Error> {
         if !self.is_enabled() {
             return Some(Error::AccountDisabled);
         }
@@ -321,6 +334,23 @@ impl StreamRef {
             return Some(Error::InsufficientResources);
         }
         None
+    }
+
+    /// Whether a storage limit refuses `extra_bytes` more, but all limits still have [reserve](AccountUsage::has_reserve).
+    pub fn needs_reserve(&self, extra_bytes: usize) -> bool {
+        let storage = self.0.storage;
+        let limited = [&self.0.usage, &self.0.node_usage];
+        self.closed_error().is_none()
+            && limited
+                .iter()
+                .any(|usage| usage.would_exceed(storage, extra_bytes))
+            && limited.iter().all(|usage| usage.has_reserve(storage))
+    }
+
+    /// The room that the storage limits leave for this stream's messages; `None` without a limit.
+    #[inline]
+    pub fn headroom(&self) -> Option<Headroom> {
+        Headroom::measure(&self.0.usage, &self.0.node_usage, self.0.storage)
     }
 
     /// Returns the storage limit because of which a write of `payload_bytes` failed with `error`, if any. A full disk has the same

@@ -52,17 +52,18 @@ pub use controller::nodes::{NodeCommand, NodeError, NodeInfo, RebalanceStep};
 pub use controller::service_state::ServiceState;
 pub use controller::transfer::{LeaderPlacement, StepDownError};
 pub use dead_letters::{DeadLetter, DeadLetterCause, DeadLetters, DelayedRetry, QueuePolicy};
+pub use delivery::announce_dropped_clients;
 pub use error::Error;
 pub use events::{
     Advisory, CallResponse, ClusterEvent, ConsumerEvent, Delivery, DeliveryCapacity, FrontId, Published,
     Selector, Status, Stored, StreamEvents, Target,
 };
-pub use format_version::{FORMAT_VERSION, Format7};
+pub use format_version::{FORMAT_VERSION, Format7, Format8};
 pub use handle::{ConsumerRef, StreamRef};
 pub use integrity::{IntegrityStatus, UnreadableMessages};
 pub use keys::transaction_state::TimestampPeriod;
 pub use kind::{StreamKind, TOPIC_KEY};
-pub use limits::DiskUsage;
+pub use limits::{DiskUsage, Headroom, StorageQuota};
 pub use mainstem_raft::{applied_end, check_group, committed_end};
 pub use mainstem_storage::ScrubStatus;
 pub use mainstem_streams_model::{command, config, error, matching, timed};

@@ -1,11 +1,19 @@
 //! Reports the usage of stream limits, and which limit caused a configuration to be refused.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use mainstem_core::limits::{Limit, Usage};
 use serde::Serialize;
 
-use crate::Streams;
+use crate::account::AccountUsage;
 use crate::config::{Storage, StreamConfig};
 use crate::error::Error;
+use crate::proposer::ProposalQueue;
+use crate::{StreamRef, Streams};
+
+/// Bounds the wait for a group without a quorum.
+const USAGE_REFRESH_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A node's disk storage, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -33,7 +41,100 @@ pub(crate) fn account_limit(storage: Storage) -> Limit {
     }
 }
 
+/// The room that the tighter of an account's and the node's storage limits leaves. It counts this node's replicas, and lags
+/// behind the writes in flight.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Headroom {
+    pub limit: Limit,
+    pub free_bytes: u64,
+    /// The size of the largest write that could ever fit.
+    pub max_bytes: u64,
+}
+
+impl Headroom {
+    /// Returns `None` if neither the account nor the node has a limit.
+    #[inline]
+    pub(crate) fn measure(account: &AccountUsage, node: &AccountUsage, storage: Storage) -> Option<Self> {
+        let under = |limit, usage: &AccountUsage| {
+            let max_bytes = u64::try_from(usage.max_bytes(storage)).ok()?;
+            Some(Self {
+                limit,
+                free_bytes: max_bytes.saturating_sub(usage.bytes(storage)),
+                max_bytes,
+            })
+        };
+        match (
+            under(account_limit(storage), account),
+            under(node_limit(storage), node),
+        ) {
+            (Some(account), Some(node)) => Some(account.tighter(node)),
+            (account, node) => account.or(node),
+        }
+    }
+
+    /// The headroom of a write that is subject to both limits.
+    #[must_use]
+    pub fn tighter(self, other: Self) -> Self {
+        Self {
+            max_bytes: self.max_bytes.min(other.max_bytes),
+            ..std::cmp::min_by_key(self, other, |headroom| headroom.free_bytes)
+        }
+    }
+
+    /// Logs and counts that the limit holds back a publisher of `account`.
+    pub fn report_blocked(self, account: &str) {
+        let detail = "blocked a publisher";
+        if matches!(self.limit, Limit::AccountStore | Limit::AccountMemory) {
+            self.limit.report_in(account, detail);
+        } else {
+            self.limit.report(detail);
+        }
+    }
+}
+
+/// The storage limits that apply to one account's streams. Reading them takes no lock.
+pub struct StorageQuota {
+    account: Arc<AccountUsage>,
+    node: Arc<AccountUsage>,
+}
+
+impl StorageQuota {
+    /// Whether `bytes` more fit both on disk and in memory.
+    pub fn has_room(&self, bytes: usize) -> bool {
+        [Storage::File, Storage::Memory].into_iter().all(|storage| {
+            !self.account.would_exceed(storage, bytes) && !self.node.would_exceed(storage, bytes)
+        })
+    }
+}
+
 impl Streams {
+    /// Takes a lock, so callers keep the result.
+    pub fn storage_quota(&self, account: &str) -> StorageQuota {
+        StorageQuota {
+            account: self.registry.usage(account),
+            node: self.registry.node_usage(),
+        }
+    }
+
+    /// Waits until the usage of the storage limits includes the publishes that this node has submitted to `streams`. Gives up
+    /// after [`USAGE_REFRESH_TIMEOUT`].
+    #[crate::boxed]
+    pub async fn refresh_usage(&self, mut streams: Vec<StreamRef>) {
+        streams.sort_by_cached_key(StreamRef::group);
+        streams.dedup_by_key(|stream| stream.group());
+        let refresh = async {
+            for stream in &streams {
+                // The barrier fails during a change of leader. The usage may then stay behind, as it does after the timeout.
+                let _ = stream.with_proposals(ProposalQueue::barrier).await;
+                // Without a replica, the stream does not count on this node.
+                if let Ok((_, replica)) = self.locate_after_barrier(stream.account(), stream.name()).await {
+                    replica.machine.with(|view| self.registry.record_usage(view));
+                }
+            }
+        };
+        let _ = tokio::time::timeout(USAGE_REFRESH_TIMEOUT, refresh).await;
+    }
+
     /// Returns the usage of the node's and the accounts' limits. Byte counts cover this node's replicas. An account's consumer
     /// count is the highest among its streams that this node leads.
     pub fn limit_usage(&self) -> Vec<Usage> {

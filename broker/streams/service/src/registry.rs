@@ -10,7 +10,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::account::AccountUsage;
 use crate::command::StreamId;
-use crate::delivery::SubscriptionWaiters;
+use crate::delivery::{Disconnects, SubscriptionWaiters};
 use crate::handle::StreamRef;
 use crate::ingress::RedirectLock;
 use crate::machine::{UsageDelta, View};
@@ -36,6 +36,7 @@ pub(crate) struct Registry {
     deferred_streams: Mutex<BTreeSet<StreamId>>,
     subscription_waiters: Arc<SubscriptionWaiters>,
     dead_record_reports: DeadRecordReports,
+    disconnects: Disconnects,
     redirect_lock: Arc<RedirectLock>,
 }
 
@@ -61,6 +62,7 @@ impl Registry {
             deferred_streams: Mutex::default(),
             subscription_waiters: Arc::default(),
             dead_record_reports: DeadRecordReports::default(),
+            disconnects: Disconnects::default(),
             redirect_lock: Arc::default(),
         }
     }
@@ -146,6 +148,10 @@ impl Registry {
     /// Returns the push consumers that wait for a subscriber, by deliver subject.
     pub(crate) fn subscription_waiters(&self) -> &Arc<SubscriptionWaiters> {
         &self.subscription_waiters
+    }
+
+    pub(crate) fn disconnects(&self) -> &Disconnects {
+        &self.disconnects
     }
 
     pub(crate) fn dead_record_reports(&self) -> &DeadRecordReports {

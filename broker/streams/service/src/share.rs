@@ -54,6 +54,15 @@ pub enum Verdict {
     Unsent,
 }
 
+/// The reason that a reader gives up all of its locks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Departure {
+    /// Its client has closed or disconnected. The messages that it was sent count as failed.
+    Left,
+    /// The broker has disconnected its client, which is not at fault.
+    Interrupted,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settlement {
     pub seqs: RangeInclusive<u64>,
@@ -140,9 +149,17 @@ impl Share {
         async { response.await.unwrap_or(Err(SettleError::NotAvailable)) }
     }
 
+    /// Reports that the messages in `seqs` that `holder` has locked are being sent to its client. Until then, their deliveries do
+    /// not count if the locks end.
+    pub fn confirm_sent(&self, holder: LockHolder, seqs: RangeInclusive<u64>) {
+        if !seqs.is_empty() {
+            self.run(move |engine, share| engine.confirm_sent(share, holder, seqs));
+        }
+    }
+
     /// Ends the deliveries of all messages that `holder` has locked.
-    pub fn release_all(&self, holder: LockHolder) {
-        self.run(move |engine, share| engine.release_all(share, holder));
+    pub fn release_all(&self, holder: LockHolder, departure: Departure) {
+        self.run(move |engine, share| engine.release_all(share, holder, departure));
     }
 
     /// Returns some dead messages, starting after `after_seq` and wrapping around. `None` if there are none, or if this node no

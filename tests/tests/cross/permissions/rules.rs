@@ -47,7 +47,7 @@ enum Rule {
     LiteralDeny,
     WildcardDeny,
     UserNameDeny,
-    /// The user is removed or deleted, or its tokens are revoked.
+    /// The user is removed or deleted and its routes are suspended, or its tokens are revoked.
     RemovedUser,
 }
 

@@ -67,19 +67,22 @@ impl Users {
         let mut users = Vec::new();
         let mut roles = Vec::new();
         let mut managed_users = Vec::new();
+        let mut removed = Vec::new();
         for case in cases {
             let name = &case.user;
             let change = |method, path: String, body: &Value| {
                 brokers.change(&brokers.endpoint(case.number, ADMIN), method, &path, body)
             };
             match (case.source, grant_of(case)) {
-                (Source::File, Grant::Removed) => {}
+                (Source::File, Grant::Removed) => removed.push(name),
                 (Source::File, grant) if case.path.name.starts_with(accounts::IMPORT_PATH_PREFIX) => {
                     let entry = json!({"name": name, "password": name, "account": accounts::TENANT});
                     users.push(configured(entry, grant));
                 }
                 (Source::File, grant) => users.push(configured(user(name), grant)),
-                (Source::Managed, Grant::Removed) => change("DELETE", format!("users/{name}"), &json!({}))?,
+                (Source::Managed, Grant::Removed) => {
+                    change("DELETE", format!("users/{name}?suspend_routes=true"), &json!({}))?
+                }
                 (Source::Managed, grant) => managed_users.push(managed(
                     json!({"name": name, "password_hash": MANAGED_PASSWORD_HASH}),
                     grant,
@@ -107,7 +110,16 @@ impl Users {
                 &json!({"users": managed_users}),
             )?;
         }
-        brokers.reload(&self.config(users, &roles))
+        brokers.reload(&self.config(users, &roles))?;
+        let api = brokers.http("console", &brokers.endpoint(0, ADMIN))?;
+        for name in removed {
+            let response = api.json("PUT", &format!("/api/v1/route-suspensions/{name}"), &json!({}))?;
+            // A user without routes has no record.
+            if response.status != 404 {
+                response.ok()?;
+            }
+        }
+        Ok(())
     }
 }
 

@@ -1,11 +1,14 @@
 //! Tests how the broker gets an OIDC issuer's signing keys: rotation, outages, files and HTTPS.
 
+use std::path::PathBuf;
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::{Context, Result};
 use mainstem_tests::issuer::Issuer;
-use mainstem_tests::server::{Signal, WAIT_TIMEOUT};
+use mainstem_tests::operator::until;
+use mainstem_tests::server::{Server, Signal, WAIT_TIMEOUT};
 use mainstem_tests::watch::until_metric;
 use mainstem_tests::wire::Wire;
 use rustls::ServerConfig;
@@ -63,6 +66,60 @@ async fn a_withdrawn_key_closes_its_connections_on_every_port() -> Result<()> {
     current.declare("orders").await.map(drop)
 }
 
+/// Waits until the broker has saved the keys of the issuer `corp`, and returns the file.
+async fn await_key_cache(server: &Server) -> Result<PathBuf> {
+    let file = server.dir().join("mainstem-data/oidc/corp.json");
+    until("the keys are saved", async || Ok(file.exists().then_some(()))).await?;
+    Ok(file)
+}
+
+#[tokio::test]
+async fn a_rotated_key_is_fetched_while_the_disk_stalls() -> Result<()> {
+    let issuer = Issuer::start()?;
+    let mut server = start(&issuer.config("corp"))?;
+    let cache = await_key_cache(&server).await?;
+    std::fs::remove_file(&cache)?;
+    // Writing to a FIFO blocks, because nothing reads it.
+    let temporary = cache.with_extension("new");
+    assert!(Command::new("mkfifo").arg(temporary).status()?.success());
+    server.restart(Signal::KILL)?;
+    Connection::login(&server, "nats", &issuer.token("ann", APP, HOUR)).await?;
+    issuer.rotate();
+    Connection::login(&server, "nats", &issuer.token("ann", APP, HOUR))
+        .await
+        .map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_login_that_waits_for_keys_survives_a_reload() -> Result<()> {
+    let issuer = Issuer::start()?;
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let url = format!("jwks_url: 'http://{}/keys'", listener.local_addr()?);
+    let server = start(&issuer.config_with("corp", &url))?;
+    let forward_request = async || {
+        let mut broker = listener.accept().await?.0;
+        let mut provider = TcpStream::connect(issuer.url().replace("http://", "")).await?;
+        let _ = tokio::io::copy_bidirectional(&mut broker, &mut provider).await;
+        anyhow::Ok(())
+    };
+    forward_request().await?;
+    issuer.rotate();
+    await_key_cache(&server).await?;
+    let token = issuer.token("ann", APP, HOUR);
+    let reload = async {
+        let _unanswered = listener.accept().await?;
+        server.signal(Signal::HUP)?;
+        forward_request().await?;
+        // The login can ask the new configuration for a further refresh.
+        forward_request().await?;
+        std::future::pending().await
+    };
+    tokio::select! {
+        login = Connection::login(&server, "nats", &token) => login.map(drop),
+        failure = reload => failure,
+    }
+}
+
 #[tokio::test]
 async fn cached_keys_and_configured_users_work_while_the_provider_is_down() -> Result<()> {
     let issuer = Issuer::start()?;
@@ -75,6 +132,7 @@ async fn cached_keys_and_configured_users_work_while_the_provider_is_down() -> R
     ))?;
     let token = issuer.token("ann", APP, HOUR);
     Connection::login(&server, "nats", &token).await?;
+    await_key_cache(&server).await?;
     issuer.stop();
     issuer.rotate();
     let unknown = issuer.token("ann", APP, HOUR);

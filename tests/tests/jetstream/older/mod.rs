@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 
 use self::archive::OPENED_AT_S;
 
-const NEWEST_FORMAT: u8 = 7;
+const NEWEST_FORMAT: u8 = 8;
 /// The format that an older cluster commits without waiting for all its nodes.
 const MIN_CLUSTER_FORMAT: u8 = 6;
 

@@ -10,7 +10,7 @@ pub(crate) mod rows;
 mod snapshot;
 mod tracker;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::mem::{replace, take};
 use std::time::{Duration, Instant};
 
@@ -41,6 +41,13 @@ const QUIET_PERIOD: Duration = Duration::from_millis(250);
 /// Number of topics that are read, sent or probed together.
 const TOPICS_PER_BATCH: usize = 64;
 
+/// The result of reading local retained messages.
+struct LocalValues<T> {
+    by_topic: HashMap<String, (LocalRetained, T)>,
+    /// Topics whose values are damaged. They are not compared, because their absence would be taken for a deletion.
+    unreadable: HashSet<String>,
+}
+
 impl Relay<'_> {
     fn outbound_topic(&self, topic: &str) -> Option<String> {
         self.bridge
@@ -62,7 +69,7 @@ impl Relay<'_> {
         store: &BridgeStore,
         filters: &[String],
         keep: fn(Publish) -> T,
-    ) -> Result<HashMap<String, (LocalRetained, T)>> {
+    ) -> Result<LocalValues<T>> {
         let via = self.via;
         let mapping = &self.bridge.topics;
         let mut found = HashMap::new();
@@ -82,9 +89,13 @@ impl Relay<'_> {
                 found.insert(topic, (local, keep(message)));
             }
         };
-        self.relay_during(store.visit_retained(filters, &mut visit))
+        let unreadable = self
+            .relay_during(store.visit_retained(filters, &mut visit))
             .await??;
-        Ok(found)
+        Ok(LocalValues {
+            by_topic: found,
+            unreadable,
+        })
     }
 
     /// Subscribes at the peer, and applies its retained values locally. Returns the filters whose retained values were compared.
@@ -181,10 +192,12 @@ impl Relay<'_> {
             .await?;
         let tracker = &self.peer_state.tracker;
         for topic in tracker.rows.keys().chain(tracker.changes.keys()) {
-            values.entry(topic.clone()).or_default();
+            if !values.unreadable.contains(topic) {
+                values.by_topic.entry(topic.clone()).or_default();
+            }
         }
         let mut obsolete = Vec::new();
-        for (topic, (local, ())) in values {
+        for (topic, (local, ())) in values.by_topic {
             let is_outbound = self.outbound_topic(&topic).is_some();
             let is_shared = self.is_bidirectional(&topic);
             let tracker = &mut self.peer_state.tracker;
@@ -245,8 +258,8 @@ impl Relay<'_> {
         let mapping = &self.bridge.topics;
         let mut probes = Vec::new();
         let mut values = self.read_local_retained(store, topics, drop).await?;
-        for topic in topics {
-            let (local, ()) = values.remove(topic).unwrap_or_default();
+        for topic in topics.iter().filter(|topic| !values.unreadable.contains(*topic)) {
+            let (local, ()) = values.by_topic.remove(topic).unwrap_or_default();
             let is_shared = self.is_bidirectional(topic);
             if is_shared || local.is_from_peer {
                 self.peer_state
@@ -343,7 +356,13 @@ impl Relay<'_> {
         let mut removed = Vec::new();
         let mut unseen = Vec::new();
         for topic in topics {
-            let (local, message) = values.remove(topic).unwrap_or_default();
+            if values.unreadable.contains(topic) {
+                if self.peer_state.tracker.is_quiet(topic) {
+                    self.peer_state.tracker.changes.remove(topic);
+                }
+                continue;
+            }
+            let (local, message) = values.by_topic.remove(topic).unwrap_or_default();
             match (
                 self.peer_state.tracker.reconcile(topic, local, Instant::now()),
                 self.outbound_topic(topic),

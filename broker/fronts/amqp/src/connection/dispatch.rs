@@ -15,8 +15,7 @@ use wire_amqp::{
     Parsed, Part, ProtocolError, ReplyCode, greeting, parse,
 };
 
-use crate::connection::handshake;
-use crate::connection::{Connection, send_method};
+use crate::connection::{Connection, WithClient, blocked, handshake, send_method};
 use crate::consume::deliver;
 use crate::error::{CloseReason, Refusal};
 use crate::publish::unconfirmed;
@@ -77,7 +76,12 @@ impl Default for Session {
 }
 
 impl Session {
+    /// Whether the connection's next frames must wait.
     pub(crate) fn is_busy(&self) -> bool {
+        self.has_work_in_progress() || self.client.as_deref().is_some_and(blocked::stops_reading)
+    }
+
+    pub(crate) fn has_work_in_progress(&self) -> bool {
         self.step.is_some() || self.client.as_ref().is_some_and(|client| client.is_busy())
     }
 }
@@ -92,10 +96,15 @@ pub(crate) fn process(
     data: &[u8],
 ) -> Result<Progress, CloseReason> {
     let result = handle_frames(connection, conn, data);
-    connection.local.state.batch.borrow_mut().send();
-    channel::flush_confirms(connection, conn);
+    flush(connection, conn);
     connection.session.borrow_mut().last_inbound = Instant::now();
     result
+}
+
+/// Submits the publishes of the frames handled so far, and sends the confirms that are due.
+pub(crate) fn flush(connection: &Connection, conn: &Rc<Conn>) {
+    connection.local.state.batch.borrow_mut().send();
+    channel::flush_confirms(connection, conn);
 }
 
 fn handle_frames(connection: &Connection, conn: &Rc<Conn>, data: &[u8]) -> Result<Progress, CloseReason> {
@@ -145,7 +154,11 @@ fn handle_frames(connection: &Connection, conn: &Rc<Conn>, data: &[u8]) -> Resul
                     break;
                 }
                 used += len;
-                handle_frame(connection, conn, &frame)?;
+                if connection.with_client(|client| client.blocked.is_some()) == Some(true) {
+                    blocked::on_frame(connection, conn, &frame)?;
+                } else {
+                    handle_frame(connection, conn, &frame)?;
+                }
             }
         }
     }
@@ -172,7 +185,11 @@ fn report_frame_limit(connection: &Connection, error: &ProtocolError, max_frame_
     }
 }
 
-fn handle_frame(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Result<(), CloseReason> {
+pub(crate) fn handle_frame(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    frame: &Frame<'_>,
+) -> Result<(), CloseReason> {
     if frame.kind == FrameKind::HeartBeat {
         return Ok(());
     }
@@ -224,9 +241,9 @@ pub(crate) fn poll_resume(connection: &Connection, conn: &Rc<Conn>, cx: &mut Con
         cx,
         |session| &mut session.step,
         || {
-            connection.local.state.batch.borrow_mut().send();
-            channel::flush_confirms(connection, conn);
             unconfirmed::close_failed_channels(connection, conn);
+            blocked::handle_held_frames(connection, conn);
+            flush(connection, conn);
         },
     )
 }

@@ -8,7 +8,7 @@ use mainstem_core::Conn;
 use wire_amqp::ReplyCode;
 use wire_amqp::encode::HEART_BEAT;
 
-use crate::connection::{Connection, WithClient};
+use crate::connection::{Connection, WithClient, blocked};
 use crate::consume::{get, qos};
 use crate::error::CloseReason;
 
@@ -34,6 +34,7 @@ pub(crate) fn on_timer(connection: &Connection, conn: &Rc<Conn>) {
     if now >= next_check {
         check_liveness(connection, conn, now);
     }
+    blocked::on_timer(connection, conn, now);
     qos::resize_consumers(connection);
     consumers::pump(connection, conn);
     get::retry_if_due(connection);

@@ -26,6 +26,10 @@ pub(crate) fn handle_method(
     match method {
         Method::BasicPublish(publish) => publish::on_basic_publish(connection, number, publish),
         Method::BasicAck(ack) => settle((ack.delivery_tag, ack.multiple), &AckKind::Ack),
+        // The HTTP gateway gives back the messages that it has prefetched, but has not sent to its client.
+        Method::BasicNack(nack) if nack.requeue && connection.info.is_in_process() => {
+            settle((nack.delivery_tag, nack.multiple), &AckKind::Release)
+        }
         Method::BasicNack(nack) => settle(
             (nack.delivery_tag, nack.multiple),
             &acks::negative_ack(nack.requeue),

@@ -143,7 +143,13 @@ impl front_common::Session for Session {
 
     fn buffered_bytes(&self) -> usize {
         self.client.as_ref().map_or(0, |client| {
-            client.channels.values().map(Channel::buffered_bytes).sum()
+            let held_bytes = client.blocked.as_ref().map_or(0, |blocked| blocked.held_bytes());
+            held_bytes
+                + client
+                    .channels
+                    .values()
+                    .map(Channel::buffered_bytes)
+                    .sum::<usize>()
         })
     }
 
@@ -191,6 +197,9 @@ impl front_common::Session for Session {
         }
         let client = connection.session.borrow_mut().client.take();
         if let Some(mut client) = client {
+            if let Some(blocked) = &client.blocked {
+                blocked::report_discarded(connection, conn, blocked);
+            }
             teardown::release_client(connection, conn, &mut client);
         }
     }

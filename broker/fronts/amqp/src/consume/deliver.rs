@@ -184,11 +184,7 @@ impl Client {
                 reader.no_ack || reader.queue_reader.is_stream_queue() || channel.has_capacity()
             }
         };
-        let Some(delivery_number) =
-            reader
-                .queue_reader
-                .on_delivery(delivery.delivery_id, delivery.is_acknowledged, is_wanted)
-        else {
+        let Some(delivery_number) = reader.queue_reader.on_delivery(delivery, is_wanted) else {
             return false;
         };
         channel.last_tag += 1;

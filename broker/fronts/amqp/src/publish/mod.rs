@@ -200,7 +200,7 @@ fn add_frame(
             content
                 .check_user(connection)
                 .map_err(|error| to_refusal(connection, conn, error))?;
-            blocked::publish(connection, conn, number, content)
+            blocked::route_when_disk_has_space(connection, conn, number, content)
         }
         None => Ok(()),
     }
@@ -235,6 +235,8 @@ pub(crate) fn on_routed(
             }
             Mode::Transaction(transaction) => {
                 let max_bytes = connection.local.front.config.load().max_transaction_bytes;
+                // The commit may come much later, so it checks the storage limits again.
+                content.has_room = false;
                 return transaction.publish(content, copied_bytes, max_bytes);
             }
             Mode::Confirm(confirms) if parts == 0 => {
@@ -277,6 +279,7 @@ pub(crate) fn send(
     }
     let ticket = ticket(connection, conn, awaited.unwrap_or_default());
     let is_confirmed = awaited.is_some_and(|id| !unconfirmed::is_unconfirmed(id));
+    let mut unconfirmed_errors = Vec::new();
     let on_outcome = |outcome: EarlyOutcome<'_>| {
         if let EarlyOutcome::Refused(stream, error) = &outcome {
             tracing::info!(
@@ -285,6 +288,7 @@ pub(crate) fn send(
             );
             if !is_confirmed {
                 local.front.state.record_unconfirmed_failure(conn.id(), error);
+                unconfirmed_errors.push(error.clone());
             }
         }
         if is_confirmed {
@@ -306,6 +310,9 @@ pub(crate) fn send(
         },
         on_outcome,
     );
+    for error in unconfirmed_errors {
+        unconfirmed::on_failure(connection, conn, ticket.number, &error);
+    }
 }
 
 /// Sends `basic.return` for an unroutable mandatory message.

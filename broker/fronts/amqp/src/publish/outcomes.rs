@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use front_queues::publish::skip_deleted_queues;
 use mainstem_core::{Conn, Node};
 use mainstem_queues::{Outcome, Ticket, notify_workers};
 use mainstem_streams::Published;
@@ -21,8 +22,9 @@ pub fn published(node: &Node, outcomes: &mut dyn Iterator<Item = Published<'_>>)
     notify_workers(node, &mut outcomes, handle_on_worker);
 }
 
-fn handle_on_worker(outcomes: Vec<Outcome>) {
+fn handle_on_worker(mut outcomes: Vec<Outcome>) {
     let Some(local) = Local::current() else { return };
+    skip_deleted_queues(&local.front, &mut outcomes);
     let mut conns = Vec::new();
     for (ticket, error) in outcomes {
         let unconfirmed_error = if is_unconfirmed(ticket.number) {

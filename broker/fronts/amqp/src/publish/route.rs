@@ -8,7 +8,7 @@ use front_queues::publish::{Content, RouteStatus};
 use mainstem_core::Conn;
 use wire_amqp::{Properties, Table, Value, encode};
 
-use crate::connection::Connection;
+use crate::connection::{Connection, blocked};
 use crate::error::Refusal;
 use crate::publish::{self, replies, to_refusal};
 use crate::session::queue::{requester_of, run_task};
@@ -50,7 +50,7 @@ fn advance(
 ) -> Result<(), Refusal> {
     let status = content.advance(connection);
     if status.map_err(|error| to_refusal(connection, conn, error))? == RouteStatus::Done {
-        return publish::on_routed(connection, conn, number, content);
+        return blocked::send_when_within_limits(connection, conn, number, content);
     }
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
     let requester = requester_of(connection, conn)?;

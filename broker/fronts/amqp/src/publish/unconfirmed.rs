@@ -23,9 +23,10 @@ pub(crate) fn is_unconfirmed(id: u64) -> bool {
     id & ID_FLAG != 0
 }
 
-/// Closes the channel of a publish that was given up. As in RabbitMQ, a queue that is full or deleted closes no channel.
+/// Closes the channel of a publish that was refused or given up. As in RabbitMQ, a queue that was deleted, or that refuses it
+/// because of its own length limit, closes no channel.
 pub(crate) fn on_failure(connection: &Connection, conn: &Rc<Conn>, id: u64, error: &Error) {
-    if !mainstem_routing::is_transient(error) {
+    if matches!(error, Error::StoreFailed(_) | Error::StreamNotFound) {
         return;
     }
     let number = id as u16;

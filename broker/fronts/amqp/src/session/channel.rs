@@ -27,7 +27,7 @@ pub(crate) struct Channel {
     /// The message whose frames are being received.
     pub(crate) incoming: Option<Incoming>,
     /// Whether the broker has sent `channel.close`. Frames are ignored until the client confirms it.
-    is_closing: bool,
+    pub(crate) is_closing: bool,
     pub(crate) mode: Mode,
     /// The operation ID of the publishes without confirms, from the first one on.
     pub(crate) unconfirmed_id: Option<u64>,

@@ -8,6 +8,7 @@ use front_queues::consumers::Readers;
 use front_queues::publish::RouteCache;
 use mainstem_core::auth::{Connected, Principal};
 
+use crate::connection::blocked::Blocked;
 use crate::consume::deliver::Reader;
 use crate::consume::get::PendingGet;
 use crate::publish::pending::PendingOperations;
@@ -30,6 +31,9 @@ pub(crate) struct Client {
     pub(crate) pending: PendingOperations,
     /// The channels to close because a publish without confirms was given up.
     pub(crate) failed_channels: BTreeMap<u16, mainstem_streams::Error>,
+    pub(crate) blocked: Option<Box<Blocked>>,
+    /// The storage for the publishes since the connection last refreshed the usage of the limits, which may not include them yet.
+    pub(crate) uncounted_bytes: usize,
     pub(crate) pending_get: Option<PendingGet>,
     pub(crate) routes: RouteCache,
     pub(crate) exclusive_queues: ExclusiveQueues,
@@ -59,6 +63,8 @@ impl Client {
             readers: Readers::default(),
             pending: PendingOperations::default(),
             failed_channels: BTreeMap::new(),
+            blocked: None,
+            uncounted_bytes: 0,
             pending_get: None,
             routes: RouteCache::default(),
             exclusive_queues: ExclusiveQueues::default(),

@@ -194,9 +194,7 @@ impl Client {
             link.has_credit() || (reader.queue.is_stream_queue() && link.oversized_bytes.is_none());
         let message = QueueMessage {
             reader: number,
-            number: reader
-                .queue
-                .on_delivery(delivery.delivery_id, delivery.is_acknowledged, is_wanted)?,
+            number: reader.queue.on_delivery(delivery, is_wanted)?,
             annotations: cache
                 .stored
                 .consumer_annotations()

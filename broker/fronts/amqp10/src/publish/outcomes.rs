@@ -1,5 +1,6 @@
 //! Turns the outcomes of stream operations into dispositions.
 
+use front_queues::publish::skip_deleted_queues;
 use mainstem_core::Node;
 use mainstem_queues::notify_workers;
 use mainstem_streams::{Error, Published};
@@ -67,8 +68,9 @@ pub fn published(node: &Node, outcomes: &mut dyn Iterator<Item = Published<'_>>)
     notify_workers(node, outcomes, handle_on_worker);
 }
 
-fn handle_on_worker(outcomes: Vec<mainstem_queues::Outcome>) {
+fn handle_on_worker(mut outcomes: Vec<mainstem_queues::Outcome>) {
     let Some(local) = Local::current() else { return };
+    skip_deleted_queues(&local.front, &mut outcomes);
     for run in outcomes.chunk_by(|(one, _), (other, _)| one.conn == other.conn) {
         let pair = local.pair(run[0].0.conn);
         let cx = pair.as_ref().map(|pair| Context {

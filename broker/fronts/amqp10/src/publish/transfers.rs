@@ -65,6 +65,12 @@ pub(crate) struct PartialDelivery {
     pub(crate) payload: Vec<u8>,
 }
 
+impl PartialDelivery {
+    pub(crate) fn transaction(&self) -> Option<TransactionId> {
+        self.delivery.transaction
+    }
+}
+
 impl IncomingLink {
     pub(crate) fn is_coordinator(&self) -> bool {
         matches!(self.target, Target::Coordinator)
@@ -147,8 +153,9 @@ impl IncomingLink {
 
 /// What a transfer frame has led to.
 enum Received {
-    /// The delivery continues, or its link has ended.
-    Nothing,
+    Incomplete,
+    /// The link had already ended.
+    Discarded,
     Aborted(Delivery),
     /// A whole delivery. The frames before the last one hold `earlier_payload`.
     Complete {
@@ -156,6 +163,14 @@ enum Received {
         target: Target,
         earlier_payload: Vec<u8>,
     },
+}
+
+/// The transaction that a frame names.
+pub(crate) fn transaction_of(transfer: &Transfer<'_>) -> Option<TransactionId> {
+    match transfer.state {
+        Some(DeliveryState::Transactional(state)) => Some(TransactionId::decode(state.txn_id)),
+        _ => None,
+    }
 }
 
 /// Handles `transfer`. An error ends the session.
@@ -169,7 +184,10 @@ pub(crate) fn on_transfer(
         channel,
         handle: transfer.handle,
     };
+    let mut transaction = transaction_of(transfer);
     let received = cx.write(|client, out| {
+        // Only the first frame of a delivery has to name the transaction.
+        transaction = transaction.or_else(|| client.partial_deliveries.get(&id)?.transaction());
         let session = client.sessions.get_mut(&channel)?;
         session.windows.on_received(out);
         session
@@ -177,9 +195,19 @@ pub(crate) fn on_transfer(
             .contains_key(&id.handle)
             .then(|| receive(cx, client, id, transfer, payload))
     });
-    match received.ok_or_else(|| link::unattached(id.handle))? {
-        Err(refusal) => link::fail(cx, id, &refusal),
-        Ok(Received::Nothing) => {}
+    let Some(received) = received else {
+        transactions::on_message_discarded(cx, transaction);
+        return Err(link::unattached(id.handle));
+    };
+    match received {
+        Err(refusal) => {
+            if let Some(transaction) = transaction {
+                transactions::mark_rollback_only(cx, transaction, &refusal);
+            }
+            link::fail(cx, id, &refusal);
+        }
+        Ok(Received::Incomplete) => {}
+        Ok(Received::Discarded) => transactions::on_message_discarded(cx, transaction),
         Ok(Received::Aborted(delivery)) => conclude(cx, delivery, Outcome::Accepted),
         Ok(Received::Complete {
             delivery,
@@ -214,7 +242,7 @@ fn receive(
                 "a receiver cannot transfer messages",
             ));
         }
-        _ => return Ok(Received::Nothing),
+        _ => return Ok(Received::Discarded),
     };
     check_fields(transfer)?;
     let mut partial = match partial {
@@ -230,9 +258,7 @@ fn receive(
         },
     };
     partial.delivery.is_settled |= transfer.settled == Some(true) || transfer.aborted;
-    if let Some(DeliveryState::Transactional(state)) = transfer.state {
-        partial.delivery.transaction = Some(TransactionId::decode(state.txn_id));
-    }
+    partial.delivery.transaction = transaction_of(transfer).or(partial.delivery.transaction);
     if transfer.aborted {
         return Ok(Received::Aborted(partial.delivery));
     }
@@ -259,7 +285,7 @@ fn receive(
     check_buffer_limit(cx, client, bytes)?;
     partial.payload.extend_from_slice(payload);
     client.partial_deliveries.insert(id, partial);
-    Ok(Received::Nothing)
+    Ok(Received::Incomplete)
 }
 
 fn check_fields(transfer: &Transfer<'_>) -> Result<(), Refusal> {

@@ -228,7 +228,8 @@ pub(super) fn release(cx: Context<'_>, id: LinkId) -> Option<Link> {
     let link = cx.with_client(|client| Some(std::mem::replace(client.link(id)?, Link::Detaching)))?;
     let temporary_queue = match &link {
         Link::Incoming(incoming) => {
-            cx.with_client(|client| client.partial_deliveries.remove(&id));
+            let partial = cx.with_client(|client| client.partial_deliveries.remove(&id));
+            transactions::on_message_discarded(cx, partial.and_then(|partial| partial.transaction()));
             transactions::roll_back_all(cx, id);
             &incoming.temporary_queue
         }

@@ -22,6 +22,7 @@ use crate::consume::outbound::Outbound;
 use crate::consume::{self, settle};
 use crate::error::{CloseReason, Refusal};
 use crate::publish::transfers;
+use crate::transactions;
 
 /// The highest link handle of a session.
 const MAX_HANDLE: u32 = 4095;
@@ -59,6 +60,10 @@ pub(crate) fn on_frame(
                 cx.send(channel, &End::default());
             }
             cx.with_client(|client| client.sessions.remove(&channel));
+            Ok(())
+        }
+        (Performative::Transfer(transfer), Some(true)) => {
+            transactions::on_message_discarded(cx, transfers::transaction_of(transfer));
             Ok(())
         }
         (_, Some(true)) => Ok(()),

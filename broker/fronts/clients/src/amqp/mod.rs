@@ -255,7 +255,14 @@ impl Client {
                         multiple: false,
                     }
                     .into(),
-                    _ => wire::BasicReject {
+                    // From an in-process client, the frontend takes `basic.nack` as a release.
+                    Verdict::Release => wire::BasicNack {
+                        delivery_tag,
+                        multiple: false,
+                        requeue: true,
+                    }
+                    .into(),
+                    Verdict::Requeue | Verdict::Reject => wire::BasicReject {
                         delivery_tag,
                         requeue: verdict == Verdict::Requeue,
                     }

@@ -308,14 +308,9 @@ impl Pull {
     }
 
     async fn acknowledge(&self, subject: &str, verdict: Verdict) -> Result<()> {
-        let payload = match verdict {
-            Verdict::Ack => "+ACK",
-            Verdict::Requeue => "-NAK",
-            Verdict::Reject => "+TERM",
-        };
         let ack = Publish {
             subject,
-            payload: payload.as_bytes(),
+            payload: ack_payload(verdict),
             ..Publish::default()
         };
         loop {
@@ -354,17 +349,17 @@ impl Pull {
         Ok(())
     }
 
-    /// Requeues unsettled messages, and deletes a temporary consumer. On failure, the ack wait and the inactivity threshold do
-    /// the same later.
+    /// Gives unsettled messages back with `verdict`, and deletes a temporary consumer. On failure, the ack wait and the inactivity
+    /// threshold do the same later.
     #[crate::boxed]
-    pub async fn close(&mut self) {
+    pub async fn close(&mut self, verdict: Verdict) {
         let _ = self.pause().await;
         for subject in std::mem::take(&mut self.unsettled).values() {
             let _ = self
                 .client
                 .send(&Publish {
                     subject,
-                    payload: b"-NAK",
+                    payload: ack_payload(verdict),
                     ..Publish::default()
                 })
                 .await;
@@ -375,6 +370,15 @@ impl Pull {
                 .api(&format!("CONSUMER.DELETE.{}", self.consumer), &Value::Null)
                 .await;
         }
+    }
+}
+
+fn ack_payload(verdict: Verdict) -> &'static [u8] {
+    match verdict {
+        Verdict::Ack => b"+ACK",
+        Verdict::Requeue => b"-NAK",
+        Verdict::Release => b"-NAK release",
+        Verdict::Reject => b"+TERM",
     }
 }
 

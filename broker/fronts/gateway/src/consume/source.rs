@@ -127,7 +127,7 @@ impl Source {
         // Do not requeue messages from an AMQP stream queue, which never redelivers.
         let can_return = |message: &Message| message.tag.is_some() && position(message) == message.sequence;
         let unread: Vec<_> =
-            std::iter::from_fn(|| Some((self.inbox().pop_if(can_return)?.tag?, Verdict::Requeue))).collect();
+            std::iter::from_fn(|| Some((self.inbox().pop_if(can_return)?.tag?, Verdict::Release))).collect();
         self.settle(&unread).await
     }
 
@@ -138,10 +138,12 @@ impl Source {
         }
     }
 
-    /// Closes the source. An MQTT client's will is published unless `orderly` is set.
+    /// Closes the source. `orderly` means that the client has asked for that. Otherwise an MQTT client's will is published, and
+    /// a consumer's unsettled messages do not count as failed.
     pub(super) async fn close(&mut self, orderly: bool) {
         match self {
-            Self::Stream(pull) => pull.close().await,
+            Self::Stream(pull) if orderly => pull.close(Verdict::Requeue).await,
+            Self::Stream(pull) => pull.close(Verdict::Release).await,
             Self::Mqtt(client, _) if orderly => client.disconnect().await,
             _ => {}
         }

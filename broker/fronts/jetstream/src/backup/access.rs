@@ -70,8 +70,9 @@ impl TransferRequester {
         self.principal.user()
     }
 
-    pub(super) fn owner(&self) -> Option<&str> {
-        self.principal.owner()
+    /// The grant to store with the restored streams and push consumers.
+    pub(super) fn route_grant(&self) -> Option<String> {
+        self.front.access.route_grant(&self.principal)
     }
 
     pub(super) fn is_private(&self) -> bool {
@@ -100,7 +101,11 @@ impl TransferRequester {
         self.principal = self
             .front
             .access
-            .owner_principal(self.owner().unwrap_or_default(), self.principal.account(), None)
+            .owner_principal(
+                self.principal.owner().unwrap_or_default(),
+                self.principal.account(),
+                None,
+            )
             .ok_or_else(ApiError::denied)?;
         let principal = &self.principal;
         let guard = ApiGuard(Arc::downgrade(&self.front));
@@ -199,6 +204,6 @@ impl RestorePermissions for TransferRequester {
     fn admit_consumer(&self, config: ConsumerConfig) -> Option<ConsumerConfig> {
         let needs_owner = config.is_push() && !is_inbox(config.deliver_subject.as_bytes());
         (!config.is_push() || self.may_deliver_to(&config.deliver_subject))
-            .then(|| config.with_owner(self.owner().filter(|_| needs_owner)))
+            .then(|| config.with_owner(self.route_grant().as_deref().filter(|_| needs_owner)))
     }
 }

@@ -70,7 +70,8 @@ pub(super) async fn start(mut session: TransferSession, request: &Request) -> Re
             if stream.contains(['/', '\\']) {
                 return Err(ApiError::stream_name_with_separator());
             }
-            let config = stream_create::validate_config(config)?.with_owner(session.requester.owner());
+            let config = stream_create::validate_config(config)?
+                .with_owner(session.requester.route_grant().as_deref());
             session
                 .streams
                 .backups()

@@ -29,7 +29,7 @@ pub(super) async fn create(
     let action = request.action();
     let pedantic = request.pedantic;
     let mut config =
-        config::ConsumerConfig::from(request.config).with_owner(context.request.owner.as_deref());
+        config::ConsumerConfig::from(request.config).with_owner(context.route_grant().as_deref());
     if is_reserved(config.deliver_subject.as_bytes()) {
         return Err(ApiError::unsupported_consumer_config(
             "the deliver subject is reserved".to_owned(),

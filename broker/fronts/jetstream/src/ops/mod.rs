@@ -47,6 +47,12 @@ struct Context<'a> {
 }
 
 impl Context<'_> {
+    /// The grant to store with the stream or push consumer that the request creates or updates.
+    fn route_grant(&self) -> Option<String> {
+        let grant = self.request.owner.as_deref()?;
+        Some(self.jetstream.front.access.to_route_grant(grant))
+    }
+
     fn body(&self) -> &[u8] {
         &self.request.body
     }

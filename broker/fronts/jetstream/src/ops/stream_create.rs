@@ -38,7 +38,7 @@ pub(super) async fn create(context: &Context<'_>, stream: &str) -> Result<Stream
         ));
     }
     let pedantic = json.pedantic;
-    let config = validate_config(json)?.with_owner(context.request.owner.as_deref());
+    let config = validate_config(json)?.with_owner(context.route_grant().as_deref());
     let info = context
         .streams
         .create_stream(context.account, config, pedantic)
@@ -58,7 +58,7 @@ pub(super) async fn update(context: &Context<'_>, stream: &str) -> Result<Option
     let json: StreamConfig = context.parse_body()?;
     check_name(stream, &json)?;
     let pedantic = json.pedantic;
-    let mut config = validate_config(json)?.with_owner(context.request.owner.as_deref());
+    let mut config = validate_config(json)?.with_owner(context.route_grant().as_deref());
     context
         .streams
         .cluster()

@@ -172,6 +172,17 @@ impl Connection {
                 {
                     Limit::KafkaRequest.report(format_args!("refused {length} bytes"));
                 }
+                if matches!(
+                    reason,
+                    CloseReason::Stopping
+                        | CloseReason::OutOfService
+                        | CloseReason::UserRevoked
+                        | CloseReason::NoStreams
+                        | CloseReason::NoCoordinator
+                        | CloseReason::NoMemory
+                ) {
+                    self.client.share_sessions.interrupt();
+                }
                 self.client.registration.set_close_reason(&reason.in_event());
                 return (reason, self.socket);
             }

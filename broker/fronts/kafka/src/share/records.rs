@@ -3,11 +3,12 @@
 //! A fetch submits its acknowledgements first, and then acquires and reads records while they are being committed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use mainstem_streams::share::{AcquireLimits, Acquisition};
+use mainstem_streams::share::{AcquireLimits, Acquisition, Share};
 use mainstem_topics::count;
 use mainstem_topics::error::{Refused, error_fields, plain};
 use mainstem_topics::groups::share::SharePartition;
@@ -38,6 +39,8 @@ struct Exchange<'a> {
     session: Arc<Session>,
     results: BTreeMap<PartitionKey, ShareFetchedPartition>,
     commits: Vec<(PartitionKey, BoxFuture<'a, Result<(), Refused>>)>,
+    /// The locked records that the response carries.
+    locked: Vec<(Share, RangeInclusive<u64>)>,
     lock_duration_ms: Option<i32>,
 }
 
@@ -191,6 +194,7 @@ impl<'a> Exchange<'a> {
             session,
             results: BTreeMap::new(),
             commits: Vec::new(),
+            locked: Vec::new(),
             lock_duration_ms: None,
         };
         for topic in topics {
@@ -304,6 +308,7 @@ impl<'a> Exchange<'a> {
                 .await
             {
                 Ok(records) => {
+                    self.locked.push((partition.share.clone(), records.seqs));
                     let result = self.result(*key);
                     (result.records, result.acquired) = (RecordBuffers(records.batches), records.acquired);
                     self.lock_duration_ms = self
@@ -335,6 +340,9 @@ impl<'a> Exchange<'a> {
                 let result = self.result(key);
                 (result.acknowledge_error, result.acknowledge_error_message) = error_fields(Err(refusal));
             }
+        }
+        for (share, seqs) in self.locked {
+            share.confirm_sent(self.session.holder, seqs);
         }
         let mut topics: Vec<ShareFetchedTopic> = Vec::new();
         for ((id, _), partition) in self.results {

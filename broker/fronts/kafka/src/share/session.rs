@@ -10,7 +10,7 @@ use std::time::Duration;
 use foldhash::HashMap;
 use mainstem_core::limits::Limit;
 use mainstem_streams::Streams;
-use mainstem_streams::share::{LockHolder, Share};
+use mainstem_streams::share::{Departure, LockHolder, Share};
 use mainstem_topics::TopicId;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -69,6 +69,7 @@ struct State {
     partitions: BTreeMap<PartitionKey, Partition>,
     /// What the session has added to its account's bytes.
     charged_bytes: usize,
+    departure: Departure,
 }
 
 #[derive(Default)]
@@ -97,6 +98,13 @@ impl ConnectionSessions {
             .fetch_max(duration_ms.unsigned_abs(), Ordering::Relaxed);
     }
 
+    /// Records that the broker is closing the connection through no fault of the client, so that its deliveries do not count.
+    pub(crate) fn interrupt(&self) {
+        for session in self.opened.lock().iter().filter_map(Weak::upgrade) {
+            session.state.lock().departure = Departure::Interrupted;
+        }
+    }
+
     /// Opens a member's session, which replaces any earlier one.
     pub(super) fn open(&self, key: SessionKey) -> Result<Arc<Session>, ErrorCode> {
         if let Some(replaced) = self.all.sessions.lock().remove(&key) {
@@ -117,6 +125,7 @@ impl ConnectionSessions {
                 epoch: OPEN_EPOCH,
                 partitions: BTreeMap::new(),
                 charged_bytes: 0,
+                departure: Departure::Left,
             }),
         });
         opened.push(Arc::downgrade(&session));
@@ -239,7 +248,7 @@ impl Drop for Session {
             .values()
             .filter_map(|partition| partition.share.as_ref())
         {
-            share.release_all(self.holder);
+            share.release_all(self.holder, state.departure);
         }
     }
 }

@@ -412,6 +412,7 @@ fn attach_session(
         account_streams,
         live_subjects: Default::default(),
         replays: Default::default(),
+        stream_end: Default::default(),
     };
     client.inbound.resends = resends.unwrap_or_default();
     let mut acceptance = Acceptance {
@@ -437,6 +438,8 @@ fn attach_session(
         client.inbound.resume(record.received_qos2);
         (subscriptions, acceptance.redeliveries) = (record.subscriptions, open);
         unsent = record.extension.retained_replays;
+        let starts = record.extension.subscription_starts.into_iter();
+        client.outbox.new_subscriptions = starts.map(|start| (start.filter, start.since)).collect();
     }
     connection.session.borrow_mut().client = Some(Box::new(client));
     for (filter, options) in &subscriptions {

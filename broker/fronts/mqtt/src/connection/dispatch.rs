@@ -1,5 +1,6 @@
 //! The protocol state machine of one connection. It does no I/O.
 
+use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -55,6 +56,8 @@ pub struct Session {
     /// The client's slot in the account's connection limit, taken after any takeover.
     pub(crate) connected: Option<Connected>,
     pub(crate) last_inbound: Instant,
+    /// The number of input bytes handled before the current buffer.
+    input_offset: u64,
     /// Time of the next keep alive check. The timer also fires earlier, for write deadlines.
     next_check: Instant,
 }
@@ -82,6 +85,7 @@ impl Session {
             registration: None,
             connected: None,
             last_inbound: Instant::now(),
+            input_offset: 0,
             next_check: Instant::now(),
         }
     }
@@ -131,7 +135,9 @@ pub(crate) fn process(
         own.traces.on_read(connection, conn.id(), &data[..used]);
     }
     connection.local.state.batch.borrow_mut().send();
-    connection.session.borrow_mut().last_inbound = Instant::now();
+    let mut session = connection.session.borrow_mut();
+    session.last_inbound = Instant::now();
+    session.input_offset += used as u64;
     result
 }
 
@@ -205,12 +211,24 @@ fn handle_packets(
         connection.local.state.traffic.count_incoming(&packet);
         connection
             .count_traffic(|traffic| traffic.in_msgs += u64::from(matches!(packet, Packet::Publish(_))));
-        handle_packet(connection, conn, &packet)?;
+        let offset = connection.session.borrow().input_offset;
+        handle_packet(
+            connection,
+            conn,
+            &packet,
+            offset + used as u64..offset + data.len() as u64,
+        )?;
     }
     Ok(Progress { used, needs })
 }
 
-fn handle_packet(connection: &Connection, conn: &Rc<Conn>, packet: &Packet<'_>) -> Result<(), CloseReason> {
+/// `buffered` is the range of the connection's input that has already arrived behind the packet.
+fn handle_packet(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    packet: &Packet<'_>,
+    buffered: Range<u64>,
+) -> Result<(), CloseReason> {
     match packet {
         Packet::Connect(packet) => connect::connect(connection, conn, packet)?,
         Packet::Publish(packet) => publish::publish(connection, conn, packet)?,
@@ -224,7 +242,7 @@ fn handle_packet(connection: &Connection, conn: &Rc<Conn>, packet: &Packet<'_>) 
         }
         Packet::PubRel(ack) => publish::on_pubrel(connection, conn, ack.id),
         Packet::PubComp(ack) => outbox::on_acknowledged(connection, conn, ack.id),
-        Packet::Subscribe(packet) => subscribe::subscribe(connection, conn, packet)?,
+        Packet::Subscribe(packet) => subscribe::subscribe(connection, conn, packet, buffered)?,
         Packet::Unsubscribe(packet) => subscribe::unsubscribe(connection, conn, packet),
         Packet::PingReq => connection.local.worker.enqueue(conn, encode::pingresp),
         Packet::Disconnect(packet) => {

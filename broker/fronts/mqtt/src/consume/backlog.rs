@@ -11,6 +11,7 @@ use mainstem_streams::error::Error;
 use wire_mqtt::QoS;
 
 use crate::connection::{Connection, Local, WithClient};
+use crate::consume::feed;
 use crate::consume::filter_index::FilterIndex;
 use crate::consume::message::DeliveryOptions;
 use crate::consume::outbox::{FeedState, pump};
@@ -70,11 +71,7 @@ fn on_read(connection: &Connection, conn: &Rc<Conn>, found: Vec<Message>, next: 
             client.outbox.state = FeedState::Behind;
             return;
         }
-        let position = {
-            let interests = connection.local.state.interests.borrow();
-            let interest = interests.get(&client.principal.account().id);
-            interest.map_or(0, |interest| interest.position)
-        };
+        let position = feed::position(&connection.local, client.principal.account().id);
         let filters: Vec<_> = client.stream_subscriptions().collect();
         let index = FilterIndex::new(filters.iter().map(|stored| &stored.filters));
         let deliveries = found
@@ -94,9 +91,7 @@ fn on_read(connection: &Connection, conn: &Rc<Conn>, found: Vec<Message>, next: 
         } else {
             FeedState::Behind
         };
-        if outbox.state == FeedState::Live {
-            outbox.new_subscriptions.clear();
-        }
+        outbox.forget_passed_starts(position);
     });
     pump(connection, conn);
 }
@@ -124,12 +119,7 @@ impl Client {
             Some(StreamSubscription {
                 filters: subjects.filters,
                 options: *options,
-                since: self
-                    .outbox
-                    .new_subscriptions
-                    .get(filter)
-                    .copied()
-                    .unwrap_or_default(),
+                since: self.outbox.start_of(filter),
             })
         })
     }

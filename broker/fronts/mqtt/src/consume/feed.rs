@@ -129,6 +129,12 @@ impl DeliveryOptions {
 /// A worker's stream subscriptions, by account.
 pub(crate) type Interests = RefCell<HashMap<AccountId, Interest>>;
 
+/// The next sequence of an account's feed on this worker.
+pub(crate) fn position(local: &Local, account: AccountId) -> u64 {
+    let interests = local.state.interests.borrow();
+    interests.get(&account).map_or(0, |interest| interest.position)
+}
+
 /// Offers messages to this worker's sessions, and advances its position to `next`. It advances even without subscribers, because
 /// new subscriptions start there.
 pub(crate) fn deliver_on_worker(local: &Rc<Local>, account: AccountId, messages: &[Arc<Message>], next: u64) {

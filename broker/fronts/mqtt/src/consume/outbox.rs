@@ -41,7 +41,7 @@ pub(crate) struct Outbox {
     pub(crate) cursor: u64,
     /// Number of acknowledgements since the session was last saved.
     pub(crate) unsaved_acks: u32,
-    /// Subscriptions added while the client is behind, each with the last sequence that predates it.
+    /// Subscriptions whose start the session may not have reached, each with the last sequence that predates it.
     pub(crate) new_subscriptions: HashMap<Box<str>, u64, foldhash::fast::RandomState>,
     /// Whether the backlog read in progress started before one of `new_subscriptions` was added, and must be repeated.
     pub(crate) is_read_outdated: bool,
@@ -128,15 +128,28 @@ impl Outbox {
         }
     }
 
-    /// Registers a new subscription, which receives only messages after `since`.
-    pub(crate) fn add_subscription(&mut self, filter: &str, since: u64) {
+    /// Registers a new subscription, which receives only messages after `since`. `position` is the feed's next sequence.
+    pub(crate) fn add_subscription(&mut self, filter: &str, since: u64, position: u64) {
         match self.state {
             FeedState::Idle => (self.state, self.cursor) = (FeedState::Live, since + 1),
-            FeedState::Live => {}
-            FeedState::Behind | FeedState::Reading => {
+            FeedState::Live if self.queue.is_empty() && since < position => {}
+            FeedState::Live | FeedState::Behind | FeedState::Reading => {
                 self.new_subscriptions.insert(filter.into(), since);
                 self.is_read_outdated |= self.state == FeedState::Reading;
             }
+        }
+    }
+
+    /// The last sequence that predates a subscription, or 0 if the session is past it.
+    pub(crate) fn start_of(&self, filter: &str) -> u64 {
+        self.new_subscriptions.get(filter).copied().unwrap_or(0)
+    }
+
+    /// Forgets the starts of subscriptions that the session is past. `position` is the feed's next sequence.
+    pub(crate) fn forget_passed_starts(&mut self, position: u64) {
+        if !self.new_subscriptions.is_empty() {
+            let resume_at = self.resume_at(position);
+            self.new_subscriptions.retain(|_, since| *since >= resume_at);
         }
     }
 

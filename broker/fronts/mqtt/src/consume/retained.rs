@@ -21,6 +21,7 @@ use crate::consume::filter_index::FilterIndex;
 use crate::consume::message::DeliveryOptions;
 use crate::consume::outbox;
 use crate::error::{CloseReason, code_of};
+use crate::front::count;
 use crate::session::client::Client;
 use crate::session::persistence;
 
@@ -306,6 +307,9 @@ pub(crate) fn next_step(connection: &Connection, conn: &Rc<Conn>, client: &mut C
 }
 
 fn send(connection: &Connection, conn: &Rc<Conn>, messages: Vec<Message>, page: &Page) {
+    for _ in &page.unreadable_keys {
+        count(&connection.local.front.counts.unreadable);
+    }
     let taken = connection.with_client(|client| take_page(client, messages, page));
     let Some((at_most_once, needs_saving)) = taken.flatten() else {
         return;

@@ -49,6 +49,8 @@ struct Membership {
     consumer: Arc<str>,
     group: Option<Arc<[u8]>>,
     options: Options,
+    /// Messages up to this sequence predate all members of the group.
+    since: u64,
     inbox: String,
     requests: OutstandingPulls,
 }
@@ -77,12 +79,13 @@ enum InboxEventKind {
     ConsumerMissing,
 }
 
-/// Joins the group of `filter`, or updates the options of an existing membership.
+/// Joins the group of `filter`, or updates the options of an existing membership. Messages up to `since` are discarded.
 pub(crate) fn join(
     connection: &Connection,
     conn: &Rc<Conn>,
     filter: &str,
     options: Options,
+    since: u64,
 ) -> Result<(), SubscribeError> {
     let Some(store) = connection.local.front.store() else {
         return Ok(());
@@ -104,6 +107,7 @@ pub(crate) fn join(
                 .and_then(|subjects| subjects.group)
                 .map(Arc::from),
             options,
+            since,
             inbox: inbox.clone(),
             requests: OutstandingPulls::default(),
         });
@@ -308,7 +312,8 @@ fn on_message(
             delivered,
         };
         // Acknowledge and skip `$` topics: the consumer's leading wildcard matches them, but an MQTT filter's does not.
-        let skip = if share.options.starts_with_wildcard && message.subject.starts_with(b"$") {
+        let is_dollar_topic = share.options.starts_with_wildcard && message.subject.starts_with(b"$");
+        let skip = if is_dollar_topic || shared_delivery.seq <= share.since {
             Some(AckKind::Ack)
         } else {
             // The client has left the group meanwhile.

@@ -1,6 +1,7 @@
 //! SUBSCRIBE and UNSUBSCRIBE.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -15,9 +16,9 @@ use crate::config::MqttConfig;
 use crate::connection::dispatch::{Continuation, Step};
 use crate::connection::{Connection, WithClient};
 use crate::consume::retained::{self, ReplaySubscription};
-use crate::consume::shared;
+use crate::consume::{feed, shared};
 use crate::error::{CloseReason, code_of};
-use crate::session::client::filter_cost;
+use crate::session::client::{Client, StreamEnd, filter_cost};
 use crate::session::persistence::{self, AfterSave};
 
 /// Average [`filter_cost`] that a session can afford for [`max_filters`] subscriptions.
@@ -30,10 +31,12 @@ fn max_filters(config: &MqttConfig) -> usize {
     config.max_subscriptions.max(16_384)
 }
 
+/// Handles a SUBSCRIBE. `buffered` is the range of the connection's input that has already arrived behind it.
 pub(crate) fn subscribe(
     connection: &Connection,
     conn: &Rc<Conn>,
     packet: &Subscribe<'_>,
+    buffered: Range<u64>,
 ) -> Result<(), CloseReason> {
     let config = connection.local.front.config.load();
     if packet.filters().nth(max_filters(&config)).is_some() {
@@ -61,12 +64,18 @@ pub(crate) fn subscribe(
         pending: packet.filters().map(owned).collect(),
         ..PendingSubscribe::default()
     };
-    add_when_routed(connection, conn, progress);
+    add_when_ready(connection, conn, progress, buffered);
     Ok(())
 }
 
-/// Waits, if necessary, until all nodes route other protocols' messages for these filters to sessions.
-fn add_when_routed(connection: &Connection, conn: &Rc<Conn>, progress: PendingSubscribe) {
+/// Waits, if necessary, until all nodes route other protocols' messages for these filters to sessions, and until this node
+/// knows the end of the message stream: its replica can lack messages that other nodes have acknowledged.
+fn add_when_ready(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    progress: PendingSubscribe,
+    buffered: Range<u64>,
+) {
     let account_streams = connection
         .with_client(|client| client.account_streams.clone())
         .flatten();
@@ -84,17 +93,35 @@ fn add_when_routed(connection: &Connection, conn: &Rc<Conn>, progress: PendingSu
             .pop()
     });
     let pending = account_streams.route.begin_announcements(&store, filters);
-    if pending.is_empty() {
+    let needs_end = |client: &mut Client| {
+        client.stream_end.input_offset < buffered.start && progress.starts_stream_subscription(client)
+    };
+    let reads_end = store.streams.is_clustered() && connection.with_client(needs_end) == Some(true);
+    if pending.is_empty() && !reads_end {
         return add_pending(connection, conn, progress);
     }
-    let announced = store
-        .runtime
-        .spawn(Arc::clone(&account_streams.route).announce(pending));
+    let prepared = store.runtime.clone().spawn(async move {
+        Arc::clone(&account_streams.route).announce(pending).await?;
+        if reads_end {
+            store.subscription_start(&account_streams).await.map(Some)
+        } else {
+            Ok(None)
+        }
+    });
     connection.session.borrow_mut().step = Some(Step::new(async move {
-        let announced = announced.await;
+        let prepared = prepared.await;
         let then: Continuation = Box::new(move |connection, conn| {
-            let announced = announced.map_err(|_| CloseReason::code(ReasonCode::UNSPECIFIED_ERROR))?;
-            announced.map_err(|error| CloseReason::with_text(code_of(&error), error.to_string()))?;
+            let prepared = prepared.map_err(|_| CloseReason::code(ReasonCode::UNSPECIFIED_ERROR))?;
+            let end = prepared.map_err(|error| CloseReason::with_text(code_of(&error), error.to_string()))?;
+            if let Some(last_seq) = end {
+                let input_offset = buffered.end;
+                connection.with_client(|client| {
+                    client.stream_end = StreamEnd {
+                        last_seq,
+                        input_offset,
+                    }
+                });
+            }
             add_pending(connection, conn, progress);
             Ok(())
         });
@@ -151,6 +178,22 @@ struct PendingSubscribe {
     groups: Vec<(usize, Box<str>)>,
 }
 
+impl PendingSubscribe {
+    /// Whether a filter is an unshared subscription with QoS 1 or 2 that the client does not have yet.
+    fn starts_stream_subscription(&self, client: &Client) -> bool {
+        self.pending.iter().any(|(filter, wanted)| {
+            wanted.qos != QoS::AtMostOnce
+                && client
+                    .subscriptions
+                    .get(filter)
+                    .is_none_or(|old| old.qos == QoS::AtMostOnce)
+                && Options::default()
+                    .subjects(filter)
+                    .is_some_and(|subjects| subjects.group.is_none())
+        })
+    }
+}
+
 /// Creates the consumers of the shared subscriptions, joins their groups, and finishes the SUBSCRIBE.
 fn join_groups(connection: &Connection, mut progress: PendingSubscribe) {
     let account_streams = connection
@@ -178,8 +221,8 @@ fn join_groups(connection: &Connection, mut progress: PendingSubscribe) {
             for ((index, filter), created) in std::mem::take(&mut progress.groups).into_iter().zip(created) {
                 let options = connection.with_client(|client| client.subscriptions.get(&filter).copied());
                 let joined = match (created.map_err(|error| code_of(&error)), options.flatten()) {
-                    (Ok(()), Some(options)) => {
-                        shared::join(connection, conn, &filter, options).map_err(refusal_code)
+                    (Ok(since), Some(options)) => {
+                        shared::join(connection, conn, &filter, options, since).map_err(refusal_code)
                     }
                     (Err(ReasonCode::QUOTA_EXCEEDED), _) => Err(ReasonCode::QUOTA_EXCEEDED),
                     // SUBACK has no "server unavailable" code.
@@ -280,7 +323,9 @@ fn add(
         authorize(connection, filter.filter, options).ok_or(refusal_code(SubscribeError::Forbidden))?;
     progress.is_unchanged &= old == Some(options);
     // Keep the replaced subscription's pending messages.
-    let since = old.filter(|old| old.qos != QoS::AtMostOnce).map(|_| 0);
+    let since = old
+        .filter(|old| old.qos != QoS::AtMostOnce)
+        .map(|_| start_of(connection, filter.filter));
     let Subjects { group, filters } =
         set(connection, conn, filter.filter, options, since).map_err(refusal_code)?;
     let sends_retained = match filter.retain_handling {
@@ -296,6 +341,13 @@ fn add(
         shared::leave(connection, conn, filter.filter);
     }
     Ok(options.qos)
+}
+
+/// The last sequence that predates an existing subscription, or 0.
+fn start_of(connection: &Connection, filter: &str) -> u64 {
+    connection
+        .with_client(|client| client.outbox.start_of(filter))
+        .unwrap_or(0)
 }
 
 fn authorize(connection: &Connection, filter: &str, options: Options) -> Option<Options> {
@@ -323,7 +375,8 @@ fn set(
         remove(connection, conn, filter);
     })?;
     if let (Some(since), None) = (feed_start, since) {
-        connection.with_client(|client| client.outbox.add_subscription(filter, since));
+        let position = feed::position(&connection.local, conn.account());
+        connection.with_client(|client| client.outbox.add_subscription(filter, since, position));
     }
     Ok(subjects)
 }
@@ -369,8 +422,9 @@ fn register(
             .load(std::sync::atomic::Ordering::Relaxed),
     );
     // Without a local replica, the feed's position is the best estimate of the stream's end.
-    let since = since.or(tail.map(|tail| tail.last_seq()));
-    let since = since.unwrap_or(interest.position.saturating_sub(1));
+    let local_end = tail.map_or(interest.position.saturating_sub(1), |tail| tail.last_seq());
+    let read_end = connection.with_client(|client| client.stream_end.last_seq);
+    let since = since.unwrap_or(local_end.max(read_end.unwrap_or(0)));
     for (index, filter) in subjects.filters.iter().enumerate() {
         interest.add(filter, (conn.id(), client), options.for_filter(index), since);
     }
@@ -445,9 +499,16 @@ pub(crate) fn resume(
         );
         return Ok(());
     };
-    let subjects = set(connection, conn, filter, options, Some(0)).map_err(refusal_code)?;
+    let subjects = set(
+        connection,
+        conn,
+        filter,
+        options,
+        Some(start_of(connection, filter)),
+    )
+    .map_err(refusal_code)?;
     if subjects.group.is_some() && options.qos != QoS::AtMostOnce {
-        shared::join(connection, conn, filter, options).map_err(refusal_code)?;
+        shared::join(connection, conn, filter, options, 0).map_err(refusal_code)?;
     }
     Ok(())
 }

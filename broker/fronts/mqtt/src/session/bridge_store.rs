@@ -1,5 +1,6 @@
 //! Storage for bridges beyond their sessions: retained messages, a private table, events and undeliverable messages.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use aws_lc_rs::digest::{SHA256, digest};
@@ -72,8 +73,13 @@ impl BridgeStore {
         &self.account_streams.account.name
     }
 
-    /// Visits the matching retained messages as MQTT 5 PUBLISH packets. A leading wildcard matches `$` topics too.
-    pub async fn visit_retained(&self, filters: &[String], visit: &mut Visitor<'_>) -> Result<(), Error> {
+    /// Visits the matching retained messages as MQTT 5 PUBLISH packets. A leading wildcard matches `$` topics too. Returns the topics
+    /// whose messages are damaged.
+    pub async fn visit_retained(
+        &self,
+        filters: &[String],
+        visit: &mut Visitor<'_>,
+    ) -> Result<HashSet<String>, Error> {
         let principal = principal(Arc::clone(&self.account_streams.account));
         let subjects = filters
             .iter()
@@ -82,6 +88,7 @@ impl BridgeStore {
         let mut last_page = None;
         let mut has_more = !subjects.is_empty();
         let mut packet = Vec::new();
+        let mut unreadable = HashSet::new();
         while has_more {
             let (messages, page) = self
                 .store
@@ -109,9 +116,10 @@ impl BridgeStore {
                 }
             }
             has_more = page.has_more;
+            unreadable.extend(Store::unreadable_topics(&page));
             last_page = Some(page);
         }
-        Ok(())
+        Ok(unreadable)
     }
 
     /// Sets a retained value without publishing it.

@@ -62,6 +62,15 @@ pub(crate) struct Client {
     /// Subjects of live messages delivered during a retained replay. Their retained values are older, and are skipped.
     pub(crate) live_subjects: RefCell<Option<HashSet<Box<[u8]>>>>,
     pub(crate) replays: Replays,
+    pub(crate) stream_end: StreamEnd,
+}
+
+/// The end of the message stream as a cluster node last read it for a client's new subscriptions.
+#[derive(Default)]
+pub(crate) struct StreamEnd {
+    pub(crate) last_seq: u64,
+    /// The client's input up to this offset had arrived before the read, so the SUBSCRIBEs in it need no other.
+    pub(crate) input_offset: u64,
 }
 
 /// A measure, in bytes, of the memory and time that a subscription takes.

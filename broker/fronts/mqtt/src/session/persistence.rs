@@ -9,7 +9,7 @@ use mainstem_core::Conn;
 use mainstem_mqtt_store::journal::{self, Journal, Subscriber};
 use mainstem_mqtt_store::message::Message;
 use mainstem_mqtt_store::outcomes::{Ticket, TicketKind};
-use mainstem_mqtt_store::record::{Extension, Record};
+use mainstem_mqtt_store::record::{Extension, Record, SubscriptionStart};
 use mainstem_mqtt_store::store::{self, MAX_ID_BYTES, session_subject};
 use mainstem_routing::is_transient;
 use mainstem_streams::command::Conditions;
@@ -20,12 +20,15 @@ use crate::connection::authentication::owner_name;
 use crate::connection::connect;
 use crate::connection::{Connection, WithClient};
 use crate::consume::message::DeliveryOptions;
-use crate::consume::{claims, outbox, shared};
+use crate::consume::{claims, feed, outbox, shared};
 use crate::error::{CloseReason, TAKEN_OVER_REMOTELY, code_of};
 use crate::publish::storing::Accepted;
 use crate::publish::{retain, storing};
 use crate::session::client::Client;
 use crate::session::retry::{self, PendingRecord};
+
+/// Maximum number of subscription starts in the record of a connected session, which is rewritten often. Its final record has all.
+const MAX_CONNECTED_STARTS: usize = 256;
 
 #[derive(Default)]
 pub(crate) struct SaveState {
@@ -198,7 +201,10 @@ fn write_next_record(connection: &Connection, conn: &Rc<Conn>) {
         client.save_state.is_stale = false;
         client.save_state.last_written = Some(Instant::now());
         client.save_state.in_flight = Some(std::mem::take(&mut client.save_state.after_next_write));
-        let mut record = without_subscriptions(connection, client);
+        client
+            .outbox
+            .forget_passed_starts(feed::position(&connection.local, client.principal.account().id));
+        let mut record = without_subscriptions(connection, client, MAX_CONNECTED_STARTS);
         (record.attached_process, record.conn) =
             (store.as_ref().map_or(0, |store| store.process_id), conn.id());
         let subscriber = Subscriber {
@@ -248,14 +254,29 @@ pub(crate) fn record(connection: &Connection, client: &Client) -> Record {
         subscriptions: subscriptions
             .map(|(filter, options)| (filter.clone(), *options))
             .collect(),
-        ..without_subscriptions(connection, client)
+        ..without_subscriptions(connection, client, usize::MAX)
     }
 }
 
-fn without_subscriptions(connection: &Connection, client: &Client) -> Record {
-    let interests = connection.local.state.interests.borrow();
-    let interest = interests.get(&client.principal.account().id);
-    let position = interest.map_or(0, |interest| interest.position);
+fn without_subscriptions(connection: &Connection, client: &Client, max_starts: usize) -> Record {
+    let position = feed::position(&connection.local, client.principal.account().id);
+    let cursor = client.outbox.resume_at(position);
+    let mut subscription_starts = Vec::new();
+    if client.expiry_s > 0
+        && !client.outbox.new_subscriptions.is_empty()
+        && let Some(store) = connection.local.front.store()
+        && store.streams.cluster().load_format_version() >= 8
+    {
+        let ahead = client
+            .outbox
+            .new_subscriptions
+            .iter()
+            .filter(|(_, since)| **since >= cursor);
+        subscription_starts.extend(ahead.take(max_starts).map(|(filter, since)| SubscriptionStart {
+            filter: filter.clone(),
+            since: *since,
+        }));
+    }
     let in_flight = client.outbox.in_flight.iter().copied();
     Record {
         user: client
@@ -265,7 +286,7 @@ fn without_subscriptions(connection: &Connection, client: &Client) -> Record {
             .unwrap_or_default()
             .into(),
         expiry_s: client.expiry_s,
-        cursor: client.outbox.resume_at(position),
+        cursor,
         in_flight: in_flight
             .filter(|in_flight| !shared::belongs_to_group(in_flight.seq, in_flight.qos))
             .collect(),
@@ -280,6 +301,7 @@ fn without_subscriptions(connection: &Connection, client: &Client) -> Record {
             client_id: (client.id.len() > MAX_ID_BYTES && client.will.is_some()).then(|| client.id.clone()),
             claims: shared::unclaimed(client),
             retained_replays: client.replays.unsent(),
+            subscription_starts,
             ..Extension::default()
         },
         ..Record::default()

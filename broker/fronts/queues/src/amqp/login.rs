@@ -10,6 +10,7 @@ use mainstem_queues::operations::OperationError;
 use wire_amqp::{ReplyCode, Table};
 
 use super::AmqpSession;
+use crate::consumers::ConsumerHost;
 
 /// The credentials that a client presents. The default is an anonymous client.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -132,7 +133,7 @@ pub fn enter_vhost<S: AmqpSession>(
 }
 
 /// Replaces the client's token with `secret`, and calls `then` with the outcome. After an error the connection must close.
-pub fn renew<S: AmqpSession>(
+pub fn renew<S: AmqpSession + ConsumerHost>(
     connection: &Connection<S>,
     conn: &Rc<Conn>,
     secret: &[u8],

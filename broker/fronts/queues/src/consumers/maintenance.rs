@@ -8,7 +8,7 @@ use std::time::Duration;
 use front_common::{ConnectionPair, Local};
 use mainstem_queues::Backend;
 
-use super::{ConsumerHost, Demand, Event, pump, with_readers};
+use super::{ConsumerHost, Demand, Event, interrupt, pump, with_readers};
 
 /// Interval of the maintenance tick. Shorter than the time that a new leader waits for consumers to claim their unacknowledged
 /// messages.
@@ -167,7 +167,10 @@ fn resync_with_leaders<H: ConsumerHost>(ConnectionPair { connection, conn }: &Co
         readers.unconfirmed.resend(&store.streams)
     });
     match timed_out {
-        Some(frame) => H::notify(connection, conn, Event::Unconfirmed(frame)),
+        Some(frame) => {
+            interrupt(connection);
+            H::notify(connection, conn, Event::Unconfirmed(frame));
+        }
         None if needs_pump => pump(connection, conn),
         None => {}
     }

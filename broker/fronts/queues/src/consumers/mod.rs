@@ -99,7 +99,7 @@ pub struct Delivery<'a> {
     pub remaining: u64,
     /// The client already acknowledged this message to a former leader.
     pub is_acknowledged: bool,
-    /// Whether a client may have had the message before. The delivery count excludes the deliveries that were released.
+    /// Whether a client may have had the message before. The delivery count includes only the deliveries that a client has failed.
     pub is_redelivery: bool,
     pub subject: &'a [u8],
     pub headers: &'a [u8],
@@ -210,6 +210,15 @@ pub fn stop_reader<H: ConsumerHost>(
         reader.as_mut().close(&store, conn.pending_bytes() == 0);
     }
     Some(reader)
+}
+
+/// Records that the broker is about to close the connection through no fault of the client. Its unacknowledged messages then keep
+/// their delivery counts.
+pub(crate) fn interrupt<H: ConsumerHost>(connection: &Connection<H>) {
+    connection
+        .session
+        .borrow_mut()
+        .for_each_reader(|_, reader, _| reader.is_interrupted = true);
 }
 
 /// The readers to stop before a disconnect is confirmed: all except auto-ack readers whose messages are not yet written to the

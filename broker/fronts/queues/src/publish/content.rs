@@ -14,7 +14,7 @@ use mainstem_message::amqp10;
 use mainstem_queues::operations::OperationError;
 use mainstem_queues::{Backend, MAX_COPIED_BYTES, Ticket, permissions, subject_of, topics};
 use mainstem_routing::{Message, Sender};
-use mainstem_streams::{Error, StreamRef};
+use mainstem_streams::{Error, Headroom, StreamRef};
 use wire_amqp::{Properties, ReplyCode};
 
 use super::submit::{QueueMessage, count_separate_copies, to_queues, to_subject};
@@ -36,6 +36,9 @@ pub struct Content {
     pub body: Vec<u8>,
     /// Whether the publisher is told if the message is unroutable.
     pub is_mandatory: bool,
+    /// Whether the frontend has just found [headroom](Self::headroom_below) for the message, so that its queues need no second
+    /// check.
+    pub has_room: bool,
     pub receive: Receive,
     /// Whether `allow_responses` admitted the message.
     is_response: bool,
@@ -66,6 +69,40 @@ impl Content {
     pub fn bytes(&self) -> usize {
         let sections = self.sections.as_ref().map_or(0, Vec::len);
         self.route.key.len() + self.properties.len() + sections + self.body.len()
+    }
+
+    /// A generous estimate of the storage for one copy. Properties grow when they are written as headers.
+    pub fn stored_bytes(&self) -> usize {
+        const HEADER_GROWTH: usize = 4;
+        const OVERHEAD_BYTES: usize = 1024;
+        self.body.len() + HEADER_GROWTH * (self.bytes() - self.body.len()) + OVERHEAD_BYTES
+    }
+
+    /// The tightest headroom among the routed message's destinations, if it is below `bytes`.
+    pub fn headroom_below<H: PublishHost>(
+        &self,
+        connection: &Connection<H>,
+        bytes: usize,
+    ) -> Option<Headroom> {
+        let Route { queues, subjects, .. } = &self.route;
+        let of_queues = queues.iter().filter_map(StreamRef::headroom);
+        let of_subjects = subjects
+            .messages()
+            .filter_map(|message| routes(connection)?.headroom_below(&message, bytes));
+        of_queues
+            .chain(of_subjects)
+            .reduce(Headroom::tighter)
+            .filter(|headroom| headroom.free_bytes < bytes as u64)
+    }
+
+    /// The streams that will store the routed message.
+    pub fn destinations<H: PublishHost>(&self, connection: &Connection<H>) -> Vec<StreamRef> {
+        let mut streams = self.route.queues.clone();
+        if let Some(routes) = routes(connection) {
+            let messages = self.route.subjects.messages();
+            streams.extend(messages.flat_map(|message| routes.streams_of(message.subject)));
+        }
+        streams
     }
 
     /// Builds the message's header block.
@@ -331,6 +368,8 @@ impl Content {
             payload: &self.body,
             priority: self.priority,
             delay: route.delay.as_ref(),
+            is_fan_out: !route.exchange.is_empty(),
+            has_room: self.has_room,
         };
         let Ok(()) = to_queues(connection, &route.queues, &message, ticket, |queue, error| {
             on_outcome(EarlyOutcome::Refused(queue, error));

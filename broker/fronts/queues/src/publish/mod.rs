@@ -27,7 +27,7 @@ pub use self::content::{Content, EarlyOutcome, check_copy_limit};
 pub use self::error::PublishError;
 pub use self::pending::{Completion, Pending};
 pub use self::route::{Route, RouteStatus};
-pub use self::submit::{QueueMessage, count_separate_copies, to_queues, to_subject};
+pub use self::submit::{QueueMessage, count_separate_copies, skip_deleted_queues, to_queues, to_subject};
 use crate::serve::Protocol;
 
 /// A session that publishes to queues and subjects.
@@ -79,6 +79,7 @@ pub fn ticket<H: PublishHost>(connection: &Connection<H>, conn: &Conn, number: u
         worker: connection.local.worker.index() as u16,
         conn: conn.id(),
         number,
+        bound_queue: None,
     }
 }
 

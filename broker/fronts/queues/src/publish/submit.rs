@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use front_common::{Connection, Continuation, Step};
 use mainstem_core::Forbidden;
-use mainstem_queues::{Delay, Ticket, build_publish, subject_by_priority, topics};
+use mainstem_queues::{Delay, Outcome, Ticket, build_publish, subject_by_priority, topics};
 use mainstem_routing::{Ack, Message, Sender};
 use mainstem_streams::{Error, Published, StreamRef};
 
 use super::PublishHost;
+use crate::front::Front;
 
 /// Interval at which a stalled publisher rechecks a full queue.
 const STALL_POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -21,6 +22,10 @@ pub struct QueueMessage<'a> {
     pub priority: Option<u8>,
     /// The copy that waits in one of the queues.
     pub delay: Option<&'a Delay>,
+    /// Whether bindings selected the queues, as opposed to the publisher naming them.
+    pub is_fan_out: bool,
+    /// Whether the storage limits have just been checked for all of the queues.
+    pub has_room: bool,
 }
 
 /// Publishes to all receivers of the message's subject, except for its `queues`. Returns whether it is being stored, in which
@@ -60,16 +65,22 @@ pub fn to_queues<H: PublishHost, E>(
     let store = front.store();
     let streams = store.as_ref().map(|store| &*store.streams);
     let id = connection.info.message_id();
-    let ticket = ticket.encode();
     let sharing = (queues.len() > 1).then(|| batch.borrow_mut().share());
     for stream in queues {
         let delayed_headers;
-        let (headers, sharing) = match message.delay {
-            Some(delay) if delay.queue.id() == stream.id() => {
+        let delay = message.delay.filter(|delay| delay.queue.id() == stream.id());
+        let bound_queue = (message.is_fan_out && delay.is_none()).then(|| stream.id());
+        let ticket = Ticket {
+            bound_queue,
+            ..ticket
+        }
+        .encode();
+        let (headers, sharing) = match delay {
+            Some(delay) => {
                 delayed_headers = delay.headers(message.headers, &front.clock);
                 (&delayed_headers[..], None)
             }
-            _ => (message.headers, sharing),
+            None => (message.headers, sharing),
         };
         let subject = subject_by_priority(streams, stream, message.priority).into_bytes();
         let mut record = build_publish(H::ORIGIN, &subject, headers, message.payload);
@@ -86,10 +97,15 @@ pub fn to_queues<H: PublishHost, E>(
             continue;
         }
         let bytes = subject.len() + headers.len() + message.payload.len();
-        let pushed = batch
-            .borrow_mut()
-            .to(stream, 1, bytes)
-            .map(|mut publishing| publishing.push_shared(sharing, &record, &ticket));
+        let pushed = {
+            let mut batch = batch.borrow_mut();
+            let publishing = if message.has_room {
+                batch.to_admitted(stream, bytes)
+            } else {
+                batch.to(stream, 1, bytes)
+            };
+            publishing.map(|mut publishing| publishing.push_shared(sharing, &record, &ticket))
+        };
         if let Err(error) = pushed {
             stream.trace_refusal(headers, message.payload, &error);
             on_refused(stream, error)?;
@@ -105,6 +121,18 @@ pub fn to_queues<H: PublishHost, E>(
         }));
     }
     Ok(())
+}
+
+/// Clears the errors of bound queues that were deleted while their copies were in flight, as if the deletion had come first.
+pub fn skip_deleted_queues<H: PublishHost>(front: &Front<H>, outcomes: &mut [Outcome]) {
+    for (ticket, error) in outcomes {
+        if error.is_some()
+            && let Some(queue) = ticket.bound_queue
+            && front.store().is_some_and(|store| store.streams.is_deleted(queue))
+        {
+            *error = None;
+        }
+    }
 }
 
 /// The number of `queues` that cannot share a stored message with the others, because they dead-letter what they reject.

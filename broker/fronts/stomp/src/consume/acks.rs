@@ -51,6 +51,10 @@ pub(crate) fn acknowledge(
         _ if is_dropped => AckKind::Term {
             reason: "NACK with requeue:false".to_owned(),
         },
+        // The HTTP gateway gives back the messages that it has prefetched, but has not sent to its client.
+        _ if connection.info.is_in_process() && queue::flag(frame, "x-release") == Some(true) => {
+            AckKind::Release
+        }
         _ => AckKind::Return,
     };
     let ack = Acknowledgement { reader, number, kind };

@@ -163,8 +163,7 @@ impl ConsumerHost for Session {
             return false;
         }
         let Some(message) = reader.queue_reader.on_delivery(
-            delivery.delivery_id,
-            delivery.is_acknowledged,
+            delivery,
             !reader.is_cancelled && (!reader.is_paused || reader.queue_reader.is_stream_queue()),
         ) else {
             return false;

@@ -1,5 +1,6 @@
 //! Routes the outcomes of stream publishes back to their connections.
 
+use front_queues::publish::skip_deleted_queues;
 use mainstem_core::Node;
 use mainstem_queues::{Outcome, notify_workers};
 use mainstem_streams::Published;
@@ -14,8 +15,9 @@ pub fn published(node: &Node, outcomes: &mut dyn Iterator<Item = Published<'_>>)
     notify_workers(node, outcomes, on_outcomes);
 }
 
-fn on_outcomes(outcomes: Vec<Outcome>) {
+fn on_outcomes(mut outcomes: Vec<Outcome>) {
     let Some(local) = Local::current() else { return };
+    skip_deleted_queues(&local.front, &mut outcomes);
     for (ticket, error) in outcomes {
         let Some(pair) = local.pair(ticket.conn) else {
             continue;

@@ -38,6 +38,8 @@ use crate::session::{exchanges, queue, transactions};
 const MAX_REPLY_BYTES: usize = 128;
 /// Approximate memory per queue for a message that is stored once for several queues.
 const SHARED_REFERENCE_BYTES: usize = 64;
+/// Allows for the publishes in flight, which the usage of a storage limit does not include yet.
+const NEAR_LIMIT_BYTES: usize = 64 << 20;
 
 impl PublishHost for Session {
     const FRONT: FrontId = FrontId::STOMP;
@@ -72,6 +74,8 @@ pub(crate) struct Message {
     headers: Vec<u8>,
     /// Number of queues that cannot share the stored message, because they dead-letter the messages that they reject.
     separate_copies: usize,
+    /// Whether a storage limit may refuse the topic's durable copies. Their outcome is then awaited even without a receipt.
+    is_near_limit: bool,
 }
 
 impl Message {
@@ -158,7 +162,8 @@ fn send_resolved(
         return Ok(complete_frame(connection, conn, frame));
     }
     let receipt = frame.receipt();
-    if message.queues.is_empty() && (receipt.is_none() || message.subject.is_none()) {
+    let awaits_topic = message.subject.is_some() && (receipt.is_some() || message.is_near_limit);
+    if message.queues.is_empty() && !awaits_topic {
         publish(connection, conn, &message, (frame.body, buffer), None)?;
         message.record_metrics(connection);
         return Ok(complete_frame(connection, conn, frame));
@@ -292,6 +297,17 @@ fn resolve_message(
         headers = with_route(&headers, &route.exchange, route.key.as_bytes());
     }
     let separate_copies = count_separate_copies(connection, &queues);
+    let is_near_limit = subject.as_deref().is_some_and(|subject| {
+        let probe = mainstem_routing::Message {
+            origin: Origin::STOMP,
+            subject,
+            headers: &headers,
+            from_exchange,
+            ..Default::default()
+        };
+        let bytes = frame.body.len() + NEAR_LIMIT_BYTES;
+        routes(connection).is_some_and(|routes| routes.headroom_below(&probe, bytes).is_some())
+    });
     Ok(Some(Message {
         queues,
         subject,
@@ -299,6 +315,7 @@ fn resolve_message(
         exchange,
         headers,
         separate_copies,
+        is_near_limit,
     }))
 }
 
@@ -411,7 +428,7 @@ fn publish(
         subject,
         headers: &message.headers,
         payload,
-        at_least_once: ticket.is_some(),
+        at_least_once: ticket.is_some_and(|ticket| outcomes::wants_receipt(connection, ticket.number)),
         from_exchange: message.from_exchange,
         ..Default::default()
     };
@@ -438,7 +455,7 @@ pub(crate) fn dispatch(
     message.record_metrics(connection);
     let ticket = ticket(connection, conn, number);
     if message.subject.is_some() {
-        let ticket = outcomes::wants_receipt(connection, number).then_some(ticket);
+        let ticket = (message.is_near_limit || outcomes::wants_receipt(connection, number)).then_some(ticket);
         if !publish(connection, conn, message, payload, ticket)? || ticket.is_none() {
             on_outcome(connection, conn, number);
         }
@@ -451,6 +468,8 @@ pub(crate) fn dispatch(
         payload: payload.0,
         priority: priority_of(&message.headers),
         delay: None,
+        is_fan_out: message.from_exchange,
+        has_room: false,
     };
     to_queues(connection, &message.queues, &stored, ticket, |_, error| {
         Err(Refusal::Streams(error))

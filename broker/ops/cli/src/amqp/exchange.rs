@@ -43,6 +43,9 @@ pub(super) struct BindingInfo {
     destination_type: String,
     routing_key: String,
     arguments: Arguments,
+    /// A state, and no part of an exported definition.
+    #[serde(skip_serializing)]
+    suspended: bool,
 }
 
 impl Server {
@@ -153,16 +156,13 @@ impl Server {
             ("Arguments", arguments_cell(&exchange.arguments)),
         ])?;
         let rows = bindings.iter().map(|binding| {
-            let texts = [
-                &binding.destination,
-                &binding.destination_type,
-                &binding.routing_key,
+            let mark = if binding.suspended { " (suspended)" } else { "" };
+            vec![
+                binding.destination.clone(),
+                binding.destination_type.clone() + mark,
+                binding.routing_key.clone(),
+                arguments_cell(&binding.arguments),
             ]
-            .map(String::clone);
-            texts
-                .into_iter()
-                .chain([arguments_cell(&binding.arguments)])
-                .collect()
         });
         let mut out = output::stdout();
         writeln!(out)?;

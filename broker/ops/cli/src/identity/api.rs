@@ -88,6 +88,31 @@ struct Confirmation {
     /// The cluster nodes that did not confirm that they applied the change.
     #[serde(default)]
     missing: Vec<String>,
+    #[serde(default)]
+    routes: Vec<ChangedRoute>,
+}
+
+/// A binding, source or the like whose state a change of users has altered.
+#[derive(Deserialize)]
+struct ChangedRoute {
+    name: String,
+    kind: String,
+    account: String,
+    state: String,
+}
+
+impl ChangedRoute {
+    fn report(&self) {
+        let Self {
+            name, kind, account, ..
+        } = self;
+        let effect = match self.state.as_str() {
+            "suspended" => "is suspended",
+            "orphaned" => "continues with the last permissions of its deleted owner",
+            _ => "is active again",
+        };
+        errln!("{} {name:?} in account {account:?} {effect}", escape::text(kind));
+    }
 }
 
 /// A path below `/api/v1/`, and its query parameters.
@@ -194,8 +219,9 @@ impl Api {
             "these nodes did not confirm the change, and apply it when they return",
         );
         if self.as_json() {
-            print::json(&response)?;
+            return print::json(&response);
         }
+        response.routes.iter().for_each(ChangedRoute::report);
         Ok(())
     }
 

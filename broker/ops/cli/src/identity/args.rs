@@ -124,6 +124,36 @@ pub enum RevocationVerb {
     Rm(Name),
 }
 
+#[derive(Clone, Debug, Subcommand)]
+pub enum RouteVerb {
+    /// List the routes that have owners, with their states
+    Ls {
+        #[command(flatten)]
+        search: Search,
+        /// Only routes in this state. An orphaned one continues with the last permissions of its deleted owner
+        #[arg(long, value_name = "state", value_parser = ["active", "orphaned", "suspended"])]
+        state: Option<String>,
+    },
+    /// Suspend the routes of a deleted user
+    Suspend {
+        /// The deleted user
+        owner: String,
+    },
+    /// Let the routes of a deleted user continue with its last permissions
+    Resume {
+        /// The deleted user
+        owner: String,
+    },
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct UserRemoval {
+    pub name: String,
+    /// Suspend the managed user's bindings and other routes, which otherwise continue with its last permissions
+    #[arg(long)]
+    pub suspend_routes: bool,
+}
+
 #[derive(Clone, Debug, Args)]
 pub struct QuotaTarget {
     /// The whole account, each user without another quota, or one user

@@ -1,4 +1,4 @@
-//! `mainstem user`, `role`, `account`, `quota` and `revocation`, which use the admin API.
+//! `mainstem user`, `role`, `account`, `quota`, `revocation` and `route`, which use the admin API.
 
 pub(crate) mod api;
 pub mod args;
@@ -13,8 +13,8 @@ use serde_json::Value;
 pub use self::api::ApiArgs;
 use self::api::{Api, Refusal, Route};
 use self::args::{
-    AccountVerb, Name, Noun, QuotaTarget, QuotaVerb, RevocationVerb, RoleVerb, Search, UserFields, UserVerb,
-    WithApi,
+    AccountVerb, Name, Noun, QuotaTarget, QuotaVerb, RevocationVerb, RoleVerb, RouteVerb, Search, UserFields,
+    UserRemoval, UserVerb, WithApi,
 };
 use self::settings::{Quota, QuotaInfo, UserInfo, UserSettings};
 use crate::apply::{Apply, Export};
@@ -29,11 +29,12 @@ use crate::{describe, escape, is_broken_pipe, output, print};
 pub enum Command {
     User(UserVerb),
     /// `mainstem user rm` when no users file is given, which deletes the user through the admin API.
-    RemoveUser(WithApi<Name>),
+    RemoveUser(WithApi<UserRemoval>),
     Role(Noun<RoleVerb>),
     Account(Noun<AccountVerb>),
     Quota(Noun<QuotaVerb>),
     Revocation(Noun<RevocationVerb>),
+    Route(Noun<RouteVerb>),
     Apply(Apply),
     Export(Export),
 }
@@ -64,6 +65,11 @@ const QUOTAS: Kind = Kind {
 const REVOCATIONS: Kind = Kind {
     path: "revocations",
     columns: &["user", "account", "issued_until"],
+};
+
+const ROUTES: Kind = Kind {
+    path: "routes",
+    columns: &["name", "kind", "account", "state", "owners"],
 };
 
 impl Kind {
@@ -99,11 +105,17 @@ async fn execute(command: Command) -> Result<Exit> {
         Command::Apply(args) => return Ok(args.run().await?),
         Command::Export(args) => args.run().await,
         Command::User(verb) => user(verb).await,
-        Command::RemoveUser(WithApi { args, api }) => Api::new(&api)?.remove(&USERS.item(&args.name)).await,
+        Command::RemoveUser(WithApi { args, api }) => {
+            let route = USERS
+                .item(&args.name)
+                .with("suspend_routes", args.suspend_routes.then_some(true));
+            Api::new(&api)?.remove(&route).await
+        }
         Command::Role(Noun { api, verb }) => Api::new(&api)?.role(verb).await,
         Command::Account(Noun { api, verb }) => Api::new(&api)?.manage_account(verb).await,
         Command::Quota(Noun { api, verb }) => Api::new(&api)?.quota(verb).await,
         Command::Revocation(Noun { api, verb }) => Api::new(&api)?.revocation(verb).await,
+        Command::Route(Noun { api, verb }) => Api::new(&api)?.manage_routes(verb).await,
     }?;
     Ok(Exit::Ok)
 }
@@ -223,6 +235,18 @@ impl Api {
         }
     }
 
+    async fn manage_routes(&self, verb: RouteVerb) -> Result<()> {
+        let suspension = |owner: &str| Route::new(&["route-suspensions", owner]);
+        match verb {
+            RouteVerb::Ls { search, state } => {
+                let route = Route::new(&[ROUTES.path]).with("state", state);
+                self.print_list_at(&ROUTES, route, search).await
+            }
+            RouteVerb::Suspend { owner } => self.change(Method::PUT, &suspension(&owner), &Value::Null).await,
+            RouteVerb::Resume { owner } => self.remove(&suspension(&owner)).await,
+        }
+    }
+
     /// Changes the user's access to `--account`, or else to its own account.
     async fn update_user(&self, fields: &UserFields, has_new_password: bool) -> Result<()> {
         let name = &fields.common.name;
@@ -268,10 +292,12 @@ impl Api {
         self.change(Method::DELETE, route, &Value::Null).await
     }
 
-    async fn print_list(&self, kind: &Kind, Search { search }: Search) -> Result<()> {
-        let items = self
-            .list(&Route::new(&[kind.path]).with("search", search))
-            .await?;
+    async fn print_list(&self, kind: &Kind, search: Search) -> Result<()> {
+        self.print_list_at(kind, Route::new(&[kind.path]), search).await
+    }
+
+    async fn print_list_at(&self, kind: &Kind, route: Route, Search { search }: Search) -> Result<()> {
+        let items = self.list(&route.with("search", search)).await?;
         if self.as_json() {
             return print::json(&items);
         }

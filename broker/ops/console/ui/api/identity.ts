@@ -63,6 +63,14 @@ export interface QuotaUse {
   throttled_seconds: number;
 }
 
+export interface Route {
+  name: string;
+  kind: string;
+  account: string;
+  state: "active" | "orphaned" | "suspended";
+  owners: string[];
+}
+
 export interface Revocation {
   account: string;
   user: string;

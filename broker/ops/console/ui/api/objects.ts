@@ -118,6 +118,7 @@ export interface Binding {
   destination_type: "queue" | "exchange";
   routing_key: string;
   arguments: Arguments;
+  suspended?: boolean;
 }
 
 export interface Connection {

@@ -17,7 +17,11 @@
     {
       label: "Destination",
       sort: "destination",
-      cell: (row) => [link(row.destination_type, row.destination), badge(row.destination_type)],
+      cell: (row) => [
+        link(row.destination_type, row.destination),
+        badge(row.destination_type),
+        row.suspended && badge("suspended", "warning"),
+      ],
     },
     { label: "Arguments", cell: (row) => settings(row.arguments) },
   ];

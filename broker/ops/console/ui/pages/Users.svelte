@@ -5,6 +5,7 @@
   import Tabs from "../components/Tabs.svelte";
   import EditUser from "../identity/EditUser.svelte";
   import Revocations from "../identity/Revocations.svelte";
+  import Routes from "../identity/Routes.svelte";
   import { source } from "../identity/values";
   import { badge, type Column, link } from "../lib/cells";
 
@@ -27,7 +28,7 @@
 <Heading title="Users" about="One login for every protocol. Users of identity providers need no entry here.">
   <EditUser />
 </Heading>
-<Tabs tabs={["Users", "Revoked tokens"]}>
+<Tabs tabs={["Users", "Routes", "Revoked tokens"]}>
   {#snippet panel(tab)}
     {#if tab === "Users"}
       <List
@@ -37,6 +38,7 @@
         key={(row) => row.name}
         hint="Create a user to give a person or an application its own login."
       />
+    {:else if tab === "Routes"}<Routes />
     {:else}<Revocations />{/if}
   {/snippet}
 </Tabs>

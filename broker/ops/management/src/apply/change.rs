@@ -12,6 +12,7 @@ use serde_json::Value;
 
 use super::handler::{Assessment, Context, Existing, Operations, Untyped};
 use super::ownership::{self, ResourceId, covers};
+use super::routes::SUSPENDED_KEY;
 use super::{check_set_name, operations};
 use crate::{Error, Kind, Result, Service, version};
 
@@ -77,7 +78,14 @@ impl Change<'_> {
         let planned = &self.request.change;
         let declared = (self.operations.validate)(&planned.settings)?;
         self.check_name(&declared)?;
-        let current = self.read().await?;
+        let mut current = self.read().await?;
+        if let Some(current) = &mut current {
+            // The plan has scanned the routes. Writing one that was resumed since only adds an owner.
+            current.is_suspended = planned
+                .diff
+                .iter()
+                .any(|difference| difference.key == SUSPENDED_KEY);
+        }
         let comparison = self
             .operations
             .compare(Some(self.context), declared.settings, current.as_ref())
@@ -143,16 +151,16 @@ impl Change<'_> {
             .context
             .actor
             .expecting(current.map_or(version::ABSENT, |current| current.version));
-        let current = current.map(|current| &current.declaration.settings);
-        (self.operations.write)(
-            settings,
-            Context {
-                actor,
-                ..self.context
-            },
-            current,
-        )
-        .await
+        let context = Context {
+            actor,
+            ..self.context
+        };
+        let before = current.map(|current| &current.declaration.settings);
+        if current.is_some_and(|current| current.is_suspended) {
+            (self.operations.resume)(settings, context, before).await
+        } else {
+            (self.operations.write)(settings, context, before).await
+        }
     }
 
     async fn delete(&self) -> Result<()> {

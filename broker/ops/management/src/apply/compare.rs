@@ -4,6 +4,7 @@ use mainstem_declarations::plan::{Difference, diff};
 use serde_json::Value;
 
 use super::handler::{Assessment, Context, Existing, Operations, Untyped};
+use super::routes::SUSPENDED_KEY;
 use crate::{Kind, Result};
 
 pub(super) struct Comparison {
@@ -46,12 +47,15 @@ impl Operations {
         }));
         if let Some(current) = current {
             self.check_mutable(current, &differences)?;
-            if current.is_unfinished {
-                differences.push(Difference {
-                    key: "interrupted".to_owned(),
+            for (key, is_set) in [
+                ("interrupted", current.is_unfinished),
+                (SUSPENDED_KEY, current.is_suspended),
+            ] {
+                differences.extend(is_set.then(|| Difference {
+                    key: key.to_owned(),
                     from: true.into(),
                     to: false.into(),
-                });
+                }));
             }
         }
         Ok(Comparison {

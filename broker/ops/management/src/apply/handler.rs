@@ -26,6 +26,8 @@ pub(super) struct Existing<D> {
     pub(super) is_read_only: bool,
     /// Whether a write was interrupted after it stored the settings, so that it must be repeated although they match.
     pub(super) is_unfinished: bool,
+    /// Whether the resource has a route that is suspended, because no owner is permitted to forward its messages.
+    pub(super) is_suspended: bool,
     /// What the resource has that its declaration cannot express. An export warns about it.
     pub(super) omissions: Vec<String>,
 }
@@ -38,6 +40,7 @@ impl<D> Existing<D> {
             incarnation,
             is_read_only: false,
             is_unfinished: false,
+            is_suspended: false,
             omissions: Vec::new(),
         }
     }
@@ -51,6 +54,8 @@ pub(super) struct Assessment {
     /// The secret keys whose values differ.
     pub(super) changed_secrets: Vec<&'static str>,
     pub(super) warnings: Vec<String>,
+    /// The changes to an existing user or role, which can affect routes.
+    pub(super) directory_changes: Vec<mainstem_identity::Change>,
 }
 
 /// Reads and writes one kind of resource through the operations of [`Service`], which check permissions and write the audit log.
@@ -88,6 +93,15 @@ pub(super) trait Handler: Declaration {
     /// Creates or updates the resource from this assessed declaration.
     fn write(&self, context: Context<'_>, current: Option<&Self>) -> impl Future<Output = Result<()>> + Send;
 
+    /// As [`write`](Self::write), but also makes the actor the owner of routes whose settings stay the same.
+    fn resume(
+        &self,
+        context: Context<'_>,
+        current: Option<&Self>,
+    ) -> impl Future<Output = Result<()>> + Send {
+        self.write(context, current)
+    }
+
     fn delete(&self, context: Context<'_>) -> impl Future<Output = Result<()>> + Send;
 }
 
@@ -112,6 +126,7 @@ pub(super) struct Operations {
     pub(super) assess: for<'a> fn(&'a mut Value, Context<'a>, Option<&'a Value>) -> Pending<'a, Assessment>,
     pub(super) assess_deletion: for<'a> fn(&'a Value, Context<'a>) -> Pending<'a, Assessment>,
     pub(super) write: for<'a> fn(&'a Value, Context<'a>, Option<&'a Value>) -> Pending<'a, ()>,
+    pub(super) resume: for<'a> fn(&'a Value, Context<'a>, Option<&'a Value>) -> Pending<'a, ()>,
     pub(super) delete: for<'a> fn(&'a Value, Context<'a>) -> Pending<'a, ()>,
 }
 
@@ -154,6 +169,12 @@ impl Operations {
                     typed::<H>(settings)?.write(context, current.as_ref()).await
                 })
             },
+            resume: |settings, context, current| {
+                Box::pin(async move {
+                    let current = current.map(typed).transpose()?;
+                    typed::<H>(settings)?.resume(context, current.as_ref()).await
+                })
+            },
             delete: |settings, context| Box::pin(async move { typed::<H>(settings)?.delete(context).await }),
         }
     }
@@ -179,6 +200,7 @@ fn erase<D: Declaration>(existing: Existing<D>) -> Existing<Untyped> {
         incarnation: existing.incarnation,
         is_read_only: existing.is_read_only,
         is_unfinished: existing.is_unfinished,
+        is_suspended: existing.is_suspended,
         omissions: existing.omissions,
     }
 }

@@ -11,6 +11,7 @@ mod kinds;
 mod ownership;
 mod plan;
 mod prune;
+mod routes;
 
 use mainstem_auth::Actor;
 use mainstem_declarations::ResourceKind;

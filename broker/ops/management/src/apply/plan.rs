@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::join_all;
 use mainstem_auth::Actor;
 use mainstem_core::auth::Role;
-use mainstem_declarations::ResourceKind;
 use mainstem_declarations::plan::{
     ChangeAction, DeclaredResource, Plan, PlanMessage, PlanRequest, PlannedChange,
 };
+use mainstem_declarations::{ResourceKind, ResourceName};
 use mainstem_topics::settings::DEAD_LETTERS_ENABLED;
 use serde_json::Value;
 use tokio::task::yield_now;
@@ -42,6 +42,10 @@ pub(super) struct Planner<'a> {
     /// The other sets that created a declared resource. Each gets one warning.
     other_sets: BTreeSet<String>,
     can_list_consumers: bool,
+    /// For each account that has been scanned, its resources with a suspended route.
+    suspended: BTreeMap<String, BTreeSet<ResourceName>>,
+    /// What the plan changes about existing users and roles.
+    pub(super) directory_changes: Vec<mainstem_identity::Change>,
 }
 
 impl Service {
@@ -63,6 +67,8 @@ impl Service {
             new_accounts: BTreeSet::new(),
             other_sets: BTreeSet::new(),
             can_list_consumers: true,
+            suspended: BTreeMap::new(),
+            directory_changes: Vec::new(),
         };
         let declared = planner.validate(&request.resources).await;
         if planner.plan.errors.is_empty() {
@@ -71,6 +77,7 @@ impl Service {
         if planner.plan.errors.is_empty() && request.prune {
             planner.plan_deletions(&declared).await?;
         }
+        planner.warn_of_routes().await;
         Ok(planner.plan)
     }
 }
@@ -155,7 +162,9 @@ impl Planner<'_> {
         declared: &BTreeMap<ResourceId, Declared>,
     ) -> Result<()> {
         self.load_declared(id, &entry.resource.settings).await?;
-        if !self.existing.contains_key(id) {
+        if self.existing.contains_key(id) {
+            self.load_suspension(id).await?;
+        } else {
             self.check_storage(id, &entry.resource.settings)?;
         }
         for name in &entry.resource.dependencies {
@@ -202,6 +211,22 @@ impl Planner<'_> {
             if let Some(existing) = (operations(id.name.kind)?.get)(settings, context).await? {
                 self.existing.insert(id.clone(), existing);
             }
+        }
+        Ok(())
+    }
+
+    /// Marks an existing resource if it has a suspended route. Each account is scanned once.
+    async fn load_suspension(&mut self, id: &ResourceId) -> Result<()> {
+        let Some(account) = &id.account else { return Ok(()) };
+        if !self.suspended.contains_key(account)
+            && let Some(actor) = &self.actor_for(id)?
+        {
+            let service = self.service;
+            let resources = Context { service, actor }.suspended_resources().await;
+            self.suspended.insert(account.clone(), resources);
+        }
+        if let Some((existing, suspended)) = self.existing.get_mut(id).zip(self.suspended.get(account)) {
+            existing.is_suspended |= suspended.contains(&id.name);
         }
         Ok(())
     }
@@ -320,6 +345,7 @@ impl Planner<'_> {
             self.plan.unchanged += 1;
             return;
         }
+        self.directory_changes.append(&mut assessment.directory_changes);
         if current.is_none() && id.name.kind == ResourceKind::Account {
             self.new_accounts.insert(id.name.name.clone());
         }

@@ -158,6 +158,7 @@ impl Planner<'_> {
         self.plan
             .warnings
             .extend(assessment.warnings.iter().map(|text| message(id, None, text)));
+        self.directory_changes.extend(assessment.directory_changes);
         self.plan.changes.push(PlannedChange {
             data_loss: assessment.data_loss,
             settings: operations.section.public(settings),

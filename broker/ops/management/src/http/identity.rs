@@ -18,7 +18,7 @@ use utoipa_axum::routes;
 use super::{Admin, Json, List, Routes};
 use crate::model::{
     AccessAnswer, AccessQuestion, AccountInfo, AccountSettings, Confirmation, ListQuery, Page, QuotaInfo,
-    QuotaScope, Revocation, RoleInfo, RoleSettings, UserBatch, UserInfo, UserSettings,
+    QuotaScope, Revocation, RoleInfo, RoleSettings, Route, RouteState, UserBatch, UserInfo, UserSettings,
 };
 use crate::{Kind, Result, Service, WriteMode};
 
@@ -35,6 +35,8 @@ pub(super) fn routes() -> Routes {
         .routes(routes!(quota, put_quota, delete_quota))
         .routes(routes!(revocations))
         .routes(routes!(put_revocation, delete_revocation))
+        .routes(routes!(owned_routes))
+        .routes(routes!(suspend_routes, resume_routes))
         .routes(routes!(check_access))
 }
 
@@ -86,6 +88,22 @@ struct Removal {
     force: bool,
 }
 
+#[derive(Default, Deserialize, IntoParams)]
+#[serde(default)]
+#[into_params(parameter_in = Query)]
+struct UserRemoval {
+    /// Suspend the user's routes, which otherwise continue with its last permissions.
+    suspend_routes: bool,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct RouteFilter {
+    /// Only routes in this state.
+    #[param(inline)]
+    state: Option<RouteState>,
+}
+
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct QuotaUser {
@@ -123,10 +141,8 @@ async fn put_users(
     Query(creation): Query<Creation>,
     Json(batch): Json<UserBatch>,
 ) -> Result<Json<Confirmation>> {
-    service
-        .put_users(&actor, &batch.users, creation.mode())
-        .await
-        .map(confirm)
+    let change = service.put_users(&actor, &batch.users, creation.mode());
+    service.confirm(&actor, change).await.map(Json)
 }
 
 /// Describe a user
@@ -154,23 +170,23 @@ async fn put_user(
     Query(creation): Query<Creation>,
     Json(settings): Json<UserSettings>,
 ) -> Result<Json<Confirmation>> {
-    service
-        .put_user(&actor, &name, &settings, creation.mode())
-        .await
-        .map(confirm)
+    let change = service.put_user(&actor, &name, &settings, creation.mode());
+    service.confirm(&actor, change).await.map(Json)
 }
 
 /// Delete a user, and close its connections
 #[utoipa::path(
-    delete, path = "/api/v1/users/{name}", tag = "users", params(("name" = String, Path)),
+    delete, path = "/api/v1/users/{name}", tag = "users", params(("name" = String, Path), UserRemoval),
     responses((status = 200, body = Confirmation))
 )]
 async fn delete_user(
     service: Admin,
     RequestActor(actor): RequestActor,
     Path(name): Path<String>,
+    Query(removal): Query<UserRemoval>,
 ) -> Result<Json<Confirmation>> {
-    service.remove_user(&actor, &name).await.map(confirm)
+    let change = service.remove_user(&actor, &name, removal.suspend_routes);
+    service.confirm(&actor, change).await.map(Json)
 }
 
 /// Remove a user's access to the account
@@ -183,7 +199,8 @@ async fn delete_user_access(
     AccountActor(actor): AccountActor,
     Path(name): Path<String>,
 ) -> Result<Json<Confirmation>> {
-    service.remove_user_access(&actor, &name).await.map(confirm)
+    let change = service.remove_user_access(&actor, &name);
+    service.confirm(&actor, change).await.map(Json)
 }
 
 /// List configured and managed roles
@@ -226,10 +243,8 @@ async fn put_role(
     Query(creation): Query<Creation>,
     Json(settings): Json<RoleSettings>,
 ) -> Result<Json<Confirmation>> {
-    service
-        .put_role(&actor, &name, &settings, creation.mode())
-        .await
-        .map(confirm)
+    let change = service.put_role(&actor, &name, &settings, creation.mode());
+    service.confirm(&actor, change).await.map(Json)
 }
 
 /// Delete a role that no user has
@@ -302,10 +317,8 @@ async fn delete_account(
     Path(name): Path<String>,
     Query(removal): Query<Removal>,
 ) -> Result<Json<Confirmation>> {
-    service
-        .remove_account(&actor, &name, removal.force)
-        .await
-        .map(confirm)
+    let change = service.remove_account(&actor, &name, removal.force);
+    service.confirm(&actor, change).await.map(Json)
 }
 
 /// List quotas, and the throttling on all nodes
@@ -400,7 +413,8 @@ async fn put_revocation(
     AccountActor(actor): AccountActor,
     Path(user): Path<String>,
 ) -> Result<Json<Confirmation>> {
-    service.revoke(&actor, &user).await.map(confirm)
+    let change = service.revoke(&actor, &user);
+    service.confirm(&actor, change).await.map(Json)
 }
 
 /// Remove a revocation
@@ -413,7 +427,52 @@ async fn delete_revocation(
     AccountActor(actor): AccountActor,
     Path(user): Path<String>,
 ) -> Result<Json<Confirmation>> {
-    service.remove_revocation(&actor, &user).await.map(confirm)
+    let change = service.remove_revocation(&actor, &user);
+    service.confirm(&actor, change).await.map(Json)
+}
+
+/// List the bindings, sources and other routes that forward messages on the authority of a user
+///
+/// Sort keys: `name`.
+#[utoipa::path(
+    get, path = "/api/v1/routes", tag = "users", params(ListQuery, RouteFilter),
+    responses((status = 200, body = Page<Route>))
+)]
+async fn owned_routes(
+    service: Admin,
+    RequestActor(actor): RequestActor,
+    List(query): List,
+    Query(filter): Query<RouteFilter>,
+) -> Result<Json<Page<Route>>> {
+    service.routes(&actor, &query, filter.state).await.map(Json)
+}
+
+/// Suspend the routes of a deleted user
+#[utoipa::path(
+    put, path = "/api/v1/route-suspensions/{user}", tag = "users", params(("user" = String, Path)),
+    responses((status = 200, body = Confirmation))
+)]
+async fn suspend_routes(
+    service: Admin,
+    AccountActor(actor): AccountActor,
+    Path(user): Path<String>,
+) -> Result<Json<Confirmation>> {
+    let change = service.suspend_routes(&actor, &user, true);
+    service.confirm(&actor, change).await.map(Json)
+}
+
+/// Let the routes of a deleted user continue with its last permissions
+#[utoipa::path(
+    delete, path = "/api/v1/route-suspensions/{user}", tag = "users", params(("user" = String, Path)),
+    responses((status = 200, body = Confirmation))
+)]
+async fn resume_routes(
+    service: Admin,
+    AccountActor(actor): AccountActor,
+    Path(user): Path<String>,
+) -> Result<Json<Confirmation>> {
+    let change = service.suspend_routes(&actor, &user, false);
+    service.confirm(&actor, change).await.map(Json)
 }
 
 /// Check whether a user may do something, and why

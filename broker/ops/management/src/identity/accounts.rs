@@ -97,7 +97,7 @@ impl Service {
                 if actor.sees_all_accounts() {
                     version::check(actor, "account", name, version::account(rows, name))?;
                     self.check_removal(rows, name, (!force).then(streams))?;
-                    changes.extend(rows.clear_account(name));
+                    changes.extend(rows.clear_account(name, &self.access.users()));
                 }
                 Ok(changes)
             };

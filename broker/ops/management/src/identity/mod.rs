@@ -20,6 +20,7 @@ pub(crate) use self::accounts::{
     DeleteStream, is_configured as is_configured_account, quota_key as account_quota_key,
 };
 pub(crate) use self::quotas::{GetThrottling, configured_quotas, has_user, key_of as quota_key};
+pub(crate) use self::users::access_removal;
 use crate::model::{ListQuery, Page};
 use crate::{Result, Service};
 

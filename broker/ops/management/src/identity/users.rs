@@ -75,11 +75,18 @@ impl Service {
         self.put_named_users(actor, &target, &named, mode).await
     }
 
-    pub async fn remove_user(&self, actor: &Actor, name: &str) -> Result<Applied> {
+    /// Deletes a managed user. Its routes continue with its last permissions, unless `suspends_routes` is set.
+    pub async fn remove_user(&self, actor: &Actor, name: &str, suspends_routes: bool) -> Result<Applied> {
         let plan = |rows: &Rows| {
             self.check_user_version(actor, rows, name)?;
             self.managed_user(actor, rows, name)?;
-            Ok(rows.remove_user(name))
+            let mut changes = rows.remove_user(name, &self.access.users());
+            for change in &mut changes {
+                if suspends_routes && let Change::FormerOwner(_, Some(former)) = change {
+                    former.suspend_everywhere();
+                }
+            }
+            Ok(changes)
         };
         Ok(self.directory.change(actor, "user.delete", name, plan).await?)
     }
@@ -90,17 +97,13 @@ impl Service {
         let account = &actor.account().name;
         let plan = |rows: &Rows| {
             self.check_user_version(actor, rows, name)?;
-            let mut user = self.managed_user(actor, rows, name)?.clone();
-            if user.access.remove(account).is_none() && user.account != *account {
+            let user = self.managed_user(actor, rows, name)?;
+            if user.accounts().all(|own| own != account) {
                 return Err(DirectoryError::NotFound(format!(
                     "user {name:?} has no access to account {account:?}"
                 )));
             }
-            Ok(vec![
-                Change::User(name.to_owned(), Some(user)),
-                Change::Acls((account.clone(), name.to_owned()), None),
-                Change::Quota(quota_key(account, name), None),
-            ])
+            Ok(access_removal(user, name, account))
         };
         Ok(self
             .directory
@@ -239,6 +242,17 @@ impl Prepared<'_> {
             changes.push(Change::Quota(key, settings.quota));
         }
     }
+}
+
+/// The changes that remove a user's roles, permissions, ACLs and quota in one account.
+pub(crate) fn access_removal(user: &User, name: &str, account: &str) -> Vec<Change> {
+    let mut user = user.clone();
+    user.access.remove(account);
+    vec![
+        Change::User(name.to_owned(), Some(user)),
+        Change::Acls((account.to_owned(), name.to_owned()), None),
+        Change::Quota(quota_key(account, name), None),
+    ]
 }
 
 pub(super) fn quota_key(account: &str, user: &str) -> QuotaKey {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
+use mainstem_mqtt_store::admin::inspect::on_damage;
 use mainstem_streams::command::StreamId;
 use mainstem_streams::matching::Filters;
 use mainstem_streams::{Error, StoredMessage, StreamRef, Streams, Tail};
@@ -85,7 +86,9 @@ impl ReadMessages {
     async fn tail(&self, service: &Service) -> Result<Tail> {
         let (streams, stream) = stream_by_id(service, self.stream).await?;
         let tail = streams.reads().tail(stream.account(), stream.name(), self.from)?;
-        Ok(tail.matching(Arc::new(Filters::new(&self.filters))))
+        Ok(tail
+            .on_damage(on_damage(stream.name()))
+            .matching(Arc::new(Filters::new(&self.filters))))
     }
 }
 

@@ -39,11 +39,15 @@ impl From<UserSource> for IdentitySource {
 pub struct Confirmation {
     /// Nodes that did not confirm the change. They apply it when they return.
     pub missing: Vec<String>,
+    /// The routes whose state the change has altered, up to 1,000 of each state.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub routes: Vec<super::Route>,
 }
 
 impl From<Applied> for Confirmation {
     fn from(Applied { missing }: Applied) -> Self {
-        Self { missing }
+        let routes = Vec::new();
+        Self { missing, routes }
     }
 }
 

@@ -8,6 +8,7 @@ mod history;
 mod identity;
 mod integrity;
 mod leafnodes;
+mod routes;
 mod routing;
 mod stored;
 
@@ -22,6 +23,7 @@ pub use self::history::*;
 pub use self::identity::*;
 pub use self::integrity::*;
 pub use self::leafnodes::*;
+pub use self::routes::*;
 pub use self::routing::*;
 pub use self::stored::*;
 

@@ -50,6 +50,10 @@ pub struct Binding {
     pub routing_key: String,
     #[serde(default)]
     pub arguments: BTreeMap<String, Value>,
+    /// Present if the binding routes nothing, because no owner is permitted to forward its messages.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schema(read_only)]
+    pub suspended: bool,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, IntoParams)]

@@ -90,6 +90,7 @@ impl Change {
             destination_type,
             routing_key: self.routing_key,
             arguments: self.arguments,
+            suspended: false,
         })
     }
 

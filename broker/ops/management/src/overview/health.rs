@@ -212,7 +212,7 @@ pub(super) fn local_alarms(NodeReport { name, stats, .. }: &NodeReport, store: O
         {
             raise(
                 Warning,
-                "routes_suspended",
+                super::routes::ROUTES_SUSPENDED,
                 "has suspended bindings or routes: see its log",
             );
         }

@@ -4,6 +4,7 @@ mod domains;
 mod health;
 mod limits;
 mod report;
+mod routes;
 mod tier;
 mod unreadable;
 
@@ -96,6 +97,7 @@ impl Service {
             });
         }
         nodes.sort_by(|one, other| (&one.name, one.id).cmp(&(&other.name, other.id)));
+        self.name_suspended_routes(actor, &mut alarms).await;
         alarms.sort_by_key(|alarm| alarm.severity);
         Ok(Overview {
             cluster: store.streams.cluster().name().to_owned(),

@@ -57,6 +57,7 @@ pub(super) fn parse(
         destination_type,
         routing_key: fields.text("routing_key")?.unwrap_or_default().to_owned(),
         arguments: fields.arguments()?,
+        suspended: false,
     })
 }
 

@@ -250,7 +250,11 @@ pub(super) async fn put(request: Request, body: Bytes) -> Reply {
 
 pub(super) async fn delete(request: Request) -> Reply {
     let name = request.path("user");
-    let plan = |rows: &Rows| request.managed_user(rows, name).map(|_| rows.remove_user(name));
+    let plan = |rows: &Rows| {
+        request
+            .managed_user(rows, name)
+            .map(|_| rows.remove_user(name, &request.service.access.users()))
+    };
     let applied = request
         .service
         .directory
@@ -268,7 +272,7 @@ pub(super) async fn bulk_delete(request: Request, body: Bytes) -> Reply {
         let mut changes = Vec::new();
         for name in &names {
             match request.managed_user(rows, name) {
-                Ok(_) => changes.extend(rows.remove_user(name)),
+                Ok(_) => changes.extend(rows.remove_user(name, &request.service.access.users())),
                 Err(identity::Error::NotFound(_)) => {}
                 Err(error) => return Err(error),
             }

@@ -102,7 +102,7 @@ impl Catalog {
             .filter_map(|row_ref| Some((row_ref, row::binding(self.bindings.get(&row_ref)?)?)))
             .filter(|(_, row)| row.to == to && Some(row.key) == link.key);
         matching
-            .map(|(row_ref, row)| Some((row_ref, self.describe(&row)?)))
+            .map(|(row_ref, row)| Some((row_ref, self.describe(row_ref, &row)?)))
             .collect()
     }
 
@@ -120,8 +120,9 @@ impl Catalog {
             seq: row_ref.seq + 1,
             ..row_ref
         });
-        let listed =
-            |(row_ref, row): (&RowRef, &Arc<[u8]>)| Some((*row_ref, self.describe(&row::binding(row)?)?));
+        let listed = |(row_ref, row): (&RowRef, &Arc<[u8]>)| {
+            Some((*row_ref, self.describe(*row_ref, &row::binding(row)?)?))
+        };
         self.bindings
             .range(from..)
             .filter_map(listed)
@@ -129,7 +130,7 @@ impl Catalog {
             .collect()
     }
 
-    fn describe(&self, binding: &BindingRow<'_>) -> Option<Binding> {
+    fn describe(&self, row_ref: RowRef, binding: &BindingRow<'_>) -> Option<Binding> {
         let name = |number| self.exchanges.get(&number).map(|entry| &entry.name);
         let (destination, leads_to_exchange) = match binding.to {
             BindingTarget::Queue(name) => (name.into(), false),
@@ -141,6 +142,7 @@ impl Catalog {
             leads_to_exchange,
             key: binding.key.into(),
             arguments: binding.arguments.into(),
+            is_suspended: self.suspended.contains(&row_ref),
         })
     }
 

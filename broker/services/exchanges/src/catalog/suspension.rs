@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::Catalog;
 use crate::exchange::{Destination, seq_of};
-use crate::owners::{Authorizer, Link, Owners};
+use crate::owners::{Authorizer, Link, Owners, log_change};
 use crate::row::{self, BindingTarget, Row, RowRef};
 use crate::view::Change;
 
@@ -48,6 +48,11 @@ impl Catalog {
             .collect()
     }
 
+    /// Returns a binding or alternate exchange that has owners.
+    pub(crate) fn owned_link(&self, row_ref: RowRef) -> Option<(Link<'_>, &Owners)> {
+        self.link(row_ref).zip(self.owners.get(&row_ref))
+    }
+
     pub(crate) fn suspended_count(&self) -> usize {
         self.suspended.len()
     }
@@ -66,10 +71,12 @@ impl Catalog {
         if is_suspended == self.suspended.contains(&row_ref) {
             return None;
         }
-        owners
-            .cloned()
-            .unwrap_or_default()
-            .log_change(account, &link, is_suspended);
+        log_change(
+            owners.into_iter().flat_map(Owners::names),
+            account,
+            &link,
+            is_suspended,
+        );
         let exchange: Arc<str> = link.source.into();
         if is_suspended {
             self.suspended.insert(row_ref);

@@ -73,6 +73,8 @@ impl Checker<'_> {
             | Change::Ownership((account, _), _)
             | Change::Revocation((account, _), _) => self.require_unrestricted(&self.enter(account)?),
             Change::Quota(key, _) => self.require_unrestricted(&self.enter(key.account())?),
+            // These rows change only with a user's deletion, or in `Directory::suspend_routes`, which authorizes that.
+            Change::Owner(..) | Change::FormerOwner(..) => Ok(()),
         }
     }
 
@@ -106,9 +108,7 @@ impl Checker<'_> {
     /// more permissions than that actor.
     fn require_unrestricted(&self, actor: &Actor) -> Result<()> {
         if actor.principal().is_restricted() {
-            return Err(denied(
-                "an administrator with restricted permissions can manage only users",
-            ));
+            return Err(restricted_administrator());
         }
         Ok(())
     }
@@ -154,7 +154,7 @@ impl Checker<'_> {
                 require_unused(rows, "account", name, |user| {
                     user.accounts().any(|account| account == name)
                 })?;
-                if !rows.clear_account(name).is_empty() {
+                if !rows.clear_account(name, self.configured).is_empty() {
                     return Err(Error::Conflict(format!(
                         "account {name:?} still has roles, ACLs, quotas or revocations"
                     )));
@@ -279,6 +279,10 @@ fn require_unused(rows: &Rows, noun: &str, name: &str, uses: impl Fn(&User) -> b
         ))),
         None => Ok(()),
     }
+}
+
+pub(super) fn restricted_administrator() -> Error {
+    denied("an administrator with restricted permissions can manage only users")
 }
 
 fn denied(reason: impl Into<String>) -> Error {

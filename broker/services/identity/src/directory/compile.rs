@@ -3,13 +3,63 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use mainstem_auth::Managed;
+use mainstem_auth::{CurrentOwner, Managed, RecordedAccess};
 use mainstem_core::auth::{AccountAccess, ManagedUser};
 use mainstem_core::config::{self, AccountConfig, RoleConfig};
 
+use super::route_owners::Rights;
 use super::{Change, Rows};
+use crate::acl::Acl;
 use crate::model::User;
 use crate::{Result, acl, rabbitmq};
+
+fn compile_access(
+    name: &str,
+    user: &User,
+    account: &str,
+    acls: Option<&BTreeSet<Acl>>,
+) -> Result<AccountAccess> {
+    let mut compiled = AccountAccess {
+        account: account.to_owned(),
+        ..AccountAccess::default()
+    };
+    if let Some(access) = user.access.get(account) {
+        compiled.roles.clone_from(&access.roles);
+        if access.full_access {
+            compiled.permissions.push(config::Permissions::default());
+        }
+        compiled
+            .permissions
+            .extend(access.permissions.as_deref().map(Into::into));
+        rabbitmq::translate(name, user, &access.rabbitmq, &mut compiled)?;
+    }
+    if let Some(acls) = acls {
+        acl::translate(&acls.iter().cloned().collect::<Vec<_>>(), &mut compiled)?;
+    }
+    Ok(compiled)
+}
+
+impl Rights {
+    /// The user's access to its accounts, except the `excluded` ones, with its roles replaced by their recorded permissions.
+    fn compile(&self, name: &str, excluded: &BTreeSet<String>) -> RecordedAccess {
+        let mut accounts: BTreeSet<_> = self.user.accounts().collect();
+        accounts.retain(|account| !excluded.contains(*account));
+        let compile = |account: &str| {
+            // A grant that cannot be enforced allowed nothing while the user existed either.
+            let mut access = compile_access(name, &self.user, account, self.acls.get(account)).ok()?;
+            access.roles.clear();
+            for role in self.roles.get(account).into_iter().flatten() {
+                access.permissions.push(if role.full_access {
+                    config::Permissions::default()
+                } else {
+                    (&role.permissions).into()
+                });
+            }
+            Some(access)
+        };
+        accounts.into_iter().filter_map(compile).collect()
+    }
+}
 
 impl Rows {
     /// Everything that the user is granted in one of its accounts.
@@ -17,24 +67,8 @@ impl Rows {
     /// # Errors
     /// A RabbitMQ permission or an ACL cannot be enforced.
     pub(super) fn account_access(&self, name: &str, user: &User, account: &str) -> Result<AccountAccess> {
-        let mut compiled = AccountAccess {
-            account: account.to_owned(),
-            ..AccountAccess::default()
-        };
-        if let Some(access) = user.access.get(account) {
-            compiled.roles.clone_from(&access.roles);
-            if access.full_access {
-                compiled.permissions.push(config::Permissions::default());
-            }
-            compiled
-                .permissions
-                .extend(access.permissions.as_deref().map(Into::into));
-            rabbitmq::translate(name, user, &access.rabbitmq, &mut compiled)?;
-        }
-        if let Some(acls) = self.acls.get(&(account.to_owned(), name.to_owned())) {
-            acl::translate(&acls.iter().cloned().collect::<Vec<_>>(), &mut compiled)?;
-        }
-        Ok(compiled)
+        let acls = self.acls.get(&(account.to_owned(), name.to_owned()));
+        compile_access(name, user, account, acls)
     }
 
     /// Copies the row that `change` targets into `managed`, from which the core evaluates logins.
@@ -67,6 +101,21 @@ impl Rows {
                 managed.set_quota(key.clone(), self.quotas.get(key).map(|quota| (*quota).into()))
             }
             Change::Ownership(..) => {}
+            Change::Owner(name, _) => {
+                let owner = self.owners.get(name).map(|record| CurrentOwner {
+                    generation: record.generation,
+                    configured: record
+                        .configured
+                        .as_ref()
+                        .map(|rights| rights.compile(name, &BTreeSet::new())),
+                });
+                managed.set_current_owner(name, owner);
+            }
+            Change::FormerOwner(id, _) => {
+                let former = self.former_owners.get(id);
+                let access = former.map(|former| former.rights.compile(&id.name, &former.suspended_in));
+                managed.set_former_owner(id.clone(), access);
+            }
             Change::Revocation(key, _) => {
                 managed.set_revocation(&key.0, &key.1, self.revocations.get(key).copied())
             }

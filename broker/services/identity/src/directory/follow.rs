@@ -18,7 +18,7 @@ const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const PERSIST_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Directory {
-    /// Loads the directory from the local replica, and spawns a task that loads each later change.
+    /// Loads the directory from the local replica, and spawns a task that loads each later change and records route owners.
     pub async fn attach(self: &Arc<Self>, streams: &Arc<Streams>) {
         *self.streams.lock() = Arc::downgrade(streams);
         streams.cluster().serve_call(self, Self::serve_confirm);
@@ -31,13 +31,20 @@ impl Directory {
             .await;
         let directory = Arc::clone(self);
         let streams = Arc::downgrade(streams);
-        self.set_follower(&tokio::spawn(async move {
+        let record = Arc::clone(self).record_owners(Weak::clone(&streams));
+        let follow = async move {
             while changes.changed().await.is_ok()
                 && let Some(streams) = streams.upgrade()
             {
                 directory
                     .load_from(|request| read_durably(&streams, request))
                     .await;
+            }
+        };
+        self.set_follower(&tokio::spawn(async move {
+            tokio::select! {
+                () = follow => {}
+                () = record => {}
             }
         }));
     }
@@ -180,6 +187,14 @@ impl Directory {
             changed.iter().for_each(|change| rows.update(managed, change));
         });
         self.affected.lock().merge(affected);
+        // This node may have to add itself to another node's record, or to retire a configured user that a managed one replaces.
+        let recorded = changed.iter().filter_map(|change| match change {
+            Change::Owner(name, _) | Change::User(name, _) if rows.owners.contains_key(name) => {
+                Some(name.clone())
+            }
+            _ => None,
+        });
+        self.access.owners_to_record.add(recorded);
         self.progress
             .send_modify(|progress| progress.loaded = page.revision);
     }

@@ -8,17 +8,18 @@ mod compile;
 mod follow;
 mod ownership;
 mod restore;
+mod route_owners;
 mod rows;
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, UNIX_EPOCH};
 
 use futures_util::future::join_all;
-use mainstem_auth::{Access, Actor, Affected, Denied};
+use mainstem_auth::{Access, Actor, Affected, Authenticator, Denied};
 use mainstem_core::Node;
 use mainstem_core::auth::Role;
 use mainstem_rpc::directory::{ConfirmRequest, Row};
-use mainstem_streams::{NodeState, Streams};
+use mainstem_streams::{FORMAT_VERSION, NodeState, Streams};
 use parking_lot::{Mutex, RwLock};
 use send_sync::SendSync;
 use tokio::sync::{Notify, watch};
@@ -27,6 +28,8 @@ use tokio::time::{Instant, timeout};
 
 use self::check::Checker;
 pub use self::ownership::{CreationState, Ownership};
+pub use self::route_owners::{FormerOwner, OwnerRecord};
+use self::rows::is_route_owner_key;
 pub use self::rows::{Change, Rows};
 use crate::{Error, Result};
 
@@ -76,6 +79,8 @@ pub struct Directory {
     is_behind: Notify,
     /// Serializes this node's directory changes, so that they do not conflict with each other.
     changing: tokio::sync::Mutex<()>,
+    /// Held while the records of configured users are updated, so that a reload can wait for that.
+    recording: tokio::sync::Mutex<()>,
 }
 
 impl Directory {
@@ -90,6 +95,7 @@ impl Directory {
             follower: Mutex::default(),
             is_behind: Notify::new(),
             changing: tokio::sync::Mutex::default(),
+            recording: tokio::sync::Mutex::default(),
         })
     }
 
@@ -139,7 +145,9 @@ impl Directory {
         let turn = timeout(CHANGE_TIMEOUT, self.changing.lock())
             .await
             .map_err(|_| busy())?;
-        let has_format_7 = streams.cluster().require_format_7().await?.is_some();
+        streams.cluster().require_format_8().await?;
+        streams.cluster().require_format_7().await?;
+        let format = streams.cluster().load_format_version();
         // Catch up, plan against the loaded revision, and write only if that revision is still the latest.
         let revision = loop {
             streams.cluster().refresh().await?;
@@ -148,7 +156,7 @@ impl Directory {
             if !is_loaded || Instant::now() > deadline {
                 return Err(busy());
             }
-            let PlannedChange { revision, rows } = self.plan(actor, plan, has_format_7)?;
+            let PlannedChange { revision, rows } = self.plan(actor, plan, format)?;
             if rows.is_empty() {
                 break revision;
             }
@@ -170,7 +178,45 @@ impl Directory {
     /// [`change`](Self::change) would refuse them.
     pub fn dry_run(&self, actor: &Actor, plan: &dyn Fn(&Rows) -> Result<Vec<Change>>) -> Result<()> {
         self.admit(actor)?;
-        check_size(&self.plan(actor, plan, true)?.rows, 0)
+        check_size(&self.plan(actor, plan, FORMAT_VERSION)?.rows, 0)
+    }
+
+    /// Returns the authenticator that this node would have after the changes, which are not checked.
+    pub fn preview(&self, changes: Vec<Change>) -> Authenticator {
+        let mut rows = self.rows.write();
+        let undo: Vec<_> = changes.into_iter().map(|change| rows.apply(change)).collect();
+        let users = self.access.users().with_managed(&self.node.accounts, |managed| {
+            undo.iter().for_each(|change| rows.update(managed, change));
+        });
+        for change in undo.into_iter().rev() {
+            rows.apply(change);
+        }
+        users
+    }
+
+    /// Writes rows that the broker maintains by itself. `plan` sees the latest rows, and may run more than once. Returns whether
+    /// it asked for any change.
+    async fn write_unchecked(
+        &self,
+        streams: &Streams,
+        plan: &(dyn Fn(&Rows) -> Vec<Change> + Sync),
+    ) -> Result<bool> {
+        let _turn = self.changing.lock().await;
+        loop {
+            self.load_committed(streams).await?;
+            let revision = self.progress.borrow().loaded;
+            let rows = encode(&self.read(plan))?;
+            if rows.is_empty() {
+                return Ok(false);
+            }
+            check_size(&rows, streams.cluster().directory_bytes())?;
+            match streams.cluster().change_directory(revision, rows).await {
+                Ok(()) => return Ok(true),
+                // Another node committed a change first, so plan again.
+                Err(mainstem_streams::Error::WrongLastSequence { .. }) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
     }
 
     /// Checks the conditions that all changes share.
@@ -192,7 +238,7 @@ impl Directory {
         &self,
         actor: &Actor,
         plan: &dyn Fn(&Rows) -> Result<Vec<Change>>,
-        has_format_7: bool,
+        format: u32,
     ) -> Result<PlannedChange> {
         let mut rows = self.rows.write();
         // Reload the actor, because an earlier change may have revoked its permissions.
@@ -204,7 +250,11 @@ impl Directory {
             accounts: &self.node.accounts,
         };
         let mut changes = plan(&rows)?;
-        if has_format_7 {
+        if format < 8 {
+            // A node of format 7 cannot read the records of route owners. Without one, a deleted user's routes are suspended.
+            changes.retain(|change| !change.needs_format_8());
+        }
+        if format >= 7 {
             set_creation_times(&rows, &mut changes);
         } else {
             // A node of format 6 cannot read `keeps_logins_since`. Without the field, a replaced hash closes the user's connections.
@@ -222,11 +272,9 @@ impl Directory {
             }
         }
         let changes = checker.check(&mut rows, changes)?;
-        let encoded: serde_json::Result<_> = changes.iter().map(Change::encode).collect();
-        let encoded = encoded.map_err(|error| Error::Invalid(error.to_string()))?;
         Ok(PlannedChange {
             revision: self.progress.borrow().loaded,
-            rows: encoded,
+            rows: encode(&changes)?,
         })
     }
 
@@ -262,6 +310,11 @@ impl Directory {
     }
 }
 
+fn encode(changes: &[Change]) -> Result<Vec<Row>> {
+    let rows: serde_json::Result<_> = changes.iter().map(Change::encode).collect();
+    rows.map_err(|error| Error::Invalid(error.to_string()))
+}
+
 /// Gives new accounts the current time of the audit log's clock, and keeps the creation times of existing ones.
 fn set_creation_times(rows: &Rows, changes: &mut [Change]) {
     let now_ns = UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos() as u64;
@@ -275,15 +328,19 @@ fn set_creation_times(rows: &Rows, changes: &mut [Change]) {
     }
 }
 
-/// Checks the size limits of a row, a change and the directory. Changes that only remove rows are always allowed, so that a
-/// full directory can be emptied.
+/// Checks the size limits of a row, a change and the directory. Removing rows and recording the owners of routes are always
+/// allowed, so that a full directory can be emptied.
 fn check_size(rows: &[Row], stored_bytes: usize) -> Result<()> {
     let value_bytes = |row: &Row| row.value.as_ref().map_or(0, bytes::Bytes::len);
-    let written: usize = rows.iter().map(value_bytes).sum();
-    let keys: usize = rows.iter().map(|row| row.key.len()).sum();
-    let (what, limit) = if rows.iter().any(|row| value_bytes(row) > MAX_ROW_BYTES) {
+    let limited = rows
+        .iter()
+        .filter(|row| !is_route_owner_key(&row.key))
+        .map(value_bytes);
+    let written: usize = limited.clone().sum();
+    let all: usize = rows.iter().map(|row| row.key.len() + value_bytes(row)).sum();
+    let (what, limit) = if limited.max() > Some(MAX_ROW_BYTES) {
         ("a user, a role or one user's ACLs", MAX_ROW_BYTES)
-    } else if keys + written > MAX_CHANGE_BYTES {
+    } else if all > MAX_CHANGE_BYTES {
         ("one change", MAX_CHANGE_BYTES)
     } else if written > 0 && stored_bytes + written > MAX_DIRECTORY_BYTES {
         ("all managed users, roles and ACLs together", MAX_DIRECTORY_BYTES)

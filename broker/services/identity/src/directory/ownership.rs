@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::rows::Scoped;
-use super::{CHANGE_TIMEOUT, Change, Directory, check_size, unavailable};
-use crate::{Error, Result};
+use super::{CHANGE_TIMEOUT, Change, Directory, Rows, unavailable};
+use crate::Result;
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Ownership {
@@ -61,26 +61,12 @@ impl Directory {
                 "applying declarations needs format 7: upgrade all nodes first",
             ));
         }
-        let row = Change::Ownership(key.clone(), record).encode();
-        let rows = vec![row.map_err(|error| Error::Invalid(error.to_string()))?];
-        check_size(&rows, streams.cluster().directory_bytes())?;
-        let write = async {
-            let _turn = self.changing.lock().await;
-            loop {
-                self.load_committed(streams).await?;
-                let revision = self.progress.borrow().loaded;
-                if !self.read(|rows| condition(rows.ownership.get(key))) {
-                    return Ok(false);
-                }
-                match streams.cluster().change_directory(revision, rows.clone()).await {
-                    Ok(()) => return Ok(true),
-                    // Another node committed a change first, so check the condition again.
-                    Err(mainstem_streams::Error::WrongLastSequence { .. }) => {}
-                    Err(error) => return Err(error.into()),
-                }
-            }
+        let plan = |rows: &Rows| {
+            let change =
+                condition(rows.ownership.get(key)).then(|| Change::Ownership(key.clone(), record.clone()));
+            Vec::from_iter(change)
         };
-        let written = timeout(CHANGE_TIMEOUT, write).await;
+        let written = timeout(CHANGE_TIMEOUT, self.write_unchecked(streams, &plan)).await;
         written.map_err(|_| unavailable("recording the resource's set timed out: try again"))?
     }
 }

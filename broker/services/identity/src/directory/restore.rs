@@ -6,7 +6,10 @@ use mainstem_core::auth::Role;
 use mainstem_rpc::directory::Row;
 use mainstem_streams::backup::{self, BackupError, DirectoryOwner, row_bytes};
 
-use super::{Applied, Change, Directory, MAX_CHANGE_BYTES, MAX_DIRECTORY_BYTES, check_size, unavailable};
+use super::{
+    Applied, Change, Directory, MAX_CHANGE_BYTES, MAX_DIRECTORY_BYTES, OwnerRecord, check_size,
+    is_route_owner_key, unavailable,
+};
 use crate::model::Account;
 use crate::{Error, Result};
 
@@ -17,9 +20,10 @@ impl DirectoryOwner for Directory {
     fn check_row(&self, row: &Row) -> Result<Option<String>, BackupError> {
         let is_small = check_size(std::slice::from_ref(row), 0).is_ok();
         match is_small.then(|| Change::decode(row)).flatten() {
-            Some(change) if needs_format_7(&change) && !self.has_format_7() => Err(BackupError::failed(
-                "the backup's managed users need format 7: upgrade all nodes first",
-            )),
+            Some(change) if self.format() < format_of(&change) => Err(BackupError::failed(format!(
+                "the backup's managed users need format {}: upgrade all nodes first",
+                format_of(&change)
+            ))),
             Some(Change::Account(name, _)) => Ok(Some(name)),
             Some(_) => Ok(None),
             None => Err(BackupError::Damaged(
@@ -28,18 +32,25 @@ impl DirectoryOwner for Directory {
         }
     }
 
-    /// An account that was created in advance differs from the archived one in its creation time, which it keeps.
     fn is_equivalent(&self, archived: &Row, stored: &[u8]) -> bool {
-        match (
-            Change::decode(archived),
-            serde_json::from_slice::<Account>(stored),
-        ) {
-            (Some(Change::Account(_, Some(mut archived))), Ok(stored)) => {
-                archived.created_ns = stored.created_ns;
-                archived == stored
+        match Change::decode(archived) {
+            // An account that was created in advance differs from the archived one in its creation time, which it keeps.
+            Some(Change::Account(_, Some(mut archived))) => {
+                serde_json::from_slice(stored).is_ok_and(|stored: Account| {
+                    archived.created_ns = stored.created_ns;
+                    archived == stored
+                })
             }
+            // Nodes update these records by themselves, and a generation never decreases.
+            Some(Change::Owner(_, Some(archived))) => serde_json::from_slice(stored)
+                .is_ok_and(|stored: OwnerRecord| stored.generation >= archived.generation),
+            Some(Change::FormerOwner(..)) => true,
             _ => false,
         }
+    }
+
+    fn is_bookkeeping(&self, key: &str) -> bool {
+        is_route_owner_key(key)
     }
 
     fn restore<'a>(
@@ -63,6 +74,17 @@ impl DirectoryOwner for Directory {
     }
 }
 
+/// The format that must be active before the change is written; 0 if any will do.
+fn format_of(change: &Change) -> u32 {
+    if change.needs_format_8() {
+        8
+    } else if needs_format_7(change) {
+        7
+    } else {
+        0
+    }
+}
+
 fn needs_format_7(change: &Change) -> bool {
     match change {
         Change::User(_, Some(user)) => {
@@ -76,9 +98,9 @@ fn needs_format_7(change: &Change) -> bool {
 }
 
 impl Directory {
-    fn has_format_7(&self) -> bool {
+    fn format(&self) -> u32 {
         let streams = self.streams.lock().upgrade();
-        streams.is_some_and(|streams| streams.cluster().load_format_version() >= 7)
+        streams.map_or(0, |streams| streams.cluster().load_format_version())
     }
 
     /// Writes the backup's rows that the directory lacks, in batches. User keys sort last, so no user is restored before the

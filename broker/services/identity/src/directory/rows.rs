@@ -5,14 +5,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use mainstem_auth::QuotaKey;
+use mainstem_auth::{Authenticator, OwnerId, QuotaKey};
 use mainstem_rpc::directory::Row;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::Ownership;
+use super::{FormerOwner, OwnerRecord, Ownership};
 use crate::acl::Acl;
 use crate::model::{Account, Quota, Role, User};
+
+/// The kind of the rows about route owners, which the broker maintains by itself.
+const ROUTE_OWNER: &str = "route-owner";
+
+pub(super) fn is_route_owner_key(key: &str) -> bool {
+    key.split('\0').next() == Some(ROUTE_OWNER)
+}
 
 /// The key of a per-account row: the account's name, then the role's or user's name.
 pub(super) type Scoped = (String, String);
@@ -32,6 +39,9 @@ pub struct Rows {
     pub revocations: BTreeMap<Scoped, u64>,
     /// The set that created each resource, by account and resource.
     pub ownership: BTreeMap<Scoped, Ownership>,
+    /// The configured users who own routes, and the names that deleted users had.
+    pub owners: BTreeMap<String, OwnerRecord>,
+    pub former_owners: BTreeMap<OwnerId, Box<FormerOwner>>,
 }
 
 /// The new value of one row; `None` removes it.
@@ -44,11 +54,20 @@ pub enum Change {
     Quota(QuotaKey, Option<Quota>),
     Revocation(Scoped, Option<u64>),
     Ownership(Scoped, Option<Ownership>),
+    Owner(String, Option<OwnerRecord>),
+    FormerOwner(OwnerId, Option<Box<FormerOwner>>),
 }
 
 impl Rows {
+    /// The changes that remove a user, and record its last permissions for the routes that it owns.
+    pub fn remove_user(&self, name: &str, configured: &Authenticator) -> Vec<Change> {
+        let mut changes = self.remove_user_rows(name);
+        changes.extend(self.retire_managed(name, configured));
+        changes
+    }
+
     /// The changes that remove a user with its ACLs and quotas, which a later user of the same name must not inherit.
-    pub fn remove_user(&self, name: &str) -> Vec<Change> {
+    fn remove_user_rows(&self, name: &str) -> Vec<Change> {
         let accounts: BTreeSet<&str> = self
             .users
             .get(name)
@@ -69,11 +88,14 @@ impl Rows {
 
     /// The changes that remove all that refers to an account: its users, other users' access to it, and its roles, ACLs, quotas,
     /// revocations and ownership records. The account itself stays.
-    pub fn clear_account(&self, account: &str) -> Vec<Change> {
+    pub fn clear_account(&self, account: &str, configured: &Authenticator) -> Vec<Change> {
         let mut changes = Vec::new();
         for (name, user) in &self.users {
-            if user.account == account {
-                changes.extend(self.remove_user(name));
+            if user.accounts().all(|own| own == account) {
+                // The user's routes are deleted with the account.
+                changes.extend(self.remove_user_rows(name));
+            } else if user.account == account {
+                changes.extend(self.remove_user(name, configured));
             } else if user.access.contains_key(account) {
                 let mut user = user.clone();
                 user.access.remove(account);
@@ -128,6 +150,8 @@ impl Rows {
             Change::Quota(key, value) => swap(&mut self.quotas, key, value, Change::Quota),
             Change::Revocation(key, value) => swap(&mut self.revocations, key, value, Change::Revocation),
             Change::Ownership(key, value) => swap(&mut self.ownership, key, value, Change::Ownership),
+            Change::Owner(key, value) => swap(&mut self.owners, key, value, Change::Owner),
+            Change::FormerOwner(key, value) => swap(&mut self.former_owners, key, value, Change::FormerOwner),
         }
     }
 
@@ -150,11 +174,21 @@ impl Rows {
             .chain(diff(&self.quotas, &other.quotas, Change::Quota))
             .chain(diff(&self.revocations, &other.revocations, Change::Revocation))
             .chain(diff(&self.ownership, &other.ownership, Change::Ownership))
+            .chain(diff(&self.owners, &other.owners, Change::Owner))
+            .chain(diff(
+                &self.former_owners,
+                &other.former_owners,
+                Change::FormerOwner,
+            ))
             .collect()
     }
 }
 
 impl Change {
+    pub(super) fn needs_format_8(&self) -> bool {
+        matches!(self, Self::Owner(..) | Self::FormerOwner(..))
+    }
+
     /// Turns an empty ACL list or an unlimited quota into a deletion, because neither is stored.
     pub(super) fn normalized(self) -> Self {
         match self {
@@ -184,6 +218,11 @@ impl Change {
                 row(&["quota", account, user], value.as_ref())
             }
             Self::Ownership((account, name), value) => row(&["ownership", account, name], value.as_ref()),
+            Self::Owner(name, value) => row(&[ROUTE_OWNER, name], value.as_ref()),
+            Self::FormerOwner(id, value) => row(
+                &[ROUTE_OWNER, &id.name, &id.generation.to_string()],
+                value.as_ref(),
+            ),
             Self::Revocation((account, user), value) => row(&["revocation", account, user], value.as_ref()),
         }
     }
@@ -219,6 +258,14 @@ impl Change {
             }
             ["ownership", account, name] => Self::Ownership((account.into(), name.into()), value(row)?),
             ["revocation", account, user] => Self::Revocation((account.into(), user.into()), value(row)?),
+            [ROUTE_OWNER, name] => Self::Owner(name.into(), value(row)?),
+            [ROUTE_OWNER, name, generation] => {
+                let id = OwnerId {
+                    name: name.into(),
+                    generation: generation.parse().ok()?,
+                };
+                Self::FormerOwner(id, value(row)?)
+            }
             _ => return None,
         })
     }

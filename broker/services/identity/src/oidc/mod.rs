@@ -10,7 +10,7 @@ mod sign_on;
 mod token;
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -24,7 +24,7 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinSet;
 
 pub use self::error::{IssuerError, SignOnError, TokenError};
-use self::provider::Provider;
+use self::provider::{FIRST_REFRESH, Provider};
 pub use self::sign_on::AuthorizationRequest;
 use self::token::Token;
 
@@ -35,6 +35,7 @@ const MAX_CONCURRENT_SIGN_ONS: usize = 16;
 
 #[derive(SendSync)]
 pub struct Oidc {
+    this: Weak<Oidc>,
     providers: ArcSwap<Vec<Arc<Provider>>>,
     /// The tasks that refresh the providers' keys.
     tasks: Mutex<JoinSet<()>>,
@@ -82,7 +83,8 @@ impl Oidc {
     /// Creates a token verifier that has no issuers until it is [configured](Self::configure). Its HTTP requests run on the
     /// current runtime.
     pub fn new(clock: &Arc<TrustedClock>) -> Arc<Self> {
-        Arc::new(Self {
+        Arc::new_cyclic(|this| Self {
+            this: Weak::clone(this),
             providers: ArcSwap::default(),
             tasks: Mutex::default(),
             runtime: Handle::current(),
@@ -110,6 +112,11 @@ impl Oidc {
         }
         self.providers.store(Arc::new(providers));
         *self.tasks.lock() = tasks;
+        for replaced in before.iter() {
+            replaced
+                .refreshes
+                .send_modify(|refreshes| refreshes.is_replaced = true);
+        }
     }
 
     pub fn status(&self) -> Vec<IssuerStatus> {
@@ -131,11 +138,14 @@ impl Oidc {
 
     /// Refreshes an issuer's keys if none has this fingerprint, at the limited rate that applies to tokens with unknown keys.
     pub async fn fetch_key_if_unknown(&self, issuer: &str, signing_key: u64) {
-        if let Some(provider) = self.provider_named(issuer)
+        while let Some(provider) = self.provider_named(issuer)
             && !provider.keys.load().contains(signing_key)
             && let Some(number) = provider.demand_refresh()
         {
             provider.wait_for_refresh(number).await;
+            if !provider.is_replaced() {
+                break;
+            }
         }
     }
 
@@ -161,8 +171,7 @@ impl Oidc {
         Err(first_error.unwrap_or_else(|| TokenError::UnknownIssuer(issuer.to_owned())))
     }
 
-    fn try_verify(&self, token: &str) -> Result<Verification, TokenError> {
-        let token = Token::parse(token)?;
+    fn try_verify(&self, token: Token) -> Result<Verification, TokenError> {
         let provider = self.provider_of(&token)?;
         let refresh = match provider.check_or_demand(&token)? {
             SignatureCheck::Valid { signing_key } => {
@@ -174,9 +183,19 @@ impl Oidc {
         let permit = Arc::clone(&self.waiting).try_acquire_owned();
         let permit = permit.map_err(|_| TokenError::Busy)?;
         let clock = Arc::clone(&self.clock);
+        let oidc = Weak::clone(&self.this);
         Ok(Verification::Pending(Box::pin(async move {
-            let _permit = permit;
             let verified = provider.check_after(refresh, &token).await;
+            drop(permit);
+            if provider.is_replaced()
+                && let Some(oidc) = oidc.upgrade()
+            {
+                // A reload has cancelled the refresh, so the new configuration decides.
+                return match oidc.try_verify(token).map_err(|error| error.to_string())? {
+                    Verification::Done(claims) => claims,
+                    Verification::Pending(claims) => claims.await,
+                };
+            }
             let claims = verified.and_then(|key| token.claims(&provider.config, key, now(&clock)));
             claims.map_err(|error| error.to_string())
         })))
@@ -185,7 +204,8 @@ impl Oidc {
 
 impl TokenVerifier for Oidc {
     fn verify(&self, token: &str) -> Verification {
-        self.try_verify(token)
+        Token::parse(token)
+            .and_then(|token| self.try_verify(token))
             .unwrap_or_else(|error| Verification::Done(Err(error.to_string())))
     }
 
@@ -208,12 +228,18 @@ impl Provider {
 
     /// Verifies the token's signature with the current keys. If newer keys might verify it, requests a refresh.
     fn check_or_demand(&self, token: &Token) -> Result<SignatureCheck, TokenError> {
-        let mismatch = match token.verify_signature(&self.keys.load()) {
+        // The first refresh stores its keys before it finishes, so these are read in the opposite order.
+        let is_starting = self.is_starting();
+        let keys = self.keys.load();
+        let mismatch = match token.verify_signature(&keys) {
             Ok(signing_key) => return Ok(SignatureCheck::Valid { signing_key }),
             Err(mismatch) => mismatch,
         };
         if !token.may_need_new_keys(&mismatch) {
             return Err(token.signature_error(&mismatch));
+        }
+        if is_starting && keys.is_empty() {
+            return Ok(SignatureCheck::AfterRefresh(FIRST_REFRESH));
         }
         if let Some(number) = self.demand_refresh() {
             return Ok(SignatureCheck::AfterRefresh(number));

@@ -6,6 +6,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
+use bytes::Bytes;
 use mainstem_core::config::IssuerConfig;
 use mainstem_core::retry::Backoff;
 use parking_lot::Mutex;
@@ -24,6 +25,9 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Tokens with unknown keys cause at most one refresh in this time.
 const MIN_DEMAND_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The number of the refresh that a provider starts by itself.
+pub(super) const FIRST_REFRESH: u64 = 1;
 
 /// The fields of the OIDC discovery document that the broker uses.
 #[derive(Deserialize)]
@@ -49,6 +53,8 @@ pub(super) struct Refreshes {
     pub(super) finished: u64,
     pub(super) failed: u64,
     pub(super) has_last_failed: bool,
+    /// A reload has replaced the provider, so no further refresh finishes.
+    pub(super) is_replaced: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -69,6 +75,8 @@ pub(super) struct Provider {
     /// The latest key refresh that was requested on demand.
     demand: Mutex<Option<DemandedRefresh>>,
     is_demanded: Notify,
+    /// The latest key set that was fetched, for the cache file.
+    fetched: watch::Sender<Bytes>,
 }
 
 impl Provider {
@@ -88,6 +96,7 @@ impl Provider {
             refreshes: watch::Sender::default(),
             demand: Mutex::default(),
             is_demanded: Notify::new(),
+            fetched: watch::Sender::default(),
         })
     }
 
@@ -113,14 +122,44 @@ impl Provider {
         }
     }
 
-    /// Refreshes the keys now, periodically, and on demand. Notifies `withdrawals` when a key may have been withdrawn.
+    /// Keeps the keys and their cache file up to date. Notifies `withdrawals` when a key may have been withdrawn.
     pub(super) async fn run(self: Arc<Self>, cache: Option<PathBuf>, withdrawals: Arc<Notify>) {
+        let fetched = self.fetched.subscribe();
+        tokio::join!(
+            self.keep_refreshing(&withdrawals),
+            self.keep_saving(cache, fetched)
+        );
+    }
+
+    /// Saves each fetched key set. It is no part of a refresh, so that logins never wait for the disk.
+    async fn keep_saving(self: &Arc<Self>, cache: Option<PathBuf>, mut fetched: watch::Receiver<Bytes>) {
+        while let Some(path) = cache.clone()
+            && fetched.changed().await.is_ok()
+        {
+            let jwks = fetched.borrow_and_update().clone();
+            let provider = Arc::clone(self);
+            let save = move || {
+                if let Err(error) = provider.save(&path, &jwks) {
+                    let name = &provider.config.name;
+                    tracing::warn!(
+                        "issuer {name}: cannot save the keys in {}: {error}",
+                        path.display()
+                    );
+                }
+            };
+            #[allow(clippy::disallowed_methods, reason = "one at a time for each issuer")]
+            let _ = tokio::task::spawn_blocking(save).await;
+        }
+    }
+
+    /// Refreshes the keys now, periodically, and on demand.
+    async fn keep_refreshing(&self, withdrawals: &Notify) {
         let name = &self.config.name;
         let mut backoff = Backoff::new(RETRY_DELAY, REFRESH_INTERVAL);
         loop {
             self.refreshes.send_modify(|refreshes| refreshes.started += 1);
             let before = self.keys.load_full();
-            let outcome = self.refresh(cache.as_deref()).await;
+            let outcome = self.refresh().await;
             // A reload that changes the source of the keys leaves none to compare with, while connections are still open.
             let are_first_keys = before.is_empty() && !self.keys.load().is_empty();
             if are_first_keys {
@@ -158,13 +197,20 @@ impl Provider {
         }
     }
 
-    /// Requests a key refresh, unless one was requested recently. Returns the refresh's number to wait for,
-    /// unless it has finished.
+    pub(super) fn is_starting(&self) -> bool {
+        self.refreshes.borrow().finished < FIRST_REFRESH
+    }
+
+    pub(super) fn is_replaced(&self) -> bool {
+        self.refreshes.borrow().is_replaced
+    }
+
+    /// Requests a key refresh, unless one was requested recently. Returns the refresh's number to wait for, unless it has
+    /// finished. A refresh that is running by itself does not count, because it may have fetched its keys already.
     pub(super) fn demand_refresh(&self) -> Option<u64> {
         let refreshes = *self.refreshes.borrow();
         let mut demand = self.demand.lock();
         let number = match *demand {
-            _ if refreshes.finished == 0 => 1,
             Some(DemandedRefresh { at, number }) if at.elapsed() < MIN_DEMAND_INTERVAL => number,
             _ => {
                 *demand = Some(DemandedRefresh {
@@ -181,7 +227,9 @@ impl Provider {
     /// Returns the provider's endpoints from the latest discovery. If none has succeeded yet, requests a refresh and waits for
     /// it.
     pub(super) async fn endpoints(&self) -> Option<Arc<Endpoints>> {
-        if self.endpoints.load().is_none()
+        if self.is_starting() {
+            self.wait_for_refresh(FIRST_REFRESH).await;
+        } else if self.endpoints.load().is_none()
             && let Some(number) = self.demand_refresh()
         {
             self.wait_for_refresh(number).await;
@@ -189,18 +237,18 @@ impl Provider {
         self.endpoints.load_full()
     }
 
-    /// Waits until key refresh `number` has finished. The wait has a timeout, because a reload may stop this provider's refresh
-    /// task.
+    /// Waits until key refresh `number` has finished, or a reload has replaced this provider. The wait has a timeout, because a
+    /// refresh and the one before it can take several slow requests.
     pub(super) async fn wait_for_refresh(&self, number: u64) {
         let mut refreshes = self.refreshes.subscribe();
         let _ = timeout(
             2 * RETRY_DELAY,
-            refreshes.wait_for(|refreshes| refreshes.finished >= number),
+            refreshes.wait_for(|refreshes| refreshes.finished >= number || refreshes.is_replaced),
         )
         .await;
     }
 
-    async fn refresh(&self, cache: Option<&Path>) -> Result<(), ProviderError> {
+    async fn refresh(&self) -> Result<(), ProviderError> {
         let config = &self.config;
         let jwks = match (
             &config.jwks_file,
@@ -218,15 +266,7 @@ impl Provider {
         };
         if let Some(jwks) = jwks {
             self.keys.store(Arc::new(KeySet::parse(&jwks)?));
-            if let Some(path) = cache
-                && let Err(error) = self.save(path, &jwks)
-            {
-                tracing::warn!(
-                    "issuer {}: cannot save the keys in {}: {error}",
-                    config.name,
-                    path.display()
-                );
-            }
+            self.fetched.send_replace(jwks);
         }
         // Single sign-on needs the discovered endpoints even if the keys come from elsewhere.
         if config.client_id.is_some() && (config.jwks_file.is_some() || config.jwks_url.is_some()) {

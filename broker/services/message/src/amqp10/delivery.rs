@@ -67,6 +67,7 @@ impl StoredMessage {
     pub fn read(block: &[u8], queue: &str) -> Self {
         let mut message = Self::default();
         let mut key = Cow::from(queue.as_bytes());
+        let mut is_dead_letter = false;
         for line in block::lines(block) {
             let tag = line.tag();
             let binary = || STANDARD_NO_PAD.decode(line.raw_value()).unwrap_or_default();
@@ -93,12 +94,17 @@ impl StoredMessage {
             {
                 message.annotate(OFFSET, Encoded::new(&Value::Long(offset)));
             } else if line.is(DEATHS) {
+                is_dead_letter = true;
                 let deaths: Vec<_> = Deaths::read(block).0.iter().map(encode_death).collect();
                 message.annotate("x-opt-deaths", Encoded::array(deaths.iter().map(Encoded::value)));
             } else if deaths::is_history(line.name) && tag == Tag::Property {
                 let name = String::from_utf8_lossy(line.name).into_owned();
                 message.annotate(name, text(&line.decode().value));
             }
+        }
+        // A JMS client discards an expired message unseen, which would delete the dead letter.
+        if is_dead_letter && let Some(sections) = super::without_expiry(&message.sections) {
+            message.sections = sections;
         }
         message.annotate("x-exchange", text(&message.exchange));
         message.annotate("x-routing-key", text(&key));

@@ -1,4 +1,5 @@
-//! AMQP 1.0 messages. An AMQP 1.0 consumer receives the publisher's bare message and footer byte for byte.
+//! AMQP 1.0 messages. An AMQP 1.0 consumer receives the publisher's bare message and footer byte for byte, except that a dead
+//! letter loses its expiry.
 //!
 //! A message is stored like one of AMQP 0-9-1: its [converted properties](to_basic_properties) are the header block, and its
 //! [plain body](payload) is the payload. One more line, which no other protocol sees, holds its [other sections](stored_sections).
@@ -90,6 +91,20 @@ fn rewrite<'a>(sections: &'a [u8], edit: impl FnOnce(&mut Properties<'a>)) -> Op
 /// Removes the application property `Nats-Request-Info` from [`stored_sections`].
 pub fn without_request_info(sections: &[u8]) -> Option<Vec<u8>> {
     rewrite(sections, |_| {})
+}
+
+/// Removes `absolute-expiry-time` from [`stored_sections`]. Returns `None` if they have none.
+fn without_expiry(sections: &[u8]) -> Option<Vec<u8>> {
+    let message = Message::parse(sections).ok()?;
+    let mut properties = message.properties;
+    properties.absolute_expiry_time.take()?;
+    let mut encoded = Vec::new();
+    properties.encode(&mut encoded);
+    Section::ApplicationProperties.write_map(&mut encoded, message.application_properties.iter());
+    Some(stored_sections(&Message {
+        encoded_properties: &encoded,
+        ..message
+    }))
 }
 
 /// Rewrites the value of an `AMQP-Sections` line as [`imported`] does the other lines. `reply` may be empty.

@@ -13,6 +13,7 @@ use super::{Frontend, clients, retained};
 use crate::message::Message;
 use crate::record::Record;
 use crate::store::{MESSAGES, RETAINED, session_client_id};
+pub use crate::tables::on_damage;
 
 pub const RETAINED_STREAM: &str = RETAINED.name;
 /// Name of the MQTT message stream. Each of its consumers is a shared subscription, with the topic filter as its description.

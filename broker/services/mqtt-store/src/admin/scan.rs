@@ -9,6 +9,7 @@ use mainstem_streams::{GetBatch, LeaderLocation, StoredMessage};
 
 use crate::journal;
 use crate::store::{InternalStream, SESSIONS, Store};
+use crate::tables::on_damage;
 
 /// A page ends after examining this many messages, even if it is not full.
 const MAX_SCANNED_PER_PAGE: usize = 10_000;
@@ -75,7 +76,7 @@ impl StreamScan<'_> {
                     .await
                 {
                     Err(Error::StreamNotFound) => break,
-                    batch => batch?,
+                    batch => batch?.on_damage(on_damage(self.stream.name)),
                 };
                 let messages = batch.read().await?;
                 let Some(last) = messages.last() else { break };

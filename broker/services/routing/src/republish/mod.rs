@@ -3,6 +3,7 @@
 mod pump;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use foldhash::HashMap;
@@ -30,6 +31,8 @@ pub struct Republisher {
     /// The streams with `republish` or `subject_transform`.
     configs: Mutex<Configs>,
     changed: Notify,
+    /// Whether [`reauthorize`](Self::reauthorize) has been called. Before that, the managed users may not be loaded.
+    knows_users: AtomicBool,
 }
 
 impl Republisher {
@@ -39,6 +42,7 @@ impl Republisher {
             access: Arc::clone(access),
             configs: Mutex::default(),
             changed: Notify::new(),
+            knows_users: AtomicBool::new(false),
         })
     }
 
@@ -49,7 +53,11 @@ impl Republisher {
         if let Some(config) =
             config.filter(|config| config.republish.is_some() || config.subject_transform.is_some())
         {
-            self.authorize_transform(stream, config);
+            if self.knows_users.load(Ordering::Relaxed) {
+                self.authorize_transform(stream, config, false);
+            } else {
+                stream.suspend_transform(true);
+            }
             configs.insert(stream.id(), (stream.clone(), Arc::clone(config)));
         } else if configs.remove(&stream.id()).is_none() {
             return;
@@ -102,8 +110,10 @@ impl Republisher {
 
     /// Suspends and resumes subject transforms after the users have changed.
     pub fn reauthorize(&self) {
-        for (stream, config) in self.configs().values() {
-            self.authorize_transform(stream, config);
+        let configs = self.configs();
+        let is_first = !self.knows_users.swap(true, Ordering::Relaxed);
+        for (stream, config) in configs.values() {
+            self.authorize_transform(stream, config, is_first);
         }
     }
 
@@ -117,28 +127,26 @@ impl Republisher {
         republishing
     }
 
-    fn authorize_transform(&self, stream: &StreamRef, config: &StreamConfig) {
+    fn authorize_transform(&self, stream: &StreamRef, config: &StreamConfig, is_first: bool) {
         let is_denied = config.owner().is_some()
             && config.subject_transform.as_ref().is_some_and(|transform| {
                 self.owner(stream, config)
                     .is_none_or(|owner| !permissions::may_transform(&owner, config, transform))
             });
-        if !stream.suspend_transform(is_denied) && is_denied {
+        let was_denied = stream.suspend_transform(is_denied) && !is_first;
+        if is_denied && !was_denied {
             tracing::warn!(
                 ?stream,
                 owner = config.owner().map(mainstem_auth::owner_name).as_deref(),
-                "subject transform is suspended: its owner lacks permission"
+                "subject transform is suspended, and the stream refuses messages: its owner lacks permission"
             );
         }
     }
 
-    /// Returns the principal of the stream's owner; `None` if the stream has no owner, or if that user was removed.
+    /// Returns the principal of the stream's owner; `None` if the stream has no owner, or if that user's routes are suspended.
     fn owner(&self, stream: &StreamRef, config: &StreamConfig) -> Option<Principal> {
-        self.access.owner_principal(
-            config.owner()?,
-            self.router.routes(stream.account()).account(),
-            None,
-        )
+        self.access
+            .route_principal(config.owner()?, self.router.routes(stream.account()).account())
     }
 
     fn configs(&self) -> MutexGuard<'_, Configs> {
@@ -153,7 +161,7 @@ fn refusal_reason(
     destination: &[u8],
 ) -> Option<&'static str> {
     if config.owner().is_some() && owner.is_none() {
-        return Some("the stream's owner was removed");
+        return Some("the stream's owner has lost its access");
     }
     if !is_valid_literal(destination) || !is_republish_target(destination) {
         return Some("its destination is reserved");

@@ -61,8 +61,7 @@ impl Copier {
                 ]
                 .concat()
             });
-            let subject =
-                rules::transformed_subject(&self.config, &self.source, self.owner.as_ref(), &message.subject);
+            let subject = rules::transformed_subject(&self.config, &self.source, &message.subject);
             let crossed = self
                 .crosses_accounts
                 .then(|| mainstem_message::imported::for_stream(&message.headers))

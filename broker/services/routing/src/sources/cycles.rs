@@ -66,7 +66,7 @@ impl CycleGuard {
             let mut has_returned = has_tag(&message, &tag);
             // A message that the origin sourced directly from this stream is recognized before it has a tag.
             if !has_returned && let Some(seq) = sourced_seq(&message, &own_name) {
-                let subject = rules::transformed_subject(config, source, None, &message.subject);
+                let subject = rules::transformed_subject(config, source, &message.subject);
                 let get = GetMessage::Seq(seq);
                 let own = service
                     .streams

@@ -124,9 +124,13 @@ impl Service {
         let Some(user) = config.owner() else {
             return Ok(None);
         };
-        let owner = self.sources.access.owner_principal(user, account, None);
+        let owner = self.sources.access.route_principal(user, account);
+        let may_transform = |owner: &Principal| {
+            let transform = config.subject_transform.as_ref();
+            transform.is_none_or(|transform| crate::permissions::may_transform(owner, config, transform))
+        };
         owner
-            .filter(|owner| rules::may_request(owner, source, consumes_origin))
+            .filter(|owner| rules::may_request(owner, source, consumes_origin) && may_transform(owner))
             .map(Some)
             .ok_or(FeedError::Forbidden)
     }

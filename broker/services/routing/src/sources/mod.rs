@@ -167,7 +167,6 @@ impl Sources {
     /// The copies of a message that `origin` stores under `subject`. [`status`](Self::status) reports whether copying is
     /// currently running.
     pub fn copies(&self, origin: &StreamRef, subject: &[u8]) -> Vec<SourcedCopy> {
-        let account = self.node.accounts.get_or_create(origin.account());
         let selects = |source: &&StreamSource| {
             *source.name == **origin.name()
                 && source.external.is_none()
@@ -180,14 +179,11 @@ impl Sources {
             .filter(|(stream, _)| stream.account() == origin.account())
         {
             for source in config.origins().filter(selects) {
-                let owner = config
-                    .owner()
-                    .and_then(|user| self.access.owner_principal(user, &account, None));
                 copies.push(SourcedCopy {
                     stream: stream.clone(),
                     source: source.clone(),
                     is_mirror: config.mirror.is_some(),
-                    subject: rules::transformed_subject(config, source, owner.as_ref(), subject).into_owned(),
+                    subject: rules::transformed_subject(config, source, subject).into_owned(),
                 });
             }
         }

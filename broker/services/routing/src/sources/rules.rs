@@ -117,11 +117,10 @@ pub(super) fn consumer_requests(source: &StreamSource) -> Vec<Vec<String>> {
     ways
 }
 
-/// The subject after the source's first matching transform, and then the stream's own if the owner may publish to the result.
+/// The subject after the source's first matching transform, and then the stream's own.
 pub(super) fn transformed_subject<'a>(
     config: &StreamConfig,
     source: &StreamSource,
-    owner: Option<&Principal>,
     subject: &'a [u8],
 ) -> Cow<'a, [u8]> {
     let mapped = source
@@ -132,8 +131,7 @@ pub(super) fn transformed_subject<'a>(
     let mapped = config
         .subject_transform
         .as_ref()
-        .and_then(|transform| transform.apply(&subject))
-        .filter(|mapped| owner.is_none_or(|owner| owner.may_publish(mapped)));
+        .and_then(|transform| transform.apply(&subject));
     mapped.map_or(subject, Cow::Owned)
 }
 

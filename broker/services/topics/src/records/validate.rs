@@ -26,6 +26,36 @@ const MIN_BATCH_OVERHEAD_BYTES: usize = 30;
 /// Maximum bytes that an async task may compress inline.
 const INLINE_COMPRESSED_BYTES: usize = 64 << 10;
 
+/// Maximum size of a dead letter: the largest record that any topic accepts, decompressed, and the letter's own headers.
+const MAX_DEAD_LETTER_BYTES: usize = MAX_PRODUCED_BYTES + (4 << 10);
+
+/// The size limits of a batch.
+#[derive(Clone, Copy)]
+struct SizeLimits {
+    batch_bytes: usize,
+    decompressed_bytes: usize,
+    /// Of each record's key, value and headers.
+    payload_bytes: usize,
+}
+
+impl SizeLimits {
+    fn new(scope: &Scope<'_>, topic: &Topic) -> Self {
+        // The record in a dead letter has passed the limits of its own topic. Only a limit set on this topic applies again.
+        if scope.writes_dead_letters {
+            return Self {
+                batch_bytes: settings::max_batch_bytes(&topic.config, MAX_DEAD_LETTER_BYTES),
+                decompressed_bytes: MAX_DEAD_LETTER_BYTES,
+                payload_bytes: usize::MAX,
+            };
+        }
+        Self {
+            batch_bytes: settings::max_batch_bytes(&topic.config, scope.store.options.load().max_batch_bytes),
+            decompressed_bytes: MAX_PRODUCED_BYTES,
+            payload_bytes: scope.principal.max_payload(),
+        }
+    }
+}
+
 /// The reason why a batch was not stored.
 pub struct Refusal {
     pub error: ErrorCode,
@@ -98,7 +128,8 @@ pub(crate) async fn validate_batch<'a>(
     records: &'a [u8],
     sampled: Option<&mut SampledRecords>,
 ) -> Result<ValidBatch<'a>, Refusal> {
-    let max_bytes = settings::max_batch_bytes(&topic.config, scope.store.options.load().max_batch_bytes);
+    let limits = SizeLimits::new(scope, topic);
+    let max_bytes = limits.batch_bytes;
     let (batch, rest) = Batch::read(records)?;
     if batch.bytes().len() > max_bytes {
         return Err(too_large(scope, max_bytes));
@@ -128,7 +159,7 @@ pub(crate) async fn validate_batch<'a>(
     let rules = RecordRules {
         is_traced: sampled.is_some(),
         needs_key: Compaction::from_config(&topic.config).is_some(),
-        max_payload: scope.principal.max_payload(),
+        limits,
         timestamps: settings::valid_timestamps(&topic.config, now_ms),
     };
     let check = move |data: &[u8], limit| rules.check(data, limit);
@@ -195,7 +226,7 @@ fn is_too_dense(batch: &Batch<'_>, bytes: usize) -> bool {
 struct RecordRules {
     is_traced: bool,
     needs_key: bool,
-    max_payload: usize,
+    limits: SizeLimits,
     timestamps: RangeInclusive<i64>,
 }
 
@@ -211,8 +242,10 @@ struct Findings {
 impl RecordRules {
     fn check(&self, data: &[u8], limit: usize) -> Result<Findings, InvalidRecords> {
         let (batch, _) = Batch::read(data)?;
-        let mut records = Records::new(&batch, MAX_PRODUCED_BYTES)?
-            .with_max_bytes(limit.min(MAX_PRODUCED_BYTES).max(data.len()));
+        let max_bytes = self.limits.decompressed_bytes;
+        let max_payload = self.limits.payload_bytes;
+        let mut records =
+            Records::new(&batch, max_bytes)?.with_max_bytes(limit.min(max_bytes).max(data.len()));
         let mut findings = Findings {
             refusal: None,
             max_timestamp_ms: i64::MIN,
@@ -227,11 +260,8 @@ impl RecordRules {
             if self.is_traced {
                 findings.sampled.inspect(number as u32, &record);
             }
-            if self.max_payload < MAX_PRODUCED_BYTES && payload_bytes(&record) > self.max_payload {
-                let reason = format!(
-                    "record exceeds the account's max_payload of {} bytes",
-                    self.max_payload
-                );
+            if max_payload < max_bytes && payload_bytes(&record) > max_payload {
+                let reason = format!("record exceeds the account's max_payload of {max_payload} bytes");
                 findings.refusal = Some(Refusal::new(ErrorCode::MESSAGE_TOO_LARGE, reason));
                 return Ok(findings);
             }

@@ -6,17 +6,18 @@
 mod capture;
 mod chunk;
 pub(crate) mod forwarder;
+mod groups;
 mod partitioner;
 mod pattern;
 pub(crate) mod position;
 pub(crate) mod rules;
 mod stats;
 
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use foldhash::{HashMap, HashSet};
-use mainstem_auth::Access;
+use mainstem_auth::{Access, OwnedRoute, RouteKind};
 use mainstem_core::Node;
 use mainstem_core::auth::Principal;
 use mainstem_core::imports::{Mapped, seed_of};
@@ -47,7 +48,7 @@ const MAX_POSITION_REQUESTS: usize = 16;
 pub struct TopicRoutes {
     router: Arc<Router>,
     node: Arc<Node>,
-    access: Arc<Access>,
+    pub(crate) access: Arc<Access>,
     streams: Arc<OnceLock<Weak<Streams>>>,
     pub(crate) registry: Registry,
     stats: Stats,
@@ -61,6 +62,8 @@ pub struct TopicRoutes {
     position_requests: Semaphore,
     /// Counts the stalled forwarders by its reference count: each holds a clone.
     stalled: Arc<()>,
+    /// Whether [`reauthorize`](Self::reauthorize) has been called. Before that, the managed users may not be loaded.
+    knows_users: AtomicBool,
 }
 
 /// An account's routed topics, by name.
@@ -129,6 +132,35 @@ impl TopicRoutes {
         }
     }
 
+    /// The principal of a route with this grant, which is unrestricted without one. `None` if the route is suspended.
+    pub(crate) fn owner(&self, account: &str, grant: Option<&str>) -> Option<Principal> {
+        let account = self.node.accounts.get_or_create(account);
+        match grant {
+            Some(grant) => self.access.route_principal(grant, &account),
+            None => Some(Principal::service("route", account, None)),
+        }
+    }
+
+    /// The settings `mainstem.from` and `mainstem.to` of an account's topics, if they have owners.
+    pub fn owned_routes(&self, account: &str) -> Vec<OwnedRoute> {
+        let mut routes = Vec::new();
+        for (name, entry) in self.lock().get(account).into_iter().flatten() {
+            for (kind, setting) in [(RouteKind::TopicFrom, FROM), (RouteKind::TopicTo, TO)] {
+                let route = Arc::clone(&entry.route);
+                let Some(grant) = rules::owner(&route.topic.config, setting) else {
+                    continue;
+                };
+                routes.push(OwnedRoute {
+                    kind,
+                    resource: name.clone(),
+                    grants: vec![grant.to_owned()],
+                    permits: Box::new(move |owner| rules::permits(owner, &route.topic, setting)),
+                });
+            }
+        }
+        routes
+    }
+
     pub fn new(router: &Arc<Router>, node: &Arc<Node>, access: &Arc<Access>) -> Arc<Self> {
         Arc::new(Self {
             router: Arc::clone(router),
@@ -144,6 +176,7 @@ impl TopicRoutes {
             chunks: Semaphore::new(MAX_NODE_CHUNKS),
             position_requests: Semaphore::new(MAX_POSITION_REQUESTS),
             stalled: Arc::default(),
+            knows_users: AtomicBool::new(false),
         })
     }
 
@@ -225,8 +258,9 @@ impl TopicRoutes {
         self.changes.send_replace(());
     }
 
-    /// Suspends and resumes routes after the users have changed.
+    /// Activates the routes once the users are loaded, and suspends or resumes them after each change of those.
     pub fn reauthorize(&self) {
+        self.knows_users.store(true, Ordering::Relaxed);
         for (account, entries) in self.lock().iter_mut() {
             let relays = relays(entries);
             entries
@@ -270,6 +304,9 @@ impl TopicRoutes {
 
     /// Activates or suspends a topic's routing settings on this node.
     fn apply(&self, account: &str, entry: &mut RoutedTopic, relays: &[Arc<Route>]) {
+        if !self.knows_users.load(Ordering::Relaxed) {
+            return;
+        }
         let route = &entry.route;
         let was_suspended = std::mem::take(&mut entry.suspended);
         let topic = &route.topic.name;
@@ -324,12 +361,7 @@ impl TopicRoutes {
         if setting == TO && route.is_relay() && route.find_cycle(relays).is_some() {
             return Err("it is part of a routing cycle");
         }
-        let account = self.node.accounts.get_or_create(account);
-        let owner = match rules::owner(&route.topic.config, setting) {
-            Some(user) => self.access.owner_principal(user, &account, None),
-            None => Some(Principal::service(setting, account, None)),
-        };
-        owner
+        self.owner(account, rules::owner(&route.topic.config, setting))
             .filter(|owner| rules::permits(owner, &route.topic, setting))
             .ok_or("its owner lacks permission")
     }

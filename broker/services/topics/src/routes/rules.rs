@@ -193,9 +193,13 @@ impl Scope<'_> {
     ) -> Result<Option<String>, Refused> {
         let owner = match after.config.metadata.get(setting) {
             None => None,
-            Some(_) if permits(self.principal, after, setting) => self.principal.owner(),
+            Some(_) if permits(self.principal, after, setting) => {
+                self.store.routes.access.route_grant(self.principal)
+            }
             // An unchanged setting keeps its owner, since AlterConfigs repeats the settings that it keeps.
-            value if value == before.config.metadata.get(setting) => owner(&before.config, setting),
+            value if value == before.config.metadata.get(setting) => {
+                owner(&before.config, setting).map(str::to_owned)
+            }
             Some(_) => {
                 let needed = if setting == FROM {
                     "produce to the topic and subscribe"
@@ -208,6 +212,6 @@ impl Scope<'_> {
                 ));
             }
         };
-        Ok(owner.map(str::to_owned))
+        Ok(owner)
     }
 }

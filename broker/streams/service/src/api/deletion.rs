@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use crate::Streams;
+use crate::command::StreamId;
 use crate::config::StreamConfig;
 use crate::error::Error;
 use crate::handle::StreamRef;
@@ -18,6 +19,11 @@ pub(crate) const INTENT_KEY: &str = "mainstem.deleting";
 pub struct DeletionIntent(pub(crate) Arc<StreamRecord>);
 
 impl Streams {
+    /// Whether a stream that this node had registered is deleted. The local metadata and the registry can learn that in either order.
+    pub fn is_deleted(&self, id: StreamId) -> bool {
+        self.meta.with(|catalog| catalog.get(id).is_none()) || self.registry.by_id(id).is_none()
+    }
+
     /// Records the intent to delete a stream, which stays usable.
     pub async fn prepare_deletion(&self, stream: &StreamRef) -> Result<DeletionIntent, Error> {
         let token = format!("{}.{}", self.cluster().node_id(), self.clock.wall_ns());

@@ -18,6 +18,9 @@ pub trait DirectoryOwner: Send + Sync {
     /// Whether a stored value can stand for an archived row whose bytes differ.
     fn is_equivalent(&self, archived: &Row, stored: &[u8]) -> bool;
 
+    /// Whether the broker maintains the row by itself, so that a stored one is no reason to refuse a restore.
+    fn is_bookkeeping(&self, key: &str) -> bool;
+
     /// Writes the [missing](Backups::missing_rows) rows, and waits until they are in force. Returns the names of the nodes that
     /// did not confirm that.
     fn restore<'a>(
@@ -52,16 +55,16 @@ impl Backups {
         let owner = self.owner()?;
         self.meta.with_directory(|stored| {
             let mut missing = Vec::new();
-            let mut present_bytes = 0;
+            let mut present = 0;
             for row in rows {
                 match stored.get(&row.key) {
                     Some(value) if Some(value) == row.value.as_ref() || owner.is_equivalent(row, value) => {
-                        present_bytes += row.key.len() + value.len();
+                        present += usize::from(!owner.is_bookkeeping(&row.key));
                     }
                     _ => missing.push(row),
                 }
             }
-            if present_bytes != stored.bytes() {
+            if present != stored.all().filter(|row| !owner.is_bookkeeping(&row.key)).count() {
                 return Err(BackupError::failed(
                     "the cluster has managed users, roles, accounts, ACLs, quotas or revocations that differ from the \
                      archive's: delete them first, or keep them with --skip-users",

@@ -9,6 +9,7 @@ mod grow;
 mod leadership;
 mod leave;
 pub(crate) mod maintenance;
+mod memory_groups;
 pub(crate) mod nodes;
 mod placement;
 mod plan;
@@ -32,6 +33,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
+use self::memory_groups::UnusedGroups;
 use self::placement::{MoveAttempts, PendingPlacements};
 use self::transfer::PinnedLeaders;
 use super::Streams;
@@ -169,6 +171,12 @@ impl Controller {
         self.peers.as_ref().map_or(0, |peers| peers.node_id())
     }
 
+    /// Whether `node` is this node, or connected to it.
+    fn is_online(&self, node: u64) -> bool {
+        let peers = self.peers.as_ref();
+        peers.is_none_or(|peers| node == peers.node_id() || peers.is_connected(node))
+    }
+
     /// Whether this node started so recently that it or its peers may still be joining the cluster.
     pub(crate) fn started_recently(&self) -> bool {
         self.started_at.elapsed() < JOIN_PERIOD
@@ -259,9 +267,14 @@ impl Controller {
         }
     }
 
-    /// Runs one controller pass on the metadata leader: adjusts the metadata voters, reassigns replicas, creates missing groups
-    /// and moves misplaced streams.
-    async fn reconcile_cluster(&self, groups_per_node: usize, moves: &mut MoveAttempts) -> Result<(), Error> {
+    /// Runs one controller pass on the metadata leader: adjusts the metadata voters, reassigns replicas, creates missing groups,
+    /// moves misplaced streams and removes unused groups.
+    async fn reconcile_cluster(
+        &self,
+        groups_per_node: usize,
+        moves: &mut MoveAttempts,
+        unused: &mut UnusedGroups,
+    ) -> Result<(), Error> {
         if self.meta_route.leader() != Leader::Local {
             return Ok(());
         }
@@ -274,7 +287,8 @@ impl Controller {
             self.add_group(durability, members).await?;
         }
         self.begin_moves(moves).await?;
-        self.spread_over_zones().await
+        self.spread_over_zones().await?;
+        self.remove_unused_groups(unused).await
     }
 
     async fn add_group(&self, durability: Durability, members: BTreeSet<u64>) -> Result<u32, Error> {
@@ -335,11 +349,12 @@ async fn track_remote_leaders(streams: Weak<Streams>) {
 async fn run_controller(streams: Weak<Streams>, groups_per_node: usize) {
     let mut not_before = BTreeMap::new();
     let mut moves = MoveAttempts::default();
+    let mut unused = UnusedGroups::default();
     loop {
         let Some(service) = streams.upgrade() else { return };
         if let Err(error) = service
             .controller
-            .reconcile_cluster(groups_per_node, &mut moves)
+            .reconcile_cluster(groups_per_node, &mut moves, &mut unused)
             .await
         {
             tracing::warn!(%error, "cluster reconciliation failed; will retry");

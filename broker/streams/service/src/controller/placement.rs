@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use mainstem_storage::Durability;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
@@ -120,8 +121,18 @@ pub(crate) fn replica_count(config: &StreamConfig) -> usize {
     usize::try_from(config.num_replicas.max(1)).unwrap_or(1)
 }
 
+/// How well a group suits a new stream. The fields rank groups, best first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    missing_members: usize,
+    is_stand_in: bool,
+    streams: i64,
+    group: u32,
+}
+
 /// Returns the fitting groups with the fewest members that are departing or not `is_up`, those with the fewest streams first. A
 /// stream that wants a dedicated group gets an empty one, but never the first group on those nodes, which is left for shared use.
+/// Other memory streams prefer that first group, so that its [stand-ins](super::memory_groups) become empty.
 fn best_groups(
     members: &Members,
     catalog: &StreamCatalog,
@@ -150,21 +161,24 @@ fn best_groups(
     let fitting = members
         .groups()
         .filter(|group| group_fits_stream(members, group, config));
-    let mut ranks: Vec<(usize, i64, u32)> = fitting
+    let mut ranks: Vec<Rank> = fitting
         .filter(|group| has_room(group) && is_spread(members, group, config))
         .map(|group| {
             let is_arriving = |record: &&Arc<StreamRecord>| record.moves.target_group == Some(group.id);
             let arriving = catalog.moving().filter(is_arriving).count() as i64;
-            (
-                missing(group),
-                catalog.group_totals(group.id).streams + pending.count(group.id) + arriving,
-                group.id,
-            )
+            Rank {
+                missing_members: missing(group),
+                is_stand_in: group.durability == Durability::Memory && !is_first(group),
+                streams: catalog.group_totals(group.id).streams + pending.count(group.id) + arriving,
+                group: group.id,
+            }
         })
         .collect();
     ranks.sort_unstable();
-    let best = ranks.iter().take_while(|rank| rank.0 == ranks[0].0);
-    best.map(|rank| rank.2).collect()
+    let best = ranks
+        .iter()
+        .take_while(|rank| rank.missing_members == ranks[0].missing_members);
+    best.map(|rank| rank.group).collect()
 }
 
 /// A topic's partition other than the first. The leaders take such partitions in turn, starting from the first one's leader. The
@@ -240,30 +254,26 @@ pub(super) fn active_move_count(
 pub(crate) struct MoveAttempts(BTreeMap<StreamId, (Instant, u64)>);
 
 impl Controller {
-    /// Picks an existing data group of the cluster for a new stream.
-    fn group_for(&self, config: &StreamConfig, partition: Option<LaterPartition>) -> Result<u32, Error> {
+    /// Picks a data group of the cluster for a new stream, and creates one if none fits.
+    async fn group_for_or_create(
+        &self,
+        config: &StreamConfig,
+        partition: Option<LaterPartition>,
+    ) -> Result<u32, Error> {
         self.peers.as_ref().ok_or(Error::NotAvailable)?;
         self.check_placement_cluster(config)?;
         let is_up = |node: u64| self.may_lead(node);
         let groups = self
             .meta
             .with_all(|catalog, members| best_groups(members, catalog, &self.pending, config, is_up));
-        partition
-            .and_then(|partition| partition.pick(&groups, &self.preferred_leaders()))
-            .or(groups.first().copied())
-            .ok_or(Error::NoSuitablePeers)
-    }
-
-    /// Like [`group_for`](Self::group_for), but creates a group if none fits.
-    async fn group_for_or_create(
-        &self,
-        config: &StreamConfig,
-        partition: Option<LaterPartition>,
-    ) -> Result<u32, Error> {
-        match self.group_for(config, partition) {
-            Err(Error::NoSuitablePeers) => self.add_group_for(config).await,
-            group => group,
+        let Some(&best) = groups.first() else {
+            return self.add_group_for(config).await;
+        };
+        if durability_of(config) == Durability::Memory {
+            return self.working_memory_group(config, &groups).await;
         }
+        let in_turn = partition.and_then(|partition| partition.pick(&groups, &self.preferred_leaders()));
+        Ok(in_turn.unwrap_or(best))
     }
 
     /// Picks or creates the group for a new stream, in a cluster or on a standalone node.
@@ -362,14 +372,10 @@ impl Controller {
             }
             now < *deadline
         });
-        let is_up = |node: u64| {
-            let peers = self.peers.as_ref();
-            peers.is_none_or(|peers| node == peers.node_id() || peers.is_connected(node))
-        };
         let (misplaced, moving) = self.meta.with_all(|catalog, members| {
             (
                 misplaced_streams(catalog, members),
-                active_move_count(catalog, members, is_up),
+                active_move_count(catalog, members, |node| self.is_online(node)),
             )
         });
         let due = misplaced
@@ -406,8 +412,6 @@ impl Controller {
 
 #[cfg(test)]
 mod tests {
-    use mainstem_storage::Durability;
-
     use super::*;
     use crate::config::StreamPlacement;
     use crate::controller::leadership::even_leaders;

@@ -8,8 +8,8 @@ use foldhash::fast::FixedState;
 use mainstem_core::telemetry;
 
 use super::ConsumerEngine;
+use super::attempts::DeliveryEnd;
 use super::consumer::Consumer;
-use super::delayed_retry::RequeueCause;
 use super::input::ConsumerKey;
 use crate::command::StreamId;
 use crate::config::AckPolicy;
@@ -56,10 +56,10 @@ impl ConsumerEngine {
                 self.confirm_immediately(key, ack.reply);
             }
             AckKind::Unseen => {
-                self.requeue_unseen(key, ack.stream_seq);
+                self.end_delivery(key, ack.stream_seq, DeliveryEnd::Unsent);
                 self.confirm_immediately(key, ack.reply);
             }
-            AckKind::Release => self.release(key, ack.stream_seq),
+            AckKind::Release => self.end_delivery(key, ack.stream_seq, DeliveryEnd::Released),
             AckKind::Nak { delay_ns } => {
                 self.nak(key, &ack, delay_ns);
                 self.confirm_immediately(key, ack.reply);
@@ -230,19 +230,13 @@ impl ConsumerEngine {
                 deliveries: ack.delivered,
             },
         );
-        let cause = if ack.kind == AckKind::Return {
-            RequeueCause::Returned
+        if delay_ns > 0 {
+            consumer.end_attempt(ack.stream_seq, DeliveryEnd::Failed);
+            self.defer_redelivery(key, ack.stream_seq, delay_ns);
+        } else if ack.kind == AckKind::Return {
+            self.end_delivery(key, ack.stream_seq, DeliveryEnd::Returned);
         } else {
-            RequeueCause::Failed
-        };
-        match delay_ns {
-            0 if self.delay_retry(key, ack.stream_seq, cause) => {}
-            0 => {
-                // Cancel any earlier delay.
-                self.defer_redelivery(key, ack.stream_seq, 0);
-                self.requeue(key, ack.stream_seq);
-            }
-            _ => self.defer_redelivery(key, ack.stream_seq, delay_ns),
+            self.end_delivery(key, ack.stream_seq, DeliveryEnd::Failed);
         }
     }
 
@@ -252,6 +246,7 @@ impl ConsumerEngine {
             return;
         };
         consumer.last_used_ns = self.now_ns;
+        consumer.pending.confirm(seq);
         if let Some(unacked) = consumer.pending.get(seq) {
             let wait_ns = consumer.ack_wait_ns(unacked.count);
             self.defer_redelivery(key, seq, wait_ns);

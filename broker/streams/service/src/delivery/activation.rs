@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use mainstem_storage::StorageError;
 
+use super::attempts::{DeliveryEnd, DeliveryState, ENDED_FLAG};
 use super::changes::RemovalReason;
 use super::consumer::{Consumer, Pace, ProgressDelta};
 use super::input::ConsumerKey;
@@ -141,7 +142,7 @@ impl ConsumerEngine {
     }
 
     /// Reserves the first deliveries before any request arrives. Skipped if acks are pending: the next request may be far off,
-    /// and after a crash reserved messages count as delivered.
+    /// and after a crash reserved messages are marked as redelivered.
     pub(super) fn reserve_ahead(&mut self, key: ConsumerKey) {
         if let Some(consumer) = self.consumers.get_mut(&key)
             && consumer.pending.is_empty()
@@ -168,7 +169,9 @@ impl ConsumerEngine {
         (consumer.cached_count, consumer.initial_info) = (None, None);
         consumer.needs_initial_info = false;
         let mut redeliver = Vec::new();
-        if config.deliver_subject != consumer.config.deliver_subject {
+        if config.deliver_subject != consumer.config.deliver_subject
+            || config.deliver_group != consumer.config.deliver_group
+        {
             consumer.push = new_push_state(&consumer.handle, &config, self.now_ns);
             redeliver = consumer.pending.sequences().collect();
         }
@@ -182,7 +185,7 @@ impl ConsumerEngine {
         }
         // Redeliver pending messages, since the subscriber of the new deliver subject has none of them.
         for seq in redeliver {
-            self.requeue(key, seq);
+            self.end_delivery(key, seq, DeliveryEnd::Interrupted);
         }
         self.tick(key);
     }
@@ -319,28 +322,31 @@ fn restore_pending(
         owners.await_claims(now_ns);
     }
     for pending in state.pending.values() {
-        // A message that was requeued unseen has count 0, but may have been delivered since.
-        let count = u64::from(pending.delivery_count).max(1);
+        let seq = pending.stream_seq;
+        let count = u64::from(pending.delivery_count & !ENDED_FLAG);
         let rewound_ns = pending.delivered_ns.saturating_sub(lead_ns).max(wall_ns);
         let end_ns = pending
             .delivered_ns
             .min(rewound_ns)
             .saturating_add(consumer.ack_wait_ns(count));
         let left_ns = end_ns.saturating_sub(wall_ns);
-        consumer.pending.record_delivery(
-            pending.stream_seq,
-            pending.consumer_seq,
-            count,
-            now_ns.saturating_add(left_ns),
-        );
+        consumer
+            .pending
+            .record_delivery(seq, pending.consumer_seq, count, now_ns.saturating_add(left_ns));
         if let Some(annotations) = &pending.annotations {
-            consumer
-                .pending
-                .annotate(pending.stream_seq, Arc::clone(annotations));
+            consumer.pending.annotate(seq, Arc::clone(annotations));
         }
-        if pending.delivery_count == 0 {
-            // No client is known to have had it, so it must not run into the delivery limit.
-            consumer.pending.queue(pending.stream_seq);
+        if count == 0 {
+            // The previous leader may have delivered the message again without replicating that.
+            consumer.pending.mark_redelivered(seq);
+        }
+        if count > 0 && pending.delivery_count & ENDED_FLAG == 0 {
+            consumer.pending.set_state(seq, DeliveryState::Unconfirmed);
+        } else {
+            consumer.pending.set_state(seq, DeliveryState::Ended);
+            if left_ns > 0 && consumer.owners.is_some() {
+                consumer.pending.mark_delayed(seq);
+            }
         }
     }
 }

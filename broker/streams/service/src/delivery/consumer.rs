@@ -46,7 +46,7 @@ pub(super) struct Consumer {
     pub(super) reserved: u64,
     /// Highest reservation requested, whether committed or not.
     pub(super) requested_reservation: u64,
-    /// A previous leader may have delivered sequences up to this one, so they count as redeliveries.
+    /// A previous leader may have delivered sequences up to this one, so they are marked as redelivered.
     pub(super) maybe_delivered_seq: u64,
     /// Cached number of undelivered messages, which can be expensive to count.
     pub(super) cached_count: Option<CachedCount>,
@@ -341,7 +341,7 @@ impl Consumer {
                 stream_seq: seq,
                 consumer_seq: unacked.consumer_seq,
                 delivered_ns: redeliver_ns.saturating_sub(self.ack_wait_ns(unacked.count)),
-                delivery_count: u32::try_from(unacked.count).unwrap_or(u32::MAX),
+                delivery_count: unacked.stored_count(),
                 annotations: self.pending.annotations(seq),
             };
             self.delta.pending.insert(seq, pending);

@@ -16,7 +16,8 @@ use crate::machine::{Loss, Padding, View};
 use crate::trusted_time::TrustedClock;
 use crate::types::{Ack, AckKind};
 
-/// Maximum messages awaiting dead-lettering. At this limit, further dead messages stay in the queue.
+/// Maximum messages awaiting dead-lettering. At this limit, further dead messages stay in the queue, and may need a
+/// [bypass](super::bypass).
 const MAX_AWAITING_DEAD_LETTER: usize = 1024;
 
 /// Maximum messages checked in one scan of the queue's head.
@@ -151,6 +152,20 @@ impl DeadLetterState {
             .min()
     }
 
+    /// Whether further ready messages must stay in the queue when they die.
+    pub(super) fn is_full(&self) -> bool {
+        self.awaiting_dead_letter.len() >= MAX_AWAITING_DEAD_LETTER
+    }
+
+    /// Whether the destination has refused the last batch, or is far behind the expired messages that deliveries come across.
+    pub(super) fn is_stalled(&self, now_ns: u64) -> bool {
+        self.not_before_ns > now_ns || self.awaiting_dead_letter.len() >= 2 * MAX_AWAITING_DEAD_LETTER
+    }
+
+    pub(super) fn cancel_head_check(&mut self) {
+        self.head_expiry_ns = None;
+    }
+
     /// Whether a batch of dead letters can be sent now.
     pub(super) fn can_send_batch(&self, now_ns: u64) -> bool {
         !self.is_sending && !self.awaiting_dead_letter.is_empty() && self.not_before_ns <= now_ns
@@ -261,6 +276,8 @@ pub(super) fn scan_head(
         0
     };
     let awaits_claims = consumer.awaits_claims();
+    // A delivery checks the message's own TTL anyway, except that a bypass leaves expired messages to this scan.
+    let needs_ttl = wanted == 0 || consumer.is_bypassing();
     let Some(dead) = &mut consumer.dead_letters else {
         return Ok(HeadScan::Alive);
     };
@@ -280,7 +297,7 @@ pub(super) fn scan_head(
         let position = &pick.position;
         let message_ttl_ns = match dead.head_ttl {
             Some((seq, ttl_ns)) if seq == position.seq => ttl_ns,
-            _ if wanted > 0 => None,
+            _ if !needs_ttl => None,
             _ => return Ok(HeadScan::UnknownTtl(pick)),
         };
         let ttl_ns = message_ttl_ns.into_iter().chain(policy.max_age_ns).min();
@@ -297,9 +314,7 @@ pub(super) fn scan_head(
         }
         // Defer dead-lettering while too many messages await it, or until owners have claimed the previous leader's deliveries,
         // so that that leader's dead letters keep their place in the order.
-        if policy.has_dead_letter_target
-            && (awaits_claims || dead.awaiting_dead_letter.len() >= MAX_AWAITING_DEAD_LETTER)
-        {
+        if policy.has_dead_letter_target && (awaits_claims || dead.is_full()) {
             // A message that is only in excess, not expired, stays deliverable while it cannot be dead-lettered.
             return Ok(if is_expired {
                 HeadScan::Blocked
@@ -324,8 +339,8 @@ pub(super) fn scan_head(
 /// Returns the queue's next message in delivery order.
 pub(super) fn first_ready(view: &mut View, consumer: &mut Consumer) -> Result<Option<Pick>, StorageError> {
     if let Some(priorities) = &mut consumer.priorities {
-        let next = priorities.next_ready(view, (consumer.key.0, &consumer.pending), 1)?;
-        return Ok(next.first().map(|&position| consumer.pick(position)));
+        let first = priorities.first_ready(view, (consumer.key.0, &consumer.pending))?;
+        return Ok(first.map(|position| consumer.pick(position)));
     }
     while let Some((seq, unacked)) = consumer.pending.first_queued() {
         let Some(position) = view.position(consumer.key.0, seq)? else {

@@ -5,31 +5,16 @@
 use mainstem_core::limits::Limit;
 
 use super::ConsumerEngine;
+use super::attempts::DeliveryEnd;
 use super::consumer::Consumer;
 use super::input::ConsumerKey;
 
 /// Number of delayed messages at which a queue stops making first deliveries.
 const MAX_DELAYED: usize = 65_536;
 
-/// The reason that a delivered message goes back to its queue.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum RequeueCause {
-    /// The reader reported a failure, or is gone.
-    Failed,
-    /// The reader gave the message back.
-    Returned,
-    /// No reader claimed the message after a leader change, so the previous leader may have been delaying it.
-    Unclaimed,
-}
-
 impl ConsumerEngine {
-    /// Delays a message's redelivery if the queue's policy asks for that. Returns `false` if the caller must requeue it now.
-    pub(super) fn delay_retry(&mut self, key: ConsumerKey, seq: u64, cause: RequeueCause) -> bool {
-        let consumer = self.consumers.get(&key);
-        let Some(delay_ns) = consumer.and_then(|consumer| consumer.retry_delay_ns(seq, cause, self.now_ns))
-        else {
-            return false;
-        };
+    /// Holds back a message whose delivery has ended.
+    pub(super) fn delay_retry(&mut self, key: ConsumerKey, seq: u64, delay_ns: u64) {
         self.defer_redelivery(key, seq, delay_ns);
         if let Some(consumer) = self.consumers.get_mut(&key)
             && let Some(owners) = &mut consumer.owners
@@ -38,7 +23,6 @@ impl ConsumerEngine {
             consumer.pending.mark_delayed(seq);
         }
         self.make_ready(key);
-        true
     }
 
     /// Removes up to `max` delayed messages from the queue, and returns their number.
@@ -71,19 +55,24 @@ impl Consumer {
         );
     }
 
-    fn retry_delay_ns(&self, seq: u64, cause: RequeueCause, now_ns: u64) -> Option<u64> {
+    /// The delay that the queue's policy asks for after a delivery has ended in this way.
+    pub(super) fn retry_delay_ns(&self, seq: u64, end: DeliveryEnd, now_ns: u64) -> Option<u64> {
         let policy = &self.dead_letters.as_ref()?.policy;
         let retry = policy.delayed_retry?;
         let unacked = self.pending.get(seq)?;
         let is_exhausted = policy.max_deliver.is_some_and(|max| unacked.count >= max);
-        if is_exhausted || unacked.is_queued() || self.is_dead(seq) {
+        if (is_exhausted && end.is_charged()) || unacked.is_queued() {
             return None;
         }
         let delay_ns = retry.min_ns.saturating_mul(unacked.count).min(retry.max_ns);
-        match cause {
-            RequeueCause::Failed => retry.delays_failed.then_some(delay_ns),
-            RequeueCause::Returned => retry.delays_returned.then_some(delay_ns),
-            RequeueCause::Unclaimed => Some(delay_ns.min(unacked.remaining_ns(now_ns))),
+        match end {
+            DeliveryEnd::Failed => retry.delays_failed.then_some(delay_ns),
+            DeliveryEnd::Returned | DeliveryEnd::Released => retry.delays_returned.then_some(delay_ns),
+            // Before format 8, only its near deadline shows that a previous leader was delaying the message.
+            DeliveryEnd::Interrupted => {
+                Some(unacked.remaining_ns(now_ns)).filter(|left_ns| (1..=delay_ns).contains(left_ns))
+            }
+            DeliveryEnd::Unsent => None,
         }
     }
 }

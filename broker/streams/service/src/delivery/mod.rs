@@ -1,18 +1,21 @@
 //! The consumer engine: one task per group, which runs the group's consumers on its leader.
 //!
 //! Owns the runtime state of active consumers: waiting pull requests, unacknowledged deliveries and timers. The replicated state
-//! lags behind it: progress is proposed in batches, deliveries are reserved in advance, and a restart treats reserved messages
-//! as delivered. Idle consumers have no runtime state.
+//! lags behind it: progress is proposed in batches, deliveries are reserved in advance, and a restart marks reserved messages
+//! as redelivered. Idle consumers have no runtime state.
 //!
 //! A *turn* is one iteration of the engine's event loop. A *slice* is a batch of deliveries for one consumer.
 
 mod acks;
 mod activation;
+mod attempts;
+mod bypass;
 mod changes;
 mod consumer;
 mod dead_messages;
 mod deadlines;
 mod delayed_retry;
+mod disconnects;
 mod info;
 mod input;
 mod jobs;
@@ -53,6 +56,8 @@ use std::time::Duration;
 use mainstem_storage::LogStore;
 
 use self::consumer::Consumer;
+pub(crate) use self::disconnects::Disconnects;
+pub use self::disconnects::announce_dropped_clients;
 pub(crate) use self::input::{ConsumerKey, EngineInbox, Input};
 use self::progress::Proposal;
 use self::reading::DiskReads;
@@ -96,6 +101,8 @@ pub(crate) struct EngineParts {
     pub(crate) registry: Arc<Registry>,
     pub(crate) readers: Readers,
     pub(crate) expiry: ExpiryGate,
+    /// Reads the active format version.
+    pub(crate) format_version: Box<dyn Fn() -> u32 + Send + Sync>,
 }
 
 /// The kinds of engine timers.
@@ -143,6 +150,8 @@ pub(crate) struct ConsumerEngine {
     proposal: Option<Proposal>,
     /// Earliest monotonic time for the next proposal; delays the retry after a failed one.
     progress_not_before_ns: u64,
+    /// Set once format 8 is known to be active.
+    has_format_8: bool,
     sleep: Option<(u64, Sleep)>,
     /// Wakes the engine while it waits for the leader lease.
     lease_timer: Option<Sleep>,
@@ -169,6 +178,7 @@ impl ConsumerEngine {
             last_proposed: None,
             proposal: None,
             progress_not_before_ns: 0,
+            has_format_8: false,
             sleep: None,
             lease_timer: None,
             now_ns: 0,

@@ -1,5 +1,6 @@
 //! Ownership of queue deliveries: a delivered message belongs to the inbox that it was sent to. When that inbox loses its
-//! subscriber, the message is requeued immediately in its original position, regardless of the ack wait.
+//! subscriber, the message is requeued in its original position, regardless of the ack wait. That delivery is not charged: a
+//! reader reports the loss of its client itself, so it is the reader's node that has failed.
 //!
 //! Ownership is not persisted. After a leader change, owners claim their messages, and the unclaimed ones are requeued.
 
@@ -11,7 +12,7 @@ use foldhash::fast::FixedState;
 use mainstem_core::limits::Limit;
 
 use super::ConsumerEngine;
-use super::delayed_retry::RequeueCause;
+use super::attempts::DeliveryEnd;
 use super::input::ConsumerKey;
 use super::pending::PendingAcks;
 use crate::command::ConsumerId;
@@ -24,6 +25,9 @@ use crate::types::{Ack, AckKind, Window};
 /// `CHECK_INTERVAL_PER_CONSUMER_NS` for each.
 const CHECK_INTERVAL_NS: u64 = 100_000_000;
 const CHECK_INTERVAL_PER_CONSUMER_NS: u64 = 20_000;
+
+/// Time for the last acks of an owner that has unsubscribed. They tell whether its client has failed.
+const LAST_ACKS_TIMEOUT_NS: u64 = 200_000_000;
 
 /// Time that owners have to claim a previous leader's deliveries.
 const FAILOVER_CLAIM_TIMEOUT_NS: u64 = 2_000_000_000;
@@ -57,6 +61,8 @@ pub(super) struct Owners {
     by_seq: HashMap<u64, Owner, FixedState>,
     /// Inboxes that still hold messages but have stopped consuming.
     withdrawn: HashSet<Bytes, FixedState>,
+    /// Inboxes that still hold messages but have no subscriber, each with the monotonic time at which that was noticed.
+    unsubscribed: HashMap<Bytes, u64, FixedState>,
     /// Inboxes that have drained their request. They still consume, although they may have neither a request nor messages.
     idle: HashSet<Bytes, FixedState>,
     /// Deliveries to check for a claim, oldest first, as delivery time and stream sequence.
@@ -135,6 +141,7 @@ impl Owners {
             if held.is_empty() {
                 self.by_inbox.remove(&owner.inbox);
                 self.withdrawn.remove(&owner.inbox);
+                self.unsubscribed.remove(&owner.inbox);
             }
         }
     }
@@ -194,10 +201,6 @@ impl Owners {
             .collect()
     }
 
-    pub(super) fn check_now(&mut self) {
-        self.next_check_ns = 0;
-    }
-
     /// Whether the inbox owns any messages.
     pub(super) fn owns_any(&self, inbox: &Bytes) -> bool {
         self.by_inbox.contains_key(inbox)
@@ -214,7 +217,7 @@ impl Owners {
     }
 
     /// Whether a later message was delivered to a different inbox than the owner of this one.
-    fn is_overtaken(&self, seq: u64) -> bool {
+    pub(super) fn is_overtaken(&self, seq: u64) -> bool {
         match self.by_seq.get(&seq) {
             Some(owner) if owner.inbox == self.highest_sent.1 => self.highest_sent_elsewhere > seq,
             _ => self.highest_sent.0 > seq,
@@ -260,14 +263,18 @@ impl Owners {
         pending: &PendingAcks,
         is_subscribed: impl Fn(&Bytes) -> bool,
     ) -> Vec<u64> {
-        let unsubscribed: Vec<Bytes> = self
-            .by_inbox
-            .keys()
-            .filter(|inbox| !is_subscribed(inbox))
-            .cloned()
-            .collect();
+        let noticed = std::mem::take(&mut self.unsubscribed);
+        let mut gone = Vec::new();
+        for inbox in self.by_inbox.keys().filter(|inbox| !is_subscribed(inbox)) {
+            let since_ns = noticed.get(inbox).copied().unwrap_or(now_ns);
+            if now_ns - since_ns >= LAST_ACKS_TIMEOUT_NS {
+                gone.push(inbox.clone());
+            } else {
+                self.unsubscribed.insert(inbox.clone(), since_ns);
+            }
+        }
         let mut abandoned = Vec::new();
-        for (_, seq) in unsubscribed
+        for (_, seq) in gone
             .iter()
             .filter_map(|inbox| self.by_inbox.remove(inbox))
             .flatten()
@@ -320,7 +327,7 @@ impl ConsumerEngine {
             single_active.withdraw(inbox);
         }
         for seq in owners.withdraw(inbox, seen) {
-            self.requeue_unseen(key, seq);
+            self.end_delivery(key, seq, DeliveryEnd::Unsent);
         }
         self.check_single_active(key);
         self.make_ready(key);
@@ -343,19 +350,11 @@ impl ConsumerEngine {
         owners.next_check_ns = now_ns + CHECK_INTERVAL_NS.max(consumers * CHECK_INTERVAL_PER_CONSUMER_NS);
         let events = &self.parts.events;
         let account = consumer.handle.stream().account();
-        let awaited_claims = owners.awaits_claims();
         let abandoned = owners.take_abandoned(now_ns, &consumer.pending, |inbox| {
             events.has_interest(account, inbox)
         });
-        let cause = if awaited_claims && !owners.awaits_claims() {
-            RequeueCause::Unclaimed
-        } else {
-            RequeueCause::Failed
-        };
         for seq in abandoned {
-            if !self.delay_retry(key, seq, cause) {
-                self.requeue(key, seq);
-            }
+            self.end_delivery(key, seq, DeliveryEnd::Interrupted);
         }
     }
 
@@ -369,44 +368,6 @@ impl ConsumerEngine {
             return true;
         };
         consumer.pending.is_outstanding(ack.stream_seq, ack.delivered) && !self.is_owned_by_other(key, ack)
-    }
-
-    /// Requeues a message whose last delivery reached no client. That never exhausts its delivery limit.
-    pub(super) fn requeue_unseen(&mut self, key: ConsumerKey, seq: u64) {
-        let mut is_overtaken = false;
-        if let Some(consumer) = self.consumers.get_mut(&key)
-            && let Some(owners) = &consumer.owners
-        {
-            // A released message is marked as redelivered already.
-            is_overtaken = owners.is_overtaken(seq) && consumer.pending.annotations(seq).is_none();
-            consumer.pending.decrement_delivery_count(seq);
-        }
-        self.defer_redelivery(key, seq, 0);
-        self.requeue(key, seq);
-        // Mark the message as redelivered if a later one went to another client, because only a redelivery may arrive out of
-        // order.
-        if is_overtaken && let Some(consumer) = self.consumers.get_mut(&key) {
-            consumer.pending.mark_delivered_once(seq);
-        }
-    }
-
-    /// Requeues a message that its reader has released. That never exhausts its delivery limit.
-    pub(super) fn release(&mut self, key: ConsumerKey, seq: u64) {
-        if let Some(consumer) = self.consumers.get_mut(&key)
-            && consumer.owners.is_some()
-        {
-            consumer.pending.mark_released(seq);
-        }
-        // The delay grows with the delivery count, which must therefore still include this delivery.
-        if !self.delay_retry(key, seq, RequeueCause::Returned) {
-            return self.requeue_unseen(key, seq);
-        }
-        if let Some(consumer) = self.consumers.get_mut(&key) {
-            consumer.pending.decrement_delivery_count(seq);
-            if let Some(recorded) = consumer.delta.pending.get_mut(&seq) {
-                recorded.delivery_count = recorded.delivery_count.saturating_sub(1);
-            }
-        }
     }
 
     /// Replaces the annotations of a queue's message, if `ack` comes from its owner.
@@ -436,7 +397,7 @@ impl ConsumerEngine {
                 inbox,
                 is_claimed,
                 assigned_ns,
-                ..
+                consumer_seq,
             } = consumer.owners.as_ref()?.by_seq.get(&ack.stream_seq)?;
             let unacked = consumer.pending.get(ack.stream_seq)?;
             Some(match &ack.reply {
@@ -450,7 +411,8 @@ impl ConsumerEngine {
                     false
                 }
                 Some(reply) => !is_under_inbox(reply, inbox),
-                None => unacked.count != ack.delivered,
+                // The count alone does not identify a delivery, because one that is not charged leaves it unchanged.
+                None => unacked.count != ack.delivered || *consumer_seq != ack.consumer_seq,
             })
         };
         is_owned_by_other().unwrap_or(false)
@@ -468,6 +430,7 @@ impl ConsumerEngine {
         let is_current = consumer.pending.is_outstanding(ack.stream_seq, ack.delivered);
         if is_current && !owners.has_owner(ack.stream_seq) {
             owners.assign((ack.stream_seq, ack.consumer_seq), inbox, self.now_ns);
+            consumer.pending.confirm(ack.stream_seq);
             if let Some(single_active) = &mut consumer.single_active {
                 single_active.on_claim(inbox, self.parts.events.reader_priority(inbox));
             }
@@ -499,8 +462,10 @@ mod tests {
             owners.assign((seq, seq), inbox, 0);
         }
         owners.release(3);
-        assert_eq!(owners.take_abandoned(0, &pending, |inbox| *inbox == b), [1, 4]);
-        assert!(owners.take_abandoned(0, &pending, |inbox| *inbox == b).is_empty());
+        let mut abandoned_at = |now_ns| owners.take_abandoned(now_ns, &pending, |inbox| *inbox == b);
+        assert!(abandoned_at(0).is_empty());
+        assert_eq!(abandoned_at(LAST_ACKS_TIMEOUT_NS), [1, 4]);
+        assert!(abandoned_at(LAST_ACKS_TIMEOUT_NS).is_empty());
         assert_eq!(owners.by_seq.len(), 1);
     }
 

@@ -38,7 +38,12 @@ impl Consumer {
         candidates
             .into_iter()
             .filter(|position| self.would_deliver(position.seq))
-            .map(|position| (position, self.pick(position).count > 1))
+            .map(|position| {
+                (
+                    position,
+                    self.pick(position).count > 1 || self.is_marked_redelivered(position.seq),
+                )
+            })
             .collect()
     }
 

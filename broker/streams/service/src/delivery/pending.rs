@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use super::attempts::{DeliveryState, ENDED_FLAG};
 use crate::share::LockHolder;
 
 /// Number of stale deadlines that are tolerated before the heap is rebuilt.
@@ -18,8 +19,9 @@ const MAX_ANNOTATION_BYTES: usize = 4 << 20;
 pub(super) struct Unacked {
     /// Consumer sequence of its first delivery.
     pub(super) consumer_seq: u64,
-    /// Deliveries so far.
+    /// The [charged](super::attempts) deliveries so far, and the current one.
     pub(super) count: u64,
+    pub(super) state: DeliveryState,
     /// The reader that has locked the message. Only share consumers have locks.
     holder: Option<LockHolder>,
     /// Monotonic time at which the ack wait ends.
@@ -33,6 +35,16 @@ pub(super) struct Unacked {
 impl Unacked {
     pub(super) fn is_queued(&self) -> bool {
         self.is_due
+    }
+
+    /// The delivery count as it is replicated.
+    pub(super) fn stored_count(&self) -> u32 {
+        let count = self.count.min(u64::from(ENDED_FLAG - 1)) as u32;
+        if self.state == DeliveryState::Ended {
+            count | ENDED_FLAG
+        } else {
+            count
+        }
     }
 
     /// Time until the message is due for redelivery.
@@ -57,7 +69,7 @@ pub(super) struct PendingAcks {
     ordered_queue: Option<BTreeSet<u64>>,
     /// Messages whose deadline ends a [retry delay](super::delayed_retry).
     delayed: BTreeSet<u64>,
-    /// The annotations of a queue's messages. They are empty for a message that was only released.
+    /// The annotations of a queue's messages. They are empty for any message that is only marked as redelivered.
     annotations: BTreeMap<u64, Arc<[u8]>>,
     annotation_bytes: usize,
     redelivered: usize,
@@ -133,9 +145,19 @@ impl PendingAcks {
         locked.map(|(&seq, _)| seq).collect()
     }
 
-    /// Locks or unlocks a pending message, and returns its previous holder.
-    pub(super) fn set_holder(&mut self, seq: u64, holder: Option<LockHolder>) -> Option<LockHolder> {
-        std::mem::replace(&mut self.unacked.get_mut(&seq)?.holder, holder)
+    /// Locks a pending message for a reader, which has yet to load and send it.
+    pub(super) fn lock(&mut self, seq: u64, holder: LockHolder) {
+        if let Some(unacked) = self.unacked.get_mut(&seq) {
+            unacked.holder = Some(holder);
+            unacked.state = DeliveryState::Unconfirmed;
+        }
+    }
+
+    /// Unlocks a pending message, and returns whether it was locked.
+    pub(super) fn unlock(&mut self, seq: u64) -> bool {
+        self.unacked
+            .get_mut(&seq)
+            .is_some_and(|unacked| unacked.holder.take().is_some())
     }
 
     /// Records the `count`th delivery of a message.
@@ -143,6 +165,7 @@ impl PendingAcks {
         let unacked = self.unacked.entry(seq).or_insert(Unacked {
             consumer_seq,
             count: 0,
+            state: DeliveryState::Sent,
             holder: None,
             deadline_ns,
             is_due: false,
@@ -157,10 +180,52 @@ impl PendingAcks {
             queue.remove(&seq);
         }
         unacked.count = count;
+        unacked.state = DeliveryState::Sent;
         self.set_deadline(seq, deadline_ns);
     }
 
-    /// Decrements a message's delivery count, for a delivery that reached no client.
+    pub(super) fn set_state(&mut self, seq: u64, state: DeliveryState) {
+        if let Some(unacked) = self.unacked.get_mut(&seq) {
+            unacked.state = state;
+        }
+    }
+
+    /// Records that a client has the message, unless its delivery has ended.
+    pub(super) fn confirm(&mut self, seq: u64) {
+        if let Some(unacked) = self.unacked.get_mut(&seq)
+            && unacked.state == DeliveryState::Unconfirmed
+        {
+            unacked.state = DeliveryState::Sent;
+        }
+    }
+
+    /// Confirms the deliveries in a non-empty `range` that `holder` has locked. Returns those whose lock ends before `before_ns`.
+    pub(super) fn confirm_locks(
+        &mut self,
+        holder: LockHolder,
+        range: RangeInclusive<u64>,
+        before_ns: u64,
+    ) -> Vec<u64> {
+        let mut ending_early = Vec::new();
+        for (&seq, unacked) in self.unacked.range_mut(range) {
+            if unacked.holder == Some(holder) && unacked.state == DeliveryState::Unconfirmed {
+                unacked.state = DeliveryState::Sent;
+                if unacked.deadline_ns < before_ns {
+                    ending_early.push(seq);
+                }
+            }
+        }
+        ending_early
+    }
+
+    /// Ends a message's latest delivery. Returns `false` if it has ended before, or the message is not pending.
+    pub(super) fn mark_ended(&mut self, seq: u64) -> bool {
+        self.unacked.get_mut(&seq).is_some_and(|unacked| {
+            std::mem::replace(&mut unacked.state, DeliveryState::Ended) != DeliveryState::Ended
+        })
+    }
+
+    /// Takes a delivery that is not charged off a message's count.
     pub(super) fn decrement_delivery_count(&mut self, seq: u64) {
         if let Some(unacked) = self.unacked.get_mut(&seq) {
             self.redelivered -= usize::from(unacked.count == 2);
@@ -185,15 +250,14 @@ impl PendingAcks {
         true
     }
 
-    pub(super) fn mark_released(&mut self, seq: u64) {
+    /// Makes all further deliveries of a message redeliveries, whatever its count.
+    pub(super) fn mark_redelivered(&mut self, seq: u64) {
         self.annotations.entry(seq).or_default();
     }
 
-    /// Makes the next delivery a redelivery.
-    pub(super) fn mark_delivered_once(&mut self, seq: u64) {
-        if let Some(unacked) = self.unacked.get_mut(&seq) {
-            unacked.count = unacked.count.max(1);
-        }
+    #[inline]
+    pub(super) fn is_marked_redelivered(&self, seq: u64) -> bool {
+        self.annotations.contains_key(&seq)
     }
 
     /// Sets a message's redelivery deadline, and cancels an immediate redelivery.

@@ -281,20 +281,11 @@ pub(super) fn try_pick(
         picks.stop = StopReason::NeedsReservation(position.seq);
         return false;
     }
-    let count = if position.seq <= consumer.maybe_delivered_seq {
-        2
-    } else {
-        1
-    };
-    if consumer.max_deliver().is_some_and(|max| count > max) {
-        picks.exhausted.push((position.seq, count - 1));
-        return true;
-    }
     *bytes += u64::from(position.size);
     *capacity = capacity.saturating_sub(1);
     picks.list.push(Pick {
         position: *position,
-        count,
+        count: 1,
         is_new: true,
         pending: 0,
     });
@@ -415,8 +406,8 @@ impl Consumer {
         let up_to = match needed {
             // A share consumer does not count the deliveries that a failover interrupts.
             _ if self.share.is_some() => return None,
-            // With a limit of one delivery, a failover loses messages that were reserved but not delivered, so reserve only what
-            // is requested.
+            // With a limit of one delivery, clients expect no redeliveries. A failover marks all reserved messages as such, so
+            // reserve only what is requested.
             _ if self.max_deliver() == Some(1) => needed? + self.demand().0.clamp(1, RESERVE_AHEAD / 32) - 1,
             Some(seq) => seq + RESERVE_AHEAD,
             None if self.takes_acks() && self.next_seq + RESERVE_AHEAD / 2 > self.requested_reservation => {

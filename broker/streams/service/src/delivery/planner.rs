@@ -224,11 +224,7 @@ impl Planner {
             content.headers,
             next.as_deref(),
         );
-        let transform = self
-            .config
-            .subject_transform
-            .as_ref()
-            .filter(|_| self.stream.has_active_transform());
+        let transform = self.config.subject_transform.as_ref();
         let transformed = transform.and_then(|transform| transform.apply(target));
         let message = Native {
             subject: transformed.as_deref().unwrap_or(target),

@@ -30,6 +30,8 @@ pub(super) struct Priorities {
     pub(super) backlog: Backlog,
     /// The backlogs of readers with selectors. `None` until the first such reader.
     pub(super) selector_backlogs: Option<SelectorBacklogs>,
+    /// During a [bypass](super::bypass), the backlog that still includes the expired messages which readers skip.
+    head: Option<Backlog>,
     /// Settled messages that may still be in the stream.
     settled: BTreeSet<u64>,
 }
@@ -77,7 +79,7 @@ impl Priorities {
     /// Adopts the priorities of a reconfigured stream, and resets all scan positions.
     fn replace(&mut self, new: Self) {
         self.filters = new.filters;
-        self.backlogs().for_each(|backlog| backlog.next_seqs.clear());
+        self.rewind();
     }
 
     fn backlogs(&mut self) -> impl Iterator<Item = &mut Backlog> {
@@ -85,11 +87,52 @@ impl Priorities {
             .selector_backlogs
             .iter_mut()
             .flat_map(SelectorBacklogs::values_mut);
-        selected.chain([&mut self.backlog])
+        selected.chain(&mut self.head).chain([&mut self.backlog])
+    }
+
+    /// Gives the head of the queue its own scan position, so that it stays at the messages which readers skip.
+    pub(super) fn separate_head(&mut self) {
+        self.head.get_or_insert_default();
+    }
+
+    pub(super) fn has_separate_head(&self) -> bool {
+        self.head.is_some()
+    }
+
+    /// Undoes [`separate_head`](Self::separate_head). Readers then see the messages that they have skipped again.
+    pub(super) fn rejoin_head(&mut self) {
+        if self.head.take().is_some() {
+            self.rewind();
+        }
+    }
+
+    fn rewind(&mut self) {
+        for backlog in self.backlogs() {
+            backlog.next_seqs.clear();
+            backlog.declined.clear();
+        }
+    }
+
+    /// Returns the message at the head of the queue.
+    pub(super) fn first_ready(
+        &mut self,
+        view: &mut View,
+        queue: (StreamId, &PendingAcks),
+    ) -> Result<Option<Position>, StorageError> {
+        self.swap_head();
+        let first = self.next_ready(view, queue, 1);
+        self.swap_head();
+        Ok(first?.pop())
+    }
+
+    fn swap_head(&mut self) {
+        if let Some(head) = &mut self.head {
+            std::mem::swap(head, &mut self.backlog);
+        }
     }
 
     /// Returns up to `max` ready messages in delivery order.
-    pub(super) fn next_ready(
+    fn next_ready(
         &mut self,
         view: &mut View,
         (stream, pending): (StreamId, &PendingAcks),
@@ -290,12 +333,9 @@ impl Consumer {
     /// Builds the [`Pick`] for a ready message, with its delivery count.
     pub(super) fn pick(&self, position: Position) -> Pick {
         let unacked = self.pending.get(position.seq);
-        let delivered = unacked.map_or(u64::from(position.seq <= self.maybe_delivered_seq), |unacked| {
-            unacked.count
-        });
         Pick {
             position,
-            count: delivered + 1,
+            count: unacked.map_or(0, |unacked| unacked.count) + 1,
             is_new: unacked.is_none(),
             pending: 0,
         }

@@ -8,6 +8,7 @@ use std::task::{Context, Poll};
 
 use tokio::sync::oneshot;
 
+use super::attempts::ENDED_FLAG;
 use super::consumer::{Consumer, InfoRequest, ProgressDelta};
 use super::input::ConsumerKey;
 use super::{ConsumerEngine, Timer};
@@ -127,6 +128,7 @@ impl ConsumerEngine {
                 .set_no_later(Timer::Progress, self.now_ns + LAZY_PROPOSAL_DELAY_NS);
             return false;
         }
+        self.has_format_8 = self.has_format_8 || (self.parts.format_version)() >= 8;
         let mut commands = Vec::new();
         let mut ends = Vec::new();
         let mut consumers = Vec::new();
@@ -137,7 +139,12 @@ impl ConsumerEngine {
             let Some(consumer) = self.consumers.get_mut(&key) else {
                 continue;
             };
-            let delta = std::mem::take(&mut consumer.delta);
+            let mut delta = std::mem::take(&mut consumer.delta);
+            if !self.has_format_8 {
+                for pending in delta.pending.values_mut() {
+                    pending.delivery_count &= !ENDED_FLAG;
+                }
+            }
             progress_command(consumer, &delta).encode(&mut commands);
             ends.push(commands.len() as u32);
             let account = consumer.handle.stream().account();

@@ -39,8 +39,7 @@ pub(super) struct Push {
     /// Whether the deliver subject has a subscriber.
     pub(super) active: bool,
     is_denied: bool,
-    /// The subscriber is another server's mirror or source.
-    is_copying: bool,
+    deliver_group: Option<Box<[u8]>>,
     /// Read permissions of the deliver subject's subscribers, from [`StreamEvents::authorize_push`].
     readers: Vec<Reader>,
     /// The subject of the next message, if one of `readers` may not read it.
@@ -74,7 +73,7 @@ impl Push {
             to,
             active: false,
             is_denied: false,
-            is_copying,
+            deliver_group: (!config.deliver_group.is_empty()).then(|| config.deliver_group.as_bytes().into()),
             readers: Vec::new(),
             denied_subject: None,
             next_check_ns: now_ns,
@@ -89,13 +88,9 @@ impl Push {
         }
     }
 
-    /// A mirror or source subscribes only once its consumer exists, and would miss what a wildcard subscription drew before.
+    /// Whether the consumer's own client is subscribed. An observer with a wildcard must not use up deliveries while it is away.
     pub(super) fn has_subscriber(&self, events: &dyn StreamEvents) -> bool {
-        if self.is_copying {
-            events.has_exact_interest(&self.to.account, &self.to.subject)
-        } else {
-            events.has_interest(&self.to.account, &self.to.subject)
-        }
+        events.has_push_subscriber(&self.to, self.deliver_group.as_deref())
     }
 
     /// Records the result of an interest check and schedules the next. `consumers` is the number of active consumers.

@@ -132,10 +132,15 @@ impl ConsumerEngine {
 
     /// Removes dead messages from the head of the queue. Returns whether delivery may proceed.
     pub(super) fn remove_dead_messages(&mut self, key: ConsumerKey, read: &Entries) -> bool {
+        if self.bypass_stalled_dead_letters(key) {
+            return true;
+        }
         let times = (self.now_ns, self.parts.clock.wall_ns());
         let needs_scan = |consumer: &Consumer| {
             let dead = consumer.dead_letters.as_ref();
-            dead.is_some_and(|dead| dead.limits_backlog() || consumer.waiting.is_empty())
+            dead.is_some_and(|dead| {
+                dead.limits_backlog() || consumer.waiting.is_empty() || consumer.is_bypassing()
+            })
         };
         if !self.consumers.get(&key).is_some_and(|active| needs_scan(active)) || self.is_leaving(key.0) {
             return true;
@@ -162,8 +167,13 @@ impl ConsumerEngine {
             if consumer.waiting.is_empty() {
                 consumer.misses = None;
             }
+            if is_clear {
+                consumer.end_bypass_if_drained();
+            }
+            is_clear |= consumer.is_bypassing();
         }
-        is_clear
+        // The scan may have used up the room for dead letters.
+        is_clear || self.bypass_stalled_dead_letters(key)
     }
 
     /// Runs `lookup` on cached state. On a cache miss, starts a read and returns `None`; after repeated misses, blocks on the

@@ -134,13 +134,6 @@ impl ConsumerEngine {
     /// Handles exhausted and deleted messages after a slice, extends the reservation, and schedules the next slice.
     fn finish_slice(&mut self, key: ConsumerKey, picks: &Picks) {
         for &(seq, count) in &picks.exhausted {
-            // A previous leader may already have used the message's last allowed delivery, so advance past it without delivering
-            // it.
-            if let Some(consumer) = self.consumers.get_mut(&key)
-                && consumer.pending.get(seq).is_none()
-            {
-                consumer.advance_past(seq);
-            }
             self.abandon(key, seq, count);
         }
         for &seq in &picks.deleted {
@@ -298,19 +291,19 @@ impl Consumer {
         self.last_used_ns = now_ns;
         if self.takes_acks() {
             let deadline_ns = now_ns.saturating_add(self.ack_wait_ns(pick.count));
+            if pick.is_new && seq <= self.maybe_delivered_seq {
+                self.pending.mark_redelivered(seq);
+            }
             self.pending
                 .record_delivery(seq, consumer_seq, pick.count, deadline_ns);
-            let first = self
-                .pending
-                .get(seq)
-                .map_or(consumer_seq, |unacked| unacked.consumer_seq);
+            let unacked = self.pending.get(seq);
             self.delta.pending.insert(
                 seq,
                 command::Pending {
                     stream_seq: seq,
-                    consumer_seq: first,
+                    consumer_seq: unacked.map_or(consumer_seq, |unacked| unacked.consumer_seq),
                     delivered_ns: wall_ns,
-                    delivery_count: u32::try_from(pick.count).unwrap_or(u32::MAX),
+                    delivery_count: unacked.map_or(1, |unacked| unacked.stored_count()),
                     annotations: self.pending.annotations(seq),
                 },
             );

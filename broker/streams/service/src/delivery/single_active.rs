@@ -161,12 +161,11 @@ impl ConsumerEngine {
         single_active.preempt(&mut consumer.waiting.requests, |inbox| {
             owners.is_some_and(|owners| owners.owns_any(inbox))
         });
-        let next = single_active.next(is_subscribed);
+        // A reader that has left stays active until its messages are requeued, so that they are delivered first.
+        let next = single_active
+            .next(|to| is_subscribed(to) || owners.is_some_and(|owners| owners.owns_any(&to.subject)));
         if let Some(request) = next {
             consumer.waiting.push(request);
-            // Requeue the previous reader's messages now, so that they are delivered first.
-            consumer.owners.iter_mut().for_each(|owners| owners.check_now());
-            self.requeue_abandoned(key);
             self.make_ready(key);
         }
     }

@@ -189,6 +189,14 @@ fn delivery_of<'a>(
     (frame, native): (&'a Bytes, Native<'a>),
 ) -> Delivery<'a> {
     let headers_only = consumer.config.headers_only;
+    let seq = pick.position.seq;
+    let is_marked = consumer.is_marked_redelivered(seq);
+    // A queue's readers get the mark as annotations. For other clients, only a count above 1 tells of a redelivery.
+    let min_count = if is_marked && consumer.owners.is_none() {
+        2
+    } else {
+        1
+    };
     Delivery {
         subject: native.subject,
         headers: native.headers,
@@ -197,10 +205,10 @@ fn delivery_of<'a>(
         headers_only,
         frame,
         timestamp_ns: pick.position.timestamp_ns,
-        stream_seq: pick.position.seq,
+        stream_seq: seq,
         // Set in advance, because its length counts toward a request's byte limit.
         consumer_seq: consumer.delivered.consumer + 1,
-        delivered: pick.count,
+        delivered: pick.count.max(min_count),
         pending: pick.pending,
         ack: consumer.takes_acks(),
         lead: Leadership {
@@ -208,7 +216,7 @@ fn delivery_of<'a>(
             term: slice.parts.term,
         },
         pinned: slice.pinned,
-        annotations: consumer.pending.annotations(pick.position.seq),
+        annotations: is_marked.then(|| consumer.pending.annotations(seq).unwrap_or_default()),
     }
 }
 
@@ -251,11 +259,15 @@ impl<'a> Slice<'a> {
                         if consumer.is_expired(&self.parts.clock, pick, ttl_ns, self.wall_ns)
                             && self.parts.expiry.is_open(&self.parts.clock)
                         {
-                            consumer.discard_ready(
-                                pick,
-                                DeadLetterCause::Expired,
-                                (self.now_ns, self.wall_ns),
-                            );
+                            if consumer.is_bypassing() {
+                                consumer.decline(pick);
+                            } else {
+                                consumer.discard_ready(
+                                    pick,
+                                    DeadLetterCause::Expired,
+                                    (self.now_ns, self.wall_ns),
+                                );
+                            }
                             *at += 1;
                             continue;
                         }

@@ -10,7 +10,6 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::input::{ConsumerKey, EngineInbox};
 use crate::events::Target;
-use crate::matching;
 
 /// Waiting consumers by account and deliver subject. Bounded by the number of push consumers.
 type Waiting = HashMap<Arc<str>, HashMap<Bytes, Vec<(ConsumerKey, EngineInbox)>>>;
@@ -47,19 +46,11 @@ impl SubscriptionWaiters {
         self.count.load(Ordering::SeqCst) == 0
     }
 
-    /// Wakes the consumers whose deliver subject matches a new subscription.
+    /// Wakes the consumers whose deliver subject is the filter of a new subscription.
     pub(crate) fn subscribed(&self, account: &str, filter: &[u8]) {
         let waiting = self.waiting();
-        let Some(subjects) = waiting.get(account) else {
-            return;
-        };
-        if let Some(consumers) = subjects.get(filter) {
+        if let Some(consumers) = waiting.get(account).and_then(|subjects| subjects.get(filter)) {
             consumers.iter().for_each(wake);
-        } else if filter.iter().any(|byte| matches!(byte, b'*' | b'>')) {
-            let matching = subjects
-                .iter()
-                .filter(|(subject, _)| matching::matches(subject, filter));
-            matching.flat_map(|(_, consumers)| consumers).for_each(wake);
         }
     }
 
@@ -122,15 +113,15 @@ mod tests {
         let first = waiters.wait(&to("d.one"), (StreamId(1), ConsumerId(1)), &inbox);
         let second = waiters.wait(&to("d.two"), (StreamId(1), ConsumerId(2)), &inbox);
         assert_eq!(woken("A", "d.one"), 1);
-        assert_eq!(woken("A", "d.*"), 2);
+        assert_eq!(woken("A", "d.*"), 0);
         assert_eq!(
             (woken("A", "e.>"), woken("B", "d.one"), woken("A", "d")),
             (0, 0, 0)
         );
         drop(first);
-        assert_eq!(woken("A", ">"), 1);
+        assert_eq!((woken("A", "d.one"), woken("A", "d.two")), (0, 1));
         drop(second);
-        assert_eq!(woken("A", ">"), 0);
+        assert_eq!(woken("A", "d.two"), 0);
         assert!(waiters.waiting().is_empty());
     }
 }

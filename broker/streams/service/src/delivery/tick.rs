@@ -135,11 +135,11 @@ impl ConsumerEngine {
         };
         let expired = consumer.pending.take_expired(self.now_ns);
         if consumer.share.is_some() {
-            expired.into_iter().for_each(|seq| consumer.requeue_share(seq));
+            expired.into_iter().for_each(|seq| consumer.expire_lock(seq));
             return self.on_share_changed(key);
         }
         for seq in expired {
-            self.requeue(key, seq);
+            self.on_ack_deadline(key, seq);
         }
     }
 

@@ -14,7 +14,7 @@ use futures_util::future::BoxFuture;
 use mainstem_transport::MIN_FORMAT_VERSION;
 
 use crate::error::Error;
-use crate::format_version::{FORMAT_VERSION, Format7, assume_active};
+use crate::format_version::{ActiveFormat, FORMAT_VERSION, Format7, Format8, assume_active};
 use crate::meta::{Members, MetaCommand};
 use crate::{Cluster, Streams};
 
@@ -61,12 +61,21 @@ impl<'a> Cluster<'a> {
     /// Activates format version 7 if necessary, and returns proof that it is active. `None`: some node is not known to support
     /// it.
     pub async fn require_format_7(self) -> Result<Option<Format7>, Error> {
-        if self.streams.format_state.active.load(Ordering::Relaxed) < 7 && !self.has_peer_below(7) {
+        self.require_format().await
+    }
+
+    /// As [`require_format_7`](Self::require_format_7), for format version 8.
+    pub async fn require_format_8(self) -> Result<Option<Format8>, Error> {
+        self.require_format().await
+    }
+
+    async fn require_format<const N: u32>(self) -> Result<Option<ActiveFormat<N>>, Error> {
+        if self.streams.format_state.active.load(Ordering::Relaxed) < N && !self.has_peer_below(N) {
             // Another node may have activated the version.
             self.refresh().await?;
             self.activate_supported_format().await?;
         }
-        Ok((self.load_format_version() >= 7).then_some(assume_active()))
+        Ok((self.load_format_version() >= N).then_some(assume_active()))
     }
 
     /// Moves a standalone node to the newest format. A store that cannot be written keeps its format, and serves reads.

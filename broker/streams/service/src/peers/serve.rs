@@ -24,10 +24,25 @@ impl PeerService {
     pub(crate) fn new(streams: Weak<Streams>) -> Self {
         Self(streams)
     }
+
+    fn on_clients_dropped(&self) {
+        if let Some(streams) = self.0.upgrade() {
+            streams.consumers().on_clients_dropped();
+        }
+    }
 }
 
 impl Handler for PeerService {
-    fn message(&self, _from: NodeId, _body: Bytes) {}
+    /// The only one-way message is the empty one of [`announce_dropped_clients`](crate::announce_dropped_clients).
+    fn message(&self, _from: NodeId, body: Bytes) {
+        if body.is_empty() {
+            self.on_clients_dropped();
+        }
+    }
+
+    fn on_disconnected(&self, _peer: NodeId) {
+        self.on_clients_dropped();
+    }
 
     fn request(&self, from: NodeId, body: Bytes, responder: Responder) {
         let Some(streams) = self.0.upgrade() else {

@@ -100,6 +100,22 @@ impl PublishBatch {
         }
     }
 
+    /// Like [`to`](Self::to), for a message for which the caller has just found [headroom](StreamRef::headroom). A second check
+    /// could refuse it because another write was applied in between.
+    ///
+    /// # Errors
+    /// The stream's account is disabled, or its transform is suspended.
+    pub fn to_admitted<'a>(
+        &'a mut self,
+        stream: &'a StreamRef,
+        bytes: usize,
+    ) -> Result<StreamPublisher<'a>, Error> {
+        if let Some(error) = stream.closed_error() {
+            return Err(error);
+        }
+        Ok(self.begin(stream, false, None, 1, bytes))
+    }
+
     /// Like [`to`](Self::to), for a record that allows messages to be removed. It bypasses limits and the disk-full check, since
     /// space could otherwise never be freed.
     pub fn to_free_space<'a>(&'a mut self, stream: &'a StreamRef, bytes: usize) -> StreamPublisher<'a> {
@@ -196,7 +212,7 @@ impl StreamPublisher<'_> {
         let (Some(sharing), Record::Native(native)) = (sharing, &message.record) else {
             return self.push(message, ticket);
         };
-        if self.stream.has_active_transform() || self.stream.is_too_large(native) {
+        if self.stream.has_transform() || self.stream.is_too_large(native) {
             // This copy may be transformed, or stored with fewer headers than the others.
             return self.push(message, ticket);
         }

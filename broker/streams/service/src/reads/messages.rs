@@ -7,7 +7,7 @@ use crate::error::Error;
 use crate::machine::{Position, Scan, SubjectSet, View};
 use crate::matching::{Filters, has_wildcard};
 use crate::meta::StreamRecord;
-use crate::replica_manager::replica::{Loaded, Replica};
+use crate::replica_manager::replica::{Loaded, OnDamage, Replica};
 use crate::types::{GetBatch, GetMessage, StoredMessage};
 use crate::{Reads, from_storage};
 
@@ -144,6 +144,9 @@ pub struct Batch {
     first_unread_seq: u64,
     /// A message was skipped that the stream still has, but this replica's log lacks.
     pub(crate) has_gap: bool,
+    on_damage: OnDamage,
+    /// The sequences of the messages that were skipped as unreadable, in order.
+    pub(crate) unreadable_seqs: Vec<u64>,
     /// The error that ended the last read early. The next one returns it.
     failure: Option<Error>,
     multi_last: bool,
@@ -190,6 +193,8 @@ impl Batch {
             end: last_seq,
             first_unread_seq: last_seq + 1,
             has_gap: false,
+            on_damage: OnDamage::Fail,
+            unreadable_seqs: Vec::new(),
             failure: None,
             multi_last: get.multi_last,
             messages_left: limit_or_unlimited(get.batch),
@@ -335,6 +340,12 @@ impl Batch {
         Ok(())
     }
 
+    /// Sets what [`read`](Self::read) does at a damaged message. By default it fails.
+    #[must_use]
+    pub fn on_damage(self, on_damage: OnDamage) -> Self {
+        Self { on_damage, ..self }
+    }
+
     /// Returns the next messages, or none at the end of the batch. Not cancel safe: dropping the future loses messages.
     #[crate::boxed]
     pub async fn read(&mut self) -> Result<Vec<StoredMessage>, Error> {
@@ -347,7 +358,7 @@ impl Batch {
             }
             let mut rest = &next_positions[..];
             while !rest.is_empty() && self.bytes_left > 0 {
-                let loaded = match self.replica.load(rest).await {
+                let loaded = match self.replica.load_with(rest, self.on_damage).await {
                     Err(error @ Error::StoreBroken(_)) if !messages.is_empty() => {
                         self.failure = Some(error);
                         break;
@@ -370,6 +381,9 @@ impl Batch {
                             })
                             .await?;
                         self.has_gap = removed.is_empty();
+                    }
+                    if matches!(message, Loaded::Unreadable) && self.on_damage == OnDamage::Skip {
+                        self.unreadable_seqs.push(position.seq);
                     }
                     self.first_unread_seq = position.seq + 1;
                     self.pending = self.pending.saturating_sub(1);

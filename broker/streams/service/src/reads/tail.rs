@@ -11,7 +11,7 @@ use crate::error::Error;
 use crate::machine::{Position, View};
 use crate::matching::Filters;
 use crate::meta::MetaMachine;
-use crate::replica_manager::replica::{Loaded, Replica};
+use crate::replica_manager::replica::{Loaded, OnDamage, Replica};
 use crate::types::StoredMessage;
 use crate::{Reads, from_storage};
 
@@ -30,6 +30,7 @@ pub struct Tail {
     stream: StreamId,
     watermark: watch::Receiver<HighWatermark>,
     filters: Arc<Filters>,
+    on_damage: OnDamage,
     next_seq: u64,
     /// The stream's last sequence at the last lookup. An open transaction ends only with a later sequence.
     last_seen_seq: u64,
@@ -49,6 +50,7 @@ impl Reads<'_> {
             stream: record.id,
             watermark,
             filters: Arc::default(),
+            on_damage: OnDamage::Fail,
             next_seq: seq.max(1),
             last_seen_seq: 0,
         })
@@ -60,6 +62,12 @@ impl Tail {
     #[must_use]
     pub fn matching(self, filters: Arc<Filters>) -> Self {
         Self { filters, ..self }
+    }
+
+    /// Sets what reads do at a damaged message. By default they fail.
+    #[must_use]
+    pub fn on_damage(self, on_damage: OnDamage) -> Self {
+        Self { on_damage, ..self }
     }
 
     /// Whether a message can be read now.
@@ -110,7 +118,7 @@ impl Tail {
                 self.wait_for_growth().await?;
                 continue;
             }
-            let loaded = replica.load(&found).await?;
+            let loaded = replica.load_with(&found, self.on_damage).await?;
             let before = self.next_seq;
             let mut messages = Vec::with_capacity(loaded.len());
             for (position, loaded) in found.iter().zip(loaded) {

@@ -301,7 +301,8 @@ impl Streams {
         self.replicas.remove_ingress(replica.number()).await;
         self.shut_down_replica(replica).await;
         let streams = replica.machine.with(|view| view.streams().count());
-        if streams > 0 {
+        // A memory group without a leader still has the streams that were deleted from the metadata.
+        if streams > 0 && replica.durability != Durability::Memory {
             let group = replica.number();
             tracing::error!(
                 group,

@@ -118,6 +118,25 @@ impl Replica {
         Ok(messages)
     }
 
+    /// Like [`load`](Self::load). With [`OnDamage::Skip`], the messages of a damaged entry that cannot be repaired now are
+    /// [`Loaded::Unreadable`].
+    pub(crate) async fn load_with(
+        &self,
+        positions: &[Position],
+        on_damage: OnDamage,
+    ) -> Result<Vec<Loaded>, Error> {
+        match self.load(positions).await {
+            // A read ends before a damaged entry, so it fails only at its first.
+            Err(Error::StoreBroken(_)) if on_damage == OnDamage::Skip => {
+                let damaged = positions
+                    .iter()
+                    .take_while(|position| position.index == positions[0].index);
+                Ok(damaged.map(|_| Loaded::Unreadable).collect())
+            }
+            loaded => loaded,
+        }
+    }
+
     /// Reads a non-empty prefix of the entries, with the limits of [`load`](Self::load).
     pub(super) async fn entries(&self, indexes: Vec<u64>) -> Result<Vec<ReadEntry>, Error> {
         self.cached_or_disk_entries(indexes, MAX_READ_BYTES, false).await
@@ -173,11 +192,19 @@ impl Replica {
     }
 }
 
+/// What a reader does at a message whose log entry is damaged. The damage is reported and repaired either way.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OnDamage {
+    Fail,
+    /// For streams of independent values, whose readers lose nothing else by continuing.
+    Skip,
+}
+
 /// The result of reading a message.
 pub(crate) enum Loaded {
     Message(StoredMessage),
     Deleted,
-    /// The message is in a batch that cannot be unpacked.
+    /// The message is in a batch that cannot be unpacked, or in a damaged entry that the reader skips.
     Unreadable,
 }
 

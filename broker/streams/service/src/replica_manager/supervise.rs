@@ -70,6 +70,12 @@ impl Streams {
     }
 
     fn new_engine(self: &Arc<Self>, replica: &Replica, term: u64) -> ConsumerEngine {
+        let streams = Arc::downgrade(self);
+        let format_version = move || {
+            streams
+                .upgrade()
+                .map_or(0, |streams| streams.cluster().load_format_version())
+        };
         ConsumerEngine::new(delivery::EngineParts {
             group: replica.number(),
             term,
@@ -83,6 +89,7 @@ impl Streams {
             registry: Arc::clone(&self.registry),
             readers: replica.readers.clone(),
             expiry: delivery::ExpiryGate::default(),
+            format_version: Box::new(format_version),
         })
     }
 

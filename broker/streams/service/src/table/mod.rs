@@ -9,6 +9,7 @@ use mainstem_record::{Native, Origin, Record, Truncated};
 pub use self::read::{Mode, Page, Query, Scan};
 pub use self::watch::Watch;
 use crate::command::{Conditions, Publish};
+pub use crate::replica_manager::replica::OnDamage;
 use crate::{Error, PurgeOptions, StoredMessage, Streams};
 
 /// Describes a per-account table. The frontend that owns the table creates its stream, with one message per subject.
@@ -43,6 +44,7 @@ pub struct Table<'a> {
     streams: &'a Streams,
     account: &'a str,
     schema: Schema,
+    on_damage: OnDamage,
 }
 
 impl Schema {
@@ -51,6 +53,7 @@ impl Schema {
             streams,
             account,
             schema: self,
+            on_damage: OnDamage::Fail,
         }
     }
 
@@ -72,6 +75,12 @@ impl Schema {
 }
 
 impl Table<'_> {
+    /// Sets what local reads do at a damaged row. By default they fail.
+    #[must_use]
+    pub fn on_damage(self, on_damage: OnDamage) -> Self {
+        Self { on_damage, ..self }
+    }
+
     /// Returns the row, at least as new as any write acknowledged before this call.
     pub async fn get(self, key: &str) -> Result<Option<StoredMessage>, Error> {
         Ok(self.scan(Some(key)).collect().await?.pop())

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use super::Table;
-use crate::{Error, GetBatch, StoredMessage};
+use crate::{Batch, Error, GetBatch, StoredMessage};
 
 /// Approximate size limit of a page of [`Mode::Last`].
 const MAX_PAGE_BYTES: usize = 8 << 20;
@@ -48,6 +50,8 @@ pub struct Page {
     pub last_seq: u64,
     /// The page is incomplete: more rows follow, or rows were replaced during the read.
     pub has_more: bool,
+    /// The keys of the damaged rows that were [skipped](super::OnDamage::Skip). These rows are not deleted.
+    pub unreadable_keys: Vec<Bytes>,
 }
 
 /// Iterates over rows with one page in memory. A row replaced meanwhile may appear twice, the newer one last, but is never missed.
@@ -92,6 +96,7 @@ impl<'a> Table<'a> {
             streams,
             account,
             schema,
+            ..
         } = *self;
         if query.is_fresh {
             streams.reads().catch_up(account, schema.stream).await?;
@@ -130,7 +135,45 @@ impl<'a> Table<'a> {
             .streams
             .reads()
             .get_batch(self.account, self.schema.stream, &get)
-            .await?;
+            .await?
+            .on_damage(self.on_damage);
+        self.read_batch(page, &mut batch, get.multi_last).await?;
+        if !batch.unreadable_seqs.is_empty() {
+            page.unreadable_keys = self.keys_of(&batch.unreadable_seqs, &query.subjects).await?;
+        }
+        Ok(())
+    }
+
+    /// Looks up the keys of rows in the subject index, without reading the rows. `seqs` is sorted.
+    async fn keys_of(self, seqs: &[u64], filters: &[Box<str>]) -> Result<Vec<Bytes>, Error> {
+        let mut keys = Vec::new();
+        for filter in filters
+            .iter()
+            .map(|filter| &**filter)
+            .chain(filters.is_empty().then_some(">"))
+        {
+            let mut cursor = None;
+            loop {
+                let reads = self.streams.reads();
+                let (subjects, next) = reads
+                    .subject_page(self.account, self.schema.stream, filter, cursor)
+                    .await?;
+                let found = subjects
+                    .into_iter()
+                    .filter(|(_, range)| seqs.binary_search(range.end()).is_ok());
+                keys.extend(found.map(|(subject, _)| Bytes::from(subject)));
+                cursor = next;
+                if cursor.is_none() {
+                    break;
+                }
+            }
+        }
+        keys.sort_unstable();
+        keys.dedup();
+        Ok(keys)
+    }
+
+    async fn read_batch(self, page: &mut Page, batch: &mut Batch, multi_last: bool) -> Result<(), Error> {
         let size = |row: &StoredMessage| row.subject.len() + row.headers.len() + row.payload.len();
         let mut bytes = 0;
         while bytes < MAX_PAGE_BYTES {
@@ -139,7 +182,7 @@ impl<'a> Table<'a> {
             if batch.has_gap && self.streams.is_clustered() {
                 return Err(Error::NotAvailable);
             }
-            page.has_more = !get.multi_last && batch.has_pending();
+            page.has_more = !multi_last && batch.has_pending();
             let Some(last) = found.last() else {
                 page.next = page.next.max(page.last_seq + 1);
                 return Ok(());
@@ -147,7 +190,7 @@ impl<'a> Table<'a> {
             page.next = last.seq + 1;
             bytes += found.iter().map(size).sum::<usize>();
             page.messages.extend(found);
-            if !get.multi_last {
+            if !multi_last {
                 return Ok(());
             }
         }

@@ -46,7 +46,7 @@ async fn messages_stored_while_a_consumer_is_idle_are_first_deliveries() {
 }
 
 #[tokio::test]
-async fn max_deliver_advisory_is_sent_once_after_a_crash() {
+async fn a_crash_uses_up_no_delivery() {
     for policy in [DeliverPolicy::All, DeliverPolicy::LastPerSubject] {
         let harness = Harness::new().await;
         harness.create_stream("S", |_| {}).await;
@@ -63,17 +63,22 @@ async fn max_deliver_advisory_is_sent_once_after_a_crash() {
         harness.pull("S", "c", "inbox", 4);
         harness.recorder.take(4).await;
         let harness = harness.crash().await;
-        harness.pull("S", "c", "inbox", 1);
-        let is_max_deliver =
-            |advisory: &Advisory| matches!(advisory, Advisory::MaxDeliver { stream_seq: 4, .. });
-        harness.recorder.advisory(is_max_deliver).await;
+        harness.consumer_info("S", "c").await;
+        harness.clock.advance(Duration::from_secs(31));
+        harness.pull("S", "c", "inbox", 5);
+        let again = harness.recorder.take(4).await;
+        assert_eq!(seqs_and_counts(&again), [(1, 2), (2, 2), (3, 2), (4, 2)]);
+        // A client's failure still ends each message.
+        for got in &again {
+            harness.ack("S", "c", got, AckKind::Nak { delay_ns: 0 });
+        }
         assert_eq!(harness.publish("S", "S.e", "x").await.unwrap().seq, 5);
         assert_eq!(seqs_and_counts(&harness.recorder.take(1).await), [(5, 1)]);
         let info = harness.consumer_info("S", "c").await;
         assert_eq!((info.delivered.stream, info.num_pending), (5, 0));
         let rest = harness.recorder.advisories();
         let is_max_deliver = |advisory: &&Advisory| matches!(advisory, Advisory::MaxDeliver { .. });
-        assert_eq!(rest.iter().filter(is_max_deliver).count(), 3);
+        assert_eq!(rest.iter().filter(is_max_deliver).count(), 4);
     }
 }
 
@@ -325,11 +330,11 @@ async fn messages_stored_after_a_crash_are_first_deliveries() {
     // The consumer is active once an info request returns, and is evicted later.
     advance_until_evicted(&harness, "S", "once").await;
     harness.fill("S", "S.a", 2).await;
-    harness.pull("S", "once", "inbox", 2);
-    assert_eq!(seqs_and_counts(&harness.recorder.take(2).await), [(2, 1), (3, 1)]);
-    let rest = harness.recorder.advisories();
-    let is_max_deliver = |advisory: &&Advisory| matches!(advisory, Advisory::MaxDeliver { .. });
-    assert_eq!(rest.iter().filter(is_max_deliver).count(), 1);
+    harness.pull("S", "once", "inbox", 3);
+    assert_eq!(
+        seqs_and_counts(&harness.recorder.take(3).await),
+        [(1, 2), (2, 1), (3, 1)]
+    );
 }
 
 #[tokio::test]
@@ -344,10 +349,13 @@ async fn crash_before_a_pull_loses_nothing_with_max_deliver_one() {
     harness.pull("S", "once", "inbox", 2);
     assert_eq!(seqs_and_counts(&harness.recorder.take(2).await), [(1, 1), (2, 1)]);
     let harness = harness.crash().await;
-    harness.pull("S", "once", "inbox", 3);
+    harness.consumer_info("S", "once").await;
+    harness.clock.advance(Duration::from_secs(31));
+    harness.consumer_info("S", "once").await;
+    harness.pull("S", "once", "inbox", 5);
     assert_eq!(
-        seqs_and_counts(&harness.recorder.take(3).await),
-        [(3, 1), (4, 1), (5, 1)]
+        seqs_and_counts(&harness.recorder.take(5).await),
+        [(1, 2), (2, 2), (3, 1), (4, 1), (5, 1)]
     );
 }
 
@@ -635,4 +643,34 @@ async fn delivery_just_before_a_clock_correction_keeps_its_ack_wait_across_a_res
     harness.pull("S", "C", "inbox", 1);
     assert_eq!(harness.recorder.take(1).await[0].delivered, 2);
     harness.stop().await;
+}
+
+#[tokio::test]
+async fn a_restart_keeps_failures_and_does_not_charge_the_delivery_that_it_interrupts() {
+    let harness = Harness::new().await;
+    harness.create_stream("S", |_| {}).await;
+    harness
+        .create_consumer("S", "c", |config| config.max_deliver = 1)
+        .await;
+    harness.fill("S", "S.a", 3).await;
+    harness.pull("S", "c", "inbox", 3);
+    let got = harness.recorder.take(3).await;
+    harness.ack(
+        "S",
+        "c",
+        &got[0],
+        AckKind::Nak {
+            delay_ns: 5_000_000_000,
+        },
+    );
+    harness.consumer_info("S", "c").await;
+
+    let harness = harness.restart().await;
+    // The client shows that it has the second message, and then lets it time out.
+    harness.ack("S", "c", &got[1], AckKind::Progress);
+    harness.consumer_info("S", "c").await;
+    harness.clock.advance(Duration::from_secs(31));
+    harness.pull("S", "c", "inbox", 3);
+    assert_eq!(seqs_and_counts(&harness.recorder.take(1).await), [(3, 2)]);
+    assert_eq!(harness.consumer_info("S", "c").await.num_ack_pending, 1);
 }

@@ -8,6 +8,7 @@ use proptest::prelude::*;
 use proptest::test_runner::TestCaseResult;
 
 use crate::common::{ACCOUNT, Delivered, Harness};
+use crate::owners::lose_reader;
 use mainstem_streams::config::Retention;
 use mainstem_streams::{AckKind, DeadLetterCause, OWNED_KEY};
 
@@ -32,6 +33,7 @@ async fn start_with_queue(policy: &[(&str, String)]) -> Harness {
     harness
         .create_consumer("Q", "c", |config| {
             config.ack_wait_ns = Duration::from_secs(1 << 30).as_nanos() as i64;
+            config.max_ack_pending = -1;
             config.metadata.insert(OWNED_KEY.into(), "true".into());
         })
         .await;
@@ -122,9 +124,11 @@ impl Model {
         }
     }
 
+    /// Requeues messages whose reader was lost, which is not charged.
     fn requeue_all(&mut self, client: Option<&str>) {
         for at in (0..self.unacked.len()).rev() {
             if client.is_none_or(|client| self.unacked[at].0.to == client) {
+                self.unacked[at].0.delivered -= 1;
                 self.requeue(at);
             }
         }
@@ -207,11 +211,8 @@ async fn run(
                 }
             }
             Op::Leave(client) => {
-                harness.recorder.set_unsubscribed(CLIENTS[client], true);
-                harness.clock.advance(Duration::from_millis(200));
-                model.now += Duration::from_millis(200);
-                harness.consumer_info("Q", "c").await;
-                harness.consumer_info("Q", "c").await;
+                lose_reader(&harness, CLIENTS[client]).await;
+                model.now += Duration::from_millis(400);
                 harness.recorder.set_unsubscribed(CLIENTS[client], false);
                 model.requeue_all(Some(CLIENTS[client]));
             }
@@ -300,6 +301,46 @@ async fn unsettled_dead_letters_are_retried() {
     wait_for_count(&harness, 1).await;
 }
 
+#[tokio::test]
+async fn deliveries_pass_expired_messages_while_dead_letters_are_refused() {
+    const EXPIRED: u64 = 3000;
+    let policy = [
+        ("max_age_ns", MAX_AGE.as_nanos().to_string()),
+        ("keeps_dead", String::new()),
+    ];
+    let mut harness = start_with_queue(&policy).await;
+    harness.recorder.refuse_dead_letters(true);
+    harness.fill("Q", "Q.a", EXPIRED).await;
+    harness.clock.advance(MAX_AGE + CLOCK_STEP);
+    for fresh in [EXPIRED + 1, EXPIRED + 2] {
+        harness.fill("Q", "Q.a", 1).await;
+        let got = pull_and_claim(&harness, "a", 1).await.remove(0);
+        assert_eq!(got.seq, fresh);
+        harness.ack_with("Q", "c", &got, AckKind::Ack, Some("a.1"));
+        harness.recorder.confirmation().await;
+        assert!(harness.consumer_info("Q", "c").await.num_ack_pending <= 1024);
+        if fresh == EXPIRED + 1 {
+            // A new leader finds the skipped messages again.
+            harness = harness.restart().await;
+            harness.recorder.refuse_dead_letters(true);
+            harness.consumer_info("Q", "c").await;
+            harness.clock.advance(Duration::from_secs(3));
+        }
+    }
+
+    // A waiting reader neither gets the expired messages nor keeps them from leaving.
+    harness.pull("Q", "c", "a", 1);
+    harness.consumer_info("Q", "c").await;
+    harness.recorder.take_dead_letters();
+    harness.recorder.refuse_dead_letters(false);
+    harness.clock.advance(Duration::from_secs(2));
+    wait_for_count(&harness, 0).await;
+    let letters = harness.recorder.take_dead_letters();
+    assert!(letters.iter().map(|(seq, _)| *seq).eq(1..=EXPIRED));
+    harness.fill("Q", "Q.a", 1).await;
+    assert_eq!(harness.recorder.take(1).await[0].seq, EXPIRED + 3);
+}
+
 async fn wait_for_count(harness: &Harness, msgs: u64) {
     let is_left = || async { harness.info("Q").await.state.msgs == msgs };
     harness.until(&format!("{msgs} are left"), is_left).await;
@@ -331,10 +372,7 @@ async fn unacked_messages_do_not_count_towards_max_bytes() {
     wait_for_count(&harness, 2).await;
     assert_eq!(pull_and_claim(&harness, "a", 1).await[0].payload, "2");
     harness.publish("Q", "Q.a", "4").await.unwrap();
-    harness.consumer_info("Q", "c").await;
-    harness.recorder.set_unsubscribed("a", true);
-    harness.clock.advance(Duration::from_millis(200));
-    harness.consumer_info("Q", "c").await;
+    lose_reader(&harness, "a").await;
     wait_for_count(&harness, 2).await;
     let left = pull_and_claim(&harness, "b", 2).await;
     assert_eq!(

@@ -36,6 +36,24 @@ async fn ack_as_owner(harness: &Harness, got: &Delivered) {
     assert_eq!(harness.recorder.confirmation().await, reply);
 }
 
+/// Unsubscribes an inbox without a last ack, as when its node fails. Advances the clock by 400 ms, which requeues its messages.
+pub async fn lose_reader(harness: &Harness, inbox: &str) {
+    harness.consumer_info("Q", "c").await;
+    harness.recorder.set_unsubscribed(inbox, true);
+    for _ in 0..2 {
+        harness.clock.advance(Duration::from_millis(200));
+        // Timers run after the inputs of a turn, so only the second response shows that they have.
+        harness.consumer_info("Q", "c").await;
+        harness.consumer_info("Q", "c").await;
+    }
+}
+
+/// The sequences of first attempts, each with whether it is marked as redelivered.
+fn seqs_and_marks(got: &[Delivered]) -> Vec<(u64, bool)> {
+    assert!(got.iter().all(|got| got.delivered == 1), "{got:?}");
+    got.iter().map(|got| (got.seq, got.is_marked)).collect()
+}
+
 fn seqs_and_counts(got: &[Delivered]) -> Vec<(u64, u64)> {
     got.iter().map(|got| (got.seq, got.delivered)).collect()
 }
@@ -47,12 +65,10 @@ async fn departed_owners_messages_are_requeued_in_order() {
     take(&harness, "b", 1).await;
     take(&harness, "a", 1).await;
     ack_as_owner(&harness, &of_a[0]).await;
-    harness.recorder.set_unsubscribed("a", true);
-    harness.clock.advance(Duration::from_millis(200));
-    harness.consumer_info("Q", "c").await;
+    lose_reader(&harness, "a").await;
     assert_eq!(
-        seqs_and_counts(&take(&harness, "b", 3).await),
-        [(2, 2), (4, 2), (5, 1)]
+        seqs_and_marks(&take(&harness, "b", 3).await),
+        [(2, true), (4, true), (5, false)]
     );
 }
 
@@ -91,10 +107,11 @@ async fn claimed_deliveries_keep_their_owner_after_a_crash() {
     harness.consumer_info("Q", "c").await;
     let again = take(&harness, "c", 2).await;
     assert_eq!(again.iter().map(|got| got.seq).collect::<Vec<_>>(), [3, 5]);
-    harness.recorder.set_unsubscribed("a", true);
-    harness.clock.advance(Duration::from_millis(200));
-    harness.consumer_info("Q", "c").await;
-    assert_eq!(seqs_and_counts(&take(&harness, "c", 2).await), [(1, 2), (2, 2)]);
+    lose_reader(&harness, "a").await;
+    assert_eq!(
+        seqs_and_marks(&take(&harness, "c", 2).await),
+        [(1, true), (2, true)]
+    );
 }
 
 /// Sends a pull request that allows `credit` further deliveries after consumer sequence `seen`.
@@ -168,12 +185,34 @@ async fn an_unseen_message_is_a_redelivery_once_a_later_one_has_overtaken_it() {
                 .for_each(|got| harness.ack("Q", "c", got, AckKind::Unseen));
         }
         let of_b = take(&harness, "b", 4).await;
-        assert_eq!(seqs_and_counts(&of_b), [(1, 2), (2, 2), (4, 1), (5, 1)]);
-        harness.ack("Q", "c", &of_b[0], AckKind::Unseen);
         assert_eq!(
-            seqs_and_counts(&take(&harness, "b", 1).await),
-            [(1, 2)],
-            "it counts once"
+            seqs_and_marks(&of_b),
+            [(1, true), (2, true), (4, false), (5, false)]
         );
+        harness.ack("Q", "c", &of_b[0], AckKind::Unseen);
+        assert_eq!(seqs_and_marks(&take(&harness, "b", 1).await), [(1, true)]);
     }
+}
+
+#[tokio::test]
+async fn the_last_acks_of_an_unsubscribed_reader_decide_what_is_charged() {
+    let harness = start_with_queue().await;
+    let of_a = take(&harness, "a", 2).await;
+    harness.recorder.set_unsubscribed("a", true);
+    harness.clock.advance(Duration::from_millis(150));
+    harness.consumer_info("Q", "c").await;
+    harness.consumer_info("Q", "c").await;
+    harness.ack("Q", "c", &of_a[0], AckKind::Release);
+    harness.ack("Q", "c", &of_a[1], AckKind::Nak { delay_ns: 0 });
+    assert_eq!(seqs_and_counts(&take(&harness, "b", 2).await), [(1, 1), (2, 2)]);
+}
+
+#[tokio::test]
+async fn a_late_nak_does_not_end_the_next_delivery_with_the_same_count() {
+    let harness = start_with_queue().await;
+    let of_a = take(&harness, "a", 1).await;
+    lose_reader(&harness, "a").await;
+    assert_eq!(seqs_and_marks(&take(&harness, "b", 1).await), [(1, true)]);
+    harness.ack("Q", "c", &of_a[0], AckKind::Nak { delay_ns: 0 });
+    assert_eq!(seqs_and_marks(&take(&harness, "b", 1).await), [(2, false)]);
 }

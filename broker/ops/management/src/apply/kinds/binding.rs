@@ -96,6 +96,7 @@ impl Handler for Binding {
             destination_type,
             routing_key: self.key.clone(),
             arguments: self.arguments.clone(),
+            suspended: false,
         };
         service.create_binding_with(actor, &new, encode_nested).await
     }
@@ -144,6 +145,7 @@ fn existing(Context { service, actor }: Context<'_>, row: &topology::Binding) ->
         binding.queue = Some(row.destination.to_string());
     }
     let mut found = Existing::new(binding, PRESENT, 0);
+    found.is_suspended = row.is_suspended;
     let mut values = arguments
         .iter()
         .map(|(_, value)| value)

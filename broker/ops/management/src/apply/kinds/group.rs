@@ -66,6 +66,15 @@ impl Handler for Group {
             .await
     }
 
+    async fn resume(&self, context: Context<'_>, current: Option<&Self>) -> Result<()> {
+        // Settings that seem to be new are written.
+        let mut current = current.cloned().unwrap_or_default();
+        current
+            .config
+            .retain(|name, _| !(name.starts_with(DEAD_LETTER_PREFIX) && self.config.contains_key(name)));
+        self.write(context, Some(&current)).await
+    }
+
     /// Restores the default settings. The group's progress stays.
     async fn delete(&self, Context { service, actor }: Context<'_>) -> Result<()> {
         service

@@ -15,6 +15,8 @@ use crate::catalog::EntryClass;
 use crate::topics::overrides;
 use crate::{Kind, Result, Store, version};
 
+const ROUTE_SETTINGS: [&str; 2] = ["mainstem.from", "mainstem.to"];
+
 impl Handler for Topic {
     const IMMUTABLE: &[&str] = &["replicas"];
 
@@ -111,6 +113,15 @@ impl Handler for Topic {
             Some(current) => service.update_topic(actor, &difference(self, current)).await,
             None => service.create_topic_from(actor, &self.spec()).await,
         }
+    }
+
+    async fn resume(&self, context: Context<'_>, current: Option<&Self>) -> Result<()> {
+        // Settings that seem to be new are written. The topic service keeps the owner of one that the actor may not set.
+        let mut current = current.cloned().unwrap_or_default();
+        current
+            .config
+            .retain(|name, _| !(ROUTE_SETTINGS.contains(&name.as_str()) && self.config.contains_key(name)));
+        self.write(context, Some(&current)).await
     }
 
     async fn delete(&self, Context { service, actor }: Context<'_>) -> Result<()> {

@@ -47,7 +47,7 @@ impl Scope<'_> {
         replaces_all: bool,
         validate_only: bool,
     ) -> Result<(), Refused> {
-        let owner = self.principal.owner().map(str::to_owned);
+        let owner = self.store.routes.access.route_grant(self.principal);
         if !self.may_configure_group(group) || (self.principal.is_restricted() && owner.is_none()) {
             return Err(plain(ErrorCode::GROUP_AUTHORIZATION_FAILED));
         }
@@ -160,7 +160,12 @@ impl GroupEntry {
         if settings.dead_letter_topic().is_some() && GroupSettings::touches_dead_letters(change) {
             // Another node may just have created the topic.
             store.streams.cluster().refresh().await.map_err(refused)?;
-            dead_letters::destination(store, self.stream.account(), &settings)?;
+            let topic = dead_letters::destination(store, self.stream.account(), &settings)?.topic;
+            if let Some(share) = &self.members().share
+                && share.topics.contains_key(&topic.id)
+            {
+                return Err((ErrorCode::INVALID_CONFIG, dead_letters::cycle_reason(&topic.name)));
+            }
         }
         if change.validate_only {
             return Ok(());

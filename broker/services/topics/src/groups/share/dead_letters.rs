@@ -11,7 +11,6 @@ use futures_util::future::join_all;
 use mainstem_core::auth::Principal;
 use mainstem_core::retry::LogThrottle;
 use mainstem_routing::supervisor::{BACKOFF, LOG_INTERVAL};
-use mainstem_rpc::http::Identity;
 use mainstem_streams::DeadLetterCause;
 use mainstem_streams::share::{DeadRecord, MAX_DEAD_RECORDS, Share};
 use tokio::task::JoinSet;
@@ -39,7 +38,12 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A dead-letter topic, and the principal that writes to it.
 pub(super) struct Destination {
     owner: Principal,
-    topic: Topic,
+    pub(super) topic: Topic,
+}
+
+/// Why a group may not both read `topic` and send dead letters to it.
+pub(super) fn cycle_reason(topic: &str) -> String {
+    format!("a group cannot read its own dead-letter topic {topic}: each failed letter would cause another")
 }
 
 /// Checks that the group's dead-letter topic exists and has opted in, and that the owner of the setting may write to it.
@@ -49,15 +53,14 @@ pub(super) fn destination(
     settings: &GroupSettings,
 ) -> Result<Destination, Refused> {
     let name = settings.dead_letter_topic().unwrap_or_default();
-    let identity = Identity {
-        account: account.to_owned(),
-        user: settings.owner.clone(),
-    };
     let denied = || {
         let reason = format!("the user who sets the dead-letter topic must be allowed to write to {name}");
         (ErrorCode::TOPIC_AUTHORIZATION_FAILED, reason)
     };
-    let owner = store.routes.principal(&identity).ok_or_else(denied)?;
+    let owner = store
+        .routes
+        .owner(account, settings.owner.as_deref())
+        .ok_or_else(denied)?;
     let reason = match Topic::find(&store.streams, account, name) {
         Some(topic) if !topic.may_write(&owner) => return Err(denied()),
         Some(topic) if settings::accepts_dead_letters(&topic.config) => {
@@ -207,12 +210,18 @@ impl Source<'_> {
     ) -> Vec<Result<(), Refused>> {
         let account = self.share.stream().account();
         let name = settings.dead_letter_topic().unwrap_or_default();
+        if name == self.topic {
+            return vec![Err((ErrorCode::INVALID_CONFIG, cycle_reason(name)))];
+        }
         let _permit = self.store.dead_letter_attempts.acquire(account, name).await;
         let destination = match destination(self.store, account, settings) {
             Ok(destination) => destination,
             Err(refusal) => return vec![Err(refusal)],
         };
-        let scope = self.store.scope(&destination.owner);
+        let scope = Scope {
+            writes_dead_letters: true,
+            ..self.store.scope(&destination.owner)
+        };
         let mut originals = Vec::new();
         let mut end_offset = i64::MAX;
         if settings.copies_records() {

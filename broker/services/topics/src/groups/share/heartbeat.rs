@@ -10,7 +10,7 @@ use wire_kafka::messages::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatRespon
 
 use super::commands::{self, PartitionCommand};
 use super::membership::{FirstSubscription, HeartbeatContext, JOIN_EPOCH};
-use super::{check_name, require_format};
+use super::{check_name, dead_letters, require_format};
 use crate::error::{Refused, error_fields, plain};
 use crate::groups::assigned::text_bytes;
 use crate::groups::{Caller, GroupEntry};
@@ -104,6 +104,11 @@ impl Scope<'_> {
         caller: Caller,
     ) -> Result<ShareGroupHeartbeatResponse, Refused> {
         let members = &mut *entry.members();
+        if let Some(letters) = members.settings.dead_letter_topic()
+            && request.topics.iter().flatten().any(|topic| topic == letters)
+        {
+            return Err((ErrorCode::INVALID_REQUEST, dead_letters::cycle_reason(letters)));
+        }
         let context = HeartbeatContext {
             caller,
             deadline: Instant::now() + members.settings.session_timeout(),

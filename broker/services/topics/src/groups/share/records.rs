@@ -32,10 +32,11 @@ pub struct SharePartition {
 }
 
 /// The records of one partition for a response.
-#[derive(Default)]
 pub struct SharedRecords {
     pub batches: Vec<Bytes>,
     pub acquired: Vec<AcquiredRecords>,
+    /// The sequences to [confirm](Share::confirm_sent) when the response is sent.
+    pub seqs: RangeInclusive<u64>,
 }
 
 impl Scope<'_> {
@@ -154,6 +155,7 @@ impl Scope<'_> {
         let mut records = SharedRecords {
             batches: read.map_err(plain)?.batches,
             acquired: Vec::new(),
+            seqs: ranges.first().map_or(1, |range| range.first_seq)..=last_read,
         };
         let mut delivered = 0;
         for range in ranges.iter().take_while(|range| range.first_seq <= last_read) {

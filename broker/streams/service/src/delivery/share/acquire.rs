@@ -153,7 +153,7 @@ impl Consumer {
         self.delivered.consumer += 1;
         self.pending
             .record_delivery(seq, self.delivered.consumer, deliveries, grant.deadline_ns);
-        self.pending.set_holder(seq, Some(grant.holder));
+        self.pending.lock(seq, grant.holder);
         match grant.ranges.last_mut() {
             Some(last) if last.last_seq + 1 == seq && last.deliveries == deliveries => last.last_seq = seq,
             _ => grant.ranges.push(AcquiredRange {

@@ -12,6 +12,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use super::ConsumerEngine;
+use super::attempts::{DeliveryEnd, DeliveryState};
 use super::consumer::Consumer;
 use super::input::ConsumerKey;
 use crate::command;
@@ -52,16 +53,27 @@ impl Consumer {
             let delay_ns = stored.delivered_ns.saturating_sub(wall_ns).min(max_delay_ns);
             self.pending
                 .record_delivery(seq, stored.consumer_seq, count, now_ns + delay_ns);
+            self.pending.set_state(seq, DeliveryState::Ended);
             if stored.delivery_count & REJECTED_FLAG != 0 {
                 self.mark_dead(seq, DeadLetterCause::Rejected);
             }
         }
     }
 
+    /// Ends a message's lock or delay without a verdict of its reader.
+    pub(super) fn expire_lock(&mut self, seq: u64) {
+        if let Some(unacked) = self.pending.get(seq) {
+            self.requeue_share(seq, unacked.state.end_without_response());
+        }
+    }
+
     /// Ends a message's lock or delay. It is queued for redelivery, or is dead if it has reached the delivery limit.
-    pub(super) fn requeue_share(&mut self, seq: u64) {
-        if self.pending.set_holder(seq, None).is_some() {
-            self.store_pending(seq, 0, 0);
+    fn requeue_share(&mut self, seq: u64, end: DeliveryEnd) {
+        if self.pending.unlock(seq) {
+            self.end_attempt(seq, end);
+            if end.is_charged() {
+                self.store_pending(seq, 0, 0);
+            }
         }
         if self.is_exhausted(seq) {
             self.mark_dead(seq, DeadLetterCause::DeliveryLimit);

@@ -1,16 +1,22 @@
 //! Applies the verdicts of a share consumer's readers.
 
+use std::ops::RangeInclusive;
+
 use tokio::sync::oneshot;
 
 use super::REJECTED_FLAG;
 use crate::dead_letters::DeadLetterCause;
 use crate::delivery::ConsumerEngine;
+use crate::delivery::attempts::DeliveryEnd;
 use crate::delivery::consumer::Consumer;
 use crate::machine::View;
-use crate::share::{LockHolder, SettleError, Settlement, Share, Verdict};
+use crate::share::{Departure, LockHolder, SettleError, Settlement, Share, Verdict};
 
 /// Maximum sequences in one call, which is more than a consumer can have locked.
 const MAX_SETTLED: u64 = 1 << 16;
+
+/// A lock restarts when its message is sent, if loading the message has taken longer than this.
+const MAX_LOAD_TIME_NS: u64 = 50_000_000;
 
 /// The monotonic and the wall time at which verdicts arrive.
 #[derive(Clone, Copy)]
@@ -94,13 +100,30 @@ impl ConsumerEngine {
         Some(verdicts)
     }
 
-    pub(crate) fn release_all(&mut self, share: &Share, holder: LockHolder) {
+    pub(crate) fn confirm_sent(&mut self, share: &Share, holder: LockHolder, seqs: RangeInclusive<u64>) {
+        let Some(consumer) = self
+            .active_share(share)
+            .and_then(|key| self.consumers.get_mut(&key))
+        else {
+            return;
+        };
+        let deadline_ns = self.now_ns + consumer.ack_wait_ns(1);
+        let before_ns = deadline_ns.saturating_sub(MAX_LOAD_TIME_NS);
+        for seq in consumer.pending.confirm_locks(holder, seqs, before_ns) {
+            consumer.pending.set_deadline(seq, deadline_ns);
+        }
+    }
+
+    pub(crate) fn release_all(&mut self, share: &Share, holder: LockHolder, departure: Departure) {
         let Some(key) = self.active_share(share) else {
             return;
         };
         if let Some(consumer) = self.consumers.get_mut(&key) {
             for seq in consumer.pending.locked_by(holder, 0..=u64::MAX) {
-                consumer.requeue_share(seq);
+                match departure {
+                    Departure::Left => consumer.expire_lock(seq),
+                    Departure::Interrupted => consumer.requeue_share(seq, DeliveryEnd::Interrupted),
+                }
             }
         }
         self.on_share_changed(key);
@@ -114,22 +137,22 @@ impl Consumer {
             Verdict::Renew => self
                 .pending
                 .set_deadline(seq, now.steady_ns + self.ack_wait_ns(1)),
-            Verdict::Release if delay_ns == 0 || self.is_exhausted(seq) => self.requeue_share(seq),
+            Verdict::Release if delay_ns == 0 || self.is_exhausted(seq) => {
+                self.requeue_share(seq, DeliveryEnd::Failed)
+            }
             Verdict::Release => {
-                self.pending.set_holder(seq, None);
+                self.pending.unlock(seq);
+                self.end_attempt(seq, DeliveryEnd::Failed);
                 self.pending.set_deadline(seq, now.steady_ns + delay_ns);
                 self.store_pending(seq, now.wall_ns + delay_ns, 0);
             }
             Verdict::Reject => {
-                self.pending.set_holder(seq, None);
+                self.pending.unlock(seq);
+                self.end_attempt(seq, DeliveryEnd::Failed);
                 self.mark_dead(seq, DeadLetterCause::Rejected);
                 self.store_pending(seq, 0, REJECTED_FLAG);
             }
-            Verdict::Unsent => {
-                self.pending.set_holder(seq, None);
-                self.pending.decrement_delivery_count(seq);
-                self.pending.queue(seq);
-            }
+            Verdict::Unsent => self.requeue_share(seq, DeliveryEnd::Unsent),
         }
     }
 }

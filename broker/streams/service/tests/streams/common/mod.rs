@@ -39,6 +39,8 @@ pub struct Delivered {
     pub seq: u64,
     pub consumer_seq: u64,
     pub delivered: u64,
+    /// Whether the message is marked as redelivered, whatever its count.
+    pub is_marked: bool,
     pub pending: u64,
 }
 
@@ -203,6 +205,7 @@ impl StreamEvents for Recorder {
                     seq: delivery.stream_seq,
                     consumer_seq: delivery.consumer_seq,
                     delivered: delivery.delivered,
+                    is_marked: delivery.annotations.is_some(),
                     pending: delivery.pending,
                 }));
         });

@@ -22,7 +22,10 @@ impl Handler for Role {
         if current == Some(self) && !context.service.role(context.actor, &self.name)?.read_only {
             return Ok(Assessment::default());
         }
-        dry_run(context, |_| change(context, self))
+        Ok(Assessment {
+            directory_changes: vec![change(context, self)],
+            ..dry_run(context, |_| change(context, self))?
+        })
     }
 
     async fn assess_deletion(&self, context: Context<'_>) -> Result<Assessment> {

@@ -11,7 +11,7 @@ use mainstem_identity::{Change, Error as DirectoryError, Rows, rabbitmq};
 
 use super::{dry_run, read, read_only};
 use crate::apply::handler::{Assessment, Context, Existing, Handler};
-use crate::identity::has_user;
+use crate::identity::{access_removal, has_user};
 use crate::version::{self, ABSENT};
 use crate::{Kind, Result};
 
@@ -53,6 +53,11 @@ impl Handler for User {
         let stored = authorized_row(context, &self.name)?;
         check(context, self)?;
         assessment.warnings = acl_warnings(context, self, current)?;
+        if stored.is_some() {
+            let format = context.service.store()?.streams.cluster().load_format_version();
+            assessment.directory_changes =
+                read(context, |_, rows| changes(context, rows, self, None, format))??;
+        }
         let has_password = self.password.is_some() || self.password_hash.is_some();
         match stored {
             Some(mut user) => {
@@ -74,7 +79,13 @@ impl Handler for User {
     }
 
     async fn assess_deletion(&self, context: Context<'_>) -> Result<Assessment> {
-        dry_run(context, |_| Change::User(self.name.clone(), None))
+        let name = &self.name;
+        let mut assessment = dry_run(context, |_| Change::User(name.clone(), None))?;
+        assessment.directory_changes = read(context, |configured, rows| match rows.users.get(name) {
+            Some(user) if self.access_only => access_removal(user, name, &context.actor.account().name),
+            _ => rows.remove_user(name, configured),
+        })?;
+        Ok(assessment)
     }
 
     async fn write(&self, context: Context<'_>, _: Option<&Self>) -> Result<()> {
@@ -114,7 +125,7 @@ impl Handler for User {
         if self.access_only {
             service.remove_user_access(&actor, name).await.map(drop)
         } else {
-            service.remove_user(&actor, name).await.map(drop)
+            service.remove_user(&actor, name, false).await.map(drop)
         }
     }
 }

@@ -1,0 +1,123 @@
+//! Decides which deliveries count towards a delivery limit: only those that a client has failed.
+//!
+//! A delivery is counted when it is made. If it ends for any other reason than a client's failure, it is taken off the count again.
+//! The message is then marked as redelivered instead, if a client may have had it.
+
+use super::ConsumerEngine;
+use super::consumer::Consumer;
+use super::input::ConsumerKey;
+use super::owners::Owners;
+
+/// The reason that a delivery has ended without settling its message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum DeliveryEnd {
+    /// The client reported a failure, disconnected, or let the ack wait pass.
+    Failed,
+    /// The client asked for another attempt, without reporting a failure.
+    Returned,
+    /// The message was given back unprocessed.
+    Released,
+    /// The broker has lost track of the delivery, or has ended it. A client may have the message.
+    Interrupted,
+    /// The message reached no client.
+    Unsent,
+}
+
+impl DeliveryEnd {
+    pub(super) fn is_charged(self) -> bool {
+        match self {
+            Self::Failed | Self::Returned => true,
+            Self::Released | Self::Interrupted | Self::Unsent => false,
+        }
+    }
+}
+
+/// What the engine knows about a message's latest delivery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum DeliveryState {
+    /// The message may not have been sent: a previous leader made the delivery, or a share consumer's reader is still loading it.
+    Unconfirmed,
+    Sent,
+    /// The delivery has ended, and the message's count is final until the next one.
+    Ended,
+}
+
+impl DeliveryState {
+    /// How the delivery ends if its client does not respond.
+    pub(super) fn end_without_response(self) -> DeliveryEnd {
+        match self {
+            Self::Sent => DeliveryEnd::Failed,
+            Self::Unconfirmed | Self::Ended => DeliveryEnd::Interrupted,
+        }
+    }
+}
+
+/// Marks [`DeliveryState::Ended`] in a replicated delivery count (format 8). Share consumers replicate no other state, and omit it.
+pub(super) const ENDED_FLAG: u32 = 1 << 30;
+
+impl Consumer {
+    /// Ends a message's latest delivery, and corrects its count. Does nothing if that delivery has ended already.
+    pub(super) fn end_attempt(&mut self, seq: u64, end: DeliveryEnd) {
+        if !self.pending.mark_ended(seq) || end.is_charged() {
+            return;
+        }
+        self.pending.decrement_delivery_count(seq);
+        // Only a redelivery may arrive after a later message.
+        let keeps_order = |owners: &Owners| !owners.is_overtaken(seq);
+        if end != DeliveryEnd::Unsent || !self.owners.as_deref().is_some_and(keeps_order) {
+            self.pending.mark_redelivered(seq);
+        }
+    }
+
+    /// Whether a client may have had a message that is ready, even if its delivery count is 0.
+    #[inline]
+    pub(super) fn is_marked_redelivered(&self, seq: u64) -> bool {
+        self.pending.is_marked_redelivered(seq)
+            || (seq <= self.maybe_delivered_seq && self.pending.get(seq).is_none())
+    }
+}
+
+impl ConsumerEngine {
+    /// Ends a delivery, and requeues its message: now, or after the queue's retry delay. At the delivery limit, the message is
+    /// abandoned or dead-lettered instead.
+    pub(super) fn end_delivery(&mut self, key: ConsumerKey, seq: u64, end: DeliveryEnd) {
+        let Some(consumer) = self.consumers.get_mut(&key) else {
+            return;
+        };
+        let Some(state) = consumer.pending.get(seq).map(|unacked| unacked.state) else {
+            return;
+        };
+        if consumer.is_dead(seq) || (state == DeliveryState::Ended && !end.is_charged()) {
+            return;
+        }
+        // The delay grows with the delivery count, which must therefore still include this delivery.
+        let delay_ns = consumer.retry_delay_ns(seq, end, self.now_ns);
+        consumer.end_attempt(seq, end);
+        match delay_ns {
+            Some(delay_ns) => self.delay_retry(key, seq, delay_ns),
+            None => {
+                self.defer_redelivery(key, seq, 0);
+                self.requeue(key, seq);
+            }
+        }
+    }
+
+    /// Handles the end of a message's ack wait or retry delay.
+    pub(super) fn on_ack_deadline(&mut self, key: ConsumerKey, seq: u64) {
+        let Some(consumer) = self.consumers.get(&key) else {
+            return;
+        };
+        let Some(unacked) = consumer.pending.get(seq) else {
+            return;
+        };
+        // A consumer with owners learns of a lost reader directly.
+        let delivered_ns = unacked.delivered_ns(consumer.ack_wait_ns(unacked.count));
+        let may_be_lost =
+            consumer.owners.is_none() && self.parts.registry.disconnects().may_have_lost(delivered_ns);
+        match unacked.state {
+            DeliveryState::Ended => self.requeue(key, seq),
+            _ if may_be_lost => self.end_delivery(key, seq, DeliveryEnd::Interrupted),
+            state => self.end_delivery(key, seq, state.end_without_response()),
+        }
+    }
+}

@@ -1,0 +1,44 @@
+//! Tracks when a node last dropped its clients, by stopping, failing or leaving service.
+//!
+//! A JetStream delivery has no owner, so one that is lost with its client's node only times out. The time of the last disconnect
+//! tells the engine which timeouts may not be a client's failure.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use mainstem_transport::{Service, Transport};
+
+use crate::Consumers;
+
+/// Deliveries may still go to a disconnected client for this long, until its subscriptions are withdrawn on all nodes.
+const WITHDRAWAL_NS: u64 = 1_000_000_000;
+
+#[derive(Debug, Default)]
+pub(crate) struct Disconnects {
+    /// Deliveries that were made before this monotonic time may have been lost.
+    lost_until_ns: AtomicU64,
+}
+
+impl Disconnects {
+    pub(super) fn may_have_lost(&self, delivered_ns: u64) -> bool {
+        delivered_ns < self.lost_until_ns.load(Ordering::Relaxed)
+    }
+}
+
+impl Consumers<'_> {
+    /// Records that this node or a peer has dropped clients. The deliveries that are unacknowledged now do not count if they time
+    /// out.
+    pub fn on_clients_dropped(self) {
+        let until_ns = self.streams.clock().steady_ns().saturating_add(WITHDRAWAL_NS);
+        let disconnects = self.streams.registry.disconnects();
+        disconnects.lost_until_ns.fetch_max(until_ns, Ordering::Relaxed);
+    }
+}
+
+/// Makes all peers call [`Consumers::on_clients_dropped`]. A node of format 7 ignores the message.
+pub fn announce_dropped_clients(transport: &Transport) {
+    for peer in transport.peers() {
+        // An unreachable peer has seen this node disconnect, which has the same effect.
+        let _ = transport.send(peer.id, Service::Ask, Bytes::new());
+    }
+}
