@@ -142,6 +142,10 @@ torture: build clients-python nextest ## kill, pause and partition NODES (3) nod
 	TORTURE_MINUTES=$(MINUTES) TORTURE_SEED=$(SEED) TORTURE_NODES=$(NODES) TORTURE_REPORT=$(abspath $(REPORT)) \
 	    $(RUN_TESTS) $(LONG) $(call module,torture) a_cluster_loses_nothing a_hub_and_its_leaf
 
+.PHONY: torture-ordinary
+torture-ordinary: build clients-python nextest ## rotate users, restart cleanly and reach limits on three nodes for MINUTES (30), and account for every message; with SEED (1)
+	TORTURE_MINUTES=$(MINUTES) TORTURE_SEED=$(SEED) $(RUN_TESTS) $(LONG) $(call module,torture) ordinary_events
+
 .PHONY: torture-bridge
 torture-bridge: build clients-mosquitto nextest ## the same faults and link outages under MQTT bridges to mosquitto, with NODES, MINUTES and SEED
 	@.ci/need ip

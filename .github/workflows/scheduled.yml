@@ -32,6 +32,9 @@ jobs:
           - name: torture
             command: make torture MINUTES=20 SEED=${{ github.run_number }}
             minutes: 270
+          - name: torture-ordinary
+            command: make torture-ordinary MINUTES=30 SEED=${{ github.run_number }}
+            minutes: 150
           - name: test-long
             command: make test-long
             minutes: 180

@@ -21,6 +21,7 @@ mod leaves;
 mod nemesis;
 mod net;
 mod nodes;
+mod ordinary;
 mod pipeline;
 mod queues;
 mod receipts;
@@ -63,9 +64,13 @@ fn selected_faults() -> Vec<Fault> {
     faults
 }
 
-fn named_faults() -> Vec<Fault> {
+/// Whether `TORTURE_FAULTS` selects the fault or event of this name.
+fn is_picked(name: &str) -> bool {
     let picked = std::env::var("TORTURE_FAULTS").unwrap_or_default();
-    let is_picked = |name: &str| picked.is_empty() || picked.split(',').any(|part| name.contains(part));
+    picked.is_empty() || picked.split(',').any(|part| name.contains(part))
+}
+
+fn named_faults() -> Vec<Fault> {
     FAULTS
         .iter()
         .filter(|(_, name)| is_picked(name))
@@ -206,6 +211,13 @@ async fn a_hub_and_its_leaf_lose_nothing() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_leaf_and_its_hub_lose_nothing() -> Result<()> {
     leaves::run(&linked_plan()?, leaves::Role::Leaf).await
+}
+
+/// By default, each event happens once.
+#[test]
+fn ordinary_events_lose_nothing() -> Result<()> {
+    let duration = Duration::from_secs_f64(env_or("TORTURE_MINUTES", 0.0)? * 60.0);
+    ordinary::run(env_or("TORTURE_SEED", 1)?, duration, is_picked)
 }
 
 /// By default, each node is restarted once.
