@@ -16,6 +16,8 @@ updates:
     ignore:
       # .config/deny.toml bans later versions.
       - dependency-name: idna_adapter
+      # Later versions refuse schemas that the registry has stored.
+      - dependency-name: protox-parse
 
   # The console's bundle is committed: run `make console` on an update's branch.
   - package-ecosystem: npm

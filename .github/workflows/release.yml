@@ -109,7 +109,7 @@ jobs:
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 180
     # Debian 12 sets the oldest libraries that the binary is sure to run with: glibc 2.36 and libstdc++ 12.
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     steps:
       - uses: actions/checkout@v6
         with:

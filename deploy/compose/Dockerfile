@@ -3,7 +3,7 @@
 #   docker build -f deploy/compose/Dockerfile --build-arg MAINSTEM_COMMIT=$(git rev-parse HEAD) -t mainstem .
 #
 # Replace `-t mainstem` with `--target debug --output .` to export its debug information as a file.
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 ARG TARGETARCH
 RUN apt-get update && apt-get install -y --no-install-recommends clang libclang-dev cmake && rm -rf /var/lib/apt/lists/*
 WORKDIR /src

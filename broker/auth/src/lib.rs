@@ -25,7 +25,8 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use hmac::{Hmac, Mac as _};
+use data_encoding::HEXLOWER;
+use hmac::{Hmac, KeyInit as _, Mac as _};
 use mainstem_core::account::{Account, Accounts};
 use mainstem_core::auth::{ManagedUser, Permissions, Principal, Proof, Role};
 use mainstem_core::config::{
@@ -465,7 +466,7 @@ pub fn fingerprint(principal: &Principal, key: &[u8]) -> Option<String> {
         _ => return None,
     };
     let mac = Hmac::<Sha256>::new_from_slice(key).ok()?.chain_update(secret);
-    Some(format!("{:x}", mac.finalize().into_bytes()))
+    Some(HEXLOWER.encode(&mac.finalize().into_bytes()))
 }
 
 fn cache_for(stored: &str) -> Option<VerifiedPassword> {

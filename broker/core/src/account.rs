@@ -74,7 +74,7 @@ impl Account {
         let limit = self.limits.load().max_connections.unwrap_or(u32::MAX);
         let evict = |count: u32| (count > limit).then(|| count - 1);
         self.connections
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, evict)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, evict)
             .inspect(|_| Limit::AccountConnections.report_in(&self.name, "closed a connection"))
             .is_ok()
     }
@@ -230,7 +230,7 @@ impl Account {
 
 fn try_add(count: &AtomicU32, limit: u32) -> bool {
     count
-        .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| {
+        .try_update(Ordering::Relaxed, Ordering::Relaxed, |count| {
             (count < limit).then_some(count + 1)
         })
         .is_ok()

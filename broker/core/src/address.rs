@@ -200,7 +200,8 @@ impl<'a> Escape<'a> {
     #[inline]
     fn parse_prefix(text: &'a [u8]) -> Option<Self> {
         let rest = text.strip_prefix(b"%")?;
-        let depth = rest.chunks_exact(2).take_while(|pair| *pair == b"25").count();
+        let (pairs, _) = rest.as_chunks();
+        let depth = pairs.iter().take_while(|pair| *pair == b"25").count();
         let digits = rest.get(2 * depth..2 * depth + 2)?;
         let byte = hex_value(digits[0])? << 4 | hex_value(digits[1])?;
         let len = 3 + 2 * depth;

@@ -2,6 +2,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use data_encoding::HEXUPPER;
 use nkeys::KeyPair;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -106,7 +107,7 @@ impl<T: Body> Claims<T> {
         nats.insert("version".to_owned(), VERSION.into());
         payload["iss"] = signer.public_key().into();
         if self.id.is_empty() {
-            payload["jti"] = format!("{:X}", Sha512_256::digest(payload.to_string())).into();
+            payload["jti"] = HEXUPPER.encode(&Sha512_256::digest(payload.to_string())).into();
         }
         let header = format!(r#"{{"typ":"JWT","alg":"{ALGORITHM}"}}"#);
         let signed = [header, payload.to_string()].map(|part| URL_SAFE_NO_PAD.encode(part));

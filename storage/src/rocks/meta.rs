@@ -57,10 +57,10 @@ pub fn decode_runs(segment: u64, row: &[u8]) -> Option<Vec<Run>> {
     let (&VERSION, fields) = row.split_first()? else {
         return None;
     };
-    if fields.len() % 24 != 0 {
+    let (runs, []) = fields.as_chunks() else {
         return None;
-    }
-    let run = |fields: &[u8]| {
+    };
+    let run = |fields: &[u8; 24]| {
         let field = |at: usize| u64::from_le_bytes(fields[at..at + 8].try_into().unwrap_or_default());
         let run = Run {
             first: field(0),
@@ -70,7 +70,7 @@ pub fn decode_runs(segment: u64, row: &[u8]) -> Option<Vec<Run>> {
         };
         (run.first <= run.last && run.last < u64::MAX).then_some(run)
     };
-    fields.chunks_exact(24).map(run).collect()
+    runs.iter().map(run).collect()
 }
 
 /// A parsed row of the `meta` column family.

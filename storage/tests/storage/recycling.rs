@@ -84,7 +84,7 @@ fn newest_blob(dir: &Path) -> PathBuf {
 }
 
 fn has_old_bytes(dir: &Path) -> bool {
-    let has_run = |bytes: Vec<u8>| bytes.chunks_exact(32).any(|chunk| chunk == [OLD; 32]);
+    let has_run = |bytes: Vec<u8>| bytes.as_chunks().0.contains(&[OLD; 32]);
     files_of_kind(dir, "")
         .iter()
         .any(|file| has_run(fs::read(file).unwrap()))

@@ -4,6 +4,7 @@ mod imported;
 
 use std::sync::{Arc, LazyLock, OnceLock};
 
+use data_encoding::HEXLOWER;
 use hmac::Hmac;
 use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
@@ -93,7 +94,7 @@ pub fn matches_hash(stored: &str, password: &str) -> bool {
 
 /// Identifies a user's password hashes without retaining them. The result is stored, so its form must not change.
 pub fn digest_of_hashes(hashes: &[String]) -> String {
-    format!("{:x}", Sha256::digest(hashes.join("\n")))
+    HEXLOWER.encode(&Sha256::digest(hashes.join("\n")))
 }
 
 fn is_bcrypt(stored: &str) -> bool {

@@ -68,7 +68,7 @@ fn empty_secrets_are_rejected() {
     for (yaml, location) in [
         ("auth: {token: }\n", "1:13: auth.token"),
         ("auth: {token: \"\"}\n", "1:15: auth.token"),
-        ("auth:\n  token: |\n\n  no_auth_user: null\n", "2:3: auth.token"),
+        ("auth:\n  token: |\n\n  no_auth_user: null\n", "2:10: auth.token"),
         (
             "auth: {users: [{name: a, password: \" \"}]}\n",
             "1:36: auth.users[0].password",

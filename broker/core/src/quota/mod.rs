@@ -94,7 +94,7 @@ impl Meter {
         self.throttled_ns.fetch_add(added, Relaxed);
         self.account_totals.throttled_ns.fetch_add(added, Relaxed);
         let is_due = |next| (next <= now).then_some(now + LOG_INTERVAL_NS);
-        if self.next_log.fetch_update(Relaxed, Relaxed, is_due).is_ok() {
+        if self.next_log.try_update(Relaxed, Relaxed, is_due).is_ok() {
             let MeterKey { account, user } = &self.key;
             match user {
                 Some(user) => {

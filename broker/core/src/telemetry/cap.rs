@@ -29,7 +29,7 @@ impl Bucket {
         let cutoff = NS_PER_SECOND + derive(&[&trace.0.to_be_bytes()]).0 % NS_PER_SECOND;
         let cost = NS_PER_SECOND / u64::from(rate.max(1));
         let charge = |paid_at: u64| (paid_at < now + cutoff).then(|| paid_at.max(now) + cost);
-        self.paid_at.fetch_update(Relaxed, Relaxed, charge).is_ok()
+        self.paid_at.try_update(Relaxed, Relaxed, charge).is_ok()
     }
 }
 

@@ -102,7 +102,7 @@ impl LogPace {
     pub(super) fn note(&self, spans: u64, now: u64) -> Option<u64> {
         self.unlogged.fetch_add(spans, Relaxed);
         let postpone = |due_at| (due_at <= now).then_some(now + LOG_INTERVAL.as_nanos() as u64);
-        self.due_at.fetch_update(Relaxed, Relaxed, postpone).ok()?;
+        self.due_at.try_update(Relaxed, Relaxed, postpone).ok()?;
         Some(self.unlogged.swap(0, Relaxed))
     }
 }

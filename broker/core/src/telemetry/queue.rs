@@ -16,7 +16,7 @@ static GROWN: Notify = Notify::const_new();
 pub(super) fn push(span: Box<SpanRecord>) {
     let settings = SETTINGS.load();
     let reserve = |length| (length < settings.queue_size).then_some(length + 1);
-    let Ok(before) = LENGTH.fetch_update(SeqCst, SeqCst, reserve) else {
+    let Ok(before) = LENGTH.try_update(SeqCst, SeqCst, reserve) else {
         return DropReason::QueueFull.report(1);
     };
     SPANS.push(span);

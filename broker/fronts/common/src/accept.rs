@@ -140,7 +140,7 @@ where
     let close = move |_: &_| {
         let mut closed = 0;
         for pair in open_pairs::<S>() {
-            let taken = left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
+            let taken = left.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
             if taken.is_err() {
                 break;
             }

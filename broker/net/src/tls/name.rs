@@ -262,13 +262,7 @@ fn decode_string(value: &Any<'_>) -> Option<String> {
         Tag::Utf8String | Tag::NumericString | Tag::PrintableString | Tag::TeletexString | Tag::Ia5String => {
             String::from_utf8(value.data.to_vec()).ok()
         }
-        Tag::BmpString => {
-            let units = value
-                .data
-                .chunks_exact(2)
-                .map(|pair| u16::from_be_bytes([pair[0], pair[1]]));
-            String::from_utf16(&units.collect::<Vec<_>>()).ok()
-        }
+        Tag::BmpString => String::from_utf16be(value.data).ok(),
         _ => None,
     }
 }

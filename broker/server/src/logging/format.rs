@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use jiff::{Timestamp, Zoned};
+use jiff::{Timestamp, ZonedDateTime};
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::FormatTime;
@@ -22,7 +22,11 @@ impl FormatTime for Clock {
     fn format_time(&self, out: &mut Writer<'_>) -> fmt::Result {
         match self {
             Self::Utc => write!(out, "{:.6}", Timestamp::now()),
-            Self::Local => write!(out, "{}", Zoned::now().strftime("%Y-%m-%dT%H:%M:%S%.6f%:z")),
+            Self::Local => write!(
+                out,
+                "{}",
+                ZonedDateTime::now().strftime("%Y-%m-%dT%H:%M:%S%.6f%:z")
+            ),
         }
     }
 }
@@ -33,7 +37,7 @@ impl Clock {
         let format = "%Y/%m/%d %H:%M:%S%.6f";
         match self {
             Self::Utc => write!(out, "{}", Timestamp::now().strftime(format)),
-            Self::Local => write!(out, "{}", Zoned::now().strftime(format)),
+            Self::Local => write!(out, "{}", ZonedDateTime::now().strftime(format)),
         }
     }
 }

@@ -144,8 +144,23 @@ fn zeroed_field(_: &str, kind: &str) -> Bytes {
     .boxed()
 }
 
+/// The channel for a method's or a content header's payload. The oracle requires the connection class on channel 0.
+fn channel_of(payload: &[u8]) -> u8 {
+    const CONNECTION_CLASS: [u8; 2] = [0, 10];
+    if payload.starts_with(&CONNECTION_CLASS) {
+        0
+    } else {
+        7
+    }
+}
+
 fn frame(kind: u8, payload: &[u8]) -> Vec<u8> {
-    [&[kind, 0, 7], &with_length(payload.to_vec())[..], encode::END].concat()
+    [
+        &[kind, 0, channel_of(payload)],
+        &with_length(payload.to_vec())[..],
+        encode::END,
+    ]
+    .concat()
 }
 
 fn oracle_parse(wire: &[u8]) -> AMQPFrame {
@@ -205,7 +220,7 @@ proptest! {
     fn methods((spec, payload) in prop::sample::select(ALL).prop_flat_map(|spec| (Just(spec), payload(&spec, any_field)))) {
         let ours = Method::parse(&payload).unwrap();
         let mut wire = Vec::new();
-        encode::method(&mut wire, 7, ours);
+        encode::method(&mut wire, channel_of(&payload).into(), ours);
         prop_assert_eq!(&wire, &frame(1, &payload));
         let theirs = oracle_parse(&wire);
         // The oracle always writes a ticket of 1 in this method.

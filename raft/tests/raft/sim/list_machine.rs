@@ -91,11 +91,8 @@ impl Machine for ListMachine {
             inner.pending_checkpoint, None,
             "a checkpoint before the last one was written"
         );
-        for at in inner.written..inner.numbers.len() {
-            batch.put(
-                key(self.group, at as u64),
-                inner.numbers[at].to_le_bytes().to_vec(),
-            );
+        for (at, number) in inner.numbers.iter().enumerate().skip(inner.written) {
+            batch.put(key(self.group, at as u64), number.to_le_bytes().to_vec());
         }
         if inner.fail_checkpoints {
             return Err(StorageError::Io("a row can not be read".into()));

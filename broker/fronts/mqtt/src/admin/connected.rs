@@ -223,7 +223,7 @@ fn describe(pair: &ConnectionPair<Session>, subscriptions: bool) -> Option<Clien
                 subscriptions_list: subscriptions.then(|| list_subscriptions(list)),
                 inflight: outbox.in_flight.len(),
                 queued: outbox.queued(),
-                waiting: Some(0).filter(|_| !is_behind),
+                waiting: (!is_behind).then_some(0),
                 cursor: outbox.cursor,
                 pending_bytes: pair.conn.pending_bytes(),
             },

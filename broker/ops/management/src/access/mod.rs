@@ -15,6 +15,7 @@ use axum::http::header::{ORIGIN, SET_COOKIE};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Router};
+use data_encoding::HEXLOWER;
 use front_common::events;
 use front_http_common::{
     Api, App, Caller, LoggedIn, PublicRequest, Rejection, RequestActor, SESSION_COOKIE, cookie,
@@ -177,7 +178,7 @@ fn expires_in_ms(principal: &Principal) -> Option<u64> {
 }
 
 fn digest(key: &str, text: &str) -> String {
-    format!("{:x}", Sha256::digest(format!("{key}\0{text}")))
+    HEXLOWER.encode(&Sha256::digest(format!("{key}\0{text}")))
 }
 
 /// End the session on all nodes

@@ -4,6 +4,7 @@ use axum::http::StatusCode;
 use axum::http::header::LOCATION;
 use axum::response::IntoResponse;
 use bytes::Bytes;
+use data_encoding::HEXLOWER;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
@@ -26,10 +27,10 @@ fn properties_key(binding: &Binding) -> String {
     match (escape(&binding.routing_key), binding.arguments.is_empty()) {
         (key, true) if key.is_empty() => "~".to_owned(),
         (key, true) => key,
-        (key, false) => format!(
-            "{key}~{:.16x}",
-            Sha256::digest(json!(binding.arguments).to_string())
-        ),
+        (key, false) => {
+            let digest = Sha256::digest(json!(binding.arguments).to_string());
+            format!("{key}~{}", HEXLOWER.encode(&digest[..8]))
+        }
     }
 }
 

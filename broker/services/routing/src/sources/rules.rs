@@ -56,7 +56,7 @@ pub fn hold_name(holder: &str, config: &StreamConfig, source: &StreamSource) -> 
 
 /// FNV-1a. The result is stored, so it must not change.
 fn hash(parts: &[&str]) -> u64 {
-    let bytes = parts.iter().flat_map(|part| part.bytes().chain([b' ']));
+    let bytes = parts.iter().flat_map(|part| part.bytes().chain(*b" "));
     bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
     })

@@ -314,7 +314,7 @@ impl ConsumerConfig {
             opt_start_seq: reader.varint()?,
             opt_start_time_ns: {
                 let is_set = read_flag(reader)?;
-                Some(reader.signed()?).filter(|_| is_set)
+                is_set.then_some(reader.signed()?)
             },
             ack_policy: ByteEnum::get(reader)?,
             ack_wait_ns: reader.signed()?,

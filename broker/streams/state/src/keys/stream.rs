@@ -122,7 +122,7 @@ impl StateRow {
             num_subjects: reader.varint()?,
             sole_subject: {
                 let is_known = reader.u8()? != 0;
-                Some(Bytes::copy_from_slice(reader.bytes()?)).filter(|_| is_known)
+                is_known.then_some(Bytes::copy_from_slice(reader.bytes()?))
             },
             last_msg_id: reader.bytes()?.into(),
             msg_ids: {

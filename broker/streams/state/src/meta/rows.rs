@@ -201,7 +201,7 @@ fn decode_moves(value: &mut Reader<'_>) -> Result<Moves, InvalidMetadata> {
         target_group: {
             let is_set = value.u8()? != 0;
             let to = u32::try_from(value.varint()?).map_err(|_| InvalidMetadata::Key)?;
-            Some(to).filter(|_| is_set)
+            is_set.then_some(to)
         },
     })
 }
