@@ -1,6 +1,6 @@
 # The linters behind `make lint`, and other checks of the sources.
 
-LINTERS := $(CACHE)/linters/ruff-0.17.8-mypy-2.5.0
+LINTERS := $(CACHE)/linters/ruff-0.17.9-mypy-2.5.0
 PYTHON_FILES = $(shell git ls-files -co --exclude-standard '*.py' | grep -vxFf .config/unlinted-python.txt)
 
 .PHONY: lint-python
@@ -10,9 +10,9 @@ lint-python: $(LINTERS)/installed
 	$(LINTERS)/bin/mypy --strict --ignore-missing-imports --cache-dir $(LINTERS)/cache $(filter-out tests/% %_test.py,$(PYTHON_FILES))
 
 $(LINTERS)/installed:
-	@.ci/need python3
+	@.ci/need python3.15
 	python3 -m venv --clear $(@D)
-	$(@D)/bin/pip install --quiet --disable-pip-version-check ruff==0.17.8 mypy==2.5.0
+	$(@D)/bin/pip install --quiet --disable-pip-version-check ruff==0.17.9 mypy==2.5.0
 	@touch $@
 
 JS_LINTERS := $(CACHE)/linters/javascript

@@ -37,49 +37,49 @@ bench-cluster: build $(NATS_SERVER) ## measure a cluster of three against three 
 
 .PHONY: bench-jetstream-features
 bench-jetstream-features: build $(NATS_SERVER) ## measure atomic batches, mirrors and TTLs against nats-server v2.14.5, with ARGS
-	@.ci/need python3
+	@.ci/need python3.15
 	python3 -B benches/jetstream_features bin/nats-server $(NATS_SERVER) $(ARGS)
 
 MESSAGES ?= 10000000
 
 .PHONY: bench-neighbors
 bench-neighbors: build ## measure a stream's publish latency during whole-stream operations on MESSAGES (10000000) beside it, with ARGS
-	@.ci/need python3
+	@.ci/need python3.15
 	python3 -B benches/jetstream_features/neighbors.py bin/mainstem --messages $(MESSAGES) $(ARGS)
 
 .PHONY: bench-cross
 bench-cross: build ## measure MQTT QoS 1 into a Kafka topic and into a queue against MQTT to MQTT, with ARGS
-	@.ci/need python3
+	@.ci/need python3.15
 	python3 benches/cross.py bin/mainstem $(ARGS)
 
 .PHONY: bench-tracing
 bench-tracing: build ## measure throughput with tracing off, on, and with 1% of messages sampled, with ARGS
-	@.ci/need python3
+	@.ci/need python3.15
 	python3 -B benches/tracing_cost.py bin/mainstem $(ARGS)
 
 .PHONY: bench-fixtures
 bench-fixtures: build ## measure the rate and memory of fixtures on one core, with ARGS
-	@.ci/need python3
+	@.ci/need python3.15
 	python3 benches/fixtures.py bin/mainstem $(ARGS)
 
 .PHONY: bench-apply
 bench-apply: build ## time `mainstem apply` and `export` with 10,000 resources, with ARGS
-	@.ci/need python3
+	@.ci/need python3.15
 	python3 benches/apply.py bin/mainstem $(ARGS)
 
 .PHONY: bench-idle-sessions
 bench-idle-sessions: build ## measure three restarted nodes with 1,000,000 offline MQTT sessions, with ARGS
-	@.ci/need python3
+	@.ci/need python3.15
 	python3 -B benches/idle_sessions.py bin/mainstem $(ARGS)
 
 .PHONY: bench-console
 bench-console: build ## measure list pages at 100,000 queues and sessions, and what an open console costs, with ARGS
-	@.ci/need python3
+	@.ci/need python3.15
 	python3 -B benches/console.py bin/mainstem $(ARGS)
 
 .PHONY: bench-search
 bench-search: build ## measure the rate and memory of message searches, and what one costs a publisher, with ARGS
-	@.ci/need python3
+	@.ci/need python3.15
 	python3 -B benches/search.py bin/mainstem $(ARGS)
 
 .PHONY: bench-identity
@@ -89,17 +89,17 @@ bench-identity: build clients-python ## measure a tenant and a user above their 
 
 .PHONY: bench-events
 bench-events: build ## measure the memory and CPU time of 10,000 idle HTTP event streams, with ARGS
-	@.ci/need python3
+	@.ci/need python3.15
 	python3 -B benches/event_streams.py bin/mainstem $(ARGS)
 
 .PHONY: bench-rest
 bench-rest: build ## measure batched produce through the REST proxy against Kafka's protocol, with ARGS
-	@.ci/need python3
+	@.ci/need python3.15
 	python3 -B benches/rest.py bin/mainstem $(ARGS)
 
 .PHONY: bench-bridge
 bench-bridge: build clients-mosquitto ## measure how a QoS 1 backlog drains against mosquitto's bridge, with ARGS
-	@.ci/need python3
+	@.ci/need python3.15
 	PATH="$$PATH:/usr/sbin" python3 benches/bridge.py bin/mainstem $(ARGS)
 
 .PHONY: bench-recovery

@@ -120,7 +120,7 @@ class Node:
         groups = [group for account in (await self.get("/raftz?acc=$G")).values() for group in account.values()]
         return int(groups[0]["applied"]) if groups else -1
 
-    async def catch_up_with(self, leader: "Node") -> None:
+    async def catch_up_with(self, leader: Node) -> None:
         while (index := await leader.applied()) < 0:
             await asyncio.sleep(POLL_SECONDS)
         while await self.applied() < index:

@@ -27,7 +27,7 @@ clients-python: $(CLIENTS)/python/installed
 	@install -m 644 $(CLIENT_SOURCES)/python/*.py $(CLIENTS)/python/
 
 $(CLIENTS)/python/installed: $(CLIENTS)/wanted/python/requirements.txt
-	@.ci/need python3
+	@.ci/need python3.15
 	@mkdir -p $(@D)
 	python3 -m venv --clear $(@D)/venv
 	$(@D)/venv/bin/python -m pip install --quiet --disable-pip-version-check --requirement $<
@@ -138,7 +138,7 @@ $(PROMTOOL):
 SCHEMATHESIS := $(CACHE)/schemathesis/4.32.5
 
 $(SCHEMATHESIS)/installed:
-	@.ci/need python3
+	@.ci/need python3.15
 	python3 -m venv --clear $(@D)
 	$(@D)/bin/pip install --quiet --disable-pip-version-check schemathesis==$(notdir $(@D))
 	@touch $@

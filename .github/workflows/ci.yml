@@ -37,7 +37,7 @@ jobs:
       CARGO_INCREMENTAL: 0
     container:
       # Debian, because Ubuntu's Chromium is a snap. A fixed Rust version, because each one adds lints.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # Tests mount file systems and create network namespaces, and init reaps the processes that they kill.
       options: --privileged --init --ulimit nofile=131072
       volumes:
@@ -56,16 +56,25 @@ jobs:
         run: |
           git config --system --add safe.directory "$GITHUB_WORKSPACE"
           rustup component add clippy rustfmt
-          .ci/need python3 zstd
-      # Debian's Go and Node.js are too old.
+          .ci/need zstd
+      # Debian's Python, Go, Node.js and Java are too old. setup-python has no builds for Debian.
+      - name: Install Python
+        run: |
+          .ci/conda /opt/python "python=$(<.python-version)"
+          echo /opt/python/bin >>"$GITHUB_PATH"
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version-file: tests/clients/go/go.mod
           cache-dependency-path: tests/clients/go/go.sum
       - uses: actions/setup-node@v6
         id: node
         with:
-          node-version: 22
+          node-version: 26
+      - uses: actions/setup-java@v5
+        if: ${{ inputs.name == 'java' }}
+        with:
+          distribution: temurin
+          java-version: 25
       # The cached clients link to the path of one Node.js version. No restore-keys: cargo never deletes outdated artifacts.
       # Other commands build other things, which would replace or evict this cache.
       - uses: actions/cache@v5
@@ -75,7 +84,7 @@ jobs:
             ~/.cache/mainstem
             /usr/local/cargo/registry/cache
             /usr/local/cargo/registry/index
-          key: test-${{ steps.node.outputs.node-version }}-${{ hashFiles('.github/workflows/ci.yml', 'Cargo.toml', 'Cargo.lock', '.cargo/config.toml', '.ci/lint.mk', '.ci/quick-rustc', 'tests/tools.mk', 'tests/clients/rust/Cargo.lock') }}
+          key: test-${{ steps.node.outputs.node-version }}-${{ hashFiles('.github/workflows/ci.yml', '.python-version', 'Cargo.toml', 'Cargo.lock', '.cargo/config.toml', '.ci/lint.mk', '.ci/quick-rustc', 'tests/tools.mk', 'tests/clients/rust/Cargo.lock') }}
       - run: ${{ inputs.command || '.ci/run' }}
       - run: make test-image BINARY=bin/mainstem
         if: ${{ !inputs.command }}

@@ -31,7 +31,7 @@ class Connection:
         self.inbox = f"_INBOX.{uuid4().hex[:8]}"
         self.socket.sendall(f'CONNECT {{"verbose":false,"headers":true}}\r\nSUB {self.inbox} 1\r\n'.encode())
 
-    def __enter__(self) -> "Connection":
+    def __enter__(self) -> Connection:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -116,6 +116,6 @@ def start(name: str, binary: Path, nodes: int, settings: str) -> Iterator[Broker
             try:
                 broker.api("STREAM.CREATE.ready", {"name": "ready", "num_replicas": nodes}, 3)
                 break
-            except (OSError, RuntimeError):
+            except OSError, RuntimeError:
                 continue
         yield broker

@@ -8,10 +8,9 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 Object = dict[str, Any]
-T = TypeVar("T")
 
 PATHS = {
     "Node": "/api/v1/nodes",
@@ -59,7 +58,7 @@ class Api:
                 answer = connection.getresponse()
                 content = answer.read()
                 break
-            except (http.client.HTTPException, OSError):
+            except http.client.HTTPException, OSError:
                 # One that was idle may have been closed.
                 connection.close()
                 self._own.connection = None
@@ -108,7 +107,7 @@ def path(kind: str, namespace: str) -> str:
     return PATHS[kind].format(f"namespaces/{namespace}/" if namespace else "")
 
 
-def until(what: str, look: Callable[[], T | None], seconds: float = 300) -> T:
+def until[T](what: str, look: Callable[[], T | None], seconds: float = 300) -> T:
     """Waits for what has to come; the limit ends a proof that hangs."""
     deadline = time.monotonic() + seconds
     while time.monotonic() < deadline:

@@ -102,7 +102,7 @@ def _is_ready(api: Api) -> bool:
     try:
         api.call("GET", "/readyz")
         return True
-    except (OSError, Refused):
+    except OSError, Refused:
         return False
 
 

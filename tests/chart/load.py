@@ -81,7 +81,7 @@ class Load:
             name = f"{publisher}-{number}"
             try:
                 await stream.publish(f"load.{publisher}", name.encode(), headers={"Nats-Msg-Id": name})
-            except (TimeoutError, nats.errors.Error, OSError):
+            except TimeoutError, nats.errors.Error, OSError:
                 # Unknown: once more, with the same id.
                 await asyncio.sleep(0.05)
                 continue

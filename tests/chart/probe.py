@@ -47,7 +47,7 @@ class Probe:
         try:
             connection.request("GET", get["path"])
             return 200 <= connection.getresponse().status < 400
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return False
         finally:
             connection.close()

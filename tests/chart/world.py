@@ -49,7 +49,7 @@ class World:
     def helm(self, *arguments: str) -> str:
         return self._run(self.helm_binary, *arguments)
 
-    def with_helm_3(self) -> "World":
+    def with_helm_3(self) -> World:
         return replace(self, helm_binary=self.helm_binary.parents[1] / "helm-3/bin/helm")
 
     def mainstem(self, namespace: str, *arguments: str) -> str:

@@ -115,7 +115,7 @@ def query_jaeger(path: str) -> list | None:
     try:
         with urlopen(f"http://127.0.0.1:16686/api/{path}", timeout=TIMEOUT) as response:
             return json.load(response)["data"] or []
-    except (HTTPError, URLError):
+    except HTTPError, URLError:
         return None
 
 

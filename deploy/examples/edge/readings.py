@@ -49,7 +49,7 @@ def consume(kafka_port: int, counts: Counts) -> None:
         sensor = (record.key() or b"").decode(errors="replace")
         try:
             gap = json.loads(record.value() or b"")["number"] - counts.expected[sensor]
-        except (ValueError, KeyError, TypeError):
+        except ValueError, KeyError, TypeError:
             continue  # Not from our sensors.
         if gap < 0:
             counts.duplicates += 1

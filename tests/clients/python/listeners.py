@@ -133,7 +133,7 @@ def eventually(check):
     while True:
         try:
             return check()
-        except (AssertionError, KafkaException):
+        except AssertionError, KafkaException:
             if time.monotonic() > deadline:
                 raise
             time.sleep(0.1)

@@ -39,7 +39,7 @@ class Console:
         if not request.url.startswith((self.url, *self.other_urls, "blob:", "data:")) or request.url == f"{self.url}x":
             self.problems.append(f"requested {request.url}")
 
-    def run(self, steps: list[Callable[["Console"], None]]) -> None:
+    def run(self, steps: list[Callable[[Console], None]]) -> None:
         for step in steps:
             print(f"step {step.__name__}")
             step(self)

@@ -1,0 +1,2 @@
+// Style sheets are imported for their effect alone, and the bundler collects them.
+declare module "*.css";
