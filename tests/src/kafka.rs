@@ -11,7 +11,6 @@ use anyhow::{Context, Result, bail, ensure};
 use crate::clients::installed_command;
 use crate::cluster::free_base;
 use crate::process::Timed as _;
-use crate::protocols::retry;
 use crate::server::{Launch, Server, WAIT_TIMEOUT};
 use crate::{binaries, watch};
 
@@ -50,30 +49,8 @@ pub fn start_cluster() -> Result<Vec<Server>> {
 /// As for [`start_cluster`], or the wait times out.
 pub fn start_balanced_cluster() -> Result<Vec<Server>> {
     let nodes = start_cluster()?;
-    await_balanced(&nodes)?;
+    watch::await_balanced(&nodes)?;
     Ok(nodes)
-}
-
-/// Waits until each replicated group of a three-node cluster has three replicas and its preferred leader.
-///
-/// # Errors
-/// The wait times out.
-pub fn await_balanced(nodes: &[Server]) -> Result<()> {
-    for node in nodes {
-        retry(WAIT_TIMEOUT, || {
-            let raftz = watch::get_json(node, "/raftz")?;
-            let groups = raftz["$SYS"].as_object().context("no groups")?;
-            ensure!(groups.keys().any(|name| name.starts_with("R3F")), "{raftz}");
-            for (name, group) in groups.iter().filter(|(name, _)| name.starts_with("R3")) {
-                ensure!(
-                    group["size"] == 3 && watch::is_led_by_preferred_node(name, group),
-                    "{name}: {group}"
-                );
-            }
-            Ok(())
-        })?;
-    }
-    Ok(())
 }
 
 /// Like [`start_cluster`], running the binary `program`.

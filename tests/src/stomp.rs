@@ -45,9 +45,27 @@ pub fn start_cluster_binary(program: &Path) -> Result<Vec<Server>> {
 /// # Errors
 /// As for [`start_cluster`].
 pub fn start_cluster_with(program: &Path, yaml: &str) -> Result<Vec<Server>> {
+    start_cluster_with_each(program, [yaml; 3])
+}
+
+/// Like [`start_cluster`], but returns once leaders no longer change. Such a change marks messages as redelivered.
+///
+/// # Errors
+/// As for [`start_cluster`], or the wait times out.
+pub fn start_balanced_cluster() -> Result<Vec<Server>> {
+    let nodes = start_cluster()?;
+    crate::watch::await_balanced(&nodes)?;
+    Ok(nodes)
+}
+
+/// Like [`start_cluster_with`], with a configuration file for each node.
+///
+/// # Errors
+/// A node fails to start.
+pub fn start_cluster_with_each(program: &Path, yamls: [&str; 3]) -> Result<Vec<Server>> {
     let base = free_base(&[0, 1, 2])?;
     let peers: Vec<String> = (base..base + 3).map(|port| format!("127.0.0.1:{port}")).collect();
-    let launch = |peer: &String| {
+    let launch = |(peer, yaml): (&String, &str)| {
         let name = format!("n{}", peer.rsplit(':').next().unwrap_or_default());
         Launch::serve(program, yaml)?
             .args([
@@ -65,7 +83,7 @@ pub fn start_cluster_with(program: &Path, yaml: &str) -> Result<Vec<Server>> {
             .args(["--cluster-listen", peer, "--cluster-peers", &peers.join(",")])
             .start()
     };
-    peers.iter().map(launch).collect()
+    peers.iter().zip(yamls).map(launch).collect()
 }
 
 /// Returns the server's STOMP address.

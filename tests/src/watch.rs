@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use crate::backoff::Backoff;
 use crate::binaries;
+use crate::protocols::retry;
 use crate::server::{Launch, Server, WAIT_TIMEOUT};
 
 /// Shortest delay between polls while waiting for a condition.
@@ -192,4 +193,26 @@ pub fn memory(server: &Server) -> Result<Memory> {
 /// The process has exited.
 pub fn open_files(server: &Server) -> Result<usize> {
     Ok(std::fs::read_dir(format!("/proc/{}/fd", server.pid()))?.count())
+}
+
+/// Waits until each replicated group of a three-node cluster has three replicas and its preferred leader.
+///
+/// # Errors
+/// The wait times out.
+pub fn await_balanced(nodes: &[Server]) -> Result<()> {
+    for node in nodes {
+        retry(WAIT_TIMEOUT, || {
+            let raftz = get_json(node, "/raftz")?;
+            let groups = raftz["$SYS"].as_object().context("no groups")?;
+            ensure!(groups.keys().any(|name| name.starts_with("R3F")), "{raftz}");
+            for (name, group) in groups.iter().filter(|(name, _)| name.starts_with("R3")) {
+                ensure!(
+                    group["size"] == 3 && is_led_by_preferred_node(name, group),
+                    "{name}: {group}"
+                );
+            }
+            Ok(())
+        })?;
+    }
+    Ok(())
 }

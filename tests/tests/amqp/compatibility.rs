@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use mainstem_tests::amqp::{Client, address};
 use mainstem_tests::clients;
 use mainstem_tests::server::{Server, Signal};
-use mainstem_tests::stomp::{start, start_cluster};
+use mainstem_tests::stomp::{start, start_balanced_cluster, start_cluster};
 use serde_json::json;
 
 use crate::amqp::operate::{run_json, run_ok};
@@ -34,7 +34,7 @@ fn queues_behave_as_in_rabbitmq() -> Result<()> {
         "retries_end_at_the_delivery_limit",
     ];
     run_pika_checks(&start("")?, "%2F", &checks)?;
-    run_pika_checks(&start_cluster()?[1], "%2F", &checks)
+    run_pika_checks(&start_balanced_cluster()?[1], "%2F", &checks)
 }
 
 #[test]
@@ -50,7 +50,7 @@ fn a_busy_consumer_gets_backpressure() -> Result<()> {
 fn returned_deliveries_are_not_overtaken() -> Result<()> {
     let checks = ["shared_prefetch_keeps_order"];
     run_pika_checks(&start("")?, "%2F", &checks)?;
-    run_pika_checks(&start_cluster()?[1], "%2F", &checks)
+    run_pika_checks(&start_balanced_cluster()?[1], "%2F", &checks)
 }
 
 #[tokio::test]

@@ -5,7 +5,7 @@ use anyhow::{Context, Result};
 use mainstem_tests::clients::{self, check_amqp, check_celery, load_amqp};
 use mainstem_tests::protocols::Nats;
 use mainstem_tests::server::{Server, Signal};
-use mainstem_tests::stomp::{Client, address, start, start_cluster};
+use mainstem_tests::stomp::{Client, address, start, start_balanced_cluster, start_cluster};
 use mainstem_tests::{amqp, watch};
 
 use crate::management::support::endpoint;
@@ -45,7 +45,7 @@ fn pika_queue_checks_pass() -> Result<()> {
 
 #[test]
 fn amqplib_amqp091_go_and_lapin_work_on_one_node_and_on_three() -> Result<()> {
-    for nodes in [vec![start("")?], start_cluster()?] {
+    for nodes in [vec![start("")?], start_balanced_cluster()?] {
         let all = [clients::Client::Node, clients::Client::Go, clients::Client::Rust];
         for (client, node) in all.into_iter().zip(nodes.iter().cycle()) {
             client.run_checks("amqp", &[amqp_url(node)?], &["work"])?;
@@ -92,7 +92,7 @@ fn gets_on_every_node_are_answered_when_their_queue_is_deleted() -> Result<()> {
 
 #[test]
 fn each_node_of_three_serves_pika() -> Result<()> {
-    let nodes = start_cluster()?;
+    let nodes = start_balanced_cluster()?;
     check_amqp(&amqp_url(&nodes[0])?, "store")?;
     check_amqp(&amqp_url(&nodes[1])?, "verify")?;
     for part in ["all", "queues"] {

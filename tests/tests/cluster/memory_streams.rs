@@ -2,10 +2,10 @@
 
 use anyhow::Result;
 use mainstem_tests::jetstream::Api;
-use mainstem_tests::kafka::await_balanced;
 use mainstem_tests::operator::until;
 use mainstem_tests::server::Signal;
 use mainstem_tests::stomp::{Client, address, start_cluster};
+use mainstem_tests::watch::await_balanced;
 use serde_json::json;
 
 const EXCLUSIVE: &[(&str, &str)] = &[("exclusive", "true")];

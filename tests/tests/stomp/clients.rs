@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result};
 use mainstem_tests::clients::{Client, check_stomp};
-use mainstem_tests::stomp::{address, start, start_cluster};
+use mainstem_tests::stomp::{address, start, start_balanced_cluster};
 
 fn check_stomp_py(version: &str) -> Result<()> {
     let server = start("")?;
@@ -34,13 +34,13 @@ fn stomp_py_speaks_over_websocket() -> Result<()> {
 
 #[test]
 fn stomp_py_works_on_three_nodes() -> Result<()> {
-    let nodes = start_cluster()?;
+    let nodes = start_balanced_cluster()?;
     check_stomp(&format!("stomp://{}", address(&nodes[2])?), "1.2")
 }
 
 #[test]
 fn stompjs_works_on_one_node_and_on_three() -> Result<()> {
-    for nodes in [vec![start("")?], start_cluster()?] {
+    for nodes in [vec![start("")?], start_balanced_cluster()?] {
         Client::Node.run_checks(
             "stomp",
             &[format!("ws://{}", nodes[0].address("stomp_websocket")?)],

@@ -46,7 +46,7 @@ pub fn start_nodes(launches: impl IntoIterator<Item = Launch>) -> Result<Vec<Ser
         .into_iter()
         .map(Launch::start)
         .collect::<Result<Vec<_>>>()?;
-    kafka::await_balanced(&nodes)?;
+    watch::await_balanced(&nodes)?;
     for node in &nodes {
         retry(WAIT_TIMEOUT, || {
             let raftz = watch::get_json(node, "/raftz")?;

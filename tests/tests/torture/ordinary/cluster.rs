@@ -8,7 +8,7 @@ use mainstem_tests::cluster::free_ports;
 use mainstem_tests::process::Timed as _;
 use mainstem_tests::protocols::{Endpoint, Protocol, retry};
 use mainstem_tests::server::{Launch, Server, Signal, WAIT_TIMEOUT};
-use mainstem_tests::{binaries, http, kafka, watch};
+use mainstem_tests::{binaries, http, watch};
 
 pub const NODES: usize = 3;
 /// The password of all users but `app`.
@@ -90,7 +90,7 @@ impl Cluster {
                 timeout: WAIT_TIMEOUT,
             });
         }
-        kafka::await_balanced(&servers)?;
+        watch::await_balanced(&servers)?;
         Ok(Self {
             servers,
             endpoints,
