@@ -3,10 +3,12 @@
 use anyhow::{Context, Result, bail};
 use mainstem_tests::amqp::{Client, Event, address};
 use mainstem_tests::amqp10::{self, text_message};
-use mainstem_tests::binaries;
 use mainstem_tests::server::Server;
-use mainstem_tests::stomp::{self, start, start_cluster_with};
+use mainstem_tests::stomp::{self, start, start_cluster_with, start_cluster_with_each};
+use mainstem_tests::{binaries, watch};
 use wire_amqp10::Transfer;
+
+use crate::amqp::operate::run_json;
 
 const LIMIT: &str = "streams: {max_store: 1MiB}";
 
@@ -77,6 +79,8 @@ async fn a_blocked_connection_frees_room_with_its_own_acknowledgements() -> Resu
 #[tokio::test]
 async fn a_burst_is_blocked_on_every_node_before_the_leader_refuses_it() -> Result<()> {
     let nodes = start_cluster_with(&binaries::broker()?, LIMIT)?;
+    // A node can block only once it has its replicas.
+    watch::await_balanced(&nodes)?;
     // Each round has its own queue, so that no earlier consumer takes part.
     for (node, queue) in nodes.iter().zip(["a", "b", "c"]) {
         let mut publisher = Client::connect(address(node)?).await?;
@@ -99,6 +103,35 @@ async fn a_burst_is_blocked_on_every_node_before_the_leader_refuses_it() -> Resu
         }
     }
     Ok(())
+}
+
+/// A leader finds less room than a follower whenever it counts a removal later. Here, its limit is lower by one message instead.
+#[tokio::test]
+async fn a_leader_stores_what_a_follower_found_room_for() -> Result<()> {
+    let limits = ["streams: {max_store: 1100KiB}", LIMIT, LIMIT];
+    let nodes = start_cluster_with_each(&binaries::broker()?, limits)?;
+    watch::await_balanced(&nodes)?;
+    let follower = watch::get_json(&nodes[0], "/varz")?["server_name"].take();
+    let mut client = Client::connect(address(&nodes[0])?).await?;
+    client.enable_confirms().await?;
+    for queue in ["a", "b", "c", "d", "e", "f"] {
+        client.declare(queue).await?;
+        if run_json(&nodes[0], &format!("stream info $QUEUE_{queue}"))?["cluster"]["leader"] == follower {
+            continue;
+        }
+        for number in 0..11 {
+            client.publish(queue, &body(number)).await?;
+            let event = client.next().await?;
+            assert!(
+                matches!(event, Event::Confirm { is_stored: true, .. }),
+                "{number}: {event:?}"
+            );
+        }
+        client.publish(queue, &body(11)).await?;
+        assert!(matches!(client.next().await?, Event::Blocked(_)));
+        return Ok(());
+    }
+    bail!("the first node leads every queue")
 }
 
 #[tokio::test]

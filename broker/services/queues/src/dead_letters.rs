@@ -19,7 +19,7 @@ use mainstem_routing::Message;
 use mainstem_streams::command::StreamId;
 use mainstem_streams::error::Error;
 use mainstem_streams::{
-    DeadLetter, DeadLetterCause, DeadLetters, FrontId, PublishBatch, Published, StreamRef, Streams,
+    DeadLetter, DeadLetterCause, DeadLetters, FrontId, PublishBatch, Published, Reserve, StreamRef, Streams,
 };
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -532,7 +532,9 @@ impl Queues {
         );
         message.conditions.msg_id = id.as_bytes();
         // A letter frees its room only once its copy is stored, so letters that fill a storage limit would otherwise never move.
-        let admitted = if copy.to.needs_reserve(bytes) && streams.disk_usage().free_bytes > bytes as u64 {
+        let admitted = if copy.to.needs_reserve(bytes, Reserve::Moved)
+            && streams.disk_usage().free_bytes > bytes as u64
+        {
             Ok(batch.to_free_space(&copy.to, bytes))
         } else {
             batch.to(&copy.to, 1, bytes)

@@ -7,6 +7,25 @@ use parking_lot::Mutex;
 use crate::config::Storage;
 use crate::types::AccountLimits;
 
+/// Room above a storage limit, which only certain writes may use.
+#[derive(Clone, Copy, Debug)]
+pub enum Reserve {
+    /// For messages that only move between streams, such as dead letters.
+    Moved,
+    /// For publishes that another replica found room for. Replicas count stored and removed messages at different times.
+    Admitted,
+}
+
+impl Reserve {
+    /// Admitted publishes get less, so that they cannot stop dead letters.
+    fn bytes_above(self, limit: u64) -> u64 {
+        match self {
+            Self::Moved => limit / 8,
+            Self::Admitted => limit / 16,
+        }
+    }
+}
+
 /// Bytes stored in an account's streams. Updated when streams change, so it may lag by a few entries.
 #[derive(Debug)]
 pub(crate) struct AccountUsage {
@@ -80,9 +99,10 @@ impl AccountUsage {
                 > limit
     }
 
-    /// Whether the usage is at most an eighth above the limit. Messages that only move between streams may use that reserve.
-    pub(crate) fn has_reserve(&self, storage: Storage) -> bool {
-        u64::try_from(self.max_bytes(storage)).map_or(true, |limit| self.bytes(storage) <= limit + limit / 8)
+    /// Whether the usage is above the limit by at most the `reserve`.
+    pub(crate) fn has_reserve(&self, storage: Storage, reserve: Reserve) -> bool {
+        let is_within = |limit| self.bytes(storage) <= limit + reserve.bytes_above(limit);
+        u64::try_from(self.max_bytes(storage)).map_or(true, is_within)
     }
 
     fn used_bytes(&self, storage: Storage) -> &AtomicI64 {

@@ -10,7 +10,7 @@ use mainstem_core::telemetry::without_added;
 use mainstem_record::{Native, Record};
 use send_sync::SendSync;
 
-use crate::account::AccountUsage;
+use crate::account::{AccountUsage, Reserve};
 use crate::command::{ConsumerId, Publish, Storable, StreamId};
 use crate::config::{Discard, Storage, StreamConfig, SubjectTransform};
 use crate::delivery::EngineInbox;
@@ -336,15 +336,15 @@ impl StreamRef {
         None
     }
 
-    /// Whether a storage limit refuses `extra_bytes` more, but all limits still have [reserve](AccountUsage::has_reserve).
-    pub fn needs_reserve(&self, extra_bytes: usize) -> bool {
+    /// Whether a storage limit refuses `extra_bytes` more, but all limits still have the `reserve`.
+    pub fn needs_reserve(&self, extra_bytes: usize, reserve: Reserve) -> bool {
         let storage = self.0.storage;
         let limited = [&self.0.usage, &self.0.node_usage];
         self.closed_error().is_none()
             && limited
                 .iter()
                 .any(|usage| usage.would_exceed(storage, extra_bytes))
-            && limited.iter().all(|usage| usage.has_reserve(storage))
+            && limited.iter().all(|usage| usage.has_reserve(storage, reserve))
     }
 
     /// The room that the storage limits leave for this stream's messages; `None` without a limit.

@@ -40,6 +40,7 @@ use async_recursion::async_recursion as boxed;
 use mainstem_streams_model::{format_version, kind, types};
 use mainstem_streams_state::{counter, from_storage, keys, meta};
 
+pub use account::Reserve;
 pub use api::frontend_writes::{Leadership, WriteChain};
 pub use api::import::StoreBatch;
 pub use api::outbox::OutboxMessage;

@@ -10,9 +10,11 @@ use super::LeaderReport;
 use super::client_only::CapturePage;
 use super::codec::{PeerRequest, PeerResponse, ResponseBody, encode_response};
 use crate::Streams;
+use crate::account::Reserve;
 use crate::command::share::{nth, select};
 use crate::command::{self, Decoded, Outcome, StreamId, TagKind};
 use crate::error::Error;
+use crate::kind::StreamKind;
 use crate::meta::{MetaChange, MetaCommand};
 use crate::proposer::Leader;
 use crate::types::StreamInfo;
@@ -55,7 +57,14 @@ impl Handler for PeerService {
                 published,
                 commands,
                 ends,
-            }) => propose(&streams, (group, term), published, (commands, ends), responder),
+            }) => propose(
+                &streams,
+                from,
+                (group, term),
+                published,
+                (commands, ends),
+                responder,
+            ),
             Ok(PeerRequest::ProposeMetadata(command)) if !MetaCommand::is_valid(&command) => {
                 tracing::warn!(from, "malformed metadata change from peer");
                 send::<MetaChange>(responder, &PeerResponse::Refused(Error::NotAvailable));
@@ -134,6 +143,7 @@ impl Handler for PeerService {
 /// Submits forwarded commands before returning, so that those of one node are proposed in arrival order.
 fn propose(
     streams: &Streams,
+    from: NodeId,
     (group, term): (u32, u64),
     published: bool,
     (commands, ends): (Vec<u8>, Vec<u32>),
@@ -149,8 +159,19 @@ fn propose(
         return send::<Vec<Outcome>>(responder, &PeerResponse::Refused(Error::NotAvailable));
     }
     if published {
-        // Usage limits are checked here, since the forwarding node does not know the streams' usage.
-        forwarded.refuse(|stream, bytes| streams.quota_error(stream, bytes));
+        // Usage limits are checked here, since the forwarding node may not know the streams' usage.
+        forwarded.refuse(|stream, bytes| {
+            let stream = streams.registry.by_id(stream)?;
+            // A replica holds back a queue's publishers at the limit. They cannot wait any more once it has forwarded a message.
+            let is_admitted = stream.needs_reserve(bytes, Reserve::Admitted)
+                && stream.kind() == StreamKind::Queue
+                && replica.group.members().voters.contains(&from);
+            if is_admitted {
+                None
+            } else {
+                stream.quota_error(bytes)
+            }
+        });
     }
     let ForwardedCommands {
         commands,

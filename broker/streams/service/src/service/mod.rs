@@ -319,11 +319,6 @@ impl Streams {
         }
     }
 
-    /// Returns the error if storing `bytes` more in the stream would exceed its account's or this node's limit.
-    pub(crate) fn quota_error(&self, stream: StreamId, bytes: usize) -> Option<Error> {
-        self.registry.by_id(stream)?.quota_error(bytes)
-    }
-
     /// Like [`locate`](Self::locate), but fails unless the local replica has the complete stream, which it may lack during a
     /// move.
     pub(crate) fn locate_complete(
