@@ -1,7 +1,8 @@
 //! The data directory: its layout, format marker and lock.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::FlockOperation;
@@ -36,10 +37,15 @@ pub fn has_store(path: &Path) -> bool {
     path.join("FORMAT").exists() || DataDir(path.into()).has_data()
 }
 
+/// Creates a data directory, and its missing parents, closed to other users. An existing one keeps its mode.
+pub fn create_data_dir(path: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path)
+}
+
 impl DataDir {
     /// Opens the directory, creating it if necessary.
     pub fn open(path: &Path) -> Result<DataDir, StorageError> {
-        fs::create_dir_all(path).map_err(|error| io_error(path, &error))?;
+        create_data_dir(path).map_err(|error| io_error(path, &error))?;
         Ok(DataDir(path.into()))
     }
 

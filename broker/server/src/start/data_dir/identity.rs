@@ -94,7 +94,7 @@ pub(super) fn stored_id(dir: &Path) -> Option<u64> {
 /// # Errors
 /// The file cannot be read or written, or is damaged ([`InvalidData`](io::ErrorKind::InvalidData)).
 fn read_or_create(dir: &Path, cluster: &str) -> io::Result<NodeIdentity> {
-    fs::create_dir_all(dir)?;
+    mainstem_storage::create_data_dir(dir)?;
     let file = dir.join(FILE);
     match fs::read(&file) {
         Ok(bytes) => match decode(&bytes) {

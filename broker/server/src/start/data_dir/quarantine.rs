@@ -40,7 +40,7 @@ pub(in crate::start) fn quarantine_dir(dir: &Path) -> io::Result<PathBuf> {
     }
     // Write the marker first, so that a node that crashes midway does not bootstrap a cluster either.
     let new = with_suffix(dir, "new");
-    let created = fs::create_dir_all(&new).and_then(|()| write_rejoin_marker(&new));
+    let created = mainstem_storage::create_data_dir(&new).and_then(|()| write_rejoin_marker(&new));
     let renamed = created.and_then(|()| {
         // Copy the peer addresses for finding the cluster. If they are lost too, the peers will connect to this node.
         let _ = peer_file::write(&new, &peer_file::read(dir));
@@ -184,6 +184,8 @@ fn now_ms() -> u128 {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
     use super::*;
 
     fn data_dir() -> (tempfile::TempDir, PathBuf) {
@@ -201,6 +203,7 @@ mod tests {
         let target = quarantine_dir(&dir).unwrap();
         assert_eq!(fs::read(target.join("node")).unwrap(), b"7");
         assert!(!dir.join("node").exists());
+        assert_eq!(fs::metadata(&dir).unwrap().permissions().mode() & 0o777, 0o700);
         assert!(is_rejoining(&dir));
         clear_rejoin_marker(&dir).unwrap();
         assert!(!is_rejoining(&dir));
