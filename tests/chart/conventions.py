@@ -162,6 +162,7 @@ def _tls_listeners(world: World) -> None:
     assert config["kafka"]["external"]["tls"] == config["kafka"]["tls"]
     assert config["http"]["tls"]["verify"], "the HTTP gateway bypasses client certificates"
     assert not config["rest"]["tls"]["verify"]
+    assert config["nats"]["host"] == "0.0.0.0", "without users, NATS would listen on loopback only"
     assert "b.example.com" in config["rest"]["allowed_hosts"]
     for listener, port, protocol in (("console", "console", "HTTPS"), ("rest", "rest-plain", None)):
         ingress = objects[f"Ingress/mainstem-{listener}"]
@@ -225,6 +226,7 @@ def _leaf_port(world: World) -> None:
 
     config, ports, _ = render("{port: 7422}")
     assert "leafnodes" in ports and config["no_advertise"] and config["tls"]["cert_file"], config
+    assert config["host"] == "0.0.0.0", config
     config, _, names = render("{port: 7422, advertise: 'hub.example.com:443'}")
     assert "no_advertise" not in config and "hub.example.com" in names, names
     for closed in ("{port: off}", "{remotes: [{urls: [hub]}]}"):

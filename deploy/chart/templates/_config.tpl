@@ -74,15 +74,16 @@ leafnodes: {}
 {{- range $name, $default := include "mainstem.fronts" $root | fromYaml -}}
   {{- $front := get $config $name | default dict -}}
   {{- if or $front (not $default.optional) -}}
-    {{- /* Beside the chart's `enabled: true`, the broker would read `port: off` as the default port. */ -}}
+    {{- /* The other templates read `enabled`, and expect a port number. */ -}}
     {{- if include "mainstem.isOff" $front.port -}}
       {{- $_ := set (unset $front "port") "enabled" false -}}
     {{- end -}}
     {{- range $nested := list "websocket" "external" -}}
       {{- if include "mainstem.isOff" (get $front $nested | default dict).port }}{{ $_ := unset $front $nested }}{{ end -}}
     {{- end -}}
-    {{- $own := dict "port" $default.port -}}
-    {{- if ne $name "nats" }}{{ $_ := merge $own (dict "enabled" true "host" "0.0.0.0") }}{{ end -}}
+    {{- with $front.websocket }}{{ $_ := merge . (dict "host" "0.0.0.0") }}{{ end -}}
+    {{- $own := dict "host" "0.0.0.0" "port" $default.port -}}
+    {{- if ne $name "nats" }}{{ $_ := set $own "enabled" true }}{{ end -}}
     {{- if $default.http -}}
       {{- /* An HTTP API stays off if the values give its default port to another listener. */ -}}
       {{- $isFree := not (has (printf "port\":%v" $default.port) $taken) -}}
@@ -97,6 +98,7 @@ leafnodes: {}
   {{- end -}}
 {{- end -}}
 {{- with $config.leafnodes -}}
+  {{- if include "mainstem.hasLeafPort" $config }}{{ $_ := merge . (dict "host" "0.0.0.0") }}{{ end -}}
   {{- if and (include "mainstem.hasLeafPort" $config) (not .advertise) (not (hasKey . "no_advertise")) -}}
     {{- /* Leaves fail over through the Service: they cannot reach the pods' addresses. */ -}}
     {{- $_ := set . "no_advertise" true -}}
