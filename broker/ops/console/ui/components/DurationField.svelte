@@ -1,6 +1,6 @@
 <!-- @component A number of seconds or milliseconds, which can also be typed with a unit. Its value is always the number. -->
 <script lang="ts">
-  import { inUnit } from "../lib/form";
+  import { DURATION, inUnit } from "../lib/form";
   import { duration } from "../lib/format";
   import Field from "./Field.svelte";
 
@@ -27,8 +27,8 @@
   {label}
   {placeholder}
   hint={hint ?? (seconds >= 60 ? duration(seconds) : "Or a unit: 90m, 7d")}
-  pattern="-1|[0-9]+(\.[0-9]+| *(ms|s|m|h|d))?"
-  title="A number, or a whole number with ms, s, m, h or d"
+  pattern="-1|[0-9]+(\.[0-9]+)?|{DURATION}"
+  title="A number, or a duration such as 500ms, 1h30m or 7d"
   bind:value={() => (inUnit(typed, unit) === value ? typed : value), type}
 />
 <input type="hidden" {name} {value} />

@@ -46,20 +46,34 @@ export class Form {
   }
 }
 
-const UNITS = { ms: 1, s: 1000, m: 60_000, h: 3_600_000, d: 86_400_000 };
+// Sizes and durations have the grammar of `proto/text/src/units.rs`.
+const NANOSECONDS = { ns: 1, us: 1e3, µs: 1e3, ms: 1e6, s: 1e9, m: 60e9, h: 3600e9, d: 86_400e9 };
+const NUMBER = String.raw`(\d+(?:\.\d*)?|\.\d+)`;
+const DURATION_TERM = `${NUMBER} *(ns|us|µs|ms|s|m|h|d) *`;
+export const DURATION = `(?:${DURATION_TERM})+`;
 
-/** Converts a duration such as `7d` to a number of `unit`. Any other text is unchanged. */
-export function inUnit(text: string, unit: "s" | "ms"): string {
-  const [, number, from] = /^(\d+) *(ms|s|m|h|d)$/.exec(text) ?? [];
-  return from ? String((Number(number) * UNITS[from as keyof typeof UNITS]) / UNITS[unit]) : text;
+/** Multiplies a decimal number exactly, and drops the product's fraction. */
+function scaled(number: string, factor: bigint): bigint {
+  const [whole, fraction = ""] = number.split(".");
+  return (BigInt(whole + fraction) * factor) / 10n ** BigInt(fraction.length);
 }
 
-const SIZES = { B: 1, KB: 1e3, MB: 1e6, GB: 1e9, KiB: 2 ** 10, MiB: 2 ** 20, GiB: 2 ** 30 };
+/** Converts a duration such as `7d` or `1h30m` to a number of `unit`. Any other text is unchanged. */
+export function inUnit(text: string, unit: "s" | "ms"): string {
+  if (!new RegExp(`^ *${DURATION}$`).test(text)) return text;
+  let total = 0n;
+  for (const [, number, from] of text.matchAll(new RegExp(DURATION_TERM, "g")))
+    total += scaled(number, BigInt(NANOSECONDS[from as keyof typeof NANOSECONDS]));
+  const divisor = BigInt(NANOSECONDS[unit]);
+  return String(total % divisor ? Number(total) / Number(divisor) : total / divisor);
+}
 
-/** Converts a size such as `1GB` to bytes. Any other text is unchanged. */
+/** Converts a size such as `1GB` or `1.5TiB` to bytes. Any other text is unchanged. */
 function inBytes(text: string): string {
-  const [, number, unit] = /^(\d+) *((?:[KMG]i?)?B)$/.exec(text) ?? [];
-  return number ? String(BigInt(number) * BigInt(SIZES[unit as keyof typeof SIZES])) : text;
+  const [, number, unit] = new RegExp(`^${NUMBER} *(b|[kmgtpe](?:b|ib?))$`).exec(text.trim().toLowerCase()) ?? [];
+  if (!number) return text;
+  const base = unit.includes("i") ? 1024n : 1000n;
+  return String(scaled(number, base ** BigInt("bkmgtpe".indexOf(unit[0]))));
 }
 
 /** The value of a topic's setting or a queue's argument. Those in milliseconds or bytes can be typed with a unit. */
