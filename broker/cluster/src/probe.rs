@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use mainstem_transport::{Hello, NodeId, Transport};
+use mainstem_transport::{Hello, NodeId, PeerConnectError, Transport};
 
 use crate::addresses::reported_nodes;
 
@@ -15,6 +15,8 @@ pub struct RunningPeers {
     pub nodes: BTreeMap<NodeId, String>,
     /// The nodes that already belong to a cluster.
     pub members: BTreeSet<NodeId>,
+    /// The addresses of nodes with another cluster ID, each with the reason for the refusal.
+    pub foreign: BTreeMap<String, String>,
 }
 
 /// Returns the nodes that respond at these addresses, and the nodes that they report. Waits at most `timeout`, and not at all
@@ -31,15 +33,19 @@ pub async fn probe_peers(
             let transport = Arc::clone(transport);
             let address = address.clone();
             tokio::spawn(async move {
-                let hello = transport.request_hello(&address, timeout).await.ok()?;
-                Some((address, hello))
+                let response = transport.request_hello(&address, timeout).await;
+                (address, response)
             })
         })
         .collect();
     let mut peers = RunningPeers::default();
     for request in requests {
-        if let Some((address, hello)) = request.await.ok().flatten() {
-            peers.add(address, hello);
+        match request.await {
+            Ok((address, Ok(hello))) => peers.add(address, hello),
+            Ok((address, Err(PeerConnectError::OtherCluster(reason)))) => {
+                drop(peers.foreign.insert(address, reason))
+            }
+            Ok((_, Err(_))) | Err(_) => {}
         }
     }
     peers.nodes.remove(&own.node_id);

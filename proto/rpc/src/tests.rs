@@ -11,7 +11,7 @@ proptest! {
     fn greetings_round_trip(protocol: u32, cluster: String, node_id: u64, name: String, service: u32, level: u32,
                              to: u64, anywhere: bool) {
         let address = String::new();
-        let greeting = Greeting { protocol, cluster, node_id, name, service, address, level, to, anywhere };
+        let greeting = Greeting { protocol, cluster, node_id, name, service, address, level, to, anywhere, owner: None };
         let sent = Frames { greeting: Some(greeting), frames: Vec::new() };
         let bytes = sent.encode_to_vec();
         prop_assert_eq!(bytes.len(), sent.encoded_len());
@@ -22,7 +22,7 @@ proptest! {
     fn hellos_round_trip(cluster: String, node_id: u64, name: String, initialised: bool, address: String,
                          extra: Vec<u8>, anywhere: bool) {
         let extra = Bytes::from(extra);
-        let hello = Hello { cluster, node_id, name, initialised, address, extra, anywhere };
+        let hello = Hello { cluster, node_id, name, initialised, address, extra, anywhere, ..Hello::default() };
         prop_assert_eq!(Hello::decode(&hello.encode_to_vec()[..]).unwrap(), hello);
     }
 
@@ -46,6 +46,7 @@ fn greeting_has_the_standard_protobuf_encoding() {
         level: 0,
         to: 0,
         anywhere: false,
+        owner: None,
     };
     let sent = Frames {
         greeting: Some(greeting),

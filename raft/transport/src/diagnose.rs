@@ -43,6 +43,13 @@ pub enum PeerConnectError {
          `cluster` block)"
     )]
     Login,
+    #[error("authentication failed: this node's `cluster.secret` is missing, or differs from the peer's")]
+    Secret,
+    #[error("authentication failed: the peer has no `cluster.secret`, but this node requires it")]
+    PeerLacksSecret,
+    /// The nodes have different cluster IDs, as either of them has explained.
+    #[error("{0}")]
+    OtherCluster(String),
     #[error("node {name:?} belongs to cluster {theirs:?}, but this node belongs to {ours:?}")]
     Cluster {
         name: String,

@@ -1,5 +1,6 @@
 //! Errors of calls, sends and stream setup.
 
+use crate::identity::OtherCluster;
 use crate::{NodeId, PeerConnectError};
 
 /// The reason that a call has no response.
@@ -61,6 +62,10 @@ pub enum StreamError {
     Protocol(u32),
     #[error("peer belongs to cluster `{theirs}`, but this node belongs to `{ours}`")]
     Cluster { theirs: String, ours: String },
+    #[error(transparent)]
+    OtherCluster(#[from] OtherCluster),
+    #[error("the cluster ID or the need for the secret changed")]
+    Disallowed,
     #[error("peer has the same ID as this node ({0})")]
     SameNodeId(NodeId),
     #[error("peer supports format version {theirs}, but the cluster uses format version {used}: upgrade it")]

@@ -15,7 +15,9 @@ use tonic::{Status, Streaming};
 
 use crate::dial::HANDSHAKE_TIMEOUT;
 use crate::error::StreamError;
+use crate::identity::OtherCluster;
 use crate::liveness::Origin;
+use crate::login::{Presented, Proofs};
 use crate::responses::Responses;
 use crate::transport::Shared;
 use crate::{Handler, NodeId, Service};
@@ -63,17 +65,35 @@ impl Inbound {
         readers.insert(key, task);
     }
 
-    /// Checks the request's credentials, if the cluster requires any.
-    pub fn authenticate(&self, metadata: &MetadataMap, from: Option<SocketAddr>) -> Result<(), Status> {
-        match &self.shared.options.required_login {
-            Some(login) if !login.matches(metadata) => {
-                let from = from.map_or_else(String::new, |from| format!(" at {}", from.ip().to_canonical()));
-                self.shared.warn_throttled(&format!(
-                    "node{from} rejected: authentication failed (wrong or missing credentials)"
-                ));
-                Err(Status::unauthenticated("invalid username or password"))
+    /// Checks the request's credentials, if the cluster requires any. Returns the proofs of a peer that has the secret.
+    pub fn authenticate(&self, metadata: &MetadataMap, origin: &Origin) -> Result<Option<Proofs>, Status> {
+        let reject = |status: Status| {
+            let from = origin
+                .address
+                .map_or_else(String::new, |from| format!(" at {}", from.ip().to_canonical()));
+            self.shared.warn_throttled(&format!(
+                "node{from} rejected: authentication failed (wrong or missing credentials)"
+            ));
+            Err(status)
+        };
+        let options = &self.shared.options;
+        if options
+            .required_login
+            .as_ref()
+            .is_some_and(|login| !login.matches(metadata))
+        {
+            return reject(Status::unauthenticated("invalid username or password"));
+        }
+        let Some(secret) = &options.secret else {
+            return Ok(None);
+        };
+        match secret.examine(metadata, origin.nonce) {
+            Presented::Proven(proofs) => Ok(Some(*proofs)),
+            Presented::Challenge(challenge) => Err(challenge),
+            Presented::Nothing if !self.shared.requires_secret() => Ok(None),
+            Presented::Nothing | Presented::Wrong => {
+                reject(Status::permission_denied("`cluster.secret` is missing or wrong"))
             }
-            _ => Ok(()),
         }
     }
 
@@ -100,6 +120,7 @@ impl Inbound {
         &self,
         mut frames: Streaming<Frames>,
         origin: Origin,
+        has_secret: bool,
     ) -> Result<BoxStream<'static, Result<Frames, Status>>, Status> {
         let first = timeout(HANDSHAKE_TIMEOUT, frames.message())
             .await
@@ -120,6 +141,7 @@ impl Inbound {
                 // Expected after a node's ID changes: nodes, including this one, dial the old ID until they learn of the new
                 // one.
                 StreamError::WrongNode { .. } | StreamError::SameNodeId(_) => tracing::debug!("{line}"),
+                StreamError::OtherCluster(other) => return self.refuse(&other),
                 _ => self.shared.warn_throttled(&line),
             }
             Status::failed_precondition(refused)
@@ -137,6 +159,8 @@ impl Inbound {
         let reader = StreamReader {
             shared: self.shared.clone(),
             from,
+            greeting,
+            has_secret,
             service,
             handler,
             responses,
@@ -146,9 +170,22 @@ impl Inbound {
         Ok(outgoing.boxed())
     }
 
-    /// This node's identity.
-    pub fn hello(&self) -> Hello {
-        self.shared.hello()
+    /// Returns this node's identity, unless the caller belongs to another cluster of the same name. The caller itself compares
+    /// the names.
+    pub fn hello(&self, caller: Option<&Greeting>) -> Result<Hello, Status> {
+        if let Some(caller) = caller
+            && caller.cluster == self.shared.options.cluster
+        {
+            self.shared
+                .check_identity(caller.into())
+                .map_err(|other| self.refuse(&other))?;
+        }
+        Ok(self.shared.hello())
+    }
+
+    fn refuse(&self, other: &OtherCluster) -> Status {
+        self.shared.warn_throttled(&format!("node rejected: {other}"));
+        Status::aborted(other.to_string())
     }
 }
 
@@ -156,13 +193,23 @@ impl Inbound {
 struct StreamReader {
     shared: Arc<Shared>,
     from: NodeId,
+    greeting: Greeting,
+    has_secret: bool,
     service: Service,
     handler: Arc<dyn Handler>,
     responses: Arc<Responses>,
 }
 
 impl StreamReader {
-    async fn run(self, mut frames: Streaming<Frames>) {
+    async fn run(self, frames: Streaming<Frames>) {
+        tokio::select! {
+            biased;
+            () = self.shared.until_disallowed(&self.greeting, self.has_secret) => {}
+            () = self.read(frames) => {}
+        }
+    }
+
+    async fn read(&self, mut frames: Streaming<Frames>) {
         while let Ok(Some(received)) = frames.message().await {
             for frame in received.frames {
                 if self.shared.is_blocked(self.from) {

@@ -6,10 +6,12 @@
 //! tonic. Payloads are opaque to it.
 
 mod accept;
+mod admission;
 mod calls;
 mod diagnose;
 mod dial;
 mod error;
+mod identity;
 mod inbound;
 mod incoming;
 mod liveness;
@@ -25,9 +27,11 @@ mod sniff;
 mod tls;
 mod transport;
 
+pub use admission::AdmissionRules;
 pub use diagnose::PeerConnectError;
 pub use error::{CallError, SendError};
-pub use login::Login;
+pub use identity::{ClusterId, FIRST_FORMAT_WITH_ID, Identity};
+pub use login::{Login, Secret};
 pub use mainstem_rpc::cluster::Hello;
 pub use mainstem_rpc::{Body, MAX_BODY_BYTES};
 pub use network::{Network, Wire};

@@ -18,6 +18,8 @@ use tokio::time::{Instant, Sleep, sleep};
 use tonic::Request;
 use tonic::transport::server::{Connected, TcpConnectInfo, TlsConnectInfo};
 
+use crate::login::Nonce;
+
 /// A connection without traffic for this long is closed. Pings generate traffic on an idle one.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 /// Progress is reported after this many bytes, so that pings and the reports themselves hardly count.
@@ -45,10 +47,22 @@ impl ProgressCallback {
 }
 
 /// The connection that a request arrived on.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub struct Origin {
     pub address: Option<SocketAddr>,
     pub progress: ProgressCallback,
+    /// The listener's nonce for proofs of the secret on this connection.
+    pub nonce: Nonce,
+}
+
+impl Default for Origin {
+    fn default() -> Origin {
+        Origin {
+            address: None,
+            progress: ProgressCallback::default(),
+            nonce: Nonce::random(),
+        }
+    }
 }
 
 impl Origin {
@@ -170,6 +184,7 @@ impl<W: Connected> Connected for MonitoredIo<W> {
         Origin {
             address: info.downcast_ref().and_then(TcpConnectInfo::remote_addr),
             progress: self.progress.clone(),
+            nonce: Nonce::random(),
         }
     }
 }

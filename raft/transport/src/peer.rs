@@ -1,7 +1,6 @@
 //! A peer and its outgoing streams.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 
 use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
@@ -9,7 +8,7 @@ use send_sync::SendSync;
 use tokio::task::AbortHandle;
 
 use crate::calls::Calls;
-use crate::{FIRST_FORMAT_VERSION, NodeId, Service};
+use crate::{ClusterId, NodeId, Service};
 
 /// A node that this node sends to.
 #[derive(SendSync)]
@@ -17,10 +16,18 @@ pub struct Peer {
     pub id: NodeId,
     /// Host and port.
     pub address: String,
-    /// The format version in the peer's latest handshake.
-    format_version: AtomicU32,
+    /// `None` until the peer has connected.
+    pub handshake: Mutex<Option<Handshake>>,
     streams: [StreamSlot; Service::ALL.len()],
     tasks: Mutex<Vec<AbortHandle>>,
+}
+
+/// What a peer showed in its latest handshake.
+#[derive(Clone, Copy)]
+pub struct Handshake {
+    pub format_version: u32,
+    pub cluster_id: Option<ClusterId>,
+    pub has_secret: bool,
 }
 
 /// Holds one service's stream to a peer while it is connected.
@@ -53,7 +60,7 @@ impl Peer {
         Arc::new(Peer {
             id,
             address,
-            format_version: AtomicU32::new(FIRST_FORMAT_VERSION),
+            handshake: Mutex::default(),
             streams: Default::default(),
             tasks: Mutex::default(),
         })
@@ -61,15 +68,6 @@ impl Peer {
 
     pub fn stream(&self, service: Service) -> &StreamSlot {
         &self.streams[service.index()]
-    }
-
-    pub fn format_version(&self) -> u32 {
-        self.format_version.load(Ordering::Relaxed)
-    }
-
-    /// Records the format version from a handshake.
-    pub fn set_format_version(&self, format_version: u32) {
-        self.format_version.store(format_version, Ordering::Relaxed);
     }
 
     pub fn add_task(&self, task: AbortHandle) {

@@ -14,6 +14,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::inbound::Inbound;
 use crate::liveness::Origin;
+use crate::login::Proofs;
 use crate::transport::Shared;
 
 /// Maximum gRPC message size. It fits the largest body, or a batch of small ones.
@@ -37,10 +38,21 @@ pub fn request<T>(shared: &Shared, message: T) -> Request<T> {
 /// Builds the gRPC service. Credentials are checked before a request's body is read.
 pub fn server(inbound: Arc<Inbound>) -> InterceptedService<ClusterServer<Inbound>, impl Interceptor + Clone> {
     let server = ClusterServer::from_arc(Arc::clone(&inbound)).max_decoding_message_size(MAX_MESSAGE_BYTES);
-    InterceptedService::new(server, move |request: Request<()>| {
-        let admitted = inbound.authenticate(request.metadata(), Origin::of_request(&request).address);
-        admitted.map(|()| request)
+    InterceptedService::new(server, move |mut request: Request<()>| {
+        if let Some(proofs) = inbound.authenticate(request.metadata(), &Origin::of_request(&request))? {
+            request.extensions_mut().insert(proofs);
+        }
+        Ok(request)
     })
+}
+
+/// Builds a response, with this node's proof of the secret if the request had one.
+fn response<T>(message: T, proofs: Option<Proofs>) -> Response<T> {
+    let mut response = Response::new(message);
+    if let Some(proofs) = proofs {
+        proofs.attach_to_response(response.metadata_mut());
+    }
+    response
 }
 
 #[tonic::async_trait]
@@ -52,10 +64,15 @@ impl Cluster for Inbound {
         request: Request<Streaming<Frames>>,
     ) -> Result<Response<Self::ExchangeStream>, Status> {
         let origin = Origin::of_request(&request);
-        self.accept(request.into_inner(), origin).await.map(Response::new)
+        let proofs = request.extensions().get::<Proofs>().copied();
+        let responses = self
+            .accept(request.into_inner(), origin, proofs.is_some())
+            .await?;
+        Ok(response(responses, proofs))
     }
 
-    async fn meet(&self, _: Request<MeetRequest>) -> Result<Response<Hello>, Status> {
-        Ok(Response::new(self.hello()))
+    async fn meet(&self, request: Request<MeetRequest>) -> Result<Response<Hello>, Status> {
+        let hello = self.hello(request.get_ref().greeting.as_ref())?;
+        Ok(response(hello, request.extensions().get().copied()))
     }
 }

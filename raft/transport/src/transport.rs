@@ -22,14 +22,15 @@ use tonic::transport::Server;
 use tonic::transport::server::Connected;
 
 use crate::accept::connections;
+use crate::admission::{Admission, AdmissionRules};
 use crate::error::StreamError;
 use crate::inbound::Inbound;
 use crate::liveness::{MonitoredIo, ProgressCallback};
 use crate::log_throttle::LogThrottle;
-use crate::login::Login;
+use crate::login::{Login, Secret};
 use crate::network::{Network, Wire};
 use crate::node_names::{self, Source};
-use crate::peer::{Peer, PeerStatus};
+use crate::peer::{Handshake, Peer, PeerStatus};
 use crate::rpc;
 use crate::tls::Tls;
 use crate::{
@@ -70,6 +71,10 @@ pub struct Options {
     pub required_login: Option<Login>,
     /// The credentials that this node presents.
     pub own_login: Option<Login>,
+    /// The secret that this node and its peers prove to each other.
+    pub secret: Option<Secret>,
+    /// Hosts that the operator has not declared trusted can reach the cluster port. The transport only reports it.
+    pub is_on_untrusted_network: bool,
     /// A custom network for reaching peers; `None` uses TCP. With a custom network, pass incoming connections to
     /// [`accept`](Transport::accept).
     pub network: Option<Arc<dyn Network>>,
@@ -87,6 +92,8 @@ impl Default for Options {
             tls: None,
             required_login: None,
             own_login: None,
+            secret: None,
+            is_on_untrusted_network: false,
             network: None,
         }
     }
@@ -94,7 +101,7 @@ impl Default for Options {
 
 /// Streams to and from all peers.
 pub struct Transport {
-    shared: Arc<Shared>,
+    pub(crate) shared: Arc<Shared>,
     runtime: Handle,
     peers: ArcSwap<BTreeMap<NodeId, Arc<Peer>>>,
     /// Serializes changes to `peers`.
@@ -105,6 +112,7 @@ pub struct Transport {
 #[derive(SendSync)]
 pub struct Shared {
     pub options: Options,
+    pub admission: Admission,
     handlers: [OnceLock<Arc<dyn Handler>>; Service::ALL.len()],
     /// Notified when a handler is registered.
     handler_registered: Notify,
@@ -136,6 +144,8 @@ impl Shared {
             level: self.options.format_version,
             to,
             anywhere: hello.anywhere,
+            // A forced recovery changes the cluster ID, and the nodes that it removed must still be able to learn of it.
+            owner: if self.is_removed(to) { None } else { hello.owner },
         }
     }
 
@@ -160,6 +170,9 @@ impl Shared {
                 theirs: greeting.cluster.clone(),
                 ours: self.options.cluster.clone(),
             });
+        }
+        if !self.is_removed(greeting.node_id) {
+            self.check_identity(greeting.into())?;
         }
         if greeting.node_id == self.options.node_id {
             return Err(StreamError::SameNodeId(greeting.node_id));
@@ -207,12 +220,27 @@ impl Shared {
     }
 
     pub fn hello(&self) -> Hello {
-        self.hello.lock().clone()
+        let hello = self.hello.lock().clone();
+        let rules = self.admission.rules.borrow();
+        Hello {
+            owner: Some(rules.identity.owner()),
+            is_secret_optional: rules.is_secret_optional,
+            ..hello
+        }
+    }
+
+    pub fn is_removed(&self, node: NodeId) -> bool {
+        self.removed.load().contains(&node)
+    }
+
+    pub fn require_format_version(&self, format_version: u32) {
+        self.min_format_version
+            .fetch_max(format_version, Ordering::Relaxed);
     }
 
     /// Restricts a removed node to [`Service::Ask`], through which it can learn of its removal.
     pub fn check_service(&self, from: NodeId, service: Service) -> Result<(), StreamError> {
-        if service == Service::Ask || !self.removed.load().contains(&from) {
+        if service == Service::Ask || !self.is_removed(from) {
             Ok(())
         } else {
             Err(StreamError::Removed)
@@ -250,6 +278,7 @@ impl Transport {
         Arc::new(Transport {
             shared: Arc::new(Shared {
                 options,
+                admission: Admission::new(AdmissionRules::default()),
                 handlers: Default::default(),
                 handler_registered: Notify::new(),
                 hello: Mutex::new(hello),
@@ -402,11 +431,13 @@ impl Transport {
         if node == self.node_id() {
             self.shared.options.format_version
         } else {
-            self.peers
-                .load()
-                .get(&node)
-                .map_or(FIRST_FORMAT_VERSION, |peer| peer.format_version())
+            self.handshake_of(node)
+                .map_or(FIRST_FORMAT_VERSION, |handshake| handshake.format_version)
         }
+    }
+
+    pub(crate) fn handshake_of(&self, peer: NodeId) -> Option<Handshake> {
+        *self.peers.load().get(&peer)?.handshake.lock()
     }
 
     /// Whether a service's stream to a peer is connected.
@@ -455,18 +486,6 @@ impl Transport {
     pub async fn request_hello(&self, address: &str, timeout: Duration) -> Result<Hello, PeerConnectError> {
         let result = tokio::time::timeout(timeout, dial::fetch_hello(&self.shared, address)).await;
         let result = result.unwrap_or(Err(PeerConnectError::TimedOut));
-        let result = result.and_then(|hello| {
-            if hello.cluster == self.shared.options.cluster {
-                node_names::record(hello.node_id, &hello.name, Source::Node);
-                Ok(hello)
-            } else {
-                Err(PeerConnectError::Cluster {
-                    name: hello.name,
-                    theirs: hello.cluster,
-                    ours: self.shared.options.cluster.clone(),
-                })
-            }
-        });
         result.inspect_err(|error| {
             use PeerConnectError::{Dns, Network, Refused, TimedOut};
             // The address may be that of a removed node. A member that is down is reported by its own streams.
@@ -480,7 +499,7 @@ impl Transport {
         })
     }
 
-    /// Sets this node's response to identity requests.
+    /// Sets this node's response to identity requests. The transport adds its [`AdmissionRules`].
     pub fn set_hello(&self, hello: Hello) {
         *self.shared.hello.lock() = hello;
     }
@@ -493,14 +512,12 @@ impl Transport {
 
     /// Whether the node was [removed](Self::set_removed) from the cluster.
     pub fn is_removed(&self, node: NodeId) -> bool {
-        self.shared.removed.load().contains(&node)
+        self.shared.is_removed(node)
     }
 
     /// Refuses streams of nodes that do not support this format version. The requirement never decreases.
     pub fn require_format_version(&self, format_version: u32) {
-        self.shared
-            .min_format_version
-            .fetch_max(format_version, Ordering::Relaxed);
+        self.shared.require_format_version(format_version);
     }
 
     /// The format version that all nodes are [required](Self::require_format_version) to support.

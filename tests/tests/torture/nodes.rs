@@ -134,6 +134,7 @@ impl Nodes {
                 .env("MAINSTEM_STREAMS_BLOB_THRESHOLD", "2KiB")
                 .args(["--drain-timeout", "1s"])
                 .args(["--server-name", &format!("n{number}")])
+                .env("MAINSTEM_CLUSTER_SECRET", "the secret of the tortured cluster")
                 .args(["--cluster-listen", &peers[number]])
                 .args(["--cluster-peers", &peers.join(",")]);
             nodes.push(Node {

@@ -44,6 +44,14 @@ fn check_cluster(options: &Options, report: &mut Report) {
         let text = format!("{founder:?} is not in cluster.peers; allowed: an address from that list");
         report.problem_at_key("cluster.founder", text);
     }
+    if let Err(reason) = cluster.load_secret() {
+        let key = if cluster.secret_file.is_some() {
+            "cluster.secret_file"
+        } else {
+            "cluster.secret"
+        };
+        report.problem_at_key(key, reason);
+    }
 }
 
 struct Listener<'a> {

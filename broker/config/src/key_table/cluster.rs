@@ -1,9 +1,11 @@
 //! Keys of the `cluster` section.
 
+use mainstem_transport::Secret;
+
 use super::fields::{FieldValue, at, optional_section};
 use super::rules::{ADDRESS, FILE, WORD};
 use super::{MAX_BYTES, TIB};
-use crate::kind::{Kind, Rule};
+use crate::kind::{Kind, Rule, Value};
 use crate::options::{ClusterOptions, ClusterTls};
 use crate::schema::Key;
 
@@ -11,6 +13,15 @@ const ZONE: Rule = Rule {
     allowed: "a name of up to 63 bytes without whitespace",
     accepts: |text| text.len() <= 63 && (WORD.accepts)(text),
 };
+
+impl FieldValue for Secret {
+    fn load(&self) -> Value {
+        self.0.load()
+    }
+    fn store(&mut self, value: Value) {
+        self.0.store(value);
+    }
+}
 
 pub static CLUSTER: &[Key<ClusterOptions>] = &[
     Key::value(
@@ -25,7 +36,7 @@ pub static CLUSTER: &[Key<ClusterOptions>] = &[
         Kind::Text(ADDRESS),
         at!(ClusterOptions, listen),
         "clustering is disabled",
-        "Listen address for other nodes. Without cluster.tls, anyone who can reach it has full access to all data: keep it private.",
+        "Listen address for other nodes. Beyond loopback, a new cluster requires cluster.secret, cluster.tls or cluster.insecure.",
     )
     .flag("cluster-listen"),
     Key::optional(
@@ -90,6 +101,28 @@ pub static CLUSTER: &[Key<ClusterOptions>] = &[
         at!(ClusterOptions, prefer_local_queue_members),
         "Give a queue group's messages to members on the publisher's node if it has any, instead of spreading \
          them over all nodes.",
+    ),
+    Key::optional(
+        "secret",
+        Kind::Secret,
+        at!(ClusterOptions, secret),
+        "none",
+        "Secret of at least 16 characters that all nodes share. They prove it to each other without sending it. Traffic stays \
+         unencrypted without cluster.tls.",
+    ),
+    Key::optional(
+        "secret_file",
+        Kind::Text(FILE),
+        at!(ClusterOptions, secret_file),
+        "no file",
+        "File with the shared secret. Read at startup.",
+    )
+    .flag("cluster-secret-file"),
+    Key::value(
+        "insecure",
+        Kind::Switch,
+        at!(ClusterOptions, is_insecure),
+        "Allow a cluster port beyond loopback without cluster.secret or cluster.tls. Anyone who can reach it has full access to all data.",
     ),
     Key::tree(
         "tls",

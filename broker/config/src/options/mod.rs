@@ -20,7 +20,7 @@ use mainstem_monitoring::config::AdminConfig;
 use mainstem_net::config::TlsConfig;
 use mainstem_otlp::config::TelemetryConfig;
 use mainstem_streams::ZONE_TAG;
-use mainstem_transport::Login;
+use mainstem_transport::{Login, Secret};
 
 /// All resolved settings that the broker starts with.
 #[derive(Clone, Debug, PartialEq)]
@@ -142,7 +142,12 @@ pub struct ClusterOptions {
     pub max_lag_bytes: u64,
     /// Whether queue groups prefer members on the publisher's node.
     pub prefer_local_queue_members: bool,
-    /// TLS between nodes; `None`: anyone who can reach the port has full access.
+    /// The secret that nodes prove to each other. Use [`load_secret`](Self::load_secret).
+    pub secret: Option<Secret>,
+    pub secret_file: Option<PathBuf>,
+    /// The operator trusts every host that can reach the cluster port.
+    pub is_insecure: bool,
+    /// Mutual TLS between nodes.
     pub tls: Option<ClusterTls>,
     /// Credentials that other nodes must present; `None`: none.
     pub login: Option<Login>,
@@ -172,7 +177,31 @@ impl ClusterTls {
     }
 }
 
+/// The shortest cluster secret. Whoever records a handshake can try guesses offline.
+const MIN_SECRET_BYTES: usize = 16;
+
 impl ClusterOptions {
+    /// Returns the shared secret, from its key or its file.
+    ///
+    /// # Errors
+    /// Both are set, the file cannot be read, or the secret is too short.
+    pub fn load_secret(&self) -> Result<Option<Secret>, String> {
+        let secret = match (&self.secret, &self.secret_file) {
+            (None, None) => return Ok(None),
+            (Some(_), Some(_)) => return Err("cannot be combined with cluster.secret".to_owned()),
+            (Some(secret), None) => secret.clone(),
+            (None, Some(file)) => Secret(
+                crate::secret::read_file(file).map_err(|reason| format!("{}: {reason}", file.display()))?,
+            ),
+        };
+        if secret.0.len() < MIN_SECRET_BYTES {
+            return Err(format!(
+                "the secret is too short; allowed: at least {MIN_SECRET_BYTES} random characters, as from `openssl rand -hex 32`"
+            ));
+        }
+        Ok(Some(secret))
+    }
+
     /// The node's tags, starting with its zone tag.
     pub fn all_tags(&self) -> impl Iterator<Item = String> {
         let zone = self.zone.iter().map(|zone| format!("{ZONE_TAG}{zone}"));
@@ -200,6 +229,9 @@ impl Default for ClusterOptions {
             snapshot_bytes_per_s: 64 << 20,
             max_lag_bytes: 8 << 30,
             prefer_local_queue_members: false,
+            secret: None,
+            secret_file: None,
+            is_insecure: false,
             tls: None,
             login: None,
             own_login: None,

@@ -1,6 +1,7 @@
 //! Startup errors and their exit codes.
 
 use std::io;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use front_common::ports;
@@ -19,6 +20,13 @@ pub enum StartError {
     Admin(#[from] mainstem_monitoring::AdminError),
     #[error("cannot listen for cluster connections on {listen}: {source}")]
     ListenForNodes { listen: String, source: io::Error },
+    #[error(
+        "anyone who can reach the cluster port {0} could read and write all data: give all nodes the same `cluster.secret` or \
+         `cluster.secret_file`, or set `cluster.tls`. If only trusted hosts can reach the port, set `cluster.insecure: true`"
+    )]
+    OpenClusterPort(SocketAddr),
+    #[error("the data directory does not belong to the cluster in `cluster.peers`: {0}")]
+    OtherCluster(String),
     #[error("{what}: {source}")]
     File { what: String, source: io::Error },
     #[error("cannot start threads: {0}")]
@@ -53,6 +61,8 @@ impl StartError {
             | Self::ListenForNodes { source, .. } => Exit::from_bind_error(source),
             Self::Front(_)
             | Self::Ports(_)
+            | Self::OpenClusterPort(_)
+            | Self::OtherCluster(_)
             | Self::Tls(_)
             | Self::Fixtures(_)
             | Self::Issuer(_)

@@ -277,8 +277,7 @@ impl Broker {
         announce::identity(&front, &options);
         let mut cluster = cluster::ClusterNode::start(&options, &front, open_files.max_peer_connections())?;
         if let Some(cluster) = &mut cluster {
-            cluster.convert_standalone(&options).await?;
-            cluster.rename(&options).await?;
+            cluster.prepare(&options).await?;
         }
         let permits = open_files.permits();
         monitoring::limits::measure_connections(&front, &frontends, &permits);

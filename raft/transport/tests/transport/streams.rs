@@ -17,10 +17,10 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 /// Generous timeout for operations that should succeed.
-const TEST_TIMEOUT: Duration = Duration::from_secs(30);
+pub const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 const SHORT_TIMEOUT: Duration = Duration::from_millis(50);
 
-enum Event {
+pub enum Event {
     Message(NodeId, Bytes),
     Request(Bytes, Responder),
     Up(NodeId),
@@ -28,7 +28,7 @@ enum Event {
 }
 
 /// Forwards all events to the test.
-struct EventCollector(mpsc::Sender<Event>);
+pub struct EventCollector(pub mpsc::Sender<Event>);
 
 impl Handler for EventCollector {
     fn message(&self, from: NodeId, body: Bytes) {
@@ -55,14 +55,14 @@ impl Handler for Echo {
     }
 }
 
-struct Node {
-    transport: Arc<Transport>,
-    address: SocketAddr,
+pub struct Node {
+    pub transport: Arc<Transport>,
+    pub address: SocketAddr,
     stop: watch::Sender<bool>,
     listening: JoinHandle<()>,
 }
 
-fn options(node_id: NodeId) -> Options {
+pub fn options(node_id: NodeId) -> Options {
     Options {
         node_id,
         cluster: "test".into(),
@@ -71,7 +71,7 @@ fn options(node_id: NodeId) -> Options {
     }
 }
 
-fn node_with(options: Options, handler: Arc<dyn Handler>, listener: TcpListener) -> Node {
+pub fn node_with(options: Options, handler: Arc<dyn Handler>, listener: TcpListener) -> Node {
     let transport = Transport::new(options);
     transport.serve(Service::Append, handler);
     for service in [Service::Beat, Service::Snapshot, Service::Live, Service::Ask] {
@@ -110,13 +110,13 @@ impl Node {
         self.address
     }
 
-    fn dial(&self, others: &[(NodeId, SocketAddr)]) {
+    pub fn dial(&self, others: &[(NodeId, SocketAddr)]) {
         let peers = others.iter().map(|(id, address)| (*id, address.to_string()));
         self.transport.set_peers(peers.collect());
     }
 }
 
-async fn wait_up(events: &mut mpsc::Receiver<Event>, peer: NodeId) {
+pub async fn wait_up(events: &mut mpsc::Receiver<Event>, peer: NodeId) {
     loop {
         if let Event::Up(id) = events.recv().await.unwrap()
             && id == peer
@@ -126,7 +126,7 @@ async fn wait_up(events: &mut mpsc::Receiver<Event>, peer: NodeId) {
     }
 }
 
-async fn wait_down(events: &mut mpsc::Receiver<Event>) {
+pub async fn wait_down(events: &mut mpsc::Receiver<Event>) {
     while !matches!(events.recv().await.unwrap(), Event::Down) {}
 }
 
@@ -491,6 +491,7 @@ async fn hello_returns_the_listeners_identity() {
         address: "there:1".into(),
         anywhere: true,
         extra: Bytes::from_static(b"more"),
+        ..hello
     };
     b.transport.set_hello(announced.clone());
     assert_eq!(

@@ -188,6 +188,20 @@ pub(super) fn local_alarms(NodeReport { name, stats, .. }: &NodeReport, store: O
                 "has a Raft group that applies no entries: its streams and queues are waiting",
             );
         }
+        if store.streams.cluster().meets_other_cluster() {
+            raise(
+                Warning,
+                "other_cluster",
+                "refuses, or is refused by, a node of another cluster: see its log",
+            );
+        }
+        if store.streams.cluster().is_port_exposed() {
+            raise(
+                Warning,
+                "cluster_port_open",
+                "accepts peers without authentication: set cluster.secret or cluster.tls on all nodes",
+            );
+        }
         if store.streams.clock().status().is_skewed() {
             raise(
                 Warning,

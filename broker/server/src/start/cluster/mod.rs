@@ -1,5 +1,6 @@
 //! This node's cluster membership: the cluster listener, peer discovery, bootstrap, and advertising client addresses.
 
+mod admission;
 mod duplicate_names;
 mod leaf_name;
 mod members;
@@ -19,7 +20,7 @@ use mainstem_config::options::{ClusterOptions, ClusterTls, Options};
 use mainstem_net::Listener;
 use mainstem_net::config::ListenAddr;
 use mainstem_streams::Streams;
-use mainstem_transport::{Hello, NodeId, Tls, Transport};
+use mainstem_transport::{Hello, NodeId, PeerConnectError, Tls, Transport};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -28,7 +29,7 @@ use self::routes::{host_and_port, snapshot_source};
 use super::StartError;
 use super::data_dir::identity::{self, NodeIdentity};
 use super::data_dir::quarantine;
-use super::data_dir::{peer_file, recover};
+use super::data_dir::{admission_files, peer_file, recover};
 
 /// Upper limit of the default number of Raft groups that a node leads.
 const MAX_DEFAULT_GROUPS: usize = 8;
@@ -38,6 +39,7 @@ pub(super) struct ClusterNode {
     pub(super) transport: Arc<Transport>,
     pub(super) live_cluster: Arc<Cluster>,
     tls: Option<Tls>,
+    has_secret: bool,
     /// The cluster listener's bound address.
     pub(super) bound_addr: SocketAddr,
     /// The address that this node advertises to its peers.
@@ -75,12 +77,21 @@ impl ClusterNode {
         let name = front.server_name();
         let transport_options = transport_options(&options.cluster)?;
         let tls = transport_options.tls.clone();
+        let has_secret = transport_options.secret.is_some();
         let transport = Transport::new(mainstem_transport::Options {
             node_id: node_identity.node_id,
             name: name.clone(),
             max_connections,
+            is_on_untrusted_network: !bound_addr.ip().to_canonical().is_loopback()
+                && !options.cluster.is_insecure,
             ..transport_options
         });
+        let rules =
+            admission::initial_rules(&dir, node_identity, has_secret).map_err(|source| StartError::File {
+                what: "cannot save the cluster ID".to_owned(),
+                source,
+            })?;
+        transport.update_admission_rules(|current| *current = rules);
         let live_cluster = Cluster::new(
             Arc::clone(&front.node),
             Arc::clone(&transport),
@@ -95,12 +106,6 @@ impl ClusterNode {
         );
         tracing::info!("Cluster name is {}", options.cluster.name);
         tracing::info!("Listening for route connections on {bound_addr}");
-        if !bound_addr.ip().to_canonical().is_loopback() && tls.is_none() && options.cluster.login.is_none() {
-            tracing::warn!(
-                "the cluster port {bound_addr} has no authentication: anyone who can reach it can read and write all data; \
-                 set `cluster.tls`, or restrict access to the port"
-            );
-        }
         let own = Hello {
             cluster: options.cluster.name.clone(),
             node_id: node_identity.node_id,
@@ -135,6 +140,7 @@ impl ClusterNode {
             transport,
             live_cluster,
             tls,
+            has_secret,
             bound_addr,
             address,
             identity: node_identity,
@@ -149,9 +155,27 @@ impl ClusterNode {
         }))
     }
 
+    /// Checks that this node may take part in the cluster at its peers' addresses, and records in the data directory that it does.
+    pub(super) async fn prepare(&mut self, options: &Options) -> Result<(), StartError> {
+        self.check_exposure(options).await?;
+        self.convert_standalone(options).await?;
+        self.rename(options).await?;
+        self.check_peers(options).await?;
+        if options.streams.enabled {
+            let dir = super::streams::store_dir(options);
+            let rules = self.transport.admission_rules();
+            self.tasks.push(tokio::spawn(admission_files::save_on_change(
+                dir,
+                rules,
+                self.has_secret,
+            )));
+        }
+        Ok(())
+    }
+
     /// Converts a standalone node into the first node of a cluster. Fails if a peer also has data, because the two data sets
     /// cannot be merged.
-    pub(super) async fn convert_standalone(&self, options: &Options) -> Result<(), StartError> {
+    async fn convert_standalone(&self, options: &Options) -> Result<(), StartError> {
         if !self.identity.was_standalone {
             return Ok(());
         }
@@ -161,23 +185,22 @@ impl ClusterNode {
             ..self.own_hello.clone()
         });
         for address in &options.cluster.peers {
-            let response = self.transport.request_hello(address, HELLO_TIMEOUT).await.ok();
-            let other = response.filter(|hello| {
-                // Compare ID, address and name: hosts may share a name, and all standalone nodes have the same ID.
-                let own = &self.own_hello;
-                let is_own =
-                    (hello.node_id, &hello.address, &hello.name) == (own.node_id, &own.address, &own.name);
-                !is_own
-            });
-            if let Some(other) =
-                other.filter(|other| other.initialised || other.node_id == self.own_hello.node_id)
-            {
+            let has_streams = match self.transport.request_hello(address, HELLO_TIMEOUT).await {
+                Ok(other) => {
+                    // Compare ID, address and name: hosts may share a name, and all standalone nodes have the same ID.
+                    let own = &self.own_hello;
+                    let is_own = (other.node_id, &other.address, &other.name)
+                        == (own.node_id, &own.address, &own.name);
+                    !is_own && (other.initialised || other.node_id == own.node_id)
+                }
+                Err(error) => matches!(error, PeerConnectError::OtherCluster(_)),
+            };
+            if has_streams {
                 return Err(StartError::Streams(format!(
-                    "the data directory belongs to a standalone node, and {} at {} also has streams: only \
+                    "the data directory belongs to a standalone node, and the node at {address} also has streams: only \
                      one node may bring existing data into a cluster. Keep this directory: without cluster \
                      settings, the node serves its streams as before. To join the cluster, use a different \
-                     `data_dir`",
-                    other.name, other.address
+                     `data_dir`"
                 )));
             }
         }
@@ -242,6 +265,11 @@ impl ClusterNode {
                 .cluster()
                 .set_configured_nodes(discovery.configured_nodes());
         }
+        self.tasks
+            .push(tokio::spawn(admission::require_secret_when_shared(
+                Arc::clone(&self.transport),
+                streams.as_ref().map(Arc::downgrade),
+            )));
         let seen = discovery.discovered();
         self.tasks.push(tokio::spawn(forward_reachable_nodes(
             Arc::clone(&self.members),
@@ -435,6 +463,10 @@ pub(super) fn transport_options(options: &ClusterOptions) -> Result<mainstem_tra
         tls: options.tls.as_ref().map(load_tls).transpose()?,
         required_login: options.login.clone(),
         own_login: options.own_login.clone(),
+        secret: options.load_secret().map_err(|reason| StartError::File {
+            what: "cluster.secret_file".to_owned(),
+            source: std::io::Error::other(reason),
+        })?,
         ..mainstem_transport::Options::default()
     })
 }

@@ -16,7 +16,7 @@ impl ClusterNode {
     ///
     /// # Errors
     /// A different cluster is running under that name, and the two data sets cannot be merged.
-    pub(in crate::start) async fn rename(&mut self, options: &Options) -> Result<(), StartError> {
+    pub(super) async fn rename(&mut self, options: &Options) -> Result<(), StartError> {
         if !self.identity.is_renamed {
             return Ok(());
         }
@@ -24,8 +24,13 @@ impl ClusterNode {
         let known = self.members.last_known();
         let running = self.probe_peers(&options.cluster).await;
         let is_known = |id: &NodeId| known.contains_key(id);
-        if !running.members.is_empty() && !running.members.iter().any(is_known) {
-            let addresses: Vec<String> = running.nodes.into_values().collect();
+        let is_name_taken = !running.members.is_empty() || !running.foreign.is_empty();
+        if is_name_taken && !running.members.iter().any(is_known) {
+            let addresses: Vec<String> = running
+                .nodes
+                .into_values()
+                .chain(running.foreign.into_keys())
+                .collect();
             return Err(StartError::Streams(format!(
                 "the data directory does not belong to cluster {name:?}, which is already running at {} and \
                  has no member known to this node: start the node with its original `cluster.name` and \

@@ -195,15 +195,14 @@ pub(in crate::start) fn rename(dir: &Path, node_id: u64, cluster: &str) -> io::R
 fn next_start(dir: &Path) -> u64 {
     let before = fs::read(dir.join(STARTS_FILE))
         .ok()
-        .and_then(|bytes| decode_starts(&bytes));
+        .and_then(|bytes| decode_number(&bytes));
     before.unwrap_or(0).saturating_add(1)
 }
 
 /// Persists the start counter. Call it after the store has passed its checks, so that a refused start changes no file, and
 /// before the cluster learns the count.
 pub(in crate::start) fn record_start(dir: &Path, start_count: u64) -> io::Result<()> {
-    let mut bytes = start_count.to_le_bytes().to_vec();
-    bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_le_bytes());
+    let bytes = encode_number(start_count);
     let file = dir.join(STARTS_FILE);
     match write_atomically(&file, &bytes) {
         // A node must start on a full disk, to be read. Overwriting needs no space, and is atomic within one sector.
@@ -221,7 +220,14 @@ pub(in crate::start) fn record_start(dir: &Path, start_count: u64) -> io::Result
     }
 }
 
-fn decode_starts(bytes: &[u8]) -> Option<u64> {
+/// Encodes a number with its checksum.
+pub(super) fn encode_number(number: u64) -> Vec<u8> {
+    let mut bytes = number.to_le_bytes().to_vec();
+    bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_le_bytes());
+    bytes
+}
+
+pub(super) fn decode_number(bytes: &[u8]) -> Option<u64> {
     let (count, checksum) = bytes.split_first_chunk::<8>()?;
     let is_intact = checksum == crc32c::crc32c(count).to_le_bytes();
     is_intact.then(|| u64::from_le_bytes(*count))

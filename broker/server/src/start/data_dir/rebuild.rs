@@ -13,6 +13,7 @@ use mainstem_transport::{Hello, Transport};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use super::admission_files::SavedRules;
 use super::{identity, peer_file};
 use crate::start::{StartError, cluster, monitoring, node_name};
 
@@ -34,6 +35,8 @@ pub(in crate::start) async fn wait_for_quorums(options: &Options, dir: &Path) ->
         name: node_name::announced(options),
         ..cluster::transport_options(&options.cluster)?
     });
+    // Only this node's own cluster can tell whether its data is still needed.
+    transport.update_admission_rules(|rules| rules.identity.cluster_id = SavedRules::read(dir).cluster_id);
     let mut addresses: BTreeSet<String> = peer_file::read(dir).into_values().collect();
     addresses.extend(options.cluster.peers.iter().cloned());
     let addresses = Vec::from_iter(addresses);

@@ -40,6 +40,7 @@ use super::Streams;
 use crate::config::StreamConfig;
 use crate::error::Error;
 use crate::meta::{GroupRecord, MetaCommand, MetaMachine, MetaOutcome, NodeRecord, StartId};
+use crate::metadata::cluster_id::establish_cluster_id;
 use crate::metadata::format_version::upgrade_cluster_format;
 use crate::peers::{PeerRequest, PeerResponse, Peers};
 use crate::proposer::{Leader, LeaderRoute};
@@ -128,7 +129,7 @@ impl Controller {
         Self::serve_rebuild_check(service);
         let weak = || Arc::downgrade(service);
         let mut tasks = vec![
-            tokio::spawn(upgrade_cluster_format(weak())),
+            tokio::spawn(activate_format_and_id(weak())),
             tokio::spawn(announce(weak(), own, cluster.start, is_announced)),
             tokio::spawn(run_controller(weak(), cluster.groups_per_node)),
             tokio::spawn(track_remote_leaders(weak())),
@@ -224,6 +225,9 @@ impl Controller {
         let Ok(service) = self.service() else {
             return PeerResponse::NotLeader;
         };
+        if service.cluster().must_await_id(id) {
+            return PeerResponse::NotLeader;
+        }
         let is_new = self.meta.with_members(|members| !members.is_member(id));
         let inherits_drain = is_new && self.inherits_drain(&node).await;
         match service
@@ -251,6 +255,10 @@ impl Controller {
                 break;
             }
             response = peers.request(peer.id, &PeerRequest::Join(own.clone())).await;
+            // An empty node can reach several clusters, and must stay with the first that accepts it.
+            if matches!(response, PeerResponse::Done(_)) {
+                peers.transport().adopt_cluster_id(peer.id);
+            }
         }
         self.on_join_response(&response);
     }
@@ -306,6 +314,11 @@ impl Controller {
         )
         .await
     }
+}
+
+async fn activate_format_and_id(streams: Weak<Streams>) {
+    upgrade_cluster_format(Weak::clone(&streams)).await;
+    establish_cluster_id(streams).await;
 }
 
 /// Announces this node until the cluster has its current record, and periodically afterwards. A node that was removed while

@@ -1,6 +1,7 @@
 //! This node's use of the metadata group: locating streams, applying remote changes, and activating format versions.
 
 pub(crate) mod cluster;
+pub(crate) mod cluster_id;
 mod describe;
 mod directory;
 pub(crate) mod enforce;

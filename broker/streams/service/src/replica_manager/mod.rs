@@ -64,7 +64,7 @@ impl Streams {
         }
     }
 
-    /// Makes the transport reject removed nodes, and nodes too old for the active format.
+    /// Makes the transport reject removed nodes, nodes too old for the active format, and nodes with data that were never members.
     pub(crate) fn update_rejected_peers(&self) {
         if let Some(peers) = &self.peers {
             peers
@@ -73,6 +73,14 @@ impl Streams {
             peers
                 .transport()
                 .require_format_version(self.cluster().load_format_version());
+            // The nodes that bootstrapped the cluster have no record until they announce themselves.
+            let mut known: BTreeSet<u64> = self.meta_group.members().addresses.into_keys().collect();
+            self.meta
+                .with_members(|members| known.extend(members.all_known_nodes().map(|node| node.id)));
+            peers.transport().update_admission_rules(|rules| {
+                rules.identity.has_data |= !known.is_empty();
+                rules.identity.members.append(&mut known);
+            });
         }
     }
 

@@ -70,7 +70,7 @@ pub struct Streams {
     /// `None` on a standalone node.
     pub(crate) peers: Option<Arc<Peers>>,
     /// The operator started this node in forced single-node recovery.
-    is_recovering_alone: bool,
+    pub(crate) is_recovering_alone: bool,
     /// Notified when a stream move starts or ends.
     pub(crate) moves_changed: Notify,
     pub(crate) leadership_changed: watch::Sender<()>,

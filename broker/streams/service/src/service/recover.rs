@@ -45,6 +45,15 @@ impl Streams {
                 "the existing objects in tiered storage stay readable, but this cluster will never delete them"
             );
         }
+        // The transport already has the new ID of the recovered cluster, unless the old one had none.
+        if let Some(id) = self
+            .peers
+            .as_ref()
+            .and_then(|peers| peers.transport().cluster_id())
+        {
+            let replaced = self.cluster().replace_id(id).await;
+            replaced.map_err(|error| StartError::Recovery(error.to_string()))?;
+        }
         self.update_rejected_peers();
         // The next start must know the removed nodes before it accepts any connection.
         let durable = self.meta_group.snapshot().await;

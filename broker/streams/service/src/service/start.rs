@@ -197,8 +197,14 @@ impl Streams {
             None => opening.start(machine).await?,
             Some(_) => opening.join(machine, RejoinPeers::default()).await?,
         };
-        if cluster.as_ref().is_some_and(|cluster| cluster.is_new) && meta_group.is_initialized().await {
-            return Err(StartError::MissingNodeId);
+        if let Some(cluster) = &cluster {
+            let has_data = meta_group.is_initialized().await;
+            if cluster.is_new && has_data {
+                return Err(StartError::MissingNodeId);
+            }
+            cluster
+                .transport
+                .update_admission_rules(|rules| rules.identity.has_data = has_data);
         }
         let registry = Registry::new(&options);
 

@@ -1,5 +1,6 @@
 //! Log entries of the metadata group. Each is one command: `[version u8][kind u8]` and a body.
 
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -33,6 +34,7 @@ const DELETE_IF: u8 = 38;
 const RESTORE: u8 = 40;
 const CHANGE_DIRECTORY: u8 = 41;
 const CHANGE_TIERS: u8 = 42;
+const SET_CLUSTER_ID: u8 = 43;
 
 /// A change to the metadata. The leader puts timestamps and limits into the command, so that applying it is deterministic.
 #[derive(Clone, Debug, PartialEq)]
@@ -108,6 +110,11 @@ pub enum MetaCommand {
     },
     /// Requires format version 7.
     ChangeTiers(TierChange),
+    /// Sets the cluster ID. Has no effect unless the current one is `expected`. Requires format version 8.
+    SetClusterId {
+        expected: Option<NonZeroU64>,
+        id: NonZeroU64,
+    },
 }
 
 /// The result of applying a metadata command.
@@ -226,6 +233,11 @@ impl MetaCommand {
                 out.put_u8(CHANGE_TIERS);
                 change.encode(&mut out);
             }
+            Self::SetClusterId { expected, id } => {
+                out.put_u8(SET_CLUSTER_ID);
+                out.put_u64(expected.map_or(0, NonZeroU64::get));
+                out.put_u64(id.get());
+            }
             Self::ActivateFormat(version) => {
                 out.put_u8(ACTIVATE_FORMAT);
                 out.put_u32(*version);
@@ -319,6 +331,10 @@ impl MetaCommand {
                 Ok(Self::ChangeDirectory { revision, rows })
             }
             CHANGE_TIERS => TierChange::decode(&mut bytes).map(Self::ChangeTiers),
+            SET_CLUSTER_ID => Ok(Self::SetClusterId {
+                expected: NonZeroU64::new(bytes.u64()?),
+                id: rows::read_cluster_id(&mut bytes)?,
+            }),
             ACTIVATE_FORMAT => Ok(Self::ActivateFormat(bytes.u32()?)),
             REMOVE_GROUP => Ok(Self::RemoveGroup {
                 group: u32::try_from(bytes.varint()?).map_err(|_| InvalidMetadata::Key)?,
@@ -384,6 +400,10 @@ mod tests {
             },
             MetaCommand::RemoveGroup { group: 300 },
             MetaCommand::ActivateFormat(2),
+            MetaCommand::SetClusterId {
+                expected: None,
+                id: NonZeroU64::MAX,
+            },
             MetaCommand::ChangeDirectory {
                 revision: 300,
                 rows: [None, Some(Bytes::new()), Some(Bytes::from("{}"))]

@@ -1,6 +1,7 @@
 //! Cluster membership: the nodes, and the data groups that they host.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use mainstem_record::{Reader, Writer};
@@ -71,6 +72,8 @@ pub struct Members {
     next_group: u32,
     /// The active format version: the newest that may have been written. It never decreases.
     pub format_version: u32,
+    /// `None` on a standalone node, and before format version 8.
+    pub cluster_id: Option<NonZeroU64>,
 }
 
 impl Default for Members {
@@ -82,6 +85,7 @@ impl Default for Members {
             groups: BTreeMap::new(),
             next_group: FIRST_CLUSTER_GROUP,
             format_version: 1,
+            cluster_id: None,
         }
     }
 }

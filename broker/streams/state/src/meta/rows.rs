@@ -10,7 +10,9 @@
 //! - `[group u32][8]`: the revision of the directory, unless it is 0
 //! - `[group u32][9][key]`: a row of the directory
 //! - `[group u32][10][tier u64]`: the owner of a directory in the bucket
+//! - `[group u32][11]`: the cluster ID
 
+use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -42,6 +44,7 @@ const LAST_RESTORE: u8 = 7;
 const DIRECTORY_REVISION: u8 = 8;
 const DIRECTORY: u8 = 9;
 const TIER: u8 = 10;
+const CLUSTER_ID: u8 = 11;
 
 /// A decoded row.
 #[derive(Debug, PartialEq)]
@@ -57,6 +60,7 @@ pub(super) enum Row {
     DirectoryRevision(u64),
     Directory(Arc<str>, Bytes),
     Tier(u64, TierOwner),
+    ClusterId(NonZeroU64),
 }
 
 /// Error from decoding a row or command of the metadata group.
@@ -70,6 +74,8 @@ pub enum InvalidMetadata {
     Key,
     #[error("name is not valid UTF-8")]
     Name,
+    #[error("cluster ID is 0")]
+    ClusterId,
     #[error(transparent)]
     Truncated(#[from] Truncated),
     #[error(transparent)]
@@ -123,6 +129,16 @@ pub(super) fn active_format_row(group: GroupId, version: u32) -> (Vec<u8>, Vec<u
     let mut value = vec![VERSION];
     value.put_u32(version);
     (key(group, ACTIVE_FORMAT), value)
+}
+
+pub(super) fn cluster_id_row(group: GroupId, id: NonZeroU64) -> (Vec<u8>, Vec<u8>) {
+    let mut value = vec![VERSION];
+    value.put_u64(id.get());
+    (key(group, CLUSTER_ID), value)
+}
+
+pub(super) fn read_cluster_id(reader: &mut Reader<'_>) -> Result<NonZeroU64, InvalidMetadata> {
+    NonZeroU64::new(reader.u64()?).ok_or(InvalidMetadata::ClusterId)
 }
 
 pub(super) fn staged_key(group: GroupId, id: StreamId) -> Vec<u8> {
@@ -275,6 +291,7 @@ pub(super) fn decode(key: &[u8], value: &[u8]) -> Result<Row, InvalidMetadata> {
             })
         }
         ACTIVE_FORMAT => Ok(Row::ActiveFormat(value.u32()?)),
+        CLUSTER_ID => read_cluster_id(&mut value).map(Row::ClusterId),
         STAGED => StagedStream::decode(&mut value).map(Row::Staged),
         LAST_RESTORE => Ok(Row::LastRestore(value.varint()?)),
         DIRECTORY_REVISION => Ok(Row::DirectoryRevision(value.varint()?)),

@@ -138,6 +138,7 @@ impl State {
                 rows::Row::Staged(staged) => state.catalog.stage(staged),
                 rows::Row::LastRestore(restore_id) => state.catalog.last_restore_move_id = restore_id,
                 rows::Row::ActiveFormat(version) => state.members.format_version = version,
+                rows::Row::ClusterId(id) => state.members.cluster_id = Some(id),
                 rows::Row::DirectoryRevision(revision) => state.directory.load_revision(revision),
                 rows::Row::Directory(key, value) => state.directory.load(key, value),
                 rows::Row::Tier(tier, owner) => state.tiers.set(tier, owner),
@@ -286,6 +287,13 @@ impl State {
             MetaCommand::ActivateFormat(version) => {
                 self.members.format_version = self.members.format_version.max(version);
                 self.dirty.bytes += 16;
+                Ok(MetaChange::Members)
+            }
+            MetaCommand::SetClusterId { expected, id } => {
+                if self.members.cluster_id == expected {
+                    self.members.cluster_id = Some(id);
+                    self.dirty.bytes += 16;
+                }
                 Ok(MetaChange::Members)
             }
             MetaCommand::ChangeDirectory { revision, rows } => {
@@ -444,6 +452,10 @@ impl Machine for MetaMachine {
         }
         if state.members.format_version > 1 {
             let (key, row) = rows::active_format_row(self.group, state.members.format_version);
+            batch.put(key, row);
+        }
+        if let Some(id) = state.members.cluster_id {
+            let (key, row) = rows::cluster_id_row(self.group, id);
             batch.put(key, row);
         }
         let next = rows::encode_next(state.next_id, state.members.next_group());

@@ -1,0 +1,130 @@
+//! Keeps the nodes of other clusters, and hosts without the shared secret, out of this node's cluster.
+
+use std::io;
+use std::path::Path;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use mainstem_config::options::{Options, Personality};
+use mainstem_streams::Streams;
+use mainstem_transport::{AdmissionRules, ClusterId, Identity, Transport};
+
+use super::ClusterNode;
+use crate::start::StartError;
+use crate::start::data_dir::admission_files::SavedRules;
+use crate::start::data_dir::identity::NodeIdentity;
+use crate::start::data_dir::{peer_file, recover};
+
+/// Interval at which a node checks whether all members have presented the secret, until they have.
+const SECRET_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Returns the rules with which a node starts.
+///
+/// # Errors
+/// The new cluster ID of a forced recovery cannot be saved.
+pub(super) fn initial_rules(dir: &Path, node: NodeIdentity, has_secret: bool) -> io::Result<AdmissionRules> {
+    if node.is_new {
+        return Ok(AdmissionRules::default());
+    }
+    let mut saved = SavedRules::read(dir);
+    // The directory may be a copy, and the old nodes may return. From here on, their data differs from this node's.
+    if saved.cluster_id.is_some() && recover::is_requested(dir) {
+        saved.cluster_id = Some(ClusterId(rand::random()));
+        saved.write(dir)?;
+    }
+    Ok(AdmissionRules {
+        identity: Identity {
+            cluster_id: saved.cluster_id,
+            has_data: true,
+            members: peer_file::read(dir).into_keys().chain([node.node_id]).collect(),
+        },
+        is_secret_optional: has_secret && !saved.is_secret_required && !node.was_standalone,
+    })
+}
+
+impl ClusterNode {
+    /// Checks that this node does not start a cluster whose port is open to anyone. A node may still join such a cluster, so that
+    /// one that predates the secret can replace its nodes.
+    ///
+    /// # Errors
+    /// The port is exposed, and the node neither is a member nor finds one.
+    pub(super) async fn check_exposure(&self, options: &Options) -> Result<(), StartError> {
+        if !self.transport.is_exposed() || self.has_secret {
+            return Ok(());
+        }
+        let may_start_cluster = self.identity.was_standalone
+            || (self.identity.is_new
+                && options.streams.enabled
+                && self.rejoin_dir.is_none()
+                && self.probe_peers(&options.cluster).await.members.is_empty());
+        if may_start_cluster && options.personality == Personality::Mainstem {
+            return Err(StartError::OpenClusterPort(self.bound_addr));
+        }
+        let remedy = match options.personality {
+            Personality::Mainstem => "set `cluster.secret` or `cluster.tls` on all nodes",
+            Personality::NatsServer => "set `tls` or `authorization` in the `cluster` block",
+        };
+        tracing::warn!(
+            "the cluster port {} has no authentication: anyone who can reach it can read and write all data; {remedy}",
+            self.bound_addr
+        );
+        Ok(())
+    }
+
+    /// Checks that a member is not started in the place of another cluster's node, where it would serve its clients in isolation.
+    /// One foreign node among the peers must not keep this cluster from starting.
+    ///
+    /// # Errors
+    /// Most peers belong to another cluster, and no member of this one is running.
+    pub(super) async fn check_peers(&self, options: &Options) -> Result<(), StartError> {
+        let known = self.members.last_known();
+        if self.identity.is_new || known.is_empty() {
+            return Ok(());
+        }
+        let running = self.probe_peers(&options.cluster).await;
+        let is_alone = !running.members.iter().any(|id| known.contains_key(id));
+        let peers = &options.cluster.peers;
+        let reasons: Vec<&String> = peers
+            .iter()
+            .filter_map(|peer| running.foreign.get(peer))
+            .collect();
+        if is_alone && reasons.len() * 2 > peers.len() {
+            return Err(StartError::OtherCluster(reasons[0].clone()));
+        }
+        Ok(())
+    }
+}
+
+/// Refuses peers without the secret once all members have presented it. `streams` is `None` on a client-only node.
+pub(super) async fn require_secret_when_shared(transport: Arc<Transport>, streams: Option<Weak<Streams>>) {
+    let mut rules = transport.admission_rules();
+    while rules.wait_for(|rules| rules.is_secret_optional).await.is_ok() {
+        tracing::warn!("peers without `cluster.secret` are accepted until all members have presented it");
+        while !all_have_secret(&transport, streams.as_ref()).await {
+            tokio::time::sleep(SECRET_CHECK_INTERVAL).await;
+        }
+        transport.update_admission_rules(|rules| rules.is_secret_optional = false);
+        tracing::info!("all members have presented `cluster.secret`: peers without it are now refused");
+    }
+}
+
+async fn all_have_secret(transport: &Transport, streams: Option<&Weak<Streams>>) -> bool {
+    let Some(streams) = streams else {
+        // A client-only node does not know the members, so its peers stand in for them.
+        let peers = transport.peers();
+        return !peers.is_empty() && peers.iter().all(|peer| transport.has_secret(peer.id));
+    };
+    let Some(streams) = streams.upgrade() else {
+        return false;
+    };
+    let cluster = streams.cluster();
+    let all_have = || {
+        cluster.is_member()
+            && cluster
+                .node_ids()
+                .into_iter()
+                .all(|node| transport.has_secret(node))
+    };
+    // The local list of members may be outdated.
+    all_have() && cluster.refresh().await.is_ok() && all_have()
+}
