@@ -26,7 +26,7 @@ FROM debian:bookworm-slim
 ARG PACKAGES="ca-certificates curl jq procps tzdata"
 RUN apt-get update && apt-get install -y --no-install-recommends $PACKAGES && rm -rf /var/lib/apt/lists/*
 # Group 0 may write to /data, because OpenShift and `docker run --user UID` run an arbitrary user in that group.
-RUN useradd --system --uid 999 --home-dir /data mainstem && install -d -o 999 -g 0 -m 775 /data
+RUN useradd --system --uid 999 --home-dir /data mainstem && install -d -o 999 -g 0 -m 770 /data
 # A checkout's binary comes with a lib/ directory. Running it fails the build if it needs a newer C library than this system's.
 COPY --from=build /out/ /opt/mainstem/
 RUN ln -s /opt/mainstem/mainstem /usr/local/bin/mainstem && mainstem version
@@ -35,8 +35,10 @@ COPY LICENSE /usr/share/doc/mainstem/LICENSE
 COPY broker/ops/console/dist/licenses.txt /usr/share/doc/mainstem/console-licenses.txt
 # A numeric user id lets Kubernetes verify runAsNonRoot.
 USER 999:999
-# Applies even if arguments replace CMD. A configured data_dir takes precedence.
-ENV MAINSTEM_DEFAULT_DATA_DIR=/data
+# These defaults yield to flags, variables and the configuration file, and apply even if arguments replace CMD.
+# With users, port 8222 serves only the health checks and /metrics beyond loopback, unless admin.host is set.
+# The console refuses clients outside the container until there is a user or a token.
+ENV MAINSTEM_DEFAULT_DATA_DIR=/data MAINSTEM_DEFAULT_HOST=0.0.0.0
 VOLUME /data
 # NATS, MQTT, STOMP, AMQP, Kafka, HTTP gateway, REST proxy, schema registry, console, cluster, monitoring.
 EXPOSE 4222 1883 61613 5672 9092 8090 8082 8081 9080 6222 8222
@@ -45,8 +47,4 @@ STOPSIGNAL SIGTERM
 # Failures during the start period do not count, which leaves time for recovery. The first success ends it.
 HEALTHCHECK --interval=5s --timeout=10s --start-period=2m CMD ["mainstem-healthcheck"]
 ENTRYPOINT ["mainstem"]
-# Port 8222 serves health checks and monitoring without a login, as in nats-server's image.
-# The console refuses clients outside the container until there is a user or a token.
-CMD ["serve", "--data-dir", "/data", "--mqtt-host", "0.0.0.0", "--stomp-host", "0.0.0.0", "--amqp-host", "0.0.0.0", \
-    "--kafka-host", "0.0.0.0", "--http-host", "0.0.0.0", "--rest-host", "0.0.0.0", "--registry-host", "0.0.0.0", \
-    "--console-host", "0.0.0.0", "--admin-host", "0.0.0.0"]
+CMD ["serve"]

@@ -4,7 +4,7 @@
 
 data_dir: /var/lib/mainstem
 
-# Authentication. Without users, anyone can connect to port 4222, and the other protocols listen on loopback only.
+# Authentication. Without users, all protocols listen on loopback only.
 # To import users from mosquitto or RabbitMQ, see `mainstem user import` and `mainstem definitions import`.
 #auth:
 #  users:

@@ -26,6 +26,7 @@ import image
 import jvm
 import kafka_connect
 import keycloak
+import listeners
 import pages
 import partial_results
 import secure_cluster
@@ -38,6 +39,8 @@ CASES = {
     "local_cluster_serves_five_protocols": clusters.local,
     "compose_serves_five_protocols": clusters.compose,
     "image_keeps_its_data_directory": clusters.image_data_directory,
+    "image_hosts_yield_to_settings": listeners.image_hosts,
+    "taken_default_ports_are_retried": listeners.taken_ports,
     "getting_started_commands_run": lambda: pages.run("docs/start/getting-started.md"),
     "secure_cluster_commands_run": secure_cluster.run,
     "commands_suit_terminals_and_pipes": commands.run,

@@ -6,6 +6,7 @@ import socket
 from pathlib import Path
 
 import clusters
+import image
 import jvm
 import pages
 import shell
@@ -26,6 +27,8 @@ def process() -> None:
 def container() -> None:
     shell.TIMEOUT = 180
     _prepare("java")
+    os.environ.update(variable.split("=", 1) for variable in image.environment())
+    os.environ["MAINSTEM_DATA_DIR"] = "data"
     jvm.compile_with("ProcessContainer")
     exposed = re.search(r"withExposedPorts\((.*)\)", Path("MainstemContainer.java").read_text())[1]
     mapped = {port: clusters.forward((CONTAINER_HOST, port)) for port in map(int, exposed.split(","))}

@@ -12,6 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from urllib.request import Request, urlopen
 
+import image
 import protocols
 import yaml
 from shell import ROOT, TIMEOUT, Job, until
@@ -62,8 +63,7 @@ def compose() -> None:
 
 def image_data_directory() -> None:
     """With the image's variables, any arguments keep the data in its volume unless they name another directory."""
-    lines = (COMPOSE.parent / "Dockerfile").read_text().splitlines()
-    variables = [word for line in lines if line.startswith("ENV ") for word in shlex.split(line)[1:]]
+    variables = image.environment()
     for config, flags, expected in [
         ("{}", [], "/data"),
         ("data_dir: /file", [], "/file"),

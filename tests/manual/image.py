@@ -17,8 +17,9 @@ from urllib.request import Request, urlopen
 
 import pika
 import protocols
-from shell import TIMEOUT, Job
+from shell import ROOT, TIMEOUT, Job
 
+DOCKERFILE = ROOT / "deploy/compose/Dockerfile"
 # An address in the test's network namespace. As with a published port, its clients are not on loopback.
 ADDRESS = "10.89.0.2"
 MAKE_CERTIFICATES = """
@@ -32,6 +33,17 @@ nats:
   tls: {{cert_file: /data/cert.pem, key_file: /data/key.pem, ca_file: /data/cert.pem}}
 admin: {{host: {ADDRESS}, port: 9000, tls: true, base_path: /broker}}
 """
+
+
+def environment() -> list[str]:
+    """Returns the image's environment, as NAME=VALUE."""
+    lines = DOCKERFILE.read_text().splitlines()
+    return [word for line in lines if line.startswith("ENV ") for word in shlex.split(line)[1:]]
+
+
+def default_arguments() -> list[str]:
+    """Returns the image's default arguments."""
+    return json.loads(DOCKERFILE.read_text().partition("\nCMD ")[2])
 
 
 def _output(*command: str) -> str:
@@ -125,10 +137,12 @@ def _default_command(container: Container) -> None:
         raise AssertionError("the connection outlived the broker")
     except pika.exceptions.ConnectionClosedByBroker as closed:
         assert closed.reply_code == pika.spec.CONNECTION_FORCED
+    assert Path("volume").stat().st_mode & 0o007 == 0
     assert any(Path("volume").iterdir()) and not any((container.root / "data").iterdir())
 
     with container.started(options="--env MAINSTEM_AUTH_TOKEN=secret"):
         assert [_status(9080, path) for path in ("/", "/console.min.js", "/api/v1/queues")] == [200, 200, 401]
+        assert [_status(8222, path) for path in ("/healthz", "/metrics", "/connz")] == [200, 200, 403]
         request = Request(f"http://{ADDRESS}:9080/api/v1/streams", headers={"Authorization": "Bearer secret"})
         with urlopen(request, timeout=TIMEOUT) as reply:
             streams = json.load(reply)["items"]

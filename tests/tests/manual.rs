@@ -34,6 +34,8 @@ cases! {
     local_cluster_serves_five_protocols,
     compose_serves_five_protocols,
     image_keeps_its_data_directory,
+    image_hosts_yield_to_settings,
+    taken_default_ports_are_retried,
     getting_started_commands_run,
     secure_cluster_commands_run,
     commands_suit_terminals_and_pipes,

@@ -8,6 +8,7 @@
 
 pub mod aliases;
 mod cross_checks;
+mod image_defaults;
 mod key_table;
 mod kind;
 mod leafnodes;
@@ -48,8 +49,6 @@ use crate::options::Options;
 
 /// Variable that names the configuration file, as `--config` does.
 pub const FILE_VARIABLE: &str = "MAINSTEM_CONFIG";
-/// Replaces the default of `data_dir`, for container images. `MAINSTEM_DATA_DIR` would override the user's file.
-const DEFAULT_DATA_DIR_VARIABLE: &str = "MAINSTEM_DEFAULT_DATA_DIR";
 const VARIABLE_PREFIX: &str = "MAINSTEM_";
 
 /// The configuration sources, before they are loaded.
@@ -154,11 +153,7 @@ impl Sources {
             config_file: self.file.clone(),
             ..Options::default()
         };
-        for (name, text) in &self.environment {
-            if name == DEFAULT_DATA_DIR_VARIABLE && !text.is_empty() {
-                options.data_dir = PathBuf::from(text);
-            }
-        }
+        image_defaults::set_data_dir(&self.environment, &mut options);
         let settables = settable_keys().into_iter().map(|settable| settable.key);
         let mut report = Report::new(settables.collect());
         let mut variables = Variables::new(&self.environment);
@@ -170,7 +165,6 @@ impl Sources {
             }
             report.add_lookalike_hints(&text);
         }
-        keep_enabled_ports(&mut options, &mut report);
         self.read_environment(&mut variables, &mut options, &mut report);
         let default_port = AdminConfig::default().port;
         if self.admin {
@@ -191,6 +185,7 @@ impl Sources {
         }
         if report.is_clean() {
             close_ports(&mut options, &report);
+            image_defaults::set_missing_hosts(&self.environment, &mut options);
             normalize(&mut options);
             cross_checks::disable_apis_with_taken_default_ports(&mut options);
             for (key, warning) in topic_filters::translate(&mut options.auth) {
@@ -244,7 +239,7 @@ impl Sources {
                     options,
                     report,
                 ),
-                None if name == DEFAULT_DATA_DIR_VARIABLE
+                None if image_defaults::VARIABLES.contains(&name.as_str())
                     || name.starts_with(telemetry::VARIABLE_PREFIX)
                     || is_service_link(name)
                     || variables.is_referenced(name) => {}
@@ -388,25 +383,6 @@ pub fn is_auth_disabled(auth: &AuthConfig) -> bool {
         && auth.issuers.is_empty()
         && auth.operator.is_none()
         && auth.callout.is_none()
-}
-
-/// Treats an explicit `enabled: true` with `port: off` as the default port, and warns. Files that `--print-config` of earlier
-/// versions wrote use that combination.
-fn keep_enabled_ports(options: &mut Options, report: &mut Report) {
-    for (protocol, enabled) in [
-        ("mqtt", options.mqtt.enabled),
-        ("stomp", options.stomp.enabled),
-        ("amqp", options.amqp.enabled),
-        ("kafka", options.kafka.enabled),
-    ] {
-        let port = format!("{protocol}.port");
-        if enabled && report.is_given(&format!("{protocol}.enabled")) && report.is_off(&port) {
-            report.set_off(&port, false);
-            options.warnings.push(format!(
-                "{protocol}.enabled is true, so `{port}: off` selects the default port: remove one of the two"
-            ));
-        }
-    }
 }
 
 /// Applies `off` after all sources are read, so that a later source can reopen a port with its other settings intact.

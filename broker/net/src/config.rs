@@ -1,13 +1,25 @@
 //! Listener, TLS and WebSocket settings, already parsed and validated.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 /// A listener's bind address. Port 0 asks the system for a free one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListenAddr {
-    /// Host name or address; `0.0.0.0` for all.
+    /// Host name or address; `0.0.0.0` for all. Empty if none is configured.
     pub host: String,
     pub port: u16,
+}
+
+impl ListenAddr {
+    /// The host to report to clients and monitoring: the configured one, or else that of the `bound` socket.
+    pub fn reported_host(&self, bound: Option<SocketAddr>) -> String {
+        if self.host.is_empty() {
+            bound.map_or_else(|| "0.0.0.0".to_owned(), |addr| addr.ip().to_string())
+        } else {
+            self.host.clone()
+        }
+    }
 }
 
 /// TLS of one listener. A certificate and a key are always needed.
@@ -97,7 +109,7 @@ impl Default for WebsocketConfig {
     fn default() -> Self {
         Self {
             listen: ListenAddr {
-                host: "0.0.0.0".into(),
+                host: String::new(),
                 port: 8080,
             },
             tls: None,

@@ -98,6 +98,16 @@ impl Launch {
     /// # Errors
     /// The temporary directory or the configuration file cannot be written.
     pub fn serve(program: &Path, yaml: &str) -> Result<Self> {
+        Ok(Self::serve_on_default_hosts(program, yaml)?
+            .args(["--nats-host", "127.0.0.1", "--nats-port", "0"])
+            .args(["--admin-host", "127.0.0.1", "--admin-port", "0"]))
+    }
+
+    /// Like [`Launch::serve`], but `yaml` decides the hosts and ports of NATS and monitoring.
+    ///
+    /// # Errors
+    /// The temporary directory or the configuration file cannot be written.
+    pub fn serve_on_default_hosts(program: &Path, yaml: &str) -> Result<Self> {
         // Resolve symbolic links: under another name, the binary would act as `nats-server`.
         let mut launch = Self::program(&std::fs::canonicalize(program)?, "Server is ready")?;
         launch.ready = Ready::PortsFile;
@@ -109,9 +119,7 @@ impl Launch {
             .env("MAINSTEM_PORTS_FILE_DIR", dir)
             .arg("serve")
             .arg("--config")
-            .arg(file)
-            .args(["--nats-host", "127.0.0.1", "--nats-port", "0"])
-            .args(["--admin-host", "127.0.0.1", "--admin-port", "0"]))
+            .arg(file))
     }
 
     /// Puts all HTTP listeners on ephemeral ports. Uses environment variables, because older binaries would reject the flags.

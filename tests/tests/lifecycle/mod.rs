@@ -1,5 +1,6 @@
 //! Broker startup, lame duck mode, draining and shutdown.
 
+mod listeners;
 mod reload;
 
 use anyhow::{Context, Result, bail, ensure};

@@ -300,26 +300,6 @@ async fn secrets_that_change_are_read_again_without_a_signal() -> Result<()> {
 }
 
 #[test]
-fn listeners_rebind_when_the_first_user_is_added_or_the_last_removed() -> Result<()> {
-    const PORTS: &str = "mqtt: {port: 0}\namqp: {port: 0}\nstomp: {port: 0}\nkafka: {port: 0}\n";
-    let server = start_with_yaml(PORTS)?;
-    let users = "auth: {users: [{name: u, password: p}]}";
-    for (auth, host, is_reachable) in [(users, "0.0.0.0", true), ("", "127.0.0.1", false)] {
-        std::fs::write(server.dir().join("mainstem.yaml"), format!("{PORTS}{auth}"))?;
-        server.signal(Signal::HUP)?;
-        for protocol in ["MQTT", "AMQP", "STOMP", "Kafka", "HTTP", "REST", "Registry"] {
-            let port = server.address(&protocol.to_lowercase())?.port();
-            server.await_log(&format!("{protocol} now listens on {host}:{port}"))?;
-            std::net::TcpStream::connect(("127.0.0.1", port))?;
-            let other_address = std::net::TcpStream::connect(("127.0.0.2", port));
-            assert_eq!(other_address.is_ok(), is_reachable, "{protocol} on {host}");
-        }
-    }
-    server.await_log("clients can now connect without credentials")?;
-    Ok(())
-}
-
-#[test]
 fn an_open_nats_port_is_reported_at_startup_and_after_a_reload() -> Result<()> {
     const WARNING: &str = "NATS accepts anonymous clients";
     let program = mainstem_tests::binaries::broker()?.canonicalize()?;

@@ -56,6 +56,7 @@ fn check_cluster(options: &Options, report: &mut Report) {
 
 struct Listener<'a> {
     key: String,
+    /// Empty if none is configured.
     host: &'a str,
     port: u16,
 }
@@ -112,7 +113,7 @@ fn listeners(options: &Options) -> Vec<Listener<'_>> {
     listeners.extend(admin_ports.into_iter().filter_map(|(key, port)| {
         port.map(|port| Listener {
             key: key.to_owned(),
-            host: &admin.host,
+            host: admin.bind_host(),
             port,
         })
     }));
@@ -140,11 +141,6 @@ fn listeners(options: &Options) -> Vec<Listener<'_>> {
 /// Returns the explicitly configured listeners of the non-NATS frontends. Default ports are omitted, because they are bound only
 /// if free.
 fn other_frontend_listeners(options: &Options) -> Vec<Listener<'_>> {
-    let default_host = if is_auth_disabled(&options.auth) {
-        "127.0.0.1"
-    } else {
-        "0.0.0.0"
-    };
     let fronts = [
         ("mqtt", front_mqtt::Front::ports(&options.mqtt)),
         ("stomp", front_stomp::Front::ports(&options.stomp)),
@@ -166,7 +162,7 @@ fn other_frontend_listeners(options: &Options) -> Vec<Listener<'_>> {
             .or(plaintext.filter(|port| *port == ports.default_port));
         listeners.extend(section_listeners(
             section,
-            ports.host.unwrap_or(default_host),
+            ports.host.unwrap_or_default(),
             port,
             ports.tls,
         ));
@@ -209,7 +205,14 @@ pub fn disable_apis_with_taken_default_ports(options: &mut Options) {
 }
 
 fn check_port_conflicts(options: &Options, report: &mut Report) {
-    let listeners = listeners(options);
+    let mut listeners = listeners(options);
+    for listener in listeners.iter_mut().filter(|listener| listener.host.is_empty()) {
+        listener.host = if is_auth_disabled(&options.auth) {
+            "127.0.0.1"
+        } else {
+            "0.0.0.0"
+        };
+    }
     for (index, one) in listeners.iter().enumerate() {
         let clash = listeners[..index]
             .iter()

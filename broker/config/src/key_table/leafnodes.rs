@@ -28,13 +28,16 @@ pub static LEAFNODES: &[Key<LeafConfig>] = &[
         "host",
         Kind::Text(HOST),
         Field {
-            get: |leaf: &LeafConfig| leaf.listen.as_ref().map_or(Value::Unset, |at| at.host.load()),
+            get: |leaf: &LeafConfig| match &leaf.listen {
+                Some(at) if !at.host.is_empty() => at.host.load(),
+                _ => Value::Unset,
+            },
             set: |leaf: &mut LeafConfig, value: Value| match value {
                 Value::Text(host) => listener(leaf).host = host,
-                _ => leaf.listen.iter_mut().for_each(|at| at.host = ANY_HOST.into()),
+                _ => leaf.listen.iter_mut().for_each(|at| at.host.clear()),
             },
         },
-        "0.0.0.0",
+        "all interfaces, or loopback only if leaves need no login",
         "Bind address for leaves. Setting it changes the default port to 7422.",
     ),
     Key::value(
@@ -117,11 +120,9 @@ pub static LEAFNODES: &[Key<LeafConfig>] = &[
     ),
 ];
 
-const ANY_HOST: &str = "0.0.0.0";
-
 fn listener(leaf: &mut LeafConfig) -> &mut ListenAddr {
     leaf.listen.get_or_insert_with(|| ListenAddr {
-        host: ANY_HOST.to_owned(),
+        host: String::new(),
         port: DEFAULT_PORT,
     })
 }

@@ -2,7 +2,7 @@
 
 use mainstem_net::config::{HandshakeFirst, TlsConfig, WebsocketConfig};
 
-use super::fields::{FieldValue, at};
+use super::fields::{FieldValue, at, empty_is_unset};
 use super::rules::{FILE, FINGERPRINT, HOST, ORIGIN};
 use super::{HOUR_MS, MINUTE_MS};
 use crate::kind::{Kind, Value};
@@ -15,6 +15,10 @@ pub const fn enabled<T>(field: Field<T>, doc: &'static str) -> Key<T> {
 pub const fn host<T>(field: Field<T>, doc: &'static str) -> Key<T> {
     let unset = "all interfaces, or loopback only if anonymous clients are allowed";
     Key::optional("host", Kind::Text(HOST), field, unset, doc)
+}
+
+pub const fn websocket_host(doc: &'static str) -> Key<WebsocketConfig> {
+    host(empty_is_unset!(WebsocketConfig, listen.host), doc).restricts_access()
 }
 
 pub const fn max_connections<T>(field: Field<T>, max: u64) -> Key<T> {
@@ -56,12 +60,7 @@ pub const WEBSOCKET_ORIGINS: Key<WebsocketConfig> = Key::value(
 macro_rules! websocket_keys {
     ($section:literal, $protocol:literal) => {
         &[
-            Key::value(
-                "host",
-                Kind::Text(super::rules::HOST),
-                at!(WebsocketConfig, listen.host),
-                concat!("Bind address for ", $protocol, " over WebSocket."),
-            ),
+            listener::websocket_host(concat!("Bind address for ", $protocol, " over WebSocket.")),
             Key::value(
                 "port",
                 Kind::Port,

@@ -197,12 +197,14 @@ pub static ROOT: &[Key<Options>] = &[
 ];
 
 static ADMIN: &[Key<AdminConfig>] = &[
-    Key::value(
+    Key::optional(
         "host",
         Kind::Text(HOST),
         at!(AdminConfig, host),
+        "127.0.0.1, except in the container image",
         "Bind address for monitoring and metrics. Neither requires authentication: keep it private.",
     )
+    .restricts_access()
     .flag("admin-host"),
     Key::optional(
         "port",

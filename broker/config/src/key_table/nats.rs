@@ -3,9 +3,9 @@
 use front_nats::config::NatsConfig;
 use mainstem_net::config::WebsocketConfig;
 
-use super::fields::{FieldValue, at, optional_section};
+use super::fields::{FieldValue, at, empty_is_unset, optional_section};
 use super::listener::{self, tls_key};
-use super::rules::{HOST, HOST_AND_PORT, WORD};
+use super::rules::{HOST_AND_PORT, WORD};
 use super::{HOUR_MS, MIB, MINUTE_MS};
 use crate::kind::{Kind, Value};
 use crate::schema::{Field, Key};
@@ -13,12 +13,11 @@ use crate::schema::{Field, Key};
 const MAX_COUNT: u64 = 1 << 31;
 
 pub static NATS: &[Key<NatsConfig>] = &[
-    Key::value(
-        "host",
-        Kind::Text(HOST),
-        at!(NatsConfig, listen.host),
+    listener::host(
+        empty_is_unset!(NatsConfig, listen.host),
         "Bind address for NATS clients.",
     )
+    .restricts_access()
     .flag("nats-host"),
     Key::value(
         "port",
@@ -161,12 +160,7 @@ pub static NATS: &[Key<NatsConfig>] = &[
 ];
 
 static WEBSOCKET: &[Key<WebsocketConfig>] = &[
-    Key::value(
-        "host",
-        Kind::Text(HOST),
-        at!(WebsocketConfig, listen.host),
-        "Bind address for NATS over WebSocket.",
-    ),
+    listener::websocket_host("Bind address for NATS over WebSocket."),
     Key::value(
         "port",
         Kind::Port,

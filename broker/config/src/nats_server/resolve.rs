@@ -281,7 +281,7 @@ fn resolve_admin(draft: &Draft, has_tls: bool) -> Result<AdminConfig, String> {
         .into_iter()
         .find(|host| !host.is_empty());
     Ok(AdminConfig {
-        host: host.map_or_else(|| DEFAULT_HOST.to_owned(), String::clone),
+        host: Some(host.map_or_else(|| DEFAULT_HOST.to_owned(), String::clone)),
         port: match http + https {
             0 => None,
             number => Some(validate_port(number)?),
@@ -289,6 +289,7 @@ fn resolve_admin(draft: &Draft, has_tls: bool) -> Result<AdminConfig, String> {
         metrics_port: None,
         tls: https != 0,
         base_path: base_path(&draft.http_base_path),
+        ..AdminConfig::default()
     })
 }
 

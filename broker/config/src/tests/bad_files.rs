@@ -372,7 +372,7 @@ fn malformed_strings() {
             "nats: {host: \"a b\"}\n",
             &[
                 "1:14: nats.host: \"a b\" is not a host name or address, such as 0.0.0.0 or ::; allowed: a host name or \
-             address, such as 0.0.0.0 or ::",
+             address, such as 0.0.0.0 or ::, or null",
             ],
         ),
         (

@@ -25,7 +25,7 @@ leafnodes:
     ))
     .unwrap();
     let leaf = &options.leaf;
-    assert_eq!(leaf.listen.as_ref().unwrap().host, "0.0.0.0");
+    assert_eq!(leaf.listen.as_ref().unwrap().host, "");
     assert_eq!(leaf.users[0].credential, Credential::Password("pw".into()));
     assert_eq!(leaf.remotes[0].urls[0].password.as_ref().unwrap().0, "p:w");
     assert_eq!(leaf.remotes[1].display_name(), "hub:7422");

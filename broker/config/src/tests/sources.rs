@@ -35,10 +35,10 @@ fn no_sources_yield_the_defaults() {
     assert_eq!(options.data_dir, PathBuf::from("./mainstem-data"));
     assert_eq!(
         (options.nats.listen.host.as_str(), options.nats.listen.port),
-        ("0.0.0.0", 4222)
+        ("", 4222)
     );
     assert_eq!(
-        (options.admin.host.as_str(), options.admin.port),
+        (options.admin.bind_host(), options.admin.port),
         ("127.0.0.1", Some(8222))
     );
     assert_eq!(options.nats.websocket, None);
@@ -477,7 +477,20 @@ fn ports_can_be_turned_off_and_reopened() {
             assert_eq!(is_open(&printed, key), expected, "{key}, printed");
         }
     }
-    assert!(load("mqtt: {port: off, enabled: true}\n").unwrap().mqtt.enabled);
+    for section in [
+        "mqtt",
+        "amqp",
+        "stomp",
+        "kafka",
+        "http",
+        "rest",
+        "registry",
+        "console",
+        "management",
+    ] {
+        let options = load(&format!("{section}: {{port: off, enabled: true}}\n")).unwrap();
+        assert!(!is_open(&options, &format!("{section}.port")), "{section}");
+    }
     let options = load("mqtt: {port: off,  websocket: {port: 7}}\n").unwrap();
     assert!(!options.mqtt.enabled && options.warnings[0].contains("WebSocket"));
 }
@@ -517,4 +530,32 @@ fn default_http_ports_yield_to_configured_listeners() {
             .any(|warning| warning.contains("admin.port uses its default port 8081"))
     );
     assert!(load("admin: {port: 8081}\nregistry: {port: 8081}\n").is_err());
+}
+
+#[test]
+fn the_defaults_of_an_image_yield_to_settings() {
+    let image = || {
+        environment(&[
+            ("MAINSTEM_DEFAULT_HOST", "10.0.0.1"),
+            ("MAINSTEM_DEFAULT_DATA_DIR", "/data"),
+        ])
+    };
+    let all_listeners = "{nats: {websocket: {port: 1}}, mqtt: {websocket: {port: 2}}, stomp: {websocket: {port: 3}}, \
+                         kafka: {external: {port: 4}}, leafnodes: {port: 5}}";
+    let options = load_with(all_listeners, image()).unwrap();
+    assert_eq!(options.warnings, [""; 0]);
+    assert_eq!(options.data_dir, PathBuf::from("/data"));
+    assert_eq!(options.admin.bind_host(), "10.0.0.1");
+    // Only `admin.host` stays unset, because a configured one serves more endpoints.
+    assert_eq!(options.admin.host, None);
+    let printed = crate::effective_yaml(&options);
+    let unset = printed.lines().filter(|line| line.trim() == "host: null");
+    assert_eq!(unset.count(), 1, "{printed}");
+
+    let settings = "{data_dir: /own, nats: {host: a}, mqtt: {host: b}, admin: {host: c}}";
+    let options = load_with(settings, image()).unwrap();
+    assert_eq!(options.data_dir, PathBuf::from("/own"));
+    assert_eq!(options.nats.listen.host, "a");
+    assert_eq!(options.mqtt.host.as_deref(), Some("b"));
+    assert_eq!(options.admin.bind_host(), "c");
 }

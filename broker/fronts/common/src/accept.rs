@@ -19,8 +19,8 @@ use crate::session::{Front, Session};
 /// Interval between checks for remaining connections.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A frontend's running accept loops.
-pub struct AcceptLoops {
+/// The running accept loops of a port.
+pub(crate) struct AcceptLoops {
     accepting: watch::Sender<bool>,
     listeners: Vec<JoinHandle<io::Result<()>>>,
 }
@@ -35,21 +35,8 @@ impl Default for AcceptLoops {
 }
 
 impl AcceptLoops {
-    /// Starts accepting connections for a frontend. Call it on the runtime that runs handshakes, after the workers have started.
-    pub fn add<S: Session>(
-        &mut self,
-        listener: Listener,
-        security: &SharedSecurity,
-        greeter: impl Greeter<State = S::Greeting>,
-        front: &Arc<S::Front>,
-    ) {
-        let front = Arc::clone(front);
-        let sink = move |accepted: Accepted<S::Greeting>| hand_over::<S>(&front, accepted);
-        self.add_with_sink(listener, security, greeter, sink);
-    }
-
-    /// Like [`add`](Self::add), for a frontend that does not use workers. `sink` receives each connection and must not block.
-    pub fn add_with_sink<G: Greeter>(
+    /// Starts accepting connections. `sink` receives each one and must not block.
+    pub(crate) fn add<G: Greeter>(
         &mut self,
         listener: Listener,
         security: &SharedSecurity,
@@ -80,7 +67,7 @@ impl AcceptLoops {
     }
 
     /// Stops accepting and waits for the listeners to close.
-    pub async fn stop(&mut self) {
+    pub(crate) async fn stop(&mut self) {
         self.accepting.send_replace(false);
         for listener in self.listeners.drain(..) {
             // A listener that panicked has stopped too.

@@ -13,13 +13,13 @@ pub mod embedded;
 pub mod events;
 mod local;
 pub mod login;
+pub mod port;
 pub mod ports;
 pub mod serving;
 mod session;
 mod step;
 mod timers;
 
-pub use accept::AcceptLoops;
 pub use connection::{Connection, ConnectionInfo};
 pub use local::{ConnectionPair, Local, conn as local_conn};
 pub use mainstem_core::address;

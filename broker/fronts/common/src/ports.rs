@@ -1,15 +1,15 @@
 //! A frontend's listeners: the main client port and an optional WebSocket port.
 
-use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use mainstem_net::config::{ListenAddr, TlsConfig, WebsocketConfig};
-use mainstem_net::{Accepted, Listener, Security, SharedSecurity};
+use mainstem_net::{Accepted, Security};
 use tokio::sync::Semaphore;
 
-use crate::accept::{AcceptLoops, hand_over};
+use crate::accept::hand_over;
+use crate::port::{BindError, Port, Scope};
 use crate::session::Session;
 
 /// A frontend's listener configuration.
@@ -19,7 +19,7 @@ pub struct Ports<'a> {
     pub protocol: &'static str,
     /// `None`: all interfaces, or only loopback if anonymous access is allowed.
     pub host: Option<&'a str>,
-    /// `None`: the default port, if it is free.
+    /// `None`: the default port, once it is free.
     pub port: Option<u16>,
     pub default_port: u16,
     pub tls: Option<&'a TlsConfig>,
@@ -31,22 +31,20 @@ pub struct Ports<'a> {
 /// A frontend could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    #[error("cannot listen for {protocol} clients on {host}:{port}: {source}")]
+    #[error("cannot listen for {protocol} clients on {error}")]
     Listen {
         protocol: &'static str,
-        host: String,
-        port: u16,
-        source: io::Error,
+        error: BindError,
     },
     #[error(transparent)]
     Security(#[from] mainstem_net::security::SecurityError),
 }
 
-/// Bound sockets that are not accepting yet.
+/// A frontend's bound ports.
 pub struct BoundPorts {
-    clients: Vec<Listener>,
-    security: SharedSecurity,
-    websocket: Option<(Listener, SharedSecurity)>,
+    protocol: &'static str,
+    pub client: Option<Port>,
+    pub websocket: Option<Port>,
     /// While this is set, new connections are closed at once.
     pub(crate) is_refusing: Arc<AtomicBool>,
 }
@@ -61,91 +59,46 @@ pub struct ListenAddrs {
     pub websocket_plaintext: Option<SocketAddr>,
 }
 
-impl ListenAddrs {
-    pub fn new(client: Option<&Listener>, websocket: Option<&Listener>) -> Self {
-        Self {
-            client: client.map(Listener::local_addr),
-            websocket: websocket.map(Listener::local_addr),
-            plaintext: client.and_then(Listener::plaintext_addr),
-            websocket_plaintext: websocket.and_then(Listener::plaintext_addr),
-        }
-    }
-}
-
-/// Listeners that are accepting clients.
-pub struct OpenPorts {
-    security: SharedSecurity,
-    websocket: Option<SharedSecurity>,
-    accepting: AcceptLoops,
-}
+/// Ports that are accepting clients.
+pub struct OpenPorts(pub(crate) BoundPorts);
 
 /// Loaded TLS and WebSocket settings for both listeners.
 pub struct ListenerSecurity {
-    clients: Security,
-    websocket: Option<Security>,
+    pub clients: Security,
+    pub websocket: Option<Security>,
 }
 
 impl Ports<'_> {
-    /// Binds all sockets. `is_public` means that anonymous access is allowed. Returns `None` if no address is configured and the
-    /// default port cannot be bound.
+    /// Binds all sockets. Those without a configured host are within `scope`.
     ///
     /// # Errors
-    /// A configured address is in use or not local, or a certificate is unusable.
-    pub fn bind(&self, is_public: bool, permits: &Arc<Semaphore>) -> Result<Option<BoundPorts>, StartError> {
-        let port = self.port.unwrap_or(self.default_port);
-        let (host, other) = match (self.host, is_public) {
-            (Some(host), _) => (host, None),
-            (None, true) => ("127.0.0.1", Some("::1")),
-            (None, false) => ("0.0.0.0", None),
+    /// An address is in use or not local, or a certificate is unusable.
+    pub fn bind(&self, scope: Scope, permits: &Arc<Semaphore>) -> Result<BoundPorts, StartError> {
+        let protocol = self.protocol;
+        let bind = |addr: &ListenAddr, tls: Option<&TlsConfig>| {
+            Port::bind(addr, tls, scope, permits).map_err(|error| StartError::Listen { protocol, error })
         };
-        let plaintext = self.tls.and_then(|tls| tls.plaintext_port);
-        let is_optional = self.port.is_none() && self.host.is_none() && plaintext.is_none();
-        let first = match self.listen(host, port, plaintext) {
-            Err(StartError::Listen { source, .. }) if is_optional => {
-                let protocol = self.protocol;
-                tracing::warn!(
-                    "{protocol} is disabled: cannot listen on port {port} ({source}); set {}.port to use another port",
-                    protocol.to_ascii_lowercase()
-                );
-                return Ok(None);
-            }
-            first => first?,
+        let addr = ListenAddr {
+            host: self.host.unwrap_or_default().to_owned(),
+            port: self.port.unwrap_or(self.default_port),
         };
-        let plaintext = first.plaintext_addr().map(|addr| addr.port());
-        // Binding `::1` fails on a machine without IPv6, which is fine.
-        let other = other.and_then(|host| self.listen(host, first.local_addr().port(), plaintext).ok());
-        let securities = self.load_security()?;
-        let websocket = match (self.websocket, securities.websocket) {
-            (Some(websocket), Some(security)) => {
-                let ListenAddr { host, port } = &websocket.listen;
-                let plaintext = websocket.tls.as_ref().and_then(|tls| tls.plaintext_port);
-                Some((
-                    self.listen(host, *port, plaintext)?.with_limit(permits),
-                    security.shared(),
-                ))
-            }
-            _ => None,
-        };
-        let clients = [Some(first), other].into_iter().flatten();
-        Ok(Some(BoundPorts {
-            clients: clients.map(|listener| listener.with_limit(permits)).collect(),
-            security: securities.clients.shared(),
-            is_refusing: Arc::default(),
-            websocket,
-        }))
+        let client = bind(&addr, self.tls)?;
+        let websocket = self
+            .websocket
+            .map(|websocket| bind(&websocket.listen, websocket.tls.as_ref()));
+        Ok(BoundPorts::new(
+            protocol,
+            Some(client),
+            websocket.transpose()?,
+            self.load_security()?,
+        ))
     }
 
-    fn listen(&self, host: &str, port: u16, plaintext_port: Option<u16>) -> Result<Listener, StartError> {
-        let addr = ListenAddr {
-            host: host.into(),
-            port,
-        };
-        Listener::bind_with_plaintext(&addr, plaintext_port).map_err(|(port, source)| StartError::Listen {
-            protocol: self.protocol,
-            host: host.into(),
-            port,
-            source,
-        })
+    /// Whether `error` is about the default port of a listener with no configured address. The broker starts in spite of it.
+    pub(crate) fn is_default_port_error(&self, error: &StartError) -> bool {
+        let has_plaintext_port = self.tls.is_some_and(|tls| tls.plaintext_port.is_some());
+        let is_configured = self.port.is_some() || self.host.is_some() || has_plaintext_port;
+        !is_configured && matches!(error, StartError::Listen { error, .. } if error.port == self.default_port)
     }
 
     /// Loads the certificates.
@@ -171,11 +124,30 @@ impl Ports<'_> {
 }
 
 impl BoundPorts {
+    /// `protocol` is the name for logs.
+    pub fn new(
+        protocol: &'static str,
+        client: Option<Port>,
+        websocket: Option<Port>,
+        security: ListenerSecurity,
+    ) -> Self {
+        let ports = Self {
+            protocol,
+            client,
+            websocket,
+            is_refusing: Arc::default(),
+        };
+        ports.set_security(security);
+        ports
+    }
+
     pub fn listening(&self) -> ListenAddrs {
-        ListenAddrs::new(
-            self.clients.first(),
-            self.websocket.as_ref().map(|(listener, _)| listener),
-        )
+        ListenAddrs {
+            client: self.client.as_ref().map(Port::addr),
+            websocket: self.websocket.as_ref().map(Port::addr),
+            plaintext: self.client.as_ref().and_then(Port::plaintext_addr),
+            websocket_plaintext: self.websocket.as_ref().and_then(Port::plaintext_addr),
+        }
     }
 
     /// Starts accepting connections. Call it on the runtime that runs handshakes, after the workers have started.
@@ -185,8 +157,11 @@ impl BoundPorts {
     }
 
     /// Like [`open`](Self::open), for a frontend that does not use workers. `sink` receives each connection and must not block.
-    pub fn open_with_sink(self, sink: impl Fn(Accepted<()>) + Clone + Send + Sync + 'static) -> OpenPorts {
-        let is_refusing = self.is_refusing;
+    pub fn open_with_sink(
+        mut self,
+        sink: impl Fn(Accepted<()>) + Clone + Send + Sync + 'static,
+    ) -> OpenPorts {
+        let is_refusing = Arc::clone(&self.is_refusing);
         let sink = move |accepted: Accepted<()>| {
             if is_refusing.load(Ordering::Relaxed) {
                 tracing::debug!(peer = %accepted.peer, "connection refused: this node is out of service");
@@ -194,33 +169,37 @@ impl BoundPorts {
                 sink(accepted);
             }
         };
-        let mut accepting = AcceptLoops::default();
-        for listener in self.clients {
-            accepting.add_with_sink(listener, &self.security, (), sink.clone());
+        for port in self.client.iter_mut().chain(&mut self.websocket) {
+            port.open(&(), &sink);
         }
-        let websocket = self.websocket.map(|(listener, security)| {
-            accepting.add_with_sink(listener, &security, (), sink);
-            security
-        });
-        OpenPorts {
-            security: self.security,
-            websocket,
-            accepting,
-        }
+        OpenPorts(self)
     }
-}
 
-impl OpenPorts {
     /// Stops accepting connections.
     pub async fn stop(&mut self) {
-        self.accepting.stop().await;
+        for port in self.client.iter_mut().chain(&mut self.websocket) {
+            port.stop().await;
+        }
+    }
+
+    /// Moves the ports without a configured host to `scope`. They must be opened again afterwards.
+    pub async fn move_to(&mut self, scope: Scope) {
+        if let Some(port) = &mut self.client {
+            port.move_to(scope, self.protocol).await;
+        }
+        if let Some(port) = &mut self.websocket {
+            port.move_to(scope, &format!("{} over WebSocket", self.protocol))
+                .await;
+        }
     }
 
     /// Applies new certificates to future connections.
-    pub fn reload_security(&self, securities: ListenerSecurity) {
-        self.security.store(Arc::new(securities.clients));
-        if let (Some(shared), Some(websocket)) = (&self.websocket, securities.websocket) {
-            shared.store(Arc::new(websocket));
+    pub fn set_security(&self, security: ListenerSecurity) {
+        if let Some(port) = &self.client {
+            port.security.store(Arc::new(security.clients));
+        }
+        if let (Some(port), Some(security)) = (&self.websocket, security.websocket) {
+            port.security.store(Arc::new(security));
         }
     }
 }

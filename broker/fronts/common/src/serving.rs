@@ -7,6 +7,7 @@ use std::time::Duration;
 use mainstem_auth::Affected;
 use tokio::sync::Semaphore;
 
+use crate::port::Scope;
 use crate::ports::{BoundPorts, ListenAddrs, ListenerSecurity, OpenPorts, Ports, StartError};
 
 /// A frontend's lifecycle hooks.
@@ -42,9 +43,25 @@ pub struct Serving<F> {
     bound: Option<BoundPorts>,
     open: Option<OpenPorts>,
     listening: ListenAddrs,
-    /// The connection limit that its listeners share with all others.
-    permits: Option<Arc<Semaphore>>,
+    blocked: Option<Blocked>,
     is_refusing: Arc<AtomicBool>,
+}
+
+/// A frontend that waits for its default port to become free.
+struct Blocked {
+    /// The latest failure and its remedy, for the log and the alarm.
+    message: String,
+    /// The connection limit that its listeners share with all others.
+    permits: Arc<Semaphore>,
+}
+
+impl Blocked {
+    fn describe(ports: &Ports<'_>, error: &StartError) -> String {
+        let section = ports.protocol.to_ascii_lowercase();
+        format!(
+            "{error}; retrying until the port is free, unless you set {section}.port to another port or off"
+        )
+    }
 }
 
 /// A new configuration whose certificates are loaded.
@@ -60,36 +77,76 @@ impl<F: FrontLifecycle> Serving<F> {
             bound: None,
             open: None,
             listening: ListenAddrs::default(),
-            permits: None,
+            blocked: None,
             is_refusing: Arc::default(),
         }
     }
 
-    /// Binds the sockets with [`Ports::bind`].
+    /// Binds the sockets with [`Ports::bind`]. If the default port is taken, the frontend is [blocked](Self::blocked_reason).
     ///
     /// # Errors
     /// A configured address is in use or not local, or a certificate is unusable.
     pub fn bind(
         &mut self,
         config: &F::Config,
-        is_public: bool,
+        scope: Scope,
         permits: &Arc<Semaphore>,
     ) -> Result<(), StartError> {
-        if let Some(ports) = F::ports(config) {
-            self.bound = ports.bind(is_public, permits)?;
-            self.permits = Some(Arc::clone(permits));
+        let Some(ports) = F::ports(config) else {
+            return Ok(());
+        };
+        match ports.bind(scope, permits) {
+            Ok(bound) => self.bound = Some(bound),
+            Err(error) if ports.is_default_port_error(&error) => {
+                let message = Blocked::describe(&ports, &error);
+                tracing::warn!("{message}");
+                self.blocked = Some(Blocked {
+                    message,
+                    permits: Arc::clone(permits),
+                });
+            }
+            Err(error) => return Err(error),
         }
         Ok(())
     }
 
-    /// Starts accepting on the bound sockets. Call it on the runtime that runs handshakes, after the workers have started.
-    pub fn open(&mut self) -> &ListenAddrs {
-        if let Some(mut bound) = self.bound.take() {
-            bound.is_refusing = Arc::clone(&self.is_refusing);
-            self.listening = bound.listening();
-            self.open = Some(self.front.accept(bound));
+    /// Why the frontend does not listen although it is enabled.
+    pub fn blocked_reason(&self) -> Option<&str> {
+        self.blocked.as_ref().map(|blocked| blocked.message.as_str())
+    }
+
+    /// Tries again to bind the sockets of a blocked frontend. Returns whether they are now bound, or fail for another reason.
+    pub fn retry_bind(&mut self, config: &F::Config, scope: Scope) -> bool {
+        let (Some(blocked), Some(ports)) = (&mut self.blocked, F::ports(config)) else {
+            return false;
+        };
+        match ports.bind(scope, &blocked.permits) {
+            Ok(bound) => {
+                self.bound = Some(bound);
+                self.blocked = None;
+            }
+            Err(error) => {
+                let message = Blocked::describe(&ports, &error);
+                if message == blocked.message {
+                    return false;
+                }
+                tracing::warn!("{message}");
+                blocked.message = message;
+            }
         }
-        &self.listening
+        true
+    }
+
+    /// Starts accepting on newly bound sockets, and returns their addresses. Call it on the runtime that runs handshakes, after
+    /// the workers have started.
+    pub fn open(&mut self) -> ListenAddrs {
+        let Some(mut bound) = self.bound.take() else {
+            return ListenAddrs::default();
+        };
+        bound.is_refusing = Arc::clone(&self.is_refusing);
+        self.listening = bound.listening();
+        self.open = Some(self.front.accept(bound));
+        self.listening()
     }
 
     pub fn listening(&self) -> ListenAddrs {
@@ -110,8 +167,8 @@ impl<F: FrontLifecycle> Serving<F> {
 
     /// Applies the new certificates and [reloads](FrontLifecycle::reload) the frontend.
     pub async fn reload(&self, prepared: PreparedReload<F>) {
-        if let (Some(open), Some(securities)) = (&self.open, prepared.securities) {
-            open.reload_security(securities);
+        if let (Some(OpenPorts(ports)), Some(securities)) = (&self.open, prepared.securities) {
+            ports.set_security(securities);
         }
         self.front.reload(prepared.config).await;
     }
@@ -125,48 +182,12 @@ impl<F: FrontLifecycle> Serving<F> {
         }
     }
 
-    /// Moves a listener without a configured host to loopback, or to all interfaces. Open connections are not affected.
-    pub async fn rebind(&mut self, config: &F::Config, loopback: bool) {
-        let ports = F::ports(config).filter(|ports| ports.host.is_none());
-        let before = self
-            .listening
-            .client
-            .filter(|addr| addr.ip().is_loopback() != loopback);
-        let (Some(ports), Some(before), Some(open), Some(permits)) =
-            (ports, before, &mut self.open, self.permits.clone())
-        else {
-            return;
-        };
-        open.stop().await;
-        // Keep the ports that the system assigned.
-        let mut websocket = ports.websocket.cloned();
-        if let (Some(websocket), Some(addr)) = (&mut websocket, self.listening.websocket) {
-            websocket.listen.port = addr.port();
-            if let Some(tls) = &mut websocket.tls {
-                tls.plaintext_port = self.listening.websocket_plaintext.map(|addr| addr.port());
-            }
-        }
-        let mut tls = ports.tls.cloned();
-        if let Some(tls) = &mut tls {
-            tls.plaintext_port = self.listening.plaintext.map(|addr| addr.port());
-        }
-        let ports = Ports {
-            port: Some(before.port()),
-            tls: tls.as_ref(),
-            websocket: websocket.as_ref(),
-            ..ports
-        };
-        for loopback in [loopback, !loopback] {
-            match ports.bind(loopback, &permits) {
-                Ok(bound) => {
-                    self.bound = bound;
-                    if let Some(addr) = self.open().client {
-                        tracing::info!("{} now listens on {addr}", ports.protocol);
-                    }
-                    return;
-                }
-                Err(error) => tracing::error!("{error}; reload or restart to try again"),
-            }
+    /// Moves the listeners without a configured host to `scope`. Open connections are not affected.
+    pub async fn rebind(&mut self, scope: Scope) {
+        if let Some(OpenPorts(ports)) = &mut self.open {
+            ports.move_to(scope).await;
+            self.bound = self.open.take().map(|OpenPorts(ports)| ports);
+            self.open();
         }
     }
 
@@ -191,8 +212,8 @@ impl<F: FrontLifecycle> Serving<F> {
 
     /// Stops accepting and [disconnects](FrontLifecycle::disconnect_clients) all clients.
     pub async fn drain(&mut self, timeout: Duration) {
-        if let Some(open) = &mut self.open {
-            open.stop().await;
+        if let Some(OpenPorts(ports)) = &mut self.open {
+            ports.stop().await;
             self.front.disconnect_clients(timeout).await;
         }
     }

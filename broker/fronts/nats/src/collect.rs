@@ -144,6 +144,10 @@ impl Collector {
         let reloaded = front.reloaded.lock().clone();
         let (config_load_time, config_digest) =
             reloaded.unwrap_or_else(|| (front.start, self.config_digest.clone()));
+        let mut nats = front.config.load().as_ref().clone();
+        if let Some(websocket) = &mut nats.websocket {
+            websocket.listen.host = websocket.listen.reported_host(front.listening().websocket);
+        }
         ServerSnapshot {
             server_id: front.server_id.clone(),
             server_name: front.server_name(),
@@ -156,7 +160,7 @@ impl Collector {
             auth_required: info.auth_required,
             connect_urls: info.connect_urls,
             ws_connect_urls: front.info(true).connect_urls,
-            nats: front.config.load().as_ref().clone(),
+            nats,
             max_pending_bytes: front.node.limits.max_pending_bytes,
             monitoring: self.monitoring.clone(),
             start: front.start,

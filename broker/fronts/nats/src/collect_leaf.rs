@@ -52,7 +52,7 @@ pub(crate) async fn snapshot(front: &Front, with_subjects: bool) -> LeafSnapshot
     };
     LeafSnapshot {
         config: nodes.config.load_full(),
-        port: nodes.listening().map(|addr| addr.port()),
+        addr: nodes.listening(),
         links,
         remotes: nodes.remotes(),
         traffic: convert_traffic(traffic),

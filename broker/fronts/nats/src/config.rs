@@ -2,7 +2,7 @@
 
 use mainstem_net::config::{ListenAddr, TlsConfig, WebsocketConfig};
 
-/// Settings of the NATS frontend. The defaults are nats-server's.
+/// Settings of the NATS frontend. The defaults are nats-server's, except that no host is set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NatsConfig {
     pub listen: ListenAddr,
@@ -75,7 +75,7 @@ impl Default for NatsConfig {
         Self {
             fixtures_dir: None,
             listen: ListenAddr {
-                host: "0.0.0.0".into(),
+                host: String::new(),
                 port: 4222,
             },
             is_port_off: false,

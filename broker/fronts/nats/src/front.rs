@@ -42,7 +42,7 @@ pub struct Front {
     pub start: SystemTime,
     pub system_account: String,
     pub leaf: crate::leaf::LeafNodes,
-    listening: OnceLock<ListenAddrs>,
+    listening: ArcSwap<ListenAddrs>,
     pub jetstream_context: Arc<FrontContext>,
     cluster: OnceLock<ClusterSnapshotFn>,
     connect_urls: ArcSwap<ConnectUrls>,
@@ -103,7 +103,7 @@ impl Front {
             start: SystemTime::now(),
             system_account,
             leaf: crate::leaf::LeafNodes::default(),
-            listening: OnceLock::new(),
+            listening: ArcSwap::default(),
             jetstream_context,
             cluster: OnceLock::new(),
             connect_urls: ArcSwap::default(),
@@ -120,10 +120,9 @@ impl Front {
         }
     }
 
-    /// Records the bound listener addresses. Only the first call has an effect.
+    /// Records the bound listener addresses.
     pub fn set_listening(&self, listening: ListenAddrs) {
-        // A second call would contradict the INFO already sent to clients.
-        let _ = self.listening.set(listening);
+        self.listening.store(Arc::new(listening));
     }
 
     /// Records the cluster's name and the monitoring callback. Only the first call has an effect.
@@ -154,7 +153,7 @@ impl Front {
     }
 
     pub fn listening(&self) -> ListenAddrs {
-        self.listening.get().cloned().unwrap_or_default()
+        ListenAddrs::clone(&self.listening.load())
     }
 
     /// The JetStream service, if enabled.
@@ -207,7 +206,7 @@ impl Front {
         let listen = ws.map_or(&config.listen, |ws| &ws.listen);
         let port = bound.map_or(listen.port, |addr| addr.port());
         let (host, port) =
-            advertised(&config, websocket, port).unwrap_or_else(|| (listen.host.clone(), port));
+            advertised(&config, websocket, port).unwrap_or_else(|| (listen.reported_host(bound), port));
         let tls = if websocket {
             ws.and_then(|ws| ws.tls.as_ref())
         } else {

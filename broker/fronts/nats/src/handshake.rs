@@ -25,6 +25,7 @@ pub struct Greeting {
 }
 
 /// Sends INFO in clear text before TLS starts.
+#[derive(Clone)]
 pub struct NatsGreeter(pub Arc<Front>);
 
 impl Greeter for NatsGreeter {

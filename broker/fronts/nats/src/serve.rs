@@ -3,20 +3,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use front_common::AcceptLoops;
 use front_common::accept::{close_all, close_some, hand_over, open_pairs, wait_until_closed};
+use front_common::port::{BindError, Port, Scope};
+use front_common::ports::{BoundPorts, ListenerSecurity};
 use front_jetstream::ApiGuard;
 use mainstem_auth::Affected;
 use mainstem_core::auth::{AuthError, Principal};
-use mainstem_net::config::{ListenAddr, TlsConfig};
-use mainstem_net::{Listener, Security, SharedSecurity};
+use mainstem_net::Security;
 use tokio::sync::Semaphore;
 
 use crate::config::NatsConfig;
 use crate::connection::Local;
 use crate::encoder;
 use crate::error::CloseReason;
-use crate::front::{Front, ListenAddrs};
+use crate::front::Front;
 use crate::handshake::{NatsGreeter, endpoint};
 use crate::ops;
 use crate::session::Session;
@@ -34,71 +34,69 @@ pub enum StartError {
     Security(#[from] mainstem_net::security::SecurityError),
 }
 
+impl From<BindError> for StartError {
+    fn from(BindError { host, port, source }: BindError) -> Self {
+        Self::Listen { host, port, source }
+    }
+}
+
 /// A running frontend.
 pub struct Serving {
     pub front: Arc<Front>,
-    security: SharedSecurity,
-    websocket_security: Option<SharedSecurity>,
-    accepting: AcceptLoops,
+    ports: BoundPorts,
 }
 
 /// A new configuration with its certificates loaded.
 pub struct PreparedConfig {
     config: NatsConfig,
-    security: Security,
-    websocket: Option<Security>,
+    security: ListenerSecurity,
 }
 
 /// Listeners that are bound but not yet accepting.
-pub struct BoundListeners {
-    client: Option<Listener>,
-    security: SharedSecurity,
-    websocket: Option<(Listener, SharedSecurity)>,
-}
+pub struct BoundListeners(BoundPorts);
 
-/// Binds the frontend's listeners and loads their certificates. `permits` limits connections, and is shared with other
-/// listeners.
+/// Binds the frontend's listeners and loads their certificates. Those without a configured host are within `scope`. `permits`
+/// limits connections, and is shared with other listeners.
 ///
 /// # Errors
 /// An address cannot be bound, or a certificate is unusable.
-pub fn bind(config: &NatsConfig, permits: &Arc<Semaphore>) -> Result<BoundListeners, StartError> {
+pub fn bind(
+    config: &NatsConfig,
+    scope: Scope,
+    permits: &Arc<Semaphore>,
+) -> Result<BoundListeners, StartError> {
     let client = if config.is_port_off {
         None
     } else {
-        Some(listen(&config.listen, config.tls.as_ref())?.with_limit(permits))
+        Some(Port::bind(&config.listen, config.tls.as_ref(), scope, permits)?)
     };
-    let security = client_security(config)?.shared();
     let websocket = match &config.websocket {
         None => None,
-        Some(websocket) => Some((
-            listen(&websocket.listen, websocket.tls.as_ref())?.with_limit(permits),
-            Security::with_websocket(websocket)?.shared(),
-        )),
+        Some(websocket) => Some(Port::bind(
+            &websocket.listen,
+            websocket.tls.as_ref(),
+            scope,
+            permits,
+        )?),
     };
-    Ok(BoundListeners {
-        client,
-        security,
-        websocket,
-    })
+    let security = load_security(config)?;
+    Ok(BoundListeners(BoundPorts::new(
+        "NATS", client, websocket, security,
+    )))
 }
 
-pub(crate) fn listen(addr: &ListenAddr, tls: Option<&TlsConfig>) -> Result<Listener, StartError> {
-    let plaintext_port = tls.and_then(|tls| tls.plaintext_port);
-    Listener::bind_with_plaintext(addr, plaintext_port).map_err(|(port, source)| StartError::Listen {
-        host: addr.host.clone(),
-        port,
-        source,
-    })
-}
-
-fn client_security(config: &NatsConfig) -> Result<Security, StartError> {
-    let mut security = match &config.tls {
+fn load_security(config: &NatsConfig) -> Result<ListenerSecurity, StartError> {
+    let mut clients = match &config.tls {
         Some(tls) => Security::with_tls(tls, config.allow_non_tls)?,
         None => Security::default(),
     };
     let limit = config.max_connections_per_second;
-    security.max_connections_per_second = (limit > 0).then_some(limit);
-    Ok(security)
+    clients.max_connections_per_second = (limit > 0).then_some(limit);
+    let websocket = config.websocket.as_ref().map(Security::with_websocket);
+    Ok(ListenerSecurity {
+        clients,
+        websocket: websocket.transpose()?,
+    })
 }
 
 impl BoundListeners {
@@ -108,34 +106,38 @@ impl BoundListeners {
             .node
             .guards
             .add(Arc::new(ApiGuard(Arc::downgrade(&front.jetstream_context))));
-        let websocket = self.websocket.as_ref().map(|(listener, _)| listener);
-        front.set_listening(ListenAddrs::new(self.client.as_ref(), websocket));
-        let mut accepting = AcceptLoops::default();
-        let greeter = || NatsGreeter(Arc::clone(&front));
-        if let Some(client) = self.client {
-            accepting.add::<Session>(client, &self.security, greeter(), &front);
-        }
-        let websocket_security = self.websocket.map(|(listener, security)| {
-            let front = Arc::clone(&front);
-            accepting.add_with_sink(listener, &security, greeter(), move |accepted| {
-                if let Some(client) = crate::leaf::take_websocket(&front, accepted) {
-                    hand_over::<Session>(&front, client);
-                }
-            });
-            security
-        });
-        Serving {
-            front,
-            security: self.security,
-            websocket_security,
-            accepting,
-        }
+        let mut serving = Serving { front, ports: self.0 };
+        serving.accept();
+        serving
     }
 }
 
 impl Serving {
+    fn accept(&mut self) {
+        self.front.set_listening(self.ports.listening());
+        let greeter = NatsGreeter(Arc::clone(&self.front));
+        if let Some(port) = &mut self.ports.client {
+            let front = Arc::clone(&self.front);
+            port.open(&greeter, &move |accepted| hand_over::<Session>(&front, accepted));
+        }
+        if let Some(port) = &mut self.ports.websocket {
+            let front = Arc::clone(&self.front);
+            port.open(&greeter, &move |accepted| {
+                if let Some(client) = crate::leaf::take_websocket(&front, accepted) {
+                    hand_over::<Session>(&front, client);
+                }
+            });
+        }
+    }
+
+    /// Moves the listeners without a configured host to `scope`. Open connections are not affected.
+    pub async fn rebind(&mut self, scope: Scope) {
+        self.ports.move_to(scope).await;
+        self.accept();
+    }
+
     pub async fn stop_accepting(&mut self) {
-        self.accepting.stop().await;
+        self.ports.stop().await;
     }
 
     /// Announces lame duck mode, waits for `grace`, then closes the connections gradually over the rest of `total`. Calls
@@ -197,23 +199,14 @@ impl Serving {
     /// # Errors
     /// A certificate is unusable.
     pub fn prepare_reload(&self, config: NatsConfig) -> Result<PreparedConfig, StartError> {
-        let security = client_security(&config)?;
-        let websocket = config.websocket.as_ref().map(Security::with_websocket);
-        let websocket = websocket.transpose()?;
-        Ok(PreparedConfig {
-            config,
-            security,
-            websocket,
-        })
+        let security = load_security(&config)?;
+        Ok(PreparedConfig { config, security })
     }
 
     /// Applies the reloadable parts of a new configuration: limits, timers, TLS files and users. Clients whose user was removed
     /// or whose credentials changed are disconnected. The others get their new permissions.
     pub async fn reload(&self, prepared: PreparedConfig) {
-        self.security.store(Arc::new(prepared.security));
-        if let (Some(shared), Some(websocket)) = (&self.websocket_security, prepared.websocket) {
-            shared.store(Arc::new(websocket));
-        }
+        self.ports.set_security(prepared.security);
         encoder::set_max_line(prepared.config.max_control_line_bytes);
         self.front.config.store(Arc::new(prepared.config));
         self.recheck_clients(Arc::new(Affected::everyone())).await;

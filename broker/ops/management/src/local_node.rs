@@ -1,4 +1,4 @@
-//! What the server tells the service about this node, for health checks.
+//! What the server tells the service about this node, for health checks and alarms.
 
 use std::sync::Arc;
 
@@ -8,6 +8,8 @@ use crate::Service;
 
 pub struct LocalNode {
     pub listeners: Vec<Listener>,
+    /// For each enabled protocol that waits for its port, the reason.
+    pub blocked_ports: Vec<String>,
     /// The number of addresses in `cluster.peers`.
     pub configured_peers: usize,
     /// The check behind `/readyz`.
@@ -23,7 +25,7 @@ pub struct Listener {
 }
 
 impl Service {
-    /// Call it when the node has started, and after each reload.
+    /// Call it when the node has started, after each reload, and when a blocked port changes.
     pub fn set_local_node(&self, node: LocalNode) {
         self.local_node.store(Some(Arc::new(node)));
     }

@@ -56,15 +56,21 @@ pub(super) fn listening(options: &Options, listening: &ListenAddrs) {
         let port = addr.port();
         tracing::info!(
             "Listening for websocket clients on {scheme}://{}",
-            host_port(&websocket.listen.host, port)
+            host_port(&websocket.listen.reported_host(Some(addr)), port)
         );
         if websocket.tls.is_none() {
             tracing::warn!("Websocket not configured with TLS. DO NOT USE IN PRODUCTION!");
         }
     }
     if let Some(addr) = listening.client {
-        let address = host_port(&options.nats.listen.host, addr.port());
+        let address = host_port(&options.nats.listen.reported_host(Some(addr)), addr.port());
         tracing::info!("Listening for client connections on {address}");
+        if options.nats.listen.host.is_empty() && addr.ip().is_loopback() {
+            tracing::info!(
+                "Clients need no login, so listeners without a host are on loopback only: to admit other machines, \
+                 require a login or set a host, such as --nats-host 0.0.0.0"
+            );
+        }
         if options.nats.tls.is_some() {
             tracing::info!("TLS required for client connections");
         }
@@ -123,7 +129,7 @@ fn host_port(host: &str, port: u16) -> String {
 
 pub(super) fn monitoring_address(options: &Options) -> MonitoringAddress {
     MonitoringAddress {
-        host: options.admin.host.clone(),
+        host: options.admin.bind_host().to_owned(),
         port: options.admin.port.unwrap_or_default(),
         tls: options.admin.tls,
         base_path: options.admin.base_path.clone(),
@@ -145,7 +151,7 @@ pub(super) fn warn_if_exposed(broker: &super::Broker) {
     {
         tracing::warn!(
             "NATS accepts anonymous clients on {addr}, so other machines can read and write the data of all protocols, \
-             including those on loopback; configure users, or pass --nats-host 127.0.0.1"
+             including those on loopback; configure users, or unset its host"
         );
     }
 }

@@ -4,6 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use front_common::port::BindError;
 use front_common::ports;
 use mainstem_storage::StorageError;
 
@@ -57,7 +58,10 @@ impl StartError {
     pub fn exit(&self) -> Exit {
         match self {
             Self::Front(front_nats::StartError::Listen { source, .. })
-            | Self::Ports(ports::StartError::Listen { source, .. })
+            | Self::Ports(ports::StartError::Listen {
+                error: BindError { source, .. },
+                ..
+            })
             | Self::ListenForNodes { source, .. } => Exit::from_bind_error(source),
             Self::Front(_)
             | Self::Ports(_)

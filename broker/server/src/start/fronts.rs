@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use front_clients::Clients;
 use front_common::connection_registry::ConnectionSource;
+use front_common::port::Scope;
 use front_common::ports::StartError;
 use front_common::serving::{PreparedReload, Serving};
 use front_http_common::Api;
@@ -25,6 +26,9 @@ use super::monitoring::login_metrics::LoginMetrics;
 use super::monitoring::traffic_metrics::TrafficMetrics;
 use super::nats_auth::{CalloutMetrics, ResolverMetrics};
 use super::{NOTIFY_TIMEOUT, announce};
+
+/// Interval between attempts to bind a default port that was taken.
+const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct Frontends {
     pub(super) clients: Arc<Clients>,
@@ -160,28 +164,58 @@ impl Frontends {
         }
     }
 
-    /// Binds all ports. With `admits_anonymous`, listeners without a configured host bind to loopback only.
+    /// Binds all ports. Those without a configured host are within `scope`.
     pub(super) fn bind(
         &mut self,
         options: &Options,
-        admits_anonymous: bool,
+        scope: Scope,
         permits: &Arc<Semaphore>,
     ) -> Result<(), StartError> {
-        self.mqtt.bind(&options.mqtt, admits_anonymous, permits)?;
-        self.stomp.bind(&options.stomp, admits_anonymous, permits)?;
-        self.amqp.bind(&options.amqp, admits_anonymous, permits)?;
+        self.mqtt.bind(&options.mqtt, scope, permits)?;
+        self.stomp.bind(&options.stomp, scope, permits)?;
+        self.amqp.bind(&options.amqp, scope, permits)?;
         // Kafka topics require streams.
         if options.streams.enabled {
-            self.kafka_external
-                .bind(&options.kafka, admits_anonymous, permits)?;
-            self.kafka.bind(&options.kafka, admits_anonymous, permits)?;
+            self.kafka_external.bind(&options.kafka, scope, permits)?;
+            self.kafka.bind(&options.kafka, scope, permits)?;
         }
         for (http, config) in self.http.iter_mut().zip(&options.http) {
             if options.streams.enabled || config.api == Api::Gateway {
-                http.bind(config, admits_anonymous, permits)?;
+                http.bind(config, scope, permits)?;
             }
         }
         Ok(())
+    }
+
+    /// For each frontend that waits for its default port, the reason.
+    pub(super) fn blocked_ports(&self) -> Vec<String> {
+        let mut reasons = vec![
+            self.mqtt.blocked_reason(),
+            self.stomp.blocked_reason(),
+            self.amqp.blocked_reason(),
+            self.kafka.blocked_reason(),
+        ];
+        reasons.extend(self.http.iter().map(Serving::blocked_reason));
+        reasons.into_iter().flatten().map(str::to_owned).collect()
+    }
+
+    /// Retries the [blocked ports](Self::blocked_ports) until one is bound, or fails for a new reason. Never completes if there
+    /// are none. Cancel safe.
+    pub(super) async fn retry_blocked_ports(&mut self, options: &Options, scope: Scope) {
+        while !self.blocked_ports().is_empty() {
+            let mut has_changed = self.mqtt.retry_bind(&options.mqtt, scope);
+            has_changed |= self.stomp.retry_bind(&options.stomp, scope);
+            has_changed |= self.amqp.retry_bind(&options.amqp, scope);
+            has_changed |= self.kafka.retry_bind(&options.kafka, scope);
+            for (http, config) in self.http.iter_mut().zip(&options.http) {
+                has_changed |= http.retry_bind(config, scope);
+            }
+            if has_changed {
+                return;
+            }
+            tokio::time::sleep(BIND_RETRY_INTERVAL).await;
+        }
+        std::future::pending().await
     }
 
     /// Returns a function that installs each frontend's state on a worker.
@@ -225,14 +259,15 @@ impl Frontends {
         self.http.each_ref().map(|http| Arc::clone(&http.front))
     }
 
+    /// Starts accepting on the newly bound ports.
     pub(super) fn open(&mut self) {
-        announce::frontend_listening("MQTT", self.mqtt.open());
-        announce::frontend_listening("STOMP", self.stomp.open());
-        announce::frontend_listening("AMQP", self.amqp.open());
-        announce::frontend_listening("external Kafka", self.kafka_external.open());
-        announce::frontend_listening("Kafka", self.kafka.open());
+        announce::frontend_listening("MQTT", &self.mqtt.open());
+        announce::frontend_listening("STOMP", &self.stomp.open());
+        announce::frontend_listening("AMQP", &self.amqp.open());
+        announce::frontend_listening("external Kafka", &self.kafka_external.open());
+        announce::frontend_listening("Kafka", &self.kafka.open());
         for (http, api) in self.http.iter_mut().zip(Api::ALL) {
-            announce::frontend_listening(api.label(), http.open());
+            announce::frontend_listening(api.label(), &http.open());
         }
     }
 
@@ -280,15 +315,15 @@ impl Frontends {
         }
     }
 
-    /// Rebinds the listeners that have no configured host, to loopback or to all interfaces, as a restart would.
-    pub(super) async fn rebind(&mut self, options: &Options, loopback: bool) {
-        self.mqtt.rebind(&options.mqtt, loopback).await;
-        self.stomp.rebind(&options.stomp, loopback).await;
-        self.amqp.rebind(&options.amqp, loopback).await;
-        self.kafka_external.rebind(&options.kafka, loopback).await;
-        self.kafka.rebind(&options.kafka, loopback).await;
-        for (http, config) in self.http.iter_mut().zip(&options.http) {
-            http.rebind(config, loopback).await;
+    /// Moves the listeners that have no configured host to `scope`, as a restart would.
+    pub(super) async fn rebind(&mut self, scope: Scope) {
+        self.mqtt.rebind(scope).await;
+        self.stomp.rebind(scope).await;
+        self.amqp.rebind(scope).await;
+        self.kafka_external.rebind(scope).await;
+        self.kafka.rebind(scope).await;
+        for http in &mut self.http {
+            http.rebind(scope).await;
         }
     }
 

@@ -18,6 +18,7 @@ impl Broker {
         let readiness = Arc::clone(&self.readiness);
         self.frontends.management.set_local_node(LocalNode {
             listeners: listeners(&self.options, &self.listening()),
+            blocked_ports: self.frontends.blocked_ports(),
             configured_peers: self.options.cluster.peers.len(),
             readiness: Box::new(move || readiness.check()),
         });

@@ -29,6 +29,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use front_common::port::Scope;
 use front_jetstream::ClientOnlyFront;
 use front_nats::leaf::LeafServing;
 use front_nats::{Front, Local, Serving};
@@ -281,10 +282,11 @@ impl Broker {
         }
         let permits = open_files.permits();
         monitoring::limits::measure_connections(&front, &frontends, &permits);
+        let scope = Scope::new(access.users().admits_anonymous());
         let bind = {
             let nats = options.nats.clone();
             let permits = Arc::clone(&permits);
-            move || front_nats::bind(&nats, &permits)
+            move || front_nats::bind(&nats, scope, &permits)
         };
         // With a new store, bind first: launchers wait for the port, and creating a store on a busy disk is slow, so early
         // clients just wait briefly. An existing store may take much longer to open, so bind afterwards and let clients pick
@@ -300,8 +302,7 @@ impl Broker {
             frontends.identity.resolver = Some(nats_auth::start_resolver(resolver, &front)?);
         }
         let bound = early.map_or_else(bind, Ok)?;
-        let admits_anonymous = access.users().admits_anonymous();
-        frontends.bind(&options, admits_anonymous, &permits)?;
+        frontends.bind(&options, scope, &permits)?;
         let leaf = LeafServing::bind(&front, &options.leaf, &permits)?;
         let (stop_workers, stopping) = watch::channel(false);
         let workers = {

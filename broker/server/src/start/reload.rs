@@ -1,5 +1,6 @@
 //! Configuration reload: applies the settings that can change at run time, and logs those that need a restart.
 
+use front_common::port::Scope;
 use front_nats::leaf::PreparedLeafConfig;
 use mainstem_config::options::Options;
 use mainstem_identity::PreparedIssuers;
@@ -77,7 +78,8 @@ impl Broker {
             running.queues.reauthorize().await;
         }
         let is_open = front.access.users().admits_anonymous();
-        self.frontends.rebind(&new, is_open).await;
+        self.serving.rebind(Scope::new(is_open)).await;
+        self.frontends.rebind(Scope::new(is_open)).await;
         if is_open && !was_open {
             tracing::warn!("clients can now connect without credentials");
             announce::warn_if_exposed(self);
@@ -172,10 +174,14 @@ impl Broker {
             return;
         }
         self.files.remove();
-        match files::write(new, &self.listening()) {
-            Ok(files) => self.files = files,
-            Err(error) => tracing::error!("{error}"),
-        }
+        self.files = files::rewrite(new, &self.listening());
+    }
+
+    /// Serves the protocols whose default port has become free, and updates the alarms of the others.
+    pub(super) fn open_freed_ports(&mut self) {
+        self.frontends.open();
+        self.describe_local_node();
+        self.files = files::rewrite(&self.options, &self.listening());
     }
 }
 

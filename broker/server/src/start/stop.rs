@@ -4,6 +4,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use front_common::port::Scope;
 use front_nats::CloseReason;
 use mainstem_config::options::Personality;
 
@@ -29,7 +30,12 @@ impl Broker {
         let oidc = Arc::clone(&self.frontends.identity.oidc);
         let front = Arc::clone(&self.serving.front);
         loop {
+            let scope = Scope::new(front.access.users().admits_anonymous());
             let trapped = tokio::select! {
+                () = self.frontends.retry_blocked_ports(&self.options, scope) => {
+                    self.open_freed_ports();
+                    continue;
+                }
                 () = front.access.next_account_change(&front.node.accounts) => {
                     self.enforce_access().await;
                     continue;

@@ -3,8 +3,10 @@
 /// Addresses for monitoring (JSON endpoints and health checks) and for metrics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AdminConfig {
-    /// Bind address; loopback by default.
-    pub host: String,
+    /// The configured bind address.
+    pub host: Option<String>,
+    /// The bind address if none is configured: loopback, except in the container image.
+    pub default_host: String,
     /// Monitoring port; `None`: off. 0: any free port.
     pub port: Option<u16>,
     /// Separate port for Prometheus metrics; `None`: `/metrics` is only on the monitoring port.
@@ -15,10 +17,17 @@ pub struct AdminConfig {
     pub base_path: String,
 }
 
+impl AdminConfig {
+    pub fn bind_host(&self) -> &str {
+        self.host.as_deref().unwrap_or(&self.default_host)
+    }
+}
+
 impl Default for AdminConfig {
     fn default() -> Self {
         Self {
-            host: "127.0.0.1".into(),
+            host: None,
+            default_host: "127.0.0.1".into(),
             port: Some(8222),
             metrics_port: None,
             tls: false,

@@ -69,8 +69,8 @@ where
         (true, tls) => tls,
         (false, _) => None,
     };
-    let monitoring = bind(&config.host, config.port)?;
-    let metrics = bind(&config.host, config.metrics_port)?;
+    let monitoring = bind(config.bind_host(), config.port)?;
+    let metrics = bind(config.bind_host(), config.metrics_port)?;
     let addr = monitoring.as_ref().map(|bound| bound.addr);
     let metrics_addr = metrics.as_ref().map(|bound| bound.addr);
 
@@ -146,10 +146,10 @@ async fn accept(listener: TcpListener, state: ListenerState) {
             () = stopped(&mut stopping) => break,
             Some(_) = connections.join_next() => {}
             (Ok(permit), accepted) = accepted => match accepted {
-                Ok((stream, _)) => {
+                Ok((stream, peer)) => {
                     let state = state.clone();
                     connections.spawn(async move {
-                        handle_connection(stream, state).await;
+                        handle_connection(stream, peer, state).await;
                         drop(permit);
                     });
                 }
@@ -172,7 +172,7 @@ async fn stopped(stopping: &mut watch::Receiver<()>) {
     while stopping.changed().await.is_ok() {}
 }
 
-async fn handle_connection(stream: TcpStream, mut state: ListenerState) {
+async fn handle_connection(stream: TcpStream, peer: SocketAddr, mut state: ListenerState) {
     // Failing to set this only costs latency.
     let _ = stream.set_nodelay(true);
     let acceptor = state
@@ -180,9 +180,9 @@ async fn handle_connection(stream: TcpStream, mut state: ListenerState) {
         .as_ref()
         .map(|tls| TlsAcceptor::from(Arc::clone(&tls.borrow())));
     let ended = match acceptor {
-        None => serve_http(stream, state.router, &mut state.stopping).await,
+        None => serve_http(stream, peer, state.router, &mut state.stopping).await,
         Some(tls) => match timeout(TLS_HANDSHAKE_TIMEOUT, tls.accept(stream)).await {
-            Ok(Ok(stream)) => serve_http(stream, state.router, &mut state.stopping).await,
+            Ok(Ok(stream)) => serve_http(stream, peer, state.router, &mut state.stopping).await,
             Ok(Err(problem)) => Err(problem.into()),
             Err(_) => Err(io::Error::from(io::ErrorKind::TimedOut).into()),
         },
@@ -197,13 +197,17 @@ type ConnectionError = Box<dyn std::error::Error + Send + Sync>;
 /// Serves requests until the client disconnects, the connection reaches its maximum age, or the server stops.
 async fn serve_http<T>(
     stream: T,
+    peer: SocketAddr,
     site: Router,
     stopping: &mut watch::Receiver<()>,
 ) -> Result<(), ConnectionError>
 where
     T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let service = service_fn(move |request: hyper::Request<Incoming>| site.clone().call(request));
+    let service = service_fn(move |mut request: hyper::Request<Incoming>| {
+        request.extensions_mut().insert(peer);
+        site.clone().call(request)
+    });
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new())
         .header_read_timeout(HEAD_TIMEOUT)

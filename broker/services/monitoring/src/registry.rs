@@ -15,6 +15,9 @@ use crate::request::Request;
 /// Handles the requests for one path.
 pub type Handler = Arc<dyn Fn(Request) -> BoxFuture<'static, Reply> + Send + Sync>;
 
+/// Says whether a rule applies at the moment.
+pub(crate) type Condition = Arc<dyn Fn() -> bool + Send + Sync>;
+
 /// Wraps an async function that returns a [`Reply`], or a `Result` of one, as a [`Handler`].
 pub fn handler<F, Fut, R>(respond: F) -> Handler
 where
@@ -33,6 +36,7 @@ where
 pub struct Registry {
     pub(crate) routes: BTreeMap<&'static str, Handler>,
     pub(crate) aliases: BTreeMap<&'static str, &'static str>,
+    pub(crate) is_restricted: Option<Condition>,
     counts: Arc<RequestCounts>,
     metrics: Vec<Arc<dyn MetricSource>>,
     health: Vec<(&'static str, HealthCheck)>,
@@ -53,6 +57,11 @@ impl Registry {
     /// Makes `path` an alias of `target`. It is not listed in the index, and its requests are counted under `target`.
     pub fn alias(&mut self, path: &'static str, target: &'static str) {
         self.aliases.insert(path, target);
+    }
+
+    /// While `condition` holds, clients beyond loopback get only the health checks and `/metrics`.
+    pub fn restrict_while(&mut self, condition: impl Fn() -> bool + Send + Sync + 'static) {
+        self.is_restricted = Some(Arc::new(condition));
     }
 
     /// Adds a source to `/metrics`.

@@ -1,12 +1,13 @@
 //! The routers of the monitoring listeners, and the limits on their requests.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use axum::Router;
-use axum::extract::{RawQuery, State};
+use axum::extract::{Extension, RawQuery, State};
 use axum::routing::get;
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
@@ -18,7 +19,7 @@ use tokio::time::timeout;
 use crate::index;
 use crate::limits::{CHUNK_BYTES, MAX_REQUESTS, REQUEST_TIMEOUT};
 use crate::offload::Offload;
-use crate::registry::{Handler, Registry, RequestCounts, handler};
+use crate::registry::{Condition, Handler, Registry, RequestCounts, handler};
 use crate::reply::Reply;
 use crate::request::{Query, Request};
 
@@ -27,6 +28,8 @@ const METRICS: &str = "/metrics";
 const ROOT: &str = "/";
 /// Liveness and readiness probe paths. Each has its own concurrency limit, so it never waits behind requests for other paths.
 const PROBE_PATHS: [&str; 2] = ["/livez", "/readyz"];
+
+const LOOPBACK_ONLY: &str = "beyond loopback, this port serves only the health checks and /metrics: set admin.host to serve all endpoints\n";
 
 /// Handlers by path, each with the path under which it is counted.
 type Routes = BTreeMap<&'static str, (&'static str, Handler)>;
@@ -38,6 +41,8 @@ struct Endpoint {
     counts: Arc<RequestCounts>,
     /// Limits concurrent requests. Shared by all endpoints of a listener except the probes.
     permits: Arc<Semaphore>,
+    /// While this holds, the endpoint refuses clients beyond loopback.
+    is_restricted: Option<Condition>,
 }
 
 /// Builds the monitoring port's router: all endpoints, under `base_path`.
@@ -79,8 +84,10 @@ fn router(registry: &Registry, base_path: &str, routes: Routes) -> Router {
     let base_path = base_path.replace('{', "{{").replace('}', "}}");
     let mut router = Router::new().without_v07_checks();
     for (route, (path, handler)) in routes {
+        let is_public = PROBE_PATHS.contains(&path) || path == HEALTHZ || path == METRICS;
         let endpoint = Endpoint {
             path,
+            is_restricted: registry.is_restricted.clone().filter(|_| !is_public),
             // A scrape offloads each of its sources.
             handler: if PROBE_PATHS.contains(&path) || path == METRICS {
                 handler
@@ -117,8 +124,13 @@ fn offloaded(respond: Handler) -> Handler {
 
 async fn handle_request(
     State(endpoint): State<Endpoint>,
+    Extension(peer): Extension<SocketAddr>,
     RawQuery(query): RawQuery,
 ) -> Response<ChunkedBody> {
+    let is_remote = !peer.ip().to_canonical().is_loopback();
+    if is_remote && endpoint.is_restricted.is_some_and(|holds| holds()) {
+        return respond(Reply::error(403, LOOPBACK_ONLY), None);
+    }
     endpoint.counts.add(endpoint.path);
     let Ok(Ok(permit)) = timeout(REQUEST_TIMEOUT, endpoint.permits.acquire_owned()).await else {
         return respond(Reply::error(503, "too many concurrent requests\n"), None);

@@ -407,7 +407,7 @@ async fn a_taken_port_is_an_error_with_its_address() {
 #[tokio::test]
 async fn wildcard_host_accepts_ipv4_and_ipv6() {
     let config = AdminConfig {
-        host: "0.0.0.0".into(),
+        host: Some("0.0.0.0".into()),
         ..ephemeral_port_config()
     };
     let (_serving, addr) = start(config, registry()).await;

@@ -37,10 +37,7 @@ fn defaults_are_those_of_nats_server() {
         (options.nats.listen.host.as_str(), options.nats.listen.port),
         ("0.0.0.0", 4222)
     );
-    assert_eq!(
-        (options.admin.host.as_str(), options.admin.port),
-        ("0.0.0.0", None)
-    );
+    assert_eq!((options.admin.bind_host(), options.admin.port), ("0.0.0.0", None));
     assert_eq!(
         (options.nats.max_payload_bytes, options.limits.max_pending_bytes),
         (1 << 20, 64 << 20)
@@ -92,7 +89,7 @@ fn flags_used_by_client_test_suites_are_accepted() {
         "-sd=d",
     ]);
     assert_eq!(
-        (options.admin.host.as_str(), options.admin.port),
+        (options.admin.bind_host(), options.admin.port),
         ("127.0.0.1", Some(8225))
     );
     assert!(options.log.debug && options.log.trace && options.streams.enabled);
@@ -201,7 +198,7 @@ fn monitoring_host_defaults_to_the_client_host() {
     let own = options("http: 127.0.0.1:-1\nhttp_base_path: nats//x/", &[]);
     assert_eq!(
         (
-            own.admin.host.as_str(),
+            own.admin.bind_host(),
             own.admin.port,
             own.admin.base_path.as_str()
         ),
@@ -210,7 +207,7 @@ fn monitoring_host_defaults_to_the_client_host() {
     let shared = options("host: localhost\nmonitor_port: 8222\nhttp_base_path: \"/\"", &[]);
     assert_eq!(
         (
-            shared.admin.host.as_str(),
+            shared.admin.bind_host(),
             shared.admin.port,
             shared.admin.base_path.as_str()
         ),

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use front_common::port::Scope;
 use front_common::serving::Serving;
 use mainstem_auth::Access;
 use mainstem_core::config::{AuthConfig, CoreLimits, Credential, Permissions, Quota, UserConfig};
@@ -68,7 +69,7 @@ impl Fixture {
         });
         front.set_streams(Some((streams, routes)));
         serving
-            .bind(&config, true, &Arc::new(Semaphore::new(64)))
+            .bind(&config, Scope::Loopback, &Arc::new(Semaphore::new(64)))
             .unwrap();
         serving.open();
         Self { serving, _disk: disk }

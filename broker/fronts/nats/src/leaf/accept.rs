@@ -22,6 +22,7 @@ use crate::front::Front;
 pub(super) const WEBSOCKET_PATH: &str = "/leafnode";
 
 /// Sends INFO in clear text before TLS starts.
+#[derive(Clone)]
 pub(super) struct LinkGreeter(pub Arc<Front>);
 
 impl Greeter for LinkGreeter {

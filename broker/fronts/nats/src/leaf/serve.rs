@@ -4,10 +4,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use front_common::AcceptLoops;
-use front_common::accept::{close_all, open_pairs, wait_until_closed};
+use front_common::accept::{close_all, hand_over, open_pairs, wait_until_closed};
+use front_common::port::{Port, Scope};
+use front_common::ports::{BoundPorts, ListenerSecurity};
 use mainstem_core::Worker;
-use mainstem_net::{Listener, Security, SharedSecurity};
+use mainstem_net::Security;
 use tokio::sync::Semaphore;
 
 use super::accept::{self, LinkGreeter};
@@ -20,7 +21,7 @@ use super::status::LinkSnapshot;
 use super::url::split_authority;
 use crate::error::CloseReason;
 use crate::front::Front;
-use crate::serve::{StartError, listen};
+use crate::serve::StartError;
 
 /// Time that links get to send their buffered messages at shutdown.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -28,16 +29,13 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The leaf port and the remotes of a node.
 pub struct LeafServing {
     front: Arc<Front>,
-    /// The bound leaf port, held here until `open` starts accepting connections.
-    listener: Option<Listener>,
-    security: SharedSecurity,
-    accepting: AcceptLoops,
+    ports: BoundPorts,
 }
 
 /// A new configuration with its certificates loaded.
 pub struct PreparedLeafConfig {
     config: LeafConfig,
-    security: Security,
+    security: ListenerSecurity,
 }
 
 /// Prepares the calling worker thread to serve leaf links.
@@ -53,9 +51,17 @@ impl PreparedLeafConfig {
         let security = tls.map(|tls| Security::with_tls(tls, false)).transpose()?;
         Ok(Self {
             config: config.clone(),
-            security: security.unwrap_or_default(),
+            security: ListenerSecurity {
+                clients: security.unwrap_or_default(),
+                websocket: None,
+            },
         })
     }
+}
+
+/// Where a leaf port without a configured host listens. The `no_auth_user` cannot link, and the port may have its own users.
+fn scope(front: &Front) -> Scope {
+    Scope::new(front.leaf.config.load().users.is_empty() && !front.access.users().is_required())
 }
 
 impl LeafServing {
@@ -69,39 +75,41 @@ impl LeafServing {
         permits: &Arc<Semaphore>,
     ) -> Result<Self, StartError> {
         let PreparedLeafConfig { config, security } = PreparedLeafConfig::load(config)?;
-        let listener = config
-            .listen
-            .as_ref()
-            .map(|address| listen(address, None))
-            .transpose()?;
-        if let Some(listener) = &listener {
-            front.leaf.listening.get_or_init(|| listener.local_addr());
-        }
+        let listen = config.listen.clone();
         front.leaf.config.store(Arc::new(config));
+        let port = listen.map(|addr| Port::bind(&addr, None, scope(front), permits));
+        let ports = BoundPorts::new("The leaf port", port.transpose()?, None, security);
+        *front.leaf.listening.lock() = ports.listening().client;
         Ok(Self {
             front: Arc::clone(front),
-            listener: listener.map(|listener| listener.with_limit(permits)),
-            security: security.shared(),
-            accepting: AcceptLoops::default(),
+            ports,
         })
     }
 
     /// Starts accepting and dialing. Call it on the runtime that runs handshakes, after the workers have started.
     pub async fn open(&mut self) {
-        if let Some(listener) = self.listener.take() {
-            tracing::info!("Listening for leafnode connections on {}", listener.local_addr());
-            let greeter = LinkGreeter(Arc::clone(&self.front));
-            let front = Arc::new(LinkFront(Arc::clone(&self.front)));
-            self.accepting
-                .add::<Session>(listener, &self.security, greeter, &front);
+        if let Some(addr) = self.front.leaf.listening() {
+            tracing::info!("Listening for leafnode connections on {addr}");
         }
+        self.accept();
         self.update().await;
     }
 
+    fn accept(&mut self) {
+        if let Some(port) = &mut self.ports.client {
+            *self.front.leaf.listening.lock() = Some(port.addr());
+            let greeter = LinkGreeter(Arc::clone(&self.front));
+            let front = Arc::new(LinkFront(Arc::clone(&self.front)));
+            port.open(&greeter, &move |accepted| hand_over::<Session>(&front, accepted));
+        }
+    }
+
     /// Applies a new configuration, after the users have been reloaded. Links whose settings are unchanged stay.
-    pub async fn reload(&self, prepared: PreparedLeafConfig) {
-        self.security.store(Arc::new(prepared.security));
+    pub async fn reload(&mut self, prepared: PreparedLeafConfig) {
+        self.ports.set_security(prepared.security);
         self.front.leaf.config.store(Arc::new(prepared.config));
+        self.ports.move_to(scope(&self.front)).await;
+        self.accept();
         self.update().await;
     }
 
@@ -141,7 +149,7 @@ impl LeafServing {
     /// Stops accepting links. In a cluster, also closes inbound links, so that those leaves reconnect to other nodes. All other
     /// links stay open for the remaining clients.
     pub async fn drain(&mut self) {
-        self.accepting.stop().await;
+        self.ports.stop().await;
         if self.front.cluster().is_some() {
             let close = |_: &_| {
                 let accepted =
@@ -153,7 +161,7 @@ impl LeafServing {
     }
 
     pub async fn stop(&mut self) {
-        self.accepting.stop().await;
+        self.ports.stop().await;
         self.front
             .leaf
             .remotes
@@ -214,10 +222,10 @@ impl Front {
     /// The host and port at which leaves reach this node, or `None` if it has no leaf port or `no_advertise` is set.
     pub fn advertised_leaf_address(&self) -> Option<(String, u16)> {
         let config = self.leaf.config.load();
-        let port = self.leaf.listening().filter(|_| !config.no_advertise)?.port();
+        let bound = self.leaf.listening().filter(|_| !config.no_advertise)?;
         match &config.advertise {
-            Some(advertise) => split_authority(advertise, port).ok(),
-            None => Some((config.listen.as_ref()?.host.clone(), port)),
+            Some(advertise) => split_authority(advertise, bound.port()).ok(),
+            None => Some((config.listen.as_ref()?.reported_host(Some(bound)), bound.port())),
         }
     }
 

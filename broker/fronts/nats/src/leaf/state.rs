@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
@@ -25,7 +25,7 @@ pub struct LeafNodes {
     pub config: ArcSwap<LeafConfig>,
     pub counters: LeafCounters,
     pub(super) open_connections: ConnectionCount,
-    pub(super) listening: OnceLock<SocketAddr>,
+    pub(super) listening: Mutex<Option<SocketAddr>>,
     /// The `host:port` of the cluster's leaf ports.
     pub(super) urls: ArcSwap<Vec<String>>,
     pub(super) remotes: Mutex<Vec<Arc<Remote>>>,
@@ -60,7 +60,7 @@ pub(super) struct AccountFull;
 
 impl LeafNodes {
     pub fn listening(&self) -> Option<SocketAddr> {
-        self.listening.get().copied()
+        *self.listening.lock()
     }
 
     /// Sets the ID that distinguishes this cluster from others of the same name. Outbound links that announced a different ID are

@@ -189,8 +189,8 @@ impl From<&LeafSnapshot> for LeafVarz {
         };
         Self {
             listener: config.listen.as_ref().map(|listen| ListenerVarz {
-                host: listen.host.clone(),
-                port: leaf.port.unwrap_or(listen.port),
+                host: listen.reported_host(leaf.addr),
+                port: leaf.addr.map_or(listen.port, |addr| addr.port()),
                 auth_timeout: GoNumber::seconds(config.auth_timeout_ms),
                 tls_timeout: GoNumber::seconds(tls.map_or(DEFAULT_TLS_TIMEOUT_MS, |tls| tls.timeout_ms)),
                 tls_required: tls.is_some(),

@@ -1,6 +1,7 @@
 //! Plain-data snapshots from which the monitoring responses are built. They hold no references to live state.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -61,8 +62,8 @@ pub struct ServerSnapshot {
 #[derive(Clone, Debug, Default)]
 pub struct LeafSnapshot {
     pub config: Arc<LeafConfig>,
-    /// The bound leaf port.
-    pub port: Option<u16>,
+    /// The bound address of the leaf port.
+    pub addr: Option<SocketAddr>,
     pub links: Vec<LinkSnapshot>,
     pub remotes: Vec<RemoteSnapshot>,
     /// Includes closed links. It is also part of the server's traffic.

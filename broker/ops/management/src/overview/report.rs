@@ -11,7 +11,7 @@ use super::health::{self, GroupView};
 use super::{domains, limits, tier, unreadable};
 use crate::calls::NodeCall;
 use crate::catalog::EntryClass;
-use crate::model::{Alarm, NodeStats, Protocol, Totals, Traffic};
+use crate::model::{Alarm, NodeStats, Protocol, Severity, Totals, Traffic};
 use crate::{Result, Service, Store};
 
 #[derive(Clone, Deserialize, Serialize)]
@@ -90,6 +90,18 @@ impl NodeCall for GetNodeReport {
             reply
                 .alarms
                 .extend(tier::alarms(&service.node_name, viewer, &tier_status.alarms));
+        }
+        if let Some(node) = service.local_node.load_full() {
+            for reason in &node.blocked_ports {
+                let name = &service.node_name;
+                let message = format!("Node {name} {reason}.");
+                reply.alarms.push(health::alarm(
+                    Severity::Warning,
+                    "port_unavailable",
+                    Some(name),
+                    message,
+                ));
+            }
         }
         reply.alarms.extend(domains::alarms(service, viewer).await);
         let refusals = limits::recent_refusals();

@@ -9,6 +9,7 @@ use arc_swap::ArcSwapOption;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use front_clients::Clients;
+use front_common::port::Scope;
 use front_common::serving::Serving;
 use front_http_common::{Api, App, Front, HttpConfig};
 use futures_util::future::BoxFuture;
@@ -234,7 +235,7 @@ fn serve(service: &Service, api: Api, app: App) -> Serving<Front> {
     ));
     serving.front.mount(app);
     serving
-        .bind(&config, false, &Arc::new(Semaphore::new(256)))
+        .bind(&config, Scope::AllInterfaces, &Arc::new(Semaphore::new(256)))
         .unwrap();
     serving.open();
     serving

@@ -63,6 +63,11 @@ pub(super) async fn start(
     let source: Arc<dyn front_nats::monitor::MonitorSource> =
         Arc::new(Collector::new(Arc::clone(front), monitoring, digest));
     let mut registry = Registry::new();
+    if options.admin.host.is_none() {
+        // The other endpoints list clients and subscriptions, and nobody has chosen to publish those.
+        let access = Arc::clone(&front.access);
+        registry.restrict_while(move || access.users().is_required());
+    }
     registry.add_metric_source(Arc::new(BuildInfo {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         revision: String::new(),

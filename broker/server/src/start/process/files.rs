@@ -172,6 +172,14 @@ pub(in crate::start) fn write(options: &Options, listening: &Listening) -> Resul
     Ok(files)
 }
 
+/// Like [`write()`], for a running broker, which only logs a failure.
+pub(in crate::start) fn rewrite(options: &Options, listening: &Listening) -> Files {
+    write(options, listening).unwrap_or_else(|error| {
+        tracing::error!("{error}");
+        Files::default()
+    })
+}
+
 /// Returns the listener's URLs. For a wildcard listener, lists every interface address, IPv4 and IPv6.
 fn urls(scheme: &str, addr: Option<SocketAddr>) -> Vec<String> {
     let Some(addr) = addr else { return Vec::new() };
