@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use mainstem_cluster::RunningPeers;
 use mainstem_config::options::{Options, Personality};
 use mainstem_streams::Streams;
 use mainstem_transport::{AdmissionRules, ClusterId, Identity, Transport};
@@ -17,6 +18,9 @@ use crate::start::data_dir::{peer_file, recover};
 
 /// Interval at which a node checks whether all members have presented the secret, until they have.
 const SECRET_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Timeout of a probe whose result decides whether the node starts. A busy peer can miss the first, short one.
+const PATIENT_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns the rules with which a node starts.
 ///
@@ -56,7 +60,7 @@ impl ClusterNode {
             || (self.identity.is_new
                 && options.streams.enabled
                 && self.rejoin_dir.is_none()
-                && self.probe_peers(&options.cluster).await.members.is_empty());
+                && self.probe_patiently(options).await.members.is_empty());
         if may_start_cluster && options.personality == Personality::Mainstem {
             return Err(StartError::OpenClusterPort(self.bound_addr));
         }
@@ -81,17 +85,31 @@ impl ClusterNode {
         if self.identity.is_new || known.is_empty() {
             return Ok(());
         }
-        let running = self.probe_peers(&options.cluster).await;
-        let is_alone = !running.members.iter().any(|id| known.contains_key(id));
+        let has_member = |running: &RunningPeers| running.members.iter().any(|id| known.contains_key(id));
+        if has_member(&self.probe_peers(&options.cluster).await) {
+            return Ok(());
+        }
+        let running = self.probe_patiently(options).await;
         let peers = &options.cluster.peers;
         let reasons: Vec<&String> = peers
             .iter()
             .filter_map(|peer| running.foreign.get(peer))
             .collect();
-        if is_alone && reasons.len() * 2 > peers.len() {
+        if !has_member(&running) && reasons.len() * 2 > peers.len() {
             return Err(StartError::OtherCluster(reasons[0].clone()));
         }
         Ok(())
+    }
+
+    async fn probe_patiently(&self, options: &Options) -> RunningPeers {
+        let addresses = self.members.addresses(&options.cluster);
+        mainstem_cluster::probe_peers(
+            &self.transport,
+            &addresses,
+            &self.own_hello,
+            PATIENT_PROBE_TIMEOUT,
+        )
+        .await
     }
 }
 
