@@ -47,6 +47,10 @@ config:
 # Set it with Argo CD or `helm template`, which would generate new passwords each time.
 usersSecret: ""
 
+# An existing Secret whose key `secret` the nodes prove to each other: at least 16 random characters. If empty, the chart generates
+# one and keeps it across upgrades, unless tls.nodes is set. Set it with Argo CD or `helm template`.
+clusterSecret: ""
+
 # Keys of existing Secrets for the items of config.auth.issuers, by issuer name. For example:
 #   corp:
 #     clientSecret: {name: mainstem-sso, key: client-secret}
@@ -202,7 +206,7 @@ openshift: auto
 terminationGracePeriodSeconds: 60
 preStopSeconds: 5
 
-# Restricts the cluster port to the pods of this release. Without tls.nodes, that port has no authentication.
+# Restricts the cluster port to the pods of this release. Without tls.nodes, its traffic is not encrypted.
 networkPolicy:
   enabled: true
   # Sources allowed on the client ports (empty: all) and the monitoring port (empty: none), as in a NetworkPolicy's `from`.

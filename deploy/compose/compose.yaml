@@ -20,7 +20,8 @@
 #
 # The console is at http://localhost:9080/. Log in as sys/sys to see all accounts.
 #
-# Traffic between nodes is plaintext on the Compose network. Across hosts, set cluster.tls: see docs/deploy/clustering.md.
+# The cluster port is not published, so the nodes trust the Compose network (cluster.insecure). Across hosts, set cluster.secret or
+# cluster.tls instead: see docs/deploy/clustering.md.
 name: mainstem
 
 x-node: &node
@@ -38,7 +39,7 @@ x-command: &serve >-
   serve --config /etc/mainstem.yaml --data-dir /data --nats-host 0.0.0.0 --admin-host 0.0.0.0 --admin-port 8222
   --mqtt-host 0.0.0.0 --amqp-host 0.0.0.0 --stomp-host 0.0.0.0 --kafka-host 0.0.0.0
   --http-host 0.0.0.0 --rest-host 0.0.0.0 --registry-host 0.0.0.0 --console-host 0.0.0.0
-  --cluster-listen 0.0.0.0:6222 --cluster-peers n1:6222,n2:6222,n3:6222 --drain-timeout 30s
+  --cluster-listen 0.0.0.0:6222 --cluster-peers n1:6222,n2:6222,n3:6222 --set cluster.insecure=true --drain-timeout 30s
 
 services:
   n1:

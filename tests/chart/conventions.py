@@ -20,6 +20,7 @@ broker:
   enabled: true
   fullnameOverride: bus
   usersSecret: users
+  clusterSecret: nodes
   commonLabels: {team: 12345678}
   image: {repository: ghcr.io/shop/mainstem, tag: 20240101, pullSecrets: [own]}
   externalKafka: {enabled: true}
@@ -64,6 +65,7 @@ config:
 """
 TELEMETRY = """
 usersSecret: users
+clusterSecret: nodes
 telemetrySecrets:
   headers: {name: login, key: headers}
   ca: {name: 2024, key: ca.crt}
@@ -76,6 +78,7 @@ config:
 """
 TIERED_STORAGE = """
 usersSecret: users
+clusterSecret: nodes
 tieredStorageSecrets:
   accessKeyId: {name: 2024, key: id}
   secretAccessKey: {name: 2024, key: secret}

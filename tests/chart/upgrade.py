@@ -24,6 +24,7 @@ def nothing_is_lost(world: World) -> None:
     hosts = {pod["spec"]["nodeName"] for pod in world.pods(SPACE).values()}
     expect(len(hosts) == 3, f"nodes share machines: {hosts}")
     world.test(SPACE)
+    secret = world.api.get("Secret", SPACE, f"{RELEASE}-cluster")["data"]
 
     with under_load(world, SPACE):
         _add_user(world)
@@ -32,6 +33,7 @@ def nothing_is_lost(world: World) -> None:
         replace_pods(world, SPACE, lambda: world.helm("rollback", RELEASE, "--namespace", SPACE))
         expect(asyncio.run(_max_payload(world)) == 1 << 20, "the old configuration is not in effect")
     world.uninstall(SPACE)
+    expect(world.api.get("Secret", SPACE, f"{RELEASE}-cluster")["data"] == secret, "the nodes' secret was not kept")
 
 
 @contextmanager

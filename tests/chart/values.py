@@ -102,7 +102,8 @@ def _shown_by(server: str) -> str:
 
 def ports_can_be_off(world: World) -> None:
     def render(setting: str) -> str:
-        return world.helm("template", RELEASE, str(CHART), "--set", f"usersSecret=users,config.{setting}")
+        values = f"usersSecret=users,clusterSecret=nodes,config.{setting}"
+        return world.helm("template", RELEASE, str(CHART), "--set", values)
 
     for protocol in ("mqtt", "stomp", "amqp", "kafka", "http", "rest", "registry", "console"):
         expect(render(f"{protocol}.port=off") == render(f"{protocol}.enabled=false"), f"{protocol} is still enabled")

@@ -15,7 +15,7 @@ use crate::server::{Launch, Server, WAIT_TIMEOUT};
 use crate::{binaries, watch};
 
 /// Arguments that put the other protocols' listeners on ephemeral ports.
-const OTHER_PORT_ARGS: [&str; 6] = ["--amqp-port", "0", "--stomp-port", "0", "--mqtt-port", "0"];
+pub const OTHER_PORT_ARGS: [&str; 6] = ["--amqp-port", "0", "--stomp-port", "0", "--mqtt-port", "0"];
 
 /// Starts a broker with Kafka on a free port; `yaml` is its configuration file.
 ///

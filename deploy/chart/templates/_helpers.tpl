@@ -104,6 +104,16 @@ annotations:
 {{ include "mainstem.text" .Values.usersSecret | default (printf "%s-users" (include "mainstem.name" .)) }}
 {{- end }}
 
+{{- /* The Secret with the nodes' shared secret. Empty if the values secure the cluster port otherwise, or opt out. */}}
+{{- define "mainstem.clusterSecret" -}}
+{{- $cluster := (include "mainstem.config" . | fromYaml).cluster -}}
+{{- if .Values.clusterSecret -}}
+{{ include "mainstem.text" .Values.clusterSecret }}
+{{- else if not (or $cluster.tls $cluster.secret $cluster.secret_file $cluster.insecure) -}}
+{{ include "mainstem.name" . }}-cluster
+{{- end -}}
+{{- end }}
+
 {{- /* (list ROOT SIDE): the Secret with the certificate for "clients" or "nodes". Empty without TLS. */}}
 {{- define "mainstem.tlsSecret" -}}
 {{- $root := index . 0 -}}

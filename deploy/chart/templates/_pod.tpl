@@ -19,6 +19,10 @@
   value: $(BROKER_POD)
 - name: MAINSTEM_CLUSTER_ADVERTISE
   value: {{ $host }}:6222
+{{- with include "mainstem.clusterSecret" . }}
+- name: MAINSTEM_CLUSTER_SECRET
+  valueFrom: {secretKeyRef: {{ toJson (dict "name" . "key" "secret") }}}
+{{- end }}
 {{- if not $config.cluster.zone }}
 # Kubernetes 1.35 and newer copy this label from the node. Without it, the variable is empty.
 - name: MAINSTEM_CLUSTER_ZONE

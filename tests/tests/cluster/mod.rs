@@ -2,6 +2,7 @@
 //! tests.
 
 mod addresses;
+pub mod admission;
 mod client_only;
 mod consistency;
 mod core;

@@ -2,6 +2,7 @@
 //! between. Acknowledged messages must be stored once and in order, and no consumer's ack floor may decrease. Run by `make
 //! upgrade`.
 
+mod admission;
 mod durable_consumer;
 mod format_7;
 mod format_8;
