@@ -3,52 +3,30 @@
 use std::str::FromStr;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result};
+use mainstem_text::units;
 
-/// Parses a size: `128`, `4KiB`, `1MiB`.
+/// Parses a size such as `4KiB`, or a plain number of bytes.
 ///
 /// # Errors
 /// `text` is not a valid size.
 pub fn parse_bytes(text: &str) -> Result<usize> {
-    let (number, unit) = split_unit(text);
-    let scale = match unit {
-        "" | "B" => 1,
-        "KiB" => 1 << 10,
-        "MiB" => 1 << 20,
-        "GiB" => 1 << 30,
-        _ => bail!("unknown size unit {unit:?}; allowed: B, KiB, MiB, GiB"),
-    };
-    let number: usize = number
-        .parse()
-        .with_context(|| format!("{text:?} is not a size"))?;
-    number
-        .checked_mul(scale)
-        .with_context(|| format!("{text:?} is too large"))
+    let bytes = text.parse().or_else(|_| units::parse_size(text)).ok();
+    bytes
+        .and_then(|bytes| bytes.try_into().ok())
+        .context("allowed: a size such as 128, 4KiB, 1MB")
 }
 
-/// Parses a duration: `500ms`, `3s`, `2m`, or a plain number of seconds.
+/// Parses a duration such as `1m30s`, or a plain number of seconds.
 ///
 /// # Errors
 /// `text` is not a valid duration.
 pub fn parse_duration(text: &str) -> Result<Duration> {
-    let (number, unit) = split_unit(text);
-    let scale = match unit {
-        "ms" => 0.001,
-        "" | "s" => 1.0,
-        "m" => 60.0,
-        "h" => 3600.0,
-        "d" => 86_400.0,
-        _ => bail!("unknown time unit {unit:?}; allowed: ms, s, m, h, d"),
+    let duration = match text.parse() {
+        Ok(seconds) => Duration::try_from_secs_f64(seconds).ok(),
+        Err(_) => units::parse_duration(text).ok(),
     };
-    let number: f64 = number
-        .parse()
-        .with_context(|| format!("{text:?} is not a duration"))?;
-    Duration::try_from_secs_f64(number * scale).with_context(|| format!("{text:?} is out of range"))
-}
-
-fn split_unit(text: &str) -> (&str, &str) {
-    let end = text.find(|c: char| c.is_ascii_alphabetic()).unwrap_or(text.len());
-    (text[..end].trim_end(), &text[end..])
+    duration.context("allowed: a duration such as 500ms, 3s, 1m30s")
 }
 
 /// An `N:M` argument: the number of publishers or requesters, and of subscribers or responders.
@@ -130,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_have_binary_units() {
+    fn sizes_default_to_bytes() {
         for (text, expected) in [
             ("0", 0),
             ("16", 16),
@@ -140,7 +118,7 @@ mod tests {
         ] {
             assert_eq!(parse_bytes(text).unwrap(), expected, "{text}");
         }
-        for text in ["", "KiB", "1KB", "-1", "1.5KiB", "99999999999GiB"] {
+        for text in ["", "KiB", "1K", "-1", "99999999999GiB"] {
             assert!(parse_bytes(text).is_err(), "{text}");
         }
     }
@@ -151,7 +129,7 @@ mod tests {
             ("3", 3000),
             ("1.5s", 1500),
             ("250ms", 250),
-            ("2m", 120_000),
+            ("1m30s", 90_000),
             ("1h", 3_600_000),
         ] {
             assert_eq!(

@@ -1,5 +1,6 @@
 //! Value types of configuration keys: parsing, describing the allowed values, and printing.
 
+use mainstem_text::parse_boolean;
 use mainstem_text::url::redact;
 
 use super::units::{self, BadQuantity};
@@ -75,11 +76,9 @@ impl Kind {
     /// Parses one scalar. The error text does not include the allowed values.
     pub fn read(&self, text: &str) -> Result<Value, String> {
         match self {
-            Self::Switch => match text {
-                "true" | "True" | "TRUE" => Ok(Value::Switch(true)),
-                "false" | "False" | "FALSE" => Ok(Value::Switch(false)),
-                _ => Err(format!("{text:?} is not a boolean")),
-            },
+            Self::Switch => parse_boolean(text)
+                .map(Value::Switch)
+                .ok_or_else(|| format!("{text:?} is not a boolean")),
             Self::Text(rule) => rule.read(text).map(Value::Text),
             Self::Secret => match secret::read(text) {
                 Some(secret) => Ok(Value::Text(secret.to_owned())),
@@ -159,10 +158,10 @@ impl Kind {
             Self::Size { min, max } => {
                 let min = units::print_size(*min);
                 let max = units::print_size(*max);
-                format!("{min} to {max}, in B, KiB, MiB, GiB, KB, MB or GB")
+                format!("{min} to {max}")
             }
             Self::Duration { min, max } => describe_duration_range(*min, *max),
-            Self::Seconds { max } => format!("0 to {max} seconds, as a number or in s, m, h or d"),
+            Self::Seconds { max } => format!("0 to {max} seconds, with or without a unit"),
             Self::ChoiceOrDuration { words, min, max } => {
                 format!("{}, or {}", words.join(", "), describe_duration_range(*min, *max))
             }
@@ -255,18 +254,22 @@ fn check_bounds(number: u64, min: u64, max: u64, text: &str) -> Result<Value, St
 }
 
 fn describe_duration_range(min: u64, max: u64) -> String {
-    format!(
-        "{} to {}, in ms, s, m, h or d",
-        units::print_duration(min),
-        units::print_duration(max)
-    )
+    format!("{} to {}", units::print_duration(min), units::print_duration(max))
 }
 
 fn describe_quantity_error(error: &BadQuantity, text: &str, noun: &str) -> String {
     match error {
         BadQuantity::NotANumber => format!("{text:?} is not a {noun}"),
         BadQuantity::NoUnit => format!("{text:?} has no unit"),
-        BadQuantity::UnknownUnit(unit) => format!("{text:?} has the unknown unit {unit:?}"),
+        BadQuantity::UnknownUnit(unit) => {
+            let known = if noun == "size" {
+                "B, KB, KiB, MB, MiB and so on"
+            } else {
+                "ms, s, m, h or d"
+            };
+            format!("{text:?} has the unknown unit {unit:?} (use {known})")
+        }
+        BadQuantity::TooPrecise => format!("{text} is not a whole number of milliseconds"),
         BadQuantity::TooLarge => format!("{text} is above the maximum"),
     }
 }

@@ -3,10 +3,10 @@
 //! A [`Key`] is generic over the struct that it belongs to, so the table reads and writes plain fields. [`entries`] turns a
 //! table and its values into untyped [`Entry`]s, which printing, the reference, flags and environment variables share.
 
-use super::kind::{EMPTY, Kind, Value};
+use super::kind::{EMPTY, Kind, Rule, Value};
 use super::report::Report;
 use super::suggest;
-use super::yaml::{Body, Node};
+use super::yaml::{Body, MISSING_SPACE_HINT, Name, Node};
 
 /// A documented key of the settings struct `T`.
 pub struct Key<T: 'static> {
@@ -180,13 +180,14 @@ pub fn read_section<T>(keys: &'static [Key<T>], node: &Node, path: &str, into: &
         let names: Vec<&str> = keys.iter().map(|key| key.name).collect();
         let text = format!(
             "{} is not a section; allowed: a mapping with the keys {}",
-            describe_node(node),
+            node.describe(),
             names.join(", ")
         );
         return report.add_problem(&node.origin, path, text);
     };
+    let section_path = path;
     for (name, child) in pairs {
-        let path = join(path, &name.text);
+        let path = join(section_path, &name.text);
         let aliased = super::aliases::resolve(&path).and_then(|key| key.rsplit('.').next());
         if let Some(key) = aliased.filter(|key| pairs.iter().any(|(other, _)| other.text == *key)) {
             report.add_problem(
@@ -197,7 +198,7 @@ pub fn read_section<T>(keys: &'static [Key<T>], node: &Node, path: &str, into: &
             continue;
         }
         match keys.iter().find(|key| key.name == aliased.unwrap_or(&name.text)) {
-            None => report.add_problem(&name.origin, path, unknown_key_message(keys, &name.text, report)),
+            None => report_unknown_key(keys, node, section_path, name, report),
             Some(Key {
                 shape: Shape::Tree(tree),
                 ..
@@ -249,10 +250,7 @@ impl<T, U> Tree<T> for Records<T, U> {
             return;
         }
         let Body::List(items) = &node.body else {
-            let text = format!(
-                "{} is not a list; allowed: a list of mappings",
-                describe_node(node)
-            );
+            let text = format!("{} is not a list; allowed: a list of mappings", node.describe());
             return report.add_problem(&node.origin, path, text);
         };
         for (index, item) in items.iter().enumerate() {
@@ -301,13 +299,11 @@ fn read_leaf<T>(leaf: &Leaf<T>, node: &Node, path: &str, into: &mut T, report: &
 }
 
 fn read_value<'n, T>(leaf: &Leaf<T>, node: &'n Node) -> Result<Value, (&'n Node, String)> {
-    if let Some(error) = node.describe_lookalike() {
-        return Err((node, error));
-    }
+    node.check_value().map_err(|error| (node, error))?;
     let wrong_type = |node: &'n Node| {
         (
             node,
-            format!("{} is not a {}", describe_node(node), leaf.kind.type_name()),
+            format!("{} is not a {}", node.describe(), leaf.kind.type_name()),
         )
     };
     match (&node.body, &leaf.kind) {
@@ -325,40 +321,47 @@ fn read_value<'n, T>(leaf: &Leaf<T>, node: &'n Node) -> Result<Value, (&'n Node,
         {
             Ok(Value::Unset)
         }
-        // A file must use YAML list syntax; comma-separated lists are for flags and variables.
-        (Body::Scalar { .. }, Kind::Texts(_)) if node.is_in_file() => Err(wrong_type(node)),
+        (Body::List(_), Kind::Texts(rule)) => read_list(rule, node),
+        // Only in flags and variables do commas separate a list's items.
+        (Body::Scalar { .. }, Kind::Texts(rule)) if node.is_in_file() => read_list(rule, node),
         (Body::Scalar { text, .. }, kind) => kind.read(text).map_err(|error| (node, error)),
-        (Body::List(items), Kind::Texts(rule)) => {
-            let read = |item: &'n Node| match &item.body {
-                Body::Scalar { text, .. } => match item.describe_lookalike() {
-                    None => rule.read(text).map_err(|error| (item, error)),
-                    Some(error) => Err((item, error)),
-                },
-                _ => Err((item, format!("{} is not {}", describe_node(item), rule.allowed))),
-            };
-            items.iter().map(read).collect::<Result<_, _>>().map(Value::Texts)
-        }
         _ => Err(wrong_type(node)),
     }
 }
 
-fn unknown_key_message<T>(keys: &[Key<T>], name: &str, report: &Report) -> String {
-    let names: Vec<&str> = keys.iter().map(|key| key.name).collect();
-    if let Some(near) = suggest::nearest(name, names.iter().copied()) {
-        return format!("unknown key; did you mean {near:?}?");
-    }
-    match report.keys_named(name).as_slice() {
-        [] => format!("unknown key; allowed: {}", names.join(", ")),
-        elsewhere => format!("unknown key; did you mean {}?", elsewhere.join(" or ")),
-    }
+fn read_list<'n>(rule: &Rule, node: &'n Node) -> Result<Value, (&'n Node, String)> {
+    node.check_list().map_err(|error| (node, error))?;
+    let items = match &node.body {
+        Body::List(items) => &items[..],
+        _ => std::slice::from_ref(node),
+    };
+    let read = |item: &Node| {
+        item.check_value()?;
+        match &item.body {
+            Body::Scalar { text, .. } if !item.is_null() => rule.read(text),
+            _ => Err(format!("{} is not {}", item.describe(), rule.allowed)),
+        }
+    };
+    let texts = items.iter().map(|item| read(item).map_err(|error| (item, error)));
+    texts.collect::<Result<_, _>>().map(Value::Texts)
 }
 
-fn describe_node(node: &Node) -> String {
-    match &node.body {
-        Body::Scalar { text, .. } => format!("{:?}", mainstem_text::url::redact(text)),
-        Body::List(_) => "a list".to_owned(),
-        Body::Map(_) => "a mapping".to_owned(),
-    }
+fn report_unknown_key<T>(keys: &[Key<T>], section: &Node, path: &str, name: &Name, report: &mut Report) {
+    let names: Vec<&str> = keys.iter().map(|key| key.name).collect();
+    let elsewhere = report.keys_named(&name.text);
+    let shown = if elsewhere.is_empty() {
+        section.printable_key(&name.text, &names, path.is_empty())
+    } else {
+        Some(&*name.text)
+    };
+    let hint = match suggest::nearest(&name.text, names.iter().copied()) {
+        _ if shown.is_some_and(|key| names.contains(&key)) => MISSING_SPACE_HINT.to_owned(),
+        Some(near) => format!("did you mean {near:?}?"),
+        None if elsewhere.is_empty() => format!("allowed: {}", names.join(", ")),
+        None => format!("did you mean {}?", elsewhere.join(" or ")),
+    };
+    let path = shown.map_or_else(|| path.to_owned(), |key| join(path, key));
+    report.add_problem(&name.origin, path, format!("unknown key; {hint}"));
 }
 
 fn join(path: &str, name: &str) -> String {

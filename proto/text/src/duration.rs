@@ -62,7 +62,7 @@ pub fn parse_unsigned(text: &str) -> Option<u64> {
 }
 
 /// Splits `1h30m` into its first number, that number's unit, and the remainder.
-fn split_term(rest: &str) -> (&str, &str, &str) {
+pub(crate) fn split_term(rest: &str) -> (&str, &str, &str) {
     let (number, after) = rest.split_at(number_len(rest));
     let unit_end = after
         .find(|c: char| c.is_ascii_digit() || c == '.')
@@ -81,7 +81,7 @@ fn number_len(text: &str) -> usize {
     }
 }
 
-fn unit_ns(unit: &str) -> Option<u64> {
+pub(crate) fn unit_ns(unit: &str) -> Option<u64> {
     Some(match unit {
         "ns" => 1,
         "us" | "µs" | "μs" => MICROSECOND,

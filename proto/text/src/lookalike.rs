@@ -45,7 +45,7 @@ fn describe(c: char, name: &str) -> String {
 pub fn describe_at_either_end(value: &str) -> Option<String> {
     let mut ends = value.chars().next().into_iter().chain(value.chars().next_back());
     let (c, name) = ends.find_map(|c| Some((c, name(c)?)))?;
-    Some(format!("{} around {value:?}", describe(c, name)))
+    Some(format!("{} at its start or end", describe(c, name)))
 }
 
 /// Describes the first lookalike in line `number`, ignoring comments.
@@ -102,11 +102,11 @@ mod tests {
     fn reports_lookalikes_at_either_end_of_a_value() {
         assert_eq!(
             describe_at_either_end("\u{201c}x\u{201d}").as_deref(),
-            Some("a typographic quote (U+201C) around \"\u{201c}x\u{201d}\"")
+            Some("a typographic quote (U+201C) at its start or end")
         );
         assert_eq!(
             describe_at_either_end("x\u{2003}").as_deref(),
-            Some("a typographic space (U+2003) around \"x\\u{2003}\"")
+            Some("a typographic space (U+2003) at its start or end")
         );
         for value in ["", "x", "caf\u{e9}", "a\u{a0}b", "\u{4f60}"] {
             assert_eq!(describe_at_either_end(value), None);

@@ -7,6 +7,7 @@ mod property;
 mod queues;
 mod routes;
 mod streams;
+mod yaml;
 
 use std::io::{Seek as _, Write as _};
 use std::process::{Command, Stdio};

@@ -38,14 +38,14 @@ fn invisible_characters_are_named() {
         (
             "auth: {token: \u{201c}s3cret\u{201d}}\n",
             &[
-                "1:15: auth.token: a typographic quote (U+201C) around \"\u{201c}s3cret\u{201d}\"; allowed: a non-empty string \
+                "1:15: auth.token: the value has a typographic quote (U+201C) at its start or end; remove it, or quote the value; allowed: a non-empty string \
                  (surrounding line endings are removed), or null",
             ],
         ),
         (
             "nats: {websocket: {allowed_origins: [https://a.b\u{a0}]}}\n",
             &[
-                "1:38: nats.websocket.allowed_origins: a no-break space (U+00A0) around \"https://a.b\\u{a0}\"; allowed: a \
+                "1:38: nats.websocket.allowed_origins: the value has a no-break space (U+00A0) at its start or end; remove it, or quote the value; allowed: a \
                list, each an origin such as https://example.com",
             ],
         ),
@@ -66,9 +66,7 @@ fn empty_secrets_are_rejected() {
     const EMPTY: &str =
         "the value is empty; allowed: a non-empty string (surrounding line endings are removed), or null";
     for (yaml, location) in [
-        ("auth: {token: }\n", "1:13: auth.token"),
         ("auth: {token: \"\"}\n", "1:15: auth.token"),
-        ("auth:\n  token: |\n\n  no_auth_user: null\n", "2:10: auth.token"),
         (
             "auth: {users: [{name: a, password: \" \"}]}\n",
             "1:36: auth.users[0].password",
@@ -101,21 +99,26 @@ fn invalid_yaml() {
         ),
         (
             "a: *nobody\n",
-            &["1:4: invalid YAML: while parsing node, found unknown anchor"],
+            &[
+                "1:4: invalid YAML: while parsing node, found unknown anchor; put quotes around a value that starts with * or &",
+            ],
         ),
         ("nats: &n\n  tls: *n\n", &["2:8: recursive YAML alias"]),
         (
             "nats: {}\n---\nnats: {}\n",
             &["3:1: multiple YAML documents; allowed: one per file"],
         ),
-        ("nats: !!map {}\n", &["1:7: YAML tags are not supported"]),
+        (
+            "nats: !!map {}\n",
+            &["1:7: YAML tags are not supported; put quotes around a value that starts with !"],
+        ),
         (
             "{[1, 2]: 3}\n",
             &["1:2: this key is not a string; allowed: a key name"],
         ),
         (
             "log:\n  time: true\n  time: true\n",
-            &["3:3: time: duplicate key; first defined on line 2"],
+            &["3:3: duplicate key; first defined on line 2"],
         ),
         (
             "[[[[[[[[[[[[[[[[[1]]]]]]]]]]]]]]]]]\n",
@@ -172,7 +175,7 @@ fn values_of_the_wrong_type() {
         (
             "nats: 4222\n",
             &[
-                "1:7: nats: \"4222\" is not a section; allowed: a mapping with the keys host, port, client_advertise, \
+                "1:7: nats: a single value is not a section; allowed: a mapping with the keys host, port, client_advertise, \
              no_advertise, max_payload, max_control_line, max_connections, max_subscriptions, max_subject_tokens, \
              max_connections_per_second, ping_interval, max_pings_out, write_deadline, auth_timeout, \
              no_header_support, lame_duck_duration, lame_duck_grace, allow_non_tls, tls, websocket, fixtures_dir",
@@ -203,7 +206,9 @@ fn values_of_the_wrong_type() {
         ),
         (
             "nats:\n  port:\n",
-            &["2:7: nats.port: no value; allowed: 1 to 65535, 0 for any free port, or off"],
+            &[
+                "2:7: nats.port: the value is empty; put quotes around one that starts with #; allowed: 1 to 65535, 0 for any free port, or off",
+            ],
         ),
         (
             "nats:\n  port: on\n",
@@ -222,8 +227,8 @@ fn values_of_the_wrong_type() {
             &["2:9: admin.port: \"none\" is not a port; allowed: 1 to 65535, 0 for any free port, or off"],
         ),
         (
-            "admin:\n  tls: yes\n",
-            &["2:8: admin.tls: \"yes\" is not a boolean; allowed: true, false"],
+            "admin:\n  tls: maybe\n",
+            &["2:8: admin.tls: \"maybe\" is not a boolean; allowed: true, false"],
         ),
         (
             "limits:\n  workers: many\n",
@@ -235,19 +240,19 @@ fn values_of_the_wrong_type() {
         ),
         (
             "auth:\n  users: alice\n",
-            &["2:10: auth.users: \"alice\" is not a list; allowed: a list of mappings"],
+            &["2:10: auth.users: a single value is not a list; allowed: a list of mappings"],
         ),
         (
             "auth:\n  users: [alice]\n",
             &[
-                "2:11: auth.users[0]: \"alice\" is not a section; allowed: a mapping with the keys name, password, \
+                "2:11: auth.users[0]: a single value is not a section; allowed: a mapping with the keys name, password, \
              password_file, nkey, certificate, account, admin_role, rabbitmq_tags, allowed_connection_types, permissions, quota, virtual_hosts",
             ],
         ),
         (
-            "nats:\n  websocket:\n    allowed_origins: https://a.b\n",
+            "nats:\n  websocket:\n    allowed_origins: https://a.b, https://c.d\n",
             &[
-                "3:22: nats.websocket.allowed_origins: \"https://a.b\" is not a list; allowed: a list, each an origin such \
+                "3:22: nats.websocket.allowed_origins: a comma or space does not make a list; write [a, ...], and quote an item that contains one; allowed: a list, each an origin such \
              as https://example.com",
             ],
         ),
@@ -264,13 +269,19 @@ fn values_of_the_wrong_type() {
 #[test]
 fn invalid_sizes_and_durations() {
     let size = "nats.max_payload";
-    let sizes = "allowed: 1B to 64MiB, in B, KiB, MiB, GiB, KB, MB or GB";
+    let sizes = "allowed: 1B to 64MiB";
     for (value, error) in [
         ("1048576", "\"1048576\" has no unit"),
-        ("64kb", "\"64kb\" has the unknown unit \"kb\""),
-        ("64 parsecs", "\"64 parsecs\" has the unknown unit \"parsecs\""),
+        (
+            "64K",
+            "\"64K\" has the unknown unit \"K\" (use B, KB, KiB, MB, MiB and so on)",
+        ),
+        (
+            "64 parsecs",
+            "\"64 parsecs\" has the unknown unit \"parsecs\" (use B, KB, KiB, MB, MiB and so on)",
+        ),
         ("much", "\"much\" is not a size"),
-        ("1.5MiB", "\"1.5MiB\" is not a size"),
+        ("1,5MiB", "\"1,5MiB\" is not a size"),
         ("-1B", "\"-1B\" is not a size"),
         ("0", "0 is below the minimum"),
         ("65MiB", "65MiB is above the maximum"),
@@ -284,12 +295,12 @@ fn invalid_sizes_and_durations() {
             &[&format!("2:16: {size}: {error}; {sizes}")],
         )]);
     }
-    let durations = "allowed: 0ms to 1h, in ms, s, m, h or d";
+    let durations = "allowed: 0ms to 1h";
     for (value, error) in [
         ("20", "\"20\" has no unit"),
-        ("2w", "\"2w\" has the unknown unit \"w\""),
+        ("2w", "\"2w\" has the unknown unit \"w\" (use ms, s, m, h or d)"),
         ("2d", "2d is above the maximum"),
-        ("1m30s", "\"1m30s\" has the unknown unit \"m30s\""),
+        ("1.5ms", "1.5ms is not a whole number of milliseconds"),
         ("soon", "\"soon\" is not a duration"),
         ("61m", "61m is above the maximum"),
     ] {
@@ -303,17 +314,11 @@ fn values_out_of_bounds() {
     assert_rejected(&[
         (
             "nats: {max_control_line: 511B}\n",
-            &[
-                "1:26: nats.max_control_line: 511B is below the minimum; allowed: 512B to 16MiB, in B, KiB, MiB, GiB, KB, \
-             MB or GB",
-            ],
+            &["1:26: nats.max_control_line: 511B is below the minimum; allowed: 512B to 16MiB"],
         ),
         (
             "limits: {max_pending: 1KiB}\n",
-            &[
-                "1:23: limits.max_pending: 1KiB is below the minimum; allowed: 64KiB to 4GiB, in B, KiB, MiB, GiB, KB, MB \
-             or GB",
-            ],
+            &["1:23: limits.max_pending: 1KiB is below the minimum; allowed: 64KiB to 4GiB"],
         ),
         (
             "limits: {route_cache_entries: 63}\n",
@@ -333,9 +338,7 @@ fn values_out_of_bounds() {
         ),
         (
             "nats: {ping_interval: 1ms}\n",
-            &[
-                "1:23: nats.ping_interval: 1ms is below the minimum; allowed: 10ms to 24h, in ms, s, m, h or d",
-            ],
+            &["1:23: nats.ping_interval: 1ms is below the minimum; allowed: 10ms to 24h"],
         ),
     ]);
 }
@@ -392,7 +395,7 @@ fn malformed_strings() {
             "nats: {tls: {handshake_first: sometimes}}\n",
             &[
                 "1:31: nats.tls.handshake_first: \"sometimes\" is not a choice or duration; allowed: never, always, or 1ms \
-                 to 1m, in ms, s, m, h or d",
+                 to 1m",
             ],
         ),
         (
@@ -729,7 +732,7 @@ fn problems_are_listed_in_file_order() {
         "nats:\n  port: x\n  max_payload: 1\nlog:\n  leve: info\n",
         &[
             "2:9: nats.port: \"x\" is not a port; allowed: 1 to 65535, 0 for any free port, or off",
-            "3:16: nats.max_payload: \"1\" has no unit; allowed: 1B to 64MiB, in B, KiB, MiB, GiB, KB, MB or GB",
+            "3:16: nats.max_payload: \"1\" has no unit; allowed: 1B to 64MiB",
             "5:3: log.leve: unknown key; did you mean \"level\"?",
         ],
     )]);

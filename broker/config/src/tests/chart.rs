@@ -8,8 +8,8 @@ use crate::default_entries;
 use crate::kind::Kind;
 use crate::schema::{Content, Entry};
 
-const SIZE: &str = "^(0|[0-9]+ *(B|KiB|MiB|GiB|KB|MB|GB))$";
-const DURATION: &str = "^(0|[0-9]+ *(ms|s|m|h|d))$";
+const SIZE: &str = "^(0|[0-9.]+ *([bB]|[kKmMgGtTpPeE]([iI]|[iI]?[bB])))$";
+const DURATION: &str = "^(0|([0-9.]+ *(ns|us|µs|ms|s|m|h|d) *)+)$";
 
 #[test]
 fn the_schema_of_the_chart_is_current() {

@@ -297,8 +297,7 @@ fn problems_name_the_variable_or_flag() {
         failure.lines,
         [
             "m.yaml:1:14: nats.port: \"y\" is not a port; allowed: 1 to 65535, 0 for any free port, or off",
-            "MAINSTEM_NATS_MAX_PAYLOAD: nats.max_payload: \"1\" has no unit; allowed: 1B to 64MiB, in B, KiB, MiB, GiB, \
-         KB, MB or GB",
+            "MAINSTEM_NATS_MAX_PAYLOAD: nats.max_payload: \"1\" has no unit; allowed: 1B to 64MiB",
             "--metrics: admin.metrics_port: \"x\" is not a port; allowed: 1 to 65535, 0 for any free port, or off",
             "--set: log.level: \"loud\" is not a valid choice; allowed: error, warn, info, debug, trace",
         ]

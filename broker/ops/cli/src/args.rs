@@ -90,7 +90,7 @@ pub(crate) fn ca_file(flag: &Option<PathBuf>) -> Option<PathBuf> {
 }
 
 pub(crate) fn duration(text: &str) -> Result<u64, String> {
-    units::parse_duration_ms(text).map_err(|_| "allowed: a duration such as 500ms, 5s, 2m, 1h, 7d".to_owned())
+    units::parse_duration_ms(text).map_err(|_| "allowed: a duration such as 500ms, 5s, 1h30m, 7d".to_owned())
 }
 
 fn size(text: &str) -> Result<u64, String> {

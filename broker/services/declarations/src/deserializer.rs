@@ -1,7 +1,7 @@
 //! A serde deserializer for YAML fields, whose errors name file, line and key.
 //!
 //! The target type decides how a scalar is read, so `name: 0123` keeps its text. One value can stand for a list of one, a struct's
-//! null field counts as omitted, and the names of enum variants ignore case.
+//! `null` field counts as omitted, a blank mapping is empty, and the names of enum variants ignore case.
 
 use std::fmt::Display;
 
@@ -60,7 +60,7 @@ impl<'de> Deserializer<'de> for &Field<'_> {
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         match self.node.body {
-            Body::List(_) => self.deserialize_seq(visitor),
+            Body::List(_) => visitor.visit_seq(Items(self.items()?.into_iter())),
             Body::Map(_) => self.deserialize_map(visitor),
             Body::Scalar { .. } => self.scalar()?.deserialize_any(visitor).map_err(de::Error::custom),
         }
@@ -104,6 +104,7 @@ impl<'de> Deserializer<'de> for &Field<'_> {
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        self.node.check_list().map_err(Error::Message)?;
         visitor.visit_seq(Items(self.one_or_many().into_iter()))
     }
 

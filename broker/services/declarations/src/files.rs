@@ -70,12 +70,7 @@ impl Files {
 
     fn read(&mut self, path: &Path, input: &mut dyn Read) -> io::Result<()> {
         let text = read_text(input, MAX_FILE_BYTES)?;
-        let mut documents = parse_documents(&path.to_string_lossy(), &text, MAX_VALUES_PER_FILE);
-        if let Err(problem) = &mut documents
-            && problem.text.contains("anchor")
-        {
-            problem.text += "; put quotes around a value that starts with *";
-        }
+        let documents = parse_documents(&path.to_string_lossy(), &text, MAX_VALUES_PER_FILE);
         for document in self.or_report(documents) {
             self.documents += 1;
             self.add_document(&Field::root(&document), path.parent().unwrap_or(path));
@@ -202,6 +197,7 @@ pub fn json_schema() -> String {
         "title": "Mainstem resources",
         "type": "object",
         "properties": properties,
+        "patternProperties": {"^x-": {"description": "Ignored, except for its anchors."}},
         "additionalProperties": false,
         "$defs": definitions,
     });

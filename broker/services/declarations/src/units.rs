@@ -1,7 +1,10 @@
 //! Sizes and durations, which files and the admin API write with a unit.
 
-use mainstem_text::{duration, units};
-use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+use mainstem_text::units;
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::Value;
 use utoipa::ToSchema;
 
 const NS_PER_MS: i64 = 1_000_000;
@@ -42,12 +45,11 @@ impl TryFrom<String> for Nanoseconds {
     type Error = &'static str;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
-        let ns = match units::parse_duration_ms(&text) {
-            Ok(ms) => i64::try_from(ms).ok().and_then(|ms| ms.checked_mul(NS_PER_MS)),
-            Err(_) => duration::parse(&text).ok().filter(|ns| *ns >= 0),
-        };
+        let ns = units::parse_duration(&text)
+            .ok()
+            .and_then(|duration| duration.as_nanos().try_into().ok());
         ns.map(Self)
-            .ok_or("expected a duration such as 250ms, 5s, 2m, 1h or 7d")
+            .ok_or("expected a duration such as 250ms, 5s, 1h30m or 7d")
     }
 }
 
@@ -61,4 +63,27 @@ impl From<Nanoseconds> for String {
             units::print_duration((ns.max(0) / NS_PER_MS) as u64)
         }
     }
+}
+
+/// Converts a queue argument's duration or size, such as `1h`, to the number that AMQP uses. `None` for any other value.
+pub fn queue_argument_number(name: &str, value: &str) -> Option<u64> {
+    match name.trim_start_matches("x-") {
+        "message-ttl" | "expires" => units::parse_duration_ms(value).ok(),
+        "max-length-bytes" | "stream-max-segment-size-bytes" => units::parse_size(value).ok(),
+        _ => None,
+    }
+}
+
+/// Reads a queue's arguments or a policy's definition. Converts durations and sizes, and omits `null` values.
+pub(crate) fn queue_arguments<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<BTreeMap<String, Value>, D::Error> {
+    let mut arguments = BTreeMap::<String, Value>::deserialize(deserializer)?;
+    arguments.retain(|_, value| !value.is_null());
+    for (name, value) in &mut arguments {
+        if let Some(number) = value.as_str().and_then(|text| queue_argument_number(name, text)) {
+            *value = number.into();
+        }
+    }
+    Ok(arguments)
 }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use mainstem_text::units;
+use mainstem_declarations::units::queue_argument_number;
 use serde_json::Value;
 
 use crate::args::Client;
@@ -276,12 +276,7 @@ pub(crate) fn argument(text: &str) -> Result<(String, Value), String> {
 /// Like [`argument`], and those in milliseconds or bytes also take a unit.
 fn queue_argument(text: &str) -> Result<(String, Value), String> {
     let (name, value) = parse_pair(text)?;
-    let number = match name.trim_start_matches("x-") {
-        "message-ttl" | "expires" => units::parse_duration_ms(value).ok(),
-        "max-length-bytes" | "stream-max-segment-size-bytes" => units::parse_size(value).ok(),
-        _ => None,
-    };
-    match number {
+    match queue_argument_number(name, value) {
         Some(number) => Ok((name.to_owned(), number.into())),
         None => argument(text),
     }

@@ -21,6 +21,7 @@ pub struct Policy {
     /// Of the matching policies, only the one with the highest priority applies.
     pub priority: i64,
     /// Queue arguments without their `x-` prefix, and `alternate-exchange`.
+    #[serde(deserialize_with = "crate::units::queue_arguments")]
     pub definition: BTreeMap<String, Value>,
 }
 

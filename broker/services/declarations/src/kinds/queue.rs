@@ -20,6 +20,7 @@ pub struct Queue {
     /// Whether the queue is deleted when its last consumer leaves.
     pub auto_delete: bool,
     /// Queue arguments, such as `x-queue-type` and `x-message-ttl`.
+    #[serde(deserialize_with = "crate::units::queue_arguments")]
     pub arguments: BTreeMap<String, Value>,
 }
 
