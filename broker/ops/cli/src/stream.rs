@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::io::{IsTerminal as _, Write as _};
 use std::path::Path;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use async_nats::jetstream;
 use async_nats::jetstream::consumer::{DeliverPolicy, pull};
 use futures_util::StreamExt as _;
@@ -424,12 +424,18 @@ fn build_changes(update: &UpdateStream) -> Result<Settings> {
     Ok(changes)
 }
 
-fn read_settings(file: Option<&Path>) -> Result<Settings> {
+/// Reads the JSON object of a `--config` file.
+pub(crate) fn read_settings(file: Option<&Path>) -> Result<Settings> {
     let Some(file) = file else {
         return Ok(Settings::new());
     };
     let text = crate::text::read(file).with_context(|| format!("cannot read {}", file.display()))?;
-    serde_json::from_str(&text).with_context(|| format!("{} is not a JSON object", file.display()))
+    let not_an_object = || format!("{} is not a JSON object", file.display());
+    // Parse any value, because serde's error for a wrong type quotes the file, which may hold a password.
+    match serde_json::from_str(&text).with_context(not_an_object)? {
+        Value::Object(settings) => Ok(settings),
+        _ => bail!(not_an_object()),
+    }
 }
 
 fn limit_settings(limits: &StreamLimits) -> Settings {

@@ -10,14 +10,15 @@ use mainstem_core::reserved;
 use mainstem_streams_model::kind::StreamKind;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use self::args::{Consumer, Name, Settings, Target, Verb};
 use crate::admin::{joined, or_dash, warn, warn_of_mqtt_filters};
 use crate::jetstream::{Page, STREAM_NOT_FOUND, Sequences, StreamInfo, nullable};
 use crate::position::Position;
 use crate::response::{WithJson, none_if};
-use crate::{Server, confirm, output, print, text};
+use crate::stream::read_settings;
+use crate::{Server, confirm, output, print};
 
 const NO_MESSAGE_FOUND: u64 = 10037;
 /// The `pause_until` time that pauses a consumer indefinitely. JetStream's timestamps end in April 2262.
@@ -393,13 +394,7 @@ fn start(from: Position) -> Value {
 
 /// Returns the consumer configuration fields that the `--config` file and the flags set.
 fn changes(settings: &Settings) -> Result<Value> {
-    let mut changes = json!({});
-    if let Some(file) = &settings.config {
-        let text = text::read(file).with_context(|| format!("cannot read {}", file.display()))?;
-        let fields: Map<_, _> = serde_json::from_str(&text)
-            .with_context(|| format!("{} is not a JSON object", file.display()))?;
-        changes = fields.into();
-    }
+    let mut changes = Value::from(read_settings(settings.config.as_deref())?);
     let ns = |ms: Option<u64>| ms.map(|ms| ms.saturating_mul(1_000_000));
     let flags = json!({
         "ack_wait": ns(settings.ack_wait),
