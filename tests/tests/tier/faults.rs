@@ -193,3 +193,41 @@ async fn a_corrupt_object_is_never_served_and_stalls_only_its_readers() -> Resul
     let mut topic = site.restart()?;
     check_damage_is_contained(&site, &mut topic).await
 }
+
+/// Uploads the topic `t` without evicting it, and removes its first object from the bucket. Returns the topic and that key.
+fn lose_object_of_local_records(site: &Site) -> Result<(Topic, String)> {
+    let mut topic = Topic::create(&site.nodes, "t", &[("remote.storage.enable", "true")])?;
+    topic.produce(0..RECORDS)?;
+    // The second upload starts after the first is committed.
+    retry(WAIT_TIMEOUT, || {
+        ensure!(site.bucket.keys().len() > 1, "no second object");
+        Ok(())
+    })?;
+    let key = site.first_objects().pop().context("no first object")?;
+    site.bucket.remove(&key)?;
+    Ok((topic, key))
+}
+
+#[test]
+fn the_periodic_check_has_a_missing_object_of_local_records_replaced() -> Result<()> {
+    let site = Site::start()?;
+    let (mut topic, key) = lose_object_of_local_records(&site)?;
+    site.nodes[0].await_log("will be replaced from the local messages")?;
+    site.await_alarm(DAMAGED, false)?;
+    topic.configure(TIERED)?;
+    site.await_offloaded("t", RECORDS)?;
+    assert!(!site.bucket.keys().contains(&key));
+    topic.check(0..RECORDS)
+}
+
+#[test]
+fn records_are_not_evicted_before_their_missing_object_is_replaced() -> Result<()> {
+    let site = Site::start_with(MemoryBucket::start()?, json!({"check_interval": "24h"}))?;
+    let (mut topic, _) = lose_object_of_local_records(&site)?;
+    // Retention has taken the object's first records, so the replacement differs from it.
+    topic.delete_records_before(10)?;
+    topic.configure(TIERED)?;
+    site.await_offloaded("t", RECORDS)?;
+    topic.check(10..RECORDS)?;
+    site.await_alarm(DAMAGED, false)
+}

@@ -1,6 +1,6 @@
 //! Retention and deletions remove objects after `delete_delay`, and no others.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use mainstem_tests::bucket::MemoryBucket;
 use mainstem_tests::protocols::numbered::{ErrorCode, Topic};
 use mainstem_tests::protocols::retry;
@@ -89,6 +89,25 @@ fn retired_objects_are_deleted_and_all_others_stay() -> Result<()> {
     );
     topics[0].check(0..RECORDS)?;
     assert_eq!(site.alarm("object_damaged"), Some(0));
+    Ok(())
+}
+
+#[test]
+fn deleting_a_topic_leaves_the_other_keys_in_its_directory() -> Result<()> {
+    let site = Site::start()?;
+    let mut topic = site.offloaded_topic()?;
+    let directory = site.directories().pop_first().context("no directory")?;
+    // More keys than fit a listing precede the objects.
+    let mut others = Vec::from_iter((0..1100).map(|number| format!("{directory}/.note-{number}")));
+    others.extend(["", "z/"].map(|folder| format!("{directory}/{folder}")));
+    others.push(format!("{}.bak", site.first_objects()[0]));
+    others.sort();
+    for key in &others {
+        site.bucket.insert(key, b"");
+    }
+    topic.delete()?;
+    site.nodes[0].await_log("deleted the objects of a deleted partition")?;
+    assert_eq!(site.bucket.keys(), others);
     Ok(())
 }
 

@@ -64,6 +64,9 @@ pub enum TierStep {
     Retire,
     /// Forgets retired objects that have been deleted.
     Deleted(Vec<RetiredObject>),
+    /// Retires a damaged object and all later ones, so that their messages are uploaded again. Refused unless all those
+    /// messages are still local. Format 8.
+    Withdraw(ObjectName),
 }
 
 const BEGIN: u8 = 1;
@@ -71,10 +74,23 @@ const COMMIT: u8 = 2;
 const EVICT: u8 = 3;
 const RETIRE: u8 = 4;
 const DELETED: u8 = 5;
+const WITHDRAW: u8 = 6;
 
 impl ObjectName {
     pub fn directory(tier: u64) -> String {
         format!("{tier:016x}")
+    }
+
+    /// Returns the name that displays as exactly this key, if there is one.
+    pub fn from_key(key: &str) -> Option<Self> {
+        let (tier, rest) = key.split_once('/')?;
+        let (first_seq, nonce) = rest.split_once('-')?;
+        let name = Self {
+            tier: u64::from_str_radix(tier, 16).ok()?,
+            first_seq: first_seq.parse().ok()?,
+            nonce: u64::from_str_radix(nonce, 16).ok()?,
+        };
+        (name.to_string() == key).then_some(name)
     }
 
     /// The key without the nonce. It sorts just before the key.
@@ -108,6 +124,12 @@ impl TierObject {
         self.blocks
             .last()
             .map_or(self.name.first_seq.saturating_sub(1), |block| block.last_seq)
+    }
+
+    /// The sequence of the last message. It precedes [`last_seq`](Self::last_seq) if the object ends with a gap.
+    pub fn last_message_seq(&self) -> u64 {
+        let last_seq = self.last_seq();
+        self.gap_at(last_seq).map_or(last_seq, |gap| gap.start() - 1)
     }
 
     pub fn last_ns(&self) -> u64 {
@@ -229,6 +251,10 @@ impl TierStep {
                 out.put_varint(objects.len() as u64);
                 objects.iter().for_each(|object| object.encode(out));
             }
+            Self::Withdraw(name) => {
+                out.put_u8(WITHDRAW);
+                name.encode(out);
+            }
         }
     }
 
@@ -247,6 +273,7 @@ impl TierStep {
                 let objects = (0..reader.varint()?).map(|_| RetiredObject::decode(reader));
                 Self::Deleted(objects.collect::<Result<_, _>>()?)
             }
+            WITHDRAW => Self::Withdraw(ObjectName::decode(reader)?),
             other => return Err(InvalidCommand::Kind(other)),
         })
     }
@@ -273,12 +300,32 @@ mod tests {
                 TierStep::Commit(object),
                 TierStep::Evict { below_seq: bytes },
                 TierStep::Retire,
+                TierStep::Withdraw(name),
                 TierStep::Deleted(vec![RetiredObject { name, retired_ns: first_ns }]),
             ] {
                 let mut out = Vec::new();
                 step.encode(&mut out);
                 prop_assert_eq!(TierStep::decode(&mut Reader::new(&out)), Ok(step));
             }
+        }
+    }
+
+    #[test]
+    fn only_the_exact_key_of_an_object_is_a_name() {
+        let name = ObjectName {
+            tier: 0xab,
+            first_seq: 10,
+            nonce: 2,
+        };
+        let key = name.to_string();
+        assert_eq!(ObjectName::from_key(&key), Some(name));
+        for other in [
+            key.to_uppercase(),
+            format!("{key}.bak"),
+            name.stem(),
+            "ab/10-2".to_owned(),
+        ] {
+            assert_eq!(ObjectName::from_key(&other), None, "{other}");
         }
     }
 

@@ -25,6 +25,10 @@ pub(super) struct Damage {
 }
 
 impl Damage {
+    pub(super) fn name(&self) -> ObjectName {
+        self.block.name
+    }
+
     /// Names the object and its records. A record's offset is its sequence minus one.
     pub(super) fn describe(&self, streams: &Streams) -> String {
         let owner = match streams.by_id(self.stream) {
@@ -48,8 +52,11 @@ impl Damage {
         let replica = record.and_then(|record| streams.replica_for(&record));
         replica.is_some_and(|replica| {
             replica.machine.with(|view| {
-                view.stream(self.stream)
-                    .is_some_and(|stream| stream.has_objects() && stream.oldest_seq() <= self.block.last_seq)
+                let has_messages = view
+                    .stream(self.stream)
+                    .is_some_and(|stream| stream.has_objects() && stream.oldest_seq() <= self.block.last_seq);
+                // If the object's row cannot be read, the alarm stays.
+                has_messages && view.has_object(self.stream, self.block.name).unwrap_or(true)
             })
         })
     }
@@ -78,6 +85,16 @@ impl DamagedObjects {
             damaged.remove(&block.name);
             tracing::info!(key = %block.name, "an object in tiered storage is readable again");
         }
+    }
+
+    pub(super) fn contains(&self, name: ObjectName) -> bool {
+        self.0.lock().contains_key(&name)
+    }
+
+    /// The stream's damaged objects that end at or after `seq`.
+    pub(super) fn of_stream(&self, stream: StreamId, seq: u64) -> Vec<Damage> {
+        let is_wanted = |damage: &&Damage| damage.stream == stream && damage.block.object_last_seq >= seq;
+        self.0.lock().values().filter(is_wanted).cloned().collect()
     }
 
     pub(super) fn all(&self) -> Vec<Damage> {
@@ -126,7 +143,7 @@ impl Tier {
         Ok(next_seq)
     }
 
-    /// Logs the objects that were found damaged, and forgets those whose messages are no longer retained here.
+    /// Logs the objects that were found damaged, and forgets those that were retired or whose messages are no longer retained here.
     pub(super) fn review_damage(&self, streams: &Streams) {
         for damage in self.damaged.all() {
             let key = damage.block.name;
@@ -140,7 +157,7 @@ impl Tier {
                     .entry(key)
                     .and_modify(|damage| damage.is_logged = true);
                 tracing::error!(
-                    "an object in tiered storage is damaged, and its readers are stalled: {}: {}",
+                    "an object in tiered storage is damaged, and readers of its evicted messages are stalled: {}: {}",
                     damage.describe(streams),
                     damage.error
                 );

@@ -6,6 +6,7 @@
 mod bucket;
 mod check;
 mod download;
+mod evict;
 mod maintenance;
 mod partition;
 mod probe;

@@ -115,14 +115,15 @@ impl Pass<'_> {
             self.propose(TierStep::Retire).await?;
             return Ok(true);
         }
-        if let Some(below_seq) = plan.evict_below {
-            self.propose(TierStep::Evict { below_seq }).await?;
+        let has_evicted = self.evict(&plan).await?;
+        if self.withdraw_damaged(&plan).await? {
+            return Ok(true);
         }
 
         let uploads = upload::is_due(&plan, options, now_ns);
         let checks = Instant::now() >= check.due;
         if !uploads && !checks && plan.deletable.is_empty() {
-            return Ok(plan.evict_below.is_some());
+            return Ok(has_evicted);
         }
         if !self.tier.is_available() {
             return Err(Error::NotAvailable.into());

@@ -1,7 +1,7 @@
 //! Deletes the objects of deleted partitions, on the leader of the metadata group.
 
-use super::Client;
 use super::partition::Failure;
+use super::{BucketError, Client, MAX_LISTED_OBJECTS};
 use crate::Streams;
 use crate::command::ObjectName;
 use crate::meta::{MetaCommand, TierChange};
@@ -20,23 +20,40 @@ pub(super) async fn sweep(streams: &Streams, client: &Client) -> Result<(), Fail
             continue;
         }
         client.check_marker(streams).await?;
-        let directory = ObjectName::directory(tier);
-        let mut after = String::new();
-        loop {
-            let listed = client.bucket.list(&directory, &after).await?;
-            let Some(last) = listed.last() else { break };
-            after.clone_from(&last.key);
-            client
-                .delete_all(listed.into_iter().map(|object| object.key).collect())
-                .await?;
-        }
+        client.delete_objects_of(tier).await?;
         streams
             .change_metadata(&MetaCommand::ChangeTiers(TierChange::Remove { tier }))
             .await?;
         tracing::info!(
-            directory,
+            directory = ObjectName::directory(tier),
             "deleted the objects of a deleted partition from tiered storage"
         );
     }
     Ok(())
+}
+
+impl Client {
+    /// Deletes the keys that are names of this tier's objects. A listing can have others: files that somebody has put into the
+    /// directory, and with some stores the directories that follow it.
+    async fn delete_objects_of(&self, tier: u64) -> Result<(), BucketError> {
+        let directory = ObjectName::directory(tier);
+        let mut after = String::new();
+        loop {
+            let listed = self.bucket.list(&directory, &after).await?;
+            // A folder's object is listed without its slash, so its key can be the directory's name.
+            let mut keys: Vec<String> = listed
+                .into_iter()
+                .map(|object| object.key)
+                .take_while(|key| key.split('/').next() == Some(directory.as_str()))
+                .collect();
+            let is_full_page = keys.len() == MAX_LISTED_OBJECTS;
+            let next = keys.last().filter(|last| is_full_page && **last > after).cloned();
+            keys.retain(|key| ObjectName::from_key(key).is_some());
+            self.delete_all(keys).await?;
+            match next {
+                Some(next) => after = next,
+                None => return Ok(()),
+            }
+        }
+    }
 }

@@ -156,6 +156,13 @@ impl Twins {
         }
     }
 
+    /// Tries to withdraw the object that covers `seq`, if there is one.
+    fn withdraw(&mut self, seq: u64) -> Option<Outcome> {
+        let objects = self.tiered.machine.lookup(|view| view.objects_from(STREAM, seq));
+        let name = objects.unwrap().first()?.name;
+        Some(self.tier_step(TierStep::Withdraw(name)))
+    }
+
     /// Retires and deletes whatever is unneeded.
     fn delete_unneeded(&mut self) {
         self.tier_step(TierStep::Retire);
@@ -270,6 +277,7 @@ impl Twins {
             17 => self.delete_unneeded(),
             18 => self.tiered.clean(),
             19 => self.tiered.reopen(),
+            20 | 21 => drop(self.withdraw(below_seq)),
             _ => {
                 self.counter += 1;
                 let source = std::mem::replace(&mut self.tiered, Harness::new());
@@ -306,7 +314,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
     #[test]
-    fn readers_do_not_notice_the_tier(steps in prop::collection::vec((0_u8..21, any::<u16>()), 1..90)) {
+    fn readers_do_not_notice_the_tier(steps in prop::collection::vec((0_u8..23, any::<u16>()), 1..90)) {
         let mut twins = Twins::new();
         for (number, step) in steps.iter().enumerate() {
             twins.step(*step);
@@ -333,6 +341,25 @@ fn only_committed_objects_are_evicted() {
         twins.tier_step(TierStep::Commit(abandoned)),
         Outcome::Refused(Error::NotAvailable)
     );
+    twins.check(&Filters::all());
+}
+
+#[test]
+fn only_objects_without_remote_messages_are_withdrawn() {
+    let mut twins = Twins::with_remote_messages(20);
+    let remote_objects = twins.bucket.len();
+    (0..20).for_each(|_| twins.publish("a.x"));
+    (0..20).for_each(|_| twins.upload(150));
+    assert_eq!(twins.withdraw(1), Some(Outcome::Refused(Error::NotAvailable)));
+    assert_eq!(twins.withdraw(21), Some(DONE));
+    twins.delete_unneeded();
+    assert_eq!(twins.bucket.len(), remote_objects);
+    twins.tier_step(TierStep::Evict { below_seq: u64::MAX });
+    assert_eq!(twins.local_msgs(), 21);
+
+    (0..20).for_each(|_| twins.upload(150));
+    twins.tier_step(TierStep::Evict { below_seq: u64::MAX });
+    assert_eq!(twins.local_msgs(), 1);
     twins.check(&Filters::all());
 }
 

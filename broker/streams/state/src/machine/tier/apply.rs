@@ -40,6 +40,7 @@ impl StreamState {
             TierStep::Commit(object) => self.commit_object(cx, object),
             TierStep::Evict { below_seq } => self.evict_uploaded(cx, below_seq),
             TierStep::Retire => self.retire_objects(cx, now_ns),
+            TierStep::Withdraw(name) => self.withdraw_objects(cx, name, now_ns),
             TierStep::Deleted(objects) => {
                 for object in objects {
                     let key = tier::retired_key(cx.rows.group(), self.id, &object);
@@ -103,7 +104,7 @@ impl StreamState {
         let before = row.uploaded;
         row.pending = None;
         row.uploaded_seq = last_seq;
-        row.last_message_seq = object.gap_at(last_seq).map_or(last_seq, |gap| gap.start() - 1);
+        row.last_message_seq = object.last_message_seq();
         row.uploaded.msgs += object.msgs();
         row.uploaded.bytes += object.bytes;
         if is_first {
@@ -182,6 +183,38 @@ impl StreamState {
             row.last_message_seq = 0;
         }
         Ok(DONE)
+    }
+
+    /// Retires the objects from the last one back to `name`. Objects cover consecutive sequences, so none can go on its own.
+    fn withdraw_objects(
+        &mut self,
+        cx: &mut Context,
+        name: ObjectName,
+        now_ns: u64,
+    ) -> Result<Outcome, StorageError> {
+        if !self.can_withdraw(&cx.rows, name)? {
+            return Ok(OUTDATED);
+        }
+        self.abandon_upload(cx, now_ns);
+        for _ in 0..MAX_RETIRED_PER_COMMAND {
+            let Some(last) = self.object_at(&cx.rows, self.uploaded_seq())? else {
+                return Ok(OUTDATED);
+            };
+            let key = tier::object_key(cx.rows.group(), self.id, last.object.last_seq());
+            self.delete_tier_row(cx, key);
+            self.add_retired(cx, last.object.name, now_ns);
+
+            let uploaded_seq = last.object.name.first_seq.saturating_sub(1);
+            let previous = self.object_at(&cx.rows, uploaded_seq)?;
+            let row = &mut self.tier_mut(cx).row;
+            row.uploaded = last.before;
+            row.uploaded_seq = uploaded_seq;
+            row.last_message_seq = previous.map_or(0, |previous| previous.object.last_message_seq());
+            if last.object.name == name {
+                return Ok(DONE);
+            }
+        }
+        Ok(Outcome::Partial { removed: 0 })
     }
 
     /// Makes the uploaded messages from `seq` up to the first local one the stream's remote messages.

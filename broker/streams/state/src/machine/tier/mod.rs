@@ -25,6 +25,7 @@ pub use read::BlockRequest;
 
 use super::rows::Rows;
 use super::stream::StreamState;
+use crate::command::ObjectName;
 use crate::keys::tier::{self, ObjectRow, Remote, TierRow, Totals};
 
 /// A stream's tier.
@@ -161,6 +162,19 @@ impl StreamState {
             })?;
         }
         Ok(recent.clone())
+    }
+
+    /// Whether the object is committed, and not retired.
+    fn has_object(&self, rows: &Rows, name: ObjectName) -> Result<bool, StorageError> {
+        let found = self.object_at(rows, name.first_seq)?;
+        Ok(found.is_some_and(|row| row.object.name == name))
+    }
+
+    /// Whether the stream has this object, and a local copy of every retained message from there on.
+    fn can_withdraw(&self, rows: &Rows, name: ObjectName) -> Result<bool, StorageError> {
+        Ok(!self.is_discarded()
+            && self.has_object(rows, name)?
+            && self.next_remote(rows, name.first_seq)?.is_none())
     }
 
     /// The first uploaded message at or after `seq`, with its object.

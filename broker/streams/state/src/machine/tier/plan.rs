@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 
 use mainstem_storage::StorageError;
 
-use crate::command::{RetiredObject, StreamId, TierObject};
+use crate::command::{ObjectName, RetiredObject, StreamId, TierObject};
 use crate::keys::tier;
 use crate::machine::rows::Rows;
 use crate::machine::stream::StreamState;
@@ -28,6 +28,8 @@ pub struct TierPlan {
     pub usage: TierUsage,
     /// Whether a [`Retire`](crate::command::TierStep::Retire) step has something to do.
     pub needs_retire: bool,
+    /// The sequence of the first message on the replicas.
+    pub first_local_seq: u64,
     /// The sequence below which local copies are no longer wanted.
     pub evict_below: Option<u64>,
     /// The objects whose delay has passed.
@@ -137,6 +139,7 @@ impl View {
         let mut plan = TierPlan {
             usage: stream.tier_usage(rows)?,
             needs_retire: stream.needs_retire(rows)?,
+            first_local_seq: stream.first_seq,
             evict_below: stream.evict_below(rows, now_ns)?,
             deletable: stream.retired_before(rows, now_ns.saturating_sub(delete_delay_ns))?,
             upload_seq: stream.uploaded_seq() + 1,
@@ -151,6 +154,18 @@ impl View {
             plan.stable_backlog_bytes = (stable / u128::from(stream.last_seq + 1 - seq)) as u64;
         }
         Ok(plan)
+    }
+
+    /// Whether the stream has this object, and has not retired it.
+    pub fn has_object(&self, id: StreamId, name: ObjectName) -> Result<bool, StorageError> {
+        self.stream(id)
+            .map_or(Ok(false), |stream| stream.has_object(&self.cx.rows, name))
+    }
+
+    /// Whether a [`Withdraw`](crate::command::TierStep::Withdraw) step for this object would be accepted.
+    pub fn can_withdraw(&self, id: StreamId, name: ObjectName) -> Result<bool, StorageError> {
+        self.stream(id)
+            .map_or(Ok(false), |stream| stream.can_withdraw(&self.cx.rows, name))
     }
 
     /// The end of the oldest whole objects that can be removed while at least `keep_bytes` remain in the stream.
