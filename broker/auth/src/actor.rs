@@ -73,7 +73,7 @@ impl Actor {
         };
         Ok(Self {
             request: Arc::new(request),
-            principal: login,
+            principal: login.in_admin_api(),
             expected_version: None,
         })
     }
@@ -199,14 +199,18 @@ impl Actor {
             ..
         } = &*self.request;
         let principal = match access.in_account(login, &account.name) {
-            Ok(principal) => principal,
+            Ok(principal) => principal.in_admin_api(),
             // A system user keeps its restrictions in other accounts, but cannot own anything there.
             Err(_) if *sees_all_accounts => {
                 let proof = match login.user() {
                     Some(_) => Proof::Service(name.as_str().into()),
                     None => login.proof.clone(),
                 };
-                Principal::new(proof, Arc::clone(account), login.permissions.clone())
+                Principal::new(
+                    proof,
+                    Arc::clone(account),
+                    login.clone().in_admin_api().permissions,
+                )
             }
             Err(_) => return None,
         };

@@ -108,7 +108,7 @@ impl Authenticator {
             Certificate::UnknownUser => return Verdict::Refused,
             Certificate::User(name) => {
                 return match self.allowed_user(name, presented.connection_type) {
-                    Some(user) => Verdict::Accepted(user.identity.clone()),
+                    Some(user) => Verdict::Accepted(user.identity().clone()),
                     None => Verdict::Refused,
                 };
             }
@@ -124,7 +124,7 @@ impl Authenticator {
             }
             let name = presented.no_auth_user.or(self.file.no_auth_user.as_deref());
             return match name.and_then(|name| self.allowed_user(name, presented.connection_type)) {
-                Some(user) => Verdict::Accepted(user.identity.clone()),
+                Some(user) => Verdict::Accepted(user.identity().clone()),
                 None => Verdict::Refused,
             };
         }
@@ -172,7 +172,7 @@ impl Authenticator {
             Credential::Password(stored) => check_secret(
                 (stored, user.verified.as_ref()),
                 presented.password,
-                user.identity.clone(),
+                user.identity().clone(),
             ),
             _ => Verdict::Refused,
         }
@@ -181,7 +181,7 @@ impl Authenticator {
     fn check_nkey(&self, presented: &Credentials<'_>) -> Verdict<'static> {
         match self.allowed_user(presented.nkey, presented.connection_type) {
             Some(user) if user.config.credential == Credential::Nkey && is_signed(presented) => {
-                Verdict::Accepted(user.identity.clone())
+                Verdict::Accepted(user.identity().clone())
             }
             _ => Verdict::Refused,
         }

@@ -23,18 +23,28 @@ const MAX_GRANT_BYTES: usize = 1_024;
 #[derive(Clone)]
 pub(super) struct CompiledRole {
     pub(super) config: RoleConfig,
+    /// The permissions that the role adds to its users. `None` if it is only there for its admin role.
+    added: Option<Arc<config::Permissions>>,
     /// The compiled permissions that users with only this role share. `None` if the role has placeholders or allows everything.
     shared: Option<Arc<Permissions>>,
 }
 
 impl CompiledRole {
     pub(super) fn new(config: RoleConfig) -> Self {
-        let fixed = config
-            .permissions
+        // These are the permissions of a managed role that lists none. Merging them would open all Kafka groups.
+        let mut empty = config::Permissions::default();
+        empty.publish.allow = Some(Vec::new());
+        empty.subscribe.allow = Some(Vec::new());
+        let added = match config.admin_role {
+            Some(_) => config.permissions.clone().filter(|rules| **rules != empty),
+            None => Some(config.permissions.clone().unwrap_or_default()),
+        };
+        let fixed = added
             .as_ref()
-            .filter(|rules| !placeholders::has_placeholders(rules));
+            .filter(|rules| !rules.allows_everything() && !placeholders::has_placeholders(rules));
         Self {
             shared: fixed.map(|rules| Arc::new(Permissions::compile(rules))),
+            added,
             config,
         }
     }
@@ -50,16 +60,34 @@ struct Rules<'a> {
 impl Rules<'_> {
     /// Merges the roles' permissions with the user's own. Returns `None` if the result allows everything.
     fn merged(&self) -> Option<config::Permissions> {
-        let everything = config::Permissions::default();
-        let of_roles = self
-            .roles
-            .iter()
-            .map(|role| role.config.permissions.as_deref().unwrap_or(&everything));
+        if self.only_admin_role() == Some(Role::Administrator) {
+            return None;
+        }
+        let of_roles = self.roles.iter().filter_map(|role| role.added.as_deref());
         let merged = merge(of_roles.chain(self.own));
-        (merged != everything || self.patterns.iter().any(|rule| rule.is_deny)).then_some(merged)
+        (!merged.allows_everything() || self.patterns.iter().any(|rule| rule.is_deny)).then_some(merged)
+    }
+
+    /// The admin role, if the rules consist of nothing else. The user is then treated like a configured one without
+    /// `permissions`.
+    fn only_admin_role(&self) -> Option<Role> {
+        let has_permissions = !self.own.is_empty()
+            || !self.patterns.is_empty()
+            || self.roles.iter().any(|role| !role.config.has_only_admin_role());
+        if has_permissions { None } else { self.admin_role() }
+    }
+
+    /// As [`Principal::has_only_admin_role`].
+    fn has_only_admin_role(&self) -> bool {
+        self.only_admin_role().is_some_and(Role::needs_permissions)
     }
 
     fn compile(&self, user: &str, client_id: Option<&str>) -> Option<Arc<Permissions>> {
+        if self.has_only_admin_role() {
+            return Some(Arc::new(Permissions::compile(
+                config::Permissions::of_admin_role(),
+            )));
+        }
         if let ([role], [], []) = (&self.roles[..], self.own, self.patterns)
             && let Some(shared) = &role.shared
         {
@@ -103,7 +131,7 @@ impl Authenticator {
         let client_id = || principal.client_id.clone();
         let is_current = principal.policy_version == self.policy_version;
         let (renewed, is_valid) = match &principal.proof {
-            Proof::Service(_) => return Ok(principal.clone()),
+            Proof::Service(_) | Proof::AdminRole(_) => return Ok(principal.clone()),
             Proof::Jwt(user) => return self.renew_jwt(principal, user),
             Proof::User(_) | Proof::Oidc(_) if is_current => return Ok(principal.clone()),
             Proof::Anonymous => (
@@ -238,10 +266,19 @@ impl Authenticator {
             return true;
         };
         let rules = self.rules_of(access);
+        // No permissions would restrict such a user in the administration APIs.
+        if rules.has_only_admin_role() {
+            return false;
+        }
         rules.merged().is_some_and(|mut merged| {
             placeholders::widen_client_ids(&mut merged, user);
             own.includes(&rules.compile_merged(merged, user, None))
         })
+    }
+
+    /// Whether `access` allows everything on the messaging protocols.
+    pub fn is_full_access(&self, access: &AccountAccess) -> bool {
+        self.rules_of(access).merged().is_none()
     }
 
     pub(super) fn admit(&self, claims: TokenClaims, connection_type: &str) -> Result<Principal, String> {
@@ -306,12 +343,10 @@ impl Authenticator {
         client_id: Option<Arc<str>>,
     ) -> Option<Principal> {
         let user = self.file.users.get(name)?;
-        let rules = user.config.virtual_hosts.iter().map(|host| &host.permissions);
-        let (granted, rules) = std::iter::once((&user.identity, &user.config.permissions))
-            .chain(user.virtual_hosts.iter().zip(rules))
-            .find(|(granted, _)| granted.account.name == account)?;
-        let expanded = rules
-            .as_ref()
+        let mut grants = user.config.grants().zip(&user.in_accounts);
+        let (grant, granted) = grants.find(|(grant, _)| grant.account == account)?;
+        let expanded = grant
+            .permissions
             .and_then(|rules| placeholders::expand(rules, name, client_id.as_deref()));
         let granted = granted.clone();
         let principal = Principal {
@@ -395,6 +430,7 @@ impl Authenticator {
         let principal = Principal {
             client_id,
             admin_role: rules.admin_role(),
+            has_only_admin_role: rules.has_only_admin_role(),
             ..Principal::new(proof, Arc::clone(self.accounts.get(account)?), permissions)
         };
         Some(self.finish(principal, rules.quota()))

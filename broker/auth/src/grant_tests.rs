@@ -301,3 +301,79 @@ fn a_users_own_quota_replaces_the_default() {
             .is_zero()
     );
 }
+
+/// Adds the configured roles `viewer` and `administrator`, which have only those admin roles.
+fn with_admin_roles() -> Fixture {
+    let mut broker = Fixture::new();
+    broker
+        .config
+        .roles
+        .extend([Role::Viewer, Role::Administrator].map(|role| RoleConfig {
+            name: role.name().into(),
+            admin_role: Some(role),
+            ..RoleConfig::default()
+        }));
+    broker.access.reload(&broker.config, &broker.accounts);
+    broker
+}
+
+fn in_admin_api(broker: &Fixture, login: Principal) -> Principal {
+    let actor = Actor::new(&broker.access, login, "test", None).unwrap();
+    actor.renew().unwrap().principal().clone()
+}
+
+#[test]
+fn a_role_with_only_an_admin_role_adds_no_permissions() {
+    let broker = with_admin_roles();
+    for admin_role in ["viewer", "administrator"] {
+        let roles = ["wide", admin_role];
+        broker.put_user("ann", "pw", with_roles(&["own", admin_role]));
+        let ann = broker.owner("ann").unwrap();
+        assert!(ann.may_publish(b"users.ann.a") && !ann.may_publish(b"orders"));
+        assert!(!in_admin_api(&broker, ann).may_receive(b"orders"));
+        assert!(!broker.token("eve", &roles, 1).unwrap().may_publish(b"hr.pay"));
+        assert!(
+            !broker
+                .token("eve", &["own", admin_role], 1)
+                .unwrap()
+                .may_publish(b"orders")
+        );
+    }
+}
+
+#[test]
+fn a_user_with_only_a_viewer_role_has_permissions_only_in_the_admin_api() {
+    let broker = with_admin_roles();
+    let access = with_roles(&["viewer"]);
+    broker.put_user("ann", "pw", access.clone());
+    for viewer in [
+        broker.owner("ann").unwrap(),
+        broker.token("eve", &["viewer"], 1).unwrap(),
+    ] {
+        assert!(!viewer.may_publish(b"orders") && !viewer.may_publish(b"$JS.API.STREAM.DELETE.S"));
+        assert!(!viewer.may_subscribe(b"_INBOX.>", None) && !viewer.may_use_group("g"));
+        let acting = in_admin_api(&broker, viewer);
+        assert!(!broker.access.renew(&acting).unwrap().is_restricted());
+    }
+    let restricted = broker.token("eve", &["wide"], 1).unwrap();
+    assert!(!broker.access.users().is_within("ann", &access, &restricted));
+    assert!(
+        !broker
+            .token("eve", &["administrator"], 1)
+            .unwrap()
+            .is_restricted()
+    );
+}
+
+#[test]
+fn a_managed_role_that_lists_no_permissions_adds_only_its_admin_role() {
+    let broker = Fixture::new();
+    let support = RoleConfig {
+        admin_role: Some(Role::Administrator),
+        ..role("support", rules(&[], &[]))
+    };
+    broker.update(|managed| managed.set_role("$G", "support", Some(support)));
+    let user = broker.token("eve", &["support"], 1).unwrap();
+    assert!(!user.may_use_group("g"));
+    assert!(!in_admin_api(&broker, user).may_receive(b"orders"));
+}

@@ -30,7 +30,7 @@ use hmac::{Hmac, KeyInit as _, Mac as _};
 use mainstem_core::account::{Account, Accounts};
 use mainstem_core::auth::{ManagedUser, Permissions, Principal, Proof, Role};
 use mainstem_core::config::{
-    AccountConfig, AuthConfig, Credential, IssuerConfig, RoleConfig, SYSTEM_ACCOUNT, UserConfig,
+    AccountConfig, AccountGrant, AuthConfig, Credential, IssuerConfig, RoleConfig, SYSTEM_ACCOUNT, UserConfig,
 };
 use mainstem_core::quota::{Meters, QuotaUsage};
 use send_sync::SendSync;
@@ -99,11 +99,17 @@ struct Configured {
 
 struct User {
     config: Arc<UserConfig>,
-    /// The principal in the user's default account; `virtual_hosts` has those for the others. Placeholders are not expanded yet.
-    identity: Principal,
-    virtual_hosts: Vec<Principal>,
+    /// The user's principals, in the order of [`UserConfig::grants`]. Placeholders are not expanded yet.
+    in_accounts: Box<[Principal]>,
     /// Caches the verified password, if the stored one is a hash.
     verified: Option<VerifiedPassword>,
+}
+
+impl User {
+    /// The principal in the user's default account.
+    fn identity(&self) -> &Principal {
+        &self.in_accounts[0]
+    }
 }
 
 /// Whether `now` still allows every connection type that `before` did. `None` allows all.
@@ -156,31 +162,25 @@ impl Authenticator {
         let mut compiled = HashMap::new();
         let user = |config: &Arc<UserConfig>| {
             let name: Arc<str> = Arc::from(config.name.as_str());
-            let mut grant = |account: &str, permissions: &Option<Arc<mainstem_core::config::Permissions>>| {
-                let permissions = permissions.as_ref().map(|permissions| {
+            let principal = |grant: AccountGrant<'_>| {
+                let permissions = grant.permissions.map(|permissions| {
                     let compiled = compiled.entry(Arc::as_ptr(permissions));
                     Arc::clone(compiled.or_insert_with(|| Arc::new(Permissions::compile(permissions))))
                 });
-                Principal::new(
-                    Proof::User(Arc::clone(config)),
-                    accounts.get_or_create(account),
-                    permissions,
-                )
+                let proof = Proof::User(Arc::clone(config));
+                Principal {
+                    has_only_admin_role: grant.has_only_admin_role,
+                    ..Principal::new(proof, accounts.get_or_create(grant.account), permissions)
+                }
             };
-            let identity = grant(&config.account, &config.permissions);
-            let virtual_hosts = config
-                .virtual_hosts
-                .iter()
-                .map(|host| grant(&host.account, &host.permissions))
-                .collect();
+            let in_accounts = config.grants().map(principal).collect();
             let verified = match &config.credential {
                 Credential::Password(stored) => cache_for(stored),
                 _ => None,
             };
             let user = User {
                 config: Arc::clone(config),
-                identity,
-                virtual_hosts,
+                in_accounts,
                 verified,
             };
             (name, user)
@@ -360,7 +360,7 @@ impl Authenticator {
                 return JwtClaims::of(user)
                     .is_some_and(|claims| claims.allows_connection_type(connection_type));
             }
-            Proof::Anonymous | Proof::Token(_) | Proof::Service(_) => &None,
+            Proof::Anonymous | Proof::Token(_) | Proof::Service(_) | Proof::AdminRole(_) => &None,
         };
         allows_connection_type(allowed.as_deref(), connection_type)
     }
@@ -376,7 +376,7 @@ impl Authenticator {
     ) -> Option<Principal> {
         let principal = match user {
             Some(name) => match self.allowed_user(name, connection_type) {
-                Some(user) => user.identity.clone(),
+                Some(user) => user.identity().clone(),
                 None => self.managed_identity(self.allowed_managed_user(name, connection_type)?),
             },
             None => Principal::new(

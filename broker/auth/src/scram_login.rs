@@ -105,7 +105,7 @@ impl Authenticator {
         ) {
             (Some(user), _) => self
                 .secret(name, user, mechanism)
-                .map(|secret| (secret, user.identity.clone())),
+                .map(|secret| (secret, user.identity().clone())),
             (None, Some(user)) => crate::managed::verifier(user, mechanism)
                 .map(|verifier| (Secret::Stored(verifier), self.managed_identity(user))),
             (None, None) => None,

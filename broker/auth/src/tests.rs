@@ -336,3 +336,34 @@ fn a_lowered_limit_evicts_exactly_the_surplus() {
     open.clear();
     assert_eq!(accounts.get_or_create("A").connections(), 0);
 }
+
+#[test]
+fn a_virtual_host_without_permissions_has_those_of_its_user() {
+    use mainstem_core::config::{Permissions, VirtualHost};
+
+    let host = |account: &str, permissions: Option<Permissions>| VirtualHost {
+        account: account.into(),
+        permissions: permissions.map(Arc::new),
+    };
+    let mut own = Permissions::default();
+    own.publish.allow = Some(vec!["users.%u".into()]);
+    let mut ann = user("ann", Credential::Password("pw".into()), "A");
+    ann.virtual_hosts = vec![host("B", None), host("C", Some(Permissions::default()))];
+    let viewer = UserConfig {
+        name: "viewer".into(),
+        admin_role: Some(Role::Viewer),
+        ..ann.clone()
+    };
+    ann.permissions = Some(Arc::new(own));
+    let config = AuthConfig {
+        users: vec![ann, viewer],
+        ..AuthConfig::default()
+    };
+    let users = Authenticator::new(&config, &Accounts::default());
+    let principal = |user, account| users.owner_principal(user, account, None).unwrap();
+    assert!(principal("ann", "B").may_publish(b"users.ann"));
+    for user in ["ann", "viewer"] {
+        assert!(!principal(user, "B").may_publish(b"orders"));
+        assert!(!principal(user, "C").is_restricted());
+    }
+}

@@ -23,7 +23,7 @@ const ARCHIVE_START: &[u8] = b"\xff\x06\0\0sNaPpY";
 fn config() -> Value {
     json!({"auth": {"users": [
         {"name": "sys", "password": "sys", "account": "$SYS"},
-        {"name": "viewer", "password": "viewer", "account": "$SYS", "admin_role": "viewer"},
+        {"name": "viewer", "password": "viewer", "account": "$SYS", "admin_role": "viewer", "permissions": {}},
         {"name": "limited", "password": "limited", "account": "$SYS", "admin_role": "administrator",
          "permissions": {"publish": {"deny": ["secret"]}}},
     ]}})

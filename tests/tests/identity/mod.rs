@@ -1,5 +1,6 @@
 //! Tests OIDC token logins, API-managed users and quotas.
 
+mod admin_roles;
 mod backup;
 mod console;
 mod kafka;

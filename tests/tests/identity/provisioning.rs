@@ -20,7 +20,7 @@ auth:
   issuers: [{}]
   users: [{{name: root, password: root, admin_role: administrator}}]
   roles:
-    - {{name: app, admin_role: viewer}}
+    - {{name: app, admin_role: viewer, permissions: {{}}}}
     - {{name: narrow, permissions: {{subscribe: {{allow: [news], deny: [secret]}}}}}}
 ",
         issuer.config("corp")

@@ -162,7 +162,7 @@ leafnodes: {{host: 127.0.0.1, port: {port}}}
 auth:
   accounts: [{{name: B}}]
   users:
-    - {{name: own, password: own, admin_role: viewer}}
+    - {{name: own, password: own, admin_role: viewer, permissions: {{}}}}
     - {{name: other, password: other, admin_role: viewer, account: B}}
     - {{name: sys, password: sys, account: $SYS}}
 "

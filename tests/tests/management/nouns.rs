@@ -229,6 +229,8 @@ async fn the_rules_of_the_admin_api_apply_and_only_the_requester_gets_the_respon
             "requires the operator role",
         ),
         ("operator", "group rm g -f", "requires the administrator role"),
+        ("viewer", "stream rm t -f", "Permissions Violation"),
+        ("operator", "topic rm t -f", "Permissions Violation"),
         ("narrow", "group reset g --topic t --to latest -f", "denied"),
         ("narrow", "connection rm 0-1 -f", "all topics"),
         ("tenant", "group info g", "not found"),

@@ -143,7 +143,7 @@ static ROLE: &[Key<RoleConfig>] = &[
             put: |role, permissions| role.permissions = Some(Arc::new(permissions)),
             fresh: Default::default,
         },
-        "Publish and subscribe permissions of the role. Unrestricted if omitted.",
+        "Publish and subscribe permissions of the role. If omitted, a role with an admin_role adds none, and any other is unrestricted.",
     ),
     Key::tree(
         "quota",
@@ -311,7 +311,7 @@ static USER: &[Key<UserDraft>] = &[
     Key::tree(
         "permissions",
         optional_section!(UserDraft, permissions, PERMISSIONS),
-        "Publish and subscribe permissions of the user. Unrestricted if omitted.",
+        "Publish and subscribe permissions of the user. If omitted, a viewer or operator has none, and any other user is unrestricted.",
     ),
     Key::tree(
         "quota",
@@ -350,7 +350,7 @@ static VIRTUAL_HOST: &[Key<VirtualHost>] = &[
             put: |host, permissions| host.permissions = Some(Arc::new(permissions)),
             fresh: Default::default,
         },
-        "Permissions of the user in this account. Unrestricted if omitted.",
+        "Permissions of the user in this account. If omitted, the user's own apply; `{}` is unrestricted.",
     ),
 ];
 

@@ -25,6 +25,9 @@ pub struct Principal {
     /// The MQTT client ID, which replaces the `%c` placeholder in permissions.
     pub client_id: Option<Arc<str>>,
     pub admin_role: Option<Role>,
+    /// Whether the user is a viewer or operator that was given no permissions in this account. Only its role then restricts it
+    /// in the administration APIs, and it has [none](config::Permissions::of_admin_role) on the messaging protocols.
+    pub has_only_admin_role: bool,
     pub throttle: Throttle,
     pub expires: Option<Instant>,
     /// The version of the roles and quotas that the principal was evaluated under; 0 if it must be evaluated again.
@@ -76,6 +79,7 @@ impl Principal {
             permissions,
             client_id: None,
             admin_role: None,
+            has_only_admin_role: false,
             throttle: Throttle::default(),
             expires: None,
             policy_version: 0,
@@ -118,13 +122,26 @@ impl Principal {
             Proof::User(_) => Some(UserSource::File),
             Proof::Managed(_) => Some(UserSource::Managed),
             Proof::Oidc(_) => Some(UserSource::Oidc),
-            Proof::Anonymous | Proof::Token(_) | Proof::Service(_) => None,
+            Proof::Anonymous | Proof::Token(_) | Proof::Service(_) | Proof::AdminRole(_) => None,
         }
     }
 
     /// The user's role in the administration APIs.
     pub fn admin_role(&self) -> Option<Role> {
         self.admin_role
+    }
+
+    /// The principal whose permissions apply in the administration APIs.
+    #[must_use]
+    pub fn in_admin_api(self) -> Self {
+        if !self.has_only_admin_role {
+            return self;
+        }
+        Self {
+            proof: Proof::AdminRole(self.name().into()),
+            permissions: None,
+            ..self
+        }
     }
 
     /// The time at which the token expires, and the connection must be closed.

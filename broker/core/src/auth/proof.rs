@@ -19,6 +19,9 @@ pub enum Proof {
     Jwt(Arc<JwtUser>),
     /// An internal component of the broker, such as a bridge. Reloading the users does not affect it.
     Service(Arc<str>),
+    /// The named user, acting [through its admin role](super::Principal::in_admin_api) for one request. It has no grant, because
+    /// that would restore the user's permissions on the messaging protocols.
+    AdminRole(Arc<str>),
 }
 
 impl Proof {
@@ -28,6 +31,7 @@ impl Proof {
             Self::Managed(user) => Some(&user.name),
             Self::Oidc(grant) => Some(&grant.user),
             Self::Jwt(user) => Some(&user.name),
+            Self::AdminRole(user) => Some(user),
             Self::Anonymous | Self::Token(_) | Self::Service(_) => None,
         }
     }
@@ -49,6 +53,7 @@ impl Proof {
             Self::Oidc(grant) => Some(&grant.encoded),
             Self::Jwt(user) => Some(&user.owner),
             Self::Service(grant) if super::importer_of(grant).is_some() => Some(grant),
+            Self::AdminRole(_) => None,
             _ => self.user(),
         }
     }

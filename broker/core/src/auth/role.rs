@@ -26,6 +26,11 @@ impl Role {
         Self::Administrator.name(),
     ];
 
+    /// Whether a user with this role may use the messaging protocols only if it is given permissions.
+    pub fn needs_permissions(self) -> bool {
+        matches!(self, Self::Viewer | Self::Operator)
+    }
+
     pub const fn name(self) -> &'static str {
         match self {
             Self::Rabbitmq => "rabbitmq",

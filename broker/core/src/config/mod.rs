@@ -2,6 +2,7 @@
 //!
 //! These types are independent of protocols and file formats: every configuration source is converted to them.
 
+mod grants;
 mod nats_auth;
 mod sharing;
 
@@ -11,6 +12,7 @@ use std::time::Duration;
 
 use crate::auth::Role;
 use crate::pools::Pools;
+pub use grants::{ADMIN_INBOX_PREFIX, AccountGrant};
 
 pub use nats_auth::{CalloutConfig, OperatorConfig, ResolverConfig};
 pub use sharing::{ExportConfig, ImportConfig, MappingConfig, MappingDestination, ResponseType, ShareKind};
@@ -224,7 +226,7 @@ pub struct AccountConfig {
 pub struct RoleConfig {
     pub name: String,
     pub admin_role: Option<Role>,
-    /// `None`: everything is allowed.
+    /// `None`: everything is allowed, unless the role [has only an admin role](Self::has_only_admin_role).
     pub permissions: Option<Arc<Permissions>>,
     /// Applies to each user of the role separately.
     pub quota: Quota,
@@ -250,6 +252,7 @@ pub struct UserConfig {
     pub credential: Credential,
     /// Account name; [`GLOBAL_ACCOUNT`] when the user is not in one.
     pub account: String,
+    /// The permissions as written. [`grants`](Self::grants) has those that apply.
     pub permissions: Option<Arc<Permissions>>,
     /// Connection types that the user may use (`STANDARD`, `WEBSOCKET`, ...); `None` allows all.
     pub allowed_connection_types: Option<Vec<String>>,
@@ -267,7 +270,7 @@ pub struct UserConfig {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VirtualHost {
     pub account: String,
-    /// `None`: full access.
+    /// `None`: the user's own permissions.
     pub permissions: Option<Arc<Permissions>>,
 }
 

@@ -80,6 +80,17 @@ pub struct Role {
     pub quota: Quota,
 }
 
+impl Role {
+    /// The role's permissions in the form of the configuration.
+    pub(crate) fn granted(&self) -> config::Permissions {
+        if self.full_access {
+            config::Permissions::default()
+        } else {
+            (&self.permissions).into()
+        }
+    }
+}
+
 /// A managed account. Its quota is a row of its own, because configured accounts can have one too.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]

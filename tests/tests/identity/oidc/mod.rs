@@ -32,7 +32,7 @@ auth:
   accounts: [{{name: shop}}, {{name: bank}}]
   users: [{{name: ann, password: secret, admin_role: administrator}}]
   roles:
-    - {{name: app, admin_role: viewer}}
+    - {{name: app, admin_role: viewer, permissions: {{}}}}
     - {{name: reader, permissions: {{publish: {{allow: []}}}}}}
 "
     ))

@@ -13,6 +13,7 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use async_nats::StatusCode;
 use clap::Args;
 use futures_util::StreamExt as _;
+use mainstem_core::config::ADMIN_INBOX_PREFIX;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -94,7 +95,8 @@ impl Api<'_> {
             "the request has {} bytes, and at most {max_bytes} can be sent over NATS: use the admin API",
             body.len()
         );
-        let inbox = client.new_inbox();
+        // A user who has only an admin role may subscribe to no other inboxes.
+        let inbox = client.new_inbox().replacen("_INBOX.", ADMIN_INBOX_PREFIX, 1);
         let mut parts = client.subscribe(inbox.clone()).await?;
         client
             .publish_with_reply(format!("{PREFIX}{verb}"), inbox, body.into())

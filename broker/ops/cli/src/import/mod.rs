@@ -36,6 +36,9 @@ fn permissions_yaml(permissions: &Permissions, indent: usize) -> String {
             .join(", ")
     };
     let pad = " ".repeat(indent);
+    if permissions.allows_everything() {
+        return format!("{pad}permissions: {{}}\n");
+    }
     let mut yaml = format!("{pad}permissions:\n");
     for (key, SubjectPermission { allow, deny }) in [
         ("publish", &permissions.publish),

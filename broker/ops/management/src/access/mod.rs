@@ -163,8 +163,8 @@ async fn open_session(
         .config
         .session_timeout_ms
         .min(expires_in_ms(&principal).unwrap_or(u64::MAX));
-    let actor = Actor::new(&service.access, principal, Api::Console.section(), None)?;
-    let token = service.open_login(actor.principal(), lifetime_ms).await;
+    Actor::new(&service.access, principal.clone(), Api::Console.section(), None)?;
+    let token = service.open_login(&principal, lifetime_ms).await;
     Ok((token.ok_or(AuthError::Credentials)?, lifetime_ms))
 }
 

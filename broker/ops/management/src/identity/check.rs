@@ -12,7 +12,7 @@ use mainstem_mqtt_store::subscription::{Options, Subjects};
 use mainstem_queues::{QueueDeclaration, permissions, topics};
 use mainstem_topics::Operation;
 
-use super::{roles, users};
+use super::roles;
 use crate::model::{AccessAction as Action, AccessAnswer, AccessQuestion, AccessResource as Resource};
 use crate::{Kind, Result, Service};
 
@@ -319,9 +319,9 @@ fn grants_of(
         })
     };
     if let Some(user) = configured.configured_user(&question.user) {
-        let granted = users::grants(user).filter(|(granted, _)| *granted == account);
+        let granted = user.grants().filter(|grant| grant.account == account);
         return granted
-            .map(|(_, permissions)| own(permissions.map(Into::into)))
+            .map(|grant| own(grant.permissions.map(|rules| rules.as_ref().into())))
             .collect();
     }
     if let Some(issuer) = configured.issuer_of(&question.user) {
@@ -418,6 +418,7 @@ fn explain(principal: &Principal, decision: &Decision, grants: &[Grant]) -> Stri
         _ if is_reserved && !decision.is_allowed => format!("{target:?} is reserved for the broker"),
         Some(reason) => reason,
         None if principal.user().is_none() => "the broker has no users, and allows everything".to_owned(),
+        None if decision.is_allowed && !principal.is_restricted() => "the user has full access".to_owned(),
         None if decision.is_allowed => {
             format!("{what} {target:?} is allowed by a Kafka ACL, a RabbitMQ permission or a rule with %c")
         }

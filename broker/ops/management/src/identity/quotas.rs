@@ -9,7 +9,6 @@ use mainstem_identity::{Applied, Change, Error as DirectoryError, Rows};
 use serde::{Deserialize, Serialize};
 
 use super::revocations::grants_account;
-use super::users::grants;
 use super::{accounts, invalid, not_found, not_managed, users};
 use crate::calls::NodeCall;
 use crate::model::{IdentitySource, ListQuery, Page, QuotaInfo, QuotaScope, U64};
@@ -217,7 +216,7 @@ fn user_of(key: &QuotaKey) -> Option<&str> {
 /// Whether a user of this name can connect to the account.
 pub(crate) fn has_user(configured: &Authenticator, rows: &Rows, account: &str, name: &str) -> bool {
     if let Some(user) = configured.configured_user(name) {
-        grants(user).any(|(granted, _)| granted == account)
+        user.grants().any(|grant| grant.account == account)
     } else if let Some(issuer) = configured.issuer_of(name) {
         grants_account(issuer, account)
     } else {
@@ -234,7 +233,8 @@ pub(crate) fn configured_quotas(configured: &Authenticator) -> impl Iterator<Ite
         .filter(|account| !account.quota.is_unlimited());
     let of_users = configured.all().filter(|user| !user.quota.is_unlimited());
     let of_users = of_users.flat_map(|user| {
-        grants(user).map(|(account, _)| (users::quota_key(account, &user.name), user.quota.into()))
+        user.grants()
+            .map(|grant| (users::quota_key(grant.account, &user.name), user.quota.into()))
     });
     of_accounts
         .map(|account| (accounts::quota_key(&account.name), account.quota.into()))

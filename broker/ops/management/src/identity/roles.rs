@@ -3,7 +3,7 @@
 use mainstem_auth::{Actor, Authenticator};
 use mainstem_core::auth::{self};
 use mainstem_core::config::RoleConfig;
-use mainstem_identity::model::Role;
+use mainstem_identity::model::{Permissions, Role};
 use mainstem_identity::{Applied, Change, Rows};
 
 use super::{WriteMode, not_found, not_managed, page};
@@ -91,6 +91,15 @@ pub(super) fn describe(
     name: &str,
 ) -> Option<RoleInfo> {
     if let Some(role) = configured_role(configured, name) {
+        let permissions = if role.has_only_admin_role() {
+            Some(Permissions::default())
+        } else {
+            let restricting = role
+                .permissions
+                .as_deref()
+                .filter(|rules| !rules.allows_everything());
+            restricting.map(Into::into)
+        };
         return Some(RoleInfo {
             name: name.to_owned(),
             source: IdentitySource::File,
@@ -98,8 +107,8 @@ pub(super) fn describe(
             version: U64(version::ABSENT),
             account: None,
             admin_role: role.admin_role.map(Into::into),
-            full_access: role.permissions.is_none(),
-            permissions: role.permissions.as_deref().map(Into::into),
+            full_access: permissions.is_none(),
+            permissions,
             quota: role.quota.into(),
         });
     }

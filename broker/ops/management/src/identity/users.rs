@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashSet};
 
 use mainstem_auth::{Actor, Authenticator, QuotaKey};
 use mainstem_core::auth::Role;
-use mainstem_core::config::{self, Credential, UserConfig};
+use mainstem_core::config::{Credential, UserConfig};
 use mainstem_identity::model::{NewHashes, User, hash_password};
 use mainstem_identity::{Applied, Change, Error as DirectoryError, Rows};
 use serde_json::json;
@@ -28,7 +28,7 @@ impl Service {
     pub fn users(&self, actor: &Actor, query: &ListQuery) -> Result<Page<UserInfo>> {
         let visibility = self.visibility(actor)?;
         let configured = self.access.users();
-        let is_listed = |user: &&UserConfig| grants(user).any(|(account, _)| visibility.lists(account));
+        let is_listed = |user: &&UserConfig| user.grants().any(|grant| visibility.lists(grant.account));
         self.directory.read(|rows| {
             let managed = rows.users.iter().filter(|(name, user)| {
                 user.accounts().any(|account| visibility.lists(account))
@@ -140,7 +140,7 @@ impl Service {
             not_managed(
                 "user",
                 name,
-                user.is_some_and(|user| grants(user).any(|(account, _)| is_visible(account))),
+                user.is_some_and(|user| user.grants().any(|grant| is_visible(grant.account))),
             )
         })
     }
@@ -262,16 +262,6 @@ pub(super) fn quota_key(account: &str, user: &str) -> QuotaKey {
     }
 }
 
-/// A configured user's accounts, with its permissions in each.
-pub(super) fn grants(user: &UserConfig) -> impl Iterator<Item = (&str, Option<&config::Permissions>)> {
-    let further = user
-        .virtual_hosts
-        .iter()
-        .map(|host| (&host.account, &host.permissions));
-    let all = std::iter::once((&user.account, &user.permissions)).chain(further);
-    all.map(|(account, permissions)| (account.as_str(), permissions.as_deref()))
-}
-
 /// Describes a configured or managed user. Returns `None` if no visible account has a user of this name.
 fn describe(
     configured: &Authenticator,
@@ -297,12 +287,12 @@ fn describe(
         has_password: matches!(user.credential, Credential::Password(_)),
         admin_role: configured.role_of(user).map(Into::into),
         allowed_connection_types: user.allowed_connection_types.clone(),
-        access: Vec::from_iter(grants(user).map(|(account, permissions)| UserAccess {
-            account: account.to_owned(),
-            full_access: permissions.is_none(),
-            permissions: permissions.map(Into::into),
+        access: Vec::from_iter(user.grants().map(|grant| UserAccess {
+            account: grant.account.to_owned(),
+            full_access: grant.permissions.is_none(),
+            permissions: grant.permissions.map(|rules| rules.as_ref().into()),
             quota: if user.quota.is_unlimited() {
-                managed_quota(account)
+                managed_quota(grant.account)
             } else {
                 user.quota.into()
             },

@@ -69,13 +69,8 @@ fn describe_other_grants(access: &Access) -> Option<Permission> {
 fn permission_in(user: Known<'_>, vhost: &Vhost) -> Option<Permission> {
     match user {
         Known::Configured(user, _) => {
-            let further = user
-                .virtual_hosts
-                .iter()
-                .map(|host| (&host.account, &host.permissions));
-            let mut all = [(&user.account, &user.permissions)].into_iter().chain(further);
-            let (_, rules) = all.find(|(account, _)| *account == vhost.account())?;
-            Some(describe_all(rules.as_deref()))
+            let grant = user.grants().find(|grant| grant.account == vhost.account())?;
+            Some(describe_all(grant.permissions.map(AsRef::as_ref)))
         }
         Known::Managed(_, user) => {
             let access = user.access.get(vhost.account())?;

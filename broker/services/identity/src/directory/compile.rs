@@ -49,11 +49,7 @@ impl Rights {
             let mut access = compile_access(name, &self.user, account, self.acls.get(account)).ok()?;
             access.roles.clear();
             for role in self.roles.get(account).into_iter().flatten() {
-                access.permissions.push(if role.full_access {
-                    config::Permissions::default()
-                } else {
-                    (&role.permissions).into()
-                });
+                access.permissions.push(role.granted());
             }
             Some(access)
         };
@@ -82,7 +78,7 @@ impl Rows {
                 let role = self.roles.get(key).map(|role| RoleConfig {
                     name: key.1.clone(),
                     admin_role: role.admin_role.map(Into::into),
-                    permissions: (!role.full_access).then(|| Arc::new((&role.permissions).into())),
+                    permissions: Some(Arc::new(role.granted())),
                     quota: role.quota.into(),
                 });
                 managed.set_role(&key.0, &key.1, role);

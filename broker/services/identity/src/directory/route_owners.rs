@@ -69,19 +69,15 @@ impl FormerOwner {
 
 impl Rights {
     fn of_configured(user: &UserConfig) -> Self {
-        let hosts = user
-            .virtual_hosts
-            .iter()
-            .map(|host| (&host.account, &host.permissions));
         let mut rights = Self::default();
         rights.user.account.clone_from(&user.account);
-        for (account, permissions) in hosts.chain([(&user.account, &user.permissions)]) {
+        for grant in user.grants() {
             let access = Access {
-                full_access: permissions.is_none(),
-                permissions: permissions.as_deref().map(|rules| Box::new(rules.into())),
+                full_access: grant.permissions.is_none(),
+                permissions: grant.permissions.map(|rules| Box::new(rules.as_ref().into())),
                 ..Access::default()
             };
-            rights.user.access.insert(account.clone(), access);
+            rights.user.access.insert(grant.account.to_owned(), access);
         }
         rights
     }
@@ -96,8 +92,14 @@ impl Rights {
             ..Self::default()
         };
         for account in user.accounts() {
+            let access = rows.account_access(name, user, account);
+            let has_full_access = access.is_ok_and(|access| configured.is_full_access(&access));
             let definition = |role: &String| match configured.configured_roles().find(|own| own.name == *role)
             {
+                Some(own) if own.has_only_admin_role() => Some(Role {
+                    full_access: has_full_access,
+                    ..Role::default()
+                }),
                 Some(own) => Some(role_with(own.permissions.as_deref())),
                 None => rows.roles.get(&(account.to_owned(), role.clone())).cloned(),
             };
@@ -123,6 +125,7 @@ impl Rights {
 }
 
 fn role_with(permissions: Option<&config::Permissions>) -> Role {
+    let permissions = permissions.filter(|rules| !rules.allows_everything());
     Role {
         full_access: permissions.is_none(),
         permissions: permissions.map(Into::into).unwrap_or_default(),
@@ -435,6 +438,24 @@ mod tests {
         assert_eq!(former.rights, Rights::of_configured(&user("new")));
         assert_eq!(rows.owners["ci"].generation, 1);
         assert!(!record(&mut rows, 1, None));
+    }
+
+    #[test]
+    fn a_user_without_permissions_in_an_account_is_not_recorded_with_full_access() {
+        let mut restricted = user("a");
+        restricted.virtual_hosts.push(config::VirtualHost {
+            account: "B".to_owned(),
+            permissions: None,
+        });
+        let viewer = UserConfig {
+            permissions: None,
+            admin_role: Some(AdminRole::Viewer),
+            ..restricted.clone()
+        };
+        for user in [restricted, viewer] {
+            let access = Rights::of_configured(&user).user.access;
+            assert!(!access["A"].full_access && access["A"] == access["B"]);
+        }
     }
 
     #[test]

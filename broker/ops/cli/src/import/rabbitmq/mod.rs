@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mainstem_auth::check_stored;
 use mainstem_core::auth::Right;
-use mainstem_core::config::GLOBAL_ACCOUNT;
+use mainstem_core::config::{GLOBAL_ACCOUNT, Permissions};
 use serde_json::Value;
 
 use self::file::{Definitions, InVhost, Permission, User};
@@ -90,6 +90,9 @@ pub(crate) fn auth_yaml(
             };
             if let Some(permissions) = translator.translate(user.has_tag("administrator")) {
                 yaml += &permissions_yaml(&permissions, indent);
+            } else if index > 0 {
+                // Without permissions, a virtual host would inherit those of the user's own account.
+                yaml += &permissions_yaml(&Permissions::default(), indent);
             }
         }
     }
@@ -196,6 +199,20 @@ mod tests {
             (expected.replace("HASH", HASH), String::new())
         );
         assert!(!import(&user, &[("/", "$G")]).0.contains("shop"));
+    }
+
+    #[test]
+    fn full_access_to_a_further_virtual_host_is_explicit() {
+        let user = json!({"name": "a", "password_hash": HASH, "tags": ["administrator"]});
+        let entry =
+            |vhost, all| json!({"user": "a", "vhost": vhost, "configure": all, "write": all, "read": all});
+        let definitions = json!({"users": [user], "permissions": [entry("/", ""), entry("shop", ".*")]});
+        let accounts = [("/", "$G"), ("shop", "shop")].into();
+        let yaml = auth_yaml(&definitions, &accounts, &mut Vec::new());
+        assert!(
+            yaml.ends_with("- account: \"shop\"\n          permissions: {}\n"),
+            "{yaml}"
+        );
     }
 
     #[test]
