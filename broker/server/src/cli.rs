@@ -567,7 +567,7 @@ mod tests {
             ("stomp-port", "61613"),
             ("kafka-port", "9092"),
             ("websocket-port", "off"),
-            ("max-store", "the size of the store plus 75%"),
+            ("max-store", "40% of the disk space"),
         ] {
             let help = &settables.iter().find(|key| key.flag == Some(flag)).unwrap().help;
             assert!(help.contains(&format!("[default: {default}")), "{help}");

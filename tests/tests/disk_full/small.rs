@@ -48,9 +48,20 @@ async fn fill_disk(mib: u64, settings: &[&str]) -> Result<(u64, u64)> {
 #[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
 async fn messages_can_use_most_of_a_small_disk() -> Result<()> {
     for mib in [64, 100, 200] {
-        let (megabytes, _) = fill_disk(mib, &[]).await?;
+        let (megabytes, _) = fill_disk(mib, &["--max-store", "1GiB"]).await?;
         ensure!(megabytes >= mib * 7 / 10, "of {mib} MiB {megabytes} MB");
     }
+    Ok(())
+}
+
+#[tokio::test]
+#[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
+async fn the_default_limit_leaves_room_for_as_many_deleted_messages() -> Result<()> {
+    let (megabytes, free) = fill_disk(200, &[]).await?;
+    ensure!(
+        megabytes >= 75 && free >= megabytes * MB as u64,
+        "{megabytes} MB, and {free} bytes are free"
+    );
     Ok(())
 }
 

@@ -57,7 +57,7 @@ fn ten_times_a_small_disk_is_written_and_read_back() -> Result<()> {
     let store = SeaweedFs::start()?;
     let launch = kafka::launch(&config(store.settings(), json!({"object_size": "32MiB"})))?;
     let _mount = mainstem_tests::mount::Mount::new(launch.dir(), DISK_MIB)?;
-    let nodes = [launch.start()?];
+    let nodes = [launch.args(["--max-store", "300MiB"]).start()?];
     let mut topic = Topic::create(&nodes, "t", TIERED)?;
     let records =
         produce_paced(&nodes, &mut topic, 10 * DISK_MIB * MIB, 160 * MIB).with_context(|| nodes[0].log())?;

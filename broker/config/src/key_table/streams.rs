@@ -24,7 +24,7 @@ pub static STREAMS: &[Key<StreamsOptions>] = &[
             max: MAX_BYTES,
         },
         at!(StreamsOptions, max_store_bytes),
-        "the size of the store plus 75% of the free disk space, at startup",
+        "40% of the disk space that the store can use, at startup",
         "Maximum disk storage for streams across all accounts.",
     )
     .flag("max-store"),

@@ -87,7 +87,7 @@ pub enum Personality {
 pub struct StreamsOptions {
     /// Default true; in nats-server mode, false unless JetStream is enabled.
     pub enabled: bool,
-    /// Disk limit for the streams of all accounts; `None`: the store's size plus 75% of the free space, at startup.
+    /// Disk limit for the streams of all accounts; `None`: a share of the disk, computed at startup.
     pub max_store_bytes: Option<u64>,
     /// Limit for the memory streams of all accounts; `None`: 75% of the system's memory.
     pub max_memory_bytes: Option<u64>,

@@ -1,5 +1,6 @@
 //! Opens the store, and starts and stops the stream service and everything built on it.
 
+mod capacity;
 mod operator;
 mod settings;
 

@@ -8,6 +8,7 @@ use front_jetstream::{API_LEVEL, JetStreamConfig, RequestLimits};
 use mainstem_config::options::{AccountStreams, Options, StreamsOptions};
 use mainstem_streams::AccountLimits;
 
+use super::capacity;
 use crate::start::StartError;
 use crate::start::process::memory;
 
@@ -18,42 +19,25 @@ pub(super) struct StorageLimits {
 }
 
 impl StorageLimits {
-    /// Returns the configured limits. The defaults are 75% of memory, and the store's current size plus 75% of the free disk
-    /// space.
+    /// Returns the configured limits, or their defaults.
     pub(super) fn resolve(options: &StreamsOptions, dir: &Path) -> Result<Self, StartError> {
         fs::create_dir_all(dir).map_err(|source| StartError::File {
             what: format!("cannot create {}", dir.display()),
             source,
         })?;
-        let three_quarters = |bytes: u64| bytes / 4 * 3;
-        let store_bytes = match options.max_store_bytes {
-            Some(bytes) => bytes,
-            // Existing data counts in full, so that a store started on a full disk can continue once space is freed.
-            None => used_bytes(dir) + three_quarters(free_bytes(dir)),
-        };
+        capacity::record_if_new(dir).map_err(|source| StartError::File {
+            what: format!("cannot write to {}", dir.display()),
+            source,
+        })?;
         Ok(Self {
             memory_bytes: options
                 .max_memory_bytes
-                .unwrap_or_else(|| three_quarters(memory::available())),
-            store_bytes,
+                .unwrap_or_else(|| memory::available() / 4 * 3),
+            store_bytes: options
+                .max_store_bytes
+                .unwrap_or_else(|| capacity::default_max_store(dir)),
         })
     }
-}
-
-fn free_bytes(dir: &Path) -> u64 {
-    rustix::fs::statvfs(dir).map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
-}
-
-/// Returns the total size of all files under `dir`, ignoring unreadable entries.
-fn used_bytes(dir: &Path) -> u64 {
-    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    entries
-        .map(|entry| match entry.metadata() {
-            Ok(meta) if meta.is_dir() => used_bytes(&entry.path()),
-            Ok(meta) => meta.len(),
-            Err(_) => 0,
-        })
-        .sum()
 }
 
 pub(super) fn service_options(options: &StreamsOptions, bounds: &StorageLimits) -> mainstem_streams::Options {
