@@ -6,6 +6,7 @@ mod cluster;
 mod connect;
 mod crash;
 mod durability;
+mod expiry;
 mod failover;
 mod flow;
 mod imported_users;

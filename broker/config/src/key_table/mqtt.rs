@@ -103,11 +103,12 @@ pub static MQTT: &[Key<MqttConfig>] = &[
         at!(MqttConfig, max_keep_alive_s),
         "Maximum keep-alive, announced to MQTT 5 clients. 0: no limit.",
     ),
-    Key::value(
+    Key::optional(
         "max_session_expiry",
         Kind::Seconds { max: u32::MAX as u64 },
         at!(MqttConfig, max_session_expiry_s),
-        "Maximum session expiry interval. Also the expiry of persistent MQTT 3.1.1 sessions.",
+        "a week; an MQTT 3 session then stays until half of its account's or node's max_store is used",
+        "Maximum session expiry interval. Also the expiry of persistent MQTT 3 sessions. 4294967295: never.",
     ),
     Key::value(
         "return_grace",

@@ -1,7 +1,8 @@
 //! Validated configuration of the MQTT frontend.
 
-use mainstem_mqtt_store::store::{DEFAULT_RETURN_GRACE_MS, Limits};
+use mainstem_mqtt_store::store::{DEFAULT_RETURN_GRACE_MS, DEFAULT_SESSION_EXPIRY_S, Limits};
 use mainstem_net::config::{TlsConfig, WebsocketConfig};
+use wire_mqtt::Version;
 
 /// The largest packet that MQTT can encode.
 pub const MAX_PACKET_BYTES: usize = 268_435_460;
@@ -38,8 +39,8 @@ pub struct MqttConfig {
     pub max_topic_bytes: usize,
     /// Largest keep alive that a client may request. 0 means unlimited.
     pub max_keep_alive_s: u16,
-    /// Upper limit on the session expiry interval.
-    pub max_session_expiry_s: u32,
+    /// Upper limit on the session expiry interval. `None`: see [`DEFAULT_SESSION_EXPIRY_S`].
+    pub max_session_expiry_s: Option<u32>,
     /// Time that the clients of a stopped node have to reconnect before their wills are published.
     pub return_grace_ms: u64,
     /// Interval between updates of the `$SYS` topics. 0 disables them.
@@ -72,7 +73,7 @@ impl Default for MqttConfig {
             max_topic_levels: mainstem_core::subject::MAX_TOKENS,
             max_topic_bytes: 65_535,
             max_keep_alive_s: 0,
-            max_session_expiry_s: 7 * 86_400,
+            max_session_expiry_s: None,
             return_grace_ms: DEFAULT_RETURN_GRACE_MS,
             sys_interval_ms: 10_000,
             connect_timeout_ms: 10_000,
@@ -87,6 +88,16 @@ impl MqttConfig {
             return_grace_ms: self.return_grace_ms,
             max_session_messages: self.max_session_messages,
             max_session_bytes: self.max_session_bytes,
+            max_session_expiry_s: self.max_session_expiry_s,
         }
+    }
+
+    /// The longest session expiry interval that a client of this version gets. An MQTT 3 client cannot be told about a limit,
+    /// so by default it has none.
+    pub(crate) fn session_expiry_limit_s(&self, version: Version) -> u32 {
+        self.max_session_expiry_s.unwrap_or(match version {
+            Version::V5 => DEFAULT_SESSION_EXPIRY_S,
+            Version::V3_1 | Version::V3_1_1 => u32::MAX,
+        })
     }
 }

@@ -13,12 +13,15 @@ use mainstem_streams::error::Error;
 use mainstem_streams::{StoredMessage, StreamRef};
 use tokio::task::JoinSet;
 
+use crate::admin::clients::count_backlog;
 use crate::fence::Fence;
 use crate::index::Index;
 use crate::liveness::Liveness;
 use crate::maintenance::{MAX_CONCURRENT_WRITES, join_tasks};
 use crate::record::Record;
-use crate::store::{AccountStreams, Store, StoredSession};
+use crate::store::{
+    AccountStreams, DEFAULT_SESSION_EXPIRY_S, SESSIONS, Store, StoredSession, session_client_id,
+};
 use crate::will::Will;
 
 /// Maximum number of stored wills being published at once. The others wait for the next pass.
@@ -61,7 +64,13 @@ impl Store {
         let mut due = living
             .as_ref()
             .map_or_else(Vec::new, |living| index.orphans(living));
-        due.extend(index.due_sessions(self.streams.clock().wall_ms()));
+        let now_ms = self.streams.clock().wall_ms();
+        due.extend(index.due_sessions(now_ms));
+        if self.is_short_of_room(account_streams) {
+            due.extend(
+                index.unlimited_sessions(now_ms.saturating_sub(u64::from(DEFAULT_SESSION_EXPIRY_S) * 1_000)),
+            );
+        }
         let mut result = Ok(());
         for seqs in due.chunks(MAX_CONCURRENT_WRITES) {
             let mut reviews = JoinSet::new();
@@ -88,6 +97,15 @@ impl Store {
             result = result.and(join_tasks(reviews).await);
         }
         result
+    }
+
+    /// Whether sessions without an expiry get the default one, because the account's storage is filling up.
+    fn is_short_of_room(&self, account_streams: &AccountStreams) -> bool {
+        !self.has_max_expiry.load(Ordering::Relaxed)
+            && self
+                .streams
+                .storage_quota(&account_streams.account.name)
+                .is_half_used()
     }
 
     /// Writes this process's heartbeat. Until the first one, its clients count as disconnected.
@@ -172,11 +190,13 @@ impl Store {
             (record.attached_process, record.detached_ms) = (0, self.streams.clock().wall_ms());
         }
         let offline_ms = self.streams.clock().wall_ms().saturating_sub(record.detached_ms);
-        let until_ms = record
-            .detached_ms
-            .saturating_add(u64::from(record.expiry_s) * 1_000);
-        let is_expired = record.expiry_s == 0
-            || (record.expiry_s != u32::MAX && self.streams.clock().has_passed_ms(until_ms));
+        let expiry_s = match record.expiry_s {
+            u32::MAX if self.is_short_of_room(account_streams) => DEFAULT_SESSION_EXPIRY_S,
+            expiry_s => expiry_s,
+        };
+        let until_ms = record.detached_ms.saturating_add(u64::from(expiry_s) * 1_000);
+        let is_expired =
+            expiry_s == 0 || (expiry_s != u32::MAX && self.streams.clock().has_passed_ms(until_ms));
         // While writes fail, expired sessions can still be deleted.
         if living.is_none() && !is_expired {
             return;
@@ -233,14 +253,79 @@ impl Store {
     ) {
         let account = &*account_streams.account.name;
         if is_expired {
-            self.expired_sessions.fetch_add(1, Ordering::Relaxed);
-            return self.delete_session_row(account, stored.seq).await;
+            return self.expire_session(account, stored, record).await;
         }
         if let Err(error) = self
             .rewrite_record(account_streams, (&stored.subject, stored.seq), record)
             .await
         {
             tracing::debug!(account, "failed to update a session record: {error}");
+        }
+    }
+
+    async fn expire_session(&self, account: &str, stored: &StoredMessage, record: &Record) {
+        // Count first: once the session is gone, its messages can be removed.
+        let undelivered = self.count_undelivered(account, record).await;
+        if let Err(error) = self.try_remove(account, &SESSIONS, stored.seq).await {
+            tracing::debug!(account, "failed to delete an expired session: {error}");
+            return;
+        }
+        let client_id = session_client_id(&stored.subject);
+        let client_id = client_id.as_deref().or(record.extension.client_id.as_deref());
+        self.report_expiry(account, client_id.unwrap_or_default(), record, undelivered);
+    }
+
+    /// Reports a session that its client has found expired, and replaces before it is deleted.
+    pub fn report_replaced_expired(self: &Arc<Self>, account: Box<str>, client_id: Box<str>, record: Record) {
+        let store = Arc::clone(self);
+        self.runtime.spawn(async move {
+            let undelivered = store.count_undelivered(&account, &record).await;
+            store.report_expiry(&account, &client_id, &record, undelivered);
+        });
+    }
+
+    /// Counts the messages that a persistent session has not received or not acknowledged.
+    async fn count_undelivered(&self, account: &str, record: &Record) -> Result<u64, Error> {
+        if record.expiry_s == 0 || record.extension.has_ended {
+            return Ok(0);
+        }
+        let filters: Vec<_> = record.stored_filters().collect();
+        let unacknowledged = record
+            .in_flight
+            .iter()
+            .filter(|delivery| !delivery.is_released)
+            .count();
+        Ok(count_backlog(self, account, &filters, record.cursor).await? + unacknowledged as u64)
+    }
+
+    fn report_expiry(
+        &self,
+        account: &str,
+        client_id: &str,
+        record: &Record,
+        undelivered: Result<u64, Error>,
+    ) {
+        self.expired_sessions.fetch_add(1, Ordering::Relaxed);
+        let cause = if record.expiry_s == u32::MAX {
+            "its client has been away for over a week, and half of the account's or the node's max_store is used"
+        } else {
+            "its expiry interval has passed"
+        };
+        match undelivered {
+            Ok(0) => {}
+            Ok(lost) => {
+                self.messages_of_expired_sessions
+                    .fetch_add(lost, Ordering::Relaxed);
+                tracing::warn!(
+                    account,
+                    client_id,
+                    lost,
+                    "an MQTT session expired with undelivered messages: {cause}"
+                );
+            }
+            Err(error) => {
+                tracing::warn!(account, client_id, %error, "an MQTT session expired, and its messages cannot be counted: {cause}");
+            }
         }
     }
 

@@ -293,6 +293,13 @@ impl Index {
         self.deadlines.range(..=(now_ms, u64::MAX)).map(|(_, seq)| *seq)
     }
 
+    /// The offline sessions without an expiry whose clients left at or before the time `until_ms`.
+    pub(super) fn unlimited_sessions(&self, until_ms: u64) -> impl Iterator<Item = u64> {
+        const UNLIMITED_MS: u64 = u32::MAX as u64 * 1_000;
+        let deadlines = (UNLIMITED_MS, 0)..=(UNLIMITED_MS.saturating_add(until_ms), u64::MAX);
+        self.deadlines.range(deadlines).map(|(_, seq)| *seq)
+    }
+
     /// The sessions attached to processes that are not in `living`.
     pub(super) fn orphans(&self, living: &HashSet<u64>) -> Vec<u64> {
         let mut orphans = Vec::new();

@@ -76,12 +76,16 @@ const MAX_PRIVILEGED_UPDATE_BYTES: usize = 64 << 10;
 const STREAM_READY_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub const DEFAULT_RETURN_GRACE_MS: u64 = 30_000;
+/// Without `mqtt.max_session_expiry`, the longest expiry interval of an MQTT 5 session, and the least time for which an MQTT 3
+/// session is kept.
+pub const DEFAULT_SESSION_EXPIRY_S: u32 = 7 * 86_400;
 
 /// The `mqtt.*` settings of the same names.
 pub struct Limits {
     pub return_grace_ms: u64,
     pub max_session_messages: u64,
     pub max_session_bytes: u64,
+    pub max_session_expiry_s: Option<u32>,
 }
 
 /// One account's internal streams and related state.
@@ -134,8 +138,12 @@ pub struct Store {
     /// As [`Limits::max_session_messages`].
     pub(crate) max_backlog_messages: AtomicU64,
     pub(crate) max_backlog_bytes: AtomicU64,
+    /// Whether `mqtt.max_session_expiry` is set. If not, sessions without an expiry are kept only while there is room.
+    pub(crate) has_max_expiry: AtomicBool,
     /// Number of sessions that expired.
     pub expired_sessions: AtomicU64,
+    /// Number of undelivered messages that expired sessions had.
+    pub messages_of_expired_sessions: AtomicU64,
     /// Number of messages dropped by backlog limits.
     pub dropped_messages: AtomicU64,
     /// The session records whose wills are being published.
@@ -195,7 +203,10 @@ impl Store {
             grace_ms: AtomicU64::new(DEFAULT_RETURN_GRACE_MS),
             max_backlog_messages: AtomicU64::new(0),
             max_backlog_bytes: AtomicU64::new(0),
+            // No session is discarded for lack of room before the store is configured.
+            has_max_expiry: AtomicBool::new(true),
             expired_sessions: AtomicU64::new(0),
+            messages_of_expired_sessions: AtomicU64::new(0),
             dropped_messages: AtomicU64::new(0),
             wills_in_flight: Mutex::default(),
             accounts: Mutex::default(),
@@ -221,6 +232,8 @@ impl Store {
             .store(config.max_session_bytes, Ordering::Relaxed);
         self.max_backlog_messages
             .store(config.max_session_messages, Ordering::Relaxed);
+        self.has_max_expiry
+            .store(config.max_session_expiry_s.is_some(), Ordering::Relaxed);
     }
 
     /// The sessions with final writes in progress. A reconnecting client waits for those.

@@ -99,6 +99,14 @@ pub struct StorageQuota {
 }
 
 impl StorageQuota {
+    /// Whether the account or the node has used half of its limit on disk storage.
+    pub fn is_half_used(&self) -> bool {
+        [&self.account, &self.node].into_iter().any(|usage| {
+            u64::try_from(usage.max_bytes(Storage::File))
+                .is_ok_and(|max| usage.bytes(Storage::File) >= max / 2)
+        })
+    }
+
     /// Whether `bytes` more fit both on disk and in memory.
     pub fn has_room(&self, bytes: usize) -> bool {
         [Storage::File, Storage::Memory].into_iter().all(|storage| {

@@ -69,14 +69,17 @@ impl MetricSource for Metrics {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let dropped = Family::counter(
             "mainstem_mqtt_dropped_messages_total",
-            "Messages dropped: larger than the client's maximum packet size, expired, retained but unreadable, or over the offline session limit.",
+            "Messages dropped: larger than the client's maximum packet size, expired, retained but unreadable, over the offline session limit, or in a session that expired.",
         )
         .with(&[("reason", "too_large")], read(&counts.dropped))
         .with(&[("reason", "expired")], read(&counts.expired))
         .with(&[("reason", "unreadable")], read(&counts.unreadable));
         Box::pin(async move {
             let stored = summary::stored_totals(front).await;
-            families.push(dropped.with(&[("reason", "too_many")], stored.overflowed));
+            let dropped = dropped
+                .with(&[("reason", "too_many")], stored.overflowed)
+                .with(&[("reason", "session_expired")], stored.lost_by_expiry);
+            families.push(dropped);
             families.extend(summary_families(&summary::client_totals(front).await, &stored));
             families
         })

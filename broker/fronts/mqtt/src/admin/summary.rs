@@ -35,6 +35,8 @@ pub(crate) struct StoredTotals {
     pub(crate) expired: u64,
     /// Messages dropped since startup because an offline session's limit was exceeded.
     pub(crate) overflowed: u64,
+    /// Undelivered messages of the sessions that have expired since startup.
+    pub(crate) lost_by_expiry: u64,
     pub(crate) retained: u64,
     pub(crate) messages: u64,
     pub(crate) message_bytes: u64,
@@ -122,6 +124,7 @@ pub(crate) async fn stored_totals(front: &Front) -> StoredTotals {
     };
     let Some(store) = front.store() else { return totals };
     totals.expired = store.expired_sessions.load(Ordering::Relaxed);
+    totals.lost_by_expiry = store.messages_of_expired_sessions.load(Ordering::Relaxed);
     totals.overflowed = store.dropped_messages.load(Ordering::Relaxed);
     for account in front.node.accounts.all().iter() {
         if let Some(retained) = stream_state_if_leader(&store, &account.name, &RETAINED).await {

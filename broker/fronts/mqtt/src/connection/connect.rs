@@ -364,6 +364,14 @@ fn attach_session(
         .map(|stored| &stored.record)
         .filter(|record| record.belongs_to(user) && is_within_resend_window(record, clock))
         .map(|record| record.extension.resends.clone());
+    if let Some(stored) = &stored
+        && stored.record.expiry_s > 0
+        && is_expired(&stored.record, clock)
+        && let Some(store) = connection.local.front.store()
+    {
+        let account = principal.account().name.as_str().into();
+        store.report_replaced_expired(account, connect_options.id.clone(), stored.record.clone());
+    }
     let stored = stored.filter(|stored| !connect_options.clean_start && can_resume(&stored.record, clock));
     if let (Some(stored), Some(embedded)) = (&stored, &connection.info.embedded)
         && embedded.keeps_expiry

@@ -247,7 +247,12 @@ fn handle_packet(
         Packet::PingReq => connection.local.worker.enqueue(conn, encode::pingresp),
         Packet::Disconnect(packet) => {
             if let Some(expiry_s) = packet.session_expiry_s {
-                let max = connection.local.front.config.load().max_session_expiry_s;
+                let max = connection
+                    .local
+                    .front
+                    .config
+                    .load()
+                    .session_expiry_limit_s(wire_mqtt::Version::V5);
                 let is_raised = connection.with_client(|client| {
                     let is_raised = client.expiry_s == 0 && expiry_s > 0;
                     if !is_raised {

@@ -52,6 +52,7 @@ pub(crate) fn connect_options(
         (false, true) => 0,
         (false, false) => u32::MAX,
     };
+    let max_expiry_s = config.session_expiry_limit_s(packet.version);
     let max_keep_alive_s = config.max_keep_alive_s;
     let is_too_long =
         max_keep_alive_s > 0 && (packet.keep_alive_s == 0 || packet.keep_alive_s > max_keep_alive_s);
@@ -66,7 +67,7 @@ pub(crate) fn connect_options(
         } else {
             packet.keep_alive_s
         },
-        expiry_s: requested_s.min(config.max_session_expiry_s),
+        expiry_s: requested_s.min(max_expiry_s),
         receive_maximum: packet.receive_maximum.min(config.max_inflight),
         max_packet_bytes: match packet.max_packet_bytes {
             u32::MAX => usize::MAX,
@@ -80,7 +81,7 @@ pub(crate) fn connect_options(
             .map(|will| PublishSummary::of(will.payload, will.properties)),
         capped: CappedOptions {
             keep_alive: is_too_long,
-            expiry: requested_s > config.max_session_expiry_s,
+            expiry: requested_s > max_expiry_s,
         },
     })
 }
