@@ -117,13 +117,14 @@ pub static BRIDGE: &[Key<BridgeConfig>] = &[
         at!(BridgeConfig, clean_start),
         "Discard the remote session on each connection.",
     ),
-    Key::value(
+    Key::optional(
         "session_expiry",
         Kind::Duration {
             min: 0,
             max: 10_000 * HOUR_MS,
         },
         at!(BridgeConfig, session_expiry_ms),
+        "forever; with clean_start, not at all",
         "How long the remote broker keeps the session while the bridge is offline. With MQTT 3.1.1 the remote broker decides.",
     ),
     Key::value(

@@ -26,8 +26,8 @@ pub struct BridgeConfig {
     pub password_variable: Option<String>,
     pub tls: Option<TlsConfig>,
     pub clean_start: bool,
-    /// How long the peer keeps the session while the bridge is offline.
-    pub session_expiry_ms: u64,
+    /// How long the peer keeps the session while the bridge is offline. `None`: forever, unless `clean_start` is set.
+    pub session_expiry_ms: Option<u64>,
     pub keep_alive_ms: u64,
     /// Topic at the peer that holds `1` while the bridge is connected, and otherwise `0`.
     pub state_topic: Option<String>,
@@ -117,7 +117,7 @@ impl Default for BridgeConfig {
             password_variable: None,
             tls: None,
             clean_start: false,
-            session_expiry_ms: 24 * 3_600_000,
+            session_expiry_ms: None,
             keep_alive_ms: 60_000,
             state_topic: None,
             will: None,
@@ -161,7 +161,17 @@ impl BridgeConfig {
 
     /// Whether the peer is asked to keep the session between connections.
     pub(crate) fn keeps_session(&self) -> bool {
-        !self.clean_start && (self.session_expiry_ms > 0 || self.version == Version::V3_1_1)
+        !self.clean_start && (self.session_expiry_s() > 0 || self.version == Version::V3_1_1)
+    }
+
+    /// The session expiry interval that the peer is asked for. `u32::MAX` means never.
+    pub(crate) fn session_expiry_s(&self) -> u32 {
+        match self.session_expiry_ms {
+            Some(ms) => ms.div_ceil(1_000).try_into().unwrap_or(u32::MAX),
+            // The next connection would discard whatever the peer has queued.
+            None if self.clean_start => 0,
+            None => u32::MAX,
+        }
     }
 
     /// Returns the peer's host, without IPv6 brackets, and port.
@@ -210,6 +220,16 @@ impl BridgeConfig {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_session_that_is_resumed_never_expires_by_default() {
+        let mut config = BridgeConfig::default();
+        assert_eq!(config.session_expiry_s(), u32::MAX);
+        config.clean_start = true;
+        assert_eq!(config.session_expiry_s(), 0);
+        config.session_expiry_ms = Some(1_500);
+        assert_eq!(config.session_expiry_s(), 2);
+    }
 
     #[test]
     fn addresses_default_to_the_standard_port() {

@@ -307,13 +307,16 @@ fn connect_options(bridge: &Bridge, window: u16, dialect: Dialect) -> Result<Con
         (None, None) => None,
         (user, password) => Some((user.clone().unwrap_or_default(), password.unwrap_or_default())),
     };
-    let seconds = |ms: u64| ms.div_ceil(1_000);
     Ok(ConnectOptions {
         client_id: bridge.peer_client_id.clone(),
         login,
         clean_start: config.clean_start,
-        expiry_s: seconds(config.session_expiry_ms).try_into().unwrap_or(u32::MAX),
-        keep_alive_s: seconds(config.keep_alive_ms).try_into().unwrap_or(u16::MAX),
+        expiry_s: config.session_expiry_s(),
+        keep_alive_s: config
+            .keep_alive_ms
+            .div_ceil(1_000)
+            .try_into()
+            .unwrap_or(u16::MAX),
         window,
         will: config.last_will().map(|will| WillConfig {
             qos: dialect.will_qos,

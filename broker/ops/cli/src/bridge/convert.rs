@@ -157,6 +157,8 @@ impl Connection {
                 "keep_alive",
                 json!(format!("{}s", parse_number(value)?.clamp(5, 18 * 3_600))),
             ),
+            // MQTT's value for a session that never expires.
+            ("bridge_session_expiry_interval", "4294967295") => ("session_expiry", json!("off")),
             ("bridge_session_expiry_interval", _) => (
                 "session_expiry",
                 json!(format!("{}s", parse_number(value)?.min(10_000 * 3_600))),
