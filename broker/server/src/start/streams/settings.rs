@@ -21,7 +21,7 @@ pub(super) struct StorageLimits {
 impl StorageLimits {
     /// Returns the configured limits, or their defaults.
     pub(super) fn resolve(options: &StreamsOptions, dir: &Path) -> Result<Self, StartError> {
-        fs::create_dir_all(dir).map_err(|source| StartError::File {
+        mainstem_storage::create_data_dir(dir).map_err(|source| StartError::File {
             what: format!("cannot create {}", dir.display()),
             source,
         })?;
