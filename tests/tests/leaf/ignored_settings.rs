@@ -7,8 +7,7 @@ use super::support::{await_log_count, start};
 #[test]
 fn each_ignored_setting_is_named_at_startup() -> Result<()> {
     let server = start(
-        r#"default_js_domain { "$G": hub }
-        feature_flags { js_ack_fc_v2: true }
+        r#"feature_flags { js_ack_fc_v2: true }
         server_metadata { site: plant }
         max_closed_clients: 5
         no_fast_producer_stall: true
@@ -16,7 +15,6 @@ fn each_ignored_setting_is_named_at_startup() -> Result<()> {
         cluster { ping_max: 1 }"#,
     )?;
     for key in [
-        "default_js_domain",
         "feature_flags",
         "server_metadata",
         "max_closed_clients",

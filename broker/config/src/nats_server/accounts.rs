@@ -157,7 +157,7 @@ fn read_limits(account: &mut AccountConfig, node: &Node, report: &mut Report) ->
                 "max_payload" | "max_pay" => account.max_payload_bytes = read_limit(node)?,
                 "max_leafnodes" | "max_leafs" => {
                     if read_limit(node)?.is_some() {
-                        report.warn_unsupported(node, "a limit on an account's leaf nodes");
+                        report.refuse(node, "a limit on an account's leaf nodes");
                     }
                 }
                 _ if node.is_variable => {}

@@ -5,11 +5,11 @@ use nats_conf::{Map, Node, Value};
 
 use super::draft::Draft;
 use super::reading::{
-    ReadResult, Report, boolean, duration_ns, error_at, go_type, host_port, integer, map_or, text, texts,
-    warn_if_on,
+    ReadResult, Report, boolean, duration_ns, error_at, go_type, host_port, integer, map_or,
+    refuse_unless_empty, text, texts, warn_if_on,
 };
 use super::schema;
-use super::{accounts, authorization, cluster, jetstream, leafnodes, mqtt, tls, unsupported, websocket};
+use super::{accounts, authorization, cluster, jetstream, leafnodes, mqtt, tls, websocket};
 
 /// Minimum `lame_duck_duration`.
 const MIN_LAME_DUCK_NS: i64 = 30 * SECOND;
@@ -74,7 +74,7 @@ fn read_listener_key(draft: &mut Draft, key: &str, node: &Node, report: &mut Rep
         "http_port" | "monitor_port" => draft.http_port = integer(node)?,
         "https_port" => draft.https_port = integer(node)?,
         "http_base_path" => draft.http_base_path = text(node)?.to_owned(),
-        "tls" => draft.tls = Some(tls::read_block(node, report)?),
+        "tls" => draft.tls = Some(tls::read_client_block(node, report)?),
         "allow_non_tls" => draft.allow_non_tls = boolean(node)?,
         "websocket" | "ws" => websocket::read_directive(&mut draft.websocket, node, report)?,
         "proxy_protocol" if boolean(node)? => report.refuse(node, "the PROXY protocol"),
@@ -209,7 +209,11 @@ fn read_block_key(draft: &mut Draft, key: &str, node: &Node, report: &mut Report
         "jetstream" => jetstream::read_directive(draft, node, report)?,
         "store_dir" | "storedir" => draft.set_store_dir(node, text(node)?)?,
         "cluster" => cluster::read_directive(draft, node, report)?,
-        "gateway" => unsupported::check_gateway(node, report)?,
+        "gateway" => refuse_unless_empty("a gateway", "Expected gateway to be a map, got %T", node, report)?,
+        "default_js_domain" => {
+            let expected = "error default_js_domain config: unsupported type %T";
+            refuse_unless_empty(key, expected, node, report)?;
+        }
         "leaf" | "leafnodes" => leafnodes::read_directive(&mut draft.leafnodes, node, report)?,
         "mqtt" => mqtt::read_directive(&mut draft.mqtt, node, report)?,
         "ocsp" => check_ocsp(node, report)?,
@@ -273,13 +277,6 @@ fn check_ignored_key(key: &str, node: &Node, report: &mut Report) -> ReadResult<
         "feature_flags" => {
             map_or(node, "error parsing feature flags: unsupported type %T")?;
             report.warn_unsupported(node, key);
-        }
-        "default_js_domain" => {
-            map_or(node, "error default_js_domain config: unsupported type %T")?;
-            report.notices.push(format!(
-                "{}: {key} is not supported: clients must name the domain to use streams behind a leaf link",
-                node.at
-            ));
         }
         _ => return Ok(false),
     }

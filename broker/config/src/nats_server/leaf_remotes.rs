@@ -9,7 +9,8 @@ use nats_conf::{Node, Value};
 use super::leafnodes::{ISOLATION, account_or_global, check_compression, positive_ms};
 use super::permissions::read_subject_list;
 use super::reading::{
-    Located, ReadResult, Report, array_or, boolean, error_at, map, map_or, text, warn_if_on,
+    Located, ReadResult, Report, array_or, boolean, error_at, map, map_or, refuse_if_on, refuse_unless_empty,
+    text, warn_if_on,
 };
 use super::tls;
 use crate::leafnodes::{is_name_taken, is_user_seed};
@@ -86,15 +87,17 @@ fn read_key(
             warn_if_on("WebSocket compression of leaf links", node, report)?;
         }
         "ws_no_masking" | "websocket_no_masking" => warn_if_on("WebSocket without masking", node, report)?,
-        "isolate_leafnode_interest" | "isolate" | "request_isolation" => warn_if_on(ISOLATION, node, report)?,
+        "isolate_leafnode_interest" | "isolate" | "request_isolation" => {
+            refuse_if_on(ISOLATION, node, report)?
+        }
         "jetstream_cluster_migrate" | "js_cluster_migrate" => {
             if matches!(node.value, Value::Map(_)) || boolean(node)? {
                 report.warn_unsupported(node, "moving stream leaders when a leaf link is down");
             }
         }
         "proxy" => {
-            map_or(node, "Expected proxy to be a map, got %T")?;
-            report.warn_unsupported(node, "an HTTP proxy for leaf links");
+            let expected = "Expected proxy to be a map, got %T";
+            refuse_unless_empty("an HTTP proxy for leaf links", expected, node, report)?;
         }
         _ => report.unknown_field(written, node),
     }
@@ -117,7 +120,11 @@ fn read_tls(remote: &mut RemoteConfig, node: &Node, report: &mut Report) -> Read
     for (key, node) in map(node)?.iter() {
         match key.to_lowercase().as_str() {
             "insecure" => warn_if_on("skipping the verification of a hub's certificate", node, report)?,
-            "pinned_certs" | "min_version" => report.warn_unsupported(node, &format!("{key} of a remote")),
+            "pinned_certs" if !tls.pinned_certs.is_empty() => report.refuse(node, "pinned_certs of a remote"),
+            // Links never use a version below 1.2.
+            "min_version" if tls.min_version.as_deref() == Some("1.3") => {
+                report.refuse(node, "min_version 1.3 of a remote");
+            }
             _ => {}
         }
     }

@@ -1,7 +1,4 @@
 //! The `leafnodes` block: the leaf port and its users, and the list of remotes.
-//!
-//! A problem that fails `nats-server -t` is an error. A problem that fails only nats-server's startup, such as an unknown
-//! account, closes the leaf port or disables the remote with a warning, so that the node still serves its clients.
 
 use front_nats::leaf::{LeafConfig, LeafUser, RemoteConfig};
 use mainstem_core::config::{AuthConfig, Credential, GLOBAL_ACCOUNT};
@@ -11,8 +8,8 @@ use nats_conf::{Map, Node, Position, Value};
 
 use super::draft::{DEFAULT_HOST, validate_port};
 use super::reading::{
-    ReadResult, Report, array_or, boolean, duration_ns, error_at, host_port, integer, map, map_or, seconds,
-    text, warn_if_on,
+    ReadResult, Report, array_or, boolean, duration_ns, error_at, host_port, integer, map, map_or,
+    refuse_if_on, seconds, text,
 };
 use super::resolve::non_empty;
 use super::tls::{self, Tls};
@@ -78,10 +75,10 @@ impl Leafnodes {
             }
             "min_version" | "minimum_version" => {
                 text(node)?;
-                report.warn_unsupported(node, "a minimum version of leaf nodes");
+                report.refuse(node, "a minimum version of leaf nodes");
             }
             "compression" => check_compression(written, node, report)?,
-            "isolate_leafnode_interest" | "isolate" => warn_if_on(ISOLATION, node, report)?,
+            "isolate_leafnode_interest" | "isolate" => refuse_if_on(ISOLATION, node, report)?,
             _ => report.unknown_field(written, node),
         }
         Ok(())
@@ -171,12 +168,11 @@ impl Leafnodes {
         Ok(())
     }
 
-    /// Applies defaults. Disables the leaf port or a remote, with a warning, if it cannot work with the `auth` settings.
-    pub fn resolve(self, auth: &AuthConfig, warnings: &mut Vec<String>) -> Result<LeafConfig, String> {
-        let mut is_open = self.port != 0;
+    /// Applies defaults. Fails if the leaf port or a remote cannot work with the `auth` settings.
+    pub fn resolve(self, auth: &AuthConfig) -> Result<LeafConfig, String> {
+        let is_open = self.port != 0;
         if is_open && let Some((at, reason)) = self.authorization_at.as_ref().zip(self.port_problem(auth)) {
-            warnings.push(format!("{at}: {reason}: the leaf node port stays closed"));
-            is_open = false;
+            return Err(format!("{at}: {reason}"));
         }
         let mut config = self.config;
         if is_open {
@@ -195,11 +191,10 @@ impl Leafnodes {
         }
         for (mut remote, at) in self.remotes {
             if let Some(reason) = remote_problem(&remote, auth) {
-                warnings.push(format!("{at}: {reason}: the remote is ignored"));
-            } else {
-                remote.connect_timeout_ms = remote.connect_timeout_ms.max(self.dial_timeout_ms);
-                config.remotes.push(remote);
+                return Err(format!("{at}: {reason}"));
             }
+            remote.connect_timeout_ms = remote.connect_timeout_ms.max(self.dial_timeout_ms);
+            config.remotes.push(remote);
         }
         Ok(config)
     }

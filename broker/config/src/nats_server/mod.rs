@@ -1,9 +1,8 @@
 //! nats-server 2.14 compatibility mode: its flags, configuration file format and error messages.
 //!
 //! As in nats-server, flags are applied both before and after the file, so that they take precedence and conflicts with the file
-//! are detected. An unsupported directive becomes one of the [`Options::warnings`], unless ignoring it would weaken security
-//! (the URL and cache resolvers, pinned accounts, OCSP, trusted proxies). That is an error, reported with its
-//! location in the file.
+//! are detected. An unsupported directive becomes one of the [`Options::warnings`], unless it restricts access or
+//! carries traffic (such as pinned accounts, OCSP or a gateway). That is an error, reported with its location in the file.
 //!
 //! Differences from nats-server 2.14.5:
 //! - Errors are reported in file order, and all errors of a block are shown. nats-server uses any order, and stops at the first
@@ -43,7 +42,6 @@ mod subject;
 #[cfg(test)]
 mod tests;
 mod tls;
-mod unsupported;
 mod users;
 mod websocket;
 

@@ -63,7 +63,7 @@ impl Report {
         ));
     }
 
-    /// Reports an error for an unsupported directive that would be unsafe to ignore.
+    /// Reports an error for an unsupported directive that restricts access or carries traffic.
     pub fn refuse(&mut self, node: &Node, what: &str) {
         self.error(error_at(
             node,
@@ -283,6 +283,27 @@ pub(super) fn split_host_port(text: &str) -> Option<(&str, &str)> {
 pub(super) fn warn_if_on(what: &str, node: &Node, report: &mut Report) -> ReadResult<()> {
     if boolean(node)? {
         report.warn_unsupported(node, what);
+    }
+    Ok(())
+}
+
+/// Reads the switch of an unsupported restriction, and refuses it if it is on.
+pub(super) fn refuse_if_on(what: &str, node: &Node, report: &mut Report) -> ReadResult<()> {
+    if boolean(node)? {
+        report.refuse(node, what);
+    }
+    Ok(())
+}
+
+/// Reads the block of an unsupported feature, and refuses it unless it is empty. `expected` is as for [`map_or`].
+pub(super) fn refuse_unless_empty(
+    what: &str,
+    expected: &str,
+    node: &Node,
+    report: &mut Report,
+) -> ReadResult<()> {
+    if map_or(node, expected)?.iter().next().is_some() {
+        report.refuse(node, what);
     }
     Ok(())
 }

@@ -37,6 +37,7 @@ const MIN_PENDING_BYTES: usize = 64 << 10;
 /// A one-line message in nats-server's wording, without the program name.
 pub(super) fn resolve_options(mut draft: Draft) -> Result<Options, String> {
     let cluster = std::mem::take(&mut draft.cluster).resolve()?;
+    let handshakes_per_second = draft.tls.as_ref().map_or(0, |tls| tls.handshakes_per_second);
     let tls = listener_tls(&mut draft)?;
     let mut warnings = Vec::new();
     let limits = core_limits(&draft, &mut warnings)?;
@@ -48,8 +49,8 @@ pub(super) fn resolve_options(mut draft: Draft) -> Result<Options, String> {
     draft.websocket.check(auth.operator.is_some(), user_exists)?;
     check_store_dir(&draft)?;
     let streams = resolve_streams(&draft, &auth)?;
-    let mqtt = draft.mqtt.resolve()?;
-    let leaf = draft.leafnodes.resolve(&auth, &mut warnings)?;
+    let mqtt = draft.mqtt.resolve(&draft.jetstream.domain)?;
+    let leaf = draft.leafnodes.resolve(&auth)?;
     // Translate MQTT-style topic filters in permissions only if MQTT is enabled; otherwise `/` is an ordinary subject character.
     if mqtt.enabled {
         warnings.extend(
@@ -62,6 +63,7 @@ pub(super) fn resolve_options(mut draft: Draft) -> Result<Options, String> {
         personality: Personality::NatsServer,
         nats: NatsConfig {
             websocket: draft.websocket.resolve()?,
+            max_connections_per_second: handshakes_per_second,
             ..nats
         },
         mqtt,

@@ -1,5 +1,4 @@
-//! Declarative type checks for blocks, including unsupported ones. As in nats-server, an unknown key or a wrong type is an
-//! error.
+//! Declarative type checks for blocks. As in nats-server, an unknown key or a wrong type is an error.
 
 use mainstem_text::duration;
 use nats_conf::{Map, Node, Value};
@@ -49,8 +48,6 @@ pub(super) enum Kind {
     Permissions,
     /// A nested block with these keys. Also holds the error message for other types.
     Map(&'static [Key], &'static str),
-    /// An array of blocks with these keys. Also holds the error message for other types.
-    Maps(&'static [Key], &'static str),
 }
 
 /// Checks every key of a block.
@@ -97,25 +94,8 @@ impl Kind {
                 check(keys, map_or(node, expected)?, report);
                 Ok(())
             }
-            Self::Maps(keys, expected) => check_maps(keys, array_or(node, expected)?, report),
         }
     }
-}
-
-fn check_maps(keys: &'static [Key], nodes: &[Node], report: &mut Report) -> ReadResult<()> {
-    for node in nodes {
-        match &node.value {
-            Value::Map(map) => check(keys, map, report),
-            other => {
-                let found = permissions::display_value(other);
-                report.error(error_at(
-                    node,
-                    format_args!("Expected entry to be a map/struct, got {found}"),
-                ));
-            }
-        }
-    }
-    Ok(())
 }
 
 /// Reads a size in bytes.

@@ -60,14 +60,26 @@ pub(super) struct Tls {
     pub timeout_seconds: f64,
     /// The block's location in the file, for errors.
     pub location: String,
+    /// The client port's `connection_rate_limit`; 0: no limit.
+    pub handshakes_per_second: u32,
+    is_client_port: bool,
     insecure_suites: Vec<&'static str>,
     insecure_suites_allowed: bool,
 }
 
-/// Reads a block and checks its files. The certificate may be missing here, since flags can supply it: see
-/// [`Tls::for_listener`].
+/// Reads a block and checks its files. The certificate may be missing here: see [`Tls::for_listener`].
 pub(super) fn read_block(node: &Node, report: &mut Report) -> ReadResult<Tls> {
+    read(node, false, report)
+}
+
+/// Like [`read_block`], for the top-level block. Flags can supply its certificate.
+pub(super) fn read_client_block(node: &Node, report: &mut Report) -> ReadResult<Tls> {
+    read(node, true, report)
+}
+
+fn read(node: &Node, is_client_port: bool, report: &mut Report) -> ReadResult<Tls> {
     let mut tls = Tls {
+        is_client_port,
         location: node.at.to_string(),
         ..Tls::default()
     };
@@ -154,7 +166,7 @@ impl Tls {
             }
             "verify_cert_and_check_known_urls" => {
                 if read_bool(key, node)? {
-                    report.warn_unsupported(node, key);
+                    report.refuse(node, key);
                 }
             }
             "allow_insecure_cipher_suites" => self.insecure_suites_allowed = read_bool(key, node)?,
@@ -162,7 +174,13 @@ impl Tls {
             "curve_preferences" => check_curve_preferences(node, report)?,
             "timeout" => self.timeout_seconds = seconds("tls", node)?,
             "connection_rate_limit" => match node.value {
-                Value::Integer(_) => report.warn_unsupported(node, "TLS connection rate limiting"),
+                Value::Integer(..=0) => {}
+                Value::Integer(limit) if self.is_client_port => {
+                    self.handshakes_per_second = u32::try_from(limit).unwrap_or(u32::MAX);
+                }
+                Value::Integer(_) => {
+                    report.refuse(node, "connection_rate_limit outside the top-level tls block")
+                }
                 _ => {
                     return Err(error_at(
                         node,

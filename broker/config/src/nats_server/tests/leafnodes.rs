@@ -40,26 +40,12 @@ fn the_port_its_users_and_remotes_are_read() {
 }
 
 #[test]
-fn what_cannot_work_is_turned_off_with_a_warning() {
-    for (block, warning) in [
-        ("port: 1, authorization {account: B}", "port stays closed"),
-        (
-            "port: 1, authorization {proxy_required: true}",
-            "port stays closed",
-        ),
-        ("remotes: [{url: h, account: B}]", "remote is ignored"),
-        ("remotes: [{urls: [h, \"ws://h\"]}]", "remote is ignored"),
-        ("isolate: true", "has no effect"),
-    ] {
-        let options = options(&format!("leafnodes {{ {block} }}"), &[]);
-        assert!(options.leaf.listen.is_none() && options.leaf.remotes.is_empty());
-        assert!(options.warnings[0].ends_with(warning), "{:?}", options.warnings);
-    }
-}
-
-#[test]
 fn mistakes_have_a_position_and_show_no_secret() {
     for (block, expected) in [
+        ("port: 1, authorization {account: B}", "cannot find local account"),
+        ("port: 1, authorization {proxy_required: true}", "trusted proxy"),
+        ("remotes: [{url: h, account: B}]", "cannot find local account"),
+        ("remotes: [{urls: [h, \"ws://h\"]}]", "cannot mix"),
         ("authorization {password: tulip}", "requires a user name"),
         (
             "authorization {user: a, users: [{user: b}]}",

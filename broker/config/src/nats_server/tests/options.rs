@@ -349,6 +349,8 @@ fn tls_block_sets_timeouts_handshake_and_verification() {
         HandshakeFirst::Auto(50)
     );
     assert!(tls("verify_and_map: true").verify);
+    let limited = options(&block("connection_rate_limit: 5"), &[]);
+    assert_eq!(limited.nats.max_connections_per_second, 5);
     assert_eq!(tls("min_version: \"1.3\"").min_version.as_deref(), Some("1.3"));
     let mapped =
         block("verify_and_map: true") + "authorization { users: [ {user: CN}, {user: b, pass: c} ] }";

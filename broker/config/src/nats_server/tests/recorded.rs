@@ -11,6 +11,12 @@ use super::parse_config;
 
 const RECORDED: &str = include_str!("recorded.json");
 
+/// Cases that pass nats-server's `-t`, but would run here without a link that they configure. Each has its error.
+const REFUSED_HERE: [(&str, &str); 2] = [
+    ("gateway and mqtt", "a gateway is not supported"),
+    ("leaf nodes", "cannot find local account"),
+];
+
 #[derive(Deserialize)]
 struct Case {
     name: String,
@@ -62,7 +68,11 @@ fn exit_codes_and_output_match_nats_server() {
         .iter()
         .filter_map(|case| {
             let outcome = run_case(case, dir.path());
-            (outcome != case.end).then(|| format!("{}: {outcome:?} instead of {:?}", case.name, case.end))
+            let is_expected = match REFUSED_HERE.iter().find(|(name, _)| *name == case.name) {
+                Some((_, error)) => outcome.exit_code == 1 && outcome.stderr.contains(error),
+                None => outcome == case.end,
+            };
+            (!is_expected).then(|| format!("{}: {outcome:?} instead of {:?}", case.name, case.end))
         })
         .collect();
     assert!(different.is_empty(), "{}", different.join("\n"));

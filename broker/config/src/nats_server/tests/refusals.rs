@@ -67,9 +67,45 @@ fn unsupported_security_directives_are_refused_with_their_location() {
 }
 
 #[test]
+fn settings_that_restrict_access_or_carry_traffic_are_never_ignored() {
+    let dir = tempfile::tempdir().unwrap();
+    let pin = "0123456789abcdef".repeat(4);
+    let pinned_remote =
+        format!("leafnodes {{ remotes: [{{ url: h, tls {{ pinned_certs: [\"{pin}\"] }} }}] }}");
+    for config in [
+        "mqtt { port: -1, authorization { username: a, password: b } }",
+        "mqtt { port: -1, Authentication { token: t } }",
+        "mqtt { port: -1, no_auth_user: a }, authorization { users: [{ user: a, password: b }] }",
+        "mqtt { port: -1, reject_qos2_publish: true }",
+        "mqtt { port: -1, js_domain: hub }",
+        "gateway { name: A, port: 7222 }",
+        "default_js_domain { A: hub }",
+        "accounts { A { limits { max_leafnodes: 1 } } }",
+        "cluster { port: -1, tls { verify_cert_and_check_known_urls: true } }",
+        "websocket { tls { connection_rate_limit: 5 } }",
+        "leafnodes { min_version: \"2.10.0\" }",
+        "leafnodes { isolate_leafnode_interest: true }",
+        "leafnodes { remotes: [{ url: h, request_isolation: true }] }",
+        "leafnodes { remotes: [{ url: h, proxy { url: \"http://p:3128\" } }] }",
+        "leafnodes { remotes: [{ url: h, tls { min_version: \"1.3\" } }] }",
+        &pinned_remote,
+    ] {
+        for flags in [&["-t"][..], &[]] {
+            let failure = parse_config(dir.path(), config, flags).unwrap_err();
+            assert!(
+                failure.message.contains("is not supported"),
+                "{config}: {failure:?}"
+            );
+        }
+    }
+}
+
+#[test]
 fn disabled_or_empty_unsupported_directives_are_accepted() {
     let config =
-        "ocsp: false\nproxy_protocol: false\nmappings {}\naccounts { A { exports: [], imports: [] } }";
+        "ocsp: false\nproxy_protocol: false\nmappings {}\naccounts { A { exports: [], imports: [] } }
+        gateway {}\ndefault_js_domain {}\nleafnodes { isolate: false }
+        jetstream { domain: own }\nmqtt { port: -1, js_domain: own, reject_qos2_publish: false }";
     assert_eq!(options(config, &[]).warnings, Vec::<String>::new());
 }
 
@@ -85,8 +121,8 @@ fn unsupported_features_produce_warnings() {
             "compression of leaf links is not supported: the setting has no effect",
         ),
         (
-            "gateway { name: A }",
-            "a gateway is not supported: messages will not cross it, to or from other clusters",
+            "mqtt { port: -1, authorization { timeout: 2 } }",
+            "authorization of MQTT is not supported: the setting has no effect",
         ),
         (
             "mqtt { port: -1, ack_wait: 1m }",
