@@ -64,7 +64,7 @@ trap 'is_restart_due=1' HUP
 
 start() {
     local n=$1 i=$(($1 - 1)) at=$((port + $1 - 1))
-    mkdir -p "$folder/n$n/data"
+    mkdir -p "$folder/n$n"
     local command=(env MAINSTEM_NATS_WEBSOCKET_HOST=127.0.0.1
         "$binary" serve --config "$users" --server-name "n$n" --data-dir "$folder/n$n/data"
         --nats-host 127.0.0.1 --nats-port "$at" --websocket-port "$((at + 100))" --admin-port "$((at + 4000))"

@@ -1,5 +1,6 @@
 //! Broker startup, lame duck mode, draining and shutdown.
 
+mod data_dir;
 mod listeners;
 mod reload;
 
