@@ -63,7 +63,7 @@ def closed_pipes_keep_the_exit_code() -> None:
 
 
 def sizes_take_units() -> None:
-    mainstem("topic update news --config retention.bytes=1GB")
+    mainstem("topic update news --config retention.bytes=1GB --force")
     assert re.search(r"retention.bytes +1000000000\b", mainstem("topic info news"))
     assert "x-max-length-bytes=2048" in mainstem("queue create small --arg x-max-length-bytes=2KiB")
 

@@ -8,6 +8,7 @@ mod cluster;
 mod command_output;
 pub mod commands;
 mod data;
+mod data_loss;
 mod definitions;
 mod editing;
 mod health_checks;

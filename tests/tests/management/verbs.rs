@@ -36,10 +36,10 @@ fn update_keeps_other_settings_and_purge_keeps_the_resource() -> Result<()> {
         expected[field] = value.into();
     }
     assert_eq!(
-        run_json(&server, "stream update s --max-msgs 0 --max-age 1s")?["config"],
+        run_json(&server, "stream update s --max-msgs 0 --max-age 1s --force")?["config"],
         expected
     );
-    run_ok(&server, "kv update b --ttl 1h")?;
+    run_ok(&server, "kv update b --ttl 1h --force")?;
     let bucket = run_ok(&server, "kv info b")?;
     let bucket = Vec::from_iter(bucket.split_whitespace()).join(" ");
     assert!(bucket.contains("History 3 TTL 1h"), "{bucket}");

@@ -355,6 +355,9 @@ pub struct UpdateStream {
     /// Also if the stream is a topic's partition, a queue or the broker's own state, which this can damage
     #[arg(long)]
     pub allow_internal: bool,
+    /// Do not ask for confirmation if the change can delete messages
+    #[arg(long, short)]
+    pub force: bool,
 }
 
 #[derive(Clone, Debug, Args)]
@@ -464,6 +467,9 @@ pub enum KvVerb {
         /// Free-form description
         #[arg(long, value_name = "text")]
         description: Option<String>,
+        /// Do not ask for confirmation if the change can delete messages
+        #[arg(long, short)]
+        force: bool,
     },
     /// Print a raw value. On a terminal, control characters are escaped
     Get {

@@ -62,6 +62,7 @@ impl Server {
                 limits,
                 replicas,
                 description,
+                force,
             } => {
                 let changes = without_nulls(json!({
                     "max_msgs_per_subject": history,
@@ -73,7 +74,7 @@ impl Server {
                 }));
                 let stream = stream_of(&bucket)?;
                 self.ensure_changeable(&stream, Change::Update).await?;
-                let info = self.update_stream(&stream, changes).await;
+                let info = self.update_stream(&stream, changes, force).await;
                 self.print_bucket(
                     &bucket,
                     &info.with_context(|| format!("cannot update bucket {bucket}"))?,

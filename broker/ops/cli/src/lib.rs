@@ -18,6 +18,7 @@ pub mod backup;
 mod bridge;
 mod cluster;
 pub mod consumer;
+mod data_loss;
 mod errors;
 mod escape;
 pub mod exit;

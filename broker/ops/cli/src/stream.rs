@@ -8,6 +8,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use async_nats::jetstream;
 use async_nats::jetstream::consumer::{DeliverPolicy, pull};
 use futures_util::StreamExt as _;
+use mainstem_declarations::data_loss::StreamUpdate;
 use mainstem_streams_model::kind::{StreamKind, TOPIC_KEY};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -67,7 +68,7 @@ impl Server {
                 if !update.allow_internal {
                     self.ensure_changeable(&update.name, Change::Update).await?;
                 }
-                self.print_info(&self.update_stream(&update.name, changes).await?)
+                self.print_info(&self.update_stream(&update.name, changes, update.force).await?)
             }
             StreamVerb::Rm {
                 name,
@@ -118,8 +119,13 @@ impl Server {
         self.api_request(&format!("STREAM.PURGE.{name}"), request).await
     }
 
-    /// Applies `changes` to a stream's present configuration.
-    pub(super) async fn update_stream(&self, name: &str, changes: Settings) -> Result<WithJson<StreamInfo>> {
+    /// Applies `changes` to a stream's present configuration. Without `force`, it asks first if that can delete messages.
+    pub(super) async fn update_stream(
+        &self,
+        name: &str,
+        changes: Settings,
+        force: bool,
+    ) -> Result<WithJson<StreamInfo>> {
         #[derive(Deserialize)]
         struct Present {
             config: Settings,
@@ -128,6 +134,7 @@ impl Server {
         let Present { mut config } = self
             .api_request(&format!("STREAM.INFO.{name}"), &json!({}))
             .await?;
+        let before = Value::Object(config.clone());
         // The server refuses a window longer than the maximum age. As on creation, the window yields unless it is given too.
         let nanos = |settings: &Settings, key| settings.get(key).and_then(Value::as_u64);
         if let Some(age @ 1..) = nanos(&changes, "max_age")
@@ -136,7 +143,15 @@ impl Server {
             config.insert("duplicate_window".to_owned(), age.into());
         }
         config.extend(changes);
-        self.api_request(&format!("STREAM.UPDATE.{name}"), &config).await
+        let after = Value::Object(config);
+        if !force {
+            let update = StreamUpdate {
+                before: &before,
+                after: &after,
+            };
+            self.confirm_stream_update(name, &update).await?;
+        }
+        self.api_request(&format!("STREAM.UPDATE.{name}"), &after).await
     }
 
     async fn list_streams<T: DeserializeOwned>(

@@ -35,6 +35,8 @@ pub enum Kind {
     Unavailable,
     /// The request timed out, so its outcome is unknown.
     Timeout,
+    /// The change can delete messages, and the request's [guard](crate::DataLossGuard) refuses that. No node call returns this kind.
+    DataLoss,
 }
 
 impl Kind {
@@ -56,6 +58,7 @@ impl Kind {
             Self::Limit => StatusCode::TOO_MANY_REQUESTS,
             Self::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
             Self::Timeout => StatusCode::GATEWAY_TIMEOUT,
+            Self::DataLoss => StatusCode::PRECONDITION_REQUIRED,
         }
     }
 }

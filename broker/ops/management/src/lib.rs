@@ -13,6 +13,7 @@ mod catalog;
 mod connections;
 mod consumer_configs;
 mod consumers;
+mod data_loss;
 mod error;
 mod exchanges;
 mod group_members;
@@ -45,6 +46,7 @@ mod topics;
 pub mod version;
 
 pub use access::console_app;
+pub use data_loss::DataLossGuard;
 pub use error::{Error, Kind, Result};
 pub use identity::WriteMode;
 pub use service::{Service, ServiceParts, Store};

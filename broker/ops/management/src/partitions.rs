@@ -10,8 +10,8 @@ use wire_kafka::ErrorCode;
 
 use crate::{Result, Store};
 
-/// How long a read waits for an election or for a leader that hangs. It is below the default timeout of commands.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a read or purge waits for an election or for a leader that hangs. It is below the default timeout of commands.
+pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum partitions that a warning names.
 const MAX_NAMED: usize = 32;
 
@@ -58,14 +58,17 @@ pub(crate) fn is_leaderless(error: ErrorCode) -> bool {
 
 /// Says that these partitions have no leader. Returns `None` if there are none.
 pub(crate) fn describe_leaderless(partitions: &[i32]) -> Option<String> {
+    let verb = if partitions.len() == 1 { "has" } else { "have" };
+    Some(format!("{} {verb} no leader", name_partitions(partitions)?))
+}
+
+/// Lists partitions for a message. Returns `None` if there are none.
+pub(crate) fn name_partitions(partitions: &[i32]) -> Option<String> {
     let named = Vec::from_iter(partitions.iter().take(MAX_NAMED).map(i32::to_string)).join(", ");
     match partitions.len() {
         0 => None,
-        1 => Some(format!("partition {named} has no leader")),
-        2..=MAX_NAMED => Some(format!("partitions {named} have no leader")),
-        count => Some(format!(
-            "partitions {named} and {} more have no leader",
-            count - MAX_NAMED
-        )),
+        1 => Some(format!("partition {named}")),
+        2..=MAX_NAMED => Some(format!("partitions {named}")),
+        count => Some(format!("partitions {named} and {} more", count - MAX_NAMED)),
     }
 }

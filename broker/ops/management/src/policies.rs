@@ -10,7 +10,7 @@ use mainstem_queues::{Policy, PolicyError, applied_policy};
 use crate::catalog::EntryClass;
 use crate::model::{ListQuery, Page, PolicySettings, QueuePolicy, U64};
 use crate::queues::require_name;
-use crate::{Error, Kind, Result, Service, WriteMode, identity, version};
+use crate::{DataLossGuard, Error, Kind, Result, Service, WriteMode, data_loss, identity, version};
 
 impl Service {
     /// The policies in RabbitMQ's definitions format.
@@ -29,8 +29,9 @@ impl Service {
         found.ok_or_else(|| Error::not_found("policy", name))
     }
 
-    pub async fn set_policy(&self, actor: &Actor, policy: Policy) -> Result<()> {
-        self.write_policy(actor, policy, WriteMode::CreateOrReplace).await
+    pub async fn set_policy(&self, actor: &Actor, policy: Policy, guard: DataLossGuard) -> Result<()> {
+        self.write_policy(actor, policy, WriteMode::CreateOrReplace, guard)
+            .await
     }
 
     pub async fn put_policy(
@@ -39,6 +40,7 @@ impl Service {
         name: &str,
         settings: PolicySettings,
         mode: WriteMode,
+        guard: DataLossGuard,
     ) -> Result<()> {
         let mut policy = Policy::default();
         policy.name = name.into();
@@ -46,15 +48,18 @@ impl Service {
         policy.apply_to = settings.apply_to.into();
         policy.priority = settings.priority;
         policy.definition = settings.definition;
-        self.write_policy(actor, policy, mode).await
+        self.write_policy(actor, policy, mode, guard).await
     }
 
-    pub async fn delete_policy(&self, actor: &Actor, name: &str) -> Result<()> {
+    pub async fn delete_policy(&self, actor: &Actor, name: &str, guard: DataLossGuard) -> Result<()> {
         let work = async {
             let queues = Arc::clone(&self.store()?.queues);
             let principal = actor.principal().clone();
             let owned = require_name(name)?.to_owned();
             let condition = self.check_policy_version(actor, name).await?;
+            if guard.refuse_data_loss {
+                self.refuse_policy_loss(actor, name, None).await?;
+            }
             let existed =
                 run_detached(async move { queues.remove_policy(&principal, &owned, condition).await })
                     .await
@@ -80,7 +85,13 @@ impl Service {
             .await
     }
 
-    async fn write_policy(&self, actor: &Actor, policy: Policy, mode: WriteMode) -> Result<()> {
+    async fn write_policy(
+        &self,
+        actor: &Actor,
+        policy: Policy,
+        mode: WriteMode,
+        guard: DataLossGuard,
+    ) -> Result<()> {
         let name = policy.name.clone();
         let work = async {
             let store = self.store()?;
@@ -90,6 +101,11 @@ impl Service {
                 let exists = self.policies(actor)?.iter().any(|other| other.name == name);
                 mode.check(exists, "policy", &name)?;
             }
+            // The write refuses an invalid policy.
+            if guard.refuse_data_loss && policy.check().is_ok() {
+                self.refuse_policy_loss(actor, &name, Some(policy.clone()))
+                    .await?;
+            }
             let queues = Arc::clone(&store.queues);
             let principal = actor.principal().clone();
             run_detached(async move { queues.set_policy(&principal, &policy, condition).await })
@@ -97,6 +113,12 @@ impl Service {
                 .map_err(|error| version::explain(actor, "policy", &name, error))
         };
         actor.change(Right::Policies, "policy.set", &name, work).await
+    }
+
+    async fn refuse_policy_loss(&self, actor: &Actor, name: &str, new: Option<Policy>) -> Result<()> {
+        // Another node may have just created a queue.
+        self.store()?.streams.cluster().refresh().await?;
+        data_loss::refuse(&self.policy_data_loss(actor, name, new).await?)
     }
 
     /// Checks the actor's expected version, and returns the one for the leader to check again.

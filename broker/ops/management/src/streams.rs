@@ -4,6 +4,7 @@ use front_clients::nats::Client;
 use mainstem_auth::Actor;
 use mainstem_core::address::mqtt_filter_warning;
 use mainstem_core::auth::Role;
+use mainstem_declarations::data_loss::StreamUpdate;
 use mainstem_declarations::kinds::bucket::Bucket as DeclaredBucket;
 use mainstem_streams::WANTED_REPLICAS_KEY;
 use mainstem_streams::config::{Discard, Retention, Storage, StreamConfig};
@@ -13,7 +14,7 @@ use crate::catalog::{CatalogEntry, EntryClass, StatsByStream};
 use crate::model::{
     Bucket, BucketKind, ListQuery, NewBucket, NewStream, Page, Stream, StreamChange, U64, time,
 };
-use crate::{Error, Kind, Result, Service, version};
+use crate::{DataLossGuard, Error, Kind, Result, Service, data_loss, version};
 
 const MAX_HISTORY: u8 = 64;
 /// Maximum attempts of an unconditional update that other updates keep overtaking.
@@ -76,7 +77,13 @@ impl Service {
     }
 
     /// Reads the stream's configuration, and writes it back with the fields of `change`.
-    pub async fn update_stream(&self, actor: &Actor, name: &str, change: &StreamChange) -> Result<()> {
+    pub async fn update_stream(
+        &self,
+        actor: &Actor,
+        name: &str,
+        change: &StreamChange,
+        guard: DataLossGuard,
+    ) -> Result<()> {
         let work = async {
             for _ in 0..MAX_UPDATE_ATTEMPTS {
                 let entry = self.require_class(actor, EntryClass::Stream, name).await?;
@@ -85,7 +92,7 @@ impl Service {
                         .expected_version()
                         .unwrap_or_else(|| version::stream(&entry.stream)),
                 );
-                match self.patch_stream(&writer, name, change).await {
+                match self.patch_stream(&writer, name, change, guard).await {
                     Err(error) if error.kind == Kind::Modified && actor.expected_version().is_none() => {}
                     updated => return updated,
                 }
@@ -97,13 +104,27 @@ impl Service {
             .await
     }
 
-    async fn patch_stream(&self, actor: &Actor, name: &str, change: &StreamChange) -> Result<()> {
-        let mut info = self.call_stream(actor, "STREAM.INFO", name, &Value::Null).await?;
-        let config = &mut info["config"];
+    async fn patch_stream(
+        &self,
+        actor: &Actor,
+        name: &str,
+        change: &StreamChange,
+        guard: DataLossGuard,
+    ) -> Result<()> {
+        let info = self.call_stream(actor, "STREAM.INFO", name, &Value::Null).await?;
+        let before = &info["config"];
+        let mut after = before.clone();
         for (key, value) in changed_fields(change) {
-            config[key] = value;
+            after[key] = value;
         }
-        self.call_stream(actor, "STREAM.UPDATE", name, config)
+        if guard.refuse_data_loss {
+            let update = StreamUpdate {
+                before,
+                after: &after,
+            };
+            data_loss::refuse(&self.stream_data_loss(actor, &update).await?)?;
+        }
+        self.call_stream(actor, "STREAM.UPDATE", name, &after)
             .await
             .map(drop)
     }

@@ -1,22 +1,29 @@
 //! Kafka topics.
 
+use std::time::Duration;
+
 use futures_util::TryFutureExt as _;
 use futures_util::future::join_all;
 use mainstem_auth::Actor;
 use mainstem_core::auth::Role;
 use mainstem_streams::config::StreamConfig;
-use mainstem_topics::{Operation, TopicSpec, settings, stream_of};
+use mainstem_topics::settings::{self, preview};
+use mainstem_topics::{Operation, Scope, TopicSpec, stream_of};
 use serde_json::Value;
+use tokio::time::{Instant, sleep, timeout};
 use wire_kafka::ErrorCode;
 
 use crate::catalog::{CatalogEntry, EntryClass, StatsByStream};
 use crate::model::{ListQuery, NewTopic, Page, Partition, Stats, Topic, TopicChange, TopicTier, U64};
-use crate::partitions::describe_leaderless;
-use crate::{Error, Result, Service, version};
+use crate::partitions::{LEADER_TIMEOUT, describe_leaderless, name_partitions};
+use crate::{DataLossGuard, Error, Kind, Result, Service, data_loss, version};
 
 /// Kafka's config source code for a setting that the topic overrides.
 const TOPIC_CONFIG_SOURCE: i8 = 1;
 const MAX_CONCURRENT_PURGES: usize = 32;
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How long the description of a dead-letter topic waits for the groups' coordinator.
+const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Service {
     /// Lists the topics that the actor may read or write. Plain streams are not included.
@@ -58,6 +65,7 @@ impl Service {
                 .filter_map(|setting| Some((setting.name, setting.value?)))
                 .collect(),
             partition_list: partitions.collect(),
+            deletion_warning: deletion_warning(store.topics.scope(actor.principal()), name).await,
             ..topic(&entry, &by_stream, store.streams.has_bucket())
         })
     }
@@ -92,18 +100,29 @@ impl Service {
             .await
     }
 
-    pub async fn change_topic(&self, actor: &Actor, name: &str, change: TopicChange) -> Result<()> {
+    pub async fn change_topic(
+        &self,
+        actor: &Actor,
+        name: &str,
+        change: TopicChange,
+        guard: DataLossGuard,
+    ) -> Result<()> {
         let spec = TopicSpec {
             name,
             partitions: change.partitions,
             replicas: None,
             settings: change.settings.into_iter().collect(),
         };
-        self.update_topic(actor, &spec).await
+        self.update_topic(actor, &spec, guard).await
     }
 
     /// Changes settings, and adds partitions. Both are validated before either takes effect.
-    pub(crate) async fn update_topic(&self, actor: &Actor, spec: &TopicSpec<'_>) -> Result<()> {
+    pub(crate) async fn update_topic(
+        &self,
+        actor: &Actor,
+        spec: &TopicSpec<'_>,
+        guard: DataLossGuard,
+    ) -> Result<()> {
         let work = async {
             let store = self.store()?;
             let scope = |expected| store.topics.scope(actor.principal()).expecting(expected);
@@ -120,6 +139,14 @@ impl Service {
                         .grow_topic(spec.name, partitions, validate_only)
                         .await?;
                 }
+                if validate_only && guard.refuse_data_loss {
+                    // Another node may have just raised a limit.
+                    store.streams.cluster().refresh().await?;
+                    let topic = scope(None).topic(spec.name);
+                    let before = topic.ok_or_else(|| Error::not_found("topic", spec.name))?.config;
+                    let after = preview::changed(&before, spec.settings.clone())?;
+                    data_loss::refuse(&preview::data_loss(&before, &after))?;
+                }
             }
             Ok(())
         };
@@ -129,7 +156,7 @@ impl Service {
             .await
     }
 
-    /// Deletes all records of a topic. Offsets are not reset.
+    /// Deletes all records of a topic. Offsets are not reset. Nothing is deleted unless all partitions have a leader.
     pub async fn purge_topic(&self, actor: &Actor, name: &str) -> Result<u64> {
         let work = async {
             let store = self.store()?;
@@ -144,22 +171,61 @@ impl Service {
             {
                 return Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED.into());
             }
-            let mut purged = 0;
-            for batch in streams.chunks(MAX_CONCURRENT_PURGES) {
-                let purges: Vec<_> = batch
-                    .iter()
-                    .map(|stream| async move {
-                        self.call_jetstream(actor, "STREAM.PURGE", &[stream], &Value::Null)
-                            .await
-                    })
-                    .collect();
-                for response in join_all(purges).await {
-                    purged += response?["purged"].as_u64().unwrap_or_default();
-                }
-            }
-            Ok(purged)
+            self.require_leaders(&entry).await?;
+            self.purge_partitions(actor, &streams).await
         };
         actor.change(Role::Operator, "topic.purge", name, work).await
+    }
+
+    /// Fails unless a leader answers for every partition, after waiting for elections.
+    async fn require_leaders(&self, entry: &CatalogEntry) -> Result<()> {
+        let deadline = Instant::now() + LEADER_TIMEOUT;
+        while let Some(problem) =
+            describe_leaderless(&leaderless(entry, &self.fetch_entry_stats(entry).await?))
+        {
+            if Instant::now() >= deadline {
+                return Err(Kind::Unavailable.with(format!("nothing was deleted, because {problem}")));
+            }
+            sleep(LEADER_POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Purges the streams of a topic's partitions, and returns the number of deleted records. An error names what was done.
+    async fn purge_partitions(&self, actor: &Actor, streams: &[String]) -> Result<u64> {
+        let mut records = 0;
+        let mut emptied = Vec::new();
+        for (batch, first) in streams
+            .chunks(MAX_CONCURRENT_PURGES)
+            .zip((0..).step_by(MAX_CONCURRENT_PURGES))
+        {
+            let purges: Vec<_> = batch
+                .iter()
+                .map(|stream| async move {
+                    self.call_jetstream(actor, "STREAM.PURGE", &[stream], &Value::Null)
+                        .await
+                })
+                .collect();
+            let mut failure = None;
+            for (response, partition) in join_all(purges).await.into_iter().zip(first..) {
+                match response {
+                    Ok(response) => {
+                        records += response["purged"].as_u64().unwrap_or_default();
+                        emptied.push(partition);
+                    }
+                    Err(error) => failure = failure.or(Some(error)),
+                }
+            }
+            if let Some(error) = failure {
+                let Some(done) = name_partitions(&emptied) else {
+                    return Err(error);
+                };
+                return Err(error.kind.with(format!(
+                    "deleted {records} records from {done}, but could not purge the others: {error}"
+                )));
+            }
+        }
+        Ok(records)
     }
 
     pub async fn delete_topic(&self, actor: &Actor, name: &str) -> Result<()> {
@@ -190,13 +256,36 @@ impl Service {
     }
 }
 
+/// Names the groups that send their dead letters to a topic.
+pub(crate) async fn deletion_warning(scope: Scope<'_>, topic: &str) -> Option<String> {
+    let groups = match timeout(COORDINATOR_TIMEOUT, scope.dead_letter_groups(topic)).await {
+        Ok(Ok(groups)) => match &groups[..] {
+            [] => return None,
+            [group] => format!("group {group:?}"),
+            _ => format!(
+                "the groups {}",
+                Vec::from_iter(groups.iter().map(|group| format!("{group:?}"))).join(", ")
+            ),
+        },
+        _ => "groups that cannot be listed now".to_owned(),
+    };
+    Some(format!(
+        "this is the dead-letter topic of {groups}, whose failed records stay unfinished without it"
+    ))
+}
+
+/// The partitions for which no leader has answered.
+fn leaderless(entry: &CatalogEntry, by_stream: &StatsByStream) -> Vec<i32> {
+    let numbered = entry.ids().zip(0..);
+    numbered
+        .filter(|(id, _)| by_stream.stats(*id).is_none())
+        .map(|(_, number)| number)
+        .collect()
+}
+
 fn warnings(entry: &CatalogEntry, by_stream: &StatsByStream, has_bucket: bool) -> Vec<String> {
     let mut warnings = Vec::from_iter(settings::warning(&entry.stream.config, has_bucket));
-    let unavailable = entry
-        .ids()
-        .zip(0..)
-        .filter(|(id, _)| by_stream.stats(*id).is_none());
-    if let Some(problem) = describe_leaderless(&Vec::from_iter(unavailable.map(|(_, number)| number))) {
+    if let Some(problem) = describe_leaderless(&leaderless(entry, by_stream)) {
         warnings.push(format!("{problem}, so the topic's totals are unknown"));
     }
     warnings

@@ -3,6 +3,7 @@
 //! Each kind of resource is one type in [`kinds`], from which its parser, its export and its JSON Schema derive. This crate
 //! validates what can be known without a broker, and changes nothing.
 
+pub mod data_loss;
 mod deserializer;
 pub mod field;
 pub mod files;

@@ -67,6 +67,10 @@ pub struct Policy {
     /// The user who set it last. It is neither taken from requests nor listed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) owner: Option<Box<str>>,
+    /// Distinguishes the policy from an earlier one of the same name, unless it was created before format 8. It is neither taken
+    /// from requests nor listed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub incarnation: Option<u64>,
 }
 
 fn default_apply_to() -> Box<str> {
@@ -346,6 +350,7 @@ impl Queues {
         stored
             .map(|policy| Policy {
                 owner: None,
+                incarnation: None,
                 ..policy
             })
             .collect()
@@ -380,6 +385,7 @@ impl Queues {
         }
         let policy = &Policy {
             owner: self.suspensions.access.route_grant(principal).map(Box::from),
+            incarnation: self.policy_incarnation(account, &policy.name).await?,
             ..policy.clone()
         };
         // Strings and numbers always serialize.
@@ -388,6 +394,21 @@ impl Queues {
             .store_in_policy_stream(account, &policy.name, &text, expected)
             .await?;
         Ok(self.apply_policies_to_all(&stream).await?)
+    }
+
+    /// The incarnation of an existing policy, or a new one.
+    async fn policy_incarnation(&self, account: &str, name: &str) -> Result<Option<u64>, Error> {
+        let streams = self.streams()?;
+        if streams.cluster().require_format_8().await?.is_none() {
+            return Ok(None);
+        }
+        // Another node may have just created or removed the policy.
+        streams.cluster().refresh().await?;
+        let existing = self
+            .stored_policies(account)
+            .into_iter()
+            .find(|policy| &*policy.name == name);
+        Ok(existing.map_or(Some(streams.wall_ns()), |policy| policy.incarnation))
     }
 
     /// Sets one key in the metadata of the account's policy stream, which is created if necessary.

@@ -181,7 +181,12 @@ pub enum PolicyVerb {
     /// Create a policy, or replace it entirely
     Set(NewPolicy),
     /// Remove a policy. Queues revert to their declared arguments
-    Rm { name: String },
+    Rm {
+        name: String,
+        /// Do not ask for confirmation if the change can delete messages
+        #[arg(long, short)]
+        force: bool,
+    },
 }
 
 #[derive(Clone, Debug, Args)]
@@ -198,6 +203,9 @@ pub struct NewPolicy {
     /// queues, or a single queue type: classic_queues, quorum_queues, streams
     #[arg(long, value_name = "kind", default_value = "queues")]
     pub apply_to: String,
+    /// Do not ask for confirmation if the change can delete messages
+    #[arg(long, short)]
+    pub force: bool,
 }
 
 #[derive(Clone, Debug, Args)]
@@ -218,6 +226,9 @@ pub struct PolicyChanges {
     /// queues, or a single queue type: classic_queues, quorum_queues, streams
     #[arg(long, value_name = "kind")]
     pub apply_to: Option<String>,
+    /// Do not ask for confirmation if the change can delete messages
+    #[arg(long, short)]
+    pub force: bool,
 }
 
 /// `mainstem definitions`.

@@ -6,6 +6,7 @@ use serde_json::json;
 
 use super::args::{NewPolicy, Policy, PolicyChanges, PolicyVerb};
 use super::{Arguments, arguments_cell};
+use crate::data_loss::send_guarded;
 use crate::response::WithJson;
 use crate::{Server, output, print};
 
@@ -76,18 +77,21 @@ impl Server {
                     "policy {:?} exists: change it with `policy update` or `policy set`",
                     new.name
                 );
-                self.set_policy(account, new.into(), "created").await
+                self.set_policy(account, new.force, new.into(), "created").await
             }
             PolicyVerb::Update(changes) => {
                 let policy = self.find_policy(account, &changes.name).await?.typed;
-                self.set_policy(account, policy.with_changes(changes)?, "updated")
+                self.set_policy(account, changes.force, policy.with_changes(changes)?, "updated")
                     .await
             }
-            PolicyVerb::Set(new) => self.set_policy(account, new.into(), "set").await,
-            PolicyVerb::Rm { name } => {
+            PolicyVerb::Set(new) => self.set_policy(account, new.force, new.into(), "set").await,
+            PolicyVerb::Rm { name, force } => {
                 let success = format!("removed policy {name}");
-                self.amqp_change("POLICY.REMOVE", account, json!({ "name": name }), &success)
-                    .await
+                let send = async |request| {
+                    self.amqp_change("POLICY.REMOVE", account, request, &success)
+                        .await
+                };
+                send_guarded(force, json!({ "name": name }), send).await
             }
         }
     }
@@ -102,10 +106,16 @@ impl Server {
             .with_context(|| format!("policy {name:?} not found"))
     }
 
-    async fn set_policy(&self, account: Option<&str>, policy: PolicyInfo, done: &str) -> Result<()> {
+    async fn set_policy(
+        &self,
+        account: Option<&str>,
+        force: bool,
+        policy: PolicyInfo,
+        done: &str,
+    ) -> Result<()> {
         let success = format!("{done} policy {}", policy.name);
-        self.amqp_change("POLICY.SET", account, json!(policy), &success)
-            .await
+        let send = async |request| self.amqp_change("POLICY.SET", account, request, &success).await;
+        send_guarded(force, json!(policy), send).await
     }
 
     fn list_policies(&self, policies: &[WithJson<PolicyInfo>]) -> Result<()> {

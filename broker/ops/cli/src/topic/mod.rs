@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use self::consume::Consume;
 use crate::admin::{joined, note, warn};
 use crate::args::Client;
+use crate::data_loss::send_guarded;
 use crate::lines::{FailedLine, Line};
 use crate::pubsub::Content;
 use crate::response::WithJson;
@@ -48,7 +49,13 @@ pub enum Verb {
     Info { topic: String },
     /// Change settings or add partitions
     #[command(visible_aliases = ["edit", "alter"])]
-    Update(Settings),
+    Update {
+        #[command(flatten)]
+        settings: Settings,
+        /// Do not ask for confirmation if the change can delete messages
+        #[arg(long, short)]
+        force: bool,
+    },
     /// Delete all records of a topic. Its offsets continue
     Purge {
         topic: String,
@@ -100,13 +107,15 @@ impl Settings {
     }
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 struct ListedTopic {
     topic: String,
     partitions: u32,
     replicas: i64,
     /// Set if the topic is a JetStream stream that was not created as a topic.
     stream: Option<String>,
+    /// Names the groups whose dead-letter topic this is.
+    deletion_warning: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -168,13 +177,14 @@ impl Server {
                     .await
             }
             Verb::Info { topic } => self.show_topic(&topic).await,
-            Verb::Update(settings) => {
-                self.note_stream(&settings.topic).await?;
-                self.change_topic("UPDATE", &settings.topic, &settings.request(None))
-                    .await
+            Verb::Update { settings, force } => {
+                self.look_up_topic(&settings.topic).await?;
+                let send =
+                    async |request: Value| self.change_topic("UPDATE", &settings.topic, &request).await;
+                send_guarded(force, settings.request(None), send).await
             }
             Verb::Purge { topic, force } => {
-                let prompt = match self.note_stream(&topic).await? {
+                let prompt = match self.look_up_topic(&topic).await?.stream {
                     Some(stream) => format!("Delete all messages of the JetStream stream {stream}"),
                     None => format!("Delete all records of topic {topic}"),
                 };
@@ -186,7 +196,11 @@ impl Server {
                 self.report_success(&done, &format!("deleted {records} from {topic}"))
             }
             Verb::Rm { topic, force } => {
-                let prompt = match self.note_stream(&topic).await? {
+                let listed = self.look_up_topic(&topic).await?;
+                if let Some(warning) = &listed.deletion_warning {
+                    warn(warning);
+                }
+                let prompt = match listed.stream {
                     Some(stream) => {
                         format!("Delete the JetStream stream {stream} with its messages and consumers")
                     }
@@ -213,20 +227,20 @@ impl Server {
         }
     }
 
-    /// If the topic is a JetStream stream, says so and returns the stream's name. A user who may not list topics gets no note.
-    async fn note_stream(&self, topic: &str) -> Result<Option<String>> {
+    /// Describes a topic before it is changed, and says so if it is a JetStream stream. A user who may not list topics gets neither.
+    async fn look_up_topic(&self, topic: &str) -> Result<ListedTopic> {
         let request = json!({"topic": topic});
         let list = self.admin_data::<Vec<ListedTopic>>((PREFIX, "LIST"), &request);
         // An older node lists all topics, which may not fit in a response.
         let listed = self.unless_denied(PREFIX, list).await.unwrap_or_default();
-        let stream = listed
+        let found = listed
             .into_iter()
             .find(|one| one.topic == topic)
-            .and_then(|one| one.stream);
-        if let Some(stream) = &stream {
+            .unwrap_or_default();
+        if let Some(stream) = &found.stream {
             note(&format!("note: topic {topic} is the JetStream stream {stream}"))?;
         }
-        Ok(stream)
+        Ok(found)
     }
 
     async fn topic_request<T: DeserializeOwned>(

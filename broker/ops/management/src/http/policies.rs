@@ -7,8 +7,8 @@ use utoipa_axum::routes;
 
 use super::identity::Creation;
 use super::{Admin, Json, List, Name, Routes};
-use crate::Result;
 use crate::model::{ListQuery, Page, PolicySettings, QueuePolicy};
+use crate::{DataLossGuard, Result};
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -43,7 +43,7 @@ async fn policy(
 
 /// Create or replace a policy, and apply it to the existing queues
 #[utoipa::path(
-    put, path = "/api/v1/policy", tag = "policies", params(Name, Creation), request_body = PolicySettings,
+    put, path = "/api/v1/policy", tag = "policies", params(Name, Creation, DataLossGuard), request_body = PolicySettings,
     responses((status = 204))
 )]
 async fn put_policy(
@@ -51,23 +51,25 @@ async fn put_policy(
     RequestActor(actor): RequestActor,
     Query(params): Query<Name>,
     Query(creation): Query<Creation>,
+    Query(guard): Query<DataLossGuard>,
     Json(settings): Json<PolicySettings>,
 ) -> Result<NoContent> {
     service
-        .put_policy(&actor, &params.name, settings, creation.mode())
+        .put_policy(&actor, &params.name, settings, creation.mode(), guard)
         .await
         .map(|_| NoContent)
 }
 
 /// Delete a policy
-#[utoipa::path(delete, path = "/api/v1/policy", tag = "policies", params(Name), responses((status = 204)))]
+#[utoipa::path(delete, path = "/api/v1/policy", tag = "policies", params(Name, DataLossGuard), responses((status = 204)))]
 async fn delete_policy(
     service: Admin,
     RequestActor(actor): RequestActor,
     Query(params): Query<Name>,
+    Query(guard): Query<DataLossGuard>,
 ) -> Result<NoContent> {
     service
-        .delete_policy(&actor, &params.name)
+        .delete_policy(&actor, &params.name, guard)
         .await
         .map(|_| NoContent)
 }

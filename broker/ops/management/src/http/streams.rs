@@ -9,11 +9,11 @@ use utoipa::IntoParams;
 use utoipa_axum::routes;
 
 use super::{Admin, Json, List, Name, Routes};
-use crate::Result;
 use crate::model::{
     Bucket, BucketKind, ListQuery, NewBucket, NewStream, NewTopic, Page, Removed, Stream, StreamChange,
     Topic, TopicChange,
 };
+use crate::{DataLossGuard, Result};
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -82,14 +82,20 @@ async fn stream(
 }
 
 /// Change the settings of a stream
-#[utoipa::path(patch, path = "/api/v1/stream", tag = "streams", params(Name), request_body = StreamChange, responses((status = 204)))]
+#[utoipa::path(
+    patch, path = "/api/v1/stream", tag = "streams", params(Name, DataLossGuard), request_body = StreamChange,
+    responses((status = 204))
+)]
 async fn update_stream(
     service: Admin,
     RequestActor(actor): RequestActor,
     Query(params): Query<Name>,
+    Query(guard): Query<DataLossGuard>,
     Json(change): Json<StreamChange>,
 ) -> Result<(HeaderMap, NoContent)> {
-    service.update_stream(&actor, &params.name, &change).await?;
+    service
+        .update_stream(&actor, &params.name, &change, guard)
+        .await?;
     let subjects = change.subjects.unwrap_or_default();
     Ok((super::warnings::about_subjects(&subjects), NoContent))
 }
@@ -223,15 +229,19 @@ async fn topic(
 }
 
 /// Change the settings of a topic, or add partitions
-#[utoipa::path(patch, path = "/api/v1/topic", tag = "topics", params(Name), request_body = TopicChange, responses((status = 204)))]
+#[utoipa::path(
+    patch, path = "/api/v1/topic", tag = "topics", params(Name, DataLossGuard), request_body = TopicChange,
+    responses((status = 204))
+)]
 async fn update_topic(
     service: Admin,
     RequestActor(actor): RequestActor,
     Query(params): Query<Name>,
+    Query(guard): Query<DataLossGuard>,
     Json(change): Json<TopicChange>,
 ) -> Result<NoContent> {
     service
-        .change_topic(&actor, &params.name, change)
+        .change_topic(&actor, &params.name, change, guard)
         .await
         .map(|_| NoContent)
 }

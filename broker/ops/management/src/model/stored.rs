@@ -149,6 +149,9 @@ pub struct Topic {
     /// Warnings about topic settings that do not have their usual effect.
     #[serde(default)]
     pub warnings: Vec<String>,
+    /// Names the share groups whose dead-letter topic this is. Absent in lists.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deletion_warning: Option<String>,
     /// The topic's partitions. Empty in lists.
     pub partition_list: Vec<Partition>,
     /// The version of the settings, for `If-Match`.

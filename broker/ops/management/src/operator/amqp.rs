@@ -132,7 +132,6 @@ impl Change {
             }
             "EXCHANGE.DECLARE" => service.create_exchange(actor, &self.exchange()).await?,
             "EXCHANGE.DELETE" => service.delete_exchange(actor, &self.name, self.if_unused).await?,
-            "POLICY.REMOVE" => service.delete_policy(actor, &self.name).await?,
             "BINDING.ADD" => service.create_binding(actor, &self.binding()?).await?,
             _ => return Ok(json!({ "removed": service.unbind(actor, &self.binding()?).await? })),
         }
@@ -263,9 +262,16 @@ async fn respond(
             Ok(json!({}))
         }
         "POLICY.SET" => service
-            .set_policy(&actor, parse_body(&request.body)?)
+            .set_policy(&actor, parse_body(&request.body)?, parse_body(&request.body)?)
             .await
             .map(|()| json!({})),
+        "POLICY.REMOVE" => {
+            let name = parse_body::<Change>(&request.body)?.name;
+            service
+                .delete_policy(&actor, &name, parse_body(&request.body)?)
+                .await?;
+            Ok(json!({}))
+        }
         verb => {
             parse_body::<Change>(&request.body)?
                 .apply(service, &actor, verb)

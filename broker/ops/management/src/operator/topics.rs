@@ -101,12 +101,16 @@ async fn respond(service: &Service, admin_request: &AdminRequest) -> Result<Valu
         settings: request.config.clone(),
     };
     match admin_request.verb {
+        "LIST" if name.is_empty() => return Ok(scope.topics().iter().map(list_row).collect()),
         "LIST" => {
-            let topics = match name {
-                "" => scope.topics(),
-                name => Vec::from_iter(scope.topic(name).filter(|topic| scope.may_see(topic))),
+            let Some(topic) = scope.topic(name).filter(|topic| scope.may_see(topic)) else {
+                return Ok(json!([]));
             };
-            return Ok(topics.iter().map(list_row).collect());
+            let mut row = list_row(&topic);
+            if let Some(warning) = topics::deletion_warning(scope, name).await {
+                row["deletion_warning"] = warning.into();
+            }
+            return Ok(json!([row]));
         }
         "INFO" if request.with_tier && store.streams.has_bucket() => {
             let (response, described) =
@@ -131,7 +135,11 @@ async fn respond(service: &Service, admin_request: &AdminRequest) -> Result<Valu
         }
         "PURGE" => return Ok(json!({"topic": name, "purged": service.purge_topic(&actor, name).await?})),
         "CREATE" => service.create_topic_from(&actor, &spec).await?,
-        "UPDATE" => service.update_topic(&actor, &spec).await?,
+        "UPDATE" => {
+            service
+                .update_topic(&actor, &spec, parse_body(&admin_request.body)?)
+                .await?
+        }
         _ => service.delete_topic(&actor, name).await?,
     }
     let mut response = json!({"topic": name});

@@ -14,7 +14,7 @@ use super::{
     vhosts, with_missing_nodes,
 };
 use crate::model::{DestinationType, ListQuery};
-use crate::{Error, Kind, Result};
+use crate::{DataLossGuard, Error, Kind, Result};
 
 /// Kinds of definitions, in import order.
 const DEFINITION_KINDS: [&str; 5] = ["vhosts", "policies", "exchanges", "queues", "bindings"];
@@ -257,7 +257,11 @@ async fn import_one(
     let name = item.required(if kind == "bindings" { "source" } else { "name" })?;
     let created = match kind {
         "vhosts" if only.is_none() => vhosts::import(request, name, item, report).await,
-        "policies" => service.set_policy(&actor, policies::parse(name, item)?).await,
+        "policies" => {
+            service
+                .set_policy(&actor, policies::parse(name, item)?, DataLossGuard::OFF)
+                .await
+        }
         "exchanges" if !is_predeclared(name) => {
             service
                 .create_exchange(&actor, &exchanges::parse(name, item)?)

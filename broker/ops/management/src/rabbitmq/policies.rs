@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::request::{Fields, Request, Vhost};
 use super::{Reply, merged, no_content, put_response};
-use crate::{Error, Kind, Result};
+use crate::{DataLossGuard, Error, Kind, Result};
 
 pub(super) fn list_in_vhost(request: &Request, vhost: &Vhost) -> Result<Vec<Value>> {
     let policies = request.service.policies(&vhost.actor)?;
@@ -53,7 +53,7 @@ pub(super) async fn set(request: Request, body: Bytes) -> Reply {
     let policy = parse(request.path("policy"), &Fields::parse(&body)?)?;
     request
         .service
-        .set_policy(&request.vhost()?.actor, policy)
+        .set_policy(&request.vhost()?.actor, policy, DataLossGuard::OFF)
         .await?;
     Ok(put_response(&before))
 }
@@ -61,7 +61,11 @@ pub(super) async fn set(request: Request, body: Bytes) -> Reply {
 pub(super) async fn delete(request: Request) -> Reply {
     request
         .service
-        .delete_policy(&request.vhost()?.actor, request.path("policy"))
+        .delete_policy(
+            &request.vhost()?.actor,
+            request.path("policy"),
+            DataLossGuard::OFF,
+        )
         .await?;
     Ok(no_content())
 }

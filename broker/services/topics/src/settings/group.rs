@@ -70,6 +70,8 @@ pub struct GroupSettings {
     pub values: BTreeMap<String, String>,
     /// The grant of the user who last changed the dead-letter settings. Dead letters are written with that user's permissions.
     pub(crate) owner: Option<String>,
+    /// Distinguishes the settings from earlier ones that were all removed. It is 0 if they were first set before format 8.
+    pub incarnation: u64,
 }
 
 /// Validates a group setting, and returns its value in canonical form.
@@ -176,6 +178,7 @@ impl GroupSettings {
         Self {
             values: ALL.iter().filter_map(|setting| stored(setting.name)).collect(),
             owner: stored(OWNER_KEY).map(|(_, owner)| owner),
+            incarnation: 0,
         }
     }
 
@@ -225,6 +228,7 @@ impl From<Stored> for GroupSettings {
         Self {
             values: stored.values.into_iter().collect(),
             owner: stored.owner,
+            incarnation: stored.incarnation,
         }
     }
 }
@@ -234,6 +238,7 @@ impl From<GroupSettings> for Stored {
         Self {
             values: settings.values.into_iter().collect(),
             owner: settings.owner,
+            incarnation: settings.incarnation,
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Key-value and object buckets, which are handled as their streams.
 
+use mainstem_declarations::data_loss::in_bucket_terms;
 use mainstem_declarations::kinds::bucket::{Bucket, BucketType};
 use mainstem_declarations::kinds::stream::Stream;
 use serde_json::json;
@@ -27,9 +28,7 @@ impl Handler for Bucket {
         let mut wanted = self.to_stream(current.as_ref());
         let mut assessment = stream::assess(context, &mut wanted, current.as_ref()).await?;
         for cause in &mut assessment.data_loss {
-            *cause = cause
-                .replace("max_age is", "ttl is")
-                .replace("max_messages_per_subject is", "history is");
+            *cause = in_bucket_terms(cause);
         }
         *self = self.with_settings_of(wanted);
         Ok(assessment)

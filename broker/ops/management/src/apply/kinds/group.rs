@@ -104,5 +104,5 @@ async fn read(Context { service, actor }: Context<'_>, name: &str) -> Result<Exi
         name: name.to_owned(),
         config: settings.values,
     };
-    Ok(Existing::new(declaration, version, 0))
+    Ok(Existing::new(declaration, version, settings.incarnation))
 }

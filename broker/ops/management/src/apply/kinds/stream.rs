@@ -1,10 +1,11 @@
 //! Streams, including those that store buckets.
 
 use mainstem_core::auth::Role;
+use mainstem_declarations::data_loss::StreamUpdate;
 use mainstem_declarations::kinds::jetstream::is_broker_metadata;
-use mainstem_declarations::kinds::stream::{Discard, Retention, Stream};
+use mainstem_declarations::kinds::stream::{Discard, Stream};
 use mainstem_streams::StreamDefinition;
-use mainstem_streams::config::{self, SOFT_LIMIT_KEY, StreamLimits, check_stream_update};
+use mainstem_streams::config::{self, StreamLimits, check_stream_update};
 
 use crate::apply::handler::{Assessment, Context, Existing, Handler};
 use crate::catalog::EntryClass;
@@ -127,110 +128,22 @@ pub(super) async fn assess(
             .warnings
             .push("sealing cannot be undone: no message can be added or deleted afterwards".into());
     }
-    if let Some(current) = current {
-        assessment.data_loss = loss_by_update(current, stream);
-        if stream.consumer_limits != current.consumer_limits {
-            assessment
-                .warnings
-                .push("unchanged consumers inherit the new consumer_limits only in the next run".into());
-        }
+    if current.is_some_and(|current| stream.consumer_limits != current.consumer_limits) {
+        assessment
+            .warnings
+            .push("unchanged consumers inherit the new consumer_limits only in the next run".into());
     }
-    assessment
-        .data_loss
-        .extend(loss_in_origins(context, current.unwrap_or(&Stream::default()), stream).await?);
+    let update = StreamUpdate {
+        before: &current.map(Stream::api_config).unwrap_or_default(),
+        after: &stream.api_config(),
+    };
+    assessment.data_loss = context.service.stream_data_loss(context.actor, &update).await?;
     Ok(assessment)
 }
 
 /// Compares two limits, where `None` is unlimited.
 pub(super) fn is_lower<T: Ord>(new: Option<T>, old: Option<T>) -> bool {
     new.is_some_and(|new| old.is_none_or(|old| new < old))
-}
-
-fn loss_by_update(old: &Stream, new: &Stream) -> Vec<String> {
-    // With `discard: new`, a stream that exceeds its size keeps its messages.
-    let evicts = new.discard == Discard::Old && (new.max_bytes.is_some() || new.max_messages.is_some());
-    let causes = [
-        (is_lower(new.max_age, old.max_age), "max_age is lower"),
-        (
-            evicts && is_lower(new.max_bytes, old.max_bytes),
-            "max_bytes is lower",
-        ),
-        (
-            evicts && is_lower(new.max_messages, old.max_messages),
-            "max_messages is lower",
-        ),
-        (
-            is_lower(new.max_messages_per_subject, old.max_messages_per_subject),
-            "max_messages_per_subject is lower",
-        ),
-        (
-            evicts && old.discard == Discard::New,
-            "discard becomes old, so a full stream deletes messages",
-        ),
-        (
-            old.discard_new_per_subject
-                && !new.discard_new_per_subject
-                && new.max_messages_per_subject.is_some(),
-            "without discard_new_per_subject, a full subject loses its oldest message",
-        ),
-        (
-            evicts && old.metadata.contains_key(SOFT_LIMIT_KEY) && !new.metadata.contains_key(SOFT_LIMIT_KEY),
-            "max_bytes is no longer a soft limit",
-        ),
-        (
-            new.retention == Retention::Interest && old.retention != Retention::Interest,
-            "retention becomes interest, which deletes the messages that no existing consumer needs",
-        ),
-        (
-            new.allow_message_ttl && !old.allow_message_ttl,
-            "stored messages with a Nats-TTL header start to expire",
-        ),
-        (
-            new.allow_message_schedules && !old.allow_message_schedules,
-            "stored messages with a Nats-Schedule header can fire and be deleted",
-        ),
-    ];
-    causes
-        .into_iter()
-        .filter(|(applies, _)| *applies)
-        .map(|(_, cause)| cause.to_owned())
-        .collect()
-}
-
-/// A mirror or source is a consumer of its origin, so it decides what an interest or work-queue origin retains.
-async fn loss_in_origins(context: Context<'_>, old: &Stream, new: &Stream) -> Result<Vec<String>> {
-    let retention = |name: &str| -> Result<_> {
-        Ok(definition(context, name)?
-            .map(|origin| origin.config.retention)
-            .unwrap_or_default())
-    };
-    let mut causes = Vec::new();
-    for name in local_origins_only_in(old, new) {
-        if retention(name)? != config::Retention::Limits {
-            causes.push(format!(
-                "stream {name:?} deletes the messages that it holds only for this copy"
-            ));
-        }
-    }
-    for name in local_origins_only_in(new, old) {
-        if retention(name)? == config::Retention::WorkQueue {
-            let origin = context.service.stream(context.actor, name).await?;
-            if origin.stats.is_none_or(|stats| stats.messages > 0) {
-                causes.push(format!(
-                    "work-queue stream {name:?} deletes its messages once they are copied"
-                ));
-            }
-        }
-    }
-    Ok(causes)
-}
-
-fn local_origins_only_in<'a>(stream: &'a Stream, other: &Stream) -> Vec<&'a str> {
-    stream
-        .origins()
-        .filter(|source| source.external.is_none() && other.origins().all(|other| other != *source))
-        .map(|source| &*source.name)
-        .collect()
 }
 
 /// Creates a stream, and audits that as `action`. Only an update can seal it.

@@ -13,7 +13,7 @@ use wire_kafka::ErrorCode;
 use crate::apply::handler::{Assessment, Context, Existing, Handler};
 use crate::catalog::EntryClass;
 use crate::topics::overrides;
-use crate::{Kind, Result, Store, version};
+use crate::{DataLossGuard, Kind, Result, Store, version};
 
 const ROUTE_SETTINGS: [&str; 2] = ["mainstem.from", "mainstem.to"];
 
@@ -110,7 +110,11 @@ impl Handler for Topic {
 
     async fn write(&self, Context { service, actor }: Context<'_>, current: Option<&Self>) -> Result<()> {
         match current {
-            Some(current) => service.update_topic(actor, &difference(self, current)).await,
+            Some(current) => {
+                service
+                    .update_topic(actor, &difference(self, current), DataLossGuard::OFF)
+                    .await
+            }
             None => service.create_topic_from(actor, &self.spec()).await,
         }
     }

@@ -12,6 +12,7 @@ use crate::error::{Refused, plain, refused};
 use crate::groups::{GroupEntry, offsets};
 use crate::scope::Scope;
 use crate::service::Topics;
+use crate::settings::accepts_dead_letters;
 use crate::settings::group::GroupSettings;
 
 impl Scope<'_> {
@@ -34,6 +35,23 @@ impl Scope<'_> {
     pub async fn configured_groups(&self) -> Result<Vec<String>, Refused> {
         let mut groups = self.ask_coordinator(None, None).await?.groups;
         groups.retain(|group| self.authorize_group(group).is_ok());
+        Ok(groups)
+    }
+
+    /// The names of the groups that send dead letters to a topic, and that the principal may use.
+    #[crate::boxed]
+    pub async fn dead_letter_groups(&self, topic: &str) -> Result<Vec<String>, Refused> {
+        let mut groups = Vec::new();
+        if self
+            .topic(topic)
+            .is_some_and(|topic| accepts_dead_letters(&topic.config))
+        {
+            for group in self.configured_groups().await? {
+                if self.group_settings(&group).await?.dead_letter_topic() == Some(topic) {
+                    groups.push(group);
+                }
+            }
+        }
         Ok(groups)
     }
 
@@ -154,7 +172,7 @@ impl GroupEntry {
     async fn change_settings(&self, store: &Topics, change: &GroupSettingsChange) -> Result<(), Refused> {
         let guard = self.offsets.lock().await;
         let before = self.members().settings.clone();
-        let settings = before
+        let mut settings = before
             .changed_by(change)
             .map_err(|reason| (ErrorCode::INVALID_CONFIG, reason))?;
         if settings.dead_letter_topic().is_some() && GroupSettings::touches_dead_letters(change) {
@@ -169,6 +187,19 @@ impl GroupEntry {
         }
         if change.validate_only {
             return Ok(());
+        }
+        if settings.values.is_empty() {
+            settings.incarnation = 0;
+        } else if before.values.is_empty()
+            && store
+                .streams
+                .cluster()
+                .require_format_8()
+                .await
+                .map_err(refused)?
+                .is_some()
+        {
+            settings.incarnation = rand::random();
         }
         store
             .reserve_group_memory(self, settings.bytes())
