@@ -19,6 +19,15 @@ def fails(console: Console, cause: str) -> None:
     expect(console.dialog.get_by_role("alert")).to_contain_text(cause)
 
 
+def confirm_loss(console: Console, name: str, cause: str) -> None:
+    """Saves a change that the broker refuses until the name is typed."""
+    fails(console, cause)
+    expect(console.dialog).to_contain_text(DATA_LOSS)
+    console.submit()
+    expect(console.dialog.locator("input:invalid")).to_have_count(1)
+    console.fill({f"Type {name} to confirm": name})
+
+
 def create_consumer(console: Console, stream: str, name: str) -> None:
     async def create() -> None:
         async with await nats.connect(f"127.0.0.1:{console.ports['nats']}") as client:
@@ -35,18 +44,18 @@ def edit_stream(console: Console) -> None:
     for payload in ("first", "second"):
         console.act("Publish", {"Payload": payload})
     console.begin("Edit", {"Description": MARKUP, "Subjects": "edited.a\nedited.b, edited.c\\,d"})
-    expect(console.dialog).not_to_contain_text(DATA_LOSS)
     console.finish()
     console.button("Details").click()
     console.sees(MARKUP, "edited.b", f"{int(BIG):,}")
 
     console.begin("Edit", {"Max messages": "1", "Max age (seconds)": "90"})
     expect(console.dialog.get_by_label("Subjects", exact=True)).to_have_value("edited.a\nedited.b\nedited.c\\,d")
-    expect(console.dialog).to_contain_text(DATA_LOSS)
     console.fill({"Duplicate window (seconds)": "100"})
+    confirm_loss(console, SHORT_MARKUP, "max_messages is lower")
     fails(console, "window")
     console.screenshot("edit-stream")
     console.fill({"Duplicate window (seconds)": ""})
+    confirm_loss(console, SHORT_MARKUP, "max_age is lower")
     console.finish()
     expect(console.figure("Messages")).to_have_text("1")
     console.act("Edit", {"Max messages": ""})
@@ -105,21 +114,20 @@ def pause_consumer(console: Console) -> None:
 def edit_topic(console: Console) -> None:
     console.create("topic", "edited", Partitions="1")
     console.begin("Edit", {"max.message.bytes": "5000"})
-    expect(console.dialog).not_to_contain_text(DATA_LOSS)
     console.fill({"retention.ms": "1d"})
-    expect(console.dialog).to_contain_text("Records older than 1 d will be removed")
     console.button("Add setting").click()
     console.fill({"setting name": "compression.type", "setting value": MARKUP})
     fails(console, "Invalid value for compression.type")
     console.screenshot("edit-topic")
     console.fill({"setting value": "zstd"})
+    confirm_loss(console, "edited", "retention.ms is lower")
+    console.screenshot("edit-topic-data-loss")
     console.finish()
     console.button("Settings").click()
     console.sees("86400000", "zstd", "5000")
 
     console.begin("Edit", {"retention.ms": ""})
     console.button("Remove setting").click()
-    expect(console.dialog).not_to_contain_text(DATA_LOSS)
     console.finish()
     expect(console.main.get_by_role("region", name="Changed from the defaults").locator("dd")).to_have_text(["5000"])
 
@@ -129,6 +137,14 @@ def edit_topic(console: Console) -> None:
     console.finish()
     console.sees("No bucket is configured (tiered_storage.bucket)", "Upload backlog")
     console.screenshot("topic-warning")
+
+    # The broker trims a setting's value.
+    console.begin("Edit", {"setting value": "false"})
+    console.button("Add setting").click()
+    console.dialog.get_by_label("setting name").last.fill("remote.log.delete.on.disable")
+    console.dialog.get_by_label("setting value").last.fill("true ")
+    fails(console, "drops the records in tiered storage")
+    console.button("Cancel").click()
 
     console.button("Partitions").click()
     console.begin("Add partitions", {"New total": "1"})
@@ -140,6 +156,24 @@ def edit_topic(console: Console) -> None:
     delete(console, "topic", "edited")
 
 
+def delete_dead_letter_topic(console: Console) -> None:
+    console.post("topics", name="letters", settings={"errors.deadletterqueue.group.enable": "true"})
+
+    def change_group(action: str) -> None:
+        settings = {"name": "mailers", "config": {"errors.deadletterqueue.topic.name": "letters"}}
+        resources = [{"kind": "group", "settings": settings}] if action == "create" else []
+        [change] = console.post("apply/plan", set="letters", prune=True, resources=resources).json()["changes"]
+        console.post("apply/change", set="letters", change={**change, "settings": settings})
+
+    change_group("create")
+    console.visit("topic", name="letters")
+    console.begin("Delete", {"Type letters to confirm": "letters"})
+    expect(console.dialog).to_contain_text('dead-letter topic of group "mailers"')
+    console.screenshot("delete-dead-letter-topic")
+    console.finish()
+    change_group("delete")
+
+
 def policies(console: Console) -> None:
     console.create("queue", "capped")
     for payload in ("first", "second"):
@@ -148,10 +182,10 @@ def policies(console: Console) -> None:
     console.begin("Create policy", {"Name": MARKUP, "Pattern": "^(capped", "Priority": "7"})
     console.button("Add key").click()
     console.fill({"key name": "max-length", "key value": "1"})
-    expect(console.dialog).to_contain_text(DATA_LOSS)
     fails(console, "Invalid pattern")
     console.screenshot("create-policy")
     console.fill({"Pattern": "^capped$"})
+    confirm_loss(console, MARKUP, 'for queue "capped"')
     console.finish()
     expect(console.main.get_by_role("heading", level=1)).to_have_text(MARKUP)
     console.sees("max-length=1", "1–1 of 1")
@@ -161,7 +195,6 @@ def policies(console: Console) -> None:
     console.screenshot("queue-policy")
     console.follow(f"Policy: {MARKUP}")
     console.begin("Edit", {"key value": "5"})
-    expect(console.dialog).not_to_contain_text(DATA_LOSS)
     console.finish()
     console.sees("max-length=5")
     console.visit("policies", MARKUP, "^capped$")
@@ -261,4 +294,4 @@ def viewer_cannot_edit(console: Console) -> None:
             expect(console.button(action)).to_have_count(0)
 
 
-STEPS = [edit_stream, concurrent_edit, pause_consumer, edit_topic, policies, edit_schemas]
+STEPS = [edit_stream, concurrent_edit, pause_consumer, edit_topic, delete_dead_letter_topic, policies, edit_schemas]

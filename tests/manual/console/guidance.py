@@ -3,7 +3,7 @@
 from playwright.sync_api import expect
 
 from .driver import Console
-from .editing import fails
+from .editing import confirm_loss, fails
 from .history import legend
 
 
@@ -13,6 +13,7 @@ def duplicate_window_yields(console: Console) -> None:
     console.begin("Edit", {"Max age (seconds)": "1m"})
     expect(console.dialog).to_contain_text("window will be lowered")
     console.screenshot("window")
+    confirm_loss(console, "BRIEF", "max_age is lower")
     console.finish()
     assert console.page.request.get(f"{console.url}api/v1/stream?name=BRIEF").json()["duplicate_window_seconds"] == 60
 
@@ -80,7 +81,9 @@ def mqtt_filters_warn(console: Console) -> None:
 def sizes_take_units(console: Console) -> None:
     console.post("topics", name="news", settings={"mainstem.to": "news.{key}"})
     console.visit("topic", name="news")
-    console.act("Edit", {"retention.bytes": "1GB"})
+    console.begin("Edit", {"retention.bytes": "1GB"})
+    confirm_loss(console, "news", "retention.bytes is lower")
+    console.finish()
     topic = console.page.request.get(f"{console.url}api/v1/topic?name=news").json()
     assert topic["settings"]["retention.bytes"] == "1000000000"
 

@@ -11,6 +11,8 @@
   import { live } from "../lib/live.svelte";
   import { hasRole } from "../lib/session.svelte";
   import { notify } from "../lib/toast.svelte";
+  import Confirmation from "./Confirmation.svelte";
+  import { DATA_LOSS_STATUS, type DataLoss, type Guard } from "./dataLoss";
 
   interface Props {
     label: string;
@@ -22,7 +24,9 @@
     icon?: IconName;
     variant?: "primary" | "danger";
     /** Returns the success message, or nothing to keep the form open. Closing the form aborts the signal. */
-    run: (form: Form, signal: AbortSignal) => Promise<string | undefined>;
+    run: (form: Form, signal: AbortSignal, guard: Guard) => Promise<string | undefined>;
+    /** The name to type if the broker says that the change can delete messages. By default, the form's field `name`. */
+    name?: string;
     /** The current version of the resource that the form edits. */
     version?: string;
     onopen?: () => void;
@@ -38,6 +42,7 @@
     icon,
     variant,
     run,
+    name,
     version,
     onopen,
     onedit,
@@ -49,11 +54,13 @@
   let error = $state("");
   let openedVersion = $state<string>();
   let isOutdated = $state(false);
+  let loss = $state.raw<DataLoss>();
 
   function show() {
     open = true;
     error = "";
     isOutdated = false;
+    loss = undefined;
     openedVersion = version;
     onopen?.();
   }
@@ -65,20 +72,29 @@
     if (error) live.changes++;
   }
 
+  function edit() {
+    loss = undefined;
+    onedit?.();
+  }
+
   async function submit(event: SubmitEvent) {
     const form = new Form(event, openedVersion);
+    const input = JSON.stringify([...form.data]);
+    if (loss?.input !== input) loss = undefined;
     running = new AbortController();
     error = "";
     try {
-      const result = await run(form, running.signal);
+      const result = await run(form, running.signal, { refuse_data_loss: !loss });
       if (result) {
         open = false;
         notify(result);
       }
     } catch (thrown) {
-      error = asError(thrown).message;
-      isOutdated = asError(thrown).status === 412;
-      if (!open) notify(`${label} failed: ${error}`);
+      const { message, status } = asError(thrown);
+      loss = status === DATA_LOSS_STATUS ? { message, input, name: name ?? form.text("name") } : undefined;
+      error = loss ? "" : message;
+      isOutdated = status === 412;
+      if (!open) notify(`${label} failed: ${message}`);
     }
     running = undefined;
     if (!open || isOutdated) live.changes++;
@@ -96,9 +112,13 @@
 </button>
 {#if open}
   <Dialog label={title} onclose={close}>
-    <form class="stack" onsubmit={submit} oninput={onedit}>
+    <form class="stack" onsubmit={submit} oninput={edit}>
       <h2>{title}</h2>
       {#key openedVersion}{@render children()}{/key}
+      {#if loss}
+        <Notice tone="critical">{loss.message}. Nothing was changed yet.</Notice>
+        {#if loss.name}<Confirmation name={loss.name} />{/if}
+      {/if}
       {#if error}<Notice tone="critical">
           {isOutdated ? `${error}. Nothing was saved. Reload replaces your input with the current settings.` : error}
         </Notice>{/if}

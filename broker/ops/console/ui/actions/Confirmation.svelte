@@ -1,4 +1,4 @@
-<!-- @component Keeps its form from being submitted until the name is typed. -->
+<!-- @component Keeps its form from being submitted until the name is typed. Typing it is not an edit of the form. -->
 <script lang="ts">
   import { escaped } from "../lib/bidi";
 
@@ -19,6 +19,7 @@
     bind:value={typed}
     autocomplete="off"
     spellcheck="false"
+    oninput={(event) => event.stopPropagation()}
     {@attach (input) => input.setCustomValidity(problem)}
   />
 </label>

@@ -7,6 +7,7 @@
   import { RIGHT_TO_CHANGE } from "../lib/session.svelte";
   import Action from "./Action.svelte";
   import Confirmation from "./Confirmation.svelte";
+  import type { Guard } from "./dataLoss";
 
   interface Props {
     noun: string;
@@ -18,14 +19,14 @@
     /** The page to show afterwards. */
     list?: string;
     /** Replaces the request to `path`. */
-    send?: (form: Form) => Promise<void>;
+    send?: (form: Form, guard: Guard) => Promise<void>;
     children?: Snippet;
   }
   const { noun, name, loses, path = noun, params, list = `${noun}s`, send, children }: Props = $props();
 
-  async function run(form: Form) {
+  async function run(form: Form, _signal: AbortSignal, guard: Guard) {
     const result = `Deleted ${noun} ${name}`;
-    await (send ? send(form) : remove(api(path, { name, ...params })));
+    await (send ? send(form, guard) : remove(api(path, { name, ...params })));
     navigate(list);
     return result;
   }

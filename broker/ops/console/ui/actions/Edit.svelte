@@ -4,21 +4,22 @@
   import type { Form } from "../lib/form";
   import { RIGHT_TO_CHANGE } from "../lib/session.svelte";
   import Action from "./Action.svelte";
+  import type { Guard } from "./dataLoss";
 
   interface Props {
     noun: string;
     item?: T;
     /** The existing item's name. */
     name?: string;
-    save: (form: Form, item?: T) => Promise<void>;
+    save: (form: Form, item: T | undefined, guard: Guard) => Promise<void>;
     fields: Snippet<[T | undefined]>;
   }
   const { noun, item, name, save, fields }: Props = $props();
   let opened = $state.raw<T>();
 
-  async function run(form: Form) {
+  async function run(form: Form, _signal: AbortSignal, guard: Guard) {
     const result = item ? `Saved ${noun} ${name}` : `Created ${noun} ${form.text("name") ?? ""}`;
-    await save(form, opened);
+    await save(form, opened, guard);
     return result;
   }
 </script>
@@ -31,6 +32,7 @@
     needs="administrator"
     right={RIGHT_TO_CHANGE[noun]}
     {run}
+    {name}
     version={item.version}
     onopen={() => (opened = item)}
   >

@@ -69,6 +69,7 @@ export interface Topic {
   tier?: Record<"local_bytes" | "remote_bytes" | "backlog_bytes", number | null>;
   produced: U64 | null;
   warnings: string[];
+  deletion_warning?: string;
   partition_list: Partition[];
 }
 

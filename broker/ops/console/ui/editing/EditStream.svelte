@@ -1,5 +1,6 @@
 <script lang="ts">
   import Action from "../actions/Action.svelte";
+  import type { Guard } from "../actions/dataLoss";
   import { api, write } from "../api/client";
   import type { Stream } from "../api/objects";
   import DurationField from "../components/DurationField.svelte";
@@ -7,16 +8,15 @@
   import Notice from "../components/Notice.svelte";
   import type { Form } from "../lib/form";
   import { readSubjects, SUBJECTS_HINT, subjectsText } from "../lib/subjects";
-  import DataLoss from "./DataLoss.svelte";
   import Editing from "./Editing.svelte";
   import { difference, limitOf } from "./limits";
 
   const { stream }: { stream: Omit<Stream, "stats"> } = $props();
   const LIMITS = [
-    { name: "max_messages", label: "Max messages", removes: "the message limit" },
-    { name: "max_bytes", label: "Max bytes", removes: "the size limit" },
-    { name: "max_age_seconds", label: "Max age (seconds)", removes: "the maximum age" },
-    { name: "max_messages_per_subject", label: "Max per subject", removes: "the limit per subject" },
+    { name: "max_messages", label: "Max messages" },
+    { name: "max_bytes", label: "Max bytes" },
+    { name: "max_age_seconds", label: "Max age (seconds)" },
+    { name: "max_messages_per_subject", label: "Max per subject" },
     { name: "max_message_bytes", label: "Max message bytes" },
     { name: "max_consumers", label: "Max consumers" },
   ] as const;
@@ -25,15 +25,10 @@
   let before = $state.raw<Record<string, string>>({});
   let values = $state<Record<string, string>>({});
 
-  // JetStream reads a limit of 0 as none.
-  const isLowered = (name: string) => (limitOf(values[name]) || Infinity) < limitOf(before[name]);
-  const lowered = $derived(
-    LIMITS.flatMap((limit) => ("removes" in limit && isLowered(limit.name) ? limit.removes : [])),
-  );
+  const hasFewerReplicas = $derived(limitOf(values.replicas) < Number(before.replicas));
   const dropped = $derived(
     readSubjects(before.subjects).filter((subject) => !readSubjects(values.subjects).includes(subject)),
   );
-  const becomes = (name: string, value: string) => values[name] === value && before[name] !== value;
 
   // The broker refuses a window longer than the maximum age. As in `stream update`, the window yields unless it was edited too.
   const lowersWindow = $derived(
@@ -56,10 +51,10 @@
     return text && (name === "replicas" || name.endsWith("_seconds")) ? Number(text) : text;
   }
 
-  async function run(form: Form) {
+  async function run(form: Form, _signal: AbortSignal, guard: Guard) {
     const after = lowersWindow ? { ...values, duplicate_window_seconds: values.max_age_seconds ?? "" } : values;
     const changes = Object.entries(difference(before, after)).map(([name, text]) => [name, typed(name, text)]);
-    await write("PATCH", api("stream", { name: stream.name }), Object.fromEntries(changes), form.version);
+    await write("PATCH", api("stream", { name: stream.name, ...guard }), Object.fromEntries(changes), form.version);
     return `Saved stream ${stream.name}`;
   }
 </script>
@@ -71,6 +66,7 @@
     confirm="Save"
     needs="administrator"
     {run}
+    name={stream.name}
     version={stream.version}
     onopen={open}
   >
@@ -111,18 +107,10 @@
       unit="s"
       bind:value={values.duplicate_window_seconds}
     />
-    <DataLoss
-      reasons={[
-        lowered.length > 0 &&
-          `You lowered ${new Intl.ListFormat("en").format(lowered)}, so the oldest messages may be removed at once.`,
-        becomes("retention", "interest") && "With interest retention, messages that no consumer waits for are removed.",
-        becomes("discard", "old") && "At a limit, new messages will displace the oldest.",
-      ]}
-    />
     {#if dropped.length}<Notice>
         The stream stops storing {dropped.join(", ")}, unless another subject covers that.
       </Notice>{/if}
     {#if lowersWindow}<Notice>The duplicate window will be lowered to the maximum age.</Notice>{/if}
-    {#if isLowered("replicas")}<Notice>With fewer replicas, the stream survives fewer node failures.</Notice>{/if}
+    {#if hasFewerReplicas}<Notice>With fewer replicas, the stream survives fewer node failures.</Notice>{/if}
   </Action>
 </Editing>

@@ -1,5 +1,6 @@
 <script lang="ts">
   import Action from "../actions/Action.svelte";
+  import type { Guard } from "../actions/dataLoss";
   import { api, write } from "../api/client";
   import type { Topic } from "../api/objects";
   import DurationField from "../components/DurationField.svelte";
@@ -7,7 +8,6 @@
   import Pairs, { type Pair } from "../components/Pairs.svelte";
   import { type Form, settingValue } from "../lib/form";
   import { bytes, duration } from "../lib/format";
-  import DataLoss from "./DataLoss.svelte";
   import Editing from "./Editing.svelte";
   import { difference, limitOf } from "./limits";
 
@@ -27,7 +27,6 @@
     "confluent.key.schema.validation",
     "confluent.value.schema.validation",
   ];
-  const COMPACTION_DELAYS = ["min.compaction.lag.ms", "max.compaction.lag.ms", "delete.retention.ms"];
 
   let before = $state.raw<Record<string, string>>({});
   let common = $state<Record<string, string>>({});
@@ -38,14 +37,6 @@
   });
 
   const effective = (settings: Record<string, string>, name: string) => settings[name] || (topic.defaults[name] ?? "");
-  const cleans = (settings: Record<string, string>, policy: string) => effective(settings, POLICY).includes(policy);
-  /** A setting's limit, which counts only under its cleanup policy. */
-  const limit = (settings: Record<string, string>, policy: string, name: string) =>
-    cleans(settings, policy) ? limitOf(effective(settings, name)) : Infinity;
-  const isLowered = (policy: string, name: string) => limit(after, policy, name) < limit(before, policy, name);
-  const dropsRemote = (settings: Record<string, string>) =>
-    effective(settings, "remote.storage.enable").toLowerCase() === "false" &&
-    effective(settings, "remote.log.delete.on.disable").toLowerCase() === "true";
   const spelled = (name: keyof typeof NUMBERS) =>
     limitOf(effective(after, name)) < Infinity
       ? NUMBERS[name](Number(effective(after, name)))
@@ -59,8 +50,13 @@
     others = Object.entries(before).flatMap(([name, value]) => (COMMON.includes(name) ? [] : { name, value }));
   }
 
-  async function run(form: Form) {
-    await write("PATCH", api("topic", { name: topic.name }), { settings: difference(before, after) }, form.version);
+  async function run(form: Form, _signal: AbortSignal, guard: Guard) {
+    await write(
+      "PATCH",
+      api("topic", { name: topic.name, ...guard }),
+      { settings: difference(before, after) },
+      form.version,
+    );
     return `Saved topic ${topic.name}`;
   }
 </script>
@@ -72,6 +68,7 @@
     confirm="Save"
     needs="administrator"
     {run}
+    name={topic.name}
     version={topic.version}
     onopen={open}
   >
@@ -110,17 +107,5 @@
         bind:rows={others}
       />
     </fieldset>
-    <DataLoss
-      reasons={[
-        isLowered("delete", "retention.ms") && `Records older than ${spelled("retention.ms")} will be removed.`,
-        isLowered("delete", "retention.bytes") &&
-          `Each partition will be trimmed to about ${spelled("retention.bytes")}.`,
-        !!topic.tier && dropsRemote(after) && "The records that are only in tiered storage will be removed.",
-        COMPACTION_DELAYS.some((name) => isLowered("compact", name)) &&
-          (cleans(before, "compact")
-            ? "Compaction will remove records sooner."
-            : "Compaction keeps only the latest record of each key."),
-      ]}
-    />
   </Action>
 </Editing>

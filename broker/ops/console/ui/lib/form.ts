@@ -62,7 +62,7 @@ function scaled(number: string, factor: bigint): bigint {
 export function inUnit(text: string, unit: "s" | "ms"): string {
   if (!new RegExp(`^ *${DURATION}$`).test(text)) return text;
   let total = 0n;
-  for (const [, number, from] of text.matchAll(new RegExp(DURATION_TERM, "g")))
+  for (const [, number = "", from] of text.matchAll(new RegExp(DURATION_TERM, "g")))
     total += scaled(number, BigInt(NANOSECONDS[from as keyof typeof NANOSECONDS]));
   const divisor = BigInt(NANOSECONDS[unit]);
   return String(total % divisor ? Number(total) / Number(divisor) : total / divisor);
@@ -70,10 +70,10 @@ export function inUnit(text: string, unit: "s" | "ms"): string {
 
 /** Converts a size such as `1GB` or `1.5TiB` to bytes. Any other text is unchanged. */
 function inBytes(text: string): string {
-  const [, number, unit] = new RegExp(`^${NUMBER} *(b|[kmgtpe](?:b|ib?))$`).exec(text.trim().toLowerCase()) ?? [];
+  const [, number, unit = ""] = new RegExp(`^${NUMBER} *(b|[kmgtpe](?:b|ib?))$`).exec(text.trim().toLowerCase()) ?? [];
   if (!number) return text;
   const base = unit.includes("i") ? 1024n : 1000n;
-  return String(scaled(number, base ** BigInt("bkmgtpe".indexOf(unit[0]))));
+  return String(scaled(number, base ** BigInt("bkmgtpe".indexOf(unit.charAt(0)))));
 }
 
 /** The value of a topic's setting or a queue's argument. Those in milliseconds or bytes can be typed with a unit. */

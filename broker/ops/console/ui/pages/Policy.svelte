@@ -1,6 +1,6 @@
 <script lang="ts">
   import Delete from "../actions/Delete.svelte";
-  import { api } from "../api/client";
+  import { api, remove } from "../api/client";
   import type { Policy } from "../api/objects";
   import Card from "../components/Card.svelte";
   import Facts from "../components/Facts.svelte";
@@ -23,7 +23,13 @@
   {#snippet content(policy)}
     <Heading title={name} about="Policy">
       <Editing>
-        <Delete noun="policy" {name} list="policies" loses="definition">
+        <Delete
+          noun="policy"
+          {name}
+          list="policies"
+          loses="definition"
+          send={(_form, guard) => remove(api("policy", { name, ...guard }))}
+        >
           {#if policy.queues}<Notice>
               Its queues get the next matching policy, whose limits may be lower, or else only their own arguments.
             </Notice>{/if}

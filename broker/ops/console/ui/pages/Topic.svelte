@@ -10,6 +10,7 @@
   import Figures from "../components/Figures.svelte";
   import Heading from "../components/Heading.svelte";
   import Loaded from "../components/Loaded.svelte";
+  import Notice from "../components/Notice.svelte";
   import Table from "../components/Table.svelte";
   import Tabs from "../components/Tabs.svelte";
   import Warnings from "../components/Warnings.svelte";
@@ -18,7 +19,7 @@
   import FlowLink from "../flow/FlowLink.svelte";
   import Charts from "../history/Charts.svelte";
   import { replicas, type Column } from "../lib/cells";
-  import { bytes, perSecond, time } from "../lib/format";
+  import { bytes, capitalize, perSecond, time } from "../lib/format";
   import { Resource } from "../lib/resource.svelte";
   import { route } from "../lib/route.svelte";
   import GroupList from "../lists/GroupList.svelte";
@@ -40,9 +41,9 @@
 <Loaded {resource}>
   {#snippet content(topic)}
     <Heading title={name} about="Kafka topic">
-      <Purge noun="topic" {name} /><Delete noun="topic" {name} loses="partitions and records" /><EditTopic
-        {topic}
-      /><FlowLink kind="topic" {name} key="example" /><Publish kind="topic" {name} />
+      <Purge noun="topic" {name} /><Delete noun="topic" {name} loses="partitions and records">
+        {#if topic.deletion_warning}<Notice>{capitalize(topic.deletion_warning)}.</Notice>{/if}
+      </Delete><EditTopic {topic} /><FlowLink kind="topic" {name} key="example" /><Publish kind="topic" {name} />
     </Heading>
     <Warnings warnings={topic.warnings} />
     <Figures
