@@ -12,6 +12,7 @@ use wire_amqp::Table;
 use crate::Refusal;
 use crate::catalog::{Catalog, ExchangeEntry};
 use crate::exchange::{Destination, Exchange, is_reserved, seq_of};
+use crate::incarnation;
 use crate::owners::Owners;
 use crate::row::{self, BindingRow, BindingTarget, Row, RowRef};
 use crate::rows::TABLE;
@@ -34,6 +35,11 @@ enum WritePlan {
     /// No write is needed: the change has been in effect since this sequence.
     AlreadyApplied(u64),
     Write(Vec<u8>, Owners),
+    WriteBinding {
+        row: Vec<u8>,
+        owners: Owners,
+        incarnation: Option<u64>,
+    },
     /// Writes the row only if nothing else was written to the stream since the decision.
     WriteExclusive(Vec<u8>),
 }
@@ -120,11 +126,16 @@ impl Topology {
     ) -> Result<(), Refusal> {
         let spec = BindingSpec::new(source, destination, key, arguments)?;
         let max = self.shared.limits().bindings;
+        let has_format_8 = self.shared.streams.cluster().load_format_version() >= 8;
         self.change(1, |catalog| {
             let (entry, row) = spec.row(catalog)?;
             if let Some(row_ref) = catalog.find(entry.number, &row) {
                 return Ok(match catalog.owners_after_redeclaration(row_ref, user) {
-                    Some(owners) => WritePlan::Write(row, owners),
+                    Some(owners) => WritePlan::WriteBinding {
+                        row,
+                        owners,
+                        incarnation: catalog.incarnation(row_ref),
+                    },
                     None => WritePlan::AlreadyApplied(row_ref.seq),
                 });
             }
@@ -148,7 +159,11 @@ impl Topology {
                 Destination::Queue(name) if catalog.has_hash_collision(name) => {
                     Err(Refusal::HashCollision(name.into()))
                 }
-                _ => Ok(WritePlan::Write(row, Owners::of(user))),
+                _ => Ok(WritePlan::WriteBinding {
+                    row,
+                    owners: Owners::of(user),
+                    incarnation: has_format_8.then_some(catalog.last_seq + 1),
+                }),
             }
         })
         .await
@@ -245,6 +260,14 @@ impl Topology {
                 WritePlan::AlreadyApplied(seq) => return Ok(seq),
                 WritePlan::Write(row, owners) => {
                     (row, owners.to_headers(), WriteCondition::Row(last_of_subject))
+                }
+                WritePlan::WriteBinding {
+                    row,
+                    owners,
+                    incarnation,
+                } => {
+                    let headers = incarnation::add_to_headers(owners.to_headers(), incarnation);
+                    (row, headers, WriteCondition::Row(last_of_subject))
                 }
                 WritePlan::WriteExclusive(row) => (row, Vec::new(), WriteCondition::Table(last_seq)),
             };

@@ -42,6 +42,8 @@ pub struct Binding {
     pub arguments: Box<[u8]>,
     /// Whether this node routes nothing through the binding, because no owner is permitted to forward its messages.
     pub is_suspended: bool,
+    /// Distinguishes the binding from an earlier, equal one. It is 0 if the binding was created before format 8.
+    pub incarnation: u64,
 }
 
 /// Names and types of the exchanges that every account has. They are numbered from 1.

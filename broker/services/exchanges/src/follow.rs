@@ -183,6 +183,7 @@ async fn apply_rows(topology: &Arc<Topology>, rows: &[StoredMessage], last_seq: 
         for row in rows {
             let obsolete = catalog.apply(row.seq, &row.payload, &mut changes);
             garbage.add(row.seq, row.timestamp_ns, obsolete);
+            catalog.set_incarnation(row.seq, &row.payload, &row.headers);
             let link = catalog.set_owners(row.seq, &row.payload, Owners::from_headers(&row.headers));
             changes.extend(link.and_then(|link| topology.authorize(&mut catalog, link)));
         }

@@ -30,6 +30,7 @@ mod change;
 mod delays;
 mod exchange;
 mod follow;
+mod incarnation;
 mod lease;
 pub mod matching;
 mod owners;

@@ -76,6 +76,11 @@ impl View {
     pub fn digest(&self, subject: &str) -> u64 {
         self.state.digest(subject)
     }
+
+    /// Distinguishes a subject from a deleted one of the same name. It is 0 if the subject was created before format 8.
+    pub fn incarnation(&self, subject: &str) -> u64 {
+        self.state.subject(subject).incarnation.unwrap_or(0)
+    }
 }
 
 impl State {

@@ -31,6 +31,9 @@ pub struct Subject {
     pub versions: Vec<VersionEntry>,
     pub config: Config,
     pub mode: Option<Mode>,
+    /// Distinguishes the live versions from those of before the subject's last deletion, unless they began before format 8.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub incarnation: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -253,7 +253,15 @@ impl Store {
         if state.stream != Some(stream.id()) || self.state.load().last_seq != last_seq {
             return Ok(false);
         }
-        for row in rows {
+        let format_8 = streams.cluster().require_format_8().await?;
+        for mut row in rows {
+            if let Row::Subject(name, subject) = &mut row {
+                if subject.live_versions().next().is_none() {
+                    subject.incarnation = None;
+                } else if format_8.is_some() && state.existing_subject(name, false).is_err() {
+                    subject.incarnation = Some(state.last_seq + 1);
+                }
+            }
             match streams
                 .publishing()
                 .store(

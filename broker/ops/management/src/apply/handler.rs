@@ -20,7 +20,8 @@ pub(super) struct Existing<D> {
     pub(super) declaration: D,
     /// The version that a conditional write expects.
     pub(super) version: u64,
-    /// Distinguishes the resource from an earlier one of the same name. It is 0 if the broker cannot tell them apart.
+    /// Distinguishes the resource from an earlier one of the same name. It is 0 if the resource predates incarnations,
+    /// and for users, roles and quotas, whose ownership records are deleted with them.
     pub(super) incarnation: u64,
     /// Whether only the configuration can change the resource. Others can depend on it, but it is not exported.
     pub(super) is_read_only: bool,

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use mainstem_declarations::{ResourceName, Section};
 use mainstem_identity::{CreationState, Ownership};
-use serde_json::{Value, json};
+use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
 use super::handler::{Existing, Untyped};
@@ -29,12 +29,9 @@ impl ResourceId {
         }
     }
 
-    /// The key of the ownership record. JSON escapes the NUL characters that the directory's keys cannot contain.
     fn key(&self) -> (String, String) {
-        (
-            self.account.clone().unwrap_or_default(),
-            json!([self.name.kind, self.name.name]).to_string(),
-        )
+        let account = self.account.as_deref().unwrap_or_default();
+        Ownership::key(account, &self.name.kind.to_string(), &self.name.name)
     }
 }
 

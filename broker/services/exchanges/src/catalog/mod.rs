@@ -23,6 +23,8 @@ pub(crate) struct Catalog {
     /// The encoded row of each binding.
     bindings: BTreeMap<RowRef, Arc<[u8]>>,
     binding_seqs: HashMap<BindingId, u64>,
+    /// The [incarnations](crate::incarnation) of bindings, by the sequences of their rows.
+    incarnations: HashMap<u64, u64>,
     by_target: BTreeSet<(Target, RowRef)>,
     /// Owners of bindings, and of exchanges that have an alternate.
     owners: BTreeMap<RowRef, Owners>,
@@ -48,6 +50,7 @@ impl Catalog {
             exchanges: BTreeMap::new(),
             bindings: BTreeMap::new(),
             binding_seqs: HashMap::default(),
+            incarnations: HashMap::default(),
             by_target: BTreeSet::new(),
             owners: BTreeMap::new(),
             suspended: BTreeSet::new(),
@@ -81,6 +84,19 @@ impl Catalog {
     pub(crate) fn find(&self, source: u64, row: &[u8]) -> Option<RowRef> {
         let seq = *self.binding_seqs.get(&row::binding_id(row))?;
         Some(RowRef { source, seq })
+    }
+
+    pub(crate) fn incarnation(&self, binding: RowRef) -> Option<u64> {
+        self.incarnations.get(&binding.seq).copied()
+    }
+
+    /// Records the incarnation in the headers of the row that was just applied, if that added a binding.
+    pub(crate) fn set_incarnation(&mut self, seq: u64, row: &[u8], headers: &[u8]) {
+        if let Some(incarnation) = crate::incarnation::from_headers(headers)
+            && self.binding_seqs.get(&row::binding_id(row)) == Some(&seq)
+        {
+            self.incarnations.insert(seq, incarnation);
+        }
     }
 
     pub(crate) fn bindings_to(&self, target: Target) -> impl Iterator<Item = RowRef> {
@@ -140,6 +156,7 @@ impl Catalog {
             source: Arc::clone(name(binding.source)?),
             destination,
             leads_to_exchange,
+            incarnation: self.incarnation(row_ref).unwrap_or(0),
             key: binding.key.into(),
             arguments: binding.arguments.into(),
             is_suspended: self.suspended.contains(&row_ref),
@@ -286,6 +303,7 @@ impl Catalog {
         let row = self.bindings.remove(&row_ref)?;
         let was_suspended = self.forget_owners(row_ref);
         self.binding_seqs.remove(&row::binding_id(&row));
+        self.incarnations.remove(&row_ref.seq);
         let target = row::binding(&row)?.to.target();
         self.by_target.remove(&(target, row_ref));
         if let Target::Queue(number) = target

@@ -271,7 +271,8 @@ impl Directory {
                 }
             }
         }
-        let changes = checker.check(&mut rows, changes)?;
+        let mut changes = checker.check(&mut rows, changes)?;
+        rows.disown_deleted(&mut changes);
         Ok(PlannedChange {
             revision: self.progress.borrow().loaded,
             rows: encode(&changes)?,

@@ -3,8 +3,9 @@
 //! The records are in the directory, because it exists before any account, counts against no stream limit, and is in backups.
 //! They grant nothing, so a change does not wait for other nodes to confirm it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use mainstem_auth::QuotaKey;
 use mainstem_streams::Streams;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
@@ -12,6 +13,7 @@ use tokio::time::timeout;
 use super::rows::Scoped;
 use super::{CHANGE_TIMEOUT, Change, Directory, Rows, unavailable};
 use crate::Result;
+use crate::model::{QuotaScope, User};
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Ownership {
@@ -29,6 +31,51 @@ pub enum CreationState {
     Created {
         incarnation: u64,
     },
+}
+
+impl Ownership {
+    /// The key of a resource's record. JSON escapes the NUL characters that the directory's keys cannot contain.
+    pub fn key(account: &str, kind: &str, name: &str) -> Scoped {
+        (account.to_owned(), serde_json::json!([kind, name]).to_string())
+    }
+}
+
+impl Rows {
+    /// Adds the removal of the records of the users, roles and quotas that `changes` delete. These have no incarnation, so a
+    /// record that outlived one would cover the next of the same name.
+    pub(super) fn disown_deleted(&self, changes: &mut Vec<Change>) {
+        let mut keys = BTreeSet::new();
+        for change in &*changes {
+            match change {
+                Change::User(name, after) => {
+                    for account in self.users.get(name).into_iter().flat_map(User::accounts) {
+                        if !after.iter().flat_map(User::accounts).any(|kept| kept == account) {
+                            keys.insert(Ownership::key(account, "user", name));
+                        }
+                    }
+                }
+                Change::Role((account, name), None) => {
+                    keys.insert(Ownership::key(account, "role", name));
+                }
+                Change::Quota(key, None) => {
+                    let name = match key {
+                        QuotaKey::Account { .. } => QuotaScope::Account.label(None),
+                        QuotaKey::DefaultUser { .. } => QuotaScope::DefaultUser.label(None),
+                        QuotaKey::User { user, .. } => QuotaScope::User.label(Some(user)),
+                    };
+                    keys.insert(Ownership::key(key.account(), "quota", &name));
+                }
+                _ => {}
+            }
+        }
+        for change in &*changes {
+            if let Change::Ownership(key, _) = change {
+                keys.remove(key);
+            }
+        }
+        keys.retain(|key| self.ownership.contains_key(key));
+        changes.extend(keys.into_iter().map(|key| Change::Ownership(key, None)));
+    }
 }
 
 impl Directory {

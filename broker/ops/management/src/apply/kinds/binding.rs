@@ -144,7 +144,7 @@ fn existing(Context { service, actor }: Context<'_>, row: &topology::Binding) ->
         }
         binding.queue = Some(row.destination.to_string());
     }
-    let mut found = Existing::new(binding, PRESENT, 0);
+    let mut found = Existing::new(binding, PRESENT, row.incarnation);
     found.is_suspended = row.is_suspended;
     let mut values = arguments
         .iter()

@@ -149,7 +149,7 @@ fn existing(view: &View, subject: &str) -> Option<Existing<Schema>> {
     let effective = view.config(subject, true).ok()?;
     let inherits_level = schema.compatibility.is_none()
         && effective.compatibility.unwrap_or_default() != Compatibility::default();
-    let mut found = Existing::new(schema, view.digest(subject), 0);
+    let mut found = Existing::new(schema, view.digest(subject), view.incarnation(subject));
     for (is_set, setting) in [
         (inherits_level, "the compatibility level that it inherits"),
         (effective.policy.is_some(), "compatibilityPolicy"),
