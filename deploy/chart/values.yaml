@@ -87,6 +87,8 @@ apply:
   set: helm
   # Delete the set's resources that are no longer declared.
   prune: false
+  # Other sets whose resources move to this one if the values declare them.
+  takeOverFrom: []
   # Allow changes and deletions that can delete messages.
   allowDataLoss: false
   # How long the Job retries. Keep it below Helm's --timeout.

@@ -14,6 +14,9 @@ while ((remaining = TIMEOUT - SECONDS, remaining > 0)); do
     elif ((status == INVALID_FILES)) || [[ $output == *"cannot change in place"* ]]; then
         echo "correct apply.resources or apply.files, and upgrade again"
         exit 1
+    elif [[ $output == *"add --take-over-from"* ]]; then
+        echo "to move another set's resources to this release, name that set in apply.takeOverFrom"
+        exit 1
     elif [[ $output == *--allow-data-loss* ]]; then
         echo "to accept the loss of messages, upgrade once with --set apply.allowDataLoss=true"
         exit 1

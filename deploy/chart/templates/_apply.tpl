@@ -3,11 +3,11 @@
 {{- with .Values.apply }}{{ if or .resources .files .prune }}true{{ end }}{{ end -}}
 {{- end }}
 
-{{- /* The text of each resource file, by file name. */}}
+{{- /* The text of each resource file, by file name. An empty text stays, so that `--prune` refuses it. */}}
 {{- define "mainstem.apply.files" -}}
 {{- $files := dict -}}
 {{- range $name, $content := .Values.apply.files -}}
-  {{- if $content -}}
+  {{- if or $content (kindIs "string" $content) -}}
     {{- $_ := set $files (printf "files.%s.yaml" $name) (ternary $content (print (toYaml $content) "\n") (kindIs "string" $content)) -}}
   {{- end -}}
 {{- end -}}
@@ -80,6 +80,9 @@
 {{- end }}
 {{- if $apply.prune }}
 - --prune
+{{- end }}
+{{- range $apply.takeOverFrom }}
+- {{ print "--take-over-from=" (include "mainstem.text" .) | quote }}
 {{- end }}
 {{- if $apply.allowDataLoss }}
 - --allow-data-loss

@@ -80,12 +80,42 @@ fn all_errors_are_reported_before_any_change() -> Result<()> {
         1,
         "account \"none\" does not exist",
     )?;
-    cli.expect("# nothing", PRUNE, 78, "the files are empty")?;
+    cli.expect("# nothing", PRUNE, 78, "the file is empty")?;
     cli.expect("{}", "--prune", 64, "--set")?;
     assert_eq!(cli.export()?, "");
     let printed = cli.expect(r#"queues: [{name: "a\e[2J"}]"#, "--dry-run", 0, "1 to create")?;
     assert!(!printed.contains('\u{1b}'));
     Ok(())
+}
+
+#[test]
+fn pruning_refuses_inputs_that_may_have_lost_their_declarations() -> Result<()> {
+    let server = start("")?;
+    let cli = Cli::new(&server)?;
+    cli.apply(STREAM, PRUNE)?;
+    for (gap, text) in [
+        ("empty.yaml", "the file is empty"),
+        ("link", "cannot follow the link"),
+        ("module", "the directory is empty"),
+    ] {
+        let directory = tempfile::tempdir()?;
+        std::fs::write(directory.path().join("queues.yaml"), QUEUE)?;
+        let path = directory.path().join(gap);
+        match gap {
+            "link" => std::os::unix::fs::symlink("missing", path)?,
+            "module" => std::fs::create_dir(path)?,
+            _ => std::fs::write(path, "# Rendered from a template.\n")?,
+        }
+        for (flags, code) in [(PRUNE, 78), ("--set one --release", 78), ("--set one", 0)] {
+            cli.expect(
+                "{}",
+                &format!("-f {} {flags}", directory.path().display()),
+                code,
+                text,
+            )?;
+        }
+    }
+    cli.expect(STREAM, "--check", 0, "1 unchanged").map(drop)
 }
 
 #[test]
@@ -140,12 +170,7 @@ fn pruning_deletes_only_what_the_set_created() -> Result<()> {
     };
     create("manual")?;
     cli.apply(&streams(&["other"]), "--set two")?;
-    cli.expect(
-        &streams(&["manual", "other", "own", "replaced"]),
-        "--set one",
-        0,
-        "created by the set \"two\"",
-    )?;
+    cli.apply(&streams(&["manual", "own", "replaced"]), "--set one")?;
     api.json("DELETE", "/api/v1/stream?name=replaced", &Value::Null)?
         .ok()?;
     create("replaced")?;

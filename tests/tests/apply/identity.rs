@@ -211,6 +211,27 @@ async fn only_a_new_password_disconnects_a_user() -> Result<()> {
 }
 
 #[test]
+fn a_run_that_changes_its_own_password_finishes() -> Result<()> {
+    let server = start(CONFIG)?;
+    let cli = Cli::new(&server)?;
+    let first = "{roles: [{name: old}], users: [{name: ci, password_env: NEW, admin_role: administrator, full_access: true, roles: [old]}]}";
+    cli.clone()
+        .login("admin")
+        .env("NEW", "ci")
+        .apply(first, "--set ci")?;
+    // The role can be pruned only after the user has given it up.
+    let second = format!(
+        "{{queues: [{{name: q}}], users: [{{name: ci, password_hash: '{HASH}', admin_role: administrator, full_access: true}}, {{name: zoe}}]}}"
+    );
+    let cli = cli.login("ci");
+    cli.expect(&second, "--set ci --prune", 0, "Applied 5 of 5 changes.")?;
+    cli.expect(&second, "--check", 1, "(401)")?;
+    cli.env("NATS_PASSWORD", "test12")
+        .expect(&second, "--set ci --prune --check", 0, "3 unchanged")
+        .map(drop)
+}
+
+#[test]
 fn a_plan_needs_the_permissions_of_its_changes() -> Result<()> {
     let server = start(CONFIG)?;
     let cli = Cli::new(&server)?.env("ANN", "right");

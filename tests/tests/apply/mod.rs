@@ -6,6 +6,7 @@ mod identity;
 mod property;
 mod queues;
 mod routes;
+mod sets;
 mod streams;
 mod yaml;
 

@@ -171,8 +171,8 @@ async fn consumers_and_copies_decide_what_a_stream_retains() -> Result<()> {
         } else {
             (0, "")
         };
-        cli.expect(&consumer("filter_subject: s.b"), "", code, text)?;
-        cli.expect(&consumer("inactive_threshold: 1h"), "", code, text)?;
+        cli.expect(&consumer("filter_subject: s.b"), "--set one", code, text)?;
+        cli.expect(&consumer("inactive_threshold: 1h"), "--set one", code, text)?;
         cli.expect(&stream, "--set one --prune", code, text)?;
         if retention == "interest" {
             cli.apply(COPY, "")?;
@@ -307,4 +307,17 @@ fn a_stream_without_a_leader_stops_no_unrelated_change() -> Result<()> {
         "{export:?}"
     );
     Ok(())
+}
+
+#[test]
+fn the_export_of_a_single_node_pins_no_replicas() -> Result<()> {
+    let server = start("")?;
+    let cli = Cli::new(&server)?;
+    cli.apply(
+        "{streams: [{name: A, subjects: a}], buckets: [{name: b}, {name: c, type: object}]}",
+        "",
+    )?;
+    let export = cli.export()?;
+    assert!(!export.contains("replicas"), "{export}");
+    cli.expect(&export, "--check", 0, "3 unchanged").map(drop)
 }

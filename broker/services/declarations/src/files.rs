@@ -27,8 +27,8 @@ pub struct Files {
     pub locations: Vec<Location>,
     pub errors: Vec<String>,
     pub warnings: Vec<String>,
-    /// The number of documents that are not empty.
-    pub documents: usize,
+    /// The inputs that may have lost their declarations: empty files and directories, and links that lead nowhere.
+    pub gaps: Vec<String>,
     /// The position in `resources`, by account and name.
     indexes: BTreeMap<(Option<String>, ResourceName), usize>,
     /// Canonical paths already visited, so that symlinks and overlapping directories load nothing twice.
@@ -38,6 +38,17 @@ pub struct Files {
 impl Files {
     /// Reads a file, the YAML and JSON files below a directory, or standard input for `-`.
     pub fn add_path(&mut self, path: &Path) {
+        self.add_child(path);
+        // Below an argument, a directory may hold only other files, such as schemas.
+        if children(path).is_ok_and(|children| children.is_empty()) && !is_empty_directory(path) {
+            self.gaps.push(format!(
+                "{}: the directory has no YAML or JSON files",
+                path.display()
+            ));
+        }
+    }
+
+    fn add_child(&mut self, path: &Path) {
         if let Err(error) = self.visit(path) {
             self.errors.push(format!("{}: {error}", path.display()));
         }
@@ -63,7 +74,27 @@ impl Files {
                     "more than {MAX_PATHS} files and directories"
                 )));
             }
-            self.add_path(&child);
+            self.add_child(&child);
+        }
+        self.find_gaps(path)
+    }
+
+    /// Records what a failed checkout leaves in a directory: nothing at all, or a link to a missing directory.
+    fn find_gaps(&mut self, directory: &Path) -> io::Result<()> {
+        if is_empty_directory(directory) {
+            self.gaps
+                .push(format!("{}: the directory is empty", directory.display()));
+        }
+        for entry in directory.read_dir()? {
+            let path = entry?.path();
+            // Reading a missing YAML or JSON file has failed already.
+            if !is_hidden(&path)
+                && !is_yaml_or_json(&path)
+                && let Err(error) = path.metadata()
+            {
+                self.gaps
+                    .push(format!("{}: cannot follow the link: {error}", path.display()));
+            }
         }
         Ok(())
     }
@@ -71,8 +102,10 @@ impl Files {
     fn read(&mut self, path: &Path, input: &mut dyn Read) -> io::Result<()> {
         let text = read_text(input, MAX_FILE_BYTES)?;
         let documents = parse_documents(&path.to_string_lossy(), &text, MAX_VALUES_PER_FILE);
+        if documents.as_ref().is_ok_and(Vec::is_empty) {
+            self.gaps.push(format!("{}: the file is empty", path.display()));
+        }
         for document in self.or_report(documents) {
-            self.documents += 1;
             self.add_document(&Field::root(&document), path.parent().unwrap_or(path));
         }
         Ok(())
@@ -150,16 +183,23 @@ impl Files {
 pub fn children(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let mut children = Vec::new();
     for entry in directory.read_dir()? {
-        let entry = entry?;
-        // Hidden names are editors' temporary files, and the versioned directories of a Kubernetes volume.
-        let is_hidden = entry.file_name().as_encoded_bytes().starts_with(b".");
-        let path = entry.path();
-        if !is_hidden && (is_yaml_or_json(&path) || path.is_dir()) {
+        let path = entry?.path();
+        if !is_hidden(&path) && (is_yaml_or_json(&path) || path.is_dir()) {
             children.push(path);
         }
     }
     children.sort();
     Ok(children)
+}
+
+/// Hidden names are editors' temporary files, and the versioned directories of a Kubernetes volume.
+fn is_hidden(path: &Path) -> bool {
+    path.file_name()
+        .is_some_and(|name| name.as_encoded_bytes().starts_with(b"."))
+}
+
+fn is_empty_directory(path: &Path) -> bool {
+    path.read_dir().is_ok_and(|mut entries| entries.next().is_none())
 }
 
 pub fn is_yaml_or_json(path: &Path) -> bool {

@@ -27,6 +27,12 @@ pub struct PlanRequest {
     /// Whether to delete the resources that the set created and no longer declares.
     #[serde(default)]
     pub prune: bool,
+    /// Whether to remove those resources from the set instead, and keep them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub release: bool,
+    /// The other sets whose declared resources move to this one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub take_over_from: Vec<String>,
     pub resources: Vec<DeclaredResource>,
 }
 
@@ -45,9 +51,13 @@ pub struct PlanMessage {
     /// The position of the resource in the request, if it is there.
     pub index: Option<usize>,
     pub text: String,
+    /// Set if the error is that the resource belongs to this other set. The plan still has the resource's differences.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub other_set: Option<String>,
 }
 
-/// `forget` removes a resource from its set after someone else has deleted or replaced it.
+/// `forget` removes a resource from its set after someone else has deleted or replaced it. `release` removes one that
+/// still exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum ChangeAction {
@@ -55,6 +65,7 @@ pub enum ChangeAction {
     Update,
     Delete,
     Forget,
+    Release,
 }
 
 #[derive(Clone, Deserialize, Serialize, ToSchema)]
@@ -72,6 +83,9 @@ pub struct PlannedChange {
     #[serde(default, skip_serializing_if = "Value::is_null")]
     #[schema(value_type = Object)]
     pub settings: Value,
+    /// Whether the change replaces the caller's own password. It must not be made before all others have succeeded.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ends_login: bool,
 }
 
 /// A setting that changes. Null means that it is not set.

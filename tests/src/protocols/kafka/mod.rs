@@ -117,6 +117,24 @@ impl Kafka {
         })
     }
 
+    /// Changes a setting of a group. `None` restores its default.
+    pub fn configure_group(&mut self, group: &str, name: &str, value: Option<&str>) -> Result<()> {
+        // The resource type is a group, and the operation is SET or DELETE.
+        let request = [
+            ONE_ITEM,
+            &[32],
+            &encode_string(group),
+            ONE_ITEM,
+            &encode_string(name),
+            &[u8::from(value.is_none())],
+            &encode_string(value.unwrap_or_default()),
+            &[0],
+        ];
+        self.retrying(|client| {
+            check_error_code(&mut skip(&client.call(INCREMENTAL_ALTER_CONFIGS, &request)?, 8)?)
+        })
+    }
+
     fn login(&mut self, address: SocketAddr) -> Result<()> {
         self.connection = Some((address, kafka::Client::connect(address, self.endpoint.timeout)?));
         self.call(SASL_HANDSHAKE, &[&encode_string("PLAIN")])?;

@@ -27,6 +27,7 @@ pub(super) async fn run(
     let stages = report.changes.chunk_by_mut(|one, next| {
         stage_of(one.change.kind) == stage_of(next.change.kind)
             && (one.change.action == ChangeAction::Delete) == (next.change.action == ChangeAction::Delete)
+            && !next.change.ends_login
     });
     for stage in stages {
         while stage.iter().any(|step| step.status != Status::Done) {

@@ -9,7 +9,7 @@ use anyhow::{Result, ensure};
 use clap::Args;
 use hyper::Method;
 use mainstem_declarations::files::{Files, json_schema};
-use mainstem_declarations::plan::{PlanRequest, ResourceExport};
+use mainstem_declarations::plan::{Plan, PlanRequest, ResourceExport};
 use mainstem_declarations::yaml;
 
 use self::report::Report;
@@ -33,13 +33,19 @@ pub struct Apply {
     /// Delete what the set created and the files no longer declare
     #[arg(long, requires = "set")]
     prune: bool,
+    /// Remove from the set what the files no longer declare, without deleting it
+    #[arg(long, requires = "set", conflicts_with = "prune")]
+    release: bool,
+    /// Move the declared resources of another set to this one; repeatable
+    #[arg(long, value_name = "set")]
+    take_over_from: Vec<String>,
     /// Allow changes that can delete messages, such as a lower limit or a pruned queue
     #[arg(long)]
     allow_data_loss: bool,
     /// Print the plan, and change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Like --dry-run, and exit with 2 if the broker differs from the files
+    /// Like --dry-run, and exit with 2 if the broker differs from the files, whichever set their resources belong to
     #[arg(long)]
     check: bool,
     /// Print the JSON Schema of the files, for editors
@@ -83,14 +89,14 @@ impl Apply {
         }
         report.warnings = files.warnings;
         report.errors = files.errors;
-        // An empty input is more likely a failed checkout or template than a wish to delete everything.
-        if files.documents == 0 && report.errors.is_empty() {
-            if self.prune {
-                report.errors.push(
-                    "the files are empty; to prune the whole set, apply a file that contains {}".to_owned(),
-                );
+        // An empty input is more likely a failed checkout or template than a wish to delete what it declared.
+        for gap in files.gaps {
+            if self.prune || self.release {
+                report.errors.push(format!(
+                    "{gap}, so the set may be incomplete; to declare nothing, use a file that contains {{}}"
+                ));
             } else {
-                report.warnings.push("the files are empty".to_owned());
+                report.warnings.push(gap);
             }
         }
         if !report.errors.is_empty() {
@@ -101,13 +107,22 @@ impl Apply {
         let request = PlanRequest {
             set: self.set.clone().unwrap_or_else(|| "default".to_owned()),
             prune: self.prune,
+            release: self.release,
+            take_over_from: if self.check {
+                Vec::new()
+            } else {
+                self.take_over_from.clone()
+            },
             resources: files.resources,
         };
         let spinner = report::spinner("Planning");
-        let plan = api
+        let mut plan: Plan = api
             .send(Method::POST, &Route::new(&["apply", "plan"]), &request)
             .await?;
         drop(spinner);
+        if self.check {
+            plan.errors.retain(|error| error.other_set.is_none());
+        }
         report.show_plan(plan, &files.locations)?;
         if !report.errors.is_empty() {
             return Ok(Exit::General);

@@ -85,17 +85,23 @@ impl Report {
         for step in &self.changes {
             write_change(&mut out, &step.change)?;
         }
-        let [created, updated] = [ChangeAction::Create, ChangeAction::Update].map(|action| {
-            self.changes
-                .iter()
-                .filter(|step| step.change.action == action)
-                .count()
-        });
-        let deleted = self.changes.len() - created - updated;
+        let [created, updated, released] =
+            [ChangeAction::Create, ChangeAction::Update, ChangeAction::Release].map(|action| {
+                self.changes
+                    .iter()
+                    .filter(|step| step.change.action == action)
+                    .count()
+            });
+        let deleted = self.changes.len() - created - updated - released;
+        let releases = if released > 0 {
+            format!("{released} to release, ")
+        } else {
+            String::new()
+        };
         if self.errors.is_empty() {
             writeln!(
                 out,
-                "Plan: {created} to create, {updated} to update, {deleted} to delete, {} unchanged.",
+                "Plan: {created} to create, {updated} to update, {deleted} to delete, {releases}{} unchanged.",
                 self.unchanged
             )?;
         } else {
@@ -157,6 +163,7 @@ fn write_change(out: &mut impl Write, change: &PlannedChange) -> Result<()> {
         ChangeAction::Update => "~ update",
         ChangeAction::Delete => "- delete",
         ChangeAction::Forget => "- forget the already deleted",
+        ChangeAction::Release => "~ release",
     };
     let account = change
         .account

@@ -13,7 +13,7 @@ use serde_json::Value;
 use super::handler::{Assessment, Context, Existing, Operations, Untyped};
 use super::ownership::{self, ResourceId, covers};
 use super::routes::SUSPENDED_KEY;
-use super::{check_set_name, operations};
+use super::{check_set_name, operations, own_password, take_over};
 use crate::{Error, Kind, Result, Service, version};
 
 struct Change<'a> {
@@ -67,6 +67,12 @@ impl Service {
                     .change(Role::Administrator, "apply.forget", &target, change.forget())
                     .await?;
             }
+            ChangeAction::Release => {
+                let target = change.id.name.to_string();
+                actor
+                    .change(Role::Administrator, "apply.release", &target, change.forget())
+                    .await?;
+            }
         }
         Ok(response)
     }
@@ -76,8 +82,11 @@ impl Change<'_> {
     /// Writes the resource, and returns warnings.
     async fn create_or_update(&self) -> Result<Vec<String>> {
         let planned = &self.request.change;
-        let declared = (self.operations.validate)(&planned.settings)?;
+        let mut declared = (self.operations.validate)(&planned.settings)?;
         self.check_name(&declared)?;
+        if own_password::is_deferred(planned, self.context.actor) {
+            declared.settings = self.operations.section.without_secrets(declared.settings);
+        }
         let mut current = self.read().await?;
         if let Some(current) = &mut current {
             // The plan has scanned the routes. Writing one that was resumed since only adds an owner.
@@ -95,15 +104,16 @@ impl Change<'_> {
             .iter()
             .all(|difference| planned.diff.contains(difference));
         match (planned.action, current) {
-            (_, Some(_)) if comparison.diff.is_empty() => {}
+            (_, Some(current)) if comparison.diff.is_empty() => self.take_over(&current).await?,
             (ChangeAction::Create, None) => {
                 self.check_data_loss(&comparison.assessment)?;
                 self.create(&comparison.settings).await?;
             }
             (ChangeAction::Update, Some(current)) if is_as_planned => {
                 self.check_data_loss(&comparison.assessment)?;
+                self.take_over(&current).await?;
                 // A pending record would no longer recognize the resource after this update.
-                if let Some(record) = &self.record
+                if let Some(record) = self.own_record()
                     && matches!(record.state, CreationState::Pending { .. })
                     && covers(record, &current)
                 {
@@ -117,6 +127,45 @@ impl Change<'_> {
             _ => return Err(modified()),
         }
         Ok(comparison.assessment.warnings)
+    }
+
+    /// If the resource belongs to another set, moves it to this one. Fails unless the plan showed that.
+    async fn take_over(&self, current: &Existing<Untyped>) -> Result<()> {
+        let Context { service, actor } = self.context;
+        let set = &self.request.set;
+        let other = self
+            .record
+            .as_ref()
+            .filter(|record| record.set != *set && covers(record, current));
+        let Some(other) = other else { return Ok(()) };
+        if !self
+            .request
+            .change
+            .diff
+            .contains(&take_over::difference(&other.set, set))
+        {
+            return Err(take_over::refusal(&other.set));
+        }
+        let work = async {
+            take_over::authorize(actor)?;
+            let record = Ownership {
+                set: set.clone(),
+                state: CreationState::Created {
+                    incarnation: current.incarnation,
+                },
+            };
+            if !service
+                .replace_ownership(&self.id, Some(other), Some(record))
+                .await?
+            {
+                return Err(modified());
+            }
+            Ok(())
+        };
+        let target = self.id.name.to_string();
+        actor
+            .change(Role::Administrator, "apply.take_over", &target, work)
+            .await
     }
 
     async fn create(&self, settings: &Value) -> Result<()> {

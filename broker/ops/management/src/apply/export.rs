@@ -80,7 +80,14 @@ impl Service {
                     existing.declaration.name
                 ));
             }
-            let settings = operations.section.public(existing.declaration.settings);
+            let mut settings = existing.declaration.settings;
+            // A single node had no choice, so its export leaves the choice to the broker that applies it.
+            if matches!(kind, ResourceKind::Stream | ResourceKind::Bucket)
+                && self.store()?.streams.default_replicas() == 1
+            {
+                settings["replicas"].take();
+            }
+            let settings = operations.section.public(settings);
             export.resources.push(DeclaredResource {
                 account: account.map(str::to_owned),
                 kind,

@@ -8,10 +8,12 @@ mod compare;
 mod export;
 mod handler;
 mod kinds;
+mod own_password;
 mod ownership;
 mod plan;
 mod prune;
 mod routes;
+mod take_over;
 
 use mainstem_auth::Actor;
 use mainstem_declarations::ResourceKind;

@@ -16,7 +16,7 @@ use tokio::task::yield_now;
 use super::compare::Comparison;
 use super::handler::{Context, Existing, Untyped};
 use super::ownership::{ResourceId, covers};
-use super::{check_set_name, operations};
+use super::{check_set_name, operations, own_password, take_over};
 use crate::{Error, Kind, Result, Service};
 
 const MAX_RESOURCES: usize = 100_000;
@@ -32,15 +32,15 @@ pub(super) struct Declared {
 pub(super) struct Planner<'a> {
     pub(super) service: &'a Service,
     pub(super) actor: &'a Actor,
-    pub(super) set: &'a str,
+    pub(super) request: &'a PlanRequest,
     pub(super) plan: Plan,
     /// The broker's resources of the accounts and kinds in `listed`.
     pub(super) existing: BTreeMap<ResourceId, Existing<Untyped>>,
     listed: BTreeSet<(Option<String>, ResourceKind)>,
     /// The accounts that the plan creates.
     new_accounts: BTreeSet<String>,
-    /// The other sets that created a declared resource. Each gets one warning.
-    other_sets: BTreeSet<String>,
+    /// The errors about other sets' resources. Unlike other errors, they do not end the comparison.
+    conflicts: Vec<PlanMessage>,
     can_list_consumers: bool,
     /// For each account that has been scanned, its resources with a suspended route.
     suspended: BTreeMap<String, BTreeSet<ResourceName>>,
@@ -56,16 +56,19 @@ impl Service {
         if request.resources.len() > MAX_RESOURCES {
             return Err(Kind::TooLarge.with(format!("a set has at most {MAX_RESOURCES} resources")));
         }
+        if request.prune && request.release {
+            return Err(Kind::Invalid.with("prune and release exclude each other"));
+        }
         self.load_committed().await?;
         let mut planner = Planner {
             service: self,
             actor,
-            set: &request.set,
+            request,
             plan: Plan::default(),
             existing: BTreeMap::new(),
             listed: BTreeSet::new(),
             new_accounts: BTreeSet::new(),
-            other_sets: BTreeSet::new(),
+            conflicts: Vec::new(),
             can_list_consumers: true,
             suspended: BTreeMap::new(),
             directory_changes: Vec::new(),
@@ -74,10 +77,12 @@ impl Service {
         if planner.plan.errors.is_empty() {
             planner.plan_writes(&declared).await?;
         }
-        if planner.plan.errors.is_empty() && request.prune {
+        if planner.plan.errors.is_empty() && (request.prune || request.release) {
             planner.plan_deletions(&declared).await?;
         }
         planner.warn_of_routes().await;
+        own_password::defer(&mut planner.plan.changes, actor);
+        planner.plan.errors.append(&mut planner.conflicts);
         Ok(planner.plan)
     }
 }
@@ -93,6 +98,7 @@ impl Planner<'_> {
                         self.plan.errors.push(PlanMessage {
                             index: Some(index),
                             text: error.message,
+                            other_set: None,
                         });
                         continue;
                     }
@@ -324,19 +330,31 @@ impl Planner<'_> {
 
     fn add_write(&mut self, id: &ResourceId, index: Option<usize>, comparison: Comparison) {
         let Comparison {
-            diff, mut assessment, ..
+            mut diff,
+            mut assessment,
+            ..
         } = comparison;
         let current = self.existing.get(id);
         if let Some(current) = current
             && let Some(record) = self.service.ownership(id)
-            && record.set != self.set
+            && record.set != self.request.set
             && covers(&record, current)
-            && self.other_sets.insert(record.set.clone())
         {
-            assessment.warnings.push(format!(
-                "created by the set {:?}, which alone can prune its resources",
-                record.set
-            ));
+            if !self.request.take_over_from.contains(&record.set) {
+                let refusal = message(id, index, &take_over::refusal(&record.set).message);
+                self.conflicts.push(PlanMessage {
+                    other_set: Some(record.set),
+                    ..refusal
+                });
+            } else if let Err(error) = self
+                .service
+                .enter_account(self.actor, id.account.as_deref())
+                .and_then(|actor| take_over::authorize(&actor))
+            {
+                self.plan.errors.push(message(id, index, &error.message));
+            } else {
+                diff.push(take_over::difference(&record.set, &self.request.set));
+            }
         }
         self.plan
             .warnings
@@ -376,6 +394,7 @@ pub(super) fn message(id: &ResourceId, index: Option<usize>, text: &str) -> Plan
     PlanMessage {
         index,
         text: format!("{}: {text}", id.name),
+        other_set: None,
     }
 }
 
@@ -389,5 +408,6 @@ pub(super) fn planned(action: ChangeAction, id: &ResourceId) -> PlannedChange {
         data_loss: Vec::new(),
         index: None,
         settings: Value::Null,
+        ends_login: false,
     }
 }

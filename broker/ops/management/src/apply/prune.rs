@@ -1,4 +1,4 @@
-//! Plans the deletion of the resources that a set created and no longer declares.
+//! Plans the deletion or release of the resources that a set created and no longer declares.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use crate::{Kind, Result};
 
 impl Planner<'_> {
     pub(super) async fn plan_deletions(&mut self, declared: &BTreeMap<ResourceId, Declared>) -> Result<()> {
-        let records = self.service.records_of_set(self.set);
+        let records = self.service.records_of_set(&self.request.set);
         // Other accounts can have their own sets of the same name. So pruning covers only the account of the request, those that
         // the declarations use, and those that the set created.
         let mut accounts = BTreeSet::from([Some(self.actor.account().name.clone())]);
@@ -52,15 +52,17 @@ impl Planner<'_> {
                 continue;
             }
             self.load(&id, id.name.kind).await?;
-            if self
+            let exists = self
                 .existing
                 .get(&id)
-                .is_some_and(|existing| covers(&record, existing))
-            {
+                .is_some_and(|existing| covers(&record, existing));
+            if !exists {
+                self.plan.changes.push(planned(ChangeAction::Forget, &id));
+            } else if self.request.release {
+                self.plan.changes.push(planned(ChangeAction::Release, &id));
+            } else {
                 self.load_dependents(&id).await?;
                 obsolete.insert(id);
-            } else {
-                self.plan.changes.push(planned(ChangeAction::Forget, &id));
             }
         }
         self.check_dependents(declared, &obsolete);

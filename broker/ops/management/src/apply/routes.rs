@@ -64,7 +64,13 @@ impl Planner<'_> {
         let mut routes = self.service.changed_routes(&accounts, &before, &after).await;
         routes.retain(|route| route.state != RouteState::Active);
         routes.sort_by_key(|route| route.state != RouteState::Suspended);
-        let mut warn = |text| self.plan.warnings.push(PlanMessage { index: None, text });
+        let mut warn = |text| {
+            self.plan.warnings.push(PlanMessage {
+                index: None,
+                text,
+                other_set: None,
+            })
+        };
         for route in routes.iter().take(MAX_NAMED_ROUTES) {
             let effect = if route.state == RouteState::Suspended {
                 "will be suspended: no owner keeps the permissions for it"
