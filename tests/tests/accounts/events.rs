@@ -327,7 +327,7 @@ fn an_account_sees_only_itself_and_cannot_crowd_out_others() -> Result<()> {
     std::fs::write(&file, "unknown_key: 1")?;
     let failed = sys.ask(&reload, "")?;
     assert!(
-        failed["error"]["description"].to_string().contains("unknown_key"),
+        failed["error"]["description"].to_string().contains("unknown key"),
         "{failed}"
     );
     let mut config = config();
