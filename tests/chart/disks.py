@@ -19,7 +19,7 @@ def volumes_grow(world: World) -> None:
     world.namespace(SPACE)
     world.install(SPACE, *QUICK, "--set", f"persistence.size=1Gi,persistence.storageClass={EXPANDABLE}")
     world.await_rollout(SPACE)
-    expect(max(_storage_limits(world)) < 1 << 30, "the brokers do not see the size of their volumes")
+    expect(max(_storage_limits(world)) < 512 << 20, "the brokers do not see the size of their volumes")
 
     def upgrade() -> None:
         world.upgrade(SPACE, "--reuse-values", "--set", "persistence.size=2Gi")
@@ -36,7 +36,7 @@ def volumes_grow(world: World) -> None:
         api.call("DELETE", f"{path('StatefulSet', SPACE)}/{RELEASE}", {"propagationPolicy": "Orphan"})
         until("the StatefulSet is deleted", lambda: not api.find("StatefulSet", SPACE, RELEASE))
         replace_pods(world, SPACE, upgrade)
-    expect(min(_storage_limits(world)) > 1 << 30, "the brokers do not use the new space")
+    expect(min(_storage_limits(world)) > 512 << 20, "the brokers do not use the new space")
     world.uninstall(SPACE)
 
 

@@ -61,10 +61,12 @@ impl Cluster {
         let ports = free_ports(3)?;
         let mut cluster = Self::empty(&binaries::broker()?, routes(&ports), "", "");
         let mut disks = Vec::new();
+        // The default limit would refuse messages long before a disk is full.
+        let config = format!("jetstream {{ max_file: {}MB }}\n{config}", mib / 4 * 3);
         for (number, port) in ports.into_iter().enumerate() {
             let launch = Launch::jetstream(
                 &cluster.program,
-                &node_config(number, port, &cluster.routes, "", config),
+                &node_config(number, port, &cluster.routes, "", &config),
             )?;
             disks.push(Mount::new(launch.dir(), mib)?);
             cluster.nodes.push(Node::new(launch.start()?, port));

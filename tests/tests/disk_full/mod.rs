@@ -88,8 +88,8 @@ async fn check_stored(api: &mut Api, last: u64) -> Result<()> {
 }
 
 /// Fills the disk until only `free_bytes` remain, and checks refusal and recovery.
-async fn run_full_disk_test(free_bytes: u64) -> Result<()> {
-    let launch = Launch::jetstream(&binaries::broker()?, "")?;
+async fn run_full_disk_test(free_bytes: u64, config: &str) -> Result<()> {
+    let launch = Launch::jetstream(&binaries::broker()?, config)?;
     let mount = Mount::new(launch.dir(), 700)?;
     let mut server = launch.start()?;
     let result = fill_and_recover(&mut server, &mount, free_bytes).await;
@@ -126,13 +126,14 @@ async fn fill_and_recover(server: &mut Server, mount: &Mount, free_bytes: u64) -
 #[tokio::test]
 #[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
 async fn a_disk_that_is_nearly_full_refuses_and_recovers() -> Result<()> {
-    run_full_disk_test(100 << 20).await
+    // Three times 100 MiB exceed the default limit.
+    run_full_disk_test(100 << 20, "jetstream { max_file: 1GB }").await
 }
 
 #[tokio::test]
 #[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
 async fn completely_full_disk_refuses_and_recovers() -> Result<()> {
-    run_full_disk_test(0).await
+    run_full_disk_test(0, "").await
 }
 
 /// Checks that a purge is accepted on a full disk and frees space without outside help.
