@@ -27,6 +27,8 @@ REFUSED = {
     "tieredStorageSecrets.secretAccessKey.name=a,tieredStorageSecrets.secretAccessKey.key=b,"
     "config.tiered_storage.bucket=c,config.tiered_storage.secret_access_key=d": "replaces secret_access_key",
     "config.nats.port=70000": "port",
+    "apply.resources.bindings[0].key=null": "has no value",
+    "apply.resources.roles[0].permissions.publish.allow=null": "has no value",
     "terminationGracePeriodSeconds=14": "terminationGracePeriodSeconds",
     "config.admin.port=off": "monitoring port",
     "config.nats.port=off": "NATS port",

@@ -6,6 +6,10 @@
 {{- if include "mainstem.isOff" (.Values.config.admin).port -}}
   {{- fail "config.admin.port cannot be off: probes need the monitoring port" -}}
 {{- end -}}
+{{- /* Helm reads `allow:` and `key: #` as null, which the broker could not tell from an omitted key. */ -}}
+{{- with regexFind "\"(allow|key)\":null" (toJson (list .Values.config .Values.apply)) -}}
+  {{- fail (printf "%s has no value in config or apply: write [] for an empty list, and put quotes around #" (trimSuffix ":null" .)) -}}
+{{- end -}}
 {{- if lt (sub .Values.terminationGracePeriodSeconds .Values.preStopSeconds) 12 -}}
   {{- fail "terminationGracePeriodSeconds must exceed preStopSeconds by at least 12: a node needs 2 seconds to drain and 10 to close its store" -}}
 {{- end -}}
