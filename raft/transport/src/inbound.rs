@@ -9,7 +9,7 @@ use futures_util::stream::{self, BoxStream};
 use mainstem_rpc::cluster::{Frames, Greeting, Hello};
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tonic::metadata::MetadataMap;
 use tonic::{Status, Streaming};
 
@@ -184,7 +184,16 @@ impl Inbound {
     }
 
     fn refuse(&self, other: &OtherCluster) -> Status {
-        self.shared.warn_throttled(&format!("node rejected: {other}"));
+        // The other node may exit after this one attempt.
+        let line = format!("node rejected: {other}");
+        if self
+            .shared
+            .log_throttle
+            .lock()
+            .should_log_at_once(&line, Instant::now())
+        {
+            tracing::warn!("{line}");
+        }
         Status::aborted(other.to_string())
     }
 }

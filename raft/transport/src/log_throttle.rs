@@ -29,6 +29,15 @@ struct Occurrence {
 impl LogThrottle {
     /// Records an occurrence of `line`, and returns whether to log it now.
     pub fn should_log(&mut self, line: &str, now: Instant) -> bool {
+        self.should_log_after(GRACE_PERIOD, line, now)
+    }
+
+    /// Like [`should_log`](Self::should_log), for a failure that matters even if it occurs only once.
+    pub fn should_log_at_once(&mut self, line: &str, now: Instant) -> bool {
+        self.should_log_after(Duration::ZERO, line, now)
+    }
+
+    fn should_log_after(&mut self, grace_period: Duration, line: &str, now: Instant) -> bool {
         self.0
             .retain(|_, line| now.duration_since(line.last_seen) < FORGET_AFTER);
         if self.0.len() >= MAX_TRACKED && !self.0.contains_key(line) {
@@ -36,7 +45,7 @@ impl LogThrottle {
         }
         let line = self.0.entry(line.to_owned()).or_insert(Occurrence {
             last_seen: now,
-            next_log_at: now + GRACE_PERIOD,
+            next_log_at: now + grace_period,
             interval: REPEAT_INTERVAL.0,
         });
         line.last_seen = now;

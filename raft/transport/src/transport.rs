@@ -127,7 +127,7 @@ pub struct Shared {
     /// Addresses of the nodes that recently opened streams.
     discovered: Mutex<BTreeMap<NodeId, String>>,
     /// Throttles log messages about failed connections.
-    log_throttle: Mutex<LogThrottle>,
+    pub log_throttle: Mutex<LogThrottle>,
 }
 
 impl Shared {
