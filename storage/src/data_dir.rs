@@ -37,6 +37,14 @@ pub fn has_store(path: &Path) -> bool {
     path.join("FORMAT").exists() || DataDir(path.into()).has_data()
 }
 
+/// Keeps other processes from opening the store in `path`.
+///
+/// # Errors
+/// Another process has it open, or the directory cannot be written.
+pub fn lock_data_dir(path: &Path) -> Result<DirLock, StorageError> {
+    DataDir(path.into()).lock()
+}
+
 /// Creates a data directory, and its missing parents, closed to other users. An existing one keeps its mode.
 pub fn create_data_dir(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)

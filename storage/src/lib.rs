@@ -28,7 +28,7 @@ pub mod state;
 mod store;
 mod watermark;
 
-pub use data_dir::{create_data_dir, has_store, is_unreadable};
+pub use data_dir::{DirLock, create_data_dir, has_store, is_unreadable, lock_data_dir};
 pub use env::{Clock, Disk, DiskFree, Env};
 pub use files::open_files;
 pub use inspect::{CheckGroup, Mismatch, RepairableEnd};

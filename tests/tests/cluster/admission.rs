@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Output};
 
 use anyhow::{Context as _, Result, ensure};
 use mainstem_tests::cluster::free_ports;
@@ -80,6 +80,14 @@ fn stop(node: &mut Server) -> Result<()> {
 fn start(node: &mut Server) -> Result<()> {
     node.start_again()?;
     node.await_ready()
+}
+
+fn recover(node: &Server) -> Result<Output> {
+    let mut command = Command::new(binaries::broker()?.canonicalize()?);
+    Ok(command
+        .args(["cluster", "recover", "--force"])
+        .arg(data_dir(node))
+        .timed_output()?)
 }
 
 /// Waits until a node has saved a cluster ID, and returns the file's content.
@@ -187,15 +195,12 @@ async fn a_directory_of_another_cluster_is_refused_unchanged_and_can_be_recovere
         }
         nodes[0].await_log(OTHER_CLUSTER)?;
 
-        let mut recover = Command::new(binaries::broker()?.canonicalize()?);
-        let recovered = recover
-            .args(["cluster", "recover", "--force"])
-            .arg(&dir)
-            .timed_output()?;
-        ensure!(recovered.status.success(), "{recovered:?}");
+        nodes[..2].iter_mut().try_for_each(stop)?;
+        ensure!(recover(&nodes[2])?.status.success());
         start(&mut nodes[2])?;
         ensure!(cluster_id(&nodes[2]).await? != old_id, "the recovery kept the ID");
         nodes[2].restart(Signal::KILL)?;
+        nodes[..2].iter_mut().try_for_each(start)?;
         ensure!(stream_names(&nodes[2]).await? == json!(["OLD"]));
         ensure!(stream_names(&nodes[0]).await? == json!(["NEW"]));
         Ok(())
@@ -298,6 +303,30 @@ async fn an_open_cluster_keeps_running_and_takes_a_secret_node_by_node() -> Resu
         configure(&nodes[1], "")?;
         start(&mut nodes[1])?;
         nodes[1].await_log("`cluster.secret` is missing").map(drop)
+    };
+    test.await.with_context(|| logs(&nodes))
+}
+
+#[tokio::test]
+async fn a_node_is_not_recovered_while_it_or_its_cluster_runs() -> Result<()> {
+    let mut nodes = Peers::new()?.start(SECRET)?;
+    let test = async {
+        store(&nodes[0], "A", 3).await?;
+        for node in &nodes {
+            cluster_id(node).await?;
+        }
+        let marker = data_dir(&nodes[2]).join("recover");
+        let refused = recover(&nodes[2])?;
+        ensure!(!refused.status.success() && !marker.exists(), "{refused:?}");
+
+        stop(&mut nodes[2])?;
+        ensure!(recover(&nodes[2])?.status.success());
+        ensure!(start(&mut nodes[2]).is_err(), "the node started");
+        nodes[2].await_log("To cancel the recovery")?;
+        nodes[2].await_exit()?;
+        fs::remove_file(marker)?;
+        start(&mut nodes[2])?;
+        store(&nodes[2], "B", 3).await
     };
     test.await.with_context(|| logs(&nodes))
 }

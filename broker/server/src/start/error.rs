@@ -28,6 +28,12 @@ pub enum StartError {
     OpenClusterPort(SocketAddr),
     #[error("the data directory does not belong to the cluster in `cluster.peers`: {0}")]
     OtherCluster(String),
+    #[error(
+        "a forced recovery is scheduled, but most of `cluster.peers` are running as a cluster, whose clients this node would \
+         split: stop those nodes, or remove them from `cluster.peers`. To cancel the recovery, delete the file `recover` in the \
+         data directory"
+    )]
+    RecoveryBesideCluster,
     #[error("{what}: {source}")]
     File { what: String, source: io::Error },
     #[error("cannot start threads: {0}")]
@@ -67,6 +73,7 @@ impl StartError {
             | Self::Ports(_)
             | Self::OpenClusterPort(_)
             | Self::OtherCluster(_)
+            | Self::RecoveryBesideCluster
             | Self::Tls(_)
             | Self::Fixtures(_)
             | Self::Issuer(_)

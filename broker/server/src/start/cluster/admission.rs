@@ -1,6 +1,5 @@
 //! Keeps the nodes of other clusters, and hosts without the shared secret, out of this node's cluster.
 
-use std::io;
 use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -23,27 +22,23 @@ const SECRET_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const PATIENT_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns the rules with which a node starts.
-///
-/// # Errors
-/// The new cluster ID of a forced recovery cannot be saved.
-pub(super) fn initial_rules(dir: &Path, node: NodeIdentity, has_secret: bool) -> io::Result<AdmissionRules> {
+pub(super) fn initial_rules(dir: &Path, node: NodeIdentity, has_secret: bool) -> AdmissionRules {
     if node.is_new {
-        return Ok(AdmissionRules::default());
+        return AdmissionRules::default();
     }
     let mut saved = SavedRules::read(dir);
     // The directory may be a copy, and the old nodes may return. From here on, their data differs from this node's.
     if saved.cluster_id.is_some() && recover::is_requested(dir) {
         saved.cluster_id = Some(ClusterId(rand::random()));
-        saved.write(dir)?;
     }
-    Ok(AdmissionRules {
+    AdmissionRules {
         identity: Identity {
             cluster_id: saved.cluster_id,
             has_data: true,
             members: peer_file::read(dir).into_keys().chain([node.node_id]).collect(),
         },
         is_secret_optional: has_secret && !saved.is_secret_required && !node.was_standalone,
-    })
+    }
 }
 
 impl ClusterNode {
@@ -76,13 +71,15 @@ impl ClusterNode {
     }
 
     /// Checks that a member is not started in the place of another cluster's node, where it would serve its clients in isolation.
-    /// One foreign node among the peers must not keep this cluster from starting.
+    /// After a forced recovery, the old cluster counts as another. One foreign node among the peers must not keep this cluster
+    /// from starting.
     ///
     /// # Errors
     /// Most peers belong to another cluster, and no member of this one is running.
     pub(super) async fn check_peers(&self, options: &Options) -> Result<(), StartError> {
         let known = self.members.last_known();
-        if self.identity.is_new || known.is_empty() {
+        let is_member = !known.is_empty() || self.transport.cluster_id().is_some();
+        if self.identity.is_new || !is_member {
             return Ok(());
         }
         let has_member = |running: &RunningPeers| running.members.iter().any(|id| known.contains_key(id));
@@ -96,7 +93,11 @@ impl ClusterNode {
             .filter_map(|peer| running.foreign.get(peer))
             .collect();
         if !has_member(&running) && reasons.len() * 2 > peers.len() {
-            return Err(StartError::OtherCluster(reasons[0].clone()));
+            return Err(if self.is_forced_recovery {
+                StartError::RecoveryBesideCluster
+            } else {
+                StartError::OtherCluster(reasons[0].clone())
+            });
         }
         Ok(())
     }

@@ -27,9 +27,10 @@ use tokio::task::JoinHandle;
 use self::members::Members;
 use self::routes::{host_and_port, snapshot_source};
 use super::StartError;
+use super::data_dir::admission_files::{self, SavedRules};
 use super::data_dir::identity::{self, NodeIdentity};
 use super::data_dir::quarantine;
-use super::data_dir::{admission_files, peer_file, recover};
+use super::data_dir::{peer_file, recover};
 
 /// Upper limit of the default number of Raft groups that a node leads.
 const MAX_DEFAULT_GROUPS: usize = 8;
@@ -86,11 +87,7 @@ impl ClusterNode {
                 && !options.cluster.is_insecure,
             ..transport_options
         });
-        let rules =
-            admission::initial_rules(&dir, node_identity, has_secret).map_err(|source| StartError::File {
-                what: "cannot save the cluster ID".to_owned(),
-                source,
-            })?;
+        let rules = admission::initial_rules(&dir, node_identity, has_secret);
         transport.update_admission_rules(|current| *current = rules);
         let live_cluster = Cluster::new(
             Arc::clone(&front.node),
@@ -163,6 +160,17 @@ impl ClusterNode {
         self.check_peers(options).await?;
         if options.streams.enabled {
             let dir = super::streams::store_dir(options);
+            if self.is_forced_recovery {
+                // The new cluster ID must be on disk before the metadata has it.
+                let recovered = SavedRules {
+                    cluster_id: self.transport.cluster_id(),
+                    ..SavedRules::read(&dir)
+                };
+                recovered.write(&dir).map_err(|source| StartError::File {
+                    what: "cannot save the cluster ID".to_owned(),
+                    source,
+                })?;
+            }
             let rules = self.transport.admission_rules();
             self.tasks.push(tokio::spawn(admission_files::save_on_change(
                 dir,

@@ -11,8 +11,10 @@ const FILE: &str = "recover";
 /// Requests a forced recovery at the node's next start.
 ///
 /// # Errors
-/// The file cannot be written.
+/// The node is running, or the file cannot be written.
 pub fn request(dir: &Path) -> io::Result<()> {
+    // A running node would carry on, and split from its cluster at some later restart.
+    let _lock = mainstem_storage::lock_data_dir(dir).map_err(io::Error::other)?;
     File::create(dir.join(FILE))?.sync_all()?;
     removed::clear(dir)?;
     damage::clear_stale_marker(dir)?;
