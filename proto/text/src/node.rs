@@ -93,6 +93,9 @@ impl Node {
     pub fn check_list(&self) -> Result<(), String> {
         self.check_value()?;
         match &self.body {
+            Body::Scalar { text, plain: true } if text.starts_with('-') => {
+                Err("put a space after the dash of a list item, or quote an item that starts with one".into())
+            }
             Body::Scalar { text, .. } => {
                 let Some((first, _)) = text.split_once(|c: char| c == ',' || c.is_whitespace()) else {
                     return Ok(());

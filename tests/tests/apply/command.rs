@@ -80,7 +80,9 @@ fn all_errors_are_reported_before_any_change() -> Result<()> {
         1,
         "account \"none\" does not exist",
     )?;
-    cli.expect("# nothing", PRUNE, 78, "the file is empty")?;
+    for empty in ["# nothing", "streams:", "account: $G\nqueues:\n"] {
+        cli.expect(empty, PRUNE, 78, "the file is empty")?;
+    }
     cli.expect("{}", "--prune", 64, "--set")?;
     assert_eq!(cli.export()?, "");
     let printed = cli.expect(r#"queues: [{name: "a\e[2J"}]"#, "--dry-run", 0, "1 to create")?;

@@ -40,6 +40,7 @@ fn rules_that_would_restrict_nothing_are_refused() -> Result<()> {
         ("deny: 'a,b'", "does not make a list"),
         ("deny:\n        a\n        b", "does not make a list"),
         ("deny:\n        - a, b", "an item has a comma"),
+        ("deny:\n        -a", "a space after the dash"),
         ("deny: >", "put quotes"),
         ("deny: #", "deny: the value is empty"),
         ("deny: [~]", "null"),

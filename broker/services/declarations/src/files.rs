@@ -6,7 +6,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use mainstem_text::{parse_documents, text};
+use mainstem_text::{Body, Node, parse_documents, text};
 use serde_json::json;
 
 use crate::field::{Field, Location};
@@ -102,7 +102,10 @@ impl Files {
     fn read(&mut self, path: &Path, input: &mut dyn Read) -> io::Result<()> {
         let text = read_text(input, MAX_FILE_BYTES)?;
         let documents = parse_documents(&path.to_string_lossy(), &text, MAX_VALUES_PER_FILE);
-        if documents.as_ref().is_ok_and(Vec::is_empty) {
+        if documents
+            .as_ref()
+            .is_ok_and(|documents| documents.iter().all(has_only_headings))
+        {
             self.gaps.push(format!("{}: the file is empty", path.display()));
         }
         for document in self.or_report(documents) {
@@ -190,6 +193,18 @@ pub fn children(directory: &Path) -> io::Result<Vec<PathBuf>> {
     }
     children.sort();
     Ok(children)
+}
+
+/// Whether a document has keys, but at most an account and sections without a value. A template whose loops ran over nothing
+/// leaves that. `{}` and `queues: []` declare nothing on purpose.
+fn has_only_headings(document: &Node) -> bool {
+    let Body::Map(pairs) = &document.body else {
+        return false;
+    };
+    !pairs.is_empty()
+        && pairs
+            .iter()
+            .all(|(key, value)| key.text == "account" || value.is_null())
 }
 
 /// Hidden names are editors' temporary files, and the versioned directories of a Kubernetes volume.
