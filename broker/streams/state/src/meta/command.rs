@@ -34,7 +34,6 @@ const DELETE_IF: u8 = 38;
 const RESTORE: u8 = 40;
 const CHANGE_DIRECTORY: u8 = 41;
 const CHANGE_TIERS: u8 = 42;
-const SET_CLUSTER_ID: u8 = 43;
 
 /// A change to the metadata. The leader puts timestamps and limits into the command, so that applying it is deterministic.
 #[derive(Clone, Debug, PartialEq)]
@@ -111,6 +110,9 @@ pub enum MetaCommand {
     /// Requires format version 7.
     ChangeTiers(TierChange),
     /// Sets the cluster ID. Has no effect unless the current one is `expected`. Requires format version 8.
+    ///
+    /// It is encoded as an activation of that version, followed by the IDs. A downgraded node then reports the newer format,
+    /// where it would take an unknown command for damage.
     SetClusterId {
         expected: Option<NonZeroU64>,
         id: NonZeroU64,
@@ -234,7 +236,8 @@ impl MetaCommand {
                 change.encode(&mut out);
             }
             Self::SetClusterId { expected, id } => {
-                out.put_u8(SET_CLUSTER_ID);
+                out.put_u8(ACTIVATE_FORMAT);
+                out.put_u32(8);
                 out.put_u64(expected.map_or(0, NonZeroU64::get));
                 out.put_u64(id.get());
             }
@@ -331,11 +334,16 @@ impl MetaCommand {
                 Ok(Self::ChangeDirectory { revision, rows })
             }
             CHANGE_TIERS => TierChange::decode(&mut bytes).map(Self::ChangeTiers),
-            SET_CLUSTER_ID => Ok(Self::SetClusterId {
-                expected: NonZeroU64::new(bytes.u64()?),
-                id: rows::read_cluster_id(&mut bytes)?,
-            }),
-            ACTIVATE_FORMAT => Ok(Self::ActivateFormat(bytes.u32()?)),
+            ACTIVATE_FORMAT => {
+                let version = bytes.u32()?;
+                if bytes.is_empty() {
+                    return Ok(Self::ActivateFormat(version));
+                }
+                Ok(Self::SetClusterId {
+                    expected: NonZeroU64::new(bytes.u64()?),
+                    id: rows::read_cluster_id(&mut bytes)?,
+                })
+            }
             REMOVE_GROUP => Ok(Self::RemoveGroup {
                 group: u32::try_from(bytes.varint()?).map_err(|_| InvalidMetadata::Key)?,
             }),

@@ -4,13 +4,12 @@
 //! - `[group u32][2]`: the next stream and group IDs
 //! - `[group u32][3][node id u64]`: a node
 //! - `[group u32][4][group u32]`: a data group
-//! - `[group u32][5]`: the active format version, unless it is 1
+//! - `[group u32][5]`: the active format version, unless it is 1, and then the cluster ID, if there is one
 //! - `[group u32][6][stream id u64]`: a staged stream
 //! - `[group u32][7]`: the move ID of the last cluster restore
 //! - `[group u32][8]`: the revision of the directory, unless it is 0
 //! - `[group u32][9][key]`: a row of the directory
 //! - `[group u32][10][tier u64]`: the owner of a directory in the bucket
-//! - `[group u32][11]`: the cluster ID
 
 use std::num::NonZeroU64;
 use std::path::PathBuf;
@@ -44,7 +43,6 @@ const LAST_RESTORE: u8 = 7;
 const DIRECTORY_REVISION: u8 = 8;
 const DIRECTORY: u8 = 9;
 const TIER: u8 = 10;
-const CLUSTER_ID: u8 = 11;
 
 /// A decoded row.
 #[derive(Debug, PartialEq)]
@@ -54,13 +52,15 @@ pub(super) enum Row {
     Next(u64, u32),
     Node(NodeRecord, NodeState, StartId),
     Group(GroupRecord),
-    ActiveFormat(u32),
+    ActiveFormat {
+        version: u32,
+        cluster_id: Option<NonZeroU64>,
+    },
     Staged(StagedStream),
     LastRestore(u64),
     DirectoryRevision(u64),
     Directory(Arc<str>, Bytes),
     Tier(u64, TierOwner),
-    ClusterId(NonZeroU64),
 }
 
 /// Error from decoding a row or command of the metadata group.
@@ -125,16 +125,18 @@ fn key(group: GroupId, kind: u8) -> Vec<u8> {
     key
 }
 
-pub(super) fn active_format_row(group: GroupId, version: u32) -> (Vec<u8>, Vec<u8>) {
+/// The cluster ID has no row of its own, which a downgraded node would take for damage before it has read the format version.
+pub(super) fn active_format_row(
+    group: GroupId,
+    version: u32,
+    cluster_id: Option<NonZeroU64>,
+) -> (Vec<u8>, Vec<u8>) {
     let mut value = vec![VERSION];
     value.put_u32(version);
+    if let Some(id) = cluster_id {
+        value.put_u64(id.get());
+    }
     (key(group, ACTIVE_FORMAT), value)
-}
-
-pub(super) fn cluster_id_row(group: GroupId, id: NonZeroU64) -> (Vec<u8>, Vec<u8>) {
-    let mut value = vec![VERSION];
-    value.put_u64(id.get());
-    (key(group, CLUSTER_ID), value)
 }
 
 pub(super) fn read_cluster_id(reader: &mut Reader<'_>) -> Result<NonZeroU64, InvalidMetadata> {
@@ -290,8 +292,14 @@ pub(super) fn decode(key: &[u8], value: &[u8]) -> Result<Row, InvalidMetadata> {
                 Row::Node(node, NodeState::Active, StartId::default())
             })
         }
-        ACTIVE_FORMAT => Ok(Row::ActiveFormat(value.u32()?)),
-        CLUSTER_ID => read_cluster_id(&mut value).map(Row::ClusterId),
+        ACTIVE_FORMAT => Ok(Row::ActiveFormat {
+            version: value.u32()?,
+            cluster_id: if value.is_empty() {
+                None
+            } else {
+                Some(read_cluster_id(&mut value)?)
+            },
+        }),
         STAGED => StagedStream::decode(&mut value).map(Row::Staged),
         LAST_RESTORE => Ok(Row::LastRestore(value.varint()?)),
         DIRECTORY_REVISION => Ok(Row::DirectoryRevision(value.varint()?)),
@@ -356,6 +364,10 @@ mod tests {
             prop_assert_eq!(decode(&key, &encode(&placed)).unwrap(), Row::Stream(placed));
             let next = decode(&next_id_key(GroupId(0)), &encode_next(id, group)).unwrap();
             prop_assert_eq!(next, Row::Next(id, group));
+            for cluster_id in [None, NonZeroU64::new(id)] {
+                let (key, value) = active_format_row(GroupId(0), 8, cluster_id);
+                prop_assert_eq!(decode(&key, &value).unwrap(), Row::ActiveFormat { version: 8, cluster_id });
+            }
         }
 
         #[test]

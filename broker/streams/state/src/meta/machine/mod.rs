@@ -137,8 +137,10 @@ impl State {
                 }
                 rows::Row::Staged(staged) => state.catalog.stage(staged),
                 rows::Row::LastRestore(restore_id) => state.catalog.last_restore_move_id = restore_id,
-                rows::Row::ActiveFormat(version) => state.members.format_version = version,
-                rows::Row::ClusterId(id) => state.members.cluster_id = Some(id),
+                rows::Row::ActiveFormat { version, cluster_id } => {
+                    state.members.format_version = version;
+                    state.members.cluster_id = cluster_id;
+                }
                 rows::Row::DirectoryRevision(revision) => state.directory.load_revision(revision),
                 rows::Row::Directory(key, value) => state.directory.load(key, value),
                 rows::Row::Tier(tier, owner) => state.tiers.set(tier, owner),
@@ -451,11 +453,8 @@ impl Machine for MetaMachine {
             batch.put(key, row);
         }
         if state.members.format_version > 1 {
-            let (key, row) = rows::active_format_row(self.group, state.members.format_version);
-            batch.put(key, row);
-        }
-        if let Some(id) = state.members.cluster_id {
-            let (key, row) = rows::cluster_id_row(self.group, id);
+            let (key, row) =
+                rows::active_format_row(self.group, state.members.format_version, state.members.cluster_id);
             batch.put(key, row);
         }
         let next = rows::encode_next(state.next_id, state.members.next_group());
