@@ -14,6 +14,8 @@ from world import CHART, RELEASE, SHORT_DRAIN, World, expect, expect_refusal
 CHANGE = ("--reuse-values", "--set", "config.nats.max_payload=2MiB")
 IMPATIENT = ("--set", "upgradeGuard.timeoutSeconds=1")
 OLD_RELEASE = "4662c1f"
+# The old chart has no cluster secret, which the current binary requires of a new cluster.
+INSECURE = ("--set-json", 'merge.container.env=[{"name": "MAINSTEM_CLUSTER_INSECURE", "value": "true"}]')
 
 
 def upgrade_waits(world: World) -> None:
@@ -31,7 +33,7 @@ def upgrade_from_old_chart(world: World) -> None:
         subprocess.run(["tar", "-x", "-C", chart], input=archive, check=True, timeout=60)
         for helm, space in ((world, "old-helm-4"), (world.with_helm_3(), "old-helm-3")):
             helm.namespace(space)
-            helm.helm("install", RELEASE, chart, "--namespace", space, *SHORT_DRAIN, *image)
+            helm.helm("install", RELEASE, chart, "--namespace", space, *SHORT_DRAIN, *INSECURE, *image)
             helm.await_rollout(space)
             _upgrade_with_a_pod_down(helm, space, "--reuse-values", "--set", "image.tag=current")
 
