@@ -61,6 +61,8 @@ pub struct CoreLimits {
     pub route_cache_entries: usize,
     /// Memory for large requests in flight, over all connections. Default 256 MiB, minimum 1 MiB.
     pub request_budget_bytes: usize,
+    /// Memory for pending output, over all connections. Default 1 GiB, minimum 1 MiB.
+    pub output_budget_bytes: usize,
 }
 
 impl Default for CoreLimits {
@@ -73,6 +75,7 @@ impl Default for CoreLimits {
             peer_queue_bytes: 16 << 20,
             route_cache_entries: 65_536,
             request_budget_bytes: 256 << 20,
+            output_budget_bytes: 1 << 30,
         }
     }
 }
