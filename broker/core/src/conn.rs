@@ -1,7 +1,7 @@
 //! The core's view of a client connection: its pending output, subscriptions and permissions.
 
 use std::any::TypeId;
-use std::cell::{Cell, Ref, RefCell};
+use std::cell::{Cell, OnceCell, Ref, RefCell};
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -9,10 +9,12 @@ use std::time::{Duration, Instant};
 
 use crate::account::AccountId;
 use crate::auth::{AuthError, Guards, JwtUser, Principal, Proof};
+use crate::backlog::{Backlog, Pace};
 use crate::config::ResponsePermission;
 use crate::message::{Entry, Run, Span};
 use crate::meter::Meter;
 use crate::outbound::{BufferPool, Outbound};
+use crate::output_budget::OutputBudget;
 use crate::permissions::Permissions;
 use crate::quota::Pacer;
 use crate::subject;
@@ -85,7 +87,7 @@ pub enum RunSelection {
 /// The reason why the core disconnects a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DisconnectReason {
-    /// Slow consumer: its pending output exceeds the limit.
+    /// Slow consumer: its pending output exceeds its own limit, or the node's output budget.
     PendingBytes { pending_bytes: usize },
 }
 
@@ -110,7 +112,7 @@ impl Traffic {
 /// The reason why reading from a publisher is paused.
 #[derive(Clone)]
 pub(crate) enum Stall {
-    /// A recipient on this worker is above half its pending limit.
+    /// A recipient on this worker [is behind](crate::Worker::is_behind).
     Recipient(Rc<Conn>, Instant),
     /// Another worker's inbox is over its limit.
     Worker(usize),
@@ -131,6 +133,9 @@ pub struct Conn {
     encoder: Cell<&'static dyn Encoder>,
     io: Box<dyn ConnIo>,
     pub(crate) out: RefCell<Outbound>,
+    pub(crate) backlog: RefCell<Backlog>,
+    /// Set when a worker adds the connection.
+    pub(crate) output_budget: OnceCell<Arc<OutputBudget>>,
     pub(crate) subscriptions: RefCell<HashSet<ById, foldhash::fast::RandomState>>,
     /// The connection receives its own publishes.
     echo: Cell<bool>,
@@ -176,6 +181,8 @@ impl Conn {
             encoder: Cell::new(encoder),
             io,
             out: RefCell::default(),
+            backlog: RefCell::default(),
+            output_budget: OnceCell::new(),
             subscriptions: RefCell::default(),
             echo: Cell::new(true),
             filters_runs: Cell::new(false),
@@ -242,6 +249,20 @@ impl Conn {
 
     pub fn pending_bytes(&self) -> usize {
         self.out.borrow().pending()
+    }
+
+    /// Returns the bytes of stored messages that the connection may be given now. Any positive value admits one message, however
+    /// large. If it is 0 while no output is pending, the node's budget has no room, and the caller must ask again later.
+    pub fn stored_window(&self) -> usize {
+        let Some(budget) = self.output_budget.get() else {
+            return 0;
+        };
+        self.backlog.borrow().stored_window(&self.out.borrow(), budget)
+    }
+
+    /// As [`Backlog::pace`].
+    pub(crate) fn pace(&self) -> Option<Pace> {
+        self.backlog.borrow().pace(&self.out.borrow())
     }
 
     pub fn subscription_count(&self) -> usize {
@@ -513,6 +534,16 @@ impl Conn {
     /// Discards the pending output.
     pub fn discard_pending(&self) {
         self.out.borrow_mut().clear();
+        self.backlog.take();
+    }
+
+    /// Disconnects the client as a slow consumer, and frees its output at once.
+    pub(crate) fn close_as_slow(&self) {
+        let pending_bytes = self.pending_bytes();
+        self.close();
+        self.io
+            .disconnect(DisconnectReason::PendingBytes { pending_bytes });
+        self.discard_pending();
     }
 
     /// Marks the connection as closed, which stops deliveries to it.

@@ -10,6 +10,7 @@
 pub mod account;
 pub mod address;
 pub mod auth;
+mod backlog;
 pub mod budget;
 pub mod client_events;
 pub mod config;
@@ -27,6 +28,7 @@ mod message;
 pub mod meter;
 mod node;
 mod outbound;
+pub mod output_budget;
 mod peers;
 mod permissions;
 pub mod pools;
@@ -52,6 +54,7 @@ pub use interest::{MAX_PEERS, MAX_WORKERS};
 pub use message::{Entry, Run, Span};
 pub use node::Node;
 pub use outbound::{BufferPool, MAX_SLICES, Outbound};
+pub use output_budget::{OutputBudget, OutputReservation};
 pub use peers::{
     ForwardError, ForwardReceiver, InboundBatch, Peer, PeerError, PeerInterest, PeerMessage, PeerOrigin,
     PeerRun, PeerTraffic,

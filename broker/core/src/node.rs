@@ -17,6 +17,7 @@ use crate::interest::MAX_WORKERS;
 use crate::interest::destinations::is_worker;
 use crate::limits::{Usage, UsageSources};
 use crate::message::Batch;
+use crate::output_budget::OutputBudget;
 use crate::peers::Peers;
 use crate::worker::Worker;
 
@@ -40,6 +41,7 @@ pub struct Node {
     pub guards: Guards,
     pub domain: crate::domain::Domain,
     pub budget: Arc<Budget>,
+    output_budget: Arc<OutputBudget>,
     pub usage_sources: UsageSources,
     pub client_events: Arc<ClientEvents>,
     /// Gets a permit when a [meter](crate::meter) counts something after it was read.
@@ -71,6 +73,7 @@ impl Node {
         Arc::new(Self {
             accounts: Accounts::new(Arc::clone(&peers)),
             budget: Budget::new(limits.request_budget_bytes),
+            output_budget: OutputBudget::new(limits.output_budget_bytes),
             limits,
             guards: Guards::default(),
             domain: crate::domain::Domain::default(),
@@ -90,6 +93,10 @@ impl Node {
             all.extend(account.limit_usage());
         }
         all
+    }
+
+    pub fn output_budget(&self) -> &Arc<OutputBudget> {
+        &self.output_budget
     }
 
     pub fn worker_count(&self) -> usize {
@@ -217,6 +224,10 @@ impl Node {
                         let tasks = tokio::task::LocalSet::new();
                         tasks.block_on(&runtime, async move {
                             setup(&worker);
+                            if index == 0 {
+                                let node = Arc::clone(&worker.node);
+                                tokio::task::spawn_local(async move { node.shed_slow_readers().await });
+                            }
                             run(&worker, stop).await;
                         });
                     })

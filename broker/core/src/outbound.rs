@@ -1,12 +1,18 @@
 //! A connection's pending output.
 //!
 //! Small messages are copied into a tail buffer. Large bodies, and blocks shared by many connections, are queued between such
-//! buffers as reference-counted [`Bytes`]. All are sent with one vectored write.
+//! buffers as reference-counted blocks. All are sent with one vectored write.
 
+use std::cell::OnceCell;
 use std::collections::VecDeque;
 use std::io::IoSlice;
+use std::ops::Range;
+use std::rc::Rc;
+use std::sync::Arc;
 
 use bytes::Bytes;
+
+use crate::output_budget::{OutputBudget, OutputReservation};
 
 /// Size at which the tail buffer is sealed and a new one started.
 const TAIL_BYTES: usize = 64 << 10;
@@ -21,18 +27,46 @@ pub struct Outbound {
     /// Bytes already written from the first chunk, which is the tail if nothing is sealed.
     written: usize,
     pending: usize,
+    total_written: u64,
+    /// The capacity of the owned chunks in `sealed`.
+    sealed_capacity: usize,
+    /// The number of leading chunks that [`reserve_shared`](Self::reserve_shared) has seen.
+    reserved_chunks: usize,
 }
 
 enum Chunk {
     Owned(Vec<u8>),
-    Shared(Bytes),
+    Shared(Rc<SharedBlock>, Range<usize>),
+}
+
+/// Output that several connections of a worker reference. It counts against the output budget once, from when it first becomes
+/// part of a backlog.
+pub(crate) struct SharedBlock {
+    bytes: Bytes,
+    /// The part of `bytes` that is sent. The rest belongs to other messages.
+    used_bytes: usize,
+    reservation: OnceCell<OutputReservation>,
+}
+
+impl SharedBlock {
+    pub(crate) fn new(bytes: Bytes, used_bytes: usize) -> Rc<Self> {
+        Rc::new(Self {
+            bytes,
+            used_bytes,
+            reservation: OnceCell::new(),
+        })
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.bytes.len()
+    }
 }
 
 impl Chunk {
     fn bytes(&self) -> &[u8] {
         match self {
             Self::Owned(bytes) => bytes,
-            Self::Shared(bytes) => bytes,
+            Self::Shared(block, range) => &block.bytes[range.clone()],
         }
     }
 }
@@ -44,10 +78,31 @@ impl Outbound {
         self.pending
     }
 
+    /// Returns the number of bytes written since the connection opened.
+    pub(crate) fn written_bytes(&self) -> u64 {
+        self.total_written
+    }
+
+    /// Returns the memory of the buffers that no other connection shares.
+    pub(crate) fn owned_bytes(&self) -> usize {
+        self.sealed_capacity + self.sealed.capacity() * size_of::<Chunk>() + self.tail.capacity()
+    }
+
+    /// Counts the shared blocks against the budget, unless another connection has done so.
+    pub(crate) fn reserve_shared(&mut self, budget: &Arc<OutputBudget>) {
+        for chunk in self.sealed.range(self.reserved_chunks..) {
+            if let Chunk::Shared(block, _) = chunk {
+                block.reservation.get_or_init(|| budget.reserve(block.used_bytes));
+            }
+        }
+        self.reserved_chunks = self.sealed.len();
+    }
+
     /// Lets `write` append to the tail buffer.
     #[inline]
     pub fn append(&mut self, pool: &mut BufferPool, write: impl FnOnce(&mut Vec<u8>)) {
         if self.tail.len() >= TAIL_BYTES {
+            self.tail.shrink_to_fit();
             self.seal();
         }
         if self.tail.capacity() == 0 {
@@ -58,14 +113,14 @@ impl Outbound {
         self.pending += self.tail.len() - before;
     }
 
-    /// Appends bytes without copying them.
-    pub fn append_shared(&mut self, bytes: Bytes) {
-        if bytes.is_empty() {
+    /// Appends a part of a block without copying it.
+    pub(crate) fn append_shared(&mut self, block: &Rc<SharedBlock>, range: Range<usize>) {
+        if range.is_empty() {
             return;
         }
         self.seal();
-        self.pending += bytes.len();
-        self.sealed.push_back(Chunk::Shared(bytes));
+        self.pending += range.len();
+        self.sealed.push_back(Chunk::Shared(Rc::clone(block), range));
     }
 
     fn seal(&mut self) {
@@ -73,13 +128,16 @@ impl Outbound {
             return;
         }
         // Copy a mostly empty tail, so that a few pending bytes do not pin a large buffer.
-        if self.tail.len() * 4 < self.tail.capacity() && !(self.sealed.is_empty() && self.written > 0) {
-            self.sealed.push_back(Chunk::Owned(self.tail.as_slice().to_vec()));
+        let is_mostly_empty = self.tail.len() * 4 < self.tail.capacity();
+        let buffer = if is_mostly_empty && !(self.sealed.is_empty() && self.written > 0) {
+            let copy = self.tail.as_slice().to_vec();
             self.tail.clear();
+            copy
         } else {
-            self.sealed
-                .push_back(Chunk::Owned(std::mem::take(&mut self.tail)));
-        }
+            std::mem::take(&mut self.tail)
+        };
+        self.sealed_capacity += buffer.capacity();
+        self.sealed.push_back(Chunk::Owned(buffer));
     }
 
     /// Fills `slices` with the next bytes to write, and returns the number of slices used.
@@ -107,13 +165,16 @@ impl Outbound {
     pub fn advance(&mut self, count: usize, pool: &mut BufferPool) {
         self.pending -= count;
         self.written += count;
+        self.total_written += count as u64;
         while let Some(first) = self.sealed.front() {
             let len = first.bytes().len();
             if self.written < len {
                 return;
             }
             self.written -= len;
+            self.reserved_chunks = self.reserved_chunks.saturating_sub(1);
             if let Some(Chunk::Owned(buffer)) = self.sealed.pop_front() {
+                self.sealed_capacity -= buffer.capacity();
                 pool.put_back(buffer);
             }
         }
@@ -203,7 +264,7 @@ mod tests {
                 let part = vec![index as u8; len];
                 expected.extend_from_slice(&part);
                 if shared {
-                    out.append_shared(Bytes::from(part));
+                    out.append_shared(&SharedBlock::new(Bytes::from(part), len), 0..len);
                 } else {
                     out.append(&mut pool, |tail| tail.extend_from_slice(&part));
                 }
@@ -213,6 +274,7 @@ mod tests {
                 write_some(&mut out, &mut pool, &mut seen, steps.next().or(Some(usize::MAX)));
             }
             prop_assert_eq!(seen, expected);
+            prop_assert_eq!(out.sealed_capacity, 0);
         }
     }
 

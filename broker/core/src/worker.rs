@@ -8,7 +8,8 @@ use std::time::Instant;
 
 use crate::account::{Account, AccountId};
 use crate::auth::Principal;
-use crate::conn::{Conn, DisconnectReason, MAX_STALL, Stall, Traffic};
+use crate::conn::{Conn, MAX_STALL, Stall, Traffic};
+use crate::deliver::EAGER_FLUSH_BYTES;
 use crate::imports::Scratch;
 use crate::interest::{LocalInterest, destinations};
 use crate::leaf::LocalLinks;
@@ -34,6 +35,9 @@ pub(crate) struct LocalAccount {
 
 /// Inbox messages handled per connection turn, during which the worker's other connections wait.
 const MESSAGES_PER_DRAIN: usize = 4;
+/// Subscriptions that are removed at once when a connection ends all of its own, and in each later step.
+const FIRST_REMOVALS: usize = 1024;
+const REMOVALS_PER_STEP: usize = 64;
 /// Maximum queue groups per filter on one worker, since matching scans all of them.
 pub(crate) const MAX_QUEUE_GROUPS: usize = 1024;
 
@@ -60,12 +64,14 @@ pub struct Worker {
     /// Scratch buffers for mapped subjects.
     pub(crate) subjects: Cell<[Vec<u8>; 2]>,
     pub(crate) import_scratch: Cell<Scratch>,
-    /// A recipient that exceeded half its pending limit during this batch.
+    /// A recipient that [fell behind](Self::is_behind) during this batch.
     pub(crate) slow_recipient: RefCell<Option<Rc<Conn>>>,
     /// The collector that holds the messages most recently captured by taps.
     collector: RefCell<Option<Arc<dyn Collector>>>,
     /// The current publisher stores its messages itself, so storing taps are skipped.
     pub(crate) skips_storing_taps: Cell<bool>,
+    /// Subscriptions that have ended, but are still in their account's interest.
+    ended: RefCell<Vec<(Rc<LocalAccount>, Rc<Subscription>)>>,
     random: Cell<u64>,
 }
 
@@ -104,6 +110,7 @@ impl Worker {
             slow_recipient: RefCell::default(),
             collector: RefCell::default(),
             skips_storing_taps: Cell::new(false),
+            ended: RefCell::default(),
             // Any odd constant will do: queue members need an even spread, not secrecy.
             random: Cell::new(0x9e37_79b9_7f4a_7c15 ^ ((index as u64) << 32)),
         })
@@ -119,6 +126,8 @@ impl Worker {
 
     /// Attaches a connection that [`Node::assign`] gave to this worker.
     pub fn add(&self, conn: &Rc<Conn>) {
+        conn.output_budget
+            .get_or_init(|| Arc::clone(self.node.output_budget()));
         self.conns.borrow_mut().insert(conn.id(), Rc::clone(conn));
     }
 
@@ -255,27 +264,52 @@ impl Worker {
 
     pub fn unsubscribe(&self, subscription: &Rc<Subscription>) {
         let conn = subscription.conn();
-        if conn.subscriptions.borrow_mut().remove(subscription.id()) {
-            self.remove_subscription(subscription);
+        if conn.subscriptions.borrow_mut().remove(subscription.id())
+            && let Some(local) = self.account(conn.account())
+        {
+            end_subscription(subscription, &local);
+            self.remove_interest(subscription, &local);
         }
     }
 
+    /// Ends all subscriptions of a connection at once. If they are many, their interest is withdrawn in steps, between which the
+    /// worker serves its other connections.
     #[expect(clippy::mutable_key_type, reason = "hashed by its id, which never changes")]
     pub fn unsubscribe_all(&self, conn: &Rc<Conn>) {
         let subscriptions = std::mem::take(&mut *conn.subscriptions.borrow_mut());
-        for subscription in &subscriptions {
-            self.remove_subscription(&subscription.0);
+        let Some(local) = self.account(conn.account()) else {
+            return;
+        };
+        for (index, ById(subscription)) in subscriptions.into_iter().enumerate() {
+            end_subscription(&subscription, &local);
+            if index < FIRST_REMOVALS {
+                self.remove_interest(&subscription, &local);
+                continue;
+            }
+            let mut ended = self.ended.borrow_mut();
+            if ended.is_empty() {
+                self.node.call(self.index, |worker| worker.remove_ended());
+            }
+            ended.push((Rc::clone(&local), subscription));
         }
     }
 
-    fn remove_subscription(&self, subscription: &Rc<Subscription>) {
-        subscription.close();
-        subscription.conn().io().unsubscribed(subscription.id());
-        if let Some(local) = self.account(subscription.conn().account()) {
-            local.interest.borrow_mut().remove(subscription, &local.account);
-            self.update_marker(subscription, &local);
-            local.account.unsubscribe();
+    /// Withdraws the interest of some ended subscriptions, and schedules the next step.
+    fn remove_ended(&self) {
+        let mut ended = self.ended.take();
+        let rest = ended.len().saturating_sub(REMOVALS_PER_STEP);
+        for (local, subscription) in ended.drain(rest..) {
+            self.remove_interest(&subscription, &local);
         }
+        if !ended.is_empty() {
+            self.ended.replace(ended);
+            self.node.call(self.index, |worker| worker.remove_ended());
+        }
+    }
+
+    fn remove_interest(&self, subscription: &Rc<Subscription>, local: &LocalAccount) {
+        local.interest.borrow_mut().remove(subscription, &local.account);
+        self.update_marker(subscription, local);
     }
 
     /// Returns this worker's subscriptions that may get a message on `subject`, including all members of queue groups.
@@ -313,11 +347,8 @@ impl Worker {
             return;
         }
         self.flush(conn);
-        let pending_bytes = conn.pending_bytes();
-        if pending_bytes > self.node.limits.max_pending_bytes {
-            conn.close();
-            conn.io()
-                .disconnect(DisconnectReason::PendingBytes { pending_bytes });
+        if conn.pending_bytes() > self.node.limits.max_pending_bytes {
+            conn.close_as_slow();
         }
     }
 
@@ -326,6 +357,9 @@ impl Worker {
         let mut out = conn.out.borrow_mut();
         if out.pending() > 0 {
             conn.io().flush(&mut out, &mut self.pool.borrow_mut());
+            conn.backlog
+                .borrow_mut()
+                .update(&mut out, self.node.output_budget());
         }
     }
 
@@ -368,10 +402,13 @@ impl Worker {
         stalled
     }
 
-    fn is_behind(&self, conn: &Conn) -> bool {
-        conn.out
-            .try_borrow()
-            .is_ok_and(|out| out.pending() > self.node.limits.max_pending_bytes / 2)
+    /// Whether the publishers of a connection's output are throttled: from half its limit, or for any sizeable backlog while the
+    /// output budget is tight.
+    #[inline]
+    pub(crate) fn is_behind(&self, conn: &Conn) -> bool {
+        let pending = conn.out.try_borrow().map_or(0, |out| out.pending());
+        pending > self.node.limits.max_pending_bytes / 2
+            || (pending >= EAGER_FLUSH_BYTES && self.node.output_budget().is_tight())
     }
 
     /// Clears the route cache, after permissions or limits have changed.
@@ -500,4 +537,11 @@ impl Worker {
             }
         }
     }
+}
+
+/// Stops deliveries to a subscription, and frees its place in the account's limit.
+fn end_subscription(subscription: &Subscription, local: &LocalAccount) {
+    subscription.close();
+    subscription.conn().io().unsubscribed(subscription.id());
+    local.account.unsubscribe();
 }

@@ -1,9 +1,12 @@
 //! Encoding a run once for many recipients.
 
+use std::rc::Rc;
+
 use bytes::Bytes;
 
 use crate::conn::Encoder;
 use crate::message::Run;
+use crate::outbound::SharedBlock;
 use crate::subscription::Subscription;
 use crate::worker::Worker;
 
@@ -18,7 +21,9 @@ pub(super) struct EncodedRun<'a> {
     recipients: usize,
     /// The recipient and message count that the cached encoding was made for.
     encoded_for: Option<(&'a Subscription, usize)>,
-    shared: Option<Bytes>,
+    shared: Option<Rc<SharedBlock>>,
+    /// The run's own buffer, if it has large bodies.
+    bodies: Option<Rc<SharedBlock>>,
 }
 
 impl<'a> EncodedRun<'a> {
@@ -28,6 +33,7 @@ impl<'a> EncodedRun<'a> {
             recipients,
             encoded_for: None,
             shared: None,
+            bodies: None,
         }
     }
 
@@ -43,6 +49,9 @@ impl<'a> EncodedRun<'a> {
                 .iter()
                 .any(|entry| entry.body.len() >= LARGE_BODY_BYTES)
         {
+            let bodies = self
+                .bodies
+                .get_or_insert_with(|| SharedBlock::new(shared.clone(), run.body_bytes() as usize));
             for (index, entry) in run.entries.iter().enumerate() {
                 if entry.body.len() < LARGE_BODY_BYTES {
                     out.append(&mut pool, |tail| {
@@ -55,7 +64,7 @@ impl<'a> EncodedRun<'a> {
                     skipped = encoder.head(tail, run, entry, target.id())
                 });
                 let body = entry.body.range();
-                out.append_shared(shared.slice(body.start + skipped..body.end));
+                out.append_shared(bodies, body.start + skipped..body.end);
                 out.append(&mut pool, |tail| tail.extend_from_slice(encoder.tail()));
             }
             return;
@@ -65,7 +74,7 @@ impl<'a> EncodedRun<'a> {
         }
         self.prepare(encoder, run, target);
         match &self.shared {
-            Some(shared) => out.append_shared(shared.clone()),
+            Some(shared) => out.append_shared(shared, 0..shared.len()),
             None => {
                 let encoded = self.worker.encode_buffer.borrow();
                 out.append(&mut pool, |tail| tail.extend_from_slice(&encoded));
@@ -84,7 +93,9 @@ impl<'a> EncodedRun<'a> {
         let mut encoded = self.worker.encode_buffer.borrow_mut();
         encoded.clear();
         encoder.run(&mut encoded, run, target.id());
-        self.shared = (encoded.len() >= MIN_SHARED_BYTES).then(|| Bytes::from(std::mem::take(&mut *encoded)));
+        let len = encoded.len();
+        self.shared = (len >= MIN_SHARED_BYTES)
+            .then(|| SharedBlock::new(Bytes::from(std::mem::take(&mut *encoded)), len));
         self.encoded_for = Some((target, run.entries.len()));
     }
 }

@@ -261,8 +261,7 @@ impl Worker {
         // messages.
         self.send_outgoing();
         self.flush(conn);
-        let pending = conn.pending_bytes();
-        if pending > self.node.limits.max_pending_bytes / 2 {
+        if self.is_behind(conn) {
             *self.slow_recipient.borrow_mut() = Some(Rc::clone(conn));
             self.enforce_pending_limit(conn);
         }

@@ -1,0 +1,192 @@
+//! A connection's backlog, which is the output that its socket has not accepted: its share of the
+//! [output budget](crate::output_budget), and whether its reader keeps up.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::outbound::Outbound;
+use crate::output_budget::{OutputBudget, OutputReservation};
+
+/// A reader lags once output has waited for it this long.
+const MAX_LAG: Duration = Duration::from_secs(2);
+/// Bytes of stored messages that a connection holds.
+const STORED_WINDOW_BYTES: usize = 1 << 20;
+/// The window for stored messages while the budget is tight, and the smallest growth of a backlog that counts.
+const SMALL_BATCH_BYTES: usize = 64 << 10;
+
+/// How a reader fails to keep up, in the order in which such connections are closed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Pace {
+    /// Output has waited longer than [`MAX_LAG`].
+    Lagging,
+    /// Output arrives faster than it is read.
+    Growing,
+}
+
+#[derive(Default)]
+pub(crate) struct Backlog {
+    /// Set while output is pending after a flush.
+    waiting: Option<Box<Waiting>>,
+    /// The reader lagged the last time that output waited for it.
+    has_lagged: bool,
+}
+
+/// Measures the lag by the output that was pending at one moment. Once that is written, the next measurement starts.
+struct Waiting {
+    reservation: OutputReservation,
+    since: Instant,
+    pending_bytes: usize,
+    /// The value of [`Outbound::written_bytes`] at which the measurement ends.
+    end: u64,
+}
+
+impl Backlog {
+    /// Accounts for what a flush has left in `out`.
+    #[inline]
+    pub(crate) fn update(&mut self, out: &mut Outbound, budget: &Arc<OutputBudget>) {
+        if out.pending() > 0 || self.waiting.is_some() {
+            self.measure(out, budget);
+        }
+    }
+
+    #[cold]
+    fn measure(&mut self, out: &mut Outbound, budget: &Arc<OutputBudget>) {
+        if let Some(ended) = self.waiting.take_if(|waiting| out.written_bytes() >= waiting.end) {
+            self.has_lagged = ended.since.elapsed() >= MAX_LAG;
+        }
+        if out.pending() == 0 {
+            return;
+        }
+        let waiting = self.waiting.get_or_insert_with(|| {
+            Box::new(Waiting {
+                reservation: budget.reserve(0),
+                since: Instant::now(),
+                pending_bytes: out.pending(),
+                end: out.written_bytes() + out.pending() as u64,
+            })
+        });
+        waiting.reservation.set(out.owned_bytes());
+        out.reserve_shared(budget);
+    }
+
+    /// Returns `None` if the reader keeps up.
+    pub(crate) fn pace(&self, out: &Outbound) -> Option<Pace> {
+        let waiting = self.waiting.as_ref()?;
+        if waiting.since.elapsed() >= MAX_LAG {
+            Some(Pace::Lagging)
+        } else if out.pending() > waiting.pending_bytes + SMALL_BATCH_BYTES {
+            Some(Pace::Growing)
+        } else {
+            None
+        }
+    }
+
+    /// Implements [`Conn::stored_window`](crate::Conn::stored_window).
+    pub(crate) fn stored_window(&self, out: &Outbound, budget: &OutputBudget) -> usize {
+        if !budget.is_tight() {
+            return STORED_WINDOW_BYTES.saturating_sub(out.pending());
+        }
+        // The last quarter of the budget is kept for proven readers, so that a crowd of slow ones cannot starve them.
+        let is_proven = !self.has_lagged && out.written_bytes() >= SMALL_BATCH_BYTES as u64;
+        if out.pending() > 0 || budget.is_exhausted() || (budget.is_full() && !is_proven) {
+            0
+        } else {
+            SMALL_BATCH_BYTES
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::outbound::{BufferPool, SharedBlock};
+
+    const MIB: usize = 1 << 20;
+
+    #[derive(Default)]
+    struct Reader {
+        out: Outbound,
+        backlog: Backlog,
+    }
+
+    impl Reader {
+        fn send(&mut self, bytes: usize, budget: &Arc<OutputBudget>) {
+            let block = SharedBlock::new(Bytes::from(vec![0; bytes]), bytes);
+            self.out.append_shared(&block, 0..bytes);
+            self.backlog.update(&mut self.out, budget);
+        }
+
+        fn read(&mut self, bytes: usize, budget: &Arc<OutputBudget>) {
+            self.out.advance(bytes, &mut BufferPool::new());
+            self.backlog.update(&mut self.out, budget);
+        }
+
+        fn pace(&self) -> Option<Pace> {
+            self.backlog.pace(&self.out)
+        }
+
+        fn window(&self, budget: &OutputBudget) -> usize {
+            self.backlog.stored_window(&self.out, budget)
+        }
+    }
+
+    #[tokio::test]
+    async fn a_shared_block_counts_once_until_its_last_reader_has_it() {
+        let budget = OutputBudget::new(16 * MIB);
+        let block = SharedBlock::new(Bytes::from(vec![0; MIB]), MIB);
+        let mut readers: [Reader; 3] = Default::default();
+        for reader in &mut readers {
+            reader.out.append_shared(&block, 0..MIB);
+            reader.backlog.update(&mut reader.out, &budget);
+        }
+        drop(block);
+        for reader in &mut readers {
+            assert_eq!(budget.used(), MIB);
+            reader.read(MIB, &budget);
+        }
+        assert_eq!(budget.used(), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_reader_is_slow_by_the_age_or_the_growth_of_its_backlog() {
+        let budget = OutputBudget::new(64 * MIB);
+        let mut reader = Reader::default();
+        reader.send(8 * MIB, &budget);
+        assert_eq!(reader.pace(), None, "one large message");
+        // A backlog that never empties is no lag, if each part of it is read in time.
+        for _ in 0..4 {
+            tokio::time::advance(MAX_LAG / 2).await;
+            reader.send(8 * MIB, &budget);
+            assert_eq!(reader.pace(), Some(Pace::Growing));
+            reader.read(8 * MIB, &budget);
+            assert_eq!(reader.pace(), None);
+        }
+        reader.read(MIB, &budget);
+        tokio::time::advance(MAX_LAG).await;
+        assert_eq!(reader.pace(), Some(Pace::Lagging));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_full_budget_has_room_only_for_readers_that_have_kept_up() {
+        let budget = OutputBudget::new(16 * MIB);
+        let [mut fast, mut slow, new]: [Reader; 3] = Default::default();
+        fast.send(MIB / 4, &budget);
+        assert_eq!(fast.window(&budget), MIB / 4 * 3);
+        fast.read(MIB / 4, &budget);
+        slow.send(MIB, &budget);
+        tokio::time::advance(MAX_LAG).await;
+        slow.read(MIB, &budget);
+        let windows = |used_mib: usize| {
+            let _others = budget.reserve(used_mib * MIB);
+            [&fast, &slow, &new].map(|reader| reader.window(&budget))
+        };
+        assert_eq!(windows(8), [MIB; 3]);
+        assert_eq!(windows(9), [SMALL_BATCH_BYTES; 3]);
+        assert_eq!(windows(13), [SMALL_BATCH_BYTES, 0, 0]);
+        assert_eq!(windows(17), [0; 3]);
+    }
+}

@@ -1,0 +1,179 @@
+//! The node-wide memory budget for output that clients have not read yet.
+//!
+//! Only output that a socket did not accept is counted, so connections that keep up never touch the shared counter. As the budget
+//! fills, the node takes these steps:
+//!
+//! | Used | Step |
+//! |---|---|
+//! | Over half: *tight* | The publishers of a backlog are throttled, and stored messages are sent one small batch at a time |
+//! | Over three quarters: *full* | Connections that lag are closed, and only those that have kept up get stored messages |
+//! | All: *exhausted* | Connections whose backlog grows are closed too, and stored messages wait |
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+
+use tokio::sync::Notify;
+
+use crate::backlog::Pace;
+use crate::limits::Limit;
+use crate::node::Node;
+use crate::worker::Worker;
+
+/// Time between searches for connections to close, while the budget is full.
+const SHED_INTERVAL: Duration = Duration::from_millis(20);
+
+pub struct OutputBudget {
+    limit: usize,
+    used: AtomicUsize,
+    /// Gets a permit when the budget becomes full.
+    filled: Notify,
+}
+
+/// Output that counts against the budget until it is dropped.
+pub struct OutputReservation {
+    budget: Arc<OutputBudget>,
+    bytes: usize,
+}
+
+impl OutputBudget {
+    pub fn new(limit: usize) -> Arc<Self> {
+        Arc::new(Self {
+            limit,
+            used: AtomicUsize::new(0),
+            filled: Notify::new(),
+        })
+    }
+
+    pub fn limit(&self) -> usize {
+        self.limit
+    }
+
+    pub fn used(&self) -> usize {
+        self.used.load(Relaxed)
+    }
+
+    pub fn is_tight(&self) -> bool {
+        self.used() > self.limit / 2
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.used() > self.full_bytes()
+    }
+
+    pub fn is_exhausted(&self) -> bool {
+        self.used() > self.limit
+    }
+
+    fn full_bytes(&self) -> usize {
+        self.limit / 4 * 3
+    }
+
+    /// Counts `bytes` of output, even if they exceed the budget.
+    pub fn reserve(self: &Arc<Self>, bytes: usize) -> OutputReservation {
+        let mut reservation = OutputReservation {
+            budget: Arc::clone(self),
+            bytes: 0,
+        };
+        reservation.set(bytes);
+        reservation
+    }
+
+    fn must_close(&self, pace: Pace) -> bool {
+        match pace {
+            Pace::Lagging => self.is_full(),
+            Pace::Growing => self.is_exhausted(),
+        }
+    }
+}
+
+impl OutputReservation {
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub fn set(&mut self, bytes: usize) {
+        let before = std::mem::replace(&mut self.bytes, bytes);
+        let budget = &self.budget;
+        if bytes < before {
+            budget.used.fetch_sub(before - bytes, Relaxed);
+        } else if bytes > before {
+            let used = budget.used.fetch_add(bytes - before, Relaxed);
+            if used <= budget.full_bytes() && used + (bytes - before) > budget.full_bytes() {
+                budget.filled.notify_one();
+            }
+        }
+    }
+}
+
+impl Drop for OutputReservation {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
+/// A connection that does not keep up with its output.
+struct SlowReader {
+    pace: Pace,
+    pending_bytes: usize,
+    worker: usize,
+    conn: u64,
+}
+
+impl Node {
+    /// Closes slow readers whenever the output budget is full, the largest backlog first.
+    pub(crate) async fn shed_slow_readers(&self) {
+        let budget = self.output_budget();
+        loop {
+            if !budget.is_full() {
+                budget.filled.notified().await;
+            }
+            let found = self.query_workers(|worker| worker.slow_readers()).await;
+            let mut readers: Vec<SlowReader> = found.into_iter().flatten().collect();
+            readers.sort_unstable_by_key(|reader| (reader.pace, Reverse(reader.pending_bytes)));
+            // The budget is checked again after each connection, since one that shares its output with others frees less than it holds.
+            for reader in readers {
+                if !budget.must_close(reader.pace) {
+                    break;
+                }
+                let (done, is_done) = tokio::sync::oneshot::channel::<()>();
+                self.call(reader.worker, move |worker| {
+                    worker.shed(&reader);
+                    drop(done);
+                });
+                let _ = is_done.await;
+            }
+            tokio::time::sleep(SHED_INTERVAL).await;
+        }
+    }
+}
+
+impl Worker {
+    fn slow_readers(&self) -> Vec<SlowReader> {
+        let conns = self.conns().into_iter();
+        conns
+            .filter_map(|conn| {
+                Some(SlowReader {
+                    pace: conn.pace()?,
+                    pending_bytes: conn.pending_bytes(),
+                    worker: self.index,
+                    conn: conn.id(),
+                })
+            })
+            .collect()
+    }
+
+    /// Closes a slow reader, unless it has caught up meanwhile.
+    fn shed(&self, reader: &SlowReader) {
+        let Some(conn) = self.conn(reader.conn).filter(|conn| conn.pace().is_some()) else {
+            return;
+        };
+        if let Some(local) = self.account(conn.account()) {
+            let (id, bytes) = (conn.id(), conn.pending_bytes());
+            let detail = format_args!("closed connection {id}, which had not read {bytes} bytes");
+            Limit::OutputBudget.report_in(&local.account.name, detail);
+        }
+        conn.close_as_slow();
+    }
+}
