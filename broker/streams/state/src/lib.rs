@@ -10,6 +10,7 @@ pub mod keys;
 pub mod machine;
 pub mod meta;
 pub mod outcomes;
+pub mod watches;
 
 use mainstem_storage::StorageError;
 use mainstem_streams_model::error::Error;
