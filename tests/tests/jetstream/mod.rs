@@ -7,6 +7,7 @@ mod bad_input;
 mod churn;
 mod direct;
 mod durability;
+mod many_consumers;
 mod older;
 mod pacing;
 mod pull;

@@ -126,7 +126,7 @@ impl ConsumerEngine {
         let has_pending = !consumer.pending.is_empty();
         let name = Box::from(&**consumer.handle.name());
         self.keys_by_name.insert((key.0, name), key);
-        self.by_stream.entry(key.0).or_default().push(key);
+        self.by_stream.entry(key.0).or_default().insert(key);
         self.consumers.insert(key, Box::new(consumer));
         self.load_queue_policy(key);
         if has_pending {
@@ -166,6 +166,9 @@ impl ConsumerEngine {
         }
         let filters = Filters::new(config.filters());
         let filters_changed = std::mem::replace(&mut consumer.filters, filters) != consumer.filters;
+        if filters_changed && consumer.has_unacked() {
+            self.refiltered.insert(key);
+        }
         (consumer.cached_count, consumer.initial_info) = (None, None);
         consumer.needs_initial_info = false;
         let mut redeliver = Vec::new();

@@ -1,5 +1,6 @@
 //! Updates active consumers after applied entries have changed their streams.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::consumer::{Consumer, InfoRequest};
@@ -46,6 +47,8 @@ struct StreamStatus {
     removed: Option<Vec<u64>>,
     /// The queue's consumer, if the stream is a queue that got new messages or was reconfigured.
     queue_consumer: Option<ConsumerId>,
+    /// As [`StreamState::concerned_consumers`].
+    concerned: Option<BTreeSet<ConsumerId>>,
 }
 
 impl StreamStatus {
@@ -64,7 +67,15 @@ impl StreamStatus {
                 .recent_interior_deletions(change.interior_deletions)
                 .map(Iterator::collect),
             queue_consumer: queue_consumer(stream).filter(|_| change.stored || change.configured),
+            concerned: stream.concerned_consumers(change),
         }
+    }
+}
+
+impl Consumer {
+    /// Whether it tracks delivered messages, which must be dropped when the stream removes them.
+    pub(super) fn has_unacked(&self) -> bool {
+        !self.pending.is_empty() || !self.exhausted.is_empty()
     }
 }
 
@@ -119,7 +130,7 @@ impl ConsumerEngine {
             };
             self.timers.set_no_later(Timer::Expire(id), self.now_ns + wait_ns);
         }
-        let Some(keys) = self.by_stream.get(&id) else {
+        let Some(keys) = self.concerned_keys(id, status) else {
             // Activate the queue even without readers, because its messages may expire or exceed a limit.
             if let Some(consumer) = status.queue_consumer {
                 self.ensure_active((id, consumer), false);
@@ -127,7 +138,7 @@ impl ConsumerEngine {
             }
             return;
         };
-        for key in keys.clone() {
+        for key in keys {
             if change.consumers && !self.exists(key) {
                 self.on_consumer_deleted(key);
                 continue;
@@ -168,6 +179,28 @@ impl ConsumerEngine {
         if change.configured {
             self.on_stream_reconfigured(id);
         }
+    }
+
+    /// Returns the active consumers that a change concerns, or `None` if the stream has no active consumer.
+    fn concerned_keys(&mut self, id: StreamId, status: &StreamStatus) -> Option<Vec<ConsumerKey>> {
+        let active = self.by_stream.get(&id)?;
+        let Some(concerned) = &status.concerned else {
+            return Some(active.iter().copied().collect());
+        };
+        let mut keys: Vec<ConsumerKey> = concerned.iter().map(|consumer| (id, *consumer)).collect();
+        keys.retain(|key| active.contains(key));
+        let of_stream = (id, ConsumerId(0))..=(id, ConsumerId(u64::MAX));
+        let is_settled = |key: &ConsumerKey| {
+            !self
+                .consumers
+                .get(key)
+                .is_some_and(|consumer| consumer.has_unacked())
+        };
+        self.refiltered
+            .extract_if(of_stream.clone(), is_settled)
+            .for_each(drop);
+        keys.extend(self.refiltered.range(of_stream));
+        Some(keys)
     }
 
     fn exists(&self, (stream, consumer): ConsumerKey) -> bool {

@@ -131,7 +131,9 @@ pub(crate) struct ConsumerEngine {
     consumers: HashMap<ConsumerKey, Box<Consumer>, foldhash::fast::FixedState>,
     /// Active consumers by stream and name.
     keys_by_name: HashMap<(StreamId, Box<str>), ConsumerKey, foldhash::fast::FixedState>,
-    by_stream: HashMap<StreamId, Vec<ConsumerKey>, foldhash::fast::FixedState>,
+    by_stream: HashMap<StreamId, BTreeSet<ConsumerKey>, foldhash::fast::FixedState>,
+    /// Consumers that had unacknowledged messages when their filters changed. Any removal may concern them.
+    refiltered: BTreeSet<ConsumerKey>,
     /// Streams that are about to move to another group.
     leaving_streams: HashSet<StreamId>,
     /// Round-robin queue of consumers that may have messages to deliver.
@@ -166,6 +168,7 @@ impl ConsumerEngine {
             consumers: HashMap::default(),
             keys_by_name: HashMap::default(),
             by_stream: HashMap::default(),
+            refiltered: BTreeSet::new(),
             leaving_streams: HashSet::new(),
             ready: VecDeque::new(),
             reads: DiskReads::default(),

@@ -133,7 +133,12 @@ impl ConsumerEngine {
     }
 
     fn active_consumer_keys(&self, stream: StreamId) -> Vec<ConsumerKey> {
-        self.by_stream.get(&stream).cloned().unwrap_or_default()
+        self.by_stream
+            .get(&stream)
+            .into_iter()
+            .flatten()
+            .copied()
+            .collect()
     }
 
     pub(super) fn retry_waiting_pulls(&mut self, key: ConsumerKey) {

@@ -13,6 +13,8 @@ const IDLE_TIMEOUT_NS: u64 = 30_000_000_000;
 /// Above this many active consumers, those that never delivered are deactivated sooner: with very many queues, most are idle.
 const SHORT_IDLE_CONSUMER_THRESHOLD: usize = 1024;
 const SHORT_IDLE_TIMEOUT_NS: u64 = 2_000_000_000;
+/// Time per active consumer between checks whether a waiting one's clients are gone, which bounds the rate of those checks.
+const WAITING_CHECK_PER_CONSUMER_NS: u64 = 2_000_000;
 
 /// Minimum timer delay. Overdue dead messages are handled only when the consumer is served, so the timer repeats at this
 /// interval until then.
@@ -22,6 +24,8 @@ fn idle_timeout_ns(consumer: &Consumer, active_count: usize) -> u64 {
     let is_untouched = consumer.delivered.consumer == 0 && !consumer.is_push() && consumer.waiting.is_empty();
     if active_count > SHORT_IDLE_CONSUMER_THRESHOLD && is_untouched {
         SHORT_IDLE_TIMEOUT_NS
+    } else if !consumer.waiting.is_empty() {
+        IDLE_TIMEOUT_NS.max(active_count as u64 * WAITING_CHECK_PER_CONSUMER_NS)
     } else {
         IDLE_TIMEOUT_NS
     }
@@ -430,12 +434,13 @@ impl ConsumerEngine {
             self.keys_by_name.remove(&name);
         }
         if let Some(keys) = self.by_stream.get_mut(&key.0) {
-            keys.retain(|other| *other != key);
+            keys.remove(&key);
             if keys.is_empty() {
                 self.by_stream.remove(&key.0);
             }
         }
         self.timers.set(Timer::Consumer(key), None);
         self.dirty.remove(&key);
+        self.refiltered.remove(&key);
     }
 }

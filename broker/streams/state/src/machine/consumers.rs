@@ -2,6 +2,7 @@
 
 use mainstem_storage::StorageError;
 
+use super::concerned::Scope;
 use super::consumer::ConsumerState;
 use super::context::Context;
 use super::remove::MAX_MESSAGES_PER_COMMAND;
@@ -113,7 +114,9 @@ impl StreamState {
             return Outcome::Refused(error);
         }
         cx.changed_bytes += CONSUMER_CHECKPOINT_BYTES;
-        self.record_change(cx, |change| change.consumers_configured.push(id));
+        self.record_scoped_change(cx, Scope::Consumer(id), |change| {
+            change.consumers_configured.push(id)
+        });
         self.add_consumer(consumer);
         NOTHING_REMOVED
     }
@@ -139,7 +142,9 @@ impl StreamState {
         self.interest.remove(id, &before);
         self.interest.add(id, &consumer.filters);
         cx.changed_bytes += CONSUMER_CHECKPOINT_BYTES;
-        self.record_change(cx, |change| change.consumers_configured.push(id));
+        self.record_scoped_change(cx, Scope::Consumer(id), |change| {
+            change.consumers_configured.push(id)
+        });
         let removed = if filters_changed {
             self.remove_unwanted(cx, self.first_seq)?
         } else {
@@ -160,7 +165,7 @@ impl StreamState {
         let from = consumer.first_needed();
         **consumer = ConsumerState::new(id, (*consumer.config).clone(), start_seq, consumer.created_ns);
         cx.changed_bytes += CONSUMER_CHECKPOINT_BYTES;
-        self.record_change(cx, |change| change.consumers = true);
+        self.record_scoped_change(cx, Scope::Consumer(id), |change| change.consumers = true);
         let removed = if from < start_seq {
             self.remove_unwanted(cx, from)?
         } else {
@@ -178,7 +183,7 @@ impl StreamState {
             return Ok(Outcome::Refused(Error::ConsumerNotFound));
         };
         cx.rows.delete(consumer::key(cx.rows.group(), self.id, id));
-        self.record_change(cx, |change| change.consumers = true);
+        self.record_scoped_change(cx, Scope::Consumer(id), |change| change.consumers = true);
         let from = consumer.first_needed();
         let removed = match self.config.retention {
             Retention::WorkQueue if consumer.config.holder().is_some() => {
@@ -283,7 +288,9 @@ impl StreamState {
         );
         let after = consumer.delivered.stream;
         let has_no_acks = consumer.config.ack_policy == AckPolicy::None;
-        self.record_change(cx, |change| change.consumers = true);
+        self.record_scoped_change(cx, Scope::Consumer(progress.consumer), |change| {
+            change.consumers = true
+        });
         if retention == Retention::Limits {
             return Ok(NOTHING_REMOVED);
         }

@@ -64,6 +64,7 @@ pub struct Change {
     pub consumers: bool,
     /// Consumers that were created or updated.
     pub consumers_configured: Vec<ConsumerId>,
+    pub(super) concerned: super::concerned::Concerned,
 }
 
 /// Streams with changes that have not been taken yet. The details are in each stream's `change`, unless it was deleted.

@@ -1,6 +1,6 @@
 //! An index from subjects to the consumers whose filters match them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 
 use mainstem_core::interest::{Trie, Value};
 
@@ -31,6 +31,19 @@ impl Interest {
     pub(crate) fn remove(&mut self, id: ConsumerId, filters: &Filters) {
         for filter in trie_filters(filters) {
             self.0.update(filter, |ids| ids.0.remove(&id));
+        }
+    }
+
+    /// Adds the consumers that match any of the subjects to `into`. The consumers of one filter are added once, however many
+    /// subjects match it.
+    pub(crate) fn collect_matches(&self, subjects: &[Box<[u8]>], into: &mut BTreeSet<ConsumerId>) {
+        let mut seen = HashSet::new();
+        for subject in subjects {
+            self.0.visit(subject, &mut |ids: &ConsumerIds| {
+                if seen.insert(std::ptr::from_ref(ids)) {
+                    into.extend(&ids.0);
+                }
+            });
         }
     }
 

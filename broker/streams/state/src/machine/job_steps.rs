@@ -7,6 +7,7 @@ use std::ops::ControlFlow;
 
 use mainstem_storage::StorageError;
 
+use super::concerned::Scope;
 use super::context::Context;
 use super::jobs::Budget;
 use super::postings;
@@ -150,7 +151,7 @@ impl StreamState {
         purge: &mut Purge,
         budget: &mut Budget,
     ) -> Result<bool, StorageError> {
-        self.record_message_change(cx, |change| change.purged = true);
+        self.record_message_change(cx, Scope::Stream, |change| change.purged = true);
         let filters = Filters::new([&purge.filter]);
         if filters.is_all() {
             return self.purge_start(cx, purge, budget);

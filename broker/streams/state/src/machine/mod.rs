@@ -6,6 +6,7 @@
 
 mod apply;
 mod cached_read;
+mod concerned;
 mod consumer;
 mod consumers;
 mod context;

@@ -5,6 +5,7 @@ use mainstem_core::telemetry::TraceContext;
 use mainstem_record::Record;
 use mainstem_storage::StorageError;
 
+use super::concerned::Scope;
 use super::context::Context;
 use super::jobs::Budget;
 use super::losses::Loss;
@@ -476,7 +477,7 @@ impl StreamState {
         self.msgs += count;
         self.counts.stored += count;
         self.bytes += u64::from(size) * count;
-        self.record_message_change(cx, |change| change.stored = true);
+        self.record_message_change(cx, Scope::Subject(message.subject), |change| change.stored = true);
         self.last_seq = seq;
         self.last_ns = slot.timestamp_ns;
         if self.config.has_message_deadlines() {

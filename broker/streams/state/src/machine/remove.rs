@@ -8,6 +8,7 @@ use bytes::Bytes;
 use mainstem_core::telemetry::reason;
 use mainstem_storage::StorageError;
 
+use super::concerned::Scope;
 use super::context::Context;
 use super::damage::IndexedSubjects;
 use super::live_bytes::LiveBytes;
@@ -102,7 +103,7 @@ impl StreamState {
         self.msgs -= 1;
         self.bytes = self.bytes.saturating_sub(u64::from(position.size));
         cx.live.remove(position.index, u64::from(position.size));
-        self.record_message_change(cx, |change| change.removed = true);
+        self.record_message_change(cx, Scope::Subject(subject), |change| change.removed = true);
         if removed.is_empty {
             self.num_subjects = self.num_subjects.saturating_sub(1);
         }
@@ -116,7 +117,9 @@ impl StreamState {
             self.runs.trim(&mut cx.rows, self.id, seq, next)?;
         } else {
             self.deleted.recent.push(seq);
-            self.record_message_change(cx, |change| change.interior_deletions += 1);
+            self.record_message_change(cx, Scope::Subject(subject), |change| {
+                change.interior_deletions += 1
+            });
             self.mark_deleted(cx, seq)?;
         }
         if let Some(last) = removed.new_last
@@ -180,7 +183,7 @@ impl StreamState {
         self.release_all(cx)?;
         self.reset_to_empty(cx, last_seq)?;
         self.advance_start(last_seq + 1);
-        self.record_message_change(cx, |change| change.removed = true);
+        self.record_message_change(cx, Scope::Stream, |change| change.removed = true);
         Ok(removed)
     }
 
@@ -392,7 +395,7 @@ impl StreamState {
         below_seq: u64,
         keep: u64,
     ) -> Result<Removal, StorageError> {
-        self.record_message_change(cx, |change| change.purged = true);
+        self.record_message_change(cx, Scope::Stream, |change| change.purged = true);
         if below_seq == 1 {
             return Ok(Removal::complete(0));
         }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use foldhash::HashMap;
 use mainstem_storage::{Batch, StorageError};
 
+use super::concerned::Scope;
 use super::consumer::ConsumerState;
 use super::context::{Change, Context};
 use super::deadlines::Cursors;
@@ -271,19 +272,39 @@ impl StreamState {
     }
 
     /// Records that messages were stored or removed. The engine is notified only if the stream has consumers or expiry.
-    pub(super) fn record_message_change(&mut self, cx: &mut Context, update: impl FnOnce(&mut Change)) {
+    pub(super) fn record_message_change(
+        &mut self,
+        cx: &mut Context,
+        scope: Scope<'_>,
+        update: impl FnOnce(&mut Change),
+    ) {
         self.update_usage(cx);
         if !self.consumers.is_empty() || self.config.max_age_ns > 0 || self.config.has_message_deadlines() {
-            self.record_change(cx, update);
+            self.record_scoped_change(cx, scope, update);
         }
     }
 
-    /// Records a change for the consumer engine.
+    /// Records a change for the consumer engine that may concern every consumer.
     pub(super) fn record_change(&mut self, cx: &mut Context, update: impl FnOnce(&mut Change)) {
+        self.record_scoped_change(cx, Scope::Stream, update);
+    }
+
+    pub(super) fn record_scoped_change(
+        &mut self,
+        cx: &mut Context,
+        scope: Scope<'_>,
+        update: impl FnOnce(&mut Change),
+    ) {
         if self.change == Change::default() {
             cx.changed.push(self.id);
         }
         update(&mut self.change);
+        self.change.concerned.add(scope, self.consumers.len());
+    }
+
+    /// Returns the consumers that a change names, or whose filters match a message that it stored or removed. `None` stands for all.
+    pub fn concerned_consumers(&self, change: &Change) -> Option<std::collections::BTreeSet<ConsumerId>> {
+        change.concerned.resolve(&self.interest)
     }
 
     /// Number of deleted sequences between the first local message and the last.

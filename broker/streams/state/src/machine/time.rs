@@ -10,6 +10,7 @@ use mainstem_record::EntryReader;
 use mainstem_storage::StorageError;
 
 use super::MoveState;
+use super::concerned::Scope;
 use super::context::Context;
 use super::rows::Rows;
 use super::stream::StreamState;
@@ -290,7 +291,7 @@ impl StreamState {
             self.set_unindexed_range(&mut cx.rows, from, self.last_seq + 1);
         }
         self.mark_state_dirty(cx);
-        self.record_message_change(cx, |change| change.stored = true);
+        self.record_message_change(cx, Scope::Stream, |change| change.stored = true);
         Ok(())
     }
 }

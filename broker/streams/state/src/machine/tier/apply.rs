@@ -9,6 +9,7 @@ use super::Tier;
 use crate::command::{ObjectName, Outcome, RetiredObject, TierObject, TierStep};
 use crate::error::Error;
 use crate::keys::tier::{self, ObjectRow, Remote};
+use crate::machine::concerned::Scope;
 use crate::machine::context::Context;
 use crate::machine::stream::StreamState;
 
@@ -254,7 +255,7 @@ impl StreamState {
         let seq = seq.min(self.first_seq);
         self.set_remote_start(cx, seq.max(self.oldest_seq()))?;
         self.txn_state_mut(cx).start_seq = seq;
-        self.record_message_change(cx, |change| change.removed = true);
+        self.record_message_change(cx, Scope::Stream, |change| change.removed = true);
         Ok(before - self.remote_totals().msgs)
     }
 
