@@ -2,7 +2,9 @@
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::server::Server;
-use mainstem_tests::watch::{get_json, memory, read_stat, start_monitored_broker, until};
+use mainstem_tests::watch::{
+    get_json, get_text, memory, read_stat, start_monitored_broker, start_with_yaml, until,
+};
 use mainstem_tests::wire::{WAIT_TIMEOUT, Wire, encode_publish};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
@@ -180,4 +182,60 @@ async fn unread_errors_are_bounded() -> Result<()> {
 #[tokio::test]
 async fn unread_no_responders_replies_are_bounded() -> Result<()> {
     flood_without_reading("", "SUB r 2\r\n", "PUB nobody r 0\r\n\r\n").await
+}
+
+#[tokio::test]
+async fn the_output_budget_bounds_the_sum_of_backlogs_and_spares_readers_that_keep_up() -> Result<()> {
+    const STALLED: usize = 16;
+    // Neither the limit of one connection nor the write deadline closes a subscriber here.
+    let server =
+        start_with_yaml("limits: {output_budget: 8MiB, max_pending: 64MiB}\nnats: {write_deadline: 1h}")?;
+    let address = server.nats_address()?;
+    let mut stalled = Vec::new();
+    for number in 0..STALLED {
+        stalled.push(stalled_subscriber(&server, "", &format!("own.{number}")).await?);
+    }
+    let mut publisher = Wire::login(address, "").await?;
+    let mut reader = Wire::login(address, "").await?;
+    reader.send("SUB feed 1\r\n").await?;
+    reader.round_trip().await?;
+
+    let before = memory(&server)?.resident;
+    for _ in 0..12 {
+        for number in 0..STALLED {
+            let message = encode_publish(&format!("own.{number}"), vec![b'x'; 1_000_000]);
+            publisher.send(message).await?;
+        }
+        publish_and_read(&mut publisher, &mut reader, MESSAGES_IN_FLIGHT).await?;
+    }
+    let grown = memory(&server)?.peak - before;
+    // Each stalled subscriber was sent 12 MB, of which the kernel holds at most 4.
+    ensure!(grown < 48 << 20, "grew by {grown} bytes");
+    server.await_log("limit limits.output_budget reached: closed connection")?;
+    let metrics = get_text(&server, "/metrics")?;
+    ensure!(!metrics.contains("mainstem_limit_refusals_total{limit=\"limits.output_budget\"} 0"));
+    ensure!(read_stat(&server, "/varz", "slow_consumers")? >= STALLED as u64 - 2);
+    publish_and_read(&mut publisher, &mut reader, MESSAGES_IN_FLIGHT).await
+}
+
+#[tokio::test]
+async fn a_broadcast_counts_once_against_the_output_budget() -> Result<()> {
+    let server = start_with_yaml(
+        "limits: {output_budget: 32MiB, max_pending: 16MiB, workers: 1}\nnats: {write_deadline: 1h}",
+    )?;
+    let mut readers = Vec::new();
+    for _ in 0..20 {
+        readers.push(stalled_subscriber(&server, "", "feed").await?);
+    }
+    let mut publisher = Wire::login(server.nats_address()?, "").await?;
+    for _ in 0..8 {
+        publisher.publish("feed", vec![b'x'; 1_000_000]).await?;
+    }
+    publisher.round_trip().await?;
+    for reader in &mut readers {
+        for _ in 0..8 {
+            assert_eq!(reader.message().await?.payload.len(), 1_000_000);
+        }
+    }
+    Ok(())
 }

@@ -11,18 +11,21 @@ use crate::output_budget::{OutputBudget, OutputReservation};
 
 /// A reader lags once output has waited for it this long.
 const MAX_LAG: Duration = Duration::from_secs(2);
+/// Time after which waiting output shows that its reader is strained.
+const MAX_STRAIN: Duration = Duration::from_millis(250);
 /// Bytes of stored messages that a connection holds.
 const STORED_WINDOW_BYTES: usize = 1 << 20;
 /// The window for stored messages while the budget is tight, and the smallest growth of a backlog that counts.
 const SMALL_BATCH_BYTES: usize = 64 << 10;
 
-/// How a reader fails to keep up, in the order in which such connections are closed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// How well a reader copes with its backlog.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Pace {
     /// Output has waited longer than [`MAX_LAG`].
     Lagging,
-    /// Output arrives faster than it is read.
-    Growing,
+    /// Output has waited longer than [`MAX_STRAIN`], or arrives faster than it is read.
+    Strained,
+    KeepingUp,
 }
 
 #[derive(Default)]
@@ -71,15 +74,16 @@ impl Backlog {
         out.reserve_shared(budget);
     }
 
-    /// Returns `None` if the reader keeps up.
+    /// Returns `None` if there is no backlog.
     pub(crate) fn pace(&self, out: &Outbound) -> Option<Pace> {
         let waiting = self.waiting.as_ref()?;
-        if waiting.since.elapsed() >= MAX_LAG {
+        let waited = waiting.since.elapsed();
+        if waited >= MAX_LAG {
             Some(Pace::Lagging)
-        } else if out.pending() > waiting.pending_bytes + SMALL_BATCH_BYTES {
-            Some(Pace::Growing)
+        } else if waited >= MAX_STRAIN || out.pending() > waiting.pending_bytes + SMALL_BATCH_BYTES {
+            Some(Pace::Strained)
         } else {
-            None
+            Some(Pace::KeepingUp)
         }
     }
 
@@ -156,16 +160,18 @@ mod tests {
         let budget = OutputBudget::new(64 * MIB);
         let mut reader = Reader::default();
         reader.send(8 * MIB, &budget);
-        assert_eq!(reader.pace(), None, "one large message");
+        assert_eq!(reader.pace(), Some(Pace::KeepingUp), "one large message");
         // A backlog that never empties is no lag, if each part of it is read in time.
         for _ in 0..4 {
-            tokio::time::advance(MAX_LAG / 2).await;
             reader.send(8 * MIB, &budget);
-            assert_eq!(reader.pace(), Some(Pace::Growing));
+            assert_eq!(reader.pace(), Some(Pace::Strained));
+            tokio::time::advance(MAX_LAG / 2).await;
             reader.read(8 * MIB, &budget);
-            assert_eq!(reader.pace(), None);
+            assert_eq!(reader.pace(), Some(Pace::KeepingUp));
         }
         reader.read(MIB, &budget);
+        tokio::time::advance(MAX_STRAIN).await;
+        assert_eq!(reader.pace(), Some(Pace::Strained));
         tokio::time::advance(MAX_LAG).await;
         assert_eq!(reader.pace(), Some(Pace::Lagging));
     }

@@ -7,9 +7,10 @@
 //! |---|---|
 //! | Over half: *tight* | The publishers of a backlog are throttled, and stored messages are sent one small batch at a time |
 //! | Over three quarters: *full* | Connections that lag are closed, and only those that have kept up get stored messages |
-//! | All: *exhausted* | Connections whose backlog grows are closed too, and stored messages wait |
+//! | All: *exhausted* | Connections that are merely strained are closed too, and stored messages wait |
 
 use std::cmp::Reverse;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
@@ -17,6 +18,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 use crate::backlog::Pace;
+use crate::conn::Conn;
 use crate::limits::Limit;
 use crate::node::Node;
 use crate::worker::Worker;
@@ -79,13 +81,6 @@ impl OutputBudget {
         reservation.set(bytes);
         reservation
     }
-
-    fn must_close(&self, pace: Pace) -> bool {
-        match pace {
-            Pace::Lagging => self.is_full(),
-            Pace::Growing => self.is_exhausted(),
-        }
-    }
 }
 
 impl OutputReservation {
@@ -113,8 +108,8 @@ impl Drop for OutputReservation {
     }
 }
 
-/// A connection that does not keep up with its output.
-struct SlowReader {
+/// A connection with a backlog.
+struct Backlogged {
     pace: Pace,
     pending_bytes: usize,
     worker: usize,
@@ -129,13 +124,22 @@ impl Node {
             if !budget.is_full() {
                 budget.filled.notified().await;
             }
-            let found = self.query_workers(|worker| worker.slow_readers()).await;
-            let mut readers: Vec<SlowReader> = found.into_iter().flatten().collect();
-            readers.sort_unstable_by_key(|reader| (reader.pace, Reverse(reader.pending_bytes)));
-            // The budget is checked again after each connection, since one that shares its output with others frees less than it holds.
+            let found = self.query_workers(|worker| worker.backlogged()).await;
+            let mut readers: Vec<Backlogged> = found.into_iter().flatten().collect();
+            readers
+                .sort_unstable_by_key(|reader| (reader.pace != Pace::Lagging, Reverse(reader.pending_bytes)));
+            // A smaller backlog does not pay for larger ones that are spared: those soon drain, or strain their own readers.
+            let mut spared_bytes = 0;
+            // The budget is checked after each connection, since one that shares its output frees less than it holds.
             for reader in readers {
-                if !budget.must_close(reader.pace) {
-                    break;
+                let must_close = match reader.pace {
+                    Pace::Lagging => budget.is_full(),
+                    Pace::Strained => budget.used() > budget.limit.saturating_add(spared_bytes),
+                    Pace::KeepingUp => false,
+                };
+                if !must_close {
+                    spared_bytes += reader.pending_bytes;
+                    continue;
                 }
                 let (done, is_done) = tokio::sync::oneshot::channel::<()>();
                 self.call(reader.worker, move |worker| {
@@ -150,11 +154,11 @@ impl Node {
 }
 
 impl Worker {
-    fn slow_readers(&self) -> Vec<SlowReader> {
+    fn backlogged(&self) -> Vec<Backlogged> {
         let conns = self.conns().into_iter();
         conns
             .filter_map(|conn| {
-                Some(SlowReader {
+                Some(Backlogged {
                     pace: conn.pace()?,
                     pending_bytes: conn.pending_bytes(),
                     worker: self.index,
@@ -165,8 +169,9 @@ impl Worker {
     }
 
     /// Closes a slow reader, unless it has caught up meanwhile.
-    fn shed(&self, reader: &SlowReader) {
-        let Some(conn) = self.conn(reader.conn).filter(|conn| conn.pace().is_some()) else {
+    fn shed(&self, reader: &Backlogged) {
+        let is_slow = |conn: &Rc<Conn>| conn.pace().is_some_and(|pace| pace != Pace::KeepingUp);
+        let Some(conn) = self.conn(reader.conn).filter(is_slow) else {
             return;
         };
         if let Some(local) = self.account(conn.account()) {

@@ -52,6 +52,43 @@ fn queue_groups_per_filter_are_limited() {
     });
 }
 
+#[test]
+fn many_subscriptions_are_withdrawn_in_steps() {
+    const COUNT: usize = 5000;
+    let node = Node::new(CoreLimits {
+        workers: 1,
+        ..CoreLimits::default()
+    });
+    let (stop, stopping) = tokio::sync::watch::channel(false);
+    let threads = node.start(|_| {}, stopping).unwrap();
+    let remaining = |worker: &Rc<mainstem_core::Worker>| {
+        let account = worker.node().accounts.global();
+        let has_interest = |index: &usize| account.interest.has_subscribers(format!("s.{index}").as_bytes());
+        (0..COUNT).filter(has_interest).count()
+    };
+    let mut left = on_worker(&node, 0, move |worker| {
+        let conn = connect(worker);
+        for index in 0..COUNT {
+            let subject = format!("s.{index}");
+            worker
+                .subscribe(&conn, subject.as_bytes(), None, subject.as_bytes())
+                .unwrap();
+        }
+        worker.detach(&conn);
+        remaining(worker)
+    });
+    assert!(left > COUNT / 2, "{left}");
+    // At least one step runs before each call.
+    while left > 0 {
+        let before = std::mem::replace(&mut left, on_worker(&node, 0, remaining));
+        assert!(left < before);
+    }
+    stop.send_replace(true);
+    for thread in threads {
+        thread.join().unwrap();
+    }
+}
+
 /// A socket that never accepts data.
 struct BlockedSocket(Rc<Cell<Option<DisconnectReason>>>);
 

@@ -98,7 +98,7 @@ impl CloseReason {
             Self::Ended(CommonClose::Closed) => "client unexpectedly closed the connection".to_owned(),
             Self::Ended(CommonClose::Read(text) | CommonClose::Write(text)) => text.clone(),
             Self::Ended(CommonClose::SlowConsumer { .. }) => {
-                "pending bytes limit exceeded (limits.max_pending)".to_owned()
+                "pending bytes limit exceeded (limits.max_pending or limits.output_budget)".to_owned()
             }
             Self::Closed => "closed by the client".to_owned(),
             Self::WriteDeadline => "write timed out (amqp.write_deadline)".to_owned(),

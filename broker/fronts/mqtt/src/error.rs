@@ -47,7 +47,7 @@ impl CloseReason {
             Self::Ended(CommonClose::Closed) => "closed by the client",
             Self::Ended(CommonClose::Read(text) | CommonClose::Write(text)) => text,
             Self::Ended(CommonClose::SlowConsumer { .. }) => {
-                "pending bytes limit exceeded (limits.max_pending)"
+                "pending bytes limit exceeded (limits.max_pending or limits.output_budget)"
             }
             Self::Disconnected { .. } => "disconnected",
             Self::WriteDeadline => "write timed out (mqtt.write_deadline)",

@@ -154,7 +154,7 @@ impl CloseReason {
             Self::Ended(CommonClose::Closed) => "closed by the client",
             Self::Ended(CommonClose::Read(reason) | CommonClose::Write(reason)) => reason,
             Self::Ended(CommonClose::SlowConsumer { .. }) => {
-                "pending bytes limit exceeded (limits.max_pending)"
+                "pending bytes limit exceeded (limits.max_pending or limits.output_budget)"
             }
             Self::Disconnected => "disconnected",
             Self::WriteDeadline => "write timed out (stomp.write_deadline)",
