@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::config::allowances::BUFFER_POOL_PER_WORKER;
 use crate::output_budget::{OutputBudget, OutputReservation};
 
 /// Size at which the tail buffer is sealed and a new one started.
@@ -199,8 +200,6 @@ pub struct BufferPool {
     bytes: usize,
 }
 
-/// Maximum total capacity that a pool retains.
-const POOL_BYTES: usize = 8 << 20;
 /// Larger buffers are freed instead of pooled.
 const MAX_POOLED_BUFFER_BYTES: usize = 256 << 10;
 
@@ -228,7 +227,10 @@ impl BufferPool {
     #[inline]
     pub fn put_back(&mut self, mut buffer: Vec<u8>) {
         let capacity = buffer.capacity();
-        if capacity == 0 || capacity > MAX_POOLED_BUFFER_BYTES || self.bytes + capacity > POOL_BYTES {
+        if capacity == 0
+            || capacity > MAX_POOLED_BUFFER_BYTES
+            || self.bytes + capacity > BUFFER_POOL_PER_WORKER.limit()
+        {
             return;
         }
         buffer.clear();

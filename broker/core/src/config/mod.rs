@@ -2,6 +2,7 @@
 //!
 //! These types are independent of protocols and file formats: every configuration source is converted to them.
 
+pub mod allowances;
 mod grants;
 mod nats_auth;
 mod sharing;

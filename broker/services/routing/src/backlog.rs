@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use mainstem_core::config::allowances::PENDING_WRITES;
 use mainstem_streams::{Error, GetMessage, StreamRef};
 use parking_lot::Mutex;
 
@@ -117,7 +118,7 @@ impl Routes {
 
     /// Whether publishers of buffered messages should pause.
     pub(crate) fn is_congested(&self) -> bool {
-        self.buffered_bytes.load(Ordering::Relaxed) >= PAUSE_BYTES
+        self.buffered_bytes.load(Ordering::Relaxed) >= PAUSE_BYTES.min(PENDING_WRITES.limit() / 2)
     }
 
     async fn drain(self: Arc<Self>, select: BacklogSelector) {

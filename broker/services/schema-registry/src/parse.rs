@@ -5,6 +5,7 @@ use std::sync::{Arc, LazyLock};
 
 use aws_lc_rs::digest;
 use mainstem_core::auth::Principal;
+use mainstem_core::config::allowances::SCHEMA_CACHE;
 use mainstem_schema::{Dependency, MAX_DEPENDENCY_BYTES, resolve_avro};
 use parking_lot::Mutex;
 
@@ -15,7 +16,6 @@ use crate::{Code, Definition, Error, Guid, Reference, Schema, Version, VersionId
 
 /// Maximum number of direct and indirect references of one schema.
 pub const MAX_REFERENCES: usize = 500;
-const CACHE_BYTES: usize = 128 << 20;
 
 /// Parsed schemas, keyed by content, so that the cache serves all accounts and is never stale.
 static CACHE: LazyLock<Mutex<Cache>> = LazyLock::new(Mutex::default);
@@ -29,9 +29,10 @@ struct Cache {
 impl Cache {
     /// Evicts arbitrary entries to make room.
     fn insert(&mut self, key: Guid, schema: Arc<Schema>) {
+        let before = self.bytes;
         self.bytes += schema.memory_bytes();
         let mut victims = self.schemas.extract_if(|_, _| true);
-        while self.bytes > CACHE_BYTES
+        while self.bytes > SCHEMA_CACHE.limit()
             && let Some((_, victim)) = victims.next()
         {
             self.bytes -= victim.memory_bytes();
@@ -40,6 +41,7 @@ impl Cache {
             .schemas
             .insert(key, schema)
             .map_or(0, |old| old.memory_bytes());
+        SCHEMA_CACHE.record(before, self.bytes);
     }
 }
 

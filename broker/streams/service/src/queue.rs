@@ -5,6 +5,7 @@ use std::task::{Context, Poll};
 
 use crossbeam::queue::SegQueue;
 use futures_util::task::AtomicWaker;
+use mainstem_core::config::allowances::Allowance;
 
 /// A multi-producer, single-consumer queue. It enforces no limit: senders check [`waiting_bytes`](Queue::waiting_bytes) and
 /// apply their own.
@@ -18,11 +19,26 @@ pub(crate) struct Queue<T> {
     wake_threshold: AtomicUsize,
     closed: AtomicBool,
     waker: AtomicWaker,
+    /// Counts the bytes of this queue together with those of others.
+    allowance: Option<&'static Allowance>,
 }
 
 impl<T> Default for Queue<T> {
     fn default() -> Self {
+        Self::new(None)
+    }
+}
+
+impl<T> Drop for Queue<T> {
+    fn drop(&mut self) {
+        self.record(self.total_bytes(), 0);
+    }
+}
+
+impl<T> Queue<T> {
+    pub(crate) fn new(allowance: Option<&'static Allowance>) -> Self {
         Self {
+            allowance,
             items: SegQueue::new(),
             bytes: AtomicIsize::new(0),
             buffered_bytes: AtomicUsize::new(0),
@@ -31,13 +47,18 @@ impl<T> Default for Queue<T> {
             waker: AtomicWaker::new(),
         }
     }
-}
 
-impl<T> Queue<T> {
+    fn record(&self, before: usize, after: usize) {
+        if let Some(allowance) = self.allowance {
+            allowance.record(before, after);
+        }
+    }
+
     /// Enqueues an item. Wakes the receiver if the [wake threshold](Queue::set_wake_threshold) is reached, if there is none and
     /// the queue was empty, or if the queued bytes cross one of `byte_thresholds`. A receiver that leaves items queued must
     /// therefore arrange its own wake-up.
     pub(crate) fn push(&self, item: T, bytes: usize, byte_thresholds: &[usize]) {
+        self.record(0, bytes);
         self.items.push((item, bytes));
         // Either the receiver's last check, which follows its update of `bytes`, finds the item, or this update finds the queue
         // empty and wakes it.
@@ -76,11 +97,12 @@ impl<T> Queue<T> {
 
     /// Sets the number of bytes that the receiver buffers.
     pub(crate) fn set_buffered_bytes(&self, bytes: usize) {
-        self.buffered_bytes.store(bytes, Ordering::Relaxed);
+        self.record(self.buffered_bytes.swap(bytes, Ordering::Relaxed), bytes);
     }
 
     pub(crate) fn pop(&self) -> Option<T> {
         let (item, bytes) = self.items.pop()?;
+        self.record(bytes, 0);
         self.bytes.fetch_sub(bytes as isize, Ordering::SeqCst);
         fence(Ordering::SeqCst);
         Some(item)

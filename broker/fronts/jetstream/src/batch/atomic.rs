@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use mainstem_core::Injection;
+use mainstem_core::config::allowances::ATOMIC_BATCHES;
 use mainstem_core::limits::Limit;
 use mainstem_routing::{Ingest, Message, OnRefusal, Receipt};
 use mainstem_streams::Error;
@@ -19,7 +20,6 @@ const DEFAULT_MAX_MESSAGES: u64 = 1000;
 /// Default limits on open batches: per stream and per node.
 const DEFAULT_MAX_OPEN: (u64, u64) = (50, 1000);
 const MAX_BATCH_BYTES: usize = 32 << 20;
-const MAX_STAGED_BYTES: usize = 256 << 20;
 
 /// `Nats-Batch-Commit` value that commits the preceding messages without storing the message that carries it.
 const END_OF_BATCH: &[u8] = b"eob";
@@ -63,9 +63,16 @@ pub(super) struct Staging {
 
 impl Staging {
     fn remove(&mut self, stream: StreamId, id: &[u8]) -> Option<Batch> {
-        self.open
-            .remove(stream, id)
-            .inspect(|batch| self.bytes -= batch.data.len())
+        let batch = self.open.remove(stream, id)?;
+        self.bytes -= batch.data.len();
+        ATOMIC_BATCHES.record(batch.data.len(), 0);
+        Some(batch)
+    }
+}
+
+impl Drop for Staging {
+    fn drop(&mut self) {
+        ATOMIC_BATCHES.record(self.bytes, 0);
     }
 }
 
@@ -224,11 +231,14 @@ impl Batches {
                 Some("large"),
             ));
         }
-        if staging.bytes + bytes > MAX_STAGED_BYTES {
+        // A lone batch may reach its full size on a node of any size.
+        let is_alone = staging.bytes == batch.data.len();
+        if !is_alone && staging.bytes + bytes > ATOMIC_BATCHES.limit() {
             Limit::BatchMemory.report("refused an atomic batch");
             return Err((too_many_error(), Some("large")));
         }
         staging.bytes += bytes;
+        ATOMIC_BATCHES.record(0, bytes);
         for part in parts {
             batch.data.extend_from_slice(part);
         }

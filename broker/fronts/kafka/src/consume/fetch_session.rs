@@ -4,16 +4,16 @@
 //! a session continues with full fetch requests.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI32, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicI32, Ordering};
 
 use foldhash::{HashMap, HashSet};
+use mainstem_core::config::allowances::KAFKA_FETCH_SESSIONS;
 use mainstem_core::limits::Limit;
 use wire_kafka::ErrorCode;
 use wire_kafka::messages::{FetchPartition, FetchRequest, FetchResponse, FetchedPartition, FetchedTopic};
 
-/// Memory limits for one fetch session, and for all of the node's fetch sessions.
+/// Memory limit for one fetch session.
 const MAX_SESSION_BYTES: usize = 4 << 20;
-const MAX_TOTAL_BYTES: usize = 64 << 20;
 
 /// Session epochs of full fetch requests: the initial epoch starts a session, and the final epoch fetches without a session.
 const INITIAL_EPOCH: i32 = 0;
@@ -32,7 +32,6 @@ pub(crate) struct Wanted {
 #[derive(Default)]
 pub(crate) struct FetchSessions {
     last_id: AtomicI32,
-    bytes: AtomicUsize,
 }
 
 pub(crate) struct FetchSession {
@@ -43,35 +42,38 @@ pub(crate) struct FetchSession {
     _charge: SessionCharge,
 }
 
-struct SessionCharge(Arc<FetchSessions>, usize);
+/// Bytes that count against [`KAFKA_FETCH_SESSIONS`] until this is dropped.
+struct SessionCharge(usize);
 
 impl Drop for SessionCharge {
     fn drop(&mut self) {
-        self.0.bytes.fetch_sub(self.1, Ordering::Relaxed);
+        KAFKA_FETCH_SESSIONS.record(self.0, 0);
     }
 }
 
-impl FetchSessions {
-    fn charge(self: &Arc<Self>, partitions: &[Wanted]) -> Option<SessionCharge> {
+impl SessionCharge {
+    fn new(partitions: &[Wanted]) -> Option<Self> {
         let size = |wanted: &Wanted| size_of::<Wanted>() + wanted.topic.len();
         let bytes = partitions.iter().map(size).sum();
-        let total = self.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        let charge = SessionCharge(Arc::clone(self), bytes);
-        if bytes > MAX_SESSION_BYTES || total > MAX_TOTAL_BYTES {
+        KAFKA_FETCH_SESSIONS.record(0, bytes);
+        let charge = Self(bytes);
+        if bytes > MAX_SESSION_BYTES || KAFKA_FETCH_SESSIONS.used() > KAFKA_FETCH_SESSIONS.limit() {
             Limit::KafkaFetchSessions
                 .report("a consumer gets no fetch session, and continues with full requests");
             return None;
         }
         Some(charge)
     }
+}
 
+impl FetchSessions {
     fn next_id(&self) -> i32 {
         (self.last_id.fetch_add(1, Ordering::Relaxed).wrapping_add(1) & i32::MAX).max(1)
     }
 
     /// Builds the response from the results for `partitions`, and replaces the session.
     pub(crate) fn respond(
-        self: &Arc<Self>,
+        &self,
         session: &mut Option<FetchSession>,
         request: &FetchRequest,
         partitions: Vec<Wanted>,
@@ -112,7 +114,7 @@ impl FetchSessions {
             _ => request.session_id,
         };
         // A session is dropped when it has no partitions left.
-        if let Some(charge) = self.charge(&partitions).filter(|_| !partitions.is_empty()) {
+        if let Some(charge) = SessionCharge::new(&partitions).filter(|_| !partitions.is_empty()) {
             response.session_id = id;
             *session = Some(FetchSession {
                 id,
@@ -185,7 +187,7 @@ mod tests {
     use super::*;
 
     /// Starts a session with this many partitions.
-    fn start(sessions: &Arc<FetchSessions>, count: i32) -> (i32, Option<FetchSession>) {
+    fn start(sessions: &FetchSessions, count: i32) -> (i32, Option<FetchSession>) {
         let entry = |partition| FetchPartition {
             partition,
             ..FetchPartition::default()
@@ -207,11 +209,11 @@ mod tests {
 
     #[test]
     fn client_gets_no_session_beyond_the_memory_limits() {
-        let sessions = Arc::default();
+        let sessions = FetchSessions::default();
         assert!(matches!(start(&sessions, 20_000), (0, None)));
         let started: Vec<_> = (0..25).map(|_| start(&sessions, 10_000)).collect();
         assert!(matches!(started[..], [(1.., Some(_)), .., (0, None)]));
         drop(started);
-        assert_eq!(sessions.bytes.load(Ordering::Relaxed), 0);
+        assert_eq!(KAFKA_FETCH_SESSIONS.used(), 0);
     }
 }

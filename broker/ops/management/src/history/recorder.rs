@@ -9,6 +9,7 @@ use std::sync::{Arc, Weak};
 use front_common::connection_registry::ConnectionSource;
 use mainstem_core::Traffic;
 use mainstem_core::account::AccountId;
+use mainstem_core::config::allowances::HISTORY;
 use mainstem_streams::command::StreamId;
 use mainstem_streams::{TrustedClock, machine};
 use serde::{Deserialize, Serialize};
@@ -19,8 +20,8 @@ use super::ring::{Ring, Sample};
 use crate::model::Protocol;
 use crate::{Kind, Result, Service, Store};
 
-const MAX_TRAFFIC_BYTES: usize = 4 << 20;
-const MAX_RESOURCE_BYTES: usize = 32 << 20;
+/// Traffic gets the history's memory divided by this, and resources get the rest.
+const TRAFFIC_DIVISOR: usize = 9;
 
 /// The series IDs for a stream's own state (`STATE`) and for fetches from it (`READS`). All other IDs belong to consumer
 /// groups.
@@ -38,10 +39,11 @@ pub(crate) struct Recorder {
 
 impl Recorder {
     pub(crate) fn new(clock: Arc<TrustedClock>) -> Self {
+        let traffic_bytes = HISTORY.limit() / TRAFFIC_DIVISOR;
         Self {
             clock: Clock::new(clock),
-            traffic: Mutex::new(Ring::new(MAX_TRAFFIC_BYTES)),
-            resources: Arc::new(Mutex::new(Ring::new(MAX_RESOURCE_BYTES))),
+            traffic: Mutex::new(Ring::new(traffic_bytes)),
+            resources: Arc::new(Mutex::new(Ring::new(HISTORY.limit() - traffic_bytes))),
             hasher: RandomState::new(),
         }
     }

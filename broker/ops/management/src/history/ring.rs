@@ -3,6 +3,8 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
+use mainstem_core::config::allowances::HISTORY;
+
 use super::clock::{HOUR, SLOT_MS};
 
 /// Time slots per minute. At the memory limit, samples of the same minute are merged before any sample is evicted.
@@ -68,21 +70,26 @@ impl<T: Sample> Ring<T> {
     }
 
     pub(super) fn push(&mut self, slots: Range<i64>, samples: Vec<T>) {
+        let before = self.bytes();
         let expired = self
             .frames
             .partition_point(|frame| frame.slots.end < slots.end - HOUR);
         self.frames.drain(..expired);
-        if samples.is_empty() {
-            return;
+        if !samples.is_empty() {
+            self.frames.push_back(Frame::new(slots, samples));
         }
-        self.frames.push_back(Frame::new(slots, samples));
-        while self.frames.iter().map(Frame::bytes).sum::<usize>() > self.max_bytes {
+        while self.bytes() > self.max_bytes {
             if self.coarsen().is_none()
                 && let Some(oldest) = self.frames.pop_front()
             {
                 self.evicted_until = oldest.slots.end;
             }
         }
+        HISTORY.record(before, self.bytes());
+    }
+
+    fn bytes(&self) -> usize {
+        self.frames.iter().map(Frame::bytes).sum()
     }
 
     /// Saves memory by merging the oldest two sample frames in the same minute. Returns `None` if there is no such pair.
@@ -121,7 +128,7 @@ mod tests {
         let mut ring = Ring::new(100_000);
         for slot in 0..2 * HOUR {
             ring.push(slot..slot + 1, (0..keys).map(|key| (key, 1)).collect());
-            assert!(ring.frames.iter().map(Frame::bytes).sum::<usize>() <= ring.max_bytes);
+            assert!(ring.bytes() <= ring.max_bytes);
         }
         let total: u64 = ring.since(HOUR).map(|frame| frame.samples[0].1).sum();
         (ring, total as i64)

@@ -18,6 +18,7 @@ use std::sync::Arc;
 use foldhash::HashMap;
 use mainstem_auth::Access;
 use mainstem_core::Node;
+use mainstem_core::config::allowances::LEAF_SOURCES;
 pub use mainstem_rpc::sources::{Problem, Status};
 use mainstem_streams::command::StreamId;
 use mainstem_streams::config::{Retention, StreamConfig, StreamSource};
@@ -39,8 +40,6 @@ use crate::failures::Failures;
 
 /// Maximum batches in flight per node, of about 512 KiB each.
 const MAX_NODE_BATCHES: usize = 128;
-/// Maximum bytes per node that have arrived over leaf links and wait to be stored.
-const MAX_RECEIVED_BYTES: usize = 256 << 20;
 
 type Destination = (StreamRef, Arc<StreamConfig>);
 /// A feed's destination and [`source_id`].
@@ -88,7 +87,7 @@ impl Sources {
             feeds: watch::Sender::default(),
             remote_feeds: watch::Sender::default(),
             batches: Semaphore::new(MAX_NODE_BATCHES),
-            received: Arc::new(Semaphore::new(MAX_RECEIVED_BYTES)),
+            received: Arc::new(Semaphore::new(LEAF_SOURCES.limit())),
             skipped: Failures::default(),
             running: Mutex::default(),
         })

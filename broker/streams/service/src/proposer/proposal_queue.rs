@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering, fence};
 use std::sync::{Arc, Weak};
 
 use crossbeam::queue::SegQueue;
+use mainstem_core::config::allowances::PENDING_WRITES;
 use mainstem_core::limits::Limit;
 use send_sync::SendSync;
 use tokio::sync::oneshot;
@@ -21,8 +22,11 @@ use crate::queue::Queue;
 use crate::registry::Registry;
 use crate::trusted_time::TrustedClock;
 
-/// Queue size at which publishers get backpressure.
+/// Queue size at which publishers get backpressure, if that is at most half of [`PENDING_WRITES`].
 const BACKPRESSURE_BYTES: usize = 16 << 20;
+
+/// Queue size that a group may reach whatever the others hold, so that stalled groups stop no other.
+const GUARANTEED_BYTES: usize = 4 * ENTRY_BYTES;
 
 /// Queue size at which publishes that arrive despite backpressure are refused.
 const REFUSE_BYTES: usize = 64 << 20;
@@ -44,7 +48,7 @@ pub(crate) struct ProposalQueue {
 impl ProposalQueue {
     pub(crate) fn new(events: Arc<dyn StreamEvents>, streams: &Arc<Registry>) -> Arc<Self> {
         Arc::new(Self {
-            queue: Arc::default(),
+            queue: Arc::new(Queue::new(Some(&PENDING_WRITES))),
             events,
             streams: Arc::downgrade(streams),
             moved_streams: SegQueue::new(),
@@ -65,7 +69,16 @@ impl ProposalQueue {
 
     /// Whether publishers should get backpressure.
     pub(crate) fn is_full(&self) -> bool {
-        self.queue.total_bytes() >= BACKPRESSURE_BYTES
+        self.exceeds(
+            BACKPRESSURE_BYTES.min(PENDING_WRITES.limit() / 2),
+            PENDING_WRITES.limit(),
+        )
+    }
+
+    /// Whether this queue has reached `own_bytes`, or has a part in all queues having reached `node_bytes`.
+    fn exceeds(&self, own_bytes: usize, node_bytes: usize) -> bool {
+        let bytes = self.queue.total_bytes();
+        bytes >= own_bytes || (bytes >= GUARANTEED_BYTES && PENDING_WRITES.used() >= node_bytes)
     }
 
     /// Submits commands to be applied in one entry. The channel closes without a reply if their outcome is unknown.
@@ -212,7 +225,7 @@ impl ProposalQueue {
     pub(super) fn admit(&self, chunk: Chunk) {
         if self.queue.is_closed() {
             self.refuse(chunk, &Error::NotAvailable);
-        } else if self.queue.total_bytes() >= REFUSE_BYTES {
+        } else if self.exceeds(REFUSE_BYTES, REFUSE_BYTES + 2 * PENDING_WRITES.limit()) {
             Limit::PendingWrites.report("refused publishes, because their Raft group cannot keep up");
             self.refuse(chunk, &Error::TooManyRequests);
         } else {
