@@ -42,6 +42,10 @@ impl FrameCache {
         self.max_bytes
     }
 
+    pub fn bytes(&self) -> usize {
+        self.lock().bytes
+    }
+
     /// Returns the cached frame that covers `index` in this segment and truncation generation.
     pub fn get(&self, group: GroupId, segment: u64, generation: u64, index: u64) -> Option<Frame> {
         let mut frames = self.lock();

@@ -10,8 +10,11 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::log::{Bounds, Durability, GroupId, Liveness, Note};
 use crate::pins::Pins;
+use crate::rocks::memory::MemoryCleaner;
 use crate::segment_index::{Run, Runs};
 
+/// What an entry of an in-memory group takes in addition to its messages: its header and trailer, its allocations, and its slot.
+pub const MEMORY_ENTRY_OVERHEAD_BYTES: u64 = 192;
 /// Entries sampled to estimate the size of a range in an in-memory group.
 const SIZE_SAMPLES: u64 = 1024;
 /// Maximum notes per group.
@@ -27,6 +30,7 @@ pub struct Group {
     state: Mutex<State>,
     liveness: Mutex<Option<Arc<dyn Liveness>>>,
     pub pins: Pins,
+    pub memory_cleaner: Mutex<MemoryCleaner>,
 }
 
 /// The mutable state of a group's log.
@@ -49,6 +53,8 @@ pub struct State {
     tail: VecDeque<Bytes>,
     /// All entries of an in-memory group.
     memory: BTreeMap<u64, Bytes>,
+    /// Bytes appended to an in-memory group since it was last cleaned.
+    pub uncleaned_bytes: u64,
     notes: [Option<Bytes>; MAX_NOTES],
 }
 
@@ -101,6 +107,7 @@ impl Group {
             state: Mutex::new(state),
             liveness: Mutex::default(),
             pins: Pins::default(),
+            memory_cleaner: Mutex::default(),
         }
     }
 
@@ -157,7 +164,10 @@ impl State {
         let first = self.next;
         for data in entries {
             match durability {
-                Durability::Memory => drop(self.memory.insert(self.next, data)),
+                Durability::Memory => {
+                    self.uncleaned_bytes += data.len() as u64 + MEMORY_ENTRY_OVERHEAD_BYTES;
+                    self.memory.insert(self.next, data);
+                }
                 Durability::Synced | Durability::Async => self.tail.push_back(data),
             }
             self.next += 1;
@@ -166,6 +176,10 @@ impl State {
             self.written = self.next;
         }
         first
+    }
+
+    pub fn entries_in_memory(&self) -> u64 {
+        self.memory.len() as u64
     }
 
     /// First index in the tail, the recent entries that are kept in memory.

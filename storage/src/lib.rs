@@ -31,6 +31,7 @@ mod watermark;
 pub use data_dir::{DirLock, create_data_dir, has_store, is_unreadable, lock_data_dir};
 pub use env::{Clock, Disk, DiskFree, Env};
 pub use files::open_files;
+pub use group::MEMORY_ENTRY_OVERHEAD_BYTES;
 pub use inspect::{CheckGroup, Mismatch, RepairableEnd};
 pub use integrity::{Damage, DamageCounts, Integrity, ScrubStatus};
 pub use log::{

@@ -97,6 +97,9 @@ pub struct Snapshot {
     /// Memory of RocksDB's write buffers, for the log and the state.
     pub memtable_bytes: u64,
     pub tail_bytes: u64,
+    pub frame_cache_bytes: u64,
+    pub block_cache_bytes: u64,
+    pub state_cache_bytes: u64,
     pub tail_hits: u64,
     pub cache_hits: u64,
     pub disk_reads: u64,

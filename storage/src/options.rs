@@ -24,6 +24,10 @@ pub struct Options {
     pub tail_bytes: usize,
     /// Size of the cache of frames read from disk.
     pub cache_bytes: usize,
+    /// Size of the log's RocksDB block cache, for index blocks and large frames. Other frames have their own cache.
+    pub block_cache_bytes: usize,
+    /// Bytes appended to an in-memory group after which its dead entries are freed without waiting for the next cleaning pass.
+    pub memory_garbage_bytes: u64,
     /// Size of the state's block cache, including indexes and filters.
     pub state_cache_bytes: usize,
     /// Concurrent RocksDB flushes and compactions. The databases share the threads.
@@ -83,6 +87,20 @@ impl Options {
         }
     }
 
+    /// Lowers the sizes of segments and memtables until all write buffers fit in `bytes`: three memtables of the state, three
+    /// segments of the log, and one that the cleaner writes.
+    #[must_use]
+    pub fn with_write_buffers(self, bytes: usize) -> Options {
+        let state_buffer_bytes = self.state_buffer_bytes.min(bytes / 10);
+        let segment_bytes = (bytes - 3 * state_buffer_bytes) / 4;
+        Options {
+            segment_bytes: self.segment_bytes.min(segment_bytes as u64),
+            batch_bytes: self.batch_bytes.min(segment_bytes / 4),
+            state_buffer_bytes,
+            ..self
+        }
+    }
+
     /// Returns the size at which to close the active segment, given the number of closed ones.
     pub(crate) fn segment_limit(&self, segments: u64) -> u64 {
         let grown = (self.segment_bytes / LONG_LOG_SEGMENTS).saturating_mul(segments);
@@ -116,6 +134,8 @@ impl Default for Options {
             blob_bytes: None,
             tail_bytes: 16 << 20,
             cache_bytes: 16 << 20,
+            block_cache_bytes: 24 << 20,
+            memory_garbage_bytes: 1 << 30,
             state_cache_bytes: 64 << 20,
             background_jobs: 2,
             state_buffer_bytes: 16 << 20,
@@ -145,6 +165,17 @@ mod tests {
         for (segments, of_large) in [(0, 16), (1_024, 16), (2_048, 32), (4_096, 64), (u64::MAX, 64)] {
             assert_eq!((mib(&large, segments), mib(&small, segments)), (of_large, 8));
         }
+    }
+
+    #[test]
+    fn write_buffers_shrink_only_below_their_full_size() {
+        let sizes = |mib: usize| {
+            let options = Options::default().with_write_buffers(mib << 20);
+            let segment_bytes = options.segment_limit(u64::MAX) as usize;
+            [segment_bytes, options.state_buffer_bytes, options.batch_bytes].map(|bytes| bytes >> 20)
+        };
+        assert_eq!(sizes(304), [64, 16, 4]);
+        assert_eq!(sizes(40), [7, 4, 1]);
     }
 
     #[test]

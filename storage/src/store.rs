@@ -11,6 +11,7 @@ use rocksdb::statistics::Ticker;
 
 use crate::blob::Spares;
 use crate::data_dir::{DataDir, DirLock};
+use crate::group::MEMORY_ENTRY_OVERHEAD_BYTES;
 use crate::inspect::{check_staged, find_mismatches, inspect};
 use crate::log::{GroupId, LogStore, Note, StorageError};
 use crate::metrics::{Snapshot, WrittenBytes};
@@ -153,6 +154,13 @@ impl Storage {
         self.rocks_log.shared().space.fail_blocked_writes();
     }
 
+    /// The memory that the entries of in-memory groups take in addition to their data.
+    pub fn memory_entry_overhead_bytes(&self) -> u64 {
+        let groups = self.rocks_log.shared().groups.load();
+        let entries = groups.values().map(|group| group.lock().entries_in_memory());
+        entries.sum::<u64>() * MEMORY_ENTRY_OVERHEAD_BYTES
+    }
+
     /// Returns a snapshot of the metrics.
     pub fn metrics(&self) -> Snapshot {
         let shared = self.rocks_log.shared();
@@ -179,6 +187,9 @@ impl Storage {
             blob_fallbacks: read(&metrics.blob_fallbacks),
             memtable_bytes: shared.db.memtable_bytes() + self.rocks_state.memtable_bytes(),
             tail_bytes: read(&metrics.tail_bytes),
+            frame_cache_bytes: shared.cache.bytes() as u64,
+            block_cache_bytes: shared.db.block_cache.get_usage() as u64,
+            state_cache_bytes: self.rocks_state.cache_bytes(),
             tail_hits: read(&metrics.tail_hits),
             cache_hits: read(&metrics.cache_hits),
             disk_reads: read(&metrics.disk_reads),

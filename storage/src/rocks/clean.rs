@@ -11,7 +11,6 @@ use std::sync::atomic::Ordering;
 use super::copy::Copier;
 use super::db::MAX_MEMTABLES;
 use super::log::RocksLog;
-use super::memory::MemoryCleaner;
 use super::op::{Op, Relocation};
 use super::pace::FlushPace;
 use super::rewrite::Rewrites;
@@ -36,7 +35,6 @@ const SMALL_SEGMENT_DIVISOR: u64 = 64;
 /// State kept between cleaning passes.
 pub struct Cleaner {
     next_cold: u64,
-    memory: MemoryCleaner,
     /// The current flush pacing of the cold database.
     pace: FlushPace,
     /// Consecutive passes that failed for lack of space or file descriptors.
@@ -72,7 +70,6 @@ impl Cleaner {
     pub fn new(next_cold: u64) -> Cleaner {
         Cleaner {
             next_cold,
-            memory: MemoryCleaner::default(),
             pace: FlushPace::default(),
             failed_passes: 0,
             shrinker: FileShrinker::default(),
@@ -144,7 +141,7 @@ impl Cleaner {
         for group in shared.groups.load_full().values() {
             is_held_back |= group.pins.end() > 0;
             if group.durability() == Durability::Memory {
-                stats.bytes_freed += self.memory.clean(group);
+                stats.bytes_freed += group.memory_cleaner.lock().clean(group);
             }
         }
         let selected = self.select_segments(log);

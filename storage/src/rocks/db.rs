@@ -41,8 +41,6 @@ const FAMILIES: [&str; 3] = [DEFAULT_COLUMN_FAMILY_NAME, HOT_FAMILY, META_FAMILY
 const RECYCLED_WALS: usize = 4;
 /// One active memtable of frames and two being flushed. Beyond that, appends wait for the disk.
 pub const MAX_MEMTABLES: i32 = 3;
-/// Size of the log's RocksDB block cache, for index blocks and [pinned] frames. Frames have their own cache.
-const BLOCK_CACHE_BYTES: usize = (8 << 20) + pinned::MAX_PINNED_BYTES;
 
 /// Memtable size of the column families with few rows.
 const SMALL_MEMTABLE_BYTES: usize = 4 << 20;
@@ -69,7 +67,8 @@ impl Access {
 pub struct LogDb {
     db: DB,
     cold: DB,
-    block_cache: Cache,
+    pub block_cache: Cache,
+    block_cache_bytes: usize,
     pub blobs: Blobs,
     /// Set only while the database is read-only.
     unindexed: OnceLock<Unindexed>,
@@ -91,7 +90,7 @@ impl LogDb {
         manifest::check(&path)?;
         manifest::check(&cold_path)?;
         let blobs = Blobs::open(dir)?;
-        let cache = Cache::new_lru_cache(BLOCK_CACHE_BYTES);
+        let cache = Cache::new_lru_cache(options.block_cache_bytes);
         let base = db_options(access, options);
         // The default family is empty, but needs a small memtable too, or RocksDB would reserve space for a large one.
         let families = FAMILIES.map(|name| {
@@ -132,6 +131,7 @@ impl LogDb {
             db,
             cold,
             block_cache: cache,
+            block_cache_bytes: options.block_cache_bytes,
             blobs,
             unindexed: OnceLock::new(),
             options: base,
@@ -168,6 +168,7 @@ impl LogDb {
         static NONE: Unindexed = Unindexed::new();
         Ok(FrameFamily {
             block_cache: &self.block_cache,
+            block_cache_bytes: self.block_cache_bytes,
             blobs: &self.blobs,
             unindexed: self.unindexed.get().filter(|_| !is_cold).unwrap_or(&NONE),
             db,
@@ -311,6 +312,7 @@ impl LogDb {
 /// The column family that holds the hot or the cold frames.
 pub struct FrameFamily<'a> {
     block_cache: &'a Cache,
+    block_cache_bytes: usize,
     pub blobs: &'a Blobs,
     unindexed: &'a Unindexed,
     db: &'a DB,
@@ -337,7 +339,14 @@ impl<'a> FrameFamily<'a> {
 
     /// Returns the value of a key if it is large, without a copy. RocksDB has verified the checksum of its block.
     pub fn get_large(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        pinned::get_large(self.db, self.family, self.block_cache, key).map_err(|error| self.error(&error))
+        pinned::get_large(
+            self.db,
+            self.family,
+            self.block_cache,
+            self.block_cache_bytes,
+            key,
+        )
+        .map_err(|error| self.error(&error))
     }
 
     /// Deletes the files that contain only these segments, except those still in level 0.
@@ -436,7 +445,7 @@ pub fn repair_hot(path: &Path, options: &Options, is_manifest_intact: bool) -> R
     let reopen = |access| {
         let mut base = db_options(access, options);
         base.set_disable_auto_compactions(true);
-        let cache = Cache::new_lru_cache(BLOCK_CACHE_BYTES);
+        let cache = Cache::new_lru_cache(options.block_cache_bytes);
         let families = FAMILIES.map(|name| (name, family_options(&base, name, options, &cache)));
         DB::open_cf_with_opts(&base, path, families).map(drop)
     };

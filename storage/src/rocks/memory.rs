@@ -3,12 +3,12 @@
 //! Stripping an entry queries the state machine for each message, under its lock. So entries are stripped only where enough data
 //! has died since the last time.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
 use crate::group::Group;
-use crate::log::GroupId;
 
 /// Number of consecutive entries, called a unit, whose liveness is checked together.
 const UNIT_ENTRIES: u64 = 1024;
@@ -16,18 +16,40 @@ const UNIT_ENTRIES: u64 = 1024;
 /// Fraction of dead bytes at which a unit is stripped. It is lower than on disk, because memory is what limits these streams.
 const GARBAGE_RATIO: f64 = 0.2;
 
-/// State kept between cleaning passes.
+/// Cleans an in-memory group on a thread of its own, if `max_bytes` were appended since it was last cleaned. A busy group would
+/// otherwise outgrow the memory between two passes of the store's cleaner, which may also be occupied with the disk.
+pub fn clean_if_due(group: &Arc<Group>, max_bytes: u64) {
+    if group.lock().uncleaned_bytes < max_bytes || group.memory_cleaner.is_locked() {
+        return;
+    }
+    let group = Arc::clone(group);
+    let clean = move || {
+        group
+            .memory_cleaner
+            .try_lock()
+            .map(|mut cleaner| cleaner.clean(&group))
+    };
+    if let Err(error) = std::thread::Builder::new()
+        .name("memory-cleaner".into())
+        .spawn(clean)
+    {
+        tracing::warn!("cannot start a thread to free the deleted messages of memory streams: {error}");
+    }
+}
+
+/// A group's state between cleaning passes.
 #[derive(Default)]
 pub struct MemoryCleaner {
-    /// The live bytes of each unit when it was last stripped, by group and first index.
-    live_when_stripped: HashMap<GroupId, BTreeMap<u64, u64>>,
+    /// The live bytes of each unit when it was last stripped, by first index.
+    live_when_stripped: BTreeMap<u64, u64>,
 }
 
 impl MemoryCleaner {
     /// Drops or strips the purged entries of an in-memory group. Returns the bytes freed.
     pub fn clean(&mut self, group: &Group) -> u64 {
         let liveness = group.liveness();
-        let recorded = self.live_when_stripped.entry(group.id).or_default();
+        group.lock().uncleaned_bytes = 0;
+        let recorded = &mut self.live_when_stripped;
         let before = std::mem::take(recorded);
         let pin = group.pins.newest_number();
         let mut from = group.pins.end();
@@ -78,12 +100,11 @@ impl MemoryCleaner {
 #[cfg(test)]
 mod tests {
     use std::ops::Range;
-    use std::sync::Arc;
     use std::sync::atomic::{AtomicU64, Ordering};
 
     use super::*;
     use crate::group::RecoveredGroup;
-    use crate::log::{Durability, Liveness};
+    use crate::log::{Durability, GroupId, Liveness};
     use crate::pins::Pins;
 
     const LEN: u64 = 100;

@@ -3,9 +3,6 @@
 use bytes::Bytes;
 use rocksdb::{Cache, ColumnFamily, DB, DBPinnableSlice};
 
-/// Room in the block cache for pinned blocks, beyond which they would displace the index blocks.
-pub const MAX_PINNED_BYTES: usize = 16 << 20;
-
 /// Minimum size of a value to pin. Such a value almost fills its block, so pinning it keeps little else in memory.
 const MIN_PINNED_BYTES: usize = 16 << 10;
 
@@ -21,11 +18,12 @@ impl AsRef<[u8]> for Pinned {
     }
 }
 
-/// Returns the value of a key if it is large. `cache` must be the family's block cache.
+/// Returns the value of a key if it is large. `cache` must be the family's block cache, of `cache_bytes`.
 pub fn get_large(
     db: &DB,
     family: &ColumnFamily,
     cache: &Cache,
+    cache_bytes: usize,
     key: &[u8],
 ) -> Result<Option<Bytes>, rocksdb::Error> {
     let Some(value) = db
@@ -34,7 +32,8 @@ pub fn get_large(
     else {
         return Ok(None);
     };
-    if cache.get_pinned_usage() > MAX_PINNED_BYTES {
+    // A third of the cache is left for index blocks.
+    if cache.get_pinned_usage() > cache_bytes / 3 * 2 {
         return Ok(Some(Bytes::copy_from_slice(&value)));
     }
     // SAFETY: the slice owns either a copy of the value or a reference to a block of `cache`, which `Pinned` keeps alive. It does

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use rocksdb::properties::SIZE_ALL_MEM_TABLES;
+use rocksdb::properties::{BLOCK_CACHE_USAGE, SIZE_ALL_MEM_TABLES};
 use rocksdb::statistics::Ticker;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, DBRawIterator, ReadOptions,
@@ -79,6 +79,11 @@ impl RocksState {
 
     pub fn memtable_bytes(&self) -> u64 {
         let bytes = self.db.property_int_value(SIZE_ALL_MEM_TABLES);
+        bytes.ok().flatten().unwrap_or_default()
+    }
+
+    pub fn cache_bytes(&self) -> u64 {
+        let bytes = self.db.property_int_value(BLOCK_CACHE_USAGE);
         bytes.ok().flatten().unwrap_or_default()
     }
 
