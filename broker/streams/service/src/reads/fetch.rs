@@ -244,6 +244,19 @@ impl<'a> Reads<'a> {
             .map(GrowthWatch)
             .ok_or(Error::NotAvailable)
     }
+
+    /// Signals every change to a stream in the local replica, including removals and its consumers' progress. The channel closes when
+    /// the stream is deleted or leaves the replica.
+    ///
+    /// # Errors
+    /// As [`fetch`](Self::fetch).
+    pub fn watch_changes(self, account: &str, stream: &str) -> Result<watch::Receiver<()>, Error> {
+        let (record, replica) = self.streams.locate_complete(account, stream)?;
+        replica
+            .watermarks
+            .watch_changes(record.id)
+            .ok_or(Error::NotAvailable)
+    }
 }
 
 impl GrowthWatch {

@@ -1,17 +1,19 @@
 //! Notifies readers when the high watermark (last sequence) of a stream advances.
 //!
-//! Apply only signals that something changed, and only while some stream is watched. A separate task finds the changed streams
-//! and wakes their readers, so the cost of apply does not depend on their number.
+//! Apply only records which watched streams it has changed. A separate task wakes their readers, so a commit costs the same however
+//! many streams are watched, and by however many readers.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::future::poll_fn;
 use std::sync::{Arc, Weak};
+use std::task::{Poll, ready};
 
 use foldhash::HashMap;
-use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::{mpsc, watch};
+use mainstem_streams_state::watches::Changed;
+use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use crate::command::StreamId;
-use crate::machine::GroupMachine;
+use crate::machine::{GroupMachine, View};
 
 /// A stream's high watermark in the local replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,103 +24,117 @@ pub(crate) enum HighWatermark {
     Ended,
 }
 
-type WatchedStreams = HashMap<StreamId, watch::Sender<HighWatermark>>;
+/// The readers of one stream.
+struct Watchers {
+    watermark: watch::Sender<HighWatermark>,
+    changes: watch::Sender<()>,
+}
+
+type WatchedStreams = HashMap<StreamId, Watchers>;
 
 /// The high watermarks of a replica's watched streams.
 pub(crate) struct HighWatermarks {
-    /// Number of watched streams.
-    count: AtomicUsize,
-    /// `None` once the replica is closed.
+    /// `None` once the replica is closed. It is locked before the machine.
     watched: Mutex<Option<WatchedStreams>>,
-    /// Has capacity 1, since one signal covers all earlier changes.
-    changed: mpsc::Sender<()>,
+    machine: Weak<GroupMachine>,
 }
 
-/// The task that publishes high watermarks after each change signal.
-pub(crate) struct WatermarkNotifier(mpsc::Receiver<()>);
-
 impl HighWatermarks {
-    pub(crate) fn new() -> (Arc<Self>, WatermarkNotifier) {
-        let (changed, receiver) = mpsc::channel(1);
-        let watermarks = Self {
-            count: AtomicUsize::new(0),
+    /// Spawns the task that wakes the watchers. It runs until the replica is closed or dropped.
+    pub(crate) fn start(machine: &Arc<GroupMachine>) -> Arc<Self> {
+        let watermarks = Arc::new(Self {
             watched: Mutex::new(Some(WatchedStreams::default())),
-            changed,
-        };
-        (Arc::new(watermarks), WatermarkNotifier(receiver))
+            machine: Arc::downgrade(machine),
+        });
+        let weak = Arc::downgrade(&watermarks);
+        tokio::spawn(poll_fn(move |cx| {
+            let Some(watermarks) = weak.upgrade() else {
+                return Poll::Ready(());
+            };
+            let mut watched = watermarks.watched.lock();
+            let (Some(streams), Some(machine)) = (watched.as_mut(), watermarks.machine.upgrade()) else {
+                return Poll::Ready(());
+            };
+            machine.with(|view| {
+                loop {
+                    let changed = ready!(view.watches().poll_watched(cx));
+                    publish(streams, changed, view);
+                }
+            })
+        }));
+        watermarks
     }
 
-    /// Signals that an entry was applied. Called after apply has released the machine's lock.
-    pub(crate) fn on_applied(&self) {
-        // A watcher is counted before it reads the state under the machine's lock. So either that read sees the entry, or apply
-        // took the lock later and sees the count here.
-        if self.count.load(Ordering::Relaxed) > 0 {
-            // A full channel means that a pending signal will cover this change too.
-            let _ = self.changed.try_send(());
-        }
-    }
-
-    /// Starts watching a stream. Read its current state only after this call. Returns `None` if the replica is closed.
+    /// Starts watching a stream. Read its current state only after this call. Returns `None` if the replica is closed or lacks the
+    /// stream.
     pub(crate) fn watch(&self, stream: StreamId) -> Option<watch::Receiver<HighWatermark>> {
-        let mut watched = self.lock();
+        self.subscribe(stream, |watchers| watchers.watermark.subscribe())
+    }
+
+    /// Like [`watch`](Self::watch), but signals every command for the stream, such as a removal or a consumer's progress.
+    pub(crate) fn watch_changes(&self, stream: StreamId) -> Option<watch::Receiver<()>> {
+        self.subscribe(stream, |watchers| watchers.changes.subscribe())
+    }
+
+    fn subscribe<R>(&self, stream: StreamId, subscribe: impl FnOnce(&Watchers) -> R) -> Option<R> {
+        let mut watched = self.watched.lock();
         let streams = watched.as_mut()?;
-        let sender = streams
-            .entry(stream)
-            .or_insert_with(|| watch::Sender::new(HighWatermark::At(0)));
-        let watermark = sender.subscribe();
-        self.count.store(streams.len(), Ordering::Relaxed);
-        Some(watermark)
+        if let Some(watchers) = streams.get(&stream) {
+            return Some(subscribe(watchers));
+        }
+        self.machine.upgrade()?.with(|view| {
+            view.stream(stream)?;
+            view.watches().watch(stream);
+            Some(())
+        })?;
+        let watchers = Watchers {
+            watermark: watch::Sender::new(HighWatermark::At(0)),
+            changes: watch::Sender::new(()),
+        };
+        Some(subscribe(streams.entry(stream).or_insert(watchers)))
     }
 
     /// Ends the watches on a stream that has moved to another group.
     pub(crate) fn end(&self, stream: StreamId) {
-        let ended = self.lock().as_mut().and_then(|streams| streams.remove(&stream));
-        if let Some(sender) = ended {
-            sender.send_replace(HighWatermark::Ended);
+        if let Some(streams) = &mut *self.watched.lock() {
+            streams.remove(&stream);
         }
     }
 
     /// Ends all watches, because the replica is closing.
     pub(crate) fn close(&self) {
-        let ended = self.lock().take();
-        for sender in ended.into_iter().flatten().map(|(_, sender)| sender) {
-            sender.send_replace(HighWatermark::Ended);
-        }
-    }
-
-    /// Wakes the watchers of streams whose high watermark has changed.
-    fn publish(&self, machine: &GroupMachine) {
-        let mut watched = self.lock();
-        let Some(streams) = watched.as_mut() else { return };
-        streams.retain(|_, sender| sender.receiver_count() > 0);
-        machine.with(|view| {
-            streams.retain(|stream, sender| {
-                let watermark = match view.stream(*stream) {
-                    Some(state) if state.is_complete() && view.broken().is_none() => {
-                        HighWatermark::At(state.last_seq)
-                    }
-                    _ => HighWatermark::Ended,
-                };
-                sender.send_if_modified(|previous| std::mem::replace(previous, watermark) != watermark);
-                watermark != HighWatermark::Ended
-            });
-        });
-        self.count.store(streams.len(), Ordering::Relaxed);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<WatchedStreams>> {
-        self.watched.lock()
+        self.watched.lock().take();
     }
 }
 
-impl WatermarkNotifier {
-    /// Runs until the replica is dropped.
-    pub(crate) async fn run(mut self, watermarks: Weak<HighWatermarks>, machine: Weak<GroupMachine>) {
-        while self.0.recv().await.is_some() {
-            let (Some(watermarks), Some(machine)) = (watermarks.upgrade(), machine.upgrade()) else {
-                return;
-            };
-            watermarks.publish(&machine);
-        }
+impl Drop for Watchers {
+    fn drop(&mut self) {
+        self.watermark.send_replace(HighWatermark::Ended);
+    }
+}
+
+/// Wakes the watchers of the changed streams, and keeps watching the streams that still have some.
+fn publish(streams: &mut WatchedStreams, changed: Changed, view: &mut View) {
+    let changed = match changed {
+        Changed::All => streams.keys().copied().collect(),
+        Changed::Streams(changed) => changed,
+    };
+    for stream in changed {
+        let watchers = streams
+            .get(&stream)
+            .filter(|watchers| !watchers.watermark.is_closed() || !watchers.changes.is_closed());
+        let state = view
+            .stream(stream)
+            .filter(|state| state.is_complete() && view.broken().is_none());
+        let (Some(watchers), Some(state)) = (watchers, state) else {
+            streams.remove(&stream);
+            continue;
+        };
+        let watermark = HighWatermark::At(state.last_seq);
+        watchers
+            .watermark
+            .send_if_modified(|previous| std::mem::replace(previous, watermark) != watermark);
+        watchers.changes.send_replace(());
+        view.watches().watch(stream);
     }
 }

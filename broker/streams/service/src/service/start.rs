@@ -407,18 +407,15 @@ impl Streams {
             .await?;
         }
         let inbox = ingress.inbox.clone();
-        let (watermarks, notifier) = HighWatermarks::new();
-        let notified = Arc::clone(&watermarks);
         let cleaner = self.cleaner_waker.clone();
         let log = Arc::clone(&self.log);
         let state = Arc::clone(&self.state);
         let machine = GroupMachine::open(GroupId(number), log, state, move || {
             inbox.wake();
             cleaner.wake();
-            notified.on_applied();
         })?;
         machine.set_block_cache(Arc::clone(self.readers.tier().blocks()));
-        tokio::spawn(notifier.run(Arc::downgrade(&watermarks), Arc::downgrade(&machine)));
+        let watermarks = HighWatermarks::start(&machine);
         self.log.set_liveness(
             GroupId(number),
             Arc::new(MachineLiveness(

@@ -1,10 +1,12 @@
 //! The task that starts the passes over the partitions that this node leads. It runs only with a bucket.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use foldhash::HashSet;
 use mainstem_core::retry::Backoff;
+use mainstem_streams_state::watches::Changed;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
@@ -60,21 +62,37 @@ impl Streams {
         });
     }
 
-    /// The tiered partitions that this node leads.
-    fn led_partitions(&self) -> HashMap<StreamId, (Arc<Replica>, Fingerprint)> {
-        let mut led = HashMap::new();
-        for replica in self.replicas.all().iter().filter(|replica| replica.is_leader()) {
-            replica.machine.with(|view| {
-                for stream in view
-                    .streams()
-                    .filter(|stream| stream.is_resident() && stream.uses_tier())
-                {
-                    led.insert(stream.id, (Arc::clone(replica), Fingerprint::of(stream)));
-                }
-            });
+    /// Returns the streams that have changed on this node since the last call.
+    fn changed_streams(&self) -> Changed {
+        let mut changed = Changed::Streams(HashSet::default());
+        for replica in self.replicas.all() {
+            match (
+                replica.machine.with(|view| view.watches().take_changed()),
+                &mut changed,
+            ) {
+                (Changed::Streams(streams), Changed::Streams(all)) => all.extend(streams),
+                _ => changed = Changed::All,
+            }
         }
-        led
+        changed
     }
+}
+
+/// Finds the tiered partitions among `streams` in these replicas.
+fn find_partitions(
+    replicas: &[Arc<Replica>],
+    streams: &HashSet<StreamId>,
+) -> HashMap<StreamId, (Arc<Replica>, Fingerprint)> {
+    let mut found = HashMap::new();
+    for replica in replicas {
+        replica.machine.with(|view| {
+            let states = streams.iter().filter_map(|stream| view.stream(*stream));
+            for stream in states.filter(|stream| stream.is_resident() && stream.uses_tier()) {
+                found.insert(stream.id, (Arc::clone(replica), Fingerprint::of(stream)));
+            }
+        });
+    }
+    found
 }
 
 impl Fingerprint {
@@ -135,12 +153,48 @@ impl Tier {
 async fn schedule_passes(streams: Weak<Streams>, options: TierOptions) {
     let mut schedules: HashMap<StreamId, Schedule> = HashMap::new();
     let mut passes: JoinSet<Finished> = JoinSet::new();
+    // When to look at a partition again, even if it has not changed.
+    let mut timers: BTreeSet<(Instant, StreamId)> = BTreeSet::new();
+    let mut led_groups = Vec::new();
     loop {
         let Some(streams) = streams.upgrade() else { return };
         let tier = Arc::clone(streams.readers.tier());
-        let led = streams.led_partitions();
-        schedules.retain(|stream, schedule| schedule.is_running || led.contains_key(stream));
-        tier.reports.lock().retain(|stream, _| led.contains_key(stream));
+        let mut replicas = streams.replicas.all();
+        replicas.retain(|replica| replica.is_leader());
+        let led_before = std::mem::replace(
+            &mut led_groups,
+            replicas.iter().map(|replica| replica.number()).collect(),
+        );
+        let mut candidates = match streams.changed_streams() {
+            Changed::Streams(changed) if led_groups == led_before => changed,
+            _ => {
+                let mut all: HashSet<StreamId> = schedules.keys().copied().collect();
+                for replica in &replicas {
+                    replica.machine.with(|view| {
+                        all.extend(
+                            view.streams()
+                                .filter(|stream| stream.uses_tier())
+                                .map(|stream| stream.id),
+                        )
+                    });
+                }
+                all
+            }
+        };
+        let later = timers.split_off(&(Instant::now(), StreamId(u64::MAX)));
+        candidates.extend(
+            std::mem::replace(&mut timers, later)
+                .into_iter()
+                .map(|(_, stream)| stream),
+        );
+        let led = find_partitions(&replicas, &candidates);
+        drop(replicas);
+        for stream in candidates.iter().filter(|stream| !led.contains_key(stream)) {
+            if schedules.get(stream).is_some_and(|schedule| !schedule.is_running) {
+                schedules.remove(stream);
+            }
+            tier.reports.lock().remove(stream);
+        }
         for (stream, (replica, fingerprint)) in led {
             let schedule = schedules.entry(stream).or_insert_with(|| Schedule::new(&options));
             if schedule.is_due(&fingerprint) {
@@ -172,6 +226,8 @@ async fn schedule_passes(streams: Weak<Streams>, options: TierOptions) {
                 None => INTERVAL,
             };
             schedule.due = Instant::now() + wait.saturating_sub(INTERVAL);
+            // The partition may have changed during the pass, so it is also looked at now.
+            timers.extend([Instant::now(), schedule.due].map(|at| (at, finished.stream)));
             schedule.seen = finished.seen;
             schedule.check = finished.check;
             schedule.is_running = false;

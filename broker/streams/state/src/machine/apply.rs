@@ -40,6 +40,7 @@ impl View {
             }
             Err(error) => {
                 self.broken = self.paused.is_none().then(|| error.clone());
+                self.meter.watches.fire_all();
                 Err(error)
             }
         }
@@ -244,6 +245,7 @@ impl View {
         if self.streams.contains_key(&id) {
             return;
         }
+        self.meter.watches.record(id);
         let mut stream = StreamState::new(id, account, config, self.last_ns);
         stream.record_change(&mut self.cx, |change| change.configured = true);
         self.cx.has_counters |= stream.config.allow_msg_counter;
@@ -252,6 +254,7 @@ impl View {
     }
 
     pub(super) fn delete_stream(&mut self, id: StreamId) -> Result<Outcome, StorageError> {
+        self.meter.watches.record(id);
         let Some((stream, cx)) = self.stream_and_context(id) else {
             return Ok(Outcome::Refused(Error::StreamNotFound));
         };

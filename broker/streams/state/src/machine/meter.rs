@@ -1,4 +1,4 @@
-//! Measures which streams have changed recently, and by how much. The meter is local to the leader, and has no effect on
+//! Measures which streams have changed recently, and by how much. The meter is local to the replica, and has no effect on
 //! replicated state.
 
 use std::time::Instant;
@@ -8,6 +8,7 @@ use foldhash::HashMap;
 use super::stream::StreamState;
 use super::view::View;
 use crate::command::StreamId;
+use crate::watches::Watches;
 
 /// A stream's last sequence and message count.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -45,6 +46,7 @@ pub(super) struct Meter {
     before: HashMap<StreamId, Level>,
     /// The message counts that had not been collected when metering last stopped.
     unreported: Vec<Turnover>,
+    pub(super) watches: Watches,
 }
 
 impl Meter {
@@ -85,6 +87,10 @@ impl StreamState {
 }
 
 impl View {
+    pub fn watches(&mut self) -> &mut Watches {
+        &mut self.meter.watches
+    }
+
     /// Starts metering. `began` is called, with the state locked, at the first command after each
     /// [`take_turnover`](View::take_turnover).
     pub fn start_metering(&mut self, now: Instant, began: impl Fn() + Send + Sync + 'static) {

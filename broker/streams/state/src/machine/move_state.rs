@@ -20,6 +20,7 @@ impl View {
         match self.streams.get_mut(&id) {
             Some(stream) if stream.is_resident() => {
                 self.meter.touch(stream);
+                self.meter.watches.record(id);
                 Ok((stream, &mut self.cx))
             }
             Some(_) => Err(REFUSED_MOVING),
@@ -51,6 +52,7 @@ impl View {
         move_id: u64,
         step: MoveStep,
     ) -> Result<Outcome, StorageError> {
+        self.meter.watches.record(id);
         match step {
             MoveStep::Prepare {
                 account,

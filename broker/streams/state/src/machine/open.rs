@@ -75,6 +75,7 @@ impl View {
         }
         if let Err(error) = self.cx.live.save(&mut self.cx.rows) {
             self.broken = Some(error.clone());
+            self.meter.watches.fire_all();
             return Err(error);
         }
         self.receipts.save(&mut self.cx.rows);

@@ -36,6 +36,8 @@ pub enum TierChange {
 pub struct Tiers {
     owners: BTreeMap<u64, TierOwner>,
     by_stream: BTreeMap<StreamId, u64>,
+    /// The time of deletion, if it is known, of each tier whose stream was deleted.
+    deleted: BTreeMap<u64, Option<u64>>,
     marker: Option<u64>,
 }
 
@@ -58,14 +60,7 @@ impl Tiers {
 
     /// The tiers of deleted streams, each with the time of the deletion if it is known.
     pub fn deleted(&self) -> Vec<(u64, Option<u64>)> {
-        if self.owners.len() == self.by_stream.len() + usize::from(self.marker.is_some()) {
-            return Vec::new();
-        }
-        let deleted = self.owners.iter().filter_map(|(tier, owner)| match owner {
-            TierOwner::Stream(_) | TierOwner::Marker => None,
-            TierOwner::Deleted { since_ns } => Some((*tier, *since_ns)),
-        });
-        deleted.collect()
+        self.deleted.clone().into_iter().collect()
     }
 
     pub(super) fn set(&mut self, tier: u64, owner: TierOwner) {
@@ -75,7 +70,9 @@ impl Tiers {
                 self.by_stream.insert(stream, tier);
             }
             TierOwner::Marker => self.marker = Some(tier),
-            TierOwner::Deleted { .. } => {}
+            TierOwner::Deleted { since_ns } => {
+                self.deleted.insert(tier, since_ns);
+            }
         }
     }
 
@@ -117,6 +114,7 @@ impl Tiers {
             }
             TierChange::Remove { tier } if matches!(self.owner(tier), Some(TierOwner::Deleted { .. })) => {
                 self.owners.remove(&tier);
+                self.deleted.remove(&tier);
                 vec![tier]
             }
             TierChange::Disown => std::mem::take(self).owners.into_keys().collect(),
