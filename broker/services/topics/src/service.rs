@@ -17,6 +17,7 @@ use wire_kafka::messages::DescribedConfig;
 use crate::commands::StripedLock;
 use crate::groups::share;
 use crate::groups::share::attempts::AttemptLimits;
+use crate::records::selection::Selection;
 use crate::records::{backlog, compaction, reader, retention, spans, tickets::Tickets};
 use crate::routes::{TopicRoutes, forwarder, position};
 use crate::scope::Scope;
@@ -166,10 +167,18 @@ impl Topics {
         });
         tasks.spawn(async move {
             let mut jobs: [JoinSet<()>; 3] = Default::default();
+            let mut compacted = Selection::new(|config| settings::Compaction::from_config(config).is_some());
+            let mut limited = Selection::new(retention::is_limited);
             loop {
                 tokio::time::sleep(MAINTENANCE_INTERVAL).await;
-                start_unless_running(&mut jobs[0], compaction::compact_all(Arc::clone(&other)));
-                start_unless_running(&mut jobs[1], retention::trim_all(Arc::clone(&other)));
+                start_unless_running(
+                    &mut jobs[0],
+                    compaction::compact_all(Arc::clone(&other), compacted.current(&other.streams)),
+                );
+                start_unless_running(
+                    &mut jobs[1],
+                    retention::trim_all(Arc::clone(&other), limited.current(&other.streams)),
+                );
                 start_unless_running(&mut jobs[2], groups::expiry::maintain(Arc::clone(&other)));
             }
         });

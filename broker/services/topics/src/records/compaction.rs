@@ -69,11 +69,8 @@ impl KeyIndex {
 }
 
 /// Compacts the partitions that this node leads and that are due.
-pub(crate) async fn compact_all(store: Arc<Topics>) {
-    for stream in store
-        .streams
-        .select(|config| Compaction::from_config(config).is_some())
-    {
+pub(crate) async fn compact_all(store: Arc<Topics>, partitions: Vec<StreamRef>) {
+    for stream in partitions {
         if let Err(error) = (CompactionRound {
             store: &store,
             stream: &stream,

@@ -14,6 +14,7 @@ mod producer;
 pub(crate) mod reader;
 pub(crate) mod retention;
 mod scan;
+pub(crate) mod selection;
 mod sequences;
 pub(crate) mod spans;
 pub(crate) mod tickets;

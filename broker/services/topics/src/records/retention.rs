@@ -16,14 +16,13 @@ const GRACE_NS: u64 = 10_000_000_000;
 /// Partitions that are trimmed concurrently.
 const MAX_CONCURRENT_TRIMS: usize = 16;
 
-fn is_limited(config: &StreamConfig) -> bool {
+pub(crate) fn is_limited(config: &StreamConfig) -> bool {
     config.max_bytes > 0 && config.discard == Discard::Old && topic::mark(config).is_some()
 }
 
-pub(crate) async fn trim_all(store: Arc<Topics>) {
+pub(crate) async fn trim_all(store: Arc<Topics>, partitions: Vec<StreamRef>) {
     let store = &*store;
-    let partitions = futures_util::stream::iter(store.streams.select(is_limited));
-    partitions
+    futures_util::stream::iter(partitions)
         .for_each_concurrent(MAX_CONCURRENT_TRIMS, |stream| async move {
             if let Err((_, error)) = trim(store, &stream).await {
                 tracing::debug!(?stream, error, "cannot apply retention.bytes; will retry");
