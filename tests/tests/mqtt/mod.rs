@@ -1,5 +1,6 @@
 //! MQTT 3.1, 3.1.1 and 5.0: real clients, and each rule of the protocol packet by packet.
 
+mod backlog;
 mod bursts;
 mod clients;
 mod cluster;
@@ -9,6 +10,7 @@ mod durability;
 mod expiry;
 mod failover;
 mod flow;
+mod idle;
 mod imported_users;
 mod journal;
 mod limits;

@@ -157,6 +157,9 @@ pub trait Session: Sized + 'static {
     /// Polls for the event that ends the pause.
     fn poll_resume(connection: &Connection<Self>, conn: &Rc<Conn>, cx: &mut Context<'_>) -> Poll<()>;
 
+    /// Called whenever the connection's task runs, after it has written the output that waited for the socket.
+    fn on_output_drained(_connection: &Connection<Self>, _conn: &Rc<Conn>) {}
+
     /// Called when a timer of this connection fires. The session checks its deadlines to find out which.
     fn on_timer(connection: &Connection<Self>, conn: &Rc<Conn>);
 

@@ -7,6 +7,7 @@ use mainstem_streams::error::Error;
 use mainstem_streams::matching::Filters;
 
 use crate::admin::clients::count_backlog;
+use crate::lookup::PageSize;
 use crate::record::Record;
 use crate::store::{AccountStreams, MESSAGES, Store, session_client_id};
 
@@ -26,8 +27,11 @@ impl Store {
             return;
         }
         let filters: Vec<_> = record.stored_filters().collect();
-        let max = (record.cursor - from).min(MAX_TRACED_DROPS) as usize;
-        let Ok((messages, next)) = self.read_messages(account_streams, &filters, from, max).await else {
+        let size = PageSize {
+            messages: (record.cursor - from).min(MAX_TRACED_DROPS) as usize,
+            ..PageSize::default()
+        };
+        let Ok((messages, next)) = self.read_messages(account_streams, &filters, from, size).await else {
             return;
         };
         if next < record.cursor {

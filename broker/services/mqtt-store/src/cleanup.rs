@@ -1,7 +1,5 @@
-//! Background maintenance on stream leaders, independent of any connected client. It opens the accounts whose streams this node
-//! leads, and removes the tombstones of deleted retained messages.
+//! Removes the tombstones of deleted retained messages, on the leader of their stream.
 
-use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -10,7 +8,8 @@ use mainstem_streams::{GetBatch, LeaderLocation};
 use tokio::task::JoinSet;
 
 use crate::fence;
-use crate::store::{InternalStream, MESSAGES, RETAINED, SESSIONS, Store};
+use crate::rest::Rest;
+use crate::store::{AccountStreams, RETAINED, Store};
 
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(5);
 /// Number of retained messages scanned at once, and the delay between batches. A full scan can take a while.
@@ -26,69 +25,45 @@ struct Cursor {
     skipped_fence: Option<(u64, u64)>,
 }
 
-/// Runs until the store is dropped.
-pub(crate) async fn run(store: Weak<Store>) {
-    let mut cursors: HashMap<Box<str>, Cursor> = HashMap::new();
-    loop {
-        {
-            let Some(store) = store.upgrade() else { return };
-            store.open_led_accounts().await;
-        }
-        loop {
-            let Some(store) = store.upgrade() else { return };
-            let mut any_has_more = false;
-            for account_streams in store.all_account_streams() {
-                let account = &*account_streams.account.name;
-                if store.streams.cluster().leader_location(&account_streams.retained) != LeaderLocation::Local
-                {
-                    cursors.remove(account);
-                    continue;
+/// Runs until the account's streams are reopened or the store is dropped.
+pub(crate) async fn run(store: Weak<Store>, account_streams: Weak<AccountStreams>) {
+    let mut cursor = Cursor::default();
+    while let Some((store, account_streams)) = Store::upgrade(&store, &account_streams) {
+        let account = &*account_streams.account.name;
+        let mut rest = Rest::new(&store);
+        let mut delay = CLEANUP_INTERVAL;
+        if store.streams.cluster().leader_location(&account_streams.retained) == LeaderLocation::Local {
+            rest.watch(&store, account, &RETAINED);
+            match Box::pin(store.remove_tombstones(account, &mut cursor)).await {
+                Ok(false) => {}
+                Ok(true) => {
+                    delay = BATCH_DELAY;
+                    rest.cancel();
                 }
-                match store
-                    .remove_tombstones(account, cursors.entry(account.into()).or_default())
-                    .await
-                {
-                    Ok(has_more) => any_has_more |= has_more,
-                    Err(error) => {
-                        tracing::debug!(account, "retained message cleanup failed; will retry: {error}")
-                    }
+                Err(error) => {
+                    tracing::debug!(account, "retained message cleanup failed; will retry: {error}");
+                    rest.cancel();
                 }
             }
-            if !any_has_more {
-                break;
-            }
-            drop(store);
-            tokio::time::sleep(BATCH_DELAY).await;
+        } else {
+            cursor = Cursor::default();
         }
-        tokio::time::sleep(CLEANUP_INTERVAL).await;
+        if let Some((_, due_ms)) = cursor.skipped_fence {
+            rest.limit(Duration::from_millis(
+                due_ms.saturating_sub(store.streams.clock().wall_ms()),
+            ));
+        }
+        drop((store, account_streams));
+        tokio::time::sleep(delay).await;
+        rest.wait().await;
     }
 }
 
 impl Store {
-    /// Opens the accounts whose streams this node leads, which starts their maintenance even if none of their clients connects
-    /// here.
-    async fn open_led_accounts(self: &Arc<Self>) {
-        for account in self.node.accounts.all().iter() {
-            let leads = |stream: &InternalStream| {
-                self.streams
-                    .cluster()
-                    .leader_location_by_name(&account.name, stream.name)
-                    == Some(LeaderLocation::Local)
-            };
-            if (leads(&SESSIONS) || leads(&MESSAGES))
-                && let Err(error) = self.account_streams(account).await
-            {
-                tracing::debug!(
-                    account = account.name,
-                    "MQTT session maintenance failed; will retry: {error}"
-                );
-            }
-        }
-    }
-
     /// Removes one batch of tombstones (the empty messages that deleted retained ones) and expired fences. Returns whether there
     /// may be more.
     async fn remove_tombstones(self: &Arc<Self>, account: &str, cursor: &mut Cursor) -> Result<bool, Error> {
+        let _turn = self.cleanup_lock.lock().await;
         let now_ms = self.streams.clock().wall_ms();
         let lifetime_ms = fence::LIFETIME.as_millis() as u64;
         if let Some((seq, _)) = cursor.skipped_fence.take_if(|(_, due_ms)| *due_ms <= now_ms) {

@@ -8,9 +8,9 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use mainstem_streams::StoredMessage;
 use mainstem_streams::command::Conditions;
 use mainstem_streams::error::Error;
-use mainstem_streams::{StoredMessage, StreamRef};
 use tokio::task::JoinSet;
 
 use crate::admin::clients::count_backlog;
@@ -18,6 +18,7 @@ use crate::fence::Fence;
 use crate::index::Index;
 use crate::liveness::Liveness;
 use crate::maintenance::{MAX_CONCURRENT_WRITES, join_tasks};
+use crate::presence::HEARTBEAT_PREFIX;
 use crate::record::Record;
 use crate::store::{
     AccountStreams, DEFAULT_SESSION_EXPIRY_S, SESSIONS, Store, StoredSession, session_client_id,
@@ -26,24 +27,21 @@ use crate::will::Will;
 
 /// Maximum number of stored wills being published at once. The others wait for the next pass.
 const MAX_CONCURRENT_WILLS: usize = 4_096;
-/// Subject prefix of heartbeats. It is under the sessions' prefix, but has one more token than any session's subject.
-const HEARTBEAT_PREFIX: &str = "$MQTT.sess.node.";
+/// The least time for which a session without an expiry is kept.
+const MIN_UNLIMITED_MS: u64 = DEFAULT_SESSION_EXPIRY_S as u64 * 1_000;
 
-/// Writes this process's heartbeats until the store or the account's streams are dropped. It is a separate task, so that slow
-/// maintenance cannot delay them.
-pub(crate) async fn send_heartbeats(store: Weak<Store>, account_streams: Weak<AccountStreams>) {
-    loop {
-        let interval = {
-            let (Some(store), Some(account_streams)) = (store.upgrade(), account_streams.upgrade()) else {
-                return;
-            };
-            if let Err(error) = store.write_heartbeat(&account_streams.sessions).await {
-                let account = &*account_streams.account.name;
-                tracing::debug!(account, "failed to store this node's MQTT heartbeat: {error}");
-            }
-            // A process whose heartbeat is late counts as failed.
-            store.tick_interval()
-        };
+/// Waits until `at`, and then until the account's storage is filling up.
+pub(crate) async fn wait_for_lack_of_room(
+    store: &Weak<Store>,
+    account_streams: &Weak<AccountStreams>,
+    at: tokio::time::Instant,
+) {
+    tokio::time::sleep_until(at).await;
+    while let Some((store, account_streams)) = Store::upgrade(store, account_streams)
+        && !store.is_short_of_room(&account_streams)
+    {
+        let interval = store.tick_interval();
+        drop((store, account_streams));
         tokio::time::sleep(interval).await;
     }
 }
@@ -51,25 +49,28 @@ pub(crate) async fn send_heartbeats(store: Weak<Store>, account_streams: Weak<Ac
 impl Store {
     /// Publishes the due wills of, and expires, the sessions whose deadline has passed or whose process has failed. `index` must
     /// have been refreshed before this call, because the process of a later record may not have a heartbeat yet.
+    /// Returns whether there was nothing to do, and no other process to keep track of.
     pub(super) async fn process_due_sessions(
         self: &Arc<Self>,
         account_streams: &Arc<AccountStreams>,
         index: &Index,
         liveness: &mut Liveness,
-    ) -> Result<(), Error> {
+    ) -> Result<bool, Error> {
+        let now_ms = self.streams.clock().wall_ms();
+        let mut due: Vec<u64> = index.due_sessions(now_ms).collect();
+        if self.is_short_of_room(account_streams) {
+            due.extend(index.unlimited_sessions(now_ms.saturating_sub(MIN_UNLIMITED_MS)));
+        }
+        if due.is_empty() && !self.has_other_processes(account_streams, index).await? {
+            *liveness = Liveness::default();
+            return Ok(true);
+        }
         let living = self
             .live_processes(account_streams, liveness)
             .await?
             .map(Arc::new);
-        let mut due = living
-            .as_ref()
-            .map_or_else(Vec::new, |living| index.orphans(living));
-        let now_ms = self.streams.clock().wall_ms();
-        due.extend(index.due_sessions(now_ms));
-        if self.is_short_of_room(account_streams) {
-            due.extend(
-                index.unlimited_sessions(now_ms.saturating_sub(u64::from(DEFAULT_SESSION_EXPIRY_S) * 1_000)),
-            );
+        if let Some(living) = &living {
+            due.splice(..0, index.orphans(living));
         }
         let mut result = Ok(());
         for seqs in due.chunks(MAX_CONCURRENT_WRITES) {
@@ -96,7 +97,35 @@ impl Store {
             }
             result = result.and(join_tasks(reviews).await);
         }
-        result
+        result.map(|()| false)
+    }
+
+    /// Whether another process has a heartbeat or an attached session.
+    async fn has_other_processes(
+        &self,
+        account_streams: &AccountStreams,
+        index: &Index,
+    ) -> Result<bool, Error> {
+        if index.has_sessions_attached_elsewhere(self.process_id) {
+            return Ok(true);
+        }
+        let heartbeats = self.heartbeats(&account_streams.account.name).await?;
+        Ok(heartbeats
+            .iter()
+            .any(|row| process_of(row) != Some(self.process_id)))
+    }
+
+    async fn heartbeats(&self, account: &str) -> Result<Vec<StoredMessage>, Error> {
+        self.session_rows(account, &format!("{HEARTBEAT_PREFIX}*")).await
+    }
+
+    /// The time until the first session without an expiry can be discarded for lack of room, if there is one.
+    pub(super) fn time_until_discardable(&self, index: &Index) -> Option<Duration> {
+        let left_ms = index
+            .oldest_unlimited_ms()
+            .filter(|_| !self.has_max_expiry.load(Ordering::Relaxed))?;
+        let wait_ms = (left_ms + MIN_UNLIMITED_MS).saturating_sub(self.streams.clock().wall_ms());
+        Some(Duration::from_millis(wait_ms.min(MIN_UNLIMITED_MS)))
     }
 
     /// Whether sessions without an expiry get the default one, because the account's storage is filling up.
@@ -106,15 +135,6 @@ impl Store {
                 .streams
                 .storage_quota(&account_streams.account.name)
                 .is_half_used()
-    }
-
-    /// Writes this process's heartbeat. Until the first one, its clients count as disconnected.
-    pub(crate) async fn write_heartbeat(&self, sessions: &StreamRef) -> Result<(), Error> {
-        let subject = format!("{HEARTBEAT_PREFIX}{:016x}", self.process_id);
-        let alive = (&b""[..], &b""[..]);
-        self.publish(sessions, subject.as_bytes(), alive, Conditions::default())
-            .await
-            .map(drop)
     }
 
     /// Returns the processes with a recent heartbeat, and deletes the heartbeats of the others. `None` if heartbeats cannot be
@@ -129,9 +149,7 @@ impl Store {
             *liveness = Liveness::default();
             return Ok(None);
         }
-        let heartbeats = self
-            .session_rows(account, &format!("{HEARTBEAT_PREFIX}*"))
-            .await?;
+        let heartbeats = self.heartbeats(account).await?;
         // Heartbeats are a third of the grace period apart, so a process may have outlived its last one by that much.
         let grace = Duration::from_millis(self.grace_ms.load(Ordering::Relaxed) / 3 * 4);
         let age = |row: &StoredMessage| {
@@ -145,10 +163,7 @@ impl Store {
         let ages = liveness.ages(heartbeats.iter().map(|row| (row.seq, age(row))), Instant::now());
         let mut living = HashSet::from([self.process_id]);
         for (stored, age) in heartbeats.into_iter().zip(ages) {
-            let name = stored.subject.get(HEARTBEAT_PREFIX.len()..).unwrap_or_default();
-            let start = std::str::from_utf8(name)
-                .ok()
-                .and_then(|name| u64::from_str_radix(name, 16).ok());
+            let start = process_of(&stored);
             if age <= grace {
                 living.extend(start);
             } else {
@@ -406,4 +421,10 @@ impl Store {
             }
         }
     }
+}
+
+/// The process that wrote a heartbeat.
+fn process_of(heartbeat: &StoredMessage) -> Option<u64> {
+    let name = heartbeat.subject.get(HEARTBEAT_PREFIX.len()..)?;
+    u64::from_str_radix(std::str::from_utf8(name).ok()?, 16).ok()
 }

@@ -25,6 +25,9 @@ const REMOVAL_BATCH_SIZE: usize = 1_024;
 /// An index that cannot be checked for removals is rebuilt after this time per row, which bounds its share of the CPU.
 const LIFETIME_PER_ROW: Duration = Duration::from_millis(1);
 
+/// The time from when its client left to the deadline of a session without an expiry.
+const UNLIMITED_MS: u64 = u32::MAX as u64 * 1_000;
+
 /// A keyed 128-bit hash of a row's subject.
 type SubjectHash = [u64; 2];
 
@@ -295,9 +298,24 @@ impl Index {
 
     /// The offline sessions without an expiry whose clients left at or before the time `until_ms`.
     pub(super) fn unlimited_sessions(&self, until_ms: u64) -> impl Iterator<Item = u64> {
-        const UNLIMITED_MS: u64 = u32::MAX as u64 * 1_000;
         let deadlines = (UNLIMITED_MS, 0)..=(UNLIMITED_MS.saturating_add(until_ms), u64::MAX);
         self.deadlines.range(deadlines).map(|(_, seq)| *seq)
+    }
+
+    /// The earliest time at which the client of a session without an expiry left.
+    pub(super) fn oldest_unlimited_ms(&self) -> Option<u64> {
+        let (due_ms, _) = self.deadlines.range((UNLIMITED_MS, 0)..).next()?;
+        Some(due_ms - UNLIMITED_MS)
+    }
+
+    /// When the next will or expiry is due.
+    pub(super) fn next_due_ms(&self) -> Option<u64> {
+        self.deadlines.first().map(|(due_ms, _)| *due_ms)
+    }
+
+    pub(super) fn has_sessions_attached_elsewhere(&self, process: u64) -> bool {
+        let ends = self.attached.first().into_iter().chain(self.attached.last());
+        ends.map(|(other, _)| *other).any(|other| other != process)
     }
 
     /// The sessions attached to processes that are not in `living`.

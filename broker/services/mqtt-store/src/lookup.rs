@@ -1,6 +1,6 @@
 //! Reads from the frontend's streams: sessions, retained messages and backlogs.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use mainstem_core::retry::LogThrottle;
@@ -9,11 +9,10 @@ use mainstem_streams::error::Error;
 use mainstem_streams::table::{Mode, Page, Query, Scan};
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use wire_mqtt::QoS;
 
 use crate::journal;
 use crate::message::{Message, RETAINED_FLAG, SHARED_FLAG, set_topic};
-use crate::record::{InFlightDelivery, Record};
+use crate::record::Record;
 use crate::remote::{MqttPeerRequest, internal_stream_index};
 use crate::store::{
     AccountStreams, InternalStream, MESSAGES, RETAINED, SESSIONS, Store, StoredSession, session_subject,
@@ -25,13 +24,22 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Minimum interval between warnings about unreadable retained messages.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
+/// The size at which a read ends. It returns at least one message, if there is any.
+#[derive(Clone, Copy, Default)]
+pub struct PageSize {
+    /// 0 means unlimited.
+    pub messages: usize,
+    /// 0 means the table's default.
+    pub bytes: usize,
+}
+
 impl Store {
     fn is_departing(&self, account_streams: &AccountStreams, client_id: &str) -> bool {
         let key = (account_streams.sessions.id(), session_subject(client_id));
         self.departing().contains_key(&key)
     }
 
-    /// Loads a client's stored session and its unacknowledged messages.
+    /// Loads a client's stored session.
     pub(crate) async fn load_session(
         &self,
         account_streams: &AccountStreams,
@@ -57,40 +65,9 @@ impl Store {
             self.delete_session_row(account, stored.seq).await;
             return Ok(None);
         };
-        let mut redeliveries = Vec::new();
-        for delivery in &record.in_flight {
-            // After PUBREC, only the packet ID is needed.
-            let message = if delivery.is_released {
-                None
-            } else {
-                self.read_message(account, delivery.seq).await?
-            };
-            let copy = || {
-                let (seq, bytes) = record
-                    .extension
-                    .retained_copies
-                    .iter()
-                    .find(|(seq, _)| *seq == delivery.seq && !delivery.is_released)?;
-                Message::decode_retained(*seq, bytes).ok()
-            };
-            let message = message
-                .or_else(copy)
-                .filter(|message| !message.is_expired(self.streams.clock()));
-            // Without a PUBREL, the client would take the next message with this packet ID for a duplicate.
-            if message.is_some() || delivery.qos == QoS::ExactlyOnce {
-                redeliveries.push((
-                    InFlightDelivery {
-                        is_released: message.is_none(),
-                        ..*delivery
-                    },
-                    message.map(Arc::new),
-                ));
-            }
-        }
         Ok(Some(StoredSession {
             record,
             seq: stored.seq,
-            redeliveries,
         }))
     }
 
@@ -125,6 +102,7 @@ impl Store {
         account_streams: &AccountStreams,
         filters: &[Vec<u8>],
         previous_page: Option<&Page>,
+        size: PageSize,
     ) -> Result<(Vec<Message>, Page), Error> {
         let account = &*account_streams.account.name;
         if previous_page.is_none() {
@@ -135,16 +113,24 @@ impl Store {
                 .await;
         }
         let query = Query {
-            mode: Mode::Last,
+            // The stream has only each subject's last message, so later pages need not look up all subjects again.
+            mode: if previous_page.is_some() {
+                Mode::Next
+            } else {
+                Mode::Last
+            },
             subjects: prefixed_subjects(&RETAINED, filters),
             from: previous_page.map_or(0, |page| page.next),
             up_to: previous_page.map_or(0, |page| page.last_seq),
+            limit: size.messages,
+            max_bytes: size.bytes,
             is_fresh: true,
-            ..Query::default()
         };
         let mut page = self.table(account, &RETAINED).read(&query).await?;
         if query.up_to > 0 {
             page.last_seq = query.up_to;
+            page.has_more &= page.next <= query.up_to;
+            page.messages.retain(|stored| stored.seq <= query.up_to);
         }
         static WARNINGS: LazyLock<Mutex<LogThrottle>> = LazyLock::new(Mutex::default);
         if let Some(topic) = Self::unreadable_topics(&page).next()
@@ -175,19 +161,20 @@ impl Store {
         })
     }
 
-    /// Reads up to `max` matching messages from sequence `from` on. Also returns the sequence to continue at.
+    /// Reads a page of the matching messages from sequence `from` on. Also returns the sequence to continue at.
     #[crate::boxed]
     pub async fn read_messages(
         &self,
         account_streams: &AccountStreams,
         filters: &[Vec<u8>],
         from: u64,
-        max: usize,
+        size: PageSize,
     ) -> Result<(Vec<Message>, u64), Error> {
         let query = Query {
             subjects: prefixed_subjects(&MESSAGES, filters),
             from,
-            limit: max,
+            limit: size.messages,
+            max_bytes: size.bytes,
             ..Query::default()
         };
         let page = self

@@ -1,5 +1,5 @@
 //! An account's background work, on the nodes that lead its sessions and its messages. A tick reads only the session rows that
-//! were written since the previous one, or are due.
+//! were written since the previous one, or are due. Ticks stop while there is nothing to do.
 
 use std::collections::HashSet;
 use std::sync::atomic::Ordering;
@@ -8,9 +8,12 @@ use std::time::Duration;
 
 use mainstem_streams::{Error, LeaderLocation};
 use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
 
+use crate::expiry::wait_for_lack_of_room;
 use crate::index::Index;
 use crate::liveness::Liveness;
+use crate::rest::Rest;
 use crate::retention::Retention;
 use crate::store::{AccountStreams, MESSAGES, SESSIONS, Store};
 
@@ -26,35 +29,35 @@ struct Maintenance {
     liveness: Liveness,
     /// The generation of the trusted time to which the times in the session index belong.
     time_generation: u64,
+    /// From this time on, a lack of room discards a session.
+    discardable_at: Option<Instant>,
 }
 
 /// Runs until the account's streams are reopened or the store is dropped.
 pub(super) async fn run(store: Weak<Store>, account_streams: Weak<AccountStreams>) {
     let mut maintenance = Maintenance::default();
-    let mut delay = FIRST_TICK_DELAY;
-    loop {
-        tokio::time::sleep(delay).await;
-        let (Some(store), Some(account_streams)) = (store.upgrade(), account_streams.upgrade()) else {
-            return;
-        };
-        let account = &*account_streams.account.name;
-        if store
-            .cached_account_streams(account)
-            .is_none_or(|current| !Arc::ptr_eq(&current, &account_streams))
-        {
-            return;
+    sleep(FIRST_TICK_DELAY).await;
+    while let Some((strong, current)) = Store::upgrade(&store, &account_streams) {
+        let mut rest = Rest::new(&strong);
+        let ticked = Box::pin(maintenance.tick(&strong, &current, &mut rest)).await;
+        retry_failure(&current.account.name, ticked, &mut rest);
+        let interval = strong.tick_interval();
+        drop((strong, current));
+        sleep(interval).await;
+        match maintenance.discardable_at.take() {
+            Some(at) => tokio::select! {
+                () = rest.wait() => {}
+                () = wait_for_lack_of_room(&store, &account_streams, at) => {}
+            },
+            None => rest.wait().await,
         }
-        log_failure(
-            account,
-            Box::pin(maintenance.tick(&store, &account_streams)).await,
-        );
-        delay = store.tick_interval();
     }
 }
 
-fn log_failure(account: &str, result: Result<(), Error>) {
+fn retry_failure(account: &str, result: Result<(), Error>, rest: &mut Rest) {
     if let Err(error) = result {
         tracing::debug!(account, "MQTT session maintenance failed; will retry: {error}");
+        rest.cancel();
     }
 }
 
@@ -75,7 +78,12 @@ impl Store {
 }
 
 impl Maintenance {
-    async fn tick(&mut self, store: &Arc<Store>, account_streams: &Arc<AccountStreams>) -> Result<(), Error> {
+    async fn tick(
+        &mut self,
+        store: &Arc<Store>,
+        account_streams: &Arc<AccountStreams>,
+        rest: &mut Rest,
+    ) -> Result<(), Error> {
         let account = &*account_streams.account.name;
         let index = &mut *account_streams.index.lock().await;
         let generation = store.streams.clock().generation();
@@ -86,17 +94,19 @@ impl Maintenance {
             store.streams.cluster().leader_location(&account_streams.sessions) == LeaderLocation::Local;
         let leads_messages =
             store.streams.cluster().leader_location(&account_streams.messages) == LeaderLocation::Local;
+        if leads_sessions || leads_messages {
+            rest.watch(store, account, &SESSIONS);
+        }
         if leads_sessions {
-            log_failure(
-                account,
-                self.maintain_sessions(store, account_streams, index).await,
-            );
+            let maintained = self.maintain_sessions(store, account_streams, index, rest).await;
+            retry_failure(account, maintained, rest);
         } else {
             account_streams.offline_sessions.store(0, Ordering::Relaxed);
             self.liveness = Liveness::default();
         }
         if leads_messages {
-            return self.maintain_messages(store, account_streams, index).await;
+            rest.watch(store, account, &MESSAGES);
+            return self.maintain_messages(store, account_streams, index, rest).await;
         }
         self.retention = Retention::default();
         self.empty_groups.clear();
@@ -111,15 +121,27 @@ impl Maintenance {
         store: &Arc<Store>,
         account_streams: &Arc<AccountStreams>,
         index: &mut Index,
+        rest: &mut Rest,
     ) -> Result<(), Error> {
         let account = &*account_streams.account.name;
         index.refresh(store, account).await?;
         account_streams
             .offline_sessions
             .store(index.offline_count() as u64, Ordering::Relaxed);
-        store
+        let is_idle = store
             .process_due_sessions(account_streams, index, &mut self.liveness)
             .await?;
+        if !is_idle || index.has_gaps {
+            rest.cancel();
+        }
+        if let Some(due_ms) = index.next_due_ms() {
+            rest.limit(Duration::from_millis(
+                due_ms.saturating_sub(store.streams.clock().wall_ms()),
+            ));
+        }
+        self.discardable_at = store
+            .time_until_discardable(index)
+            .map(|wait| Instant::now() + wait);
         index.purge_journals(store.table(account, &SESSIONS)).await
     }
 
@@ -128,6 +150,7 @@ impl Maintenance {
         store: &Arc<Store>,
         account_streams: &Arc<AccountStreams>,
         index: &mut Index,
+        rest: &mut Rest,
     ) -> Result<(), Error> {
         let account = &*account_streams.account.name;
         let end = store.last_seq_of(account, &MESSAGES).await?;
@@ -149,8 +172,13 @@ impl Maintenance {
         store
             .remove_empty_groups(account, &groups, index, &mut self.empty_groups)
             .await?;
-        self.retention
+        let is_idle = self
+            .retention
             .tick(store, account_streams, index, groups, end)
-            .await
+            .await?;
+        if !is_idle || !self.empty_groups.is_empty() {
+            rest.cancel();
+        }
+        Ok(())
     }
 }

@@ -1,13 +1,13 @@
 //! A stored message, decoded once and shared by all sessions on a node.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use mainstem_core::address;
 use mainstem_core::auth::Principal;
 use mainstem_core::telemetry::without_added;
 use mainstem_core::telemetry::{DropReason, MessageTrace};
+use mainstem_core::{OutputBudget, OutputReservation, address};
 use mainstem_message::{mqtt, reply};
 use mainstem_record::{Reader, Truncated, Writer};
 use mainstem_streams::{StoredMessage, TrustedClock};
@@ -22,13 +22,15 @@ pub const SHARED_FLAG: u64 = 1 << 62;
 /// The deliveries of one message, to the sessions that are waiting on a node, that get spans.
 const MAX_TRACED_DELIVERIES: u32 = 256;
 
+/// A payload up to this size is copied, so that it does not keep its whole log entry in memory.
+const MAX_COPIED_PAYLOAD_BYTES: usize = 16 << 10;
+
 /// Whether the sequence is unflagged, so that the session's cursor in the message stream covers it.
 #[inline]
 pub fn is_cursor_seq(seq: u64) -> bool {
     seq & (RETAINED_FLAG | SHARED_FLAG) == 0
 }
 
-#[derive(Debug)]
 pub struct Message {
     pub seq: u64,
     /// The subject without the stream's prefix.
@@ -51,6 +53,7 @@ pub struct Message {
     pub payload: Bytes,
     /// Set if its deliveries get spans. Those of retained messages do not.
     pub sampled: Option<Arc<Sampled>>,
+    reservation: OnceLock<OutputReservation>,
 }
 
 /// What the spans of a message's deliveries need.
@@ -101,7 +104,12 @@ impl Message {
             properties: decoded.properties,
             own_properties: without_added(&stored.headers)
                 .map(|block| mqtt::decode(&block, b"").properties.into()),
-            payload: stored.payload.clone(),
+            payload: if stored.payload.len() <= MAX_COPIED_PAYLOAD_BYTES {
+                Bytes::copy_from_slice(&stored.payload)
+            } else {
+                stored.payload.clone()
+            },
+            reservation: OnceLock::new(),
             sampled: MessageTrace::sampled(&stored.headers)
                 .filter(|_| !is_retained)
                 .map(|context| {
@@ -124,6 +132,7 @@ impl Message {
             reply: self.reply.clone(),
             payload: self.payload.clone(),
             sampled: None,
+            reservation: OnceLock::new(),
             ..*self
         })
     }
@@ -140,7 +149,7 @@ impl Message {
         out
     }
 
-    pub(crate) fn decode_retained(seq: u64, copy: &[u8]) -> Result<Self, Truncated> {
+    pub fn decode_retained(seq: u64, copy: &[u8]) -> Result<Self, Truncated> {
         let mut reader = Reader::new(copy);
         Ok(Self {
             seq,
@@ -156,6 +165,7 @@ impl Message {
             own_properties: None,
             payload: Bytes::copy_from_slice(reader.bytes()?),
             sampled: None,
+            reservation: OnceLock::new(),
         })
     }
 
@@ -168,6 +178,11 @@ impl Message {
     pub fn size_bytes(&self) -> usize {
         let properties = self.properties.len() + self.own_properties.as_ref().map_or(0, |own| own.len());
         size_of::<Self>() + self.subject.len() + self.topic.len() + properties + self.payload.len()
+    }
+
+    /// Counts the message in the output budget until it is dropped: once, however many sessions it waits for.
+    pub fn count_in(&self, budget: &Arc<OutputBudget>) {
+        self.reservation.get_or_init(|| budget.reserve(self.size_bytes()));
     }
 
     /// Whether the message can be sent to `principal`, as a member of `group` if there is one.

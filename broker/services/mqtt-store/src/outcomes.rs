@@ -1,7 +1,7 @@
 //! Routes the stream service's events to the connections and tasks that wait for them.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 
 use crate::Connections;
 use crate::route::SessionRoutes;
-use crate::store::Store;
+use crate::store::{MESSAGES, SESSIONS, Store};
 
 /// The type of write that a ticket belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,6 +77,8 @@ pub struct TicketDispatcher {
     tasks: Mutex<HashMap<u64, oneshot::Sender<Result<Stored, Error>>>>,
     next_number: AtomicU64,
     pub(crate) routes: SessionRoutes,
+    /// Whether an account may have MQTT streams that are not open on this node.
+    pub(crate) have_streams_changed: AtomicBool,
     pub(crate) connections: &'static dyn Connections,
     store: OnceLock<Weak<Store>>,
 }
@@ -88,6 +90,7 @@ impl TicketDispatcher {
             tasks: Mutex::default(),
             next_number: AtomicU64::new(0),
             routes: SessionRoutes::new(router),
+            have_streams_changed: AtomicBool::new(false),
             connections,
             store: OnceLock::new(),
         })
@@ -102,6 +105,9 @@ impl TicketDispatcher {
 
     /// See [`StreamEvents::stream_changed`](mainstem_streams::StreamEvents::stream_changed).
     pub fn stream_changed(&self, stream: &StreamRef, exists: bool) {
+        if [MESSAGES.name, SESSIONS.name].contains(&&**stream.name()) {
+            self.have_streams_changed.store(true, Ordering::Relaxed);
+        }
         self.routes.stream_changed(stream, exists);
     }
 

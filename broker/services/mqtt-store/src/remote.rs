@@ -235,6 +235,7 @@ mod tests {
                     from: 300,
                     up_to: u64::MAX,
                     limit: 7,
+                    max_bytes: 65_536,
                     is_fresh: true,
                 },
             },

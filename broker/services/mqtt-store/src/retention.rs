@@ -64,7 +64,7 @@ struct Sweep {
 
 impl Retention {
     /// Starts or continues a sweep that purges unneeded messages and applies the backlog limits. `index` must have been
-    /// refreshed after `groups` and `last_seq` were read.
+    /// refreshed after `groups` and `last_seq` were read. Returns whether there is nothing to do until one of them changes.
     pub(super) async fn tick(
         &mut self,
         store: &Arc<Store>,
@@ -72,27 +72,34 @@ impl Retention {
         index: &mut Index,
         groups: Vec<SharedGroup>,
         last_seq: u64,
-    ) -> Result<(), Error> {
+    ) -> Result<bool, Error> {
+        let inputs = SweepInputs {
+            horizon: last_seq + 1,
+            last_seq,
+            index_version: index.version,
+            groups: groups.clone(),
+            limits: [&store.max_backlog_messages, &store.max_backlog_bytes]
+                .map(|limit| limit.load(Ordering::Relaxed)),
+        };
+        let is_empty = store
+            .streams
+            .reads()
+            .bounds(&account_streams.account.name, MESSAGES.name)?
+            .msgs
+            == 0;
+        if self.sweep.is_none() && (is_empty || inputs == self.inputs) {
+            self.next_horizon = None;
+            return Ok(true);
+        }
         self.next_horizon.get_or_insert((last_seq + 1, 0)).1 += 1;
         if self.sweep.is_none()
             && self.backoff_until.is_none_or(|until| until <= Instant::now())
             && let Some((horizon, _)) = self.next_horizon.take_if(|(_, age)| *age > MIN_RETENTION_TICKS)
         {
-            let limits = [&store.max_backlog_messages, &store.max_backlog_bytes]
-                .map(|limit| limit.load(Ordering::Relaxed));
-            self.start_sweep_if_changed(
-                index,
-                SweepInputs {
-                    horizon,
-                    last_seq,
-                    index_version: index.version,
-                    groups: groups.clone(),
-                    limits,
-                },
-            );
+            self.start_sweep_if_changed(index, SweepInputs { horizon, ..inputs });
         }
         let Some(sweep) = &mut self.sweep else {
-            return Ok(());
+            return Ok(false);
         };
         let horizon = self.inputs.horizon;
         index
@@ -150,7 +157,7 @@ impl Retention {
             }
             tokio::task::yield_now().await;
         }
-        Ok(())
+        Ok(false)
     }
 
     fn start_sweep_if_changed(&mut self, index: &Index, inputs: SweepInputs) {

@@ -1,6 +1,6 @@
 //! The consumers of shared subscriptions: one per group and filter, created for its first member and deleted after its last.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -9,7 +9,8 @@ use bytes::Bytes;
 use mainstem_record::{Reader, Truncated, Writer};
 use mainstem_streams::config::{AckPolicy, ConsumerConfig, DeliverPolicy};
 use mainstem_streams::error::Error;
-use mainstem_streams::{Action, LeaderLocation};
+use mainstem_streams::{Action, LeaderLocation, StreamRef};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::index::Index;
@@ -38,22 +39,28 @@ pub(crate) struct SharedGroup {
     pub(crate) ack_floor: u64,
 }
 
+/// The leader of a message stream and its epoch, which are checked for changes while a member of a shared subscription holds this.
+pub struct ShareLeader {
+    messages: StreamRef,
+    seen: Mutex<(LeaderLocation, Option<u32>)>,
+}
+
 /// Keeps the deliveries and pull requests of this node's members alive, until the store is dropped.
 pub(crate) async fn run(store: Weak<Store>) {
-    let mut leaders: HashMap<Box<str>, (LeaderLocation, Option<u32>)> = HashMap::new();
     let mut links = 0;
     for poll in 1_u32.. {
         tokio::time::sleep(POLL_INTERVAL).await;
         let Some(store) = store.upgrade() else { return };
         // A leader drops the pull requests of a node that it cannot reach, and all pull requests when its term ends.
         let mut reset_requests = std::mem::replace(&mut links, store.node.links_opened()) != links;
-        for account_streams in store.all_account_streams() {
-            let leader = store
-                .streams
-                .cluster()
-                .leader_and_epoch(&account_streams.messages);
-            reset_requests |=
-                leaders.insert(account_streams.account.name.as_str().into(), leader) != Some(leader);
+        let leaders: Vec<_> = {
+            let mut leaders = store.share_leaders.lock();
+            leaders.retain(|_, leader| leader.strong_count() > 0);
+            leaders.values().filter_map(Weak::upgrade).collect()
+        };
+        for leader in leaders {
+            let current = store.streams.cluster().leader_and_epoch(&leader.messages);
+            reset_requests |= std::mem::replace(&mut *leader.seen.lock(), current) != current;
         }
         if !reset_requests && !poll.is_multiple_of(POLLS_PER_PROGRESS_ACK) {
             continue;
@@ -68,6 +75,21 @@ pub(crate) async fn run(store: Weak<Store>) {
 }
 
 impl Store {
+    /// Makes this node's members pull again whenever the stream's leader changes, until the result is dropped.
+    pub fn follow_share_leader(self: &Arc<Self>, messages: &StreamRef) -> Arc<ShareLeader> {
+        self.start_share_refresh();
+        let mut leaders = self.share_leaders.lock();
+        let known = leaders.entry(messages.id()).or_default();
+        known.upgrade().unwrap_or_else(|| {
+            let leader = Arc::new(ShareLeader {
+                messages: messages.clone(),
+                seen: Mutex::new(self.streams.cluster().leader_and_epoch(messages)),
+            });
+            *known = Arc::downgrade(&leader);
+            leader
+        })
+    }
+
     /// The name of a shared subscription's consumer, derived from a hash of its filter.
     pub fn share_consumer_name(filter: &str) -> String {
         let digest = digest(&SHA256, filter.as_bytes());
@@ -78,7 +100,6 @@ impl Store {
     /// Ensures that a shared subscription's consumer exists, retrying while the stream has no leader. Returns the sequence up to
     /// which its messages predate the group's members.
     pub async fn ensure_share_consumer(self: &Arc<Self>, account: &str, filter: &str) -> Result<u64, Error> {
-        self.start_share_refresh();
         let deadline = Instant::now() + LEADER_TIMEOUT;
         loop {
             match self.try_ensure_share_consumer(account, filter).await {

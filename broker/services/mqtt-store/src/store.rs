@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Once};
+use std::sync::{Arc, Once, Weak};
 use std::time::Duration;
 
 use aws_lc_rs::digest::{SHA256, digest};
@@ -20,15 +20,17 @@ use mainstem_streams::{FrontId, PublishBatch, Stored, StreamPublisher, StreamRef
 use parking_lot::{Mutex, MutexGuard};
 use send_sync::SendSync;
 use tokio::runtime::Handle;
+use tokio::sync::watch;
 
 use crate::index::Index;
-use crate::message::Message;
 use crate::outcomes::TicketDispatcher;
-use crate::record::{InFlightDelivery, Record};
+use crate::presence::Presence;
+use crate::record::Record;
 use crate::route::SessionRoute;
+use crate::shared_groups::ShareLeader;
 use crate::subscription_start::EndRead;
 use crate::takeover::{self, TakeoverTap};
-use crate::{claims, cleanup, expiry, feed, fence, maintenance, shared_groups};
+use crate::{claims, cleanup, feed, fence, maintenance, rest, shared_groups};
 
 /// Describes an internal stream: its name and subject prefix.
 pub struct InternalStream {
@@ -109,17 +111,14 @@ pub struct AccountStreams {
     pub(crate) index: tokio::sync::Mutex<Index>,
     /// The latest read of the message stream's end for new subscriptions.
     pub(crate) end_read: tokio::sync::Mutex<Option<EndRead>>,
+    /// Set while this process's heartbeats are running.
+    pub(crate) presence: tokio::sync::Mutex<Option<Presence>>,
 }
-
-/// An unacknowledged delivery to resend, with its message unless only PUBREL remains.
-pub type Redelivery = (InFlightDelivery, Option<Arc<Message>>);
 
 /// A stored session, loaded for a reconnecting client.
 pub struct StoredSession {
     pub record: Record,
     pub seq: u64,
-    /// Its unacknowledged deliveries, except QoS 1 messages that no longer exist.
-    pub redeliveries: Vec<Redelivery>,
 }
 
 /// The frontend's access to the stream service.
@@ -154,6 +153,12 @@ pub struct Store {
     /// Per-account locks, so that an account's streams are opened once without blocking other accounts.
     open_locks: Mutex<HashMap<Box<str>, Arc<tokio::sync::Mutex<()>>>>,
     share_refresh: Once,
+    /// The message streams from which this node's members of shared subscriptions pull.
+    pub(crate) share_leaders: Mutex<HashMap<StreamId, Weak<ShareLeader>>>,
+    /// Ends the rest of every account's background tasks.
+    pub(crate) node_changed: watch::Sender<()>,
+    /// Held while a batch of retained messages is scanned, so that only one is in memory.
+    pub(crate) cleanup_lock: tokio::sync::Mutex<()>,
 }
 
 /// Starts a publish to an internal stream. Updates of existing sessions, fences and claims are accepted even when storage is
@@ -213,13 +218,16 @@ impl Store {
             departing: Mutex::default(),
             open_locks: Mutex::default(),
             share_refresh: Once::new(),
+            share_leaders: Mutex::default(),
+            node_changed: watch::Sender::default(),
+            cleanup_lock: tokio::sync::Mutex::default(),
         });
         store.tickets.attach_store(&store);
-        store.runtime.spawn(cleanup::run(Arc::downgrade(&store)));
+        store.runtime.spawn(rest::watch_node(Arc::downgrade(&store)));
         store
     }
 
-    /// Starts the timer of shared subscriptions on first use, so that it does not wake a broker without MQTT clients.
+    /// Starts the timer of shared subscriptions on first use, so that it does not wake a broker without any.
     pub(crate) fn start_share_refresh(self: &Arc<Self>) {
         self.share_refresh.call_once(|| {
             self.runtime.spawn(shared_groups::run(Arc::downgrade(self)));
@@ -234,6 +242,7 @@ impl Store {
             .store(config.max_session_messages, Ordering::Relaxed);
         self.has_max_expiry
             .store(config.max_session_expiry_s.is_some(), Ordering::Relaxed);
+        self.node_changed.send_replace(());
     }
 
     /// The sessions with final writes in progress. A reconnecting client waits for those.
@@ -250,6 +259,18 @@ impl Store {
     pub(crate) fn invalidate_account_streams(&self, account: &str) {
         let mut accounts = self.accounts.lock();
         accounts.remove(account);
+        self.tickets.have_streams_changed.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns what a background task works on, unless the store was dropped or the account's streams were reopened.
+    pub(crate) fn upgrade(
+        store: &Weak<Self>,
+        account_streams: &Weak<AccountStreams>,
+    ) -> Option<(Arc<Self>, Arc<AccountStreams>)> {
+        let store = store.upgrade()?;
+        let account_streams = account_streams.upgrade()?;
+        let current = store.cached_account_streams(&account_streams.account.name)?;
+        Arc::ptr_eq(&current, &account_streams).then_some((store, account_streams))
     }
 
     pub(crate) fn cached_account_streams(&self, account: &str) -> Option<Arc<AccountStreams>> {
@@ -294,12 +315,9 @@ impl Store {
             last_heartbeats: Mutex::default(),
             index: tokio::sync::Mutex::default(),
             end_read: tokio::sync::Mutex::default(),
+            presence: tokio::sync::Mutex::default(),
         });
-        match self.write_heartbeat(&account_streams.sessions).await {
-            // Continue despite full storage, since session maintenance is what frees space.
-            Ok(()) | Err(Error::AccountResourcesExceeded | Error::InsufficientResources) => {}
-            Err(error) => return Err(error),
-        }
+        self.write_first_heartbeat(&account_streams.sessions).await?;
         if self.has_sessions(&account.name).await? {
             account_streams.has_sessions.store(true, Ordering::Relaxed);
         }
@@ -311,9 +329,6 @@ impl Store {
             connections: self.tickets.connections,
         };
         account.add_tap(takeover::SUBJECT, Arc::new(takeover_tap));
-        let heartbeats = expiry::send_heartbeats(Arc::downgrade(self), Arc::downgrade(&account_streams));
-        self.runtime.spawn(heartbeats);
-        self.start_share_refresh();
         self.runtime.spawn(feed::run(
             Arc::downgrade(self),
             Arc::clone(&account_streams),
@@ -322,6 +337,10 @@ impl Store {
         let mut accounts = self.accounts.lock();
         accounts.insert(account.name.as_str().into(), Arc::clone(&account_streams));
         self.runtime.spawn(maintenance::run(
+            Arc::downgrade(self),
+            Arc::downgrade(&account_streams),
+        ));
+        self.runtime.spawn(cleanup::run(
             Arc::downgrade(self),
             Arc::downgrade(&account_streams),
         ));

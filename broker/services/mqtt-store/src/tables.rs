@@ -84,6 +84,10 @@ pub(crate) fn encode_query(query: &Query, out: &mut Vec<u8>) {
     out.put_varint(query.from);
     out.put_varint(query.up_to);
     out.put_varint(query.limit as u64);
+    // Nodes from before format 8 ignore this optional end, and return a page of the default size.
+    if query.max_bytes > 0 {
+        out.put_varint(query.max_bytes as u64);
+    }
 }
 
 pub(crate) fn decode_query(reader: &mut Reader<'_>) -> Result<Query, Truncated> {
@@ -105,6 +109,11 @@ pub(crate) fn decode_query(reader: &mut Reader<'_>) -> Result<Query, Truncated> 
         from: reader.varint()?,
         up_to: reader.varint()?,
         limit: usize::try_from(reader.varint()?).map_err(|_| Truncated)?,
+        max_bytes: if reader.is_empty() {
+            0
+        } else {
+            usize::try_from(reader.varint()?).map_err(|_| Truncated)?
+        },
         is_fresh: bits & 0x80 != 0,
     })
 }

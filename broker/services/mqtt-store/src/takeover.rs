@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use crate::Connections;
 use crate::fence::Fence;
+use crate::presence::Presence;
 use crate::store::{AccountStreams, Store, StoredSession};
 
 /// Subject of takeover requests between nodes.
@@ -50,6 +51,13 @@ impl Tap for TakeoverTap {
     }
 }
 
+/// What a connecting client needs from the store.
+pub struct OpenedSession {
+    pub account_streams: Arc<AccountStreams>,
+    pub presence: Presence,
+    pub stored: Option<StoredSession>,
+}
+
 impl Store {
     /// Opens the account's streams and takes over the client's stored session, if any.
     pub async fn open_session(
@@ -57,24 +65,35 @@ impl Store {
         account: &Arc<Account>,
         client_id: &str,
         user: &str,
-    ) -> Result<(Arc<AccountStreams>, Option<StoredSession>), Error> {
+    ) -> Result<OpenedSession, Error> {
         let account_streams = match self.account_streams(account).await {
             // A replica does not have a stream that was just created yet.
             Err(Error::StreamNotFound) => return Err(Error::NotAvailable),
             opened => opened?,
         };
-        match self.take_over_session(&account_streams, client_id, user).await {
+        let opened = async {
+            let presence = self.presence(&account_streams).await?;
+            Ok((
+                presence,
+                self.take_over_session(&account_streams, client_id, user).await?,
+            ))
+        };
+        match opened.await {
             Err(Error::StreamNotFound) => {
                 self.invalidate_account_streams(&account.name);
                 Err(Error::NotAvailable)
             }
-            stored => {
-                let mut stored = stored?;
+            opened => {
+                let (presence, mut stored) = opened?;
                 if let Some(stored) = &mut stored {
                     self.limit_backlog_on_resume(&account_streams, client_id, &mut stored.record)
                         .await;
                 }
-                Ok((account_streams, stored))
+                Ok(OpenedSession {
+                    account_streams,
+                    presence,
+                    stored,
+                })
             }
         }
     }

@@ -261,6 +261,7 @@ impl<S: Session> Connection<S> {
             if self.blocked_since.get().is_some() {
                 self.poll_writable(conn, cx);
             }
+            S::on_output_drained(self, conn);
             if self.is_output_backlogged(conn) {
                 return Poll::Pending;
             }

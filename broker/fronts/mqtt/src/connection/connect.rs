@@ -11,7 +11,8 @@ use mainstem_core::auth::Principal;
 use mainstem_core::{Conn, Node};
 use mainstem_mqtt_store::record::Record;
 use mainstem_mqtt_store::resends::RESEND_WINDOW_S;
-use mainstem_mqtt_store::store::{AccountStreams, Redelivery, StoredSession};
+use mainstem_mqtt_store::store::StoredSession;
+use mainstem_mqtt_store::takeover::OpenedSession;
 use mainstem_streams::TrustedClock;
 use mainstem_streams::error::Error;
 use wire_mqtt::{Connect, ReasonCode, Version, encode};
@@ -24,6 +25,7 @@ use crate::connection::options::{ConnectOptions, connect_options};
 use crate::connection::{Connection, Local, WithClient};
 use crate::connection::{bearer, scram};
 use crate::consume::outbox::{self, FeedState, Outbox};
+use crate::consume::redelivery::Redeliveries;
 use crate::consume::{claims, encoder, retained, shared, subscribe};
 use crate::error::{CloseReason, code_of};
 use crate::publish::inbound::Inbound;
@@ -50,13 +52,12 @@ pub(crate) struct PendingConnect {
     lookups: u8,
 }
 
-/// The contents of CONNACK, and the deliveries to resend after it.
+/// The contents of CONNACK.
 pub(crate) struct Acceptance {
     session_present: bool,
     assigned_id: Option<Box<str>>,
     keep_alive_s: Option<u16>,
     expiry_s: Option<u32>,
-    redeliveries: Vec<Redelivery>,
 }
 
 /// Whether a malformed CONNECT gets a CONNACK. Only errors that a real client could correct do.
@@ -293,15 +294,24 @@ fn spawn_lookup(connection: &Connection, mut pending: PendingConnect) {
                             Err(Error::NotAvailable) if Instant::now() < deadline => {
                                 tokio::time::sleep(RETRY_DELAY).await
                             }
-                            Ok((account_streams, Some(mut stored)))
-                                if !clean_start
-                                    && stored.record.belongs_to(user)
-                                    && can_resume(&stored.record, store.streams.clock()) =>
+                            Ok(OpenedSession {
+                                account_streams,
+                                presence,
+                                stored: Some(mut stored),
+                            }) if !clean_start
+                                && stored.record.belongs_to(user)
+                                && can_resume(&stored.record, store.streams.clock()) =>
                             {
                                 let claimed =
                                     claims::resume(&store, &account_streams, &client_id, &mut stored);
                                 match tokio::time::timeout(OPEN_TIMEOUT, claimed).await {
-                                    Ok(Ok(())) => return Ok(Some((account_streams, Some(stored)))),
+                                    Ok(Ok(())) => {
+                                        return Ok(Some(OpenedSession {
+                                            account_streams,
+                                            presence,
+                                            stored: Some(stored),
+                                        }));
+                                    }
                                     // The record was replaced, or may have been: read it again.
                                     Ok(Err(error))
                                         if is_retryable_conflict(&error) && Instant::now() < deadline =>
@@ -327,14 +337,12 @@ fn spawn_lookup(connection: &Connection, mut pending: PendingConnect) {
     }));
 }
 
-type LookupResult = Option<(Arc<AccountStreams>, Option<StoredSession>)>;
-
 /// Resumes the stored session or starts a new one.
 fn attach_session(
     connection: &Connection,
     conn: &Rc<Conn>,
     pending: PendingConnect,
-    opened: LookupResult,
+    opened: Option<OpenedSession>,
 ) -> Result<(), CloseReason> {
     let mut connect_options = pending.connect_options.clone();
     connection.session.borrow_mut().pending_connect = Some(Box::new(pending));
@@ -342,9 +350,10 @@ fn attach_session(
     let principal = principal.ok_or(CloseReason::code(ReasonCode::NOT_AUTHORIZED))?;
     connection.local.worker.set_principal(conn, &principal);
     let user = owner_name(&principal).unwrap_or_default();
-    let (account_streams, stored) = opened.map_or((None, None), |(account_streams, stored)| {
-        (Some(account_streams), stored)
-    });
+    let (account_streams, presence, stored) = match opened {
+        Some(opened) => (Some(opened.account_streams), Some(opened.presence), opened.stored),
+        None => (None, None, None),
+    };
     let clock = &connection.local.front.clock;
     if stored.as_ref().is_some_and(|stored| {
         !is_expired(&stored.record, clock)
@@ -418,12 +427,13 @@ fn attach_session(
         save_state: SaveState::new(needs_record, seq),
         shares: None,
         account_streams,
+        presence,
         live_subjects: Default::default(),
         replays: Default::default(),
         stream_end: Default::default(),
     };
     client.inbound.resends = resends.unwrap_or_default();
-    let mut acceptance = Acceptance {
+    let acceptance = Acceptance {
         session_present: stored.is_some(),
         assigned_id: connect_options.is_id_assigned.then_some(connect_options.id),
         keep_alive_s: connect_options
@@ -431,20 +441,16 @@ fn attach_session(
             .keep_alive
             .then_some(connect_options.keep_alive_s),
         expiry_s: connect_options.capped.expiry.then_some(connect_options.expiry_s),
-        redeliveries: Vec::new(),
     };
     let mut subscriptions = Vec::new();
     let mut unsent = Vec::new();
-    if let Some(StoredSession {
-        record,
-        redeliveries: open,
-        ..
-    }) = stored
-    {
-        client.outbox.in_flight = open.iter().map(|(open, _)| *open).collect();
+    if let Some(StoredSession { record, .. }) = stored {
+        client.replays.restore_copies(&record);
+        client.outbox.in_flight = record.in_flight.into();
+        client.outbox.redeliveries = Redeliveries::new(client.outbox.in_flight.clone());
         (client.outbox.cursor, client.outbox.state) = (record.cursor, FeedState::Behind);
         client.inbound.resume(record.received_qos2);
-        (subscriptions, acceptance.redeliveries) = (record.subscriptions, open);
+        subscriptions = record.subscriptions;
         unsent = record.extension.retained_replays;
         let starts = record.extension.subscription_starts.into_iter();
         client.outbox.new_subscriptions = starts.map(|start| (start.filter, start.since)).collect();
@@ -525,7 +531,6 @@ pub(crate) fn send_connack(connection: &Connection, conn: &Rc<Conn>, acceptance:
     tracing::debug!("{} - connected", connection.label(conn));
     connection.report_connect(conn);
     crate::connection::dispatch::check_keep_alive(connection, conn, Instant::now());
-    outbox::redeliver(connection, conn, &acceptance.redeliveries);
     outbox::pump(connection, conn);
     connection.wake();
 }

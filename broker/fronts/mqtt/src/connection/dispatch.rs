@@ -20,7 +20,7 @@ use wire_mqtt::{Packet, Parsed, QoS, ReasonCode, Version, encode, parse};
 use crate::connection::scram::Scram;
 use crate::connection::{Connection, Local, WithClient};
 use crate::connection::{connect, scram};
-use crate::consume::{encoder, outbox, retained, shared, spans, subscribe};
+use crate::consume::{credit, encoder, outbox, redelivery, retained, shared, spans, subscribe};
 use crate::error::{CloseReason, connack_code};
 use crate::front::count;
 use crate::publish;
@@ -108,11 +108,11 @@ impl Session {
     }
 
     pub(crate) fn is_busy(&self) -> bool {
-        let is_full = self
+        let is_waiting = self
             .client
             .as_ref()
-            .is_some_and(|client| client.inbound.is_full());
-        self.step.is_some() || is_full || (self.client.is_some() && !self.is_connack_sent)
+            .is_some_and(|client| client.inbound.is_full() || client.outbox.redeliveries.is_read_due());
+        self.step.is_some() || is_waiting || (self.client.is_some() && !self.is_connack_sent)
     }
 }
 
@@ -276,10 +276,10 @@ fn handle_packet(
 pub(crate) fn poll_resume(connection: &Connection, conn: &Rc<Conn>, cx: &mut Context<'_>) -> Poll<()> {
     let mut session = connection.session.borrow_mut();
     if session.step.is_none() {
-        session.step = session
-            .client
-            .as_mut()
-            .and_then(|client| retained::next_step(connection, conn, client));
+        session.step = session.client.as_mut().and_then(|client| {
+            redelivery::next_step(connection, client)
+                .or_else(|| retained::next_step(connection, conn, client))
+        });
     }
     drop(session);
     let flush = || connection.local.state.batch.borrow_mut().send();
@@ -402,6 +402,7 @@ pub(crate) fn on_timer(connection: &Connection, conn: &Rc<Conn>) {
         return connection.close(CloseReason::WriteDeadline);
     }
     connection.schedule_write_check(conn.id());
+    credit::resume(connection, conn);
     let has_unsaved = connection.with_client(|client| {
         client
             .save_state

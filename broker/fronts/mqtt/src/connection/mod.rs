@@ -33,10 +33,10 @@ use crate::admin::sys::SysSubscribers;
 use crate::admin::trace::WorkerTraces;
 use crate::admin::traffic::Traffic;
 use crate::connection::dispatch::Session;
-use crate::consume::encoder;
 use crate::consume::feed::Interests;
 use crate::consume::shared::InboxEvent;
 use crate::consume::spans::TracedDeliveries;
+use crate::consume::{credit, encoder};
 use crate::error::CloseReason;
 use crate::front::{Front, count};
 use crate::session::client::Client;
@@ -175,6 +175,10 @@ impl front_common::Session for Session {
 
     fn poll_resume(connection: &Connection, conn: &Rc<Conn>, cx: &mut Context<'_>) -> Poll<()> {
         dispatch::poll_resume(connection, conn, cx)
+    }
+
+    fn on_output_drained(connection: &Connection, conn: &Rc<Conn>) {
+        credit::resume(connection, conn);
     }
 
     fn on_timer(connection: &Connection, conn: &Rc<Conn>) {

@@ -5,26 +5,29 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mainstem_core::Conn;
+use mainstem_mqtt_store::lookup::PageSize;
 use mainstem_mqtt_store::message::Message;
 use mainstem_mqtt_store::subscription::Options;
 use mainstem_streams::error::Error;
 use wire_mqtt::QoS;
 
 use crate::connection::{Connection, Local, WithClient};
-use crate::consume::feed;
 use crate::consume::filter_index::FilterIndex;
 use crate::consume::message::DeliveryOptions;
 use crate::consume::outbox::{FeedState, pump};
+use crate::consume::{credit, feed};
 use crate::session::client::Client;
 
 /// Delay before retrying a failed read.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// Starts reading the next part of the client's backlog.
-pub(crate) fn read(connection: &Connection, conn: &Rc<Conn>) {
+/// Starts reading the next part of the client's backlog, of about `bytes`.
+pub(crate) fn read(connection: &Connection, conn: &Rc<Conn>, bytes: usize) {
     let Some(store) = connection.local.front.store() else {
         return;
     };
+    let budget = store.node.output_budget();
+    let max_queued = connection.local.front.config.load().max_queued;
     let query = connection.with_client(|client| {
         let filters: Vec<Vec<u8>> = client
             .stream_subscriptions()
@@ -37,23 +40,35 @@ pub(crate) fn read(connection: &Connection, conn: &Rc<Conn>) {
             FeedState::Idle
         };
         let account_streams = client.account_streams.clone().filter(|_| has_filters)?;
-        Some((account_streams, filters, client.outbox.cursor))
+        let messages = client
+            .outbox
+            .read_limit(max_queued.min(credit::max_messages(bytes)), budget);
+        Some((
+            account_streams,
+            filters,
+            client.outbox.cursor,
+            PageSize { messages, bytes },
+        ))
     });
-    let Some((account_streams, filters, cursor)) = query.flatten() else {
+    let Some((account_streams, filters, cursor, size)) = query.flatten() else {
         return;
     };
     let worker = connection.local.worker.index();
     let conn = conn.id();
-    let max = connection.local.front.config.load().max_queued;
+    let reservation = budget.reserve(bytes);
     store.clone().runtime.spawn(async move {
         let (found, next) = loop {
-            match store.read_messages(&account_streams, &filters, cursor, max).await {
+            match store
+                .read_messages(&account_streams, &filters, cursor, size)
+                .await
+            {
                 Ok(found) => break found,
                 Err(Error::StreamNotFound) => return,
                 Err(_) => tokio::time::sleep(RETRY_DELAY).await,
             }
         };
         store.node.call(worker, move |worker| {
+            drop(reservation);
             if let Some(local) = Local::current()
                 && let Some(pair) = local.pair(conn)
             {
@@ -81,7 +96,7 @@ fn on_read(connection: &Connection, conn: &Rc<Conn>, found: Vec<Message>, next: 
         let outbox = &mut client.outbox;
         for (message, delivery) in found.into_iter().zip(deliveries) {
             if let Some(delivery) = delivery {
-                outbox.queue.push_back((Arc::new(message), delivery));
+                outbox.enqueue(Arc::new(message), delivery);
             }
         }
         outbox.cursor = next;

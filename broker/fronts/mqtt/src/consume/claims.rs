@@ -234,11 +234,7 @@ pub(crate) async fn resume(
     }
     let mut claims = JoinSet::new();
     for (id, consumer) in &stored_session.record.extension.claims {
-        if let Some((open, _)) = stored_session
-            .redeliveries
-            .iter()
-            .find(|(open, _)| open.id == *id)
-        {
+        if let Some(open) = stored_session.record.in_flight.iter().find(|open| open.id == *id) {
             let claim = Claim::new(consumer, open.seq & !SHARED_FLAG, client_id, *id, true);
             let id = *id;
             let store = Arc::clone(store);
@@ -248,7 +244,8 @@ pub(crate) async fn resume(
     }
     let decided = claims.join_all().await;
     stored_session
-        .redeliveries
-        .retain(|(open, _)| !decided.contains(&(open.id, ClaimOutcome::Lost)));
+        .record
+        .in_flight
+        .retain(|open| !decided.contains(&(open.id, ClaimOutcome::Lost)));
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use mainstem_core::{BackpressureGate, Injection, Node};
+use mainstem_core::{Injection, Node};
 use mainstem_streams::{Delivery, DeliveryCapacity, Status, Target};
 
 use crate::consume::pulls::request_id;
@@ -10,15 +10,12 @@ use crate::consume::shared;
 
 pub struct SharedDeliveries {
     node: Arc<Node>,
-    /// Backpressure gate, closed while members of shared subscriptions are behind.
-    gate: Arc<BackpressureGate>,
 }
 
 impl SharedDeliveries {
     pub fn new(node: &Arc<Node>) -> Self {
         Self {
             node: Arc::clone(node),
-            gate: BackpressureGate::new(),
         }
     }
 
@@ -30,7 +27,7 @@ impl SharedDeliveries {
     /// Implements [`StreamEvents::deliver`](mainstem_streams::StreamEvents::deliver) for members of shared subscriptions.
     pub fn deliver(&self, to: &Target, deliveries: &[Delivery<'_>]) -> DeliveryCapacity {
         let account = self.node.accounts.get_or_create(&to.account);
-        let mut injection = Injection::new(&account).with_gate(&self.gate);
+        let mut injection = Injection::new(&account);
         for delivery in deliveries {
             let numbers = [
                 delivery.stream_seq,
@@ -49,7 +46,7 @@ impl SharedDeliveries {
                 delivery.payload,
             );
         }
-        if self.node.inject(injection).is_queue_full || !self.gate.is_open() {
+        if self.node.inject(injection).is_queue_full {
             DeliveryCapacity::Full
         } else {
             DeliveryCapacity::Available

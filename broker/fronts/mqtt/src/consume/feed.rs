@@ -14,6 +14,9 @@ use crate::connection::Local;
 use crate::consume::message::DeliveryOptions;
 use crate::consume::outbox;
 
+/// The workers' unflushed deliveries are at most the output budget divided by this.
+const UNFLUSHED_BUDGET_DIVISOR: usize = 4;
+
 /// The stream subscriptions of one account's sessions on one worker.
 #[derive(Default)]
 pub(crate) struct Interest {
@@ -138,6 +141,10 @@ pub(crate) fn position(local: &Local, account: AccountId) -> u64 {
 /// Offers messages to this worker's sessions, and advances its position to `next`. It advances even without subscribers, because
 /// new subscriptions start there.
 pub(crate) fn deliver_on_worker(local: &Rc<Local>, account: AccountId, messages: &[Arc<Message>], next: u64) {
+    // The budget counts output only once it is flushed.
+    let max_unflushed_bytes =
+        local.front.node.output_budget().limit() / UNFLUSHED_BUDGET_DIVISOR / local.front.node.worker_count();
+    let mut unflushed_bytes = 0;
     for message in messages {
         let targets = match local.state.interests.borrow().get(&account) {
             Some(interest) => interest.targets(message),
@@ -146,6 +153,11 @@ pub(crate) fn deliver_on_worker(local: &Rc<Local>, account: AccountId, messages:
         for (conn, delivery) in targets {
             if let Some(pair) = local.pair(conn) {
                 outbox::offer(&pair.connection, &pair.conn, message, delivery);
+            }
+            unflushed_bytes += message.topic.len() + message.properties.len() + message.payload.len();
+            if unflushed_bytes > max_unflushed_bytes {
+                unflushed_bytes = 0;
+                local.worker.finish_batch();
             }
         }
     }

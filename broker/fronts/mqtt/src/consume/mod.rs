@@ -2,6 +2,7 @@
 
 pub(crate) mod backlog;
 pub(crate) mod claims;
+pub(crate) mod credit;
 pub(crate) mod deliveries;
 pub(crate) mod encoder;
 pub(crate) mod feed;
@@ -10,6 +11,7 @@ pub(crate) mod message;
 pub(crate) mod outbox;
 pub(crate) mod overlap;
 pub(crate) mod pulls;
+pub(crate) mod redelivery;
 pub(crate) mod retained;
 pub(crate) mod shared;
 pub(crate) mod spans;

@@ -6,17 +6,17 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use mainstem_core::Conn;
-use mainstem_mqtt_store::message::{Message, SHARED_FLAG, Undeliverable, is_cursor_seq};
+use mainstem_core::{Conn, OutputBudget};
+use mainstem_mqtt_store::message::{Message, Undeliverable, is_cursor_seq};
 use mainstem_mqtt_store::record::InFlightDelivery;
-use mainstem_mqtt_store::store::Redelivery;
 use mainstem_streams::StreamRef;
 use wire_mqtt::{QoS, ReasonCode, encode};
 
 use crate::connection::{Connection, WithClient};
-use crate::consume::filter_index::FilterIndex;
+use crate::consume::credit::Credit;
 use crate::consume::message::DeliveryOptions;
 use crate::consume::message::Encode;
+use crate::consume::redelivery::{self, Redeliveries};
 use crate::consume::shared::{self, SharedDelivery};
 use crate::consume::{backlog, retained, spans};
 use crate::front::count;
@@ -27,12 +27,19 @@ use crate::session::persistence::{self, AfterSave};
 const MAX_UNSAVED_ACKS: u32 = 64;
 /// Delay after which a smaller number of acknowledgements is saved.
 const SAVE_DELAY: Duration = Duration::from_secs(5);
+/// Once this much is queued, new messages wait in the stream.
+const MAX_QUEUED_BYTES: usize = 1 << 20;
 
 #[derive(Default)]
 pub(crate) struct Outbox {
     /// Unacknowledged deliveries, oldest first.
     pub(crate) in_flight: VecDeque<InFlightDelivery>,
-    pub(crate) queue: VecDeque<(Arc<Message>, DeliveryOptions)>,
+    pub(crate) redeliveries: Redeliveries,
+    queue: VecDeque<(Arc<Message>, DeliveryOptions)>,
+    queued_bytes: usize,
+    /// Number of messages that were queued since the last [`pump`].
+    arrivals: usize,
+    pub(crate) credit: Credit,
     last_id: u16,
     /// Maximum number of deliveries in flight.
     pub(crate) window: u16,
@@ -88,7 +95,46 @@ impl Outbox {
     }
 
     pub(crate) fn enqueue(&mut self, message: Arc<Message>, delivery: DeliveryOptions) {
+        self.queued_bytes += message.size_bytes();
+        self.arrivals += 1;
         self.queue.push_back((message, delivery));
+    }
+
+    pub(crate) fn queued_bytes(&self) -> usize {
+        self.queued_bytes
+    }
+
+    /// The most messages to read at once, given the `usual` number. While the budget is tight, none are read to wait in the queue.
+    pub(crate) fn read_limit(&self, usual: usize, budget: &OutputBudget) -> usize {
+        if budget.is_tight() {
+            usual.min(self.free_capacity().max(1) as usize)
+        } else {
+            usual
+        }
+    }
+
+    /// Counts the newly queued messages in the budget. While that is tight, drops those that can be read again instead, and returns
+    /// the sequence of the first. Older ones stay: the stream may no longer have them, unless the session has a record.
+    fn keep_arrivals(&mut self, budget: &Arc<OutputBudget>) -> Option<u64> {
+        let first = self
+            .queue
+            .len()
+            .saturating_sub(std::mem::take(&mut self.arrivals));
+        let first_seq = self.queue.get(first)?.0.seq;
+        if budget.is_tight()
+            && self
+                .queue
+                .range(first..)
+                .all(|(message, _)| is_cursor_seq(message.seq))
+        {
+            let dropped = self.queue.drain(first..);
+            self.queued_bytes -= dropped.map(|(message, _)| message.size_bytes()).sum::<usize>();
+            return Some(first_seq);
+        }
+        self.queue
+            .range(first..)
+            .for_each(|(message, _)| message.count_in(budget));
+        None
     }
 
     /// The queued messages of shared subscriptions.
@@ -112,6 +158,7 @@ impl Outbox {
         self.in_flight.retain(|in_flight| !ids(in_flight.id));
         let taken = self.queued_shared().cloned().collect();
         self.queue.retain(|(_, delivery)| delivery.share.is_none());
+        self.queued_bytes = self.queue.iter().map(|(message, _)| message.size_bytes()).sum();
         taken
     }
 
@@ -184,15 +231,12 @@ pub(crate) fn offer(
         if outbox.state != FeedState::Live || message.seq < outbox.cursor {
             return false;
         }
-        if outbox.queue.len() >= max_queued {
-            (outbox.state, outbox.cursor) = (FeedState::Behind, message.seq);
-            // The stream retains a backlog only for sessions that have a record.
-            needs_save =
-                !std::mem::replace(&mut client.save_state.has_record, true) || client.save_state.is_stale;
+        if outbox.queue.len() >= max_queued || outbox.queued_bytes >= MAX_QUEUED_BYTES {
+            needs_save = fall_behind(client, message.seq);
             return false;
         }
         outbox.cursor = message.seq + 1;
-        outbox.queue.push_back((Arc::clone(message), delivery));
+        outbox.enqueue(Arc::clone(message), delivery);
         true
     });
     if is_queued == Some(true) {
@@ -203,21 +247,88 @@ pub(crate) fn offer(
     }
 }
 
-/// Sends queued messages while the client's window has space.
+/// Leaves the messages from `seq` on in the stream. Returns whether the session must be saved: the stream retains a backlog only for
+/// sessions that have a record.
+fn fall_behind(client: &mut Client, seq: u64) -> bool {
+    (client.outbox.state, client.outbox.cursor) = (FeedState::Behind, seq);
+    !std::mem::replace(&mut client.save_state.has_record, true) || client.save_state.is_stale
+}
+
+/// Sends queued messages, and asks for more, as far as the client's window and credit allow.
 pub(crate) fn pump(connection: &Connection, conn: &Rc<Conn>) {
     // CONNACK must be the first packet [MQTT-3.2.0-1]; sending it pumps again.
     if !connection.session.borrow().is_connack_sent {
         return;
     }
+    // Retained messages ask first, or a long backlog would take all credit.
+    connection.with_client(|client| retained::activate(connection, conn, client));
+    send_queued(connection, conn);
+    let mut needs_save = false;
+    let backlog_bytes = connection.with_client(|client| {
+        if let Some(seq) = client
+            .outbox
+            .keep_arrivals(connection.local.front.node.output_budget())
+        {
+            needs_save = fall_behind(client, seq);
+        }
+        redelivery::request_read(connection, conn, client);
+        retained::activate(connection, conn, client);
+        let outbox = &mut client.outbox;
+        let is_due = outbox.state == FeedState::Behind
+            && outbox.queue.is_empty()
+            && outbox.redeliveries.is_empty()
+            && outbox.has_capacity();
+        if !is_due {
+            return 0;
+        }
+        outbox
+            .credit
+            .request(connection, conn)
+            .saturating_sub(client.save_state.waiting_delivery_bytes())
+    });
+    if needs_save {
+        persistence::save(connection, conn, None);
+    }
+    if let Some(bytes @ 1..) = backlog_bytes {
+        backlog::read(connection, conn, bytes);
+    }
+    shared::pull(connection, conn);
+}
+
+/// Returns the bytes of queued messages that may be sent now.
+fn sendable_bytes(connection: &Connection, conn: &Conn, client: &mut Client) -> usize {
+    let outbox = &mut client.outbox;
+    let mut bytes = outbox.credit.request(connection, conn);
+    // Only sending frees a message that is not left to the stream, so it must not wait for a budget that it helps to fill.
+    if bytes == 0
+        && conn.pending_bytes() == 0
+        && outbox
+            .queue
+            .iter()
+            .any(|(message, _)| !is_cursor_seq(message.seq))
+    {
+        bytes = 1;
+    }
+    bytes.saturating_sub(client.save_state.waiting_delivery_bytes())
+}
+
+fn send_queued(connection: &Connection, conn: &Rc<Conn>) {
+    let mut bytes_left = 0;
     loop {
         let next = connection.with_client(|client| {
+            let outbox = &client.outbox;
+            if outbox.queue.is_empty() || !outbox.has_capacity() || !outbox.redeliveries.is_empty() {
+                return None;
+            }
+            if bytes_left == 0 {
+                bytes_left = sendable_bytes(connection, conn, client);
+            }
             let has_record = client.save_state.has_record;
             let holds = client.save_state.has_waiting_deliveries();
             let outbox = &mut client.outbox;
-            if !outbox.has_capacity() {
-                return None;
-            }
-            let (message, delivery) = outbox.queue.pop_front()?;
+            let (message, delivery) = outbox.queue.pop_front_if(|_| bytes_left > 0)?;
+            outbox.queued_bytes -= message.size_bytes();
+            bytes_left = bytes_left.saturating_sub(message.size_bytes());
             let id = outbox.next_id();
             if message.is_retained {
                 client.replays.on_dequeued(&message);
@@ -253,6 +364,7 @@ pub(crate) fn pump(connection: &Connection, conn: &Rc<Conn>) {
             spans::on_undeliverable(connection, conn, &message, &delivery, None);
             shared::acknowledge(connection, id);
         } else if is_saved_first {
+            message.count_in(connection.local.front.node.output_budget());
             persistence::save(
                 connection,
                 conn,
@@ -266,17 +378,6 @@ pub(crate) fn pump(connection: &Connection, conn: &Rc<Conn>) {
             write(connection, conn, &message, &delivery, id, false);
         }
     }
-    if connection.with_client(|client| client.replays.activate()) == Some(true) {
-        connection.wake();
-    }
-    let is_due = |client: &mut Client| {
-        let outbox = &client.outbox;
-        outbox.state == FeedState::Behind && outbox.queue.is_empty() && outbox.has_capacity()
-    };
-    if connection.with_client(is_due) == Some(true) {
-        backlog::read(connection, conn);
-    }
-    shared::pull(connection);
 }
 
 /// Writes a PUBLISH, or skips the message if it is [`Undeliverable`].
@@ -391,62 +492,5 @@ pub(crate) fn on_pubrec(connection: &Connection, conn: &Rc<Conn>, id: u16, code:
     });
     if let Some(packet) = released {
         persistence::save(connection, conn, Some(AfterSave::Respond(packet)));
-    }
-}
-
-/// Resends the unacknowledged deliveries of a resumed session.
-pub(crate) fn redeliver(connection: &Connection, conn: &Rc<Conn>, open: &[Redelivery]) {
-    if open.is_empty() {
-        return;
-    }
-    // Index the subscriptions to recompute each delivery's retain flag and subscription identifiers, which the session record
-    // does not hold.
-    let subscriptions = [false, true].map(|are_shared| {
-        let candidates = connection
-            .with_client(|client| retained::qos_1_or_2_subscriptions(client, are_shared))
-            .unwrap_or_default();
-        (
-            FilterIndex::new(candidates.iter().map(|(filters, _)| filters)),
-            candidates,
-        )
-    });
-    for (open, message) in open {
-        if let Some(message) = message {
-            let checked = connection.with_client(|client| {
-                if message.is_retained {
-                    client.replays.on_sent(open.id, message);
-                }
-                let group = shared::permitting_group(client, message);
-                (
-                    message
-                        .check_deliverable(&client.principal, group.as_deref())
-                        .is_ok(),
-                    group,
-                )
-            });
-            let (is_deliverable, group) = checked.unwrap_or_default();
-            if is_deliverable || open.qos != QoS::ExactlyOnce {
-                let (index, candidates) = &subscriptions[usize::from(open.seq & SHARED_FLAG != 0)];
-                let delivery = retained::delivery_options(message, candidates, index).unwrap_or_default();
-                let delivery = DeliveryOptions {
-                    qos: open.qos,
-                    retain: delivery.retain || message.is_retained,
-                    group,
-                    ..delivery
-                };
-                write(connection, conn, message, &delivery, open.id, true);
-                continue;
-            }
-            // The QoS 2 message can no longer be delivered, but send PUBREL anyway: the client may remember the packet ID, and
-            // would discard the next message with it as a duplicate.
-            on_pubrec(connection, conn, open.id, ReasonCode::SUCCESS);
-            continue;
-        }
-        if let Some(version) = connection.with_client(|client| client.version) {
-            let worker = &connection.local.worker;
-            worker.enqueue(conn, |out| {
-                encode::pubrel(out, version, open.id, ReasonCode::SUCCESS)
-            });
-        }
     }
 }

@@ -3,40 +3,31 @@
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
 use mainstem_core::{Conn, subject};
+use mainstem_mqtt_store::lookup::PageSize;
 use mainstem_mqtt_store::message::{Message, RETAINED_FLAG};
-use mainstem_mqtt_store::store::RETAINED;
+use mainstem_mqtt_store::record::Record;
+use mainstem_mqtt_store::store::{RETAINED, Store};
 use mainstem_mqtt_store::subscription::Options;
-use mainstem_routing::is_transient;
-use mainstem_streams::Error;
 use mainstem_streams::table::Page;
-use tokio::time::{Instant, sleep};
 use wire_mqtt::QoS;
 
-use crate::connection::dispatch::{Continuation, Step};
+use crate::connection::dispatch::Step;
 use crate::connection::{Connection, WithClient};
 use crate::consume::filter_index::FilterIndex;
 use crate::consume::message::DeliveryOptions;
-use crate::consume::outbox;
-use crate::error::{CloseReason, code_of};
+use crate::consume::{credit, outbox};
 use crate::front::count;
 use crate::session::client::Client;
 use crate::session::persistence;
 
-/// The next page is read only while the socket's pending output is at most this size.
-const MAX_PENDING_OUTPUT_BYTES: usize = 1 << 20;
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// While a client has more retained bytes queued, replays for its new subscriptions are postponed.
-const MAX_QUEUED_BYTES: usize = 8 << 20;
 /// Limit on the total size of the unacknowledged retained messages copied into a session record.
 const MAX_COPIED_BYTES: usize = 32 << 10;
 /// Maximum number of pipelined subscriptions that share one read.
 const MAX_MERGED_SUBSCRIPTIONS: usize = 128;
-/// Time limit for retrying a read during an election.
-const READ_TIMEOUT: Duration = Duration::from_secs(5);
-const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// Limit on the total size of the unacknowledged retained messages that are kept in memory to be copied.
+const MAX_KEPT_BYTES: usize = 2 * MAX_COPIED_BYTES;
 
 /// A subscription to replay retained messages for: its subject filters and options.
 pub(crate) type ReplaySubscription = (Vec<Vec<u8>>, Options);
@@ -52,6 +43,8 @@ struct Replay {
     last: u64,
     /// Whether the replay began on an earlier connection, which may have sent its QoS 0 messages.
     is_resumed: bool,
+    /// The credit for its next page, or 0 if it has yet to ask.
+    granted_bytes: usize,
 }
 
 impl Replay {
@@ -75,26 +68,18 @@ impl Replay {
 pub(crate) struct Replays {
     /// Replays being read, in order. The client's other packets wait for them.
     active: VecDeque<Replay>,
-    /// Replays that continue once the queued messages are sent.
+    /// Replays that continue once the queued messages are sent, and there is credit.
     postponed: Vec<Replay>,
     /// Stream sequences of the retained messages in the outbox's queue, grouped by replay, in queue order.
     queued: VecDeque<(Replay, VecDeque<u64>)>,
     queued_bytes: usize,
     unacknowledged: Vec<(u16, Arc<Message>)>,
+    unacknowledged_bytes: usize,
 }
 
 impl Replays {
     pub(crate) fn is_active(&self) -> bool {
         !self.active.is_empty()
-    }
-
-    /// Continues a postponed replay if the client has caught up, and returns whether it did.
-    pub(crate) fn activate(&mut self) -> bool {
-        if self.postponed.is_empty() || self.is_active() || !self.queued.is_empty() {
-            return false;
-        }
-        self.active.extend(self.postponed.pop());
-        true
     }
 
     /// Records that the oldest queued retained message has left the outbox's queue.
@@ -109,13 +94,35 @@ impl Replays {
     }
 
     pub(crate) fn on_sent(&mut self, id: u16, message: &Arc<Message>) {
-        if message.size_bytes() <= MAX_COPIED_BYTES {
+        let bytes = message.size_bytes();
+        if bytes <= MAX_COPIED_BYTES && self.unacknowledged_bytes + bytes <= MAX_KEPT_BYTES {
+            self.unacknowledged_bytes += bytes;
             self.unacknowledged.push((id, Arc::clone(message)));
         }
     }
 
-    pub(crate) fn on_completed(&mut self, id: u16) {
-        self.unacknowledged.retain(|(other, _)| *other != id);
+    /// Returns the delivery's message, if it was kept.
+    pub(crate) fn on_completed(&mut self, id: u16) -> Option<Arc<Message>> {
+        let index = self.unacknowledged.iter().position(|(other, _)| *other == id)?;
+        let (_, message) = self.unacknowledged.remove(index);
+        self.unacknowledged_bytes -= message.size_bytes();
+        Some(message)
+    }
+
+    /// Keeps the [copies](Self::unacknowledged_copies) that an earlier connection made.
+    pub(crate) fn restore_copies(&mut self, record: &Record) {
+        for (seq, copy) in &record.extension.retained_copies {
+            let deliveries = record
+                .in_flight
+                .iter()
+                .filter(|open| open.seq == *seq && !open.is_released);
+            let mut unrestored =
+                deliveries.filter(|open| self.unacknowledged.iter().all(|(id, _)| *id != open.id));
+            if let (Some(open), Ok(message)) = (unrestored.next(), Message::decode_retained(*seq, copy)) {
+                self.unacknowledged_bytes += message.size_bytes();
+                self.unacknowledged.push((open.id, Arc::new(message)));
+            }
+        }
     }
 
     pub(crate) fn cancel(&mut self, is_cancelled: impl Fn(&Vec<Vec<u8>>) -> bool) {
@@ -192,6 +199,7 @@ pub(crate) fn request(connection: &Connection, subscriptions: Vec<ReplaySubscrip
             next: 0,
             last,
             is_resumed: false,
+            granted_bytes: 0,
         });
     });
 }
@@ -224,6 +232,7 @@ pub(crate) fn resume(client: &mut Client, unsent: &[(Vec<u8>, u64, u64)]) {
             next,
             last,
             is_resumed: true,
+            granted_bytes: 0,
         });
     }
 }
@@ -242,6 +251,22 @@ pub(crate) fn qos_1_or_2_subscriptions(client: &Client, are_shared: bool) -> Vec
         .collect()
 }
 
+/// Continues a postponed replay if the client has caught up.
+pub(crate) fn activate(connection: &Connection, conn: &Conn, client: &mut Client) {
+    let replays = &mut client.replays;
+    if replays.postponed.is_empty() || replays.is_active() || !replays.queued.is_empty() {
+        return;
+    }
+    let granted_bytes = client.outbox.credit.request(connection, conn);
+    if let Some(replay) = replays.postponed.pop_if(|_| granted_bytes > 0) {
+        replays.active.push_back(Replay {
+            granted_bytes,
+            ..replay
+        });
+        connection.wake();
+    }
+}
+
 /// The step that reads and sends the next page, if one is due.
 pub(crate) fn next_step(connection: &Connection, conn: &Rc<Conn>, client: &mut Client) -> Option<Step> {
     let replays = &mut client.replays;
@@ -254,56 +279,56 @@ pub(crate) fn next_step(connection: &Connection, conn: &Rc<Conn>, client: &mut C
         replays.active.clear();
         return None;
     };
-    let replay = replays.active.pop_front()?;
+    let mut replay = replays.active.pop_front()?;
     if replay.next == 0 {
         let renewed: HashSet<_> = replay.subscriptions.iter().map(|(filters, _)| filters).collect();
         replays.cancel(|filters| renewed.contains(filters));
     }
-    if replays.queued_bytes > MAX_QUEUED_BYTES {
+    let bytes = match std::mem::take(&mut replay.granted_bytes) {
+        0 => client
+            .outbox
+            .credit
+            .request(connection, conn)
+            .saturating_sub(replays.queued_bytes),
+        granted_bytes => granted_bytes,
+    };
+    if bytes == 0 {
         replays.postponed.push(replay);
         return Some(Step::next_turn(Box::new(|_, _| Ok(()))));
     }
-    let filters: Vec<Vec<u8>> = replay
+    let filters: Arc<[Vec<u8>]> = replay
         .subscriptions
         .iter()
         .flat_map(|(filters, _)| filters)
         .cloned()
         .collect();
-    let previous_page = (replay.next > 0).then(|| Page {
-        next: replay.next,
-        last_seq: replay.last,
-        ..Page::default()
-    });
+    let next = replay.next;
+    let last_seq = replay.last;
     replays.active.push_front(replay);
-    let conn = Rc::clone(conn);
-    Some(Step::new(async move {
-        while previous_page.is_some() && conn.pending_bytes() > MAX_PENDING_OUTPUT_BYTES && !conn.is_closed()
-        {
-            sleep(POLL_INTERVAL).await;
+    let messages = client
+        .outbox
+        .read_limit(credit::max_messages(bytes), store.node.output_budget());
+    let read = move |store: Arc<Store>| {
+        let account_streams = Arc::clone(&account_streams);
+        let filters = Arc::clone(&filters);
+        let previous_page = (next > 0).then(|| Page {
+            next,
+            last_seq,
+            ..Page::default()
+        });
+        let size = PageSize { messages, bytes };
+        async move {
+            store
+                .read_retained(&account_streams, &filters, previous_page.as_ref(), size)
+                .await
         }
-        let read = store.runtime.clone().spawn(async move {
-            let deadline = Instant::now() + READ_TIMEOUT;
-            loop {
-                match store
-                    .read_retained(&account_streams, &filters, previous_page.as_ref())
-                    .await
-                {
-                    Err(error) if is_transient(&error) && Instant::now() < deadline => {
-                        sleep(RETRY_DELAY).await
-                    }
-                    found => return found,
-                }
-            }
-        });
-        let found = read.await.unwrap_or(Err(Error::NotAvailable));
-        let then: Continuation = Box::new(move |connection, conn| {
-            let (messages, page) =
-                found.map_err(|error| CloseReason::with_text(code_of(&error), error.to_string()))?;
-            send(connection, conn, messages, &page);
-            Ok(())
-        });
-        then
-    }))
+    };
+    Some(credit::read_step(
+        &store,
+        bytes,
+        read,
+        |connection, conn, (messages, page)| send(connection, conn, messages, &page),
+    ))
 }
 
 fn send(connection: &Connection, conn: &Rc<Conn>, messages: Vec<Message>, page: &Page) {

@@ -1,5 +1,5 @@
 //! The member's side of shared subscriptions with QoS 1 and 2. One consumer of the message stream serves the whole group, and
-//! each member pulls as many messages as its client's window allows. Messages that a client leaves unacknowledged are requeued
+//! each member pulls as many messages as its client's window and credit allow. Messages that a client leaves unacknowledged are requeued
 //! for the other members as soon as it disconnects.
 
 use std::collections::HashMap;
@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use mainstem_core::{Conn, Run, SubscribeError, Worker};
 use mainstem_mqtt_store::message::{Message, SHARED_FLAG};
+use mainstem_mqtt_store::shared_groups::ShareLeader;
 use mainstem_mqtt_store::store::{MESSAGES, Store};
 use mainstem_mqtt_store::subscription::Options;
 use mainstem_streams::{Ack, AckKind, ConsumerInput, PullRequest, StoredMessage};
@@ -33,6 +34,8 @@ pub(crate) const CONSUMER_MISSING: &[u8] = b"gone";
 /// Bounds of the exponential backoff before a declined message is redelivered.
 const FIRST_DECLINE_DELAY_NS: u64 = 5_000_000;
 const MAX_DECLINE_DELAY_NS: u64 = 60_000_000_000;
+/// At least what a consumer adds to a message's size when it charges a pull request.
+const DELIVERY_OVERHEAD_BYTES: usize = 256;
 
 /// A client's shared subscriptions and their deliveries.
 #[derive(Default)]
@@ -42,6 +45,7 @@ pub(crate) struct SharedSubscriptions {
     in_flight: HashMap<u16, SharedDelivery, foldhash::fast::RandomState>,
     /// Packet IDs whose [claims](super::claims) are being written.
     pub(super) claiming: Vec<u16>,
+    leader: Option<Arc<ShareLeader>>,
 }
 
 struct Membership {
@@ -72,8 +76,17 @@ pub(crate) struct InboxEvent {
     kind: InboxEventKind,
 }
 
+/// A message from a group's consumer.
+struct Arrival {
+    message: Message,
+    consumer_seq: u64,
+    delivered: u64,
+    /// At least what the consumer has charged to the pull request.
+    charged_bytes: usize,
+}
+
 enum InboxEventKind {
-    Message(Box<(Message, [u64; 2])>),
+    Message(Box<Arrival>),
     RequestEnded,
     /// The group's consumer does not exist.
     ConsumerMissing,
@@ -93,6 +106,11 @@ pub(crate) fn join(
     let joined = connection.with_client(|client| {
         client.save_state.has_record = true;
         let shares = client.shares.get_or_insert_default();
+        if let Some(account_streams) = &client.account_streams {
+            shares
+                .leader
+                .get_or_insert_with(|| store.follow_share_leader(&account_streams.messages));
+        }
         if let Some(share) = shares.joined.iter_mut().find(|share| *share.filter == *filter) {
             share.options = options;
             return None;
@@ -125,7 +143,7 @@ pub(crate) fn join(
             .borrow_mut()
             .insert(conn.id());
     }
-    pull(connection);
+    pull(connection, conn);
     Ok(())
 }
 
@@ -154,7 +172,7 @@ fn inbox_id(conn: &Conn, slot: usize) -> Vec<u8> {
 }
 
 /// Pulls more messages if the client's free capacity exceeds the outstanding requests.
-pub(crate) fn pull(connection: &Connection) {
+pub(crate) fn pull(connection: &Connection, conn: &Conn) {
     let Some(store) = connection.local.front.store() else {
         return;
     };
@@ -174,19 +192,25 @@ pub(crate) fn pull(connection: &Connection) {
             return;
         };
         for share in shares.joined.iter_mut().filter(is_member) {
-            let outstanding = share.requests.expected_messages();
-            if client.outbox.free_capacity() == 0 || outstanding * 2 > per_membership {
+            let outbox = &mut client.outbox;
+            let messages = share.requests.wanted(per_membership);
+            if outbox.free_capacity() == 0 || messages == 0 {
                 continue;
             }
+            let held_bytes = outbox.queued_bytes() + client.save_state.waiting_delivery_bytes();
+            let credit_bytes = outbox.credit.request(connection, conn);
+            // The member pulls again when it sends what it holds.
+            if credit_bytes <= held_bytes * 2 {
+                return;
+            }
+            let pull = share
+                .requests
+                .add(messages, (credit_bytes - held_bytes).div_ceil(members as usize));
             let request = PullRequest {
-                batch: per_membership - outstanding,
-                expires_ns: share.requests.expiry().as_nanos() as u64,
-                reply: format!(
-                    "{}.{}",
-                    share.inbox,
-                    share.requests.add(per_membership - outstanding)
-                )
-                .into(),
+                batch: pull.messages,
+                max_bytes: pull.max_bytes as u64,
+                expires_ns: pull.expiry.as_nanos() as u64,
+                reply: format!("{}.{}", share.inbox, pull.id).into(),
                 ..PullRequest::default()
             };
             store.streams.consumers().send(
@@ -239,9 +263,17 @@ pub(crate) fn on_inbox_run(connection: &Connection, run: &Run<'_>, id: &[u8]) {
                 };
                 let mut message = Message::new(&stored, MESSAGES.prefix, false);
                 message.seq |= SHARED_FLAG;
+                // Converting the headers for NATS can enlarge them.
+                let charged_bytes =
+                    run.subject.len() + 2 * headers.len() + payload.len() + DELIVERY_OVERHEAD_BYTES;
                 (
                     request,
-                    InboxEventKind::Message(Box::new((message, [consumer_seq, delivered]))),
+                    InboxEventKind::Message(Box::new(Arrival {
+                        message,
+                        consumer_seq,
+                        delivered,
+                        charged_bytes,
+                    })),
                 )
             }
         };
@@ -299,11 +331,16 @@ fn on_message(
     connection: &Connection,
     conn: &Rc<Conn>,
     (slot, request): (usize, u64),
-    (message, [consumer_seq, delivered]): (Message, [u64; 2]),
+    Arrival {
+        message,
+        consumer_seq,
+        delivered,
+        charged_bytes,
+    }: Arrival,
 ) {
     let skipped = connection.with_client(|client| {
         let share = client.shares.as_mut()?.joined.get_mut(slot)?;
-        share.requests.on_message(request);
+        share.requests.on_message(request, charged_bytes);
         let mut delivery = DeliveryOptions::new(&message, share.options);
         let shared_delivery = SharedDelivery {
             consumer: Arc::clone(&share.consumer),
@@ -353,7 +390,7 @@ fn on_request_ended(
         Some((client.account_streams.clone()?, share.filter.clone()))
     });
     let (Some((account_streams, filter)), true) = (membership.flatten(), is_consumer_missing) else {
-        return pull(connection);
+        return pull(connection, conn);
     };
     let Some(store) = connection.local.front.store().filter(|_| !filter.is_empty()) else {
         return;
@@ -370,7 +407,7 @@ fn on_request_ended(
         }
         store.node.call(worker, move |_| {
             if let Some(pair) = Local::current().and_then(|local| local.pair(conn)) {
-                pull(&pair.connection);
+                pull(&pair.connection, &pair.conn);
             }
         });
     });
@@ -499,7 +536,7 @@ pub(crate) fn refresh_members(local: &Local, reset_requests: bool) {
                 shares.joined.iter_mut().for_each(|share| share.requests.clear());
             }
         });
-        pull(&pair.connection);
+        pull(&pair.connection, &pair.conn);
     }
 }
 

@@ -7,6 +7,7 @@ use aws_lc_rs::digest::{SHA256, digest};
 use front_common::address;
 use mainstem_core::subject;
 use mainstem_message::mqtt::{self, Envelope};
+use mainstem_mqtt_store::lookup::PageSize;
 use mainstem_mqtt_store::message::RETAINED_FLAG;
 use mainstem_mqtt_store::store::{AccountStreams, BRIDGES, MESSAGES, RETAINED, Store};
 use mainstem_mqtt_store::subscription::Subjects;
@@ -92,7 +93,12 @@ impl BridgeStore {
         while has_more {
             let (messages, page) = self
                 .store
-                .read_retained(&self.account_streams, &subjects, last_page.as_ref())
+                .read_retained(
+                    &self.account_streams,
+                    &subjects,
+                    last_page.as_ref(),
+                    PageSize::default(),
+                )
                 .await?;
             for message in messages {
                 packet.clear();

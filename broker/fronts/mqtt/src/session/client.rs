@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mainstem_core::auth::Principal;
+use mainstem_mqtt_store::presence::Presence;
 use mainstem_mqtt_store::store::AccountStreams;
 use mainstem_mqtt_store::subscription::Options;
 use mainstem_mqtt_store::will::Will;
@@ -59,6 +60,7 @@ pub(crate) struct Client {
     pub(crate) shares: Option<Box<SharedSubscriptions>>,
     /// The account's MQTT streams; `None` if it has none on this node, which limits the client to QoS 0.
     pub(crate) account_streams: Option<Arc<AccountStreams>>,
+    pub(crate) presence: Option<Presence>,
     /// Subjects of live messages delivered during a retained replay. Their retained values are older, and are skipped.
     pub(crate) live_subjects: RefCell<Option<HashSet<Box<[u8]>>>>,
     pub(crate) replays: Replays,

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use mainstem_mqtt_store::fence::Fence;
 use mainstem_mqtt_store::journal;
+use mainstem_mqtt_store::presence::Presence;
 use mainstem_mqtt_store::record::Record;
 use mainstem_mqtt_store::store::{AccountStreams, SESSIONS, Store, session_subject};
 use mainstem_mqtt_store::will::AuthorizedWill;
@@ -31,6 +32,8 @@ pub(crate) struct Departure {
     /// The sequence of the connection's record, if known.
     seq: Option<u64>,
     submitted: Option<oneshot::Receiver<Result<Stored, Error>>>,
+    /// The record stays attached to this process until the last write.
+    _presence: Option<Presence>,
 }
 
 impl Drop for Departure {
@@ -55,6 +58,7 @@ impl Departure {
             owner: (store.process_id, conn),
             seq: client.save_state.is_idle().then_some(client.save_state.seq),
             submitted: None,
+            _presence: client.presence.clone(),
             store,
             account_streams,
             key,

@@ -99,6 +99,20 @@ impl SaveState {
             .any(is_delivery)
     }
 
+    /// The size of the messages that are waiting for a record.
+    pub(crate) fn waiting_delivery_bytes(&self) -> usize {
+        let waiting = self
+            .after_next_write
+            .iter()
+            .chain(self.in_flight.iter().flatten());
+        waiting
+            .map(|after| match after {
+                AfterSave::Deliver { message, .. } => message.size_bytes(),
+                _ => 0,
+            })
+            .sum()
+    }
+
     /// Whether a response is waiting for a record.
     pub(crate) fn has_waiting_responses(&self) -> bool {
         self.after_next_write

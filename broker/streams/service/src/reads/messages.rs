@@ -418,7 +418,11 @@ impl Batch {
     /// Takes the next positions from `located`, skipping removed messages.
     async fn next_located_piece(&mut self) -> Result<Vec<Position>, Error> {
         loop {
-            let count = piece_len(self.located.as_slice(), self.messages_left.min(PIECE_MESSAGES));
+            let count = piece_len(
+                self.located.as_slice(),
+                self.messages_left.min(PIECE_MESSAGES),
+                self.bytes_left,
+            );
             let mut next_positions: Vec<_> = self.located.by_ref().take(count).collect();
             let stream = self.stream;
             let seqs = || next_positions.iter().map(|position| position.seq);
@@ -448,7 +452,8 @@ impl Batch {
             })
             .await?;
         let is_last = found.len() < max && !found.first().is_some_and(Position::is_remote);
-        let count = piece_len(&found, max).min(found.partition_point(|position| position.seq <= end));
+        let count = piece_len(&found, max, self.bytes_left)
+            .min(found.partition_point(|position| position.seq <= end));
         self.next = match found.get(count) {
             Some(left_out) => left_out.seq,
             None if is_last => self.end + 1,
@@ -490,10 +495,10 @@ impl Batch {
 }
 
 /// Returns how many of these messages fit in one piece.
-fn piece_len(positions: &[Position], max: usize) -> usize {
+fn piece_len(positions: &[Position], max: usize, max_bytes: usize) -> usize {
     let mut bytes = 0;
     let fits = |position: &&Position| {
-        let fits = bytes < PIECE_BYTES;
+        let fits = bytes < PIECE_BYTES.min(max_bytes);
         bytes += position.size as usize;
         fits
     };

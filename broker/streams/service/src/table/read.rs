@@ -1,5 +1,6 @@
 //! Reading a table in bounded pages, from the local replica or from the leader.
 
+use std::num::NonZero;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -37,6 +38,8 @@ pub struct Query {
     pub up_to: u64,
     /// Maximum number of messages; 0: a full page.
     pub limit: usize,
+    /// The page is filled until it reaches this size; 0: the default of the mode.
+    pub max_bytes: usize,
     /// Include every write acknowledged before the read.
     pub is_fresh: bool,
 }
@@ -129,6 +132,7 @@ impl<'a> Table<'a> {
             seq: query.from,
             up_to_seq: query.up_to,
             batch: query.limit,
+            max_bytes: query.max_bytes,
             ..GetBatch::default()
         };
         let mut batch = self
@@ -137,7 +141,7 @@ impl<'a> Table<'a> {
             .get_batch(self.account, self.schema.stream, &get)
             .await?
             .on_damage(self.on_damage);
-        self.read_batch(page, &mut batch, get.multi_last).await?;
+        self.read_batch(page, &mut batch, query).await?;
         if !batch.unreadable_seqs.is_empty() {
             page.unreadable_keys = self.keys_of(&batch.unreadable_seqs, &query.subjects).await?;
         }
@@ -173,10 +177,13 @@ impl<'a> Table<'a> {
         Ok(keys)
     }
 
-    async fn read_batch(self, page: &mut Page, batch: &mut Batch, multi_last: bool) -> Result<(), Error> {
+    async fn read_batch(self, page: &mut Page, batch: &mut Batch, query: &Query) -> Result<(), Error> {
         let size = |row: &StoredMessage| row.subject.len() + row.headers.len() + row.payload.len();
         let mut bytes = 0;
-        while bytes < MAX_PAGE_BYTES {
+        let multi_last = query.mode == Mode::Last;
+        let max_bytes = NonZero::new(query.max_bytes).map_or(MAX_PAGE_BYTES, NonZero::get);
+        let limit = NonZero::new(query.limit).map_or(usize::MAX, NonZero::get);
+        while bytes < max_bytes && page.messages.len() < limit {
             let found = batch.read().await?;
             // Another replica may have the row, so the caller must not take it for deleted.
             if batch.has_gap && self.streams.is_clustered() {
@@ -190,11 +197,11 @@ impl<'a> Table<'a> {
             page.next = last.seq + 1;
             bytes += found.iter().map(size).sum::<usize>();
             page.messages.extend(found);
-            if !multi_last {
+            if !multi_last && query.max_bytes == 0 {
                 return Ok(());
             }
         }
-        page.has_more = true;
+        page.has_more = batch.has_pending();
         Ok(())
     }
 }
