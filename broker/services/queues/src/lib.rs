@@ -34,6 +34,7 @@ mod records;
 mod routes;
 mod spans;
 mod stream_queues;
+mod subscription_memory;
 mod suspension;
 mod sweep;
 mod tickets;

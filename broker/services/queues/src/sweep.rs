@@ -13,9 +13,9 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use crate::lifetime::Lifetime;
-use crate::names;
 use crate::ownership::{is_marked_consumed, is_owner_connected};
 use crate::queues::{Backend, QueueError, Queues};
+use crate::{names, subscription_memory};
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a transient auto-delete queue is kept after losing its consumers, which may reconnect through another node.
@@ -48,7 +48,7 @@ impl SweepInbox {
     }
 }
 
-fn is_temporary(config: &StreamConfig) -> bool {
+pub(crate) fn is_temporary(config: &StreamConfig) -> bool {
     let lifetime = Lifetime::from_metadata(&config.metadata);
     names::is_queue_name(&config.name) && (lifetime.ends_with_lost_consumers() || lifetime.owner.is_some())
 }
@@ -70,11 +70,16 @@ struct Sweep {
 }
 
 impl Backend {
-    /// Starts the task that removes orphaned queues and bindings. The task runs until the returned backend is dropped.
+    /// Starts the tasks that remove orphaned queues and bindings, and stalled temporary subscriptions. They run until the returned
+    /// backend is dropped.
     pub fn start(self) -> Arc<Self> {
         let store = Arc::new(self);
         let changes = store.queues.sweep_inbox.changes.subscribe();
         store.runtime.spawn(run(Arc::downgrade(&store), changes));
+        let growth = store.streams.watch_memory_growth();
+        store
+            .runtime
+            .spawn(subscription_memory::run(Arc::downgrade(&store), growth));
         store
     }
 }
@@ -173,7 +178,7 @@ async fn has_lost_consumers(store: &Backend, queue: &StreamRef) -> bool {
     false
 }
 
-fn has_exchanges(streams: &Streams, account: &str) -> bool {
+pub(crate) fn has_exchanges(streams: &Streams, account: &str) -> bool {
     streams.find(account, mainstem_exchanges::STREAM).is_ok()
 }
 

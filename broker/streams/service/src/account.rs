@@ -1,11 +1,14 @@
 //! An account's stream storage usage and limits.
 
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
 use crate::config::Storage;
 use crate::types::AccountLimits;
+
+/// Growth of the memory streams is announced in this many steps per limit.
+const MEMORY_GROWTH_STEPS: u64 = 32;
 
 /// Room above a storage limit, which only certain writes may use.
 #[derive(Clone, Copy, Debug)]
@@ -31,6 +34,8 @@ impl Reserve {
 pub(crate) struct AccountUsage {
     is_enabled: AtomicBool,
     memory_bytes: AtomicI64,
+    /// The sum of all increases of `memory_bytes`.
+    memory_growth_bytes: AtomicU64,
     store_bytes: AtomicI64,
     max_memory_bytes: AtomicI64,
     max_store_bytes: AtomicI64,
@@ -44,6 +49,7 @@ impl AccountUsage {
         let usage = Self {
             is_enabled: AtomicBool::new(true),
             memory_bytes: AtomicI64::new(0),
+            memory_growth_bytes: AtomicU64::new(0),
             store_bytes: AtomicI64::new(0),
             max_memory_bytes: AtomicI64::new(-1),
             max_store_bytes: AtomicI64::new(-1),
@@ -73,6 +79,16 @@ impl AccountUsage {
 
     pub(crate) fn add(&self, storage: Storage, bytes: i64) {
         self.used_bytes(storage).fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// Counts an increase of the memory streams. Returns whether it completes a step, with an eighth of the limit in use.
+    pub(crate) fn count_memory_growth(&self, bytes: u64) -> bool {
+        let Ok(limit) = u64::try_from(self.max_bytes(Storage::Memory)) else {
+            return false;
+        };
+        let step = (limit / MEMORY_GROWTH_STEPS).max(1);
+        let before = self.memory_growth_bytes.fetch_add(bytes, Ordering::Relaxed);
+        before % step + bytes >= step && self.bytes(Storage::Memory) > limit / 8
     }
 
     pub(crate) fn bytes(&self, storage: Storage) -> u64 {

@@ -46,6 +46,7 @@ struct Handle {
     allows_direct: AtomicBool,
     /// Whether the discard policy is `New`.
     refuses_new: AtomicBool,
+    holds_publishers: AtomicBool,
     transform: ArcSwapOption<SubjectTransform>,
     /// Whether `transform` is set. Avoids loading it for each message of a stream without one.
     has_transform: AtomicBool,
@@ -99,6 +100,7 @@ impl StreamRef {
             no_ack: AtomicBool::new(false),
             allows_direct: AtomicBool::new(false),
             refuses_new: AtomicBool::new(false),
+            holds_publishers: AtomicBool::new(false),
             transform: ArcSwapOption::empty(),
             has_transform: AtomicBool::new(false),
             is_transform_suspended: AtomicBool::new(false),
@@ -204,9 +206,14 @@ impl StreamRef {
         self.0.refuses_new.load(Ordering::Relaxed)
     }
 
-    /// Whether the proposal queue is so full that publishers should get backpressure.
+    /// Whether publishers should get backpressure, because the proposal queue is full or they are [held](Self::hold_publishers).
     pub fn is_full(&self) -> bool {
-        self.ingress().proposals().is_full()
+        self.0.holds_publishers.load(Ordering::Relaxed) || self.ingress().proposals().is_full()
+    }
+
+    /// Starts or ends backpressure on this node's publishers to the stream.
+    pub fn hold_publishers(&self, holds: bool) {
+        self.0.holds_publishers.store(holds, Ordering::Relaxed);
     }
 
     /// While the transform is suspended, the stream refuses messages. Returns the previous state.

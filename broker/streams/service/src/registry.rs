@@ -7,9 +7,11 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use foldhash::fast::FixedState;
 use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::watch;
 
 use crate::account::AccountUsage;
 use crate::command::StreamId;
+use crate::config::Storage;
 use crate::delivery::{Disconnects, SubscriptionWaiters};
 use crate::handle::StreamRef;
 use crate::ingress::RedirectLock;
@@ -31,6 +33,7 @@ pub(crate) struct Registry {
     accounts: Mutex<HashMap<Arc<str>, Arc<AccountUsage>>>,
     default_limits: ArcSwap<AccountLimits>,
     node_usage: Arc<AccountUsage>,
+    pub(crate) memory_growth: watch::Sender<()>,
     /// Serializes changes.
     write_lock: Mutex<()>,
     deferred_streams: Mutex<BTreeSet<StreamId>>,
@@ -58,6 +61,7 @@ impl Registry {
             accounts: Mutex::new(accounts),
             default_limits: ArcSwap::from_pointee(options.default_limits),
             node_usage,
+            memory_growth: watch::Sender::default(),
             write_lock: Mutex::new(()),
             deferred_streams: Mutex::default(),
             subscription_waiters: Arc::default(),
@@ -107,8 +111,12 @@ impl Registry {
             bytes,
         } in grown
         {
-            self.usage(&account).add(storage, bytes);
-            self.node_usage.add(storage, bytes);
+            for usage in [&self.usage(&account), &self.node_usage] {
+                usage.add(storage, bytes);
+                if storage == Storage::Memory && bytes > 0 && usage.count_memory_growth(bytes as u64) {
+                    self.memory_growth.send_replace(());
+                }
+            }
         }
     }
 

@@ -88,7 +88,7 @@ impl Streams {
         self.describe_local(&led.collect::<Vec<_>>())
     }
 
-    fn leads_group(&self, group: u32) -> bool {
+    pub(crate) fn leads_group(&self, group: u32) -> bool {
         self.peers.is_none() || self.cluster().leading_replica(group).is_some()
     }
 
