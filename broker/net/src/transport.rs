@@ -131,7 +131,7 @@ impl Transport {
         Pin::new(open_stream(&mut self.stream)?).poll_read(cx, buffer)
     }
 
-    /// Reads into the spare capacity of `buffer`, which must not be zero. Returns 0 at end of input.
+    /// Reads up to `max_bytes` into the spare capacity of `buffer`, which must not be zero. Returns 0 at end of input.
     ///
     /// # Errors
     /// Socket errors.
@@ -139,13 +139,15 @@ impl Transport {
         &mut self,
         cx: &mut Context<'_>,
         buffer: &mut bytes::BytesMut,
+        max_bytes: usize,
     ) -> Poll<io::Result<usize>> {
         if let Some(pipe) = &self.pipe {
-            let read = ready!(pipe.poll_read(cx, buffer.capacity() - buffer.len()));
+            let read = ready!(pipe.poll_read(cx, max_bytes.min(buffer.capacity() - buffer.len())));
             buffer.extend_from_slice(&read);
             return Poll::Ready(Ok(read.len()));
         }
-        tokio_util::io::poll_read_buf(Pin::new(open_stream(&mut self.stream)?), cx, buffer)
+        let mut buffer = bytes::BufMut::limit(buffer, max_bytes);
+        tokio_util::io::poll_read_buf(Pin::new(open_stream(&mut self.stream)?), cx, &mut buffer)
     }
 
     /// Reads through the layers and appends protocol bytes to `plain`. A successful read may append nothing. `scratch` is the

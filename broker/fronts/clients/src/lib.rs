@@ -26,7 +26,7 @@ use mainstem_streams::{ClientOnlyNode, Streams};
 use send_sync::SendSync;
 
 pub use error::{Error, Kind, Result};
-pub use message::{Headers, Inbox, Message, Verdict, buffer_limit, held_bytes};
+pub use message::{Headers, Inbox, Message, Verdict, buffer_limit};
 
 /// Operation timeout. Longer than the frontends wait for a leader, so that their more specific errors arrive first.
 const TIMEOUT: Duration = Duration::from_secs(15);

@@ -1,34 +1,20 @@
 //! Received messages, and the bounded buffer in which they wait.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use mainstem_core::{OutputBudget, OutputReservation};
 use parking_lot::Mutex;
 use serde_json::{Map, Value};
 
 const BUFFER_BYTES: usize = 8 << 20;
-/// A buffer's size limit while the process holds more than [`PROCESS_SOFT_LIMIT_BYTES`] of received messages.
 const SMALL_BUFFER_BYTES: usize = 16 << 10;
-const PROCESS_SOFT_LIMIT_BYTES: usize = 256 << 20;
 
-/// While the process holds more than this, live messages are dropped instead of buffered.
-const MAX_PROCESS_BYTES: usize = 2 * PROCESS_SOFT_LIMIT_BYTES;
-
-static HELD_BYTES: AtomicUsize = AtomicUsize::new(0);
-
-/// The size of all received messages that the process still holds.
-pub fn held_bytes() -> usize {
-    HELD_BYTES.load(Relaxed)
-}
-
-/// Returns the number of message bytes that one buffer may currently hold.
-pub fn buffer_limit() -> usize {
-    if held_bytes() > PROCESS_SOFT_LIMIT_BYTES {
-        SMALL_BUFFER_BYTES
-    } else {
-        BUFFER_BYTES
-    }
+/// Returns the number of message bytes that one buffer may currently hold: an eighth of what the budget can take before it is full.
+pub fn buffer_limit(budget: &OutputBudget) -> usize {
+    let room = (budget.limit() / 4 * 3).saturating_sub(budget.used());
+    (room / 8).clamp(SMALL_BUFFER_BYTES, BUFFER_BYTES)
 }
 
 pub type Headers = Vec<(String, String)>;
@@ -62,25 +48,19 @@ pub enum Verdict {
     Reject,
 }
 
-#[derive(Debug, Default)]
-pub(crate) struct MemoryCharge(usize);
+/// A message's share of the output budget. Clones of a message share it, as they share the payload.
+#[derive(Clone, Default)]
+pub(crate) struct MemoryCharge(Option<Arc<OutputReservation>>);
 
 impl MemoryCharge {
-    fn new(bytes: usize) -> Self {
-        HELD_BYTES.fetch_add(bytes, Relaxed);
-        Self(bytes)
+    fn bytes(&self) -> usize {
+        self.0.as_ref().map_or(0, |reservation| reservation.bytes())
     }
 }
 
-impl Clone for MemoryCharge {
-    fn clone(&self) -> Self {
-        Self::new(self.0)
-    }
-}
-
-impl Drop for MemoryCharge {
-    fn drop(&mut self) {
-        HELD_BYTES.fetch_sub(self.0, Relaxed);
+impl std::fmt::Debug for MemoryCharge {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.bytes().fmt(f)
     }
 }
 
@@ -100,11 +80,6 @@ impl Message {
         size_of::<Self>() + 2 * self.address.len() + headers + properties + self.payload.len()
     }
 
-    /// Counts the message against the process-wide limit until it is dropped.
-    pub(crate) fn charge(&mut self) {
-        self.charge = MemoryCharge::new(self.size_bytes());
-    }
-
     pub(crate) fn set_property(&mut self, name: &str, value: Option<impl Into<Value>>) {
         self.properties
             .extend(value.map(|value| (name.to_owned(), value.into())));
@@ -112,8 +87,10 @@ impl Message {
 }
 
 /// A client's unread messages. When it is full, live messages are dropped; the client's delivery window bounds stored ones.
-#[derive(Default)]
-pub struct Inbox(Mutex<Unread>);
+pub struct Inbox {
+    budget: Arc<OutputBudget>,
+    unread: Mutex<Unread>,
+}
 
 #[derive(Default)]
 struct Unread {
@@ -123,20 +100,45 @@ struct Unread {
     has_gap: bool,
 }
 
+fn is_stored(message: &Message) -> bool {
+    message.tag.or(message.sequence).is_some()
+}
+
 fn stored_bytes(message: &Message) -> usize {
-    message.tag.or(message.sequence).map_or(0, |_| message.charge.0)
+    if is_stored(message) {
+        message.charge.bytes()
+    } else {
+        0
+    }
 }
 
 impl Inbox {
+    pub(crate) fn new(budget: &Arc<OutputBudget>) -> Self {
+        Self {
+            budget: Arc::clone(budget),
+            unread: Mutex::default(),
+        }
+    }
+
+    pub fn budget(&self) -> &Arc<OutputBudget> {
+        &self.budget
+    }
+
+    /// Counts a message against the output budget until it is dropped.
+    pub(crate) fn charge(&self, message: &mut Message) {
+        message.charge = MemoryCharge(Some(Arc::new(self.budget.reserve(message.size_bytes()))));
+    }
+
     pub(crate) fn push(&self, mut message: Message) {
-        message.charge();
-        let mut unread = self.0.lock();
-        if stored_bytes(&message) == 0 && (unread.bytes >= buffer_limit() || held_bytes() > MAX_PROCESS_BYTES)
-        {
+        let mut unread = self.unread.lock();
+        let is_small = unread.bytes + message.size_bytes() <= SMALL_BUFFER_BYTES;
+        let has_room = is_small || (unread.bytes < buffer_limit(&self.budget) && !self.budget.is_exhausted());
+        if !has_room && !is_stored(&message) {
             unread.has_gap = true;
             return;
         }
-        unread.bytes += message.charge.0;
+        self.charge(&mut message);
+        unread.bytes += message.charge.bytes();
         unread.stored_bytes += stored_bytes(&message);
         unread.messages.push_back(message);
     }
@@ -146,10 +148,10 @@ impl Inbox {
     }
 
     pub fn pop_if(&self, is_wanted: impl FnOnce(&Message) -> bool) -> Option<Message> {
-        let mut unread = self.0.lock();
+        let mut unread = self.unread.lock();
         unread.messages.front().filter(|next| is_wanted(next))?;
         let message = unread.messages.pop_front()?;
-        unread.bytes -= message.charge.0;
+        unread.bytes -= message.charge.bytes();
         unread.stored_bytes -= stored_bytes(&message);
         if unread.messages.is_empty() {
             unread.messages = VecDeque::new();
@@ -158,21 +160,31 @@ impl Inbox {
     }
 
     pub fn count(&self) -> usize {
-        self.0.lock().messages.len()
+        self.unread.lock().messages.len()
     }
 
     /// Whether the client should stop receiving until some messages are read.
     pub fn is_full(&self) -> bool {
-        self.0.lock().stored_bytes >= buffer_limit()
+        self.unread.lock().stored_bytes >= buffer_limit(&self.budget)
+    }
+
+    /// Drops the live messages, unless they take little memory.
+    pub fn drop_live_backlog(&self) {
+        let mut unread = self.unread.lock();
+        if unread.bytes - unread.stored_bytes > SMALL_BUFFER_BYTES {
+            unread.messages.retain(is_stored);
+            unread.bytes = unread.stored_bytes;
+            unread.has_gap = true;
+        }
     }
 
     pub(crate) fn note_gap(&self) {
-        self.0.lock().has_gap = true;
+        self.unread.lock().has_gap = true;
     }
 
     /// Whether messages were missed since the last call.
     pub fn take_gap(&self) -> bool {
-        std::mem::take(&mut self.0.lock().has_gap)
+        std::mem::take(&mut self.unread.lock().has_gap)
     }
 }
 
@@ -182,7 +194,7 @@ mod tests {
 
     #[test]
     fn a_full_inbox_drops_only_live_messages() {
-        let inbox = Inbox::default();
+        let inbox = Inbox::new(&OutputBudget::new(1 << 30));
         let payload = Bytes::from(vec![0; BUFFER_BYTES]);
         for tag in [None, None, Some(1)] {
             inbox.push(Message {

@@ -83,7 +83,7 @@ impl Client {
         embedded.keeps_expiry = options.expiry_s.is_none();
         let mut client = Self {
             link: Link::open(&clients.mqtt, embedded),
-            inbox: Inbox::default(),
+            inbox: Inbox::new(clients.node.output_budget()),
             client_id: options.client_id.to_owned(),
             session_present: false,
             max_qos: 2,
@@ -294,7 +294,7 @@ impl Client {
         }
         if publish.qos != QoS::AtMostOnce {
             message.tag = Some(publish.pkid.into());
-            message.charge();
+            self.inbox.charge(&mut message);
             let ack_type = if publish.qos == QoS::AtLeastOnce {
                 PUBACK
             } else {

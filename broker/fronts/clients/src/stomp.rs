@@ -28,7 +28,7 @@ impl Client {
         link.pipe.write(b"CONNECT\naccept-version:1.2\n\n\0");
         let mut client = Self {
             link,
-            inbox: Inbox::default(),
+            inbox: Inbox::new(clients.node.output_budget()),
             pending_receipts: 1,
             last_tag: 0,
             unsettled: HashMap::new(),

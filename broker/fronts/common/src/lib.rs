@@ -15,6 +15,7 @@ mod local;
 pub mod login;
 pub mod port;
 pub mod ports;
+pub mod responses;
 pub mod serving;
 mod session;
 mod step;

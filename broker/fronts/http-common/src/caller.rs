@@ -1,6 +1,5 @@
 //! The authenticated client of a request.
 
-use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -11,13 +10,13 @@ use axum::http::uri::Authority;
 use axum::http::{HeaderMap, StatusCode, request};
 use bytes::Bytes;
 use http_body::Body as _;
+use mainstem_core::OutputBudget;
 use mainstem_core::auth::Principal;
 use mainstem_core::budget::Charge;
 use mainstem_core::quota::Pacer;
-use tokio::time::timeout;
 
 use crate::app::Rejection;
-use crate::body::poll_chunk;
+use crate::body::{next_chunk_until, reserve_output};
 use crate::config::HttpConfig;
 use crate::front::{Front, Lifecycle};
 use crate::login::sleep_until_expiry;
@@ -137,6 +136,15 @@ impl Caller {
         self.front.node.budget.charge()
     }
 
+    pub fn output_budget(&self) -> &Arc<OutputBudget> {
+        self.front.node.output_budget()
+    }
+
+    /// Counts a part of a response against the output budget until it has been sent.
+    pub fn reserve_output(&self, bytes: Bytes) -> Bytes {
+        reserve_output(bytes, self.output_budget())
+    }
+
     /// Reads the next chunk of a [streamed](crate::App::streams_body) body. `charge` covers the bytes that the handler has
     /// buffered.
     ///
@@ -154,9 +162,9 @@ impl Caller {
             tokio::select! {
                 biased;
                 changed = self.wait_for_reload(), if is_open_ended => changed?,
-                chunk = timeout(idle, poll_fn(|cx| poll_chunk(body, charge, cx))) => {
+                chunk = next_chunk_until(body, charge, (Instant::now() + idle).into()) => {
                     self.refresh()?;
-                    return chunk.map_err(|_| Rejection::new(StatusCode::REQUEST_TIMEOUT, "the request body is idle"))?;
+                    return chunk.ok_or_else(|| Rejection::new(StatusCode::REQUEST_TIMEOUT, "the request body is idle"))?;
                 }
             }
         }

@@ -17,13 +17,16 @@ use axum::http::header::{
 };
 use axum::http::{HeaderValue, Method, StatusCode, Uri, request};
 use axum::response::Response;
+use front_common::responses::{RETRY_DELAY, WritePace};
 use http_body::Body as _;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use mainstem_core::OutputBudget;
 use mainstem_core::auth::AuthError;
 use mainstem_core::budget::Charge;
+use mainstem_core::limits::Limit;
 use mainstem_net::{Accepted, disconnects};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -41,6 +44,8 @@ use crate::{administration, body, origin};
 
 /// Bounds a request head, and hyper's read and write buffers.
 const BUFFER_BYTES: usize = 64 << 10;
+/// How long a read waits for the output budget: long enough for stalled readers to be closed.
+const OUTPUT_ROOM_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time allowed for the current response once its connection must close, except during a drain.
 pub(crate) const GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// How long a closing connection waits for a first request that is still in transit, or to write a final status.
@@ -71,6 +76,7 @@ pub(crate) fn spawn(front: &Arc<Front>, mut accepted: Accepted<()>) {
         accepted,
         Arc::clone(&client.registration),
         Duration::from_millis(config.write_deadline_ms),
+        WritePace::new(front.node.output_budget()),
     ) else {
         return;
     };
@@ -318,7 +324,11 @@ async fn handle(
     let mut caller = client.authenticate(config, authorization).await?;
     let mut charge = caller.charge();
     let body = buffer_body(&mut caller, config, app, &head, body, &mut charge).await?;
-    dispatch(app, caller, Request::from_parts(head, body)).await
+    tokio::select! {
+        biased;
+        response = dispatch(app, caller, Request::from_parts(head, body)) => response,
+        error = std::future::poll_fn(|cx| charge.poll_paused_overdraft(cx)) => Err(Rejection::unavailable(error)),
+    }
 }
 
 /// Reads the body, unless the handler streams it.
@@ -343,10 +353,8 @@ pub(crate) async fn buffer_body(
         ));
     }
     if head.method == Method::GET {
-        // A response cannot be refused once it has consumed messages, so check the memory budget beforehand.
-        charge.set(2 * BUFFER_BYTES);
-        charge.require_room()?;
-        charge.set(0);
+        // A response cannot be refused once it has consumed messages, so check the output budget beforehand.
+        await_output_room(caller.output_budget()).await?;
     }
     if !body.is_end_stream() && !(app.streams_body)(head) {
         let bytes = body::read(body, config, charge).await?;
@@ -361,9 +369,23 @@ pub(crate) async fn buffer_body(
     Ok(body)
 }
 
-/// Runs the handler, and charges a large response to the memory budget.
+async fn await_output_room(budget: &OutputBudget) -> Result<(), Rejection> {
+    let deadline = tokio::time::Instant::now() + OUTPUT_ROOM_TIMEOUT;
+    while budget.is_exhausted() {
+        if tokio::time::Instant::now() >= deadline {
+            Limit::OutputBudget.report("refused an HTTP request");
+            return Err(Rejection::unavailable(
+                "the node's output memory is exhausted (limits.output_budget)",
+            ));
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+    Ok(())
+}
+
+/// Runs the handler, and counts a large response against the output budget.
 pub(crate) async fn dispatch(app: &App, caller: Caller, mut request: Request) -> Result<Response, Rejection> {
-    let charge = caller.charge();
+    let budget = Arc::clone(caller.output_budget());
     request.extensions_mut().insert(caller);
     let (head, mut body) = app.call(request).await.into_parts();
     if body
@@ -374,7 +396,7 @@ pub(crate) async fn dispatch(app: &App, caller: Caller, mut request: Request) ->
         let bytes = axum::body::to_bytes(body, usize::MAX)
             .await
             .map_err(Rejection::unavailable)?;
-        body = body::attach_charge(bytes, charge).into();
+        body = body::reserve_output(bytes, &budget).into();
     }
     Ok(Response::from_parts(head, body))
 }

@@ -29,6 +29,7 @@ pub use content::{JsonScanner, media_type, negotiate, parse_json};
 pub use event_stream::EVENT_STREAM;
 pub use forward::{ForwardError, Relay, identity};
 pub use front::Front;
+pub use front_common::responses::ReadPermit;
 pub use metrics::Metrics;
 pub use parsed::charge_json;
 pub use trace_context::trace_context;

@@ -12,6 +12,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use front_common::connection_registry::Registration;
+use front_common::responses::WritePace;
 use mainstem_net::{Accepted, Decoded, Transport, linger};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -35,6 +36,7 @@ struct State {
     is_probed: bool,
     write_deadline: Duration,
     blocked_write_timer: Option<Pin<Box<Sleep>>>,
+    pace: WritePace,
 }
 
 impl Socket {
@@ -42,6 +44,7 @@ impl Socket {
         accepted: Accepted<()>,
         registration: Arc<Registration>,
         write_deadline: Duration,
+        pace: WritePace,
     ) -> io::Result<Self> {
         Ok(Self(Arc::new(Mutex::new(State {
             transport: Transport::new(accepted.stream, accepted.layers, accepted.permit)?,
@@ -52,6 +55,7 @@ impl Socket {
             is_probed: false,
             write_deadline,
             blocked_write_timer: None,
+            pace,
         }))))
     }
 
@@ -142,6 +146,9 @@ impl State {
                 }
             }
             if self.transport.poll_writable(cx)?.is_pending() {
+                if self.pace.poll_must_close(cx).is_ready() {
+                    return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+                }
                 let timer = self
                     .blocked_write_timer
                     .get_or_insert_with(|| Box::pin(sleep(self.write_deadline)));
@@ -197,6 +204,7 @@ impl AsyncWrite for Socket {
                 transport.flush_wire().and_then(|()| transport.try_write(slices))
             }))?
         };
+        this.pace.count_written(count);
         this.registration
             .count_traffic(|traffic| traffic.out_bytes += count as u64);
         Poll::Ready(Ok(count))
@@ -209,10 +217,10 @@ impl AsyncWrite for Socket {
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = &mut *self.0.lock();
         if this.transport.has_wire_bytes() {
-            this.poll_io(cx, Transport::flush_wire)
-        } else {
-            Poll::Ready(Ok(()))
+            ready!(this.poll_io(cx, Transport::flush_wire))?;
         }
+        this.pace.reset();
+        Poll::Ready(Ok(()))
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -40,8 +40,14 @@ pub(crate) enum CloseReason {
     ConnectionLimit,
     #[error(transparent)]
     Exhausted(#[from] Exhausted),
-    #[error("not enough request memory for a large request or response (limits.request_budget)")]
+    #[error(
+        "not enough memory for a large request or response (limits.request_budget, limits.output_budget)"
+    )]
     NoMemory,
+    #[error(
+        "the client did not read its response while the node's output memory was low (limits.output_budget)"
+    )]
+    SlowReader,
     #[error("the user still exceeds its quota")]
     QuotaExceeded,
     #[error("streams are no longer available")]
@@ -68,7 +74,7 @@ impl CloseReason {
         match self {
             Self::Closed => reason::CLIENT_CLOSED.into(),
             Self::Io(_) => reason::READ_ERROR.into(),
-            Self::WriteTimeout => reason::WRITE_DEADLINE.into(),
+            Self::WriteTimeout | Self::SlowReader => reason::WRITE_DEADLINE.into(),
             Self::Refused => reason::AUTHENTICATION_FAILURE.into(),
             Self::TokenExpired => reason::AUTHENTICATION_EXPIRED.into(),
             Self::Kicked => reason::KICKED.into(),
@@ -95,7 +101,7 @@ impl CloseReason {
             | Self::TokenExpired
             | Self::Refused => Some(Level::INFO),
             // The client reconnects and continues. That is how an `acks=0` producer learns of a new leader.
-            Self::ProduceFailed(_) | Self::QuotaExceeded => Some(Level::WARN),
+            Self::ProduceFailed(_) | Self::QuotaExceeded | Self::SlowReader => Some(Level::WARN),
             _ => Some(Level::ERROR),
         }
     }

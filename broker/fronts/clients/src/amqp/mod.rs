@@ -76,7 +76,7 @@ impl Client {
         };
         let mut client = Self {
             link: Link::open(&clients.amqp, Embedded::new(principal)),
-            inbox: Inbox::default(),
+            inbox: Inbox::new(clients.node.output_budget()),
             state,
         };
         client.link.pipe.write(wire::PROTOCOL_HEADER);

@@ -21,7 +21,6 @@ pub(super) const RESPONSE_PREFIX: u8 = b'r';
 pub(super) const NO_RESPONDERS: &str = "503";
 
 /// State shared between the client and its connection on the worker.
-#[derive(Default)]
 pub(super) struct Shared {
     pub(super) inbox: Inbox,
     pub(super) arrived: Notify,

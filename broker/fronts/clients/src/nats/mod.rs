@@ -98,7 +98,12 @@ impl Client {
             worker: node.assign_worker(),
             conn: node.next_conn_id(),
         };
-        let shared = Arc::default();
+        let shared = Arc::new(Shared {
+            inbox: Inbox::new(node.output_budget()),
+            arrived: tokio::sync::Notify::new(),
+            requests: parking_lot::Mutex::default(),
+            http_context: parking_lot::Mutex::default(),
+        });
         let id = handle.conn;
         let io = ClientIo(Arc::clone(&shared));
         let conn_principal = principal.clone();

@@ -6,6 +6,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use front_common::responses::{self, ReadPermit};
 use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout_at};
@@ -46,6 +47,8 @@ pub struct Pull {
     request: Option<Request>,
     /// The last request found no more messages.
     is_drained: bool,
+    /// The last request ended before a message that exceeded its size.
+    is_next_oversized: bool,
     delivered: u64,
     /// Acknowledgement subjects, by stream sequence.
     unsettled: HashMap<u64, String>,
@@ -62,6 +65,19 @@ struct Request {
     remaining: u64,
     waits: bool,
     deadline: Instant,
+    _permit: Option<ReadPermit>,
+}
+
+impl Request {
+    /// A pause before the next request.
+    fn delay(duration: Duration) -> Self {
+        Self {
+            remaining: 0,
+            waits: true,
+            deadline: Instant::now() + duration,
+            _permit: None,
+        }
+    }
 }
 
 impl Client {
@@ -145,7 +161,7 @@ impl Pull {
             expires: PULL_EXPIRY.min(Duration::from_nanos(limit("max_expires"))),
             ack_wait: (config["ack_policy"] != "none").then(|| Duration::from_nanos(limit("ack_wait"))),
         };
-        let inbox = Inbox::default();
+        let inbox = Inbox::new(client.inbox().budget());
         let replay_position = info["delivered"]["stream_seq"]
             .as_u64()
             .filter(|_| durable.is_none());
@@ -161,6 +177,7 @@ impl Pull {
             reply: None,
             request: None,
             is_drained: false,
+            is_next_oversized: false,
             delivered: 0,
             unsettled: HashMap::new(),
         })
@@ -177,6 +194,11 @@ impl Pull {
             self.client.subscribe_inbox(PULL_PREFIX, inbox.clone()).await?;
             self.reply = Some(inbox);
         }
+        let budget = self.inbox.budget();
+        let Some(permit) = ReadPermit::acquire(budget, buffer_limit(budget), self.delivered > 0) else {
+            self.request = Some(Request::delay(responses::RETRY_DELAY));
+            return Ok(());
+        };
         let waits = self.is_drained;
         let limits = &self.limits;
         let remaining = if waits { 1 } else { limits.batch.min(count as u64) };
@@ -187,7 +209,7 @@ impl Pull {
             )
         } else {
             (
-                json!({ "batch": remaining, "no_wait": true, "max_bytes": limits.bytes.min(buffer_limit() as u64) }),
+                json!({ "batch": remaining, "no_wait": true, "max_bytes": limits.bytes.min(permit.max_bytes as u64) }),
                 EXPIRY_GRACE,
             )
         };
@@ -195,6 +217,8 @@ impl Pull {
             remaining,
             waits,
             deadline: Instant::now() + timeout,
+            // A request that waits for a new message holds no memory.
+            _permit: (!waits || self.is_next_oversized).then_some(permit),
         });
         let subject = format!("$JS.API.CONSUMER.MSG.NEXT.{}", self.consumer);
         self.client
@@ -274,16 +298,15 @@ impl Pull {
 
     fn end_request(&mut self, status: &str) -> Result<()> {
         self.is_drained = true;
+        self.is_next_oversized = status == "409 Message Size Exceeds MaxBytes";
         self.request = match status.split_once(' ').unwrap_or((status, "")) {
             ("404" | "408", _) | ("409", "Batch Completed" | "Message Size Exceeds MaxBytes") => None,
             ("409", "Leadership Change" | "Server Shutdown") if self.replay_position.is_some() => {
                 return Err(interrupted_error());
             }
-            ("409", "Leadership Change" | "Server Shutdown" | "Exceeded MaxWaiting") => Some(Request {
-                remaining: 0,
-                waits: true,
-                deadline: Instant::now() + RETRY_DELAY,
-            }),
+            ("409", "Leadership Change" | "Server Shutdown" | "Exceeded MaxWaiting") => {
+                Some(Request::delay(RETRY_DELAY))
+            }
             ("409", "Consumer Deleted") => {
                 return Err(Kind::NotFound.with_message("the consumer was deleted"));
             }

@@ -20,10 +20,12 @@ const THROTTLE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 const MAX_EXPIRY_TIMER: Duration = Duration::from_secs(120);
 
 impl<S: Session> Connection<S> {
-    /// The time from which keepalive timeouts count: `last_inbound`, or the end of a later quota pause in reading.
+    /// The time from which keepalive timeouts count: `last_inbound`, or the end of a later pause in reading, for a quota
+    /// or for request memory.
     pub fn last_heard(&self, conn: &Conn, last_inbound: Instant) -> Instant {
         // A changed quota ends the pause at once, but the connection is read again only when it wakes up.
         let until = conn.throttled_until().max(self.throttle_check_at.get());
+        let until = until.max(self.charge.borrow().waited_until().map(Instant::from));
         until.map_or(last_inbound, |until| until.min(Instant::now()).max(last_inbound))
     }
 

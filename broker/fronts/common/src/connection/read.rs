@@ -64,7 +64,16 @@ impl<S: Session> Connection<S> {
 
     fn poll_budget(&self, conn: &Conn, cx: &mut Context<'_>) -> Poll<Result<(), S::Close>> {
         self.update_budget();
-        self.charge.borrow_mut().poll_ready(cx).map_err(|error| {
+        let mut charge = self.charge.borrow_mut();
+        // The HTTP request behind an in-process client has waited for room, and may hold the overdraft.
+        let ready = if self.info.embedded.is_none() {
+            charge.poll_ready(cx)
+        } else if let Poll::Ready(error) = charge.poll_expired(cx) {
+            Poll::Ready(Err(error))
+        } else {
+            Poll::Ready(Ok(()))
+        };
+        ready.map_err(|error| {
             disconnects::log_as(Level::WARN, self.label(conn), error);
             error.into()
         })
@@ -131,7 +140,11 @@ impl<S: Session> Connection<S> {
         if buffer.len() == buffer.capacity() {
             buffer.reserve(READ_BYTES);
         }
-        let read = self.transport.borrow_mut().poll_read_buf(cx, &mut buffer);
+        let max_bytes = self.charge.borrow().max_read_bytes();
+        let read = self
+            .transport
+            .borrow_mut()
+            .poll_read_buf(cx, &mut buffer, max_bytes);
         let Poll::Ready(read) = read else {
             *self.input.borrow_mut() = Input::Large { buffer, needs };
             return Poll::Pending;
@@ -142,6 +155,7 @@ impl<S: Session> Connection<S> {
         self.on_read();
         if buffer.len() < needs {
             *self.input.borrow_mut() = Input::Large { buffer, needs };
+            self.update_budget();
             return Poll::Ready(Ok(()));
         }
         let data = buffer.freeze();

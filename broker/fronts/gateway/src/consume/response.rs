@@ -166,12 +166,12 @@ impl BatchReceiver {
         let rest = stream::unfold(Some(self), |feed| async {
             let mut feed = feed?;
             Some(match tokio::time::timeout(KEEP_ALIVE, feed.next()).await {
-                Ok(Ok(batch)) => (batch.to_events(), Some(feed)),
-                Ok(Err(error)) => (format_event("event", "error", &error), None),
-                Err(_) => (":\n\n".to_owned(), Some(feed)),
+                Ok(Ok(batch)) => (feed.caller.reserve_output(batch.to_events().into()), Some(feed)),
+                Ok(Err(error)) => (format_event("event", "error", &error).into(), None),
+                Err(_) => (":\n\n".into(), Some(feed)),
             })
         });
-        let body = Body::from_stream(stream::iter([first]).chain(rest).map(Ok::<_, Infallible>));
+        let body = Body::from_stream(stream::iter([first.into()]).chain(rest).map(Ok::<_, Infallible>));
         (
             [("content-type", EVENT_STREAM), ("x-accel-buffering", "no")],
             body,

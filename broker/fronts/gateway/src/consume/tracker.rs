@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use front_clients::{Message, Verdict, held_bytes};
+use front_clients::{Message, Verdict};
+use mainstem_core::OutputBudget;
 use tokio::time::Instant;
 
 use super::settle::{Action, Settlement};
@@ -12,8 +13,6 @@ use crate::session::token::Token;
 
 /// Size limit of one subscription's delivery history. A single batch may exceed it, and is kept in full until the next batch.
 const MAX_HISTORY_BYTES: usize = 1 << 20;
-/// Histories shrink to zero as the node's buffered messages approach this size, so that they never displace unread messages.
-const NODE_BUFFER_LIMIT_BYTES: usize = 128 << 20;
 /// How long a history is retained after its last delivery, in addition to the subscription's `keep` time.
 const HISTORY_AGE: Duration = Duration::from_secs(120);
 
@@ -66,11 +65,12 @@ impl DeliveryTracker {
         self.next_expiry = Some(self.next_expiry.map_or(at, |other| other.min(at)));
     }
 
-    pub(super) fn add_to_history(&mut self, batch: &[Delivery], keep: Duration) {
+    pub(super) fn add_to_history(&mut self, batch: &[Delivery], keep: Duration, budget: &OutputBudget) {
         if batch.is_empty() {
             return;
         }
-        let available = NODE_BUFFER_LIMIT_BYTES.saturating_sub(held_bytes());
+        // Histories shrink to zero before the budget is tight, so that they never displace unread messages.
+        let available = (budget.limit() / 4).saturating_sub(budget.used());
         self.trim(MAX_HISTORY_BYTES.min(available / 64));
         self.history_expiry = Some(Instant::now() + HISTORY_AGE + keep);
         self.history_bytes += batch
@@ -190,7 +190,7 @@ mod tests {
             let mut message = Message::default();
             message.payload = vec![0; MAX_HISTORY_BYTES / 2].into();
             let delivery = tracker.add(message, None);
-            tracker.add_to_history(&[delivery], Duration::ZERO);
+            tracker.add_to_history(&[delivery], Duration::ZERO, &OutputBudget::new(1 << 30));
         }
         let mut after = |seen| {
             let (missed, has_gap) = tracker.deliveries_after(seen);

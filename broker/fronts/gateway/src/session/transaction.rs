@@ -80,6 +80,12 @@ fn unknown_transaction() -> Error {
 
 pub(crate) async fn send(call: &Call, id: u64, destination: &str, mut headers: Headers) -> Result<Published> {
     call.caller.admit_messages(1, call.body.len()).await?;
+    // The transaction's connection keeps the message without waiting for room.
+    call.clients()
+        .node
+        .budget
+        .require_room()
+        .map_err(Error::unavailable)?;
     let found = call.gateway.transactions.get(call.principal(), id);
     let mut guard = found.ok_or_else(unknown_transaction)?.lock_owned().await;
     let message_id = idempotency::message_id(call)?;

@@ -106,15 +106,9 @@ impl<'a> Context<'a> {
                 next_turn: Turn::default(),
             },
         };
-        let reserved = if matches!(*reply.api, Api::FETCH | Api::SHARE_FETCH) {
-            let config = self.client.front.config.load();
-            config.max_fetch_bytes + config.max_batch_bytes
-        } else {
-            0
-        };
         self.client
             .memory
-            .admit_response(response.pieces.iter().map(Bytes::len).sum(), reserved)?;
+            .admit_response(response.pieces.iter().map(Bytes::len).sum())?;
         Ok(response)
     }
 

@@ -1,10 +1,13 @@
-//! Charges the decoded form of a request, and then its response, to the node's request budget. The socket charges its raw bytes.
+//! Charges the decoded form of a request to the node's request budget, and then its response to the output budget. The socket charges
+//! the raw bytes of a request.
 
 use std::future::poll_fn;
-use std::task::{Context, Poll};
+use std::sync::Arc;
 
+use front_common::responses::ReadPermit;
 use mainstem_core::budget::Charge;
 use mainstem_core::limits::Limit;
+use mainstem_core::{Node, OutputBudget, OutputReservation};
 use parking_lot::{Mutex, MutexGuard};
 use wire_kafka::{Api, Reader};
 
@@ -24,18 +27,28 @@ pub(crate) struct ConnectionMemory(Mutex<State>);
 struct State {
     charge: Charge,
     request_bytes: usize,
+    output_budget: Arc<OutputBudget>,
+    /// Covers the records that a fetch is reading.
+    permit: Option<ReadPermit>,
+    response: OutputReservation,
+    /// Whether the response to an earlier fetch has been written.
+    has_kept_up: bool,
 }
 
-fn no_memory() -> CloseReason {
-    Limit::RequestBudget.report(CloseReason::NoMemory);
+fn no_memory(limit: Limit) -> CloseReason {
+    limit.report(CloseReason::NoMemory);
     CloseReason::NoMemory
 }
 
 impl ConnectionMemory {
-    pub(super) fn new(charge: Charge) -> Self {
+    pub(super) fn new(node: &Node) -> Self {
         Self(Mutex::new(State {
-            charge,
+            charge: node.budget.charge(),
             request_bytes: 0,
+            output_budget: Arc::clone(node.output_budget()),
+            permit: None,
+            response: node.output_budget().reserve(0),
+            has_kept_up: false,
         }))
     }
 
@@ -49,15 +62,35 @@ impl ConnectionMemory {
         self.lock().request_bytes = bytes;
         (self.reserve(0) || bytes <= ALWAYS_ADMITTED_BYTES)
             .then_some(bytes)
-            .ok_or_else(no_memory)
+            .ok_or_else(|| no_memory(Limit::RequestBudget))
     }
 
-    /// Charges a response in place of its request. Up to `reserved` bytes were admitted before it was built.
-    pub(super) fn admit_response(&self, bytes: usize, reserved: usize) -> Result<(), CloseReason> {
-        let reserved = reserved + std::mem::take(&mut self.lock().request_bytes);
-        (self.reserve(bytes) || bytes <= ALWAYS_ADMITTED_BYTES + reserved)
-            .then_some(())
-            .ok_or_else(no_memory)
+    /// Reserves output memory for a read of up to `max_bytes` of records. Returns the size that the budget allows, if any.
+    pub(crate) fn begin_read(&self, max_bytes: usize) -> Option<usize> {
+        let state = &mut *self.lock();
+        state.permit = None;
+        state.permit = ReadPermit::acquire(&state.output_budget, max_bytes, state.has_kept_up);
+        Some(state.permit.as_ref()?.max_bytes)
+    }
+
+    /// Releases the memory of a read whose records are not sent.
+    pub(crate) fn cancel_read(&self) {
+        self.lock().permit = None;
+    }
+
+    /// Counts a response in place of its request. The records of a fetch were admitted before they were read.
+    pub(super) fn admit_response(&self, bytes: usize) -> Result<(), CloseReason> {
+        let state = &mut *self.lock();
+        let is_permitted = state.permit.take().is_some();
+        let is_small = bytes <= ALWAYS_ADMITTED_BYTES + std::mem::take(&mut state.request_bytes);
+        state.charge.set(0);
+        if !is_permitted && !is_small && state.output_budget.is_exhausted() {
+            return Err(no_memory(Limit::OutputBudget));
+        }
+        // The connection reads its next request only after it has written this response.
+        state.has_kept_up |= is_permitted;
+        state.response.set(bytes);
+        Ok(())
     }
 
     /// Charges `bytes` in addition to the request, and returns whether the budget has capacity left.
@@ -71,21 +104,15 @@ impl ConnectionMemory {
         let mut state = self.lock();
         state.request_bytes = 0;
         state.charge.set(0);
+        state.permit = None;
+        state.response.set(0);
     }
 
     pub(super) async fn expired(&self) -> CloseReason {
-        poll_fn(|cx| poll_expired(&mut self.lock().charge, cx)).await
+        poll_fn(|cx| self.lock().charge.poll_expired(cx)).await.into()
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock()
-    }
-}
-
-/// Ready when memory has been held for too long while the budget is exhausted.
-pub(super) fn poll_expired(charge: &mut Charge, cx: &mut Context<'_>) -> Poll<CloseReason> {
-    match charge.poll_ready(cx) {
-        Poll::Ready(Err(exhausted)) => Poll::Ready(exhausted.into()),
-        _ => Poll::Pending,
     }
 }

@@ -120,9 +120,9 @@ pub(crate) async fn serve(front: Arc<Front>, listener: Listener, mut accepted: A
         is_librdkafka: false,
         expected_offsets: Mutex::default(),
         failed_lookups: AtomicU32::new(0),
-        memory: ConnectionMemory::new(front.node.budget.charge()),
+        memory: ConnectionMemory::new(&front.node),
     };
-    match Socket::new(accepted, front.node.budget.charge()) {
+    match Socket::new(accepted, &front.node) {
         _ if max_connections > 0 && open >= max_connections => {
             Limit::KafkaConnections.report("refused a connection");
             log_close(peer, &CloseReason::ConnectionLimit);
@@ -193,9 +193,9 @@ impl Connection {
     async fn step(&mut self, login_deadline: Instant) -> Result<(), CloseReason> {
         self.check_failed_lookups()?;
         let pause_end = self.pause_end();
-        if pause_end.is_some() {
-            self.socket.charge(self.pending_produce_bytes);
-        }
+        self.socket.charge(self.pending_produce_bytes);
+        // A producer that kept sending would never return the overdraft.
+        let must_repay = self.socket.is_overdrawn() && !self.pending_produces.is_empty();
         let config = &self.client.front.config;
         let idle = Duration::from_millis(config.load().idle_timeout_ms)
             .max(self.client.share_sessions.min_idle_timeout());
@@ -206,6 +206,7 @@ impl Connection {
             MAX_UNAUTHENTICATED_BYTES
         };
         let has_capacity = pause_end.is_none()
+            && !must_repay
             && self.pending_produces.len() < self.max_pending_produces
             && self.pending_produce_bytes < MAX_PENDING_PRODUCE_BYTES;
         tokio::select! {
@@ -418,7 +419,6 @@ impl Connection {
             tokio::select! {
                 biased;
                 written = &mut written => return written,
-                reason = self.client.memory.expired() => return Err(reason),
                 rechecked = self.login.wait_and_recheck(&self.client) => rechecked?,
                 () = self.client.registration.kicked() => return Err(CloseReason::Kicked),
             }

@@ -3,17 +3,18 @@
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
-use std::task::{Poll, ready};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
+use front_common::responses::WritePace;
+use mainstem_core::Node;
 use mainstem_core::budget::Charge;
 use mainstem_net::{Accepted, Decoded, SocketPermit, Transport};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use wire_kafka::{Api, FRAME_LENGTH_BYTES, frame_bytes};
 
-use super::memory::poll_expired;
 use crate::error::CloseReason;
 
 /// Minimum and maximum buffer space reserved for one read. The buffer for a large frame grows only as its bytes arrive.
@@ -36,6 +37,7 @@ pub(crate) struct Socket {
     /// The longest frame that `input` has held.
     peak_bytes: usize,
     charge: Charge,
+    pace: WritePace,
     /// Buffers for TLS decryption; empty on a plaintext connection.
     scratch: Vec<u8>,
     plain: Vec<u8>,
@@ -47,7 +49,7 @@ impl Socket {
     /// # Errors
     ///
     /// The socket cannot be registered with the runtime.
-    pub(crate) fn new(accepted: Accepted<()>, charge: Charge) -> io::Result<Self> {
+    pub(crate) fn new(accepted: Accepted<()>, node: &Node) -> io::Result<Self> {
         let transport = Transport::new(accepted.stream, accepted.layers, accepted.permit)?;
         Ok(Self {
             scratch: if transport.is_layered() {
@@ -60,7 +62,8 @@ impl Socket {
             plain: Vec::new(),
             parts: Vec::new(),
             peak_bytes: 0,
-            charge,
+            charge: node.budget.charge(),
+            pace: WritePace::new(node.output_budget()),
         })
     }
 
@@ -101,7 +104,7 @@ impl Socket {
             } else {
                 self.input.reserve(READ_BYTES);
             }
-            self.read().await?;
+            self.read(held > 0).await?;
         }
     }
 
@@ -149,13 +152,24 @@ impl Socket {
     }
 
     pub(crate) async fn expired(&mut self) -> CloseReason {
-        poll_fn(|cx| poll_expired(&mut self.charge, cx)).await
+        poll_fn(|cx| self.charge.poll_expired(cx)).await.into()
     }
 
-    async fn read(&mut self) -> Result<(), CloseReason> {
+    pub(crate) fn is_overdrawn(&self) -> bool {
+        self.charge.is_overdrawn()
+    }
+
+    /// A client that `awaits_responses` may be silent for any time.
+    async fn read(&mut self, awaits_responses: bool) -> Result<(), CloseReason> {
+        let poll_budget = |charge: &mut Charge, cx: &mut Context<'_>| {
+            if awaits_responses {
+                charge.excuse_silence();
+            }
+            charge.poll_ready(cx)
+        };
         let closed = if self.transport.is_layered() {
             let read = poll_fn(|cx| {
-                ready!(self.charge.poll_ready(cx))?;
+                ready!(poll_budget(&mut self.charge, cx))?;
                 self.transport
                     .poll_read_layered(cx, &mut self.scratch, &mut self.plain)
                     .map_err(CloseReason::from)
@@ -170,9 +184,9 @@ impl Socket {
             }
         } else {
             let read = poll_fn(|cx| {
-                ready!(self.charge.poll_ready(cx))?;
+                ready!(poll_budget(&mut self.charge, cx))?;
                 self.transport
-                    .poll_read_buf(cx, &mut self.input)
+                    .poll_read_buf(cx, &mut self.input, self.charge.max_read_bytes())
                     .map_err(CloseReason::from)
             });
             read.await? == 0
@@ -195,6 +209,7 @@ impl Socket {
                 pieces.pop_front();
             }
             if pieces.is_empty() && !self.transport.has_wire_bytes() {
+                self.pace.reset();
                 return Ok(());
             }
             let slices: Vec<IoSlice<'_>> = pieces
@@ -208,12 +223,12 @@ impl Socket {
                 self.transport.try_write(&slices)
             };
             match written {
-                Ok(count) => advance(&mut pieces, count),
+                Ok(count) => {
+                    self.pace.count_written(count);
+                    advance(&mut pieces, count);
+                }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    let writable = poll_fn(|cx| match poll_expired(&mut self.charge, cx) {
-                        Poll::Ready(reason) => Poll::Ready(Err(reason)),
-                        Poll::Pending => self.transport.poll_writable(cx).map_err(CloseReason::from),
-                    });
+                    let writable = poll_fn(|cx| self.poll_writable(cx));
                     timeout(write_timeout, writable)
                         .await
                         .map_err(|_| CloseReason::WriteTimeout)??;
@@ -221,6 +236,16 @@ impl Socket {
                 Err(error) => return Err(error.into()),
             }
         }
+    }
+
+    fn poll_writable(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), CloseReason>> {
+        if self.transport.poll_writable(cx)?.is_ready() {
+            return Poll::Ready(Ok(()));
+        }
+        if self.pace.poll_must_close(cx).is_ready() {
+            return Poll::Ready(Err(CloseReason::SlowReader));
+        }
+        self.charge.poll_expired(cx).map(|error| Err(error.into()))
     }
 
     /// Closes the transport. Pass the returned socket to [`linger`](mainstem_net::linger) if the client may still be sending.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use front_common::responses::RETRY_DELAY;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use mainstem_streams::tier::Download;
@@ -12,13 +13,9 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use wire_kafka::messages::{FetchRequest, FetchResponse, FetchedPartition};
 
 use super::fetch_session::{self, Wanted};
-use crate::connection::{Client, Context};
+use crate::connection::Context;
 
 pub(crate) const MAX_WAIT_MS: i32 = 300_000;
-/// Response size limit when the request budget cannot cover a full-size response.
-const LOW_MEMORY_FETCH_BYTES: usize = 1 << 20;
-/// Retry delay when the request budget cannot cover even a reduced response.
-pub(crate) const BACKOFF: Duration = Duration::from_millis(50);
 
 pub(crate) fn isolation(level: i8) -> Isolation {
     if level == 1 {
@@ -93,14 +90,6 @@ pub(crate) fn count_consumed(context: &Context<'_>, topic: &str, records: u64) {
         .count_traffic(|traffic| traffic.out_msgs += records);
 }
 
-/// Reserves memory for a response of up to `max_bytes`. Returns the size that the request budget allows, if any.
-pub(crate) fn reserve_memory(client: &Client, max_bytes: usize) -> Option<usize> {
-    // Reserve at least `LOW_MEMORY_FETCH_BYTES`, because the first batch can exceed a small `max_bytes`.
-    let sizes = [max_bytes.max(LOW_MEMORY_FETCH_BYTES), LOW_MEMORY_FETCH_BYTES];
-    let reserved = sizes.into_iter().find(|bytes| client.memory.reserve(*bytes))?;
-    Some(reserved.min(max_bytes))
-}
-
 /// Waits until there is enough data, an error, or the request's deadline. After the first pass, it reads only the partitions
 /// that have grown. Returns each partition's result, and the pass that read all their records.
 async fn long_poll(
@@ -117,7 +106,7 @@ async fn long_poll(
     let mut due: Vec<usize> = (0..slots.len()).collect();
     let mut watches = FuturesUnordered::new();
     loop {
-        let reserved = reserve_memory(client, max_bytes);
+        let reserved = client.memory.begin_read(max_bytes);
         let mut fetch = Fetch::new(reserved, isolation(request.isolation_level));
         fetch.defers_downloads = true;
         read(context, partitions, &due, &mut fetch, &mut slots).await;
@@ -139,9 +128,9 @@ async fn long_poll(
             due.dedup();
             continue;
         }
-        client.memory.reserve(0);
+        client.memory.cancel_read();
         if reserved.is_none() {
-            sleep_until(deadline.min(Instant::now() + BACKOFF)).await;
+            sleep_until(deadline.min(Instant::now() + RETRY_DELAY)).await;
             continue;
         }
         for at in due.drain(..) {

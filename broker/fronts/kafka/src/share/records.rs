@@ -7,6 +7,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
+use front_common::responses::RETRY_DELAY;
 use futures_util::future::BoxFuture;
 use mainstem_streams::share::{AcquireLimits, Acquisition, Share};
 use mainstem_topics::count;
@@ -23,7 +24,7 @@ use wire_kafka::messages::{
 
 use super::session::{CLOSE_EPOCH, OPEN_EPOCH, PartitionKey, Session, SessionKey};
 use crate::connection::Context;
-use crate::consume::fetch::{self, BACKOFF, MAX_WAIT_MS};
+use crate::consume::fetch::{self, MAX_WAIT_MS};
 
 /// The `acquire_mode` in which `max_records` is exact.
 const RECORD_LIMIT_MODE: i8 = 1;
@@ -296,7 +297,7 @@ impl<'a> Exchange<'a> {
         }
         // Without a budget, nothing is read and the records are given back. The next request checks its session and permissions.
         let budget = if may_deliver {
-            fetch::reserve_memory(client, max_bytes)
+            client.memory.begin_read(max_bytes)
         } else {
             None
         };
@@ -319,7 +320,7 @@ impl<'a> Exchange<'a> {
             }
         }
         if budget.is_none() {
-            sleep_until(deadline.min(Instant::now() + BACKOFF)).await;
+            sleep_until(deadline.min(Instant::now() + RETRY_DELAY)).await;
         }
         if fetch.is_traced() {
             context.trace_fetch(&mut fetch, &self.session.key.group).await;

@@ -116,7 +116,7 @@ pub(super) async fn get(request: Request, body: Bytes) -> Reply {
         let mut verdicts = Vec::new();
         let mut bytes = 0;
         while messages.len() < count.min(MAX_MESSAGES)
-            && bytes < buffer_limit()
+            && bytes < buffer_limit(client.inbox.budget())
             && let Some(message) = client.get(queue).await?
         {
             bytes += message.size_bytes();

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use front_http_common::ReadPermit;
 use mainstem_topics::Scope;
 use mainstem_topics::records::{Cursor, PartitionRecords};
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -17,8 +18,6 @@ use crate::rest::request::Context;
 
 const MAX_TIMEOUT_MS: u64 = 300_000;
 const MAX_POLL_BYTES: usize = 4 << 20;
-/// Replaces `MAX_POLL_BYTES` as a poll's size limit while the node's request memory is exhausted.
-const LOW_MEMORY_POLL_BYTES: usize = 32 << 10;
 /// In-memory copies of each record: as read, as text, and in the response.
 const COPIES_PER_RECORD: usize = 3;
 /// Delay between reads while a partition is unavailable or `fetch.min.bytes` has not been reached.
@@ -50,12 +49,17 @@ impl Instance {
         loop {
             let mut state = self.lock().await?;
             context.caller.refresh()?;
-            charge.set(max_bytes.min(MAX_POLL_BYTES));
-            let max_bytes = max_bytes.min(if charge.has_room() {
-                MAX_POLL_BYTES
-            } else {
-                LOW_MEMORY_POLL_BYTES
-            });
+            let budget = context.caller.output_budget();
+            let wanted_bytes = COPIES_PER_RECORD * max_bytes.min(MAX_POLL_BYTES);
+            let Some(permit) = ReadPermit::acquire(budget, wanted_bytes, false) else {
+                if Instant::now() >= deadline {
+                    return Ok(b"[]".into());
+                }
+                drop(state);
+                sleep_until(deadline.min(Instant::now() + BACKOFF)).await;
+                continue;
+            };
+            let max_bytes = permit.max_bytes / COPIES_PER_RECORD;
             let found = self
                 .read(context.scope(), &mut state, last.rotation, max_bytes)
                 .await?;
@@ -117,6 +121,7 @@ impl Instance {
                 })
                 .collect();
             charge.set(0);
+            drop(permit);
             let principal = context.caller.principal.clone();
             let retry = deadline.min(Instant::now() + BACKOFF);
             let more = async {

@@ -203,7 +203,7 @@ impl Subscription {
             .into_iter()
             .flatten()
             .min();
-            let has_capacity = !self.source.inbox().is_full();
+            let has_capacity = self.may_receive();
             let command = tokio::select! {
                 Some(command) = commands.recv() => command,
                 received = self.source.receive(), if has_capacity => { received?; continue }

@@ -43,12 +43,13 @@ impl Subscription {
     /// pending one.
     pub(super) async fn serve(&mut self) -> Result<bool> {
         for _ in 0..FRAMES_PER_TURN {
-            if self.source.inbox().is_full() || self.source.receive().now_or_never().transpose()?.is_none() {
+            if !self.may_receive() || self.source.receive().now_or_never().transpose()?.is_none() {
                 break;
             }
         }
         self.apply_reload()?;
         let Some(reader) = &mut self.reader else {
+            self.shed_unread();
             return Ok(false);
         };
         let mode = reader.mode;
@@ -85,6 +86,22 @@ impl Subscription {
             self.detach().await?;
         }
         Ok(mode.is_event_stream)
+    }
+
+    /// Whether the source may add to the unread messages. An MQTT session cannot give them back, so while output memory is tight it
+    /// receives only for a reader.
+    pub(super) fn may_receive(&self) -> bool {
+        let inbox = self.source.inbox();
+        let is_unread_session = self.reader.is_none() && matches!(self.source, Source::Mqtt(..));
+        !(inbox.is_full() || (is_unread_session && inbox.budget().is_tight()))
+    }
+
+    /// Frees the live messages that wait for the next reader if output memory is tight. That reader is told of the gap.
+    fn shed_unread(&self) {
+        let inbox = self.source.inbox();
+        if inbox.budget().is_tight() {
+            inbox.drop_live_backlog();
+        }
     }
 
     /// Returns how many more messages the reader can accept.
@@ -133,9 +150,10 @@ impl Subscription {
         let mut acks = Vec::new();
         let mut bytes = 0;
         let capacity = self.reader_capacity(mode);
+        let max_bytes = buffer_limit(self.source.inbox().budget());
         let takes_all_live = self.is_unsubscribed && self.options.is_shared;
         while let Some(message) = self.source.inbox().pop_if(|next| {
-            deliveries.len() < capacity && bytes < buffer_limit() || takes_all_live && next.tag.is_none()
+            deliveries.len() < capacity && bytes < max_bytes || takes_all_live && next.tag.is_none()
         }) {
             if !self.is_still_permitted(&message)? {
                 continue;
@@ -155,7 +173,8 @@ impl Subscription {
             deliveries.push(self.tracker.add(message, lease));
         }
         if self.is_resumable(mode) && !self.options.is_replay {
-            self.tracker.add_to_history(&deliveries, self.options.keep);
+            self.tracker
+                .add_to_history(&deliveries, self.options.keep, self.source.inbox().budget());
         }
         Ok((deliveries, acks))
     }
@@ -196,6 +215,7 @@ impl Subscription {
 
     async fn detach(&mut self) -> Result<()> {
         (self.reader, self.kept_until) = (None, Instant::now() + self.options.keep);
+        self.shed_unread();
         Ok(self.source.requeue_unread().await?)
     }
 
