@@ -251,6 +251,7 @@ impl<S: Session> Connection<S> {
             *waker = Some(cx.waker().clone());
         }
         drop(waker);
+        self.check_paused_overdraft(conn, cx);
         for _ in 0..MAX_READS_PER_POLL {
             if self.is_closing() {
                 return Poll::Ready(());

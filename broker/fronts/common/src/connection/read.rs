@@ -62,6 +62,15 @@ impl<S: Session> Connection<S> {
         self.charge.borrow_mut().set(buffered);
     }
 
+    /// Closes the connection if it has held the budget's overdraft for too long without being read.
+    #[inline]
+    pub(super) fn check_paused_overdraft(&self, conn: &Conn, cx: &mut Context<'_>) {
+        if let Poll::Ready(error) = self.charge.borrow_mut().poll_paused_overdraft(cx) {
+            disconnects::log_as(Level::WARN, self.label(conn), error);
+            self.close(error.into());
+        }
+    }
+
     fn poll_budget(&self, conn: &Conn, cx: &mut Context<'_>) -> Poll<Result<(), S::Close>> {
         self.update_budget();
         let mut charge = self.charge.borrow_mut();
