@@ -202,7 +202,9 @@ impl Client {
         Self::connect(address(server)?, WAIT_TIMEOUT)
     }
 
-    pub(crate) fn connect(address: SocketAddr, timeout: Duration) -> Result<Self> {
+    /// # Errors
+    /// The connection fails.
+    pub fn connect(address: SocketAddr, timeout: Duration) -> Result<Self> {
         let stream = TcpStream::connect(address)?;
         stream.set_read_timeout(Some(timeout))?;
         stream.set_write_timeout(Some(WAIT_TIMEOUT))?;
@@ -256,6 +258,15 @@ impl Client {
     /// # Errors
     /// No response arrives.
     pub fn fetch(&mut self, topic: &str, offset: i64, max_bytes: i32) -> Result<usize> {
+        self.send_fetch(topic, offset, max_bytes)?;
+        Ok(self.read_response()?.len())
+    }
+
+    /// Like [`fetch`](Self::fetch), but leaves the response unread.
+    ///
+    /// # Errors
+    /// The connection is closed.
+    pub fn send_fetch(&mut self, topic: &str, offset: i64, max_bytes: i32) -> Result<()> {
         // Replica ID -1 (a consumer), no wait, no minimum size; the isolation level is `read_uncommitted`.
         let mut message = [-1, 0, 0, max_bytes].map(i32::to_be_bytes).concat();
         message.extend_from_slice(&[0, 0, 0, 0, 1]);
@@ -264,8 +275,7 @@ impl Client {
         message.extend_from_slice(&[0, 0, 0, 1, 0, 0, 0, 0]);
         message.extend_from_slice(&offset.to_be_bytes());
         message.extend_from_slice(&max_bytes.to_be_bytes());
-        self.send(1, 4, &message)?;
-        Ok(self.read_response()?.len())
+        self.send(1, 4, &message)
     }
 
     /// Returns the leader ID and leader epoch of a single-partition topic.
