@@ -158,6 +158,11 @@ torture-leaf: build nextest ## the same faults, link outages and kills under mir
 	TORTURE_MINUTES=$(MINUTES) TORTURE_SEED=$(SEED) TORTURE_NODES=$(NODES) \
 	    $(RUN_TESTS) $(LONG) $(call module,torture) _and_its_
 
+.PHONY: overload
+overload: MINUTES = 3
+overload: build nextest ## overload NODES (3) nodes of 512 MiB on all protocols for MINUTES (3), while healthy clients must make progress
+	TORTURE_MINUTES=$(MINUTES) TORTURE_NODES=$(NODES) $(RUN_TESTS) $(LONG) $(call module,torture::overload) --run-ignored only
+
 .PHONY: test-tier
 test-tier: MINUTES = 1
 test-tier: build clients-python nextest $(SEAWEEDFS_DIR)/installed ## run all tests of tiered storage, also on SeaweedFS, with a torture of MINUTES (1) and SEED (1)

@@ -48,6 +48,9 @@ jobs:
           - name: soak
             command: make soak MINUTES=120
             minutes: 260
+          - name: overload
+            command: make overload MINUTES=10
+            minutes: 150
           - name: upgrade
             command: make upgrade
             minutes: 180

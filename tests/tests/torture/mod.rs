@@ -22,6 +22,7 @@ mod nemesis;
 mod net;
 mod nodes;
 mod ordinary;
+mod overload;
 mod pipeline;
 mod queues;
 mod receipts;

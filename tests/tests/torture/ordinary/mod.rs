@@ -5,7 +5,7 @@
 mod cluster;
 mod consumers;
 mod events;
-mod ledger;
+pub(super) mod ledger;
 mod publishers;
 mod subscribers;
 mod workers;
