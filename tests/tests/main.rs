@@ -44,6 +44,7 @@ mod repair;
 mod scrub;
 mod slow_consumers;
 mod stomp;
+mod stored_backlogs;
 mod systemd;
 mod telemetry;
 mod tier;

@@ -140,6 +140,7 @@ impl Link {
     pub(crate) fn on_message(&self, message: &Bytes, shared: &Shared) {
         let Some(peer) = self.peer.get() else { return };
         peer.set_accepts_returns(shared.all_support_format(7));
+        peer.set_grants_credit(shared.all_support_format(8));
         let mut is_changed = false;
         let result = self.inbound().on_message(peer, message, &mut |update| {
             is_changed = true;

@@ -92,9 +92,16 @@ impl Backlog {
         if !budget.is_tight() {
             return STORED_WINDOW_BYTES.saturating_sub(out.pending());
         }
-        // The last quarter of the budget is kept for proven readers, so that a crowd of slow ones cannot starve them.
-        let is_proven = !self.has_lagged && out.written_bytes() >= SMALL_BATCH_BYTES as u64;
-        if out.pending() > 0 || budget.is_exhausted() || (budget.is_full() && !is_proven) {
+        // Slow readers stop first, so that a crowd of them cannot starve new or proven ones. New readers stop before the budget
+        // is full, so that stored messages alone get no slow reader closed.
+        let sixteenths = if self.has_lagged {
+            9
+        } else if out.written_bytes() < SMALL_BATCH_BYTES as u64 {
+            11
+        } else {
+            16
+        };
+        if out.pending() > 0 || budget.used() > budget.limit() / 16 * sixteenths {
             0
         } else {
             SMALL_BATCH_BYTES
@@ -192,7 +199,8 @@ mod tests {
         };
         assert_eq!(windows(8), [MIB; 3]);
         assert_eq!(windows(9), [SMALL_BATCH_BYTES; 3]);
-        assert_eq!(windows(13), [SMALL_BATCH_BYTES, 0, 0]);
+        assert_eq!(windows(10), [SMALL_BATCH_BYTES, 0, SMALL_BATCH_BYTES]);
+        assert_eq!(windows(12), [SMALL_BATCH_BYTES, 0, 0]);
         assert_eq!(windows(17), [0; 3]);
     }
 }

@@ -11,6 +11,7 @@ use crate::account::AccountId;
 use crate::auth::{AuthError, Guards, JwtUser, Principal, Proof};
 use crate::backlog::{Backlog, Pace};
 use crate::config::ResponsePermission;
+use crate::credit::ConnCredit;
 use crate::message::{Entry, Run, Span};
 use crate::meter::Meter;
 use crate::outbound::{BufferPool, Outbound};
@@ -136,6 +137,7 @@ pub struct Conn {
     pub(crate) backlog: RefCell<Backlog>,
     /// Set when a worker adds the connection.
     pub(crate) output_budget: OnceCell<Arc<OutputBudget>>,
+    pub(crate) credit: OnceCell<Box<ConnCredit>>,
     pub(crate) subscriptions: RefCell<HashSet<ById, foldhash::fast::RandomState>>,
     /// The connection receives its own publishes.
     echo: Cell<bool>,
@@ -183,6 +185,7 @@ impl Conn {
             out: RefCell::default(),
             backlog: RefCell::default(),
             output_budget: OnceCell::new(),
+            credit: OnceCell::new(),
             subscriptions: RefCell::default(),
             echo: Cell::new(true),
             filters_runs: Cell::new(false),
@@ -549,6 +552,7 @@ impl Conn {
     /// Marks the connection as closed, which stops deliveries to it.
     pub(crate) fn close(&self) {
         self.closed.set(true);
+        self.wake_credit_requests();
         *self.stall.borrow_mut() = None;
     }
 

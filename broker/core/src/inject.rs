@@ -99,7 +99,7 @@ impl Injection {
         self
     }
 
-    /// Closes `gate` briefly whenever a recipient falls behind.
+    /// Closes `gate` briefly whenever a recipient of these live messages falls behind. Stored ones take [credit](crate::credit).
     #[must_use]
     pub fn with_gate(mut self, gate: &Arc<BackpressureGate>) -> Self {
         self.batch.gate = Some(Arc::clone(gate));
@@ -200,13 +200,7 @@ impl Node {
                 destinations |= targets.destinations;
                 let has_crossed = departures.as_mut().is_some_and(|departures| {
                     let run = &batch.runs[at];
-                    departures.add(
-                        self,
-                        &account,
-                        batch.route(run),
-                        &batch.run(run),
-                        batch.gate.as_ref(),
-                    )
+                    departures.add(self, &account, batch.route(run), &batch.run(run))
                 });
                 if targets.has_recipients || has_crossed {
                     injected.messages_with_recipients += batch.runs[at].entries.len();

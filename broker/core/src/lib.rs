@@ -16,6 +16,7 @@ pub mod client_events;
 pub mod config;
 mod conn;
 pub mod counters;
+pub mod credit;
 mod deliver;
 pub mod domain;
 pub mod imports;

@@ -12,6 +12,7 @@ use crate::auth::Guards;
 use crate::budget::Budget;
 use crate::client_events::ClientEvents;
 use crate::config::CoreLimits;
+use crate::credit::Credits;
 use crate::inbox::Inbox;
 use crate::interest::MAX_WORKERS;
 use crate::interest::destinations::is_worker;
@@ -42,6 +43,7 @@ pub struct Node {
     pub domain: crate::domain::Domain,
     pub budget: Arc<Budget>,
     output_budget: Arc<OutputBudget>,
+    pub(crate) credits: Credits,
     pub usage_sources: UsageSources,
     pub client_events: Arc<ClientEvents>,
     /// Gets a permit when a [meter](crate::meter) counts something after it was read.
@@ -74,6 +76,7 @@ impl Node {
             accounts: Accounts::new(Arc::clone(&peers)),
             budget: Budget::new(limits.request_budget_bytes),
             output_budget: OutputBudget::new(limits.output_budget_bytes),
+            credits: Credits::new(&limits),
             limits,
             guards: Guards::default(),
             domain: crate::domain::Domain::default(),

@@ -5,8 +5,8 @@
 //!
 //! | Used | Step |
 //! |---|---|
-//! | Over half: *tight* | The publishers of a backlog are throttled, and stored messages are sent one small batch at a time |
-//! | Over three quarters: *full* | Connections that lag are closed, and only those that have kept up get stored messages |
+//! | Over half: *tight* | The publishers of a backlog are throttled, and stored messages are sent one small batch at a time. They stop first for readers that have lagged, then for new ones |
+//! | Over three quarters: *full* | Connections that lag are closed |
 //! | All: *exhausted* | Connections that are merely strained are closed too, and stored messages wait |
 
 use std::cmp::Reverse;

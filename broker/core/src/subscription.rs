@@ -21,6 +21,8 @@ pub struct Subscription {
     /// The subscription's index in its filter's list, for removal in constant time.
     list_index: Cell<u32>,
     closed: Cell<bool>,
+    /// See [`Conn::withhold_credit`].
+    pub(crate) is_credit_withheld: Cell<bool>,
 }
 
 /// Hashes and compares a subscription by its client-assigned ID, so that a set needs no second copy of it as a key.
@@ -60,6 +62,7 @@ impl Subscription {
             delivered: Cell::new(0),
             list_index: Cell::new(0),
             closed: Cell::new(false),
+            is_credit_withheld: Cell::new(false),
         })
     }
 

@@ -360,6 +360,7 @@ impl Worker {
             conn.backlog
                 .borrow_mut()
                 .update(&mut out, self.node.output_budget());
+            conn.wake_credit_requests();
         }
     }
 

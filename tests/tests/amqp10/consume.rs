@@ -93,6 +93,33 @@ fn a_session_window_stops_a_message_halfway() -> Result<()> {
 }
 
 #[test]
+fn a_closed_session_window_leaves_the_backlog_to_other_consumers() -> Result<()> {
+    const COUNT: usize = 120;
+    let server = start("")?;
+    let long = "x".repeat(50_000);
+    let mut other = connect(&server)?;
+    send_all(&mut other, "q", &[long.as_str(); COUNT])?;
+    let mut stalled = Client::open(server.address("amqp")?)?;
+    stalled.window = 1;
+    stalled.begin(&Open::default())?;
+    let receiver = stalled.receiver("q")?;
+    stalled.grant(receiver, 1000)?;
+    stalled.wait_for_transfers(1)?;
+
+    let other_receiver = other.receiver("q")?;
+    let taken = other.drain(other_receiver, 1000)?.len();
+    assert!(taken > COUNT / 2, "the other consumer got {taken} messages");
+    send_all(&mut other, "q", &["last"])?;
+    stalled.window = 1000;
+    stalled.flow(Flow::default())?;
+    for _ in taken..COUNT {
+        assert_eq!(stalled.receive(Some(receiver))?.text()?, long);
+    }
+    assert_eq!(stalled.receive(Some(receiver))?.text()?, "last");
+    Ok(())
+}
+
+#[test]
 fn only_failures_count_as_deliveries_and_annotations_survive_a_kill() -> Result<()> {
     let mut server = start("")?;
     let mut client = connect(&server)?;

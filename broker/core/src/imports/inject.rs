@@ -8,7 +8,7 @@ use super::one_way::{Arrival, Departure, Scratch, reaches};
 use super::{DropReason, REPLY_PREFIX};
 use crate::account::{Account, AccountId};
 use crate::config::ShareKind;
-use crate::inject::{BackpressureGate, Injection};
+use crate::inject::Injection;
 use crate::message::{Batch, Run, RunAddress};
 use crate::node::{Node, WorkerMessage};
 use crate::tap::{self, Tap};
@@ -24,21 +24,14 @@ pub(crate) struct Departures {
 impl Departures {
     /// Queues messages that the broker publishes for the accounts that import or await them. Returns whether
     /// they have a recipient.
-    pub(crate) fn add(
-        &mut self,
-        node: &Node,
-        account: &Account,
-        route: &[u8],
-        run: &Run<'_>,
-        gate: Option<&Arc<BackpressureGate>>,
-    ) -> bool {
+    pub(crate) fn add(&mut self, node: &Node, account: &Account, route: &[u8], run: &Run<'_>) -> bool {
         let departure = Departure {
             account,
             route,
             run,
             is_from_broker: true,
         };
-        let deliver = |arrival: &Arrival<'_>| push(&mut self.injections, node, arrival, gate);
+        let deliver = |arrival: &Arrival<'_>| push(&mut self.injections, node, arrival);
         if route.starts_with(REPLY_PREFIX.as_bytes()) {
             return account.is_own_reply(route) && departure.respond(deliver);
         }
@@ -63,7 +56,7 @@ impl Departures {
             run,
             is_from_broker,
         };
-        departure.respond(|arrival| push(&mut self.injections, node, arrival, None));
+        departure.respond(|arrival| push(&mut self.injections, node, arrival));
     }
 
     /// Sends each account's batch with a clone of `receipt`. Returns whether a destination's queue is over its limit.
@@ -82,7 +75,6 @@ fn push(
     injections: &mut HashMap<AccountId, Injection, foldhash::fast::RandomState>,
     node: &Node,
     arrival: &Arrival<'_>,
-    gate: Option<&Arc<BackpressureGate>>,
 ) -> bool {
     let Arrival {
         account, route, run, ..
@@ -103,10 +95,6 @@ fn push(
     if is_injected {
         let new_injection = || Injection::new(account).without_imports();
         let injection = injections.entry(account.id).or_insert_with(new_injection);
-        // A slow subscriber applies backpressure only to the JetStream consumer that it reads from, not to the exporting account.
-        if arrival.skips_taps && injection.batch.gate.is_none() {
-            injection.batch.gate = gate.cloned();
-        }
         for entry in run.entries {
             let reply = run.reply(entry);
             let (headers, payload) = run.parts(entry);

@@ -137,14 +137,21 @@ impl Account {
         });
     }
 
-    /// Whether `test` holds for an account and subject that a message reaches through a stream import, or as a response.
-    pub(crate) fn any_importer(&self, subject: &[u8], test: impl Fn(&Account, &[u8]) -> bool) -> bool {
+    /// Visits each account and subject that a message reaches through a stream import, or as a response.
+    pub(crate) fn visit_importers(&self, subject: &[u8], mut visit: impl FnMut(&Account, &[u8])) {
         if !self.imports.is_used() {
-            return false;
+            return;
         }
-        let awaited = self.awaited_reply(subject);
-        let mut holds = awaited.is_some_and(|(requester, inbox)| test(&requester, &inbox));
-        self.visit_stream_hops(subject, |importer, subject| {
+        if let Some((requester, inbox)) = self.awaited_reply(subject) {
+            visit(&requester, &inbox);
+        }
+        self.visit_stream_hops(subject, |importer, subject| visit(importer, subject));
+    }
+
+    /// Whether `test` holds for any of the [importers](Self::visit_importers) of a message.
+    pub(crate) fn any_importer(&self, subject: &[u8], test: impl Fn(&Account, &[u8]) -> bool) -> bool {
+        let mut holds = false;
+        self.visit_importers(subject, |importer, subject| {
             holds = holds || test(importer, subject)
         });
         holds

@@ -7,11 +7,10 @@ use std::rc::Rc;
 
 use super::route::{Selection, links_of};
 use super::{LeafLink, LinkRoute};
-use crate::conn::{Conn, MAX_STALL};
+use crate::conn::Conn;
 use crate::deliver::{EAGER_FLUSH_BYTES, Onward, protected_subject};
 use crate::domain;
 use crate::imports::DropReason;
-use crate::inject::BackpressureGate;
 use crate::message::{Batch, BatchRun, Entry, Origin, Run, RunAddress, Span};
 use crate::route::Route;
 use crate::subject;
@@ -53,6 +52,13 @@ impl LocalLinks {
 
     pub(super) fn get(&self, id: u64) -> Option<Rc<LeafLink>> {
         self.by_id.borrow().get(&id).cloned()
+    }
+
+    /// Returns the connections of this worker's links among `links`.
+    pub(crate) fn conns(&self, links: &super::LinkList) -> impl Iterator<Item = Rc<Conn>> {
+        links
+            .iter()
+            .filter_map(|link| Some(Rc::clone(&self.get(link.key.id)?.conn)))
     }
 
     /// Whether `conn` is the leaf link whose incoming messages are currently being published.
@@ -214,7 +220,7 @@ impl Worker {
         let is_sent = if std::ptr::eq(route, run.subject) || route == run.subject {
             self.write_to_links(address, &run)
         } else {
-            self.write_deliveries(address, route, &run, batch.gate.as_deref())
+            self.write_deliveries(address, route, &run)
         };
         if let Some(origin) = batch_run.origin
             && batch_run.sole
@@ -240,13 +246,7 @@ impl Worker {
     }
 
     /// As [`write_to_links`](Self::write_to_links), for a consumer's deliveries to the inbox `route`.
-    fn write_deliveries(
-        &self,
-        address: &[u8],
-        route: &[u8],
-        run: &Run<'_>,
-        gate: Option<&BackpressureGate>,
-    ) -> bool {
+    fn write_deliveries(&self, address: &[u8], route: &[u8], run: &Run<'_>) -> bool {
         let mut buffers = self.links.deliveries.take();
         let framed = under_route(route, run, &mut buffers);
         let mut is_sent = false;
@@ -259,12 +259,6 @@ impl Worker {
                 continue;
             }
             is_sent |= link.send(self, &framed, groups);
-            // A slow leaf link applies backpressure only to the JetStream consumers that deliver over it.
-            if let Some(gate) = gate
-                && link.conn.pending_bytes() > self.link_limit() / 2
-            {
-                gate.close_for(MAX_STALL);
-            }
         }
         self.links.deliveries.set(buffers);
         is_sent

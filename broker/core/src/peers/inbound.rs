@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::link::Peer;
 use super::message::{PeerInterest, PeerMessage, PeerOrigin, PeerRun};
 use crate::account::Account;
+use crate::credit::{CREDIT_CHANNEL, ReceivedFrame};
 use crate::imports::Departures;
 use crate::inject::random;
 use crate::interest::destinations::{Destinations, MAX_WORKERS, WORKER_MASK, is_worker};
@@ -29,6 +30,7 @@ pub struct InboundBatch<'p> {
     destinations: Destinations,
     /// Responses to this node's requests to imported services.
     responses: Option<Departures>,
+    credit_frames: Vec<ReceivedFrame>,
 }
 
 /// An interest change that is not applied yet. It belongs to the batch's current account.
@@ -56,6 +58,7 @@ impl<'p> InboundBatch<'p> {
             batch: Batch::default(),
             destinations: 0,
             responses: None,
+            credit_frames: Vec::new(),
         }
     }
 
@@ -88,6 +91,9 @@ impl<'p> InboundBatch<'p> {
                 self.send_runs(Arc::clone(&receipt));
                 responses.send(&self.peer.node, Some(receipt));
             }
+        }
+        for frame in &self.credit_frames {
+            self.peer.node.on_credit_frame(self.peer.destination, frame);
         }
     }
 
@@ -223,6 +229,9 @@ impl<'p> InboundBatch<'p> {
 
     fn on_forwarded(&mut self, channel: u8, account: &str, origin: Option<PeerOrigin>, run: &Run<'_>) {
         let account = self.switch_account(account);
+        if channel == CREDIT_CHANNEL {
+            return self.credit_frames.extend(ReceivedFrame::decode(account, run));
+        }
         self.apply_interest();
         self.count_in(run);
         if let Some(receiver) = self.peer.node.peers.forward_receiver.get() {

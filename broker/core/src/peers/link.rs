@@ -10,6 +10,7 @@ use super::inbound::InboundBatch;
 use super::message::{PeerInterest, PeerMessage, PeerOrigin, PeerRun, PeerTraffic};
 use super::slot::{PeerItem, PeerSlot};
 use crate::account::{Account, AccountId};
+use crate::credit::CREDIT_CHANNEL;
 use crate::interest::{Destinations, InterestChange, MAX_WORKERS};
 use crate::message::{Batch, Origin};
 use crate::node::Node;
@@ -54,6 +55,7 @@ impl Peer {
         }
         let bit: Destinations = 1 << self.destination;
         self.node.peers.up.fetch_or(bit, Ordering::AcqRel);
+        self.node.reset_peer_credit(self.destination);
         self.node.peers.links_opened.fetch_add(1, Ordering::Relaxed);
         if let Some(callback) = self.node.peers.on_link_opened.get() {
             callback();
@@ -102,6 +104,11 @@ impl Peer {
         self.slot().accepts_returns.store(accepts, Ordering::Relaxed);
     }
 
+    /// Sets whether stored messages take [credit](crate::credit) from the peer's connections. Format 8.
+    pub fn set_grants_credit(&self, grants: bool) {
+        self.node.set_peer_grants_credit(self.destination, grants);
+    }
+
     /// Starts a batch of messages received from the peer.
     pub fn inbound_batch(&self) -> InboundBatch<'_> {
         InboundBatch::new(self)
@@ -122,11 +129,13 @@ impl Peer {
         // First, so that a leaf link never acts for the majority on what is left of its knowledge.
         self.node.set_peer_known(self.destination, false);
         self.retain_interest(&|_| false);
+        self.node.reset_peer_credit(self.destination);
     }
 
     /// Reports that all of the peer's interest has arrived.
     pub fn interest_complete(&self) {
         self.node.set_peer_known(self.destination, true);
+        self.node.reset_peer_credit(self.destination);
     }
 
     /// Call it every second while the link is open. A gap shows that the process was suspended.
@@ -214,7 +223,9 @@ impl Peer {
     fn emit_forwarded(&self, channel: u8, batch: &Batch, take: &mut dyn FnMut(&PeerMessage<'_>)) {
         for batch_run in &batch.runs {
             let run = batch.run(batch_run);
-            self.slot().count_out(run.entries.len() as u64, run.body_bytes());
+            if channel != CREDIT_CHANNEL {
+                self.slot().count_out(run.entries.len() as u64, run.body_bytes());
+            }
             self.with_account(batch_run.account, &mut |account| {
                 take(&PeerMessage::Forward {
                     channel,

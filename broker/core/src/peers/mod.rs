@@ -22,6 +22,7 @@ pub use self::message::{
 };
 use self::slot::{InterestNotice, PeerItem, PeerSlot};
 use crate::account::AccountId;
+use crate::credit::CREDIT_CHANNEL;
 use crate::interest::destinations::{self, Destinations};
 use crate::interest::{MAX_PEERS, MAX_WORKERS, Members};
 use crate::leaf::ElectionState;
@@ -158,6 +159,19 @@ impl Peers {
                 slot.drop_notice(&changed, destination);
             }
         }
+    }
+
+    /// Queues a credit frame, also beyond the queue's limit, since a sender waits for it. Returns `false` if the link is down.
+    pub(crate) fn send_credit(&self, destination: usize, account: AccountId, frame: &Run<'_>) -> bool {
+        if !self.is_up(destination) {
+            return false;
+        }
+        let mut batch = Batch::default();
+        batch.push(RunAddress::unrouted(account), frame);
+        let bytes = batch.size_bytes();
+        self.slot(destination)
+            .send(PeerItem::Forward(CREDIT_CHANNEL, Box::new(batch)), bytes);
+        true
     }
 
     /// Sends a peer a "no responders" notice for one of its connections.

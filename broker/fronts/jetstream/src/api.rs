@@ -8,6 +8,7 @@ use bytes::Bytes;
 use mainstem_core::Source;
 use mainstem_core::account::Account;
 use mainstem_core::auth::Reader;
+use mainstem_core::config::allowances::API_REQUESTS;
 use mainstem_core::limits::Limit;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
@@ -20,15 +21,15 @@ use super::{API_LEVEL, JetStream, backup, direct, forward, owner};
 
 /// Maximum number of queued requests, as in nats-server.
 const MAX_QUEUED_REQUESTS: usize = 10_000;
-/// Maximum total size of the bodies of queued and running requests.
-const MAX_QUEUED_BYTES: usize = 64 << 20;
 const MAX_CONCURRENT_REQUESTS: usize = 64;
-/// Number of tasks that serve direct gets. A connection always uses the same task, which keeps its responses in order.
+/// Number of tasks that serve direct gets. A connection always uses the same task, which keeps its responses in order,
+/// except those of a batch that waits for credit.
 const DIRECT_GET_TASKS: usize = 4;
 /// Maximum number of direct gets whose responses are sent together.
 const MAX_DIRECT_GET_BATCH: usize = 64;
 
 /// A JetStream API request.
+#[derive(Clone)]
 pub(crate) struct Request {
     pub(crate) account: Arc<Account>,
     pub(crate) source: Source,
@@ -119,7 +120,7 @@ impl Api {
             return Some(request);
         };
         let size = request.body.len();
-        if self.queued_bytes.fetch_add(size, Ordering::Relaxed) > MAX_QUEUED_BYTES {
+        if self.queued_bytes.fetch_add(size, Ordering::Relaxed) > API_REQUESTS.limit() {
             self.queued_bytes.fetch_sub(size, Ordering::Relaxed);
             return Some(request);
         }

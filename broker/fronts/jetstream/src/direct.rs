@@ -1,13 +1,16 @@
 //! Direct gets, which return stored messages as they are, without a JSON envelope.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use mainstem_core::account::Account;
-use mainstem_core::{Injection, InjectionResult};
+use mainstem_core::credit::CreditLine;
+use mainstem_core::limits::Limit;
+use mainstem_core::{Injection, InjectionResult, Source};
 use mainstem_streams::error::Error;
-use mainstem_streams::{BatchEnd, GetBatch, StoredMessage, Streams};
+use mainstem_streams::{Batch, BatchEnd, GetBatch, StoredMessage, Streams};
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
 use super::JetStream;
@@ -26,6 +29,9 @@ const MAX_BATCH: usize = 1 << 20;
 
 /// Maximum and default size of one batch. Equals nats-server's limit on a client's pending bytes.
 const MAX_BATCH_BYTES: usize = 64 << 20;
+
+/// Maximum number of unfinished batches per connection.
+const MAX_OPEN_BATCHES: usize = 1024;
 
 /// Buffered responses are flushed at this size.
 const FLUSH_BYTES: usize = 1 << 20;
@@ -95,7 +101,7 @@ async fn run_read_barriers<'a>(
 
 /// Responses buffered for one account, to be injected together.
 struct ResponseBuffer<'a> {
-    jetstream: &'a JetStream,
+    jetstream: &'a Arc<JetStream>,
     pending: Option<(Arc<Account>, Injection)>,
 }
 
@@ -119,13 +125,15 @@ impl ResponseBuffer<'_> {
         }
     }
 
+    fn size_bytes(&self) -> usize {
+        self.pending
+            .as_ref()
+            .map_or(0, |(_, pending)| pending.size_bytes())
+    }
+
     /// Flushes the buffer if it has reached `FLUSH_BYTES`, then waits briefly if a worker's inbox is full.
     async fn flush_if_full(&mut self) {
-        let size_bytes = self
-            .pending
-            .as_ref()
-            .map_or(0, |(_, pending)| pending.size_bytes());
-        if size_bytes < FLUSH_BYTES || !self.send().is_queue_full {
+        if self.size_bytes() < FLUSH_BYTES || !self.send().is_queue_full {
             return;
         }
         for _ in 0..MAX_BACKPRESSURE_POLLS {
@@ -322,25 +330,130 @@ async fn get_many(
         max_bytes: clamp_limit(get.max_bytes, MAX_BATCH_BYTES),
     };
     let account = &responder.request.account.name;
-    let mut batch = streams.reads().get_batch(account, stream, &query).await?;
-    let mut messages = batch.read().await?;
-    if messages.is_empty() {
-        return Err(if multi {
-            Refusal::Status(404, "No Results")
-        } else {
-            NOT_FOUND
-        });
+    let batch = streams.reads().get_batch(account, stream, &query).await?;
+    let mut response = BatchResponse::open(responder, get, batch)?;
+    while response.credit.try_acquire() {
+        if !response.send_piece(responder.outgoing).await {
+            return Ok(());
+        }
     }
-    while !messages.is_empty() {
+    // Waiting for credit here would delay the other connections that this task serves.
+    responder.outgoing.send();
+    tokio::spawn(response.finish());
+    Ok(())
+}
+
+/// The number of unfinished batches of each connection that has any.
+pub(crate) type OpenBatchGets = Mutex<HashMap<ConnectionKey, usize>>;
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct ConnectionKey {
+    node: u64,
+    conn: u64,
+}
+
+impl From<Source> for ConnectionKey {
+    fn from(Source { node, conn, .. }: Source) -> Self {
+        Self { node, conn }
+    }
+}
+
+/// The response to a batch request, which is read piece by piece as its client grants credit.
+struct BatchResponse {
+    jetstream: Arc<JetStream>,
+    request: Request,
+    batch: Batch,
+    credit: CreditLine,
+    is_multi_last: bool,
+    omits_headers: bool,
+    has_messages: bool,
+}
+
+impl BatchResponse {
+    fn open(responder: &Responder<'_, '_>, get: &MessageGet, batch: Batch) -> Result<Self, Refusal> {
+        let jetstream = responder.outgoing.jetstream;
+        let request = responder.request;
+        let mut open = jetstream.open_batch_gets.lock();
+        let count = open.entry(request.source.into()).or_default();
+        if *count >= MAX_OPEN_BATCHES {
+            let detail = "refused a direct get from a connection with too many unread batches";
+            Limit::ApiRequests.report_in(&request.account.name, detail);
+            return Err(Error::TooManyRequests.into());
+        }
+        *count += 1;
+        Ok(Self {
+            jetstream: Arc::clone(jetstream),
+            request: request.clone(),
+            batch,
+            credit: CreditLine::new(&jetstream.front.node, &request.account, &request.reply),
+            is_multi_last: !get.multi_last.is_empty(),
+            omits_headers: get.no_hdr && get.multi_last.is_empty(),
+            has_messages: false,
+        })
+    }
+
+    /// Sends the remaining pieces, unless the client leaves.
+    async fn finish(mut self) {
+        let jetstream = Arc::clone(&self.jetstream);
+        let mut outgoing = ResponseBuffer {
+            jetstream: &jetstream,
+            pending: None,
+        };
+        loop {
+            self.credit.acquire().await;
+            if !self.request.account.has_interest(&self.request.reply)
+                || !self.send_piece(&mut outgoing).await
+            {
+                return;
+            }
+        }
+    }
+
+    /// Sends the next piece, or the status that ends the batch, and releases the credit. Returns whether more follows.
+    async fn send_piece(&mut self, outgoing: &mut ResponseBuffer<'_>) -> bool {
+        let pushed = self.push_piece(outgoing).await;
+        if let Err(refusal) = &pushed {
+            let request = &self.request;
+            Responder { outgoing, request }.refuse(refusal);
+        }
+        let sent_bytes = outgoing.size_bytes();
+        outgoing.send();
+        self.credit.release(sent_bytes);
+        matches!(pushed, Ok(true))
+    }
+
+    async fn push_piece(&mut self, outgoing: &mut ResponseBuffer<'_>) -> Result<bool, Refusal> {
+        let request = &self.request;
+        let mut responder = Responder { outgoing, request };
+        let messages = self.batch.read().await?;
+        self.has_messages |= !messages.is_empty();
+        if !self.has_messages {
+            return Err(if self.is_multi_last {
+                Refusal::Status(404, "No Results")
+            } else {
+                NOT_FOUND
+            });
+        }
+        let stream = request.stream();
         for message in &messages {
             responder.authorize(message)?;
-            push_batch_message(stream, get, message, responder);
+            push_batch_message(stream, self.omits_headers, message, &mut responder);
         }
-        responder.outgoing.flush_if_full().await;
-        messages = batch.read().await?;
+        if messages.is_empty() {
+            push_end_of_batch(self.is_multi_last, &self.batch.end().await?, &mut responder);
+        }
+        Ok(!messages.is_empty())
     }
-    push_end_of_batch(multi, &batch.end().await?, responder);
-    Ok(())
+}
+
+impl Drop for BatchResponse {
+    fn drop(&mut self) {
+        let connection = self.request.source.into();
+        let mut open = self.jetstream.open_batch_gets.lock();
+        if let Some(count) = open.remove(&connection).filter(|count| *count > 1) {
+            open.insert(connection, count - 1);
+        }
+    }
 }
 
 /// Caps a requested limit at `max`. Zero or less means `max`.
@@ -354,11 +467,11 @@ fn clamp_limit(requested: i64, max: usize) -> usize {
 /// Appends one message of a batch, with the pending count and last sequence in its headers.
 fn push_batch_message(
     stream: &str,
-    get: &MessageGet,
+    omits_headers: bool,
     message: &StoredMessage,
     responder: &mut Responder<'_, '_>,
 ) {
-    let block = if get.no_hdr && get.multi_last.is_empty() {
+    let block = if omits_headers {
         Vec::new()
     } else {
         response_headers(stream, message)

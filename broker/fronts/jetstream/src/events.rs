@@ -1,12 +1,11 @@
 //! Turns the stream service's events into messages for NATS clients.
 
-use std::hash::{BuildHasher, Hasher};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use mainstem_core::account::Account;
 use mainstem_core::auth::Reader;
-use mainstem_core::{BackpressureGate, Injection, Node};
+use mainstem_core::{Injection, Node};
 use mainstem_streams::config::ConsumerConfig;
 use mainstem_streams::{
     Advisory, ClusterEvent, ConsumerInput, ConsumerRef, Delivery, DeliveryCapacity, FrontId, Published,
@@ -23,9 +22,8 @@ const MIN_SHARED_BYTES: usize = 16 << 10;
 
 impl StreamEvents for JetStream {
     fn deliver(&self, to: &Target, consumer: &ConsumerRef, deliveries: &[Delivery<'_>]) -> DeliveryCapacity {
-        let gate = self.gate(consumer);
         let account = self.account(&to.account);
-        let mut injection = Injection::new(&account).with_gate(gate);
+        let mut injection = Injection::new(&account);
         let mut ack_subjects = ack::AckSubjectBuilder::for_consumer(consumer);
         if let Some(first) = deliveries.first() {
             ack_subjects.qualify(&self.front.node.domain, &account, &to.subject, first);
@@ -46,8 +44,7 @@ impl StreamEvents for JetStream {
                 delivery,
             );
         }
-        let injected = self.front.node.inject(injection);
-        if injected.is_queue_full || !gate.is_open() {
+        if self.front.node.inject(injection).is_queue_full {
             DeliveryCapacity::Full
         } else {
             DeliveryCapacity::Available
@@ -184,13 +181,6 @@ impl JetStream {
         let long = ack::qualify(&self.front.node.domain, account, to, short.as_bytes());
         long.and_then(|long| String::from_utf8(long).ok())
             .unwrap_or(short)
-    }
-
-    fn gate(&self, consumer: &ConsumerRef) -> &Arc<BackpressureGate> {
-        let mut hasher = foldhash::fast::FixedState::default().build_hasher();
-        hasher.write_u64(consumer.stream().id().0);
-        hasher.write(consumer.name().as_bytes());
-        &self.gates[hasher.finish() as usize % self.gates.len()]
     }
 }
 

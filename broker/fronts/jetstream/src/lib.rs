@@ -54,7 +54,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::ArcSwapOption;
 use mainstem_core::account::{Account, AccountId};
-use mainstem_core::{BackpressureGate, Injection, Source, Tap, TapId};
+use mainstem_core::{Injection, Source, Tap, TapId};
 pub(crate) use mainstem_record::headers;
 use mainstem_routing::sources::Sources;
 use mainstem_streams::{Service, Streams};
@@ -78,9 +78,6 @@ pub use monitor::{JetStreamVarz, NOT_LEADER, register};
 pub use subject::PREFIX as API_PREFIX;
 pub use tap::TRACE_CHANNEL;
 
-/// Number of backpressure gates that consumers share. A closed gate pauses all of its consumers for 10 ms.
-const GATE_COUNT: usize = 1024;
-
 /// The JetStream service of the NATS frontend.
 #[derive(SendSync)]
 pub struct JetStream {
@@ -99,8 +96,7 @@ pub struct JetStream {
     /// Accounts whose taps are installed.
     account_taps: Mutex<Vec<AccountTaps>>,
     system_tap: ArcSwapOption<TapId>,
-    /// Backpressure gates, closed while the recipients of deliveries are behind.
-    gates: Box<[Arc<BackpressureGate>]>,
+    open_batch_gets: direct::OpenBatchGets,
 }
 
 /// An account's JetStream taps and API counters.
@@ -140,7 +136,7 @@ impl JetStream {
             sources: Sources::new(&front.node, &front.access),
             account_taps: Mutex::default(),
             system_tap: ArcSwapOption::empty(),
-            gates: (0..GATE_COUNT).map(|_| BackpressureGate::new()).collect(),
+            open_batch_gets: direct::OpenBatchGets::default(),
         });
         if front.cluster().is_some() {
             let forwarded = ForwardedPublishes(Arc::downgrade(&jetstream));

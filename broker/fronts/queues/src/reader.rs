@@ -52,6 +52,8 @@ pub struct Reader {
     pub(crate) is_interrupted: bool,
     /// The client could not take a delivery. All others are requeued too until a drain has ended, so that none overtakes it.
     pub(crate) is_overrun: bool,
+    /// Whether the last demand was [`Demand::Held`](crate::consumers::Demand::Held).
+    pub(crate) is_held: bool,
     claims_renewed_at: Instant,
     /// Delivery numbers, each with a time by which it had been delivered. Used for the consumer timeout.
     delivered_by: VecDeque<(u64, Instant)>,
@@ -110,6 +112,7 @@ impl Reader {
             is_withdrawn: false,
             is_interrupted: false,
             is_overrun: false,
+            is_held: false,
             claims_renewed_at: Instant::now(),
             delivered_by: VecDeque::new(),
             requested: 0,
@@ -383,7 +386,6 @@ impl Reader {
             }
             return;
         }
-        self.cursor.iter().for_each(StreamCursor::resume);
         if self.is_pull_stale() && !self.is_stream_queue() {
             self.requested = 0;
         }

@@ -44,6 +44,10 @@ impl StreamEvents for EventDispatcher {
         }
     }
 
+    fn node(&self) -> Option<&Node> {
+        Some(&self.node)
+    }
+
     fn send_status(&self, to: &Target, consumer: &ConsumerRef, status: &Status) {
         if front_mqtt::SharedDeliveries::is_member_inbox(&to.subject) {
             self.mqtt_shares.status(to, status)

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use mainstem_core::{BackpressureGate, Injection, Node, Run};
+use mainstem_core::{Injection, Node, Run};
 use mainstem_message::amqp10;
 use mainstem_streams::{Delivery, DeliveryCapacity, Status, Target};
 
@@ -124,15 +124,12 @@ pub fn is_inbox(subject: &[u8]) -> bool {
 /// Publishes the deliveries and statuses of queue consumers to reader inboxes.
 pub struct Inboxes {
     node: Arc<Node>,
-    /// Closed while readers are behind.
-    gate: Arc<BackpressureGate>,
 }
 
 impl Inboxes {
     pub fn new(node: &Arc<Node>) -> Self {
         Self {
             node: Arc::clone(node),
-            gate: BackpressureGate::new(),
         }
     }
 
@@ -140,7 +137,7 @@ impl Inboxes {
     /// service.
     pub fn deliver(&self, to: &Target, deliveries: &[Delivery<'_>]) -> DeliveryCapacity {
         let account = self.node.accounts.get_or_create(&to.account);
-        let mut injection = Injection::new(&account).with_gate(&self.gate);
+        let mut injection = Injection::new(&account);
         let mut reply = Vec::new();
         for delivery in deliveries {
             let notice = InboxNotice::Message {
@@ -162,7 +159,7 @@ impl Inboxes {
             notice.encode(&mut reply);
             injection.push(&to.subject, delivery.subject, &reply, &headers, delivery.payload);
         }
-        if self.node.inject(injection).is_queue_full || !self.gate.is_open() {
+        if self.node.inject(injection).is_queue_full {
             DeliveryCapacity::Full
         } else {
             DeliveryCapacity::Available

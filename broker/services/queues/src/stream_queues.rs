@@ -4,12 +4,13 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use mainstem_core::credit::CreditLine;
 use mainstem_core::{Injection, Node};
 use mainstem_streams::config::Metadata;
 use mainstem_streams::error::Error;
-use mainstem_streams::{GetMessage, Selector, StoredMessage, StreamRef, Streams, Tail, TrustedClock};
+use mainstem_streams::{GetMessage, Selector, StreamRef, Streams, Tail, TrustedClock};
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 use tokio::task::AbortHandle;
 
 use crate::delivery::{DeliveryId, InboxNotice};
@@ -24,8 +25,6 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 const MAX_REPLICA_CHECKS: usize = 20;
 
 const SECOND_NS: u64 = 1_000_000_000;
-/// After delivering this many bytes, a reader waits for its client to catch up.
-const BURST_BYTES: usize = 1 << 20;
 
 /// Selects the messages of a stream queue by their `x-stream-filter-value`.
 #[derive(Clone, Debug, Default)]
@@ -131,7 +130,6 @@ pub(crate) fn interval_ns(text: &str) -> Option<u64> {
 /// A reader's position and credit in a stream queue. Dropping it stops delivery.
 pub struct StreamCursor {
     credit: Arc<Semaphore>,
-    caught_up: Arc<Notify>,
     drain: Arc<Notify>,
     task: AbortHandle,
 }
@@ -162,7 +160,6 @@ impl StreamCursor {
             (Offset::At(at), Ok(end)) => Offset::At(at.min(end)),
             _ => offset,
         };
-        let caught_up = Arc::new(Notify::new());
         let drain = Arc::new(Notify::new());
         let credit = Arc::new(Semaphore::new(0));
         let cursor_task = CursorTask {
@@ -171,23 +168,11 @@ impl StreamCursor {
             stream,
             inbox,
             credit: Arc::clone(&credit),
-            caught_up: Arc::clone(&caught_up),
             drain: Arc::clone(&drain),
             filter,
         };
         let task = runtime.spawn(cursor_task.run(offset)).abort_handle();
-        Self {
-            credit,
-            caught_up,
-            drain,
-            task,
-        }
-    }
-
-    /// Signals that the client has caught up.
-    #[inline]
-    pub fn resume(&self) {
-        self.caught_up.notify_one();
+        Self { credit, drain, task }
     }
 
     /// Requests an [`InboxNotice::Drained`] for when the cursor has credit, but no message to deliver.
@@ -228,7 +213,6 @@ struct CursorTask {
     stream: StreamRef,
     inbox: Bytes,
     credit: Arc<Semaphore>,
-    caught_up: Arc<Notify>,
     drain: Arc<Notify>,
     filter: StreamFilter,
 }
@@ -294,7 +278,8 @@ impl CursorTask {
 
     /// Delivers messages until an error occurs, and returns that error.
     async fn follow(&self, tail: &mut Tail) -> Error {
-        let mut burst_bytes = 0;
+        let account = self.node.accounts.get_or_create(self.stream.account());
+        let mut byte_credit = CreditLine::new(&self.node, &account, &self.inbox);
         let mut is_draining = false;
         loop {
             // The semaphore is never closed while this task runs.
@@ -304,41 +289,51 @@ impl CursorTask {
             if !self.stream.is_enabled() {
                 return Error::AccountDisabled;
             }
-            let limit = 1 + self.credit.available_permits();
-            let messages = if is_draining {
-                tail.try_next(limit).await
+            let is_readable = if is_draining {
+                tail.has_next().await
             } else {
                 tokio::select! {
-                    messages = tail.next(limit) => messages,
+                    readable = tail.readable() => readable.map(|()| true),
                     () = self.drain.notified() => {
                         is_draining = true;
                         continue;
                     }
                 }
             };
-            match messages {
-                Ok(messages) if messages.is_empty() => {
+            let delivered = match is_readable {
+                Ok(true) => {
+                    byte_credit.acquire().await;
+                    let sent_bytes = self.deliver_next(tail, permit).await;
+                    byte_credit.release(*sent_bytes.as_ref().unwrap_or(&0));
+                    sent_bytes.map(drop)
+                }
+                Ok(false) => {
                     is_draining = false;
                     self.send_to_inbox(InboxNotice::Drained, b"", b"");
+                    Ok(())
                 }
-                Ok(mut messages) => {
-                    messages.retain(|message| self.filter.matches(&message.headers));
-                    if messages.is_empty() {
-                        continue;
-                    }
-                    permit.forget();
-                    self.credit.forget_permits(messages.len().saturating_sub(1));
-                    let last_seq = tail.last_seq();
-                    self.deliver(&messages, last_seq, &mut burst_bytes).await;
-                }
+                Err(error) => Err(error),
+            };
+            match delivered {
+                Ok(()) => {}
                 Err(Error::TooManyRequests) => tokio::time::sleep(RETRY_DELAY).await,
                 Err(error) => return error,
             }
         }
     }
 
-    async fn deliver(&self, messages: &[StoredMessage], last_seq: u64, burst_bytes: &mut usize) {
-        for message in messages {
+    /// Delivers the next messages that `permit` and the remaining credit allow, and returns their size.
+    async fn deliver_next(&self, tail: &mut Tail, permit: SemaphorePermit<'_>) -> Result<usize, Error> {
+        let mut messages = tail.try_next(1 + self.credit.available_permits()).await?;
+        messages.retain(|message| self.filter.matches(&message.headers));
+        if messages.is_empty() {
+            return Ok(0);
+        }
+        permit.forget();
+        self.credit.forget_permits(messages.len() - 1);
+        let last_seq = tail.last_seq();
+        let mut sent_bytes = 0;
+        for message in &messages {
             let notice = InboxNotice::Message {
                 delivery_id: DeliveryId {
                     seq: message.seq,
@@ -351,12 +346,9 @@ impl CursorTask {
             };
             let headers = mainstem_message::with_offset(&message.headers, message.seq - 1);
             self.send_to_inbox(notice, &headers, &message.payload);
-            *burst_bytes += headers.len() + message.payload.len();
-            if *burst_bytes >= BURST_BYTES {
-                *burst_bytes = 0;
-                self.caught_up.notified().await;
-            }
+            sent_bytes += headers.len() + message.payload.len();
         }
+        Ok(sent_bytes)
     }
 
     fn send_to_inbox(&self, notice: InboxNotice, headers: &[u8], payload: &[u8]) {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use mainstem_core::Node;
 use mainstem_core::auth::Reader;
 use mainstem_record::{Batch, Native};
 
@@ -42,6 +43,11 @@ impl FrontId {
 pub trait StreamEvents: Send + Sync + 'static {
     /// Sends messages to one recipient, in order. Returns whether more may follow immediately.
     fn deliver(&self, to: &Target, consumer: &ConsumerRef, deliveries: &[Delivery<'_>]) -> DeliveryCapacity;
+
+    /// The node whose connections grant [credit](mainstem_core::credit) for deliveries. Without one, they need none.
+    fn node(&self) -> Option<&Node> {
+        None
+    }
 
     /// Sends a status message to a pull request or push consumer.
     fn send_status(&self, to: &Target, consumer: &ConsumerRef, send_status: &Status);
@@ -223,12 +229,12 @@ impl std::fmt::Debug for Selector {
 /// The future response of a frontend to a call from its counterpart on another node.
 pub type CallResponse = std::pin::Pin<Box<dyn Future<Output = Option<Bytes>> + Send>>;
 
-/// Whether a recipient's buffer can take more deliveries.
+/// Whether the queue to a recipient's worker or node can take more deliveries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DeliveryCapacity {
     /// More may follow at once.
     Available,
-    /// The deliveries were accepted, but the buffer is above its high-water mark: pause briefly.
+    /// The deliveries were accepted, but the queue is above its high-water mark: pause briefly.
     Full,
 }
 

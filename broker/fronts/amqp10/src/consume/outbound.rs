@@ -160,7 +160,10 @@ impl OutgoingLink {
     }
 
     pub(super) fn demand(&self) -> Demand {
-        if !self.held.is_empty() || self.oversized_bytes.is_some() {
+        if !self.held.is_empty() {
+            return Demand::Held;
+        }
+        if self.oversized_bytes.is_some() {
             return Demand::Manual;
         }
         Demand::Credit {

@@ -23,7 +23,8 @@ pub use self::readers::Readers;
 use crate::reader::Reader;
 use crate::serve::Protocol;
 
-/// No messages are requested while more than this is buffered for the client.
+/// No messages are requested while more than this is buffered for the client. This paces leaders before format 8, which take no
+/// [credit](mainstem_core::credit) from other nodes.
 const MAX_BUFFERED_BYTES: usize = 1 << 20;
 
 /// A session that consumes from queues.
@@ -64,6 +65,8 @@ pub enum Demand {
     Credit { credit: u32, is_draining: bool },
     /// The frontend requests single messages.
     Manual,
+    /// The frontend holds deliveries that the client cannot take yet. Further messages wait in the queue.
+    Held,
     /// No more messages; [`Event::Drained`] follows the last acknowledgement.
     Cancelled,
 }
@@ -302,7 +305,7 @@ pub fn on_inbox_run<H: ConsumerHost>(
                 reader
                     .fence
                     .detect_restart(delivery_id.leadership, timestamp_ns, &local.front.clock);
-                // Each reader is limited, but many together can still overrun the client's buffer.
+                // Credit does not limit a leader before format 8, nor the sum of what the frontend holds for many readers.
                 reader.is_overrun |=
                     readers.buffered_bytes > max_buffered && inboxes::is_consumer_inbox(reader.inbox());
                 readers.buffered_bytes += run.body(entry).len();
@@ -375,6 +378,10 @@ pub fn pump<H: ConsumerHost>(connection: &Connection<H>, conn: &Rc<Conn>) {
         .borrow_mut()
         .for_each_reader(|number, reader, demand| {
             reader.ack_withheld(&store.streams);
+            let is_held = matches!(demand, Demand::Held);
+            if std::mem::replace(&mut reader.is_held, is_held) != is_held {
+                conn.withhold_credit(&H::inbox_id(number), is_held);
+            }
             if reader.auto_ack && buffered == 0 {
                 reader.acknowledge_all(&store.streams);
             }

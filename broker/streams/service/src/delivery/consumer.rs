@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
+use super::credit::ConsumerCredit;
 use super::dead_messages::DeadLetterState;
 use super::input::ConsumerKey;
 use super::owners::Owners;
@@ -95,9 +96,10 @@ pub(super) struct Consumer {
     pub(super) misses: Option<Box<MissHistory>>,
 }
 
-/// Delivery pacing, for rate limits, retry delays and replay at the original pace.
+/// Delivery pacing, for credit, rate limits, retry delays and replay at the original pace.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
+    pub(super) credit: ConsumerCredit,
     /// Earliest monotonic time of the next delivery.
     pub(super) not_before_ns: u64,
     /// Messages up to this sequence are replayed at their original pace.

@@ -12,6 +12,7 @@ mod attempts;
 mod bypass;
 mod changes;
 mod consumer;
+mod credit;
 mod dead_messages;
 mod deadlines;
 mod delayed_retry;

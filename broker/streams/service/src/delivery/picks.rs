@@ -11,7 +11,7 @@ use mainstem_storage::StorageError;
 pub(super) const MAX_SLICE_MESSAGES: usize = 256;
 
 /// Approximate maximum size of one delivery batch (slice).
-const MAX_SLICE_BYTES: u64 = 256 << 10;
+pub(super) const MAX_SLICE_BYTES: u64 = 256 << 10;
 
 /// Number of stream sequences that are reserved ahead of delivery.
 const RESERVE_AHEAD: u64 = 2048;
@@ -41,6 +41,8 @@ pub(super) enum StopReason {
     NeedsReservation(u64),
     /// The next messages must be read from disk or decompressed first.
     NeedsRead,
+    /// A recipient must grant credit first.
+    NeedsCredit,
 }
 
 /// The messages selected for a consumer's next delivery batch (slice).

@@ -75,31 +75,37 @@ impl Consumer {
     /// The position of the first waiting request that may get this message.
     #[inline]
     pub(super) fn first_eligible(&self, pick: &Pick) -> Option<usize> {
+        if matches!(
+            self.config.priority_policy,
+            PriorityPolicy::None | PriorityPolicy::Prioritized
+        ) {
+            return Some(0);
+        }
         let mut requests = self.waiting.requests.iter();
+        requests.position(|request| self.is_eligible(request, pick))
+    }
+
+    /// Whether the priority policy lets this request get this message.
+    pub(super) fn is_eligible(&self, request: &WaitingPull, pick: &Pick) -> bool {
         match self.config.priority_policy {
-            PriorityPolicy::None | PriorityPolicy::Prioritized => Some(0),
+            PriorityPolicy::None | PriorityPolicy::Prioritized => true,
             PriorityPolicy::PinnedClient => {
-                let pinned = self.pin.as_ref().map(|pin| &*pin.client.id);
-                requests.position(|request| request.pin_id() == pinned)
+                let pin = self.pin.as_ref();
+                pin.is_none_or(|pin| request.pin_id() == Some(&*pin.client.id))
             }
             PriorityPolicy::Overflow => {
                 let backlog = pick.pending + u64::from(pick.is_new);
                 let unacked = self.pending.len() as u64;
-                requests.position(|request| {
-                    request
-                        .priority
-                        .as_ref()
-                        .is_none_or(|requested| meets_overflow_threshold(requested, backlog, unacked))
-                })
+                let requested = request.priority.as_ref();
+                requested.is_none_or(|requested| meets_overflow_threshold(requested, backlog, unacked))
             }
         }
     }
 
-    /// Prepares a delivery: ends the requests that carry an outdated pin, and pins a client if none is. Returns whether it
-    /// pinned one.
-    pub(super) fn offer_pin(&mut self, parts: &EngineParts, now_ns: u64) -> bool {
+    /// Ends the requests that carry an outdated pin.
+    pub(super) fn end_stale_pins(&mut self, parts: &EngineParts) {
         if self.config.priority_policy != PriorityPolicy::PinnedClient {
-            return false;
+            return;
         }
         let pinned = self.pin.as_ref().map(|pin| &*pin.client.id);
         self.waiting.requests.retain(|request| {
@@ -115,7 +121,11 @@ impl Consumer {
             }
             !is_stale
         });
-        if self.pin.is_some() {
+    }
+
+    /// Pins a client for a delivery if none is. Returns whether it pinned one.
+    pub(super) fn offer_pin(&mut self, parts: &EngineParts, now_ns: u64) -> bool {
+        if self.config.priority_policy != PriorityPolicy::PinnedClient || self.pin.is_some() {
             return false;
         }
         let Some(requested) = self

@@ -69,7 +69,7 @@ impl ConsumerEngine {
             messages_left: request.batch.max(1),
             bytes_left: (request.max_bytes > 0).then_some(request.max_bytes),
             delivered: 0,
-            burst_bytes: 0,
+            credit: None,
             no_wait: request.no_wait,
             expires_ns: (request.expires_ns > 0).then(|| now_ns.saturating_add(request.expires_ns)),
             heartbeat_ns: request.idle_heartbeat_ns,

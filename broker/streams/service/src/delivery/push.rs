@@ -5,6 +5,7 @@ use std::time::Duration;
 use mainstem_core::auth::Reader;
 use tokio::time::Instant;
 
+use super::credit::RecipientCredit;
 use super::subscription_waiters::WaitGuard;
 use crate::config::ConsumerConfig;
 use crate::error::Error;
@@ -29,13 +30,14 @@ const INITIAL_CHECK_INTERVAL_NS: u64 = 2_000_000;
 const IDLE_CHECK_INTERVAL_NS: u64 = 20_000_000;
 const ACTIVE_CHECK_INTERVAL_NS: u64 = 250_000_000;
 
-/// Time per active consumer that the idle check interval grows to, so that checks become rarer with very many consumers.
-const CHECK_INTERVAL_PER_CONSUMER_NS: u64 = 20_000;
+/// Time per active consumer that the check interval grows to, so that checks become rarer with very many consumers.
+const CHECK_INTERVAL_PER_CONSUMER_NS: u64 = 250_000;
 
 /// State that only push consumers have.
 #[derive(Debug)]
 pub(super) struct Push {
     pub(super) to: Target,
+    pub(super) credit: Option<RecipientCredit>,
     /// Whether the deliver subject has a subscriber.
     pub(super) active: bool,
     is_denied: bool,
@@ -71,6 +73,7 @@ impl Push {
         let is_copying = config.direct || config.sourcing;
         Self {
             to,
+            credit: None,
             active: false,
             is_denied: false,
             deliver_group: (!config.deliver_group.is_empty()).then(|| config.deliver_group.as_bytes().into()),
@@ -99,11 +102,15 @@ impl Push {
             self.check_interval_ns = INITIAL_CHECK_INTERVAL_NS;
         }
         self.active = active;
-        let max_interval_ns = if active {
+        let scaled_ns = consumers as u64 * CHECK_INTERVAL_PER_CONSUMER_NS;
+        let max_interval_ns = if !active {
+            IDLE_CHECK_INTERVAL_NS.max(scaled_ns)
+        } else if self.is_denied {
             ACTIVE_CHECK_INTERVAL_NS
         } else {
-            IDLE_CHECK_INTERVAL_NS.max(consumers as u64 * CHECK_INTERVAL_PER_CONSUMER_NS)
+            ACTIVE_CHECK_INTERVAL_NS.max(scaled_ns)
         };
+        self.check_interval_ns = self.check_interval_ns.min(max_interval_ns);
         self.next_check_ns = now_ns + self.check_interval_ns;
         self.check_interval_ns = (self.check_interval_ns * 2).min(max_interval_ns);
     }

@@ -33,8 +33,8 @@ struct RequestGroup {
 }
 
 impl RequestGroup {
-    /// Finds the first group of requests whose backlog may have ready messages.
-    fn next(consumer: &Consumer, last_seq: u64) -> Option<Self> {
+    /// Finds the first group of requests whose backlog may have ready messages, and whose client is not blocked.
+    fn next(consumer: &Consumer, last_seq: u64, now_ns: u64) -> Option<Self> {
         let priorities = consumer.priorities.as_ref()?;
         let is_behind = |request: &WaitingPull| {
             let backlog = match inbox_of(request) {
@@ -47,7 +47,8 @@ impl RequestGroup {
             backlog.is_none_or(|backlog| backlog.is_behind(last_seq))
         };
         let mut requests = consumer.waiting.requests.iter().enumerate();
-        let (index, first) = requests.find(|(_, request)| is_behind(request))?;
+        let (index, first) =
+            requests.find(|(_, request)| !request.is_blocked(now_ns) && is_behind(request))?;
         Some(Self {
             inbox: inbox_of(first).cloned(),
             selector: first.selector.clone(),
@@ -125,8 +126,9 @@ impl ConsumerEngine {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };
-        let Some(group) = RequestGroup::next(consumer, last_seq) else {
-            return self.end_of_stream(key);
+        let now_ns = self.now_ns;
+        let Some(group) = RequestGroup::next(consumer, last_seq, now_ns) else {
+            return self.end_of_stream_for(key, |request| !request.is_blocked(now_ns));
         };
         let others = group.isolate(consumer);
         let before = consumer.delivered.consumer;

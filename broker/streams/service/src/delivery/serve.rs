@@ -8,11 +8,12 @@ use super::input::ConsumerKey;
 use super::picks::{self, Pick, Picks, StopReason};
 use super::reading::{DiskRead, Entries};
 use super::slice::dispatch;
+use super::waiting::WaitingPull;
 use crate::command;
 use crate::events::{DeliveryCapacity, Status};
 use crate::machine::View;
 
-/// Delivery delay after a recipient's buffer was full.
+/// Delivery delay after the queue to a recipient's worker or node was full.
 const BACKPRESSURE_DELAY_NS: u64 = 2_000_000;
 
 /// Delivery delay after a read error.
@@ -50,6 +51,9 @@ impl ConsumerEngine {
         if mainstem_core::telemetry::is_enabled() {
             self.trace_dropped(key);
         }
+        if let Some(consumer) = self.consumers.get_mut(&key) {
+            consumer.release_credit(self.now_ns);
+        }
         self.arm_timer(key);
     }
 
@@ -75,7 +79,7 @@ impl ConsumerEngine {
             return self.save_initial_info(key) && self.may_deliver(key);
         }
         let events = &self.parts.events;
-        match &mut consumer.push {
+        let has_recipient = match &mut consumer.push {
             Some(push) => {
                 let was_active = push.active;
                 if was_active && !push.has_subscriber(&**events) {
@@ -88,7 +92,8 @@ impl ConsumerEngine {
                 consumer.waiting.drop_unsubscribed_front(&**events);
                 !consumer.waiting.is_empty()
             }
-        }
+        };
+        has_recipient && !consumer.waits_for_credit()
     }
 
     /// Selects and delivers one slice, and returns why it ended. `None` if state must be read first, or cannot be read.
@@ -103,10 +108,17 @@ impl ConsumerEngine {
 
         consumer.apply_replay_pace(&mut picks, now_ns);
         let before = consumer.delivered.consumer;
+        if !picks.list.is_empty() {
+            consumer.end_stale_pins(&self.parts);
+        }
+        let others = consumer.take_credit(&self.parts, &mut picks, now_ns);
         let is_new_pin = !picks.list.is_empty() && consumer.offer_pin(&self.parts, now_ns);
         let outcome = dispatch(&self.parts, consumer, &mut picks, (now_ns, read));
-        // The lookup is repeated after a read, and must then get past the same cache misses, or the read would be in vain.
-        if consumer.delivered.consumer > before || (picks.unread.is_empty() && picks.compressed.is_none()) {
+        consumer.restore_requests(others, &mut picks);
+        // The lookup is repeated after a read or a grant, and must then get past the same cache misses, or those would be in vain.
+        let is_repeated =
+            !picks.unread.is_empty() || picks.compressed.is_some() || picks.stop == StopReason::NeedsCredit;
+        if consumer.delivered.consumer > before || !is_repeated {
             consumer.misses = None;
         }
         if picks.deferred_count > 0 {
@@ -160,12 +172,20 @@ impl ConsumerEngine {
                 consumer.report_too_many_delayed();
                 self.end_of_stream(key);
             }
-            StopReason::Blocked | StopReason::NeedsReservation(_) | StopReason::NeedsRead => {}
+            StopReason::Blocked
+            | StopReason::NeedsReservation(_)
+            | StopReason::NeedsRead
+            | StopReason::NeedsCredit => {}
         }
     }
 
     /// Ends `no_wait` requests once no more messages are available.
     pub(super) fn end_of_stream(&mut self, key: ConsumerKey) {
+        self.end_of_stream_for(key, |_| true);
+    }
+
+    /// Like [`end_of_stream`](Self::end_of_stream), for the requests that `is_at_end` selects.
+    pub(super) fn end_of_stream_for(&mut self, key: ConsumerKey, is_at_end: impl Fn(&WaitingPull) -> bool) {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };
@@ -175,7 +195,8 @@ impl ConsumerEngine {
             return;
         }
         consumer.waiting.requests.retain(|request| {
-            if request.is_satisfied() {
+            let ends = request.is_satisfied() && is_at_end(request);
+            if ends {
                 let status = if request.is_drain() {
                     Status::Drained
                 } else {
@@ -183,7 +204,7 @@ impl ConsumerEngine {
                 };
                 events.send_status(&request.to, handle, &status);
             }
-            !request.is_satisfied()
+            !ends
         });
         consumer.waiting.refresh();
     }

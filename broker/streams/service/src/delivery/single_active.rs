@@ -194,7 +194,7 @@ mod tests {
             messages_left: 1,
             bytes_left: None,
             delivered: 0,
-            burst_bytes: 0,
+            credit: None,
             no_wait: false,
             expires_ns: None,
             heartbeat_ns: 0,

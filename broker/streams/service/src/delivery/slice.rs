@@ -17,12 +17,10 @@ use crate::handle::ConsumerRef;
 use crate::types::PinnedClient;
 use crate::unpack::{EntryRecord, Unpacked, find_record};
 
-/// Estimated size of a delivery beyond its subject, headers and payload, for flow control and rate limits.
-const DELIVERY_OVERHEAD_BYTES: u64 = 64;
+/// Estimated size of a delivery beyond its subject, headers and payload, for credit, flow control and rate limits.
+pub(super) const DELIVERY_OVERHEAD_BYTES: u64 = 64;
 /// A slice ends once it has decompressed this much, because its size was estimated from compressed bytes.
 const MAX_UNPACKED_BYTES: usize = 1 << 20;
-/// A queue reader's request ends after this many bytes. The reader pulls again when its client has caught up.
-const MAX_BURST_BYTES: usize = 2 << 20;
 
 /// Delivers the picks. Stops at the first that is neither in memory nor in `read`, and leaves the rest for a later slice.
 pub(super) fn dispatch(
@@ -113,7 +111,13 @@ pub(super) fn dispatch(
 }
 
 /// Defers the picks from index `at` on to a later slice.
-fn defer_from(consumer: &mut Consumer, picks: &mut Picks, at: usize, now_ns: u64, stop: StopReason) {
+pub(super) fn defer_from(
+    consumer: &mut Consumer,
+    picks: &mut Picks,
+    at: usize,
+    now_ns: u64,
+    stop: StopReason,
+) {
     let rest = &picks.list[at..];
     consumer.put_back(rest);
     picks.deferred_count += rest.iter().filter(|pick| pick.is_new).count() as u64;
@@ -326,10 +330,7 @@ impl<'a> Slice<'a> {
             return false;
         }
         consumer.record_delivery(pick, self.now_ns, self.wall_ns);
-        if let (Some(owners), Some(request)) = (&mut consumer.owners, consumer.waiting.requests.front_mut()) {
-            if request.window.is_some() {
-                request.burst_bytes += delivery.headers.len() + delivery.payload.len();
-            }
+        if let (Some(owners), Some(request)) = (&mut consumer.owners, consumer.waiting.requests.front()) {
             let seqs = (pick.position.seq, consumer.delivered.consumer);
             owners.assign(seqs, &request.to.subject, self.now_ns);
         }
@@ -338,13 +339,9 @@ impl<'a> Slice<'a> {
             .waiting
             .requests
             .front()
-            .filter(|request| request.messages_left == 0 || request.burst_bytes >= MAX_BURST_BYTES)
+            .filter(|request| request.messages_left == 0)
         {
-            let status = if request.messages_left == 0 {
-                request.completed_status()
-            } else {
-                Some(request.timeout_status())
-            };
+            let status = request.completed_status();
             self.end_request(consumer, status.as_ref());
             *sent_to_current = 0;
         }
@@ -446,6 +443,9 @@ impl<'a> Slice<'a> {
         };
         if events.deliver(to, &consumer.handle, &self.deliveries) == DeliveryCapacity::Full {
             self.capacity = DeliveryCapacity::Full;
+        }
+        if let Some(node) = events.node() {
+            consumer.spend_credit(node, bytes);
         }
         if telemetry::is_enabled() {
             consumer.remember_sampled(&self.deliveries);

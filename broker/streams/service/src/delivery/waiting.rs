@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use mainstem_core::auth::Reader;
 
+use super::credit::RecipientCredit;
 use crate::events::{Selector, Status, StreamEvents, Target};
 use crate::types::{PullPriority, PullRequest, Window};
 
@@ -26,8 +27,7 @@ pub(super) struct WaitingPull {
     pub(super) bytes_left: Option<u64>,
     /// Number of messages delivered so far.
     pub(super) delivered: u64,
-    /// Bytes sent since its reader last pulled.
-    pub(super) burst_bytes: usize,
+    pub(super) credit: Option<RecipientCredit>,
     pub(super) no_wait: bool,
     pub(super) expires_ns: Option<u64>,
     pub(super) heartbeat_ns: u64,
@@ -91,7 +91,6 @@ impl WaitingPull {
         self.messages_left += other.messages_left.min(credit.saturating_sub(self.messages_left));
         self.expires_ns = self.expires_ns.max(other.expires_ns);
         self.window = other.window;
-        self.burst_bytes = 0;
     }
 
     /// The status for a request that ends before its batch is complete.
@@ -223,6 +222,11 @@ impl PullQueue {
         self.due_ns.filter(|_| !self.requests.is_empty())
     }
 
+    /// Makes the queue due by `at_ns`, until the next [`refresh`](Self::refresh).
+    pub(super) fn wake_at(&mut self, at_ns: u64) {
+        self.due_ns = Some(self.due_ns.map_or(at_ns, |due_ns| due_ns.min(at_ns)));
+    }
+
     pub(super) fn is_due(&self, now_ns: u64) -> bool {
         self.next_time().is_some_and(|due_ns| due_ns <= now_ns)
     }
@@ -268,7 +272,7 @@ mod tests {
             messages_left: left,
             bytes_left: None,
             delivered: 0,
-            burst_bytes: 0,
+            credit: None,
             no_wait: false,
             expires_ns: Some(expires_ns),
             heartbeat_ns: 0,
