@@ -78,9 +78,14 @@ async fn a_stalled_member_leaves_large_messages_to_the_others() -> Result<()> {
 async fn large_retained_messages_are_read_as_they_are_sent() -> Result<()> {
     let broker = Broker::start_with(CONFIG)?;
     publish_all(&broker, |number| large(number).retained()).await?;
-    for qos in 0..2 {
-        let mut client = Login::v5("reader").connect(broker.address()?).await?;
+    let mut clients = Vec::new();
+    for qos in [0, 1, 0] {
+        let mut client = Login::v5("").connect(broker.address()?).await?;
         client.subscribe("large/#", qos).await?;
+        clients.push(client);
+    }
+    // The earlier subscribers do not read while the later ones do.
+    for mut client in clients.into_iter().rev() {
         let mut numbers = Vec::new();
         for _ in 0..COUNT {
             numbers.push(client.message().await?.payload[0]);

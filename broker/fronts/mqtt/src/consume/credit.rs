@@ -112,7 +112,12 @@ where
         drop(reservation);
         let then: Continuation = Box::new(move |connection, conn| {
             let found = found.map_err(|error| CloseReason::with_text(code_of(&error), error.to_string()))?;
-            then(connection, conn, found);
+            // Messages can exceed their credit, so concurrent reads may have filled the budget. This one is then repeated later.
+            if connection.local.front.node.output_budget().is_full() && conn.stored_window() == 0 {
+                outbox::pump(connection, conn);
+            } else {
+                then(connection, conn, found);
+            }
             Ok(())
         });
         then
