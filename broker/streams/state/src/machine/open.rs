@@ -2,6 +2,7 @@
 
 use std::ops::ControlFlow;
 
+use mainstem_core::config::allowances::SUBJECTS_PER_GROUP;
 use mainstem_storage::{Batch, StorageError};
 
 use super::Streams;
@@ -18,8 +19,8 @@ use crate::keys::tier::{self, TierRow};
 use crate::keys::transaction_state::{self, TransactionState};
 use crate::keys::{self, InvalidRow, Kind, consumer, group, kind_prefix, move_state, stream};
 
-/// Number of cached subjects above which the clean ones are evicted.
-const MAX_CACHED_SUBJECTS: usize = 100_000;
+/// Approximate memory of a cached subject.
+const CACHED_SUBJECT_BYTES: usize = 256;
 
 impl View {
     pub(super) fn open(mut cx: Context) -> Result<Self, StorageError> {
@@ -121,7 +122,7 @@ impl View {
             .values()
             .map(|stream| stream.subjects.cached_count())
             .sum();
-        if cached > MAX_CACHED_SUBJECTS {
+        if cached * CACHED_SUBJECT_BYTES > SUBJECTS_PER_GROUP.limit() {
             for stream in self.streams.values_mut() {
                 stream.subjects.evict_clean();
             }
