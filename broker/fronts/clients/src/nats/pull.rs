@@ -195,10 +195,15 @@ impl Pull {
             self.reply = Some(inbox);
         }
         let budget = self.inbox.budget();
-        let Some(permit) = ReadPermit::acquire(budget, buffer_limit(budget), self.delivered > 0) else {
+        let permit = ReadPermit::acquire(budget, buffer_limit(budget), self.delivered > 0);
+        // Without a permit, the buffer is at its smallest, and only messages that fit it are requested.
+        if permit.is_none() && (self.is_next_oversized || budget.is_exhausted()) {
             self.request = Some(Request::delay(responses::RETRY_DELAY));
             return Ok(());
-        };
+        }
+        let max_bytes = permit
+            .as_ref()
+            .map_or_else(|| buffer_limit(budget), |permit| permit.max_bytes);
         let waits = self.is_drained;
         let limits = &self.limits;
         let remaining = if waits { 1 } else { limits.batch.min(count as u64) };
@@ -209,7 +214,7 @@ impl Pull {
             )
         } else {
             (
-                json!({ "batch": remaining, "no_wait": true, "max_bytes": limits.bytes.min(permit.max_bytes as u64) }),
+                json!({ "batch": remaining, "no_wait": true, "max_bytes": limits.bytes.min(max_bytes as u64) }),
                 EXPIRY_GRACE,
             )
         };
@@ -218,7 +223,7 @@ impl Pull {
             waits,
             deadline: Instant::now() + timeout,
             // A request that waits for a new message holds no memory.
-            _permit: (!waits || self.is_next_oversized).then_some(permit),
+            _permit: permit.filter(|_| !waits || self.is_next_oversized),
         });
         let subject = format!("$JS.API.CONSUMER.MSG.NEXT.{}", self.consumer);
         self.client
@@ -274,6 +279,7 @@ impl Pull {
             return Err(interrupted_error());
         }
         (self.delivered, self.is_drained) = (delivered, false);
+        self.is_next_oversized = false;
         self.request.take_if(|request| {
             request.remaining = request.remaining.saturating_sub(1);
             request.remaining == 0
