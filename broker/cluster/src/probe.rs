@@ -15,6 +15,8 @@ pub struct RunningPeers {
     pub nodes: BTreeMap<NodeId, String>,
     /// The nodes that already belong to a cluster.
     pub members: BTreeSet<NodeId>,
+    /// The addresses at which a member responded that has not lost its data.
+    pub with_data: BTreeSet<String>,
     /// The addresses of nodes with another cluster ID, each with the reason for the refusal.
     pub foreign: BTreeMap<String, String>,
 }
@@ -41,7 +43,13 @@ pub async fn probe_peers(
     let mut peers = RunningPeers::default();
     for request in requests {
         match request.await {
-            Ok((address, Ok(hello))) => peers.add(address, hello),
+            Ok((address, Ok(hello))) => {
+                let has_data = hello.owner.as_ref().is_none_or(|owner| owner.has_data);
+                if hello.initialised && has_data && hello.node_id != own.node_id {
+                    peers.with_data.insert(address.clone());
+                }
+                peers.add(address, hello);
+            }
             Ok((address, Err(PeerConnectError::OtherCluster(reason)))) => {
                 drop(peers.foreign.insert(address, reason))
             }

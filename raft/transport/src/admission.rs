@@ -47,7 +47,7 @@ impl<'a> From<&'a Greeting> for Introduction<'a> {
         Introduction {
             node_id: greeting.node_id,
             name: &greeting.name,
-            owner: greeting.owner,
+            owner: greeting.owner.as_ref(),
         }
     }
 }

@@ -303,7 +303,7 @@ pub async fn fetch_hello(shared: &Shared, address: &str) -> Result<Hello, PeerCo
     let peer = Introduction {
         node_id: hello.node_id,
         name: &hello.name,
-        owner: hello.owner,
+        owner: hello.owner.as_ref(),
     };
     shared
         .check_identity(peer)

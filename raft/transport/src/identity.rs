@@ -11,6 +11,9 @@ use crate::NodeId;
 /// The format version that a cluster with an ID has reached.
 pub const FIRST_FORMAT_WITH_ID: u32 = 8;
 
+/// The ID of a node that was once standalone. All other node IDs are random, so only this one occurs in several clusters.
+const STANDALONE_NODE_ID: NodeId = 1;
+
 /// A random number that identifies a cluster for as long as its data lives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClusterId(pub NonZeroU64);
@@ -58,16 +61,27 @@ pub struct Introduction<'a> {
     pub node_id: NodeId,
     pub name: &'a str,
     /// `None` for a release before format 8, which the format check refuses once a cluster has an ID.
-    pub owner: Option<DataOwner>,
+    pub owner: Option<&'a DataOwner>,
 }
 
 impl Identity {
     /// Returns what this node tells its peers.
     pub(crate) fn owner(&self) -> DataOwner {
+        let members = self.members.iter().copied().filter(|_| self.cluster_id.is_none());
         DataOwner {
             cluster_id: self.cluster_id.map_or(0, |id| id.0.get()),
             has_data: self.has_data,
+            members: members.collect(),
         }
+    }
+
+    /// Whether a peer without a cluster ID is a member. A former standalone node must also know another member.
+    fn is_member(&self, peer: NodeId, owner: &DataOwner) -> bool {
+        let knows_other = owner
+            .members
+            .iter()
+            .any(|id| *id != peer && self.members.contains(id));
+        self.members.contains(&peer) && (peer != STANDALONE_NODE_ID || knows_other)
     }
 
     /// Checks that a peer has this node's cluster ID. A peer without an ID must be empty, or a member. A node without an ID
@@ -76,10 +90,10 @@ impl Identity {
         let (Some(own_id), Some(owner)) = (self.cluster_id, peer.owner) else {
             return Ok(());
         };
-        let peer_id = ClusterId::of(&owner);
+        let peer_id = ClusterId::of(owner);
         let belongs = match peer_id {
             Some(peer_id) => peer_id == own_id,
-            None => !owner.has_data || self.members.is_empty() || self.members.contains(&peer.node_id),
+            None => !owner.has_data || self.members.is_empty() || self.is_member(peer.node_id, owner),
         };
         if belongs {
             return Ok(());
@@ -105,25 +119,28 @@ mod tests {
             members: [1, 2].into(),
         };
         let table = [
-            (3, 7, true, true),
-            (2, 8, true, false),
-            (3, 8, false, false),
-            (3, 0, false, true),
-            (2, 0, true, true),
-            (3, 0, true, false),
+            (3, 7, true, vec![], true),
+            (2, 8, true, vec![], false),
+            (3, 8, false, vec![], false),
+            (3, 0, false, vec![], true),
+            (2, 0, true, vec![], true),
+            (3, 0, true, vec![1, 2, 3], false),
+            (1, 0, true, vec![1, 2, 9], true),
+            (1, 0, true, vec![1, 8, 9], false),
+            (1, 0, true, vec![1], false),
         ];
-        for (node_id, cluster_id, has_data, is_accepted) in table {
+        for (node_id, cluster_id, has_data, members, is_accepted) in table {
+            let owner = DataOwner {
+                cluster_id,
+                has_data,
+                members,
+            };
             let peer = Introduction {
                 node_id,
                 name: "peer",
-                owner: Some(DataOwner { cluster_id, has_data }),
+                owner: Some(&owner),
             };
-            assert_eq!(
-                own.check("own", peer).is_ok(),
-                is_accepted,
-                "{node_id} {:?}",
-                peer.owner
-            );
+            assert_eq!(own.check("own", peer).is_ok(), is_accepted, "{node_id} {owner:?}");
             assert!(Identity::default().check("own", peer).is_ok());
         }
     }

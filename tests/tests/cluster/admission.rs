@@ -208,6 +208,62 @@ async fn a_directory_of_another_cluster_is_refused_unchanged_and_can_be_recovere
     test.await.with_context(|| logs(&nodes))
 }
 
+/// Replaces the cluster with one whose node 0 was standalone, and so has node ID 1. All nodes are stopped before and after.
+async fn grow_from_standalone(nodes: &mut [Server], stream: &str) -> Result<()> {
+    let mut standalone = Launch::serve(&binaries::broker()?, "")?.start()?;
+    store(&standalone, &format!("{stream}_ALONE"), 1).await?;
+    stop(&mut standalone)?;
+    nodes
+        .iter()
+        .try_for_each(|node| fs::remove_dir_all(data_dir(node)))?;
+    fs::rename(data_dir(&standalone), data_dir(&nodes[0]))?;
+    nodes.iter_mut().try_for_each(start)?;
+    store(&nodes[0], stream, 3).await?;
+    for node in &*nodes {
+        cluster_id(node).await?;
+    }
+    kill(nodes)?;
+    // Without the file, the directory is like one from before format 8.
+    Ok(fs::remove_file(data_dir(&nodes[0]).join("cluster"))?)
+}
+
+fn kill(nodes: &mut [Server]) -> Result<()> {
+    nodes.iter_mut().try_for_each(|node| {
+        node.signal(Signal::KILL)?;
+        node.await_exit().map(drop)
+    })
+}
+
+#[tokio::test]
+async fn a_former_standalone_node_without_an_id_is_admitted_only_by_its_own_cluster() -> Result<()> {
+    let mut nodes = Peers::new()?.start(SECRET)?;
+    let test = async {
+        let dir = data_dir(&nodes[0]);
+        let [old, new] = ["old", "new"].map(|name| dir.with_file_name(name));
+        kill(&mut nodes)?;
+        grow_from_standalone(&mut nodes, "OLD").await?;
+        fs::rename(&dir, &old)?;
+        fs::create_dir(&dir)?;
+        grow_from_standalone(&mut nodes, "NEW").await?;
+        fs::rename(&dir, &new)?;
+        nodes[1..].iter_mut().try_for_each(start)?;
+
+        fs::rename(&old, &dir)?;
+        let before = files(&dir)?;
+        ensure!(start(&mut nodes[0]).is_err(), "the node started");
+        nodes[0].await_log(OTHER_CLUSTER)?;
+        nodes[0].await_exit()?;
+        ensure!(files(&dir)? == before, "the directory changed");
+
+        fs::remove_dir_all(&dir)?;
+        fs::rename(&new, &dir)?;
+        start(&mut nodes[0])?;
+        ensure!(cluster_id(&nodes[0]).await? == cluster_id(&nodes[1]).await?);
+        Ok(())
+    };
+    test.await.with_context(|| logs(&nodes))
+}
+
 #[tokio::test]
 async fn a_running_node_of_another_cluster_is_refused_with_an_alarm() -> Result<()> {
     let mut nodes = Peers::new()?.start(SECRET)?;
@@ -321,9 +377,15 @@ async fn a_node_is_not_recovered_while_it_or_its_cluster_runs() -> Result<()> {
 
         stop(&mut nodes[2])?;
         ensure!(recover(&nodes[2])?.status.success());
-        ensure!(start(&mut nodes[2]).is_err(), "the node started");
-        nodes[2].await_log("To cancel the recovery")?;
-        nodes[2].await_exit()?;
+        for has_id in [true, false] {
+            // Without the file, the directory is like one from before format 8.
+            if !has_id {
+                fs::remove_file(data_dir(&nodes[2]).join("cluster"))?;
+            }
+            ensure!(start(&mut nodes[2]).is_err(), "the node started");
+            nodes[2].await_log("To cancel the recovery")?;
+            nodes[2].await_exit()?;
+        }
         fs::remove_file(marker)?;
         start(&mut nodes[2])?;
         store(&nodes[2], "B", 3).await

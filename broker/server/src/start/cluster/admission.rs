@@ -71,12 +71,14 @@ impl ClusterNode {
     }
 
     /// Checks that a member is not started in the place of another cluster's node, where it would serve its clients in isolation.
-    /// After a forced recovery, the old cluster counts as another. One foreign node among the peers must not keep this cluster
-    /// from starting.
+    /// One foreign node among the peers must not keep this cluster from starting.
     ///
     /// # Errors
     /// Most peers belong to another cluster, and no member of this one is running.
     pub(super) async fn check_peers(&self, options: &Options) -> Result<(), StartError> {
+        if self.is_forced_recovery {
+            return self.check_recovery(options).await;
+        }
         let known = self.members.last_known();
         let is_member = !known.is_empty() || self.transport.cluster_id().is_some();
         if self.identity.is_new || !is_member {
@@ -93,11 +95,20 @@ impl ClusterNode {
             .filter_map(|peer| running.foreign.get(peer))
             .collect();
         if !has_member(&running) && reasons.len() * 2 > peers.len() {
-            return Err(if self.is_forced_recovery {
-                StartError::RecoveryBesideCluster
-            } else {
-                StartError::OtherCluster(reasons[0].clone())
-            });
+            return Err(StartError::OtherCluster(reasons[0].clone()));
+        }
+        Ok(())
+    }
+
+    /// Checks that a forced recovery does not split a running cluster. Without a cluster ID, the old members still accept this node.
+    async fn check_recovery(&self, options: &Options) -> Result<(), StartError> {
+        let running = self.probe_patiently(options).await;
+        let peers = &options.cluster.peers;
+        let in_cluster = peers
+            .iter()
+            .filter(|peer| running.foreign.contains_key(*peer) || running.with_data.contains(*peer));
+        if in_cluster.count() * 2 > peers.len() {
+            return Err(StartError::RecoveryBesideCluster);
         }
         Ok(())
     }
