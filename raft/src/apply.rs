@@ -22,9 +22,6 @@ use crate::snapshot::{self, SnapshotView};
 use crate::types::{Data, Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, Types};
 use crate::watchdog::{Watch, Watchdog};
 
-/// Applied bytes between the snapshots of an in-memory group. Until its entries are purged, even dead ones occupy memory.
-const MEMORY_SNAPSHOT_BYTES: u64 = 16 << 20;
-
 /// Applies committed entries to the state machine.
 pub struct Applier {
     group: GroupId,
@@ -151,6 +148,9 @@ impl Applier {
             EntryPayload::Blank => Box::new(()),
             EntryPayload::Normal(Data { bytes: data, .. }) => {
                 self.bytes_since_snapshot += data.len() as u64;
+                if self.durability == Durability::Memory {
+                    self.bytes_since_snapshot += mainstem_storage::MEMORY_ENTRY_OVERHEAD_BYTES;
+                }
                 self.machine.apply(entry.log_id.index, &data)?
             }
             EntryPayload::Membership(membership) => {
@@ -182,12 +182,20 @@ impl Applier {
         store.durable(self.group) >= self.applied.last.next_index() && !store.free_space().is_low()
     }
 
+    /// Keeps a leader from outrunning its own disk. Its followers commit without it, so unwritten entries would pile up.
+    async fn wait_if_congested(&self, index: u64) -> Result<(), StorageError> {
+        if self.log.is_congested() {
+            self.log.wait_durable(index).await?;
+        }
+        Ok(())
+    }
+
     pub async fn checkpoint_if_due(&mut self) -> Result<(), StorageError> {
         if self.machine.dirty_bytes() >= self.options.dirty_bytes || self.is_checkpoint_stale() {
             self.checkpoint().await?;
         }
         let max_bytes = if self.durability == Durability::Memory {
-            MEMORY_SNAPSHOT_BYTES
+            self.options.memory_snapshot_bytes
         } else {
             lag::purge_threshold(&*self.log.store())
         };
@@ -331,6 +339,9 @@ impl RaftStateMachine<Types> for Applier {
             if let Some(responder) = responder {
                 responder.send(reply);
             }
+            self.wait_if_congested(index)
+                .await
+                .map_err(|error| self.shared.fail(error))?;
             self.checkpoint_if_due()
                 .await
                 .map_err(|error| self.shared.fail(error))?;

@@ -1,10 +1,12 @@
-//! Tracks whether a node should lead. A full node, or one in maintenance, votes and replicates but lets others win elections.
+//! Tracks whether a node should lead. A node that is full, stalled or in maintenance votes and replicates if it can, but lets
+//! others win elections.
 //!
 //! Such a node is never barred from leading: it may have the longest log, or the other nodes may be no better off.
 //!
 //! A node in maintenance tells its peers with a one-way message on the heartbeat stream: `[version][in maintenance u8]`.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BufMut;
@@ -18,9 +20,10 @@ use crate::codec::{get_bool, get_version, versioned_buffer};
 use crate::disk_full::NOTICE_TTL;
 use crate::groups::Groups;
 use crate::network::Network;
+use crate::stalled_node::{self, DiskState};
 use crate::types::NodeId;
 
-/// Size of the maintenance notice. Receivers use the size to distinguish it from the disk-full notice.
+/// Size of the maintenance notice. Receivers use the size to distinguish it from the other notices.
 const NOTICE_BYTES: usize = 2;
 /// Time for which a node that should not lead sits out an election. The others get about three attempts.
 const HEAD_START: Duration = Duration::from_secs(2);
@@ -35,19 +38,25 @@ pub enum Eligibility {
     InMaintenance,
     /// The node's store is full or read-only, so as a leader it would refuse publishes.
     Full,
+    /// The node's log writes, or the applies of one of its groups, are overdue.
+    Stalled,
 }
 
 /// The reasons for which a node should not lead.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Condition {
     is_full: bool,
+    is_stalled: bool,
     is_in_maintenance: bool,
 }
 
 impl Condition {
     fn eligibility(self) -> Eligibility {
+        // A full disk can block writes too, and is the more exact reason.
         if self.is_full {
             Eligibility::Full
+        } else if self.is_stalled {
+            Eligibility::Stalled
         } else if self.is_in_maintenance {
             Eligibility::InMaintenance
         } else {
@@ -67,6 +76,15 @@ pub struct Candidacy {
 }
 
 impl Candidacy {
+    pub fn is_stalled(&self) -> bool {
+        self.own.borrow().is_stalled
+    }
+
+    pub fn set_stalled(&self, is_stalled: bool) {
+        self.own
+            .send_if_modified(|own| std::mem::replace(&mut own.is_stalled, is_stalled) != is_stalled);
+    }
+
     /// Whether to withhold the pre-vote that is due, so that another node is elected.
     pub fn sits_out(&self, group: GroupId) -> bool {
         if self.own.borrow().eligibility() == Eligibility::Eligible {
@@ -83,13 +101,17 @@ impl Candidacy {
 
 impl Network {
     /// Checks whether this node's store is full, and resends any disk-full or maintenance notice to the peers.
-    pub fn announce_eligibility(&self, log: &dyn LogStore) {
+    pub fn announce_eligibility(self: &Arc<Self>, log: &dyn LogStore) {
         let is_full = log.is_full().is_some();
         let own = &self.candidacy.own;
         own.send_if_modified(|own| std::mem::replace(&mut own.is_full, is_full) != is_full);
         self.announce_if_full(log);
         if own.borrow().is_in_maintenance {
             self.announce_maintenance();
+        }
+        // Without writes, a slow disk would seem to have recovered.
+        if self.candidacy.is_stalled() {
+            self.probe_disk();
         }
     }
 
@@ -105,8 +127,11 @@ impl Network {
         }
     }
 
-    /// Records a peer's maintenance or disk-full notice.
-    pub fn on_notice(&self, peer: NodeId, mut notice: &[u8]) {
+    /// Records a peer's notice.
+    pub fn on_notice(self: &Arc<Self>, peer: NodeId, mut notice: &[u8]) {
+        if notice.len() == stalled_node::NOTICE_BYTES {
+            return self.on_disk_notice(peer, notice);
+        }
         if notice.len() != NOTICE_BYTES {
             return self.full_peers.on_notice(peer, notice);
         }
@@ -125,6 +150,7 @@ impl Network {
         let noticed_at = self.candidacy.peers_in_maintenance.lock().get(&node).copied();
         Condition {
             is_full: self.full_peers.spare_bytes(node).is_some(),
+            is_stalled: self.peer_disks.state(node) == Some(DiskState::Stalled),
             is_in_maintenance: noticed_at.is_some_and(|at| at.elapsed() < NOTICE_TTL),
         }
     }
@@ -156,7 +182,7 @@ impl Groups {
         }
     }
 
-    /// Resolves as soon as this node is full or in maintenance. The future does not keep the Raft groups alive.
+    /// Resolves as soon as this node is full, stalled or in maintenance. The future does not keep the Raft groups alive.
     pub fn until_ineligible(&self) -> impl Future<Output = ()> + Send + use<> {
         let own = self
             .network

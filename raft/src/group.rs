@@ -26,6 +26,7 @@ use crate::error::ProposeError;
 use crate::inbound::Member;
 use crate::log_store::GroupLog;
 use crate::machine::Reply;
+use crate::memory_lag::MemoryLag;
 use crate::peer::GroupNetwork;
 use crate::read::{ReadBarriers, ReadError};
 use crate::rejoin::{Rejoin, RejoinPeers};
@@ -110,7 +111,6 @@ impl Group {
             network.clone(),
             sender,
         ));
-        tokio::spawn(snapshot_loop(raft.clone(), shared.clone()));
         let reads = ReadBarriers::new(raft.clone(), shared.clone(), network.clone());
         Group {
             id,
@@ -508,17 +508,20 @@ async fn ensure_snapshot(raft: &Raft, applied: u64) -> bool {
 }
 
 /// Builds snapshots when they are due and purges the log that they cover, until the group stops.
-async fn snapshot_loop(raft: Raft, shared: Arc<Shared>) {
+pub(crate) async fn snapshot_loop(raft: Raft, shared: Arc<Shared>, memory_lag: Option<MemoryLag>) {
     loop {
         shared.snapshot_due.notified().await;
         let applied = shared.applied();
         if !ensure_snapshot(&raft, applied).await {
             return;
         }
-        let last = applied
-            .min(retention::retention_floor(&raft, &shared))
-            .checked_sub(1);
-        if let Some(last) = last {
+        let mut floor = applied.min(retention::retention_floor(&raft, &shared));
+        if let Some(memory_lag) = &memory_lag {
+            floor = memory_lag
+                .floor(floor.max(shared.purge_target()).min(applied)..applied)
+                .await;
+        }
+        if let Some(last) = floor.checked_sub(1) {
             if raft.trigger().purge_log(last).await.is_err() {
                 return;
             }

@@ -19,6 +19,7 @@ use crate::inbound;
 use crate::lag;
 use crate::log_store::GroupLog;
 use crate::machine::Machine;
+use crate::memory_lag::MemoryLag;
 use crate::network::Network;
 use crate::peer::GroupNetwork;
 use crate::quiescence;
@@ -40,6 +41,8 @@ const HEARTBEAT_GAP_MS: u64 = 100;
 const ELECTION_TIMEOUT_MS: (u64, u64) = (500, 700);
 /// Maximum entries per log append or replication request. Their total size is limited separately.
 const MAX_BATCH_ENTRIES: u64 = 512;
+/// Capacity of a group's request queue, which heartbeats fill while the group waits for a hung disk to store a vote.
+const MAX_QUEUED_REQUESTS: u64 = 8192;
 
 /// Settings shared by all groups of a node.
 #[derive(Clone, Copy, Debug)]
@@ -50,6 +53,10 @@ pub struct Options {
     pub dirty_bytes: usize,
     /// Applied bytes between snapshots, each of which purges the log. This is roughly the most that a restart replays.
     pub snapshot_bytes: u64,
+    /// The same for an in-memory group. Until its entries are purged, even dead ones occupy memory.
+    pub memory_snapshot_bytes: u64,
+    /// Limit on the dead entries that an in-memory group retains for lagging replicas.
+    pub memory_lag_bytes: u64,
     /// Combined rate limit of this node's outgoing snapshots; 0 means unlimited.
     pub snapshot_send_bytes_per_s: u64,
     /// Approximate limit, over all groups, on log bytes retained only for lagging replicas; 0 means unlimited. Above it, the
@@ -57,7 +64,7 @@ pub struct Options {
     pub max_lag_bytes: u64,
     /// Time without writes after which a group stops its heartbeat timer, until the next write.
     pub quiesce_after: Duration,
-    /// Seeds random choices such as election timeouts, together with `node_id`. `None` uses a random seed.
+    /// Seeds random choices such as election timeouts, together with `node_id`, for a simulation. `None` uses a random seed.
     pub seed: Option<u64>,
 }
 
@@ -67,6 +74,8 @@ impl Default for Options {
             node_id: 1,
             dirty_bytes: 4 << 20,
             snapshot_bytes: 128 << 20,
+            memory_snapshot_bytes: 16 << 20,
+            memory_lag_bytes: 1 << 30,
             snapshot_send_bytes_per_s: 64 << 20,
             max_lag_bytes: 8 << 30,
             quiesce_after: Duration::from_secs(5),
@@ -97,8 +106,6 @@ impl Groups {
         transport: Option<Arc<Transport>>,
     ) -> Result<Arc<Groups>, StorageError> {
         let flusher = Flusher::new(state.clone());
-        let watchdog = Watchdog::start()
-            .map_err(|error| StorageError::Io(format!("cannot start the watchdog thread: {error}")))?;
         let network = transport.map(|transport| {
             let network = Network::new(
                 transport.clone(),
@@ -113,6 +120,8 @@ impl Groups {
             quiescence::spawn_monitor(&network, options.quiesce_after);
             network
         });
+        let watchdog = Watchdog::start(&log, network.as_ref(), options.seed.is_some())
+            .map_err(|error| StorageError::Io(format!("cannot start the watchdog thread: {error}")))?;
         Ok(Arc::new(Groups {
             log,
             state,
@@ -158,6 +167,11 @@ impl Groups {
     /// Returns the groups that have committed entries and have applied none for seconds. It never waits for them.
     pub fn apply_stalled(&self) -> Vec<GroupId> {
         self.watchdog.stalled_groups()
+    }
+
+    /// Whether a write to the log has been pending for seconds, and the disk has not kept up since. It never waits for the disk.
+    pub fn is_disk_stalled(&self) -> bool {
+        self.watchdog.is_disk_stalled()
     }
 
     pub(crate) fn is_read_only(&self) -> bool {
@@ -356,6 +370,11 @@ impl PreparedGroup {
         };
         let seed = self.groups.options.seed.unwrap_or_else(runtime::entropy);
         let applier = self.applier.watched_by(&self.groups.watchdog);
+        let memory_lag = (self.log.durability() == Durability::Memory).then(|| MemoryLag {
+            log: Arc::downgrade(&self.groups.log),
+            group: self.id,
+            max_bytes: self.groups.options.memory_lag_bytes,
+        });
         let starting = start_raft(node_id, config, network.clone(), self.log, applier);
         let raft = runtime::with_seed(seed ^ (node_id << 32) ^ u64::from(self.id.0), starting).await;
         let raft = raft.map_err(|error| StartError::Raft {
@@ -372,8 +391,9 @@ impl PreparedGroup {
             is_standalone,
             incoming,
             log,
-            self.shared,
+            self.shared.clone(),
         );
+        tokio::spawn(crate::group::snapshot_loop(raft.clone(), self.shared, memory_lag));
         Ok((raft, Arc::new(group)))
     }
 }
@@ -426,6 +446,7 @@ fn raft_config(id: GroupId, is_standalone: bool, can_campaign: bool) -> Result<A
         enable_local_lease_read: Some(true),
         max_payload_entries: MAX_BATCH_ENTRIES,
         max_append_entries: Some(MAX_BATCH_ENTRIES),
+        api_channel_size: Some(MAX_QUEUED_REQUESTS),
         snapshot_policy: SnapshotPolicy::Never,
         // Never purge automatically after a snapshot: lagging replicas may need the entries.
         max_in_snapshot_log_to_keep: u64::MAX,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use mainstem_storage::GroupId;
+use mainstem_storage::{Durability, GroupId};
 use mainstem_transport::{Handler, NodeId, Responder, Service, Transport};
 use openraft::LogIdOptionExt;
 use openraft::error::RaftError;
@@ -29,6 +29,12 @@ use crate::wire::{
 
 /// Maximum wait for one group's heartbeat response, so that it cannot hold up the other responses in the batch.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(200);
+/// Maximum wait for a vote to be stored. The candidate has given up by then.
+const VOTE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The unanswered appends that a stalled node keeps: their number in one group, and their bytes in all groups. A leader repeats
+/// an append that has timed out, while the first one still waits here.
+const MAX_STALLED_APPENDS: u64 = 64;
+const MAX_STALLED_BYTES: u64 = 16 << 20;
 
 /// The handle through which peers' requests reach this node's replica of a group.
 #[derive(Clone)]
@@ -52,6 +58,19 @@ impl Member {
             let appended = raft.append_entries(append).await;
             appended.map(AppendResponse::from).map_err(to_stopped_refusal)
         })
+    }
+
+    /// Whether an append would only add to what waits for this node's disk. `unstored` counts the unanswered bytes of all groups.
+    fn is_backlogged(&self, network: &Network, unstored: u64) -> bool {
+        // Such a group answers before it has written, so its leader's window does not limit it.
+        if self.log.durability() == Durability::Async && self.log.is_congested() {
+            return true;
+        }
+        // Each group may have one append, so that it still commits if all disks are slow.
+        let unanswered = self.shared.unanswered_appends.load(Ordering::Relaxed);
+        let is_over_limit =
+            unanswered >= MAX_STALLED_APPENDS || (unanswered > 0 && unstored > MAX_STALLED_BYTES);
+        is_over_limit && network.candidacy.is_stalled()
     }
 
     fn on_heartbeat(
@@ -119,13 +138,17 @@ impl Handler for AppendHandler {
                 network.announce_if_full(&*member.log.store());
                 let bytes = body.len() as u64;
                 let unstored = network.unstored_bytes.load(Ordering::Relaxed) + bytes;
-                if !append.entries.is_empty()
-                    && member.should_defer(group, append.prev_log_id.next_index(), unstored)
+                if member.is_backlogged(&network, unstored)
+                    || (!append.entries.is_empty()
+                        && member.should_defer(group, append.prev_log_id.next_index(), unstored))
                 {
                     return send(&Err(Refusal::TimedOut));
                 }
                 network.unstored_bytes.fetch_add(bytes, Ordering::Relaxed);
+                let shared = member.shared.clone();
+                shared.unanswered_appends.fetch_add(1, Ordering::Relaxed);
                 member.append(append).then(move |appended| {
+                    shared.unanswered_appends.fetch_sub(1, Ordering::Relaxed);
                     network.unstored_bytes.fetch_sub(bytes, Ordering::Relaxed);
                     send(&appended);
                 });
@@ -233,7 +256,8 @@ fn handle_vote(
             };
             voted.map_err(to_stopped_refusal)
         };
-        respond(responder, &vote.await);
+        let vote = tokio::time::timeout(VOTE_TIMEOUT, vote).await;
+        respond(responder, &vote.unwrap_or(Err(Refusal::TimedOut)));
     });
 }
 

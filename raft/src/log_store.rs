@@ -4,6 +4,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::{Stream, stream};
@@ -25,6 +26,8 @@ const MAX_READ_BYTES: usize = 1 << 20;
 /// The interval and the number of attempts to read a damaged entry that must be applied.
 const REPAIR_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_REPAIR_POLLS: u32 = 600;
+/// Unwritten bytes of all groups, above which a group that could go on without this node's disk waits for it.
+const MAX_UNWRITTEN_BYTES: u64 = 32 << 20;
 
 /// One group's log. Clones are readers of the same log.
 #[derive(Clone)]
@@ -144,6 +147,11 @@ impl GroupLog {
         self.wait(|done| self.store.sync(self.group, done)).await
     }
 
+    /// Whether so many entries wait for this node's disk that no more should be accepted.
+    pub fn is_congested(&self) -> bool {
+        self.store.unwritten_bytes() > MAX_UNWRITTEN_BYTES
+    }
+
     /// Writes the committed index now, instead of with the next append.
     pub async fn persist_committed(&self) -> Result<(), StorageError> {
         self.wait(|done| {
@@ -169,7 +177,11 @@ impl GroupLog {
 
     async fn wait(&self, start: impl FnOnce(Completion)) -> Result<(), StorageError> {
         let (done, finished) = oneshot::channel();
+        let shared = self.shared.clone();
+        shared.started_writes.fetch_add(1, Ordering::Relaxed);
+        shared.wake_watchdog();
         start(Box::new(move |result| {
+            shared.completed_writes.fetch_add(1, Ordering::Relaxed);
             // The caller may have stopped waiting.
             let _ = done.send(result);
         }));
@@ -421,6 +433,7 @@ impl RaftLogStorage<Types> for GroupLog {
             Box::new(move |result| callback.io_completed(result.map_err(|error| shared.fail(error))));
         self.queue_committed();
         self.store.append(self.group, entries.collect(), done);
+        self.shared.wake_watchdog();
         Ok(())
     }
 

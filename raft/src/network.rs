@@ -16,6 +16,7 @@ use crate::eligibility::Candidacy;
 use crate::heartbeats::HeartbeatBatcher;
 use crate::inbound::Member;
 use crate::snapshot::RateLimiter;
+use crate::stalled_node::PeerDisks;
 use crate::types::NodeId;
 use crate::window::Window;
 use crate::wire::{self, ControlRequest, PeerResult, Refusal, WireValue};
@@ -31,6 +32,7 @@ pub struct Network {
     windows: Mutex<BTreeMap<NodeId, Arc<Window>>>,
     pub full_peers: FullPeers,
     pub candidacy: Candidacy,
+    pub peer_disks: PeerDisks,
     /// Bytes of entries that were received and are not stored yet.
     pub unstored_bytes: AtomicU64,
 }
@@ -45,6 +47,7 @@ impl Network {
             windows: Mutex::default(),
             full_peers: FullPeers::default(),
             candidacy: Candidacy::default(),
+            peer_disks: PeerDisks::default(),
             unstored_bytes: AtomicU64::new(0),
         })
     }

@@ -139,7 +139,9 @@ impl LeadershipConfirmation {
             let committed = state.local_committed().filter(|_| *state.vote_ref() == vote);
             committed.map(|last| last.index)
         };
-        let committed = self.raft.with_raft_state(committed).await.ok().flatten();
+        // A deposed leader's group responds to nothing while it waits for a hung disk to store the new term.
+        let committed = tokio::time::timeout(REQUEST_TIMEOUT, self.raft.with_raft_state(committed)).await;
+        let committed = committed.ok()?.ok().flatten();
         let index = committed?.max(self.shared.applied().checked_sub(1)?);
         let membership = server.membership_config.membership().clone();
         let sets = membership.get_joint_config();

@@ -25,7 +25,12 @@ pub struct Shared {
     /// Next entry to commit.
     committed: AtomicU64,
     /// Wakes the watchdog.
-    commit_signal: OnceLock<SyncSender<()>>,
+    watchdog: OnceLock<SyncSender<()>>,
+    /// The log operations other than appends, such as votes and purges, that were started and that have completed.
+    pub started_writes: AtomicU64,
+    pub completed_writes: AtomicU64,
+    /// Append requests that this follower has received and not yet answered.
+    pub unanswered_appends: AtomicU64,
     /// The retention floor: the first index retained for other replicas.
     retention_floor: AtomicU64,
     /// The index below which openraft has been asked to purge.
@@ -57,7 +62,10 @@ impl Shared {
             applied: AtomicU64::new(0),
             applied_changed: Notify::new(),
             committed: AtomicU64::new(0),
-            commit_signal: OnceLock::new(),
+            watchdog: OnceLock::new(),
+            started_writes: AtomicU64::new(0),
+            completed_writes: AtomicU64::new(0),
+            unanswered_appends: AtomicU64::new(0),
             retention_floor: AtomicU64::new(0),
             purge_target: AtomicU64::new(0),
             is_stalled: AtomicBool::new(false),
@@ -110,14 +118,18 @@ impl Shared {
 
     pub fn set_committed(&self, next: u64) {
         self.committed.store(next, Ordering::Release);
-        if let Some(signal) = self.commit_signal.get() {
+        self.wake_watchdog();
+    }
+
+    pub fn wake_watchdog(&self) {
+        if let Some(signal) = self.watchdog.get() {
             // A full channel already holds a signal.
             let _ = signal.try_send(());
         }
     }
 
-    pub fn signal_commits(&self, signal: SyncSender<()>) {
-        self.commit_signal.get_or_init(|| signal);
+    pub fn set_watchdog(&self, signal: SyncSender<()>) {
+        self.watchdog.get_or_init(|| signal);
     }
 
     pub fn committed(&self) -> u64 {

@@ -170,6 +170,11 @@ pub trait LogStore: Send + Sync + 'static {
         }
     }
 
+    /// The bytes of all groups' appended entries that wait in memory to be written. This is cheap.
+    fn unwritten_bytes(&self) -> u64 {
+        0
+    }
+
     /// Appends entries with consecutive indexes, starting at `bounds().next`. Never blocks on the disk.
     fn append(&self, group: GroupId, entries: Vec<Entry>, done: Completion);
 

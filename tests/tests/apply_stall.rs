@@ -1,4 +1,4 @@
-//! Tests a Raft group that hangs while applying an entry, holding its thread and its state machine's lock.
+//! Tests stalls on a standalone node: a hung fsync, and an apply that holds its thread and its state machine's lock.
 
 use std::path::Path;
 
@@ -63,4 +63,35 @@ async fn a_group_that_applies_nothing_is_reported_and_the_probes_pass() -> Resul
     server.await_log("Raft group applies entries again")?;
     watch::get_text(&server, "/healthz")?;
     watch::until_metric(&server, "mainstem_raft_apply_stalled_groups 0").await
+}
+
+#[tokio::test]
+async fn a_hung_disk_is_reported_and_the_probes_pass() -> Result<()> {
+    let errors = ErrorInjector::new()?;
+    let server = errors
+        .attach(Launch::serve(&binaries::broker()?, "data_dir: store")?)?
+        .start()?;
+    let mut api = Api::open(&server).await?;
+    api.stream("s", json!({})).await?;
+    errors.hang("s", Path::new("store"))?;
+    let reply = api.send_request("s.a", &[], b"new").await?;
+
+    server.await_log("the disk has stalled")?;
+    watch::until_metric(&server, "mainstem_log_disk_stalled 1").await?;
+    let overview = Client::for_api(&server, "console")?
+        .get("/api/v1/overview")?
+        .ok()?;
+    ensure!(overview["alarms"][0]["kind"] == "disk_stalled", "{overview}");
+    ensure!(
+        watch::get_text(&server, "/healthz").is_err(),
+        "the node is healthy"
+    );
+    for probe in ["/livez", "/readyz"] {
+        watch::get_text(&server, probe)?;
+    }
+
+    errors.clear()?;
+    ensure!(api.await_response(&reply).await?.json()?["seq"] == 1);
+    server.await_log("the disk completes writes again")?;
+    watch::until_metric(&server, "mainstem_log_disk_stalled 0").await
 }

@@ -82,6 +82,14 @@ groups:
           summary: "{{ $labels.instance }} has {{ $value }} Raft groups that apply no entries; their streams and queues are waiting"
           action: "Find the group after `Raft group has applied nothing` in the log, then check the node's disk and CPU."
           page: docs/operate/troubleshooting.md#stalled-apply
+      - alert: MainstemDiskStalled
+        expr: mainstem_log_disk_stalled{job="mainstem"} == 1
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "The disk of {{ $labels.instance }} does not complete writes in time; its replicas fall behind"
+          action: "Check the volume with `iostat -x` and `dmesg`, and repair or replace it. The node returns by itself."
+          page: docs/operate/troubleshooting.md#stalled-disk
       - alert: MainstemUnderReplicated
         expr: mainstem_streams_under_replicated{job="mainstem"} > 0
         for: 15m

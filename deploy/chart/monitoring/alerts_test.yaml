@@ -12,6 +12,7 @@ tests:
       - { series: 'mainstem_streams_under_replicated{job="mainstem", instance="ill"}', values: 2x600 }
       - { series: 'mainstem_raft_commit_stalled{job="mainstem", instance="ill", group="2"}', values: 1x600 }
       - { series: 'mainstem_raft_apply_stalled_groups{job="mainstem", instance="ill"}', values: 1x600 }
+      - { series: 'mainstem_log_disk_stalled{job="mainstem", instance="ill"}', values: 1x600 }
       - { series: 'mainstem_peer_up{job="mainstem", instance="ill", peer="n2"}', values: 0x600 }
       - { series: 'mainstem_peer_dropped_messages_total{job="mainstem", instance="ill", peer="n2"}', values: 0+10x600 }
       - { series: 'mainstem_raft_replication_lag_entries{job="mainstem", instance="ill", group="2"}', values: 20000x600 }
@@ -39,6 +40,7 @@ tests:
       - { series: 'mainstem_streams_under_replicated{job="mainstem", instance="well"}', values: 0x470 2x129 }
       - { series: 'mainstem_raft_commit_stalled{job="mainstem", instance="well", group="2"}', values: 0x600 }
       - { series: 'mainstem_raft_apply_stalled_groups{job="mainstem", instance="well"}', values: 0x600 }
+      - { series: 'mainstem_log_disk_stalled{job="mainstem", instance="well"}', values: 0x600 }
       - { series: 'mainstem_peer_up{job="mainstem", instance="well", peer="n2"}', values: 1x600 }
       - { series: 'mainstem_peer_dropped_messages_total{job="mainstem", instance="well", peer="n2"}', values: 7x600 }
       - { series: 'mainstem_raft_replication_lag_entries{job="mainstem", instance="well", group="2"}', values: 100x600 }
@@ -68,6 +70,7 @@ tests:
           - { labels: '{alertname="MainstemConsumersBehind", instance="ill"}', value: 1 }
           - { labels: '{alertname="MainstemDiskFillsUp", instance="ill"}', value: 1 }
           - { labels: '{alertname="MainstemDiskFull", instance="ill"}', value: 1 }
+          - { labels: '{alertname="MainstemDiskStalled", instance="ill"}', value: 1 }
           - { labels: '{alertname="MainstemDown", instance="ill"}', value: 1 }
           - { labels: '{alertname="MainstemGroupsWithoutLeader", instance="ill"}', value: 1 }
           - { labels: '{alertname="MainstemMqttMessagesLost", instance="ill"}', value: 1 }

@@ -12,3 +12,4 @@ mod rollback;
 mod sim;
 mod simulation;
 mod snapshots;
+mod stalls;

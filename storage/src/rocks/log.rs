@@ -262,6 +262,10 @@ impl LogStore for RocksLog {
         self.shared.space.free_space()
     }
 
+    fn unwritten_bytes(&self) -> u64 {
+        self.shared.unwritten_bytes.load(Ordering::Relaxed)
+    }
+
     fn append(&self, group: GroupId, entries: Vec<Entry>, done: Completion) {
         let metrics = &self.shared.metrics;
         self.change_group(group, done, |group, done| {
@@ -289,6 +293,9 @@ impl LogStore for RocksLog {
             }
             let bytes: usize = entries.iter().map(Bytes::len).sum();
             metrics.appended_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+            self.shared
+                .unwritten_bytes
+                .fetch_add(bytes as u64, Ordering::Relaxed);
             let (immediate, done) = match durability {
                 Durability::Async => (Some((done, Ok(()))), None),
                 Durability::Synced | Durability::Memory => (None, Some(done)),
@@ -327,6 +334,8 @@ impl LogStore for RocksLog {
             state.set_note(Note::Purged, Some(note.clone()));
             if group.durability() == Durability::Memory {
                 state.written = state.next;
+                drop(state);
+                super::memory::clean_if_due(group, self.shared().options.memory_garbage_bytes);
                 return FollowUp::complete(done, Ok(()));
             }
             let first = state.first;

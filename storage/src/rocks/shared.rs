@@ -46,6 +46,8 @@ pub struct Shared {
     pub damage: DamageList,
     pub space: SpaceMonitor,
     pub groups: ArcSwap<BTreeMap<GroupId, Arc<Group>>>,
+    /// The bytes of the appends that the writer has yet to complete.
+    pub unwritten_bytes: AtomicU64,
     /// The segment that receives appends.
     pub active: AtomicU64,
     /// The number of closed segments at the last cleaning pass.
@@ -90,6 +92,7 @@ impl Shared {
             damage: DamageList::open(dir.path().join("unreadable"), recovered.damaged),
             space,
             groups: ArcSwap::new(Arc::new(groups)),
+            unwritten_bytes: AtomicU64::new(0),
             active: AtomicU64::new(recovered.active),
             closed_segments: AtomicU64::new(0),
             pace: AtomicCell::default(),

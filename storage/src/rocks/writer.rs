@@ -390,7 +390,11 @@ impl Writer {
                 done,
             } => {
                 let next = first + entries.len() as u64;
-                let bytes: usize = entries.iter().map(|data| data.len() + size_of::<Bytes>()).sum();
+                let data_bytes: usize = entries.iter().map(Bytes::len).sum();
+                self.shared
+                    .unwritten_bytes
+                    .fetch_sub(data_bytes as u64, Ordering::Relaxed);
+                let bytes = data_bytes + size_of_val(entries.as_slice());
                 {
                     let mut state = group.lock();
                     state.written = state.written.max(next);

@@ -10,6 +10,7 @@ mod damage;
 mod departures;
 mod formation;
 mod harness;
+mod hung_disk;
 mod late_node;
 mod links;
 mod local;

@@ -1,4 +1,4 @@
-//! Takes a running node out of service when it is removed, in maintenance or full, and returns it to service.
+//! Takes a running node out of service when it is removed, in maintenance, full or stalled, and returns it to service.
 //!
 //! A node that is out of service is not ready, is not advertised, and has no clients. Operators keep the system account, the
 //! console and the monitoring port. A full node also keeps its Kafka clients: they find the partition leaders by themselves, and
@@ -29,7 +29,10 @@ pub(super) fn restore_removal(
 }
 
 fn refuses_kafka(state: ServiceState) -> bool {
-    matches!(state, ServiceState::Maintenance | ServiceState::Removed)
+    matches!(
+        state,
+        ServiceState::Stalled | ServiceState::Maintenance | ServiceState::Removed
+    )
 }
 
 fn set_refusing(front: &Front, frontends: &Frontends, state: ServiceState) {
@@ -72,6 +75,10 @@ impl Broker {
             ServiceState::InService => self.return_to_service().await,
             ServiceState::Full => {
                 let reason = "this node has run out of disk space, and other nodes have not";
+                self.leave_service(state, reason).await;
+            }
+            ServiceState::Stalled => {
+                let reason = "this node's disk or a Raft group has stalled, and most nodes are healthy";
                 self.leave_service(state, reason).await;
             }
             ServiceState::Maintenance => self.leave_service(state, "this node is in maintenance").await,

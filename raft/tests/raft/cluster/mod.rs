@@ -175,6 +175,7 @@ impl Cluster {
             cluster: "test".into(),
             name: format!("n{id}"),
             network: self.network(id),
+            format_version: 8,
             ..TransportOptions::default()
         });
         let options = Options {

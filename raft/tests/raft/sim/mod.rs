@@ -19,7 +19,7 @@ use mainstem_storage::{
     Batch, Bounds, Durability, Entry, GroupId, LiveEntries, LogStore, Note, Pin, Pins, StorageError,
 };
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 #[derive(Clone)]
 enum Op {
@@ -65,6 +65,8 @@ struct DiskState {
     restored: Vec<u64>,
     /// Duration of an fsync, on tokio's clock.
     fsync_latency: Duration,
+    /// No fsync completes while this is set.
+    is_hung: watch::Sender<bool>,
 }
 
 /// The number of operations to make durable, and the callback to run afterwards.
@@ -207,6 +209,8 @@ impl Disk {
             while queue.recv_many(&mut waiting, 1 << 16).await > 0 {
                 let fsync_latency = writing.lock().fsync_latency;
                 tokio::time::sleep(fsync_latency).await;
+                let mut is_hung = writing.lock().is_hung.subscribe();
+                is_hung.wait_for(|is_hung| !is_hung).await.unwrap();
                 waiting.drain(..).for_each(|waiting| write(&writing, waiting));
             }
         });
@@ -217,6 +221,11 @@ impl Disk {
     /// Sets the duration of later fsyncs.
     pub fn set_fsync_latency(&self, fsync_latency: Duration) {
         self.state().fsync_latency = fsync_latency;
+    }
+
+    /// Holds all fsyncs of a disk with a latency, or releases them.
+    pub fn set_hung(&self, is_hung: bool) {
+        self.state().is_hung.send_replace(is_hung);
     }
 
     fn write(&self, waiting: SyncRequest) {
@@ -390,6 +399,14 @@ impl LogStore for Disk {
 
     fn is_full(&self) -> Option<StorageError> {
         self.state().full_error.clone()
+    }
+
+    fn unwritten_bytes(&self) -> u64 {
+        let bytes = |op: &Op| match op {
+            Op::Append(_, entries) => entries.iter().map(|entry| entry.data.len() as u64).sum(),
+            _ => 0,
+        };
+        self.state().ops.iter().map(bytes).sum()
     }
 
     fn append(&self, group: GroupId, entries: Vec<Entry>, done: Completion) {

@@ -174,6 +174,12 @@ pub(super) fn local_alarms(NodeReport { name, stats, .. }: &NodeReport, store: O
             raise(Critical, "disk_full", "has a full disk and rejects new messages");
         } else if store.storage.read_only().is_some() {
             raise(Critical, "read_only", "has a read-only store: see its log");
+        } else if store.streams.cluster().is_disk_stalled() {
+            raise(
+                Critical,
+                "disk_stalled",
+                "has a disk that does not complete writes in time",
+            );
         } else if store.storage.log.free_space().is_low() {
             raise(
                 Warning,

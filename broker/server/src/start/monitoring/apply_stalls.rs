@@ -1,4 +1,5 @@
-//! The health check and metric for Raft groups that have stopped applying entries. Neither takes a lock such a group may hold.
+//! The health check and metrics for a disk that completes no writes, and for Raft groups that apply no entries. They take no lock
+//! that such a group may hold.
 
 use std::sync::Arc;
 
@@ -26,14 +27,24 @@ impl ApplyStalls {
         Some(self.0.get()?.streams.cluster().apply_stalled_groups())
     }
 
+    fn is_disk_stalled(&self) -> bool {
+        self.0
+            .get()
+            .is_some_and(|running| running.streams.cluster().is_disk_stalled())
+    }
+
     fn check(&self, request: &Request) -> Result<(), Unhealthy> {
         let is_set = |switch: &str| request.query.bool(switch).unwrap_or_default();
-        // Ignore stalls for the NATS Helm chart's probes, which set these parameters: a restart would only replay the same entry.
+        // Ignore stalls for the NATS Helm chart's probes, which set these parameters: a restart would only replay the same entry,
+        // or wait for the same disk.
         if ["js-server-only", "js-enabled-only", "js-enabled"]
             .into_iter()
             .any(is_set)
         {
             return Ok(());
+        }
+        if self.is_disk_stalled() {
+            return Err(Unhealthy::unavailable("JetStream's disk has stalled"));
         }
         let mut groups = self.groups().into_iter().flatten();
         match groups.find(|group| *group == METADATA_GROUP || !is_set("js-meta-only")) {
@@ -47,13 +58,20 @@ impl ApplyStalls {
 
 impl MetricSource for ApplyStalls {
     fn collect(&self) -> BoxFuture<'_, Vec<Family>> {
-        let family = self.groups().map(|groups| {
-            Family::gauge(
-                "mainstem_raft_apply_stalled_groups",
-                "Raft groups that have committed entries and have applied none for 5 seconds.",
-            )
-            .with(&[], groups.len())
+        let families = self.groups().map(|groups| {
+            vec![
+                Family::gauge(
+                    "mainstem_raft_apply_stalled_groups",
+                    "Raft groups that have committed entries and have applied none for 5 seconds.",
+                )
+                .with(&[], groups.len()),
+                Family::gauge(
+                    "mainstem_log_disk_stalled",
+                    "1 from when a write to the log has been pending for 5 seconds until the disk keeps up again.",
+                )
+                .with(&[], usize::from(self.is_disk_stalled())),
+            ]
         });
-        Box::pin(std::future::ready(Vec::from_iter(family)))
+        Box::pin(std::future::ready(families.unwrap_or_default()))
     }
 }

@@ -39,6 +39,7 @@ impl Readiness {
             return self.advance(Stage::Starting, Stage::Ready);
         };
         self.advance(Stage::Starting, Stage::CatchingUp);
+        streams.controller().release_clients_on_failure();
         let readiness = Arc::clone(self);
         tokio::spawn(async move {
             let mut stage = readiness.stage.subscribe();

@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use mainstem_raft::{Eligibility, Group};
+use mainstem_raft::{Eligibility, Group, MemberError};
 use tokio::time::Instant;
 
 use super::step::MembershipStep;
@@ -98,10 +98,26 @@ impl Controller {
         service.map_or(Eligibility::Eligible, |service| service.groups.eligibility(node))
     }
 
-    /// Whether the node is reachable, has disk space and is not in maintenance.
+    /// Whether the node is reachable, has a working disk with space, and is not in maintenance.
     pub(super) fn may_lead(&self, node: u64) -> bool {
         let is_connected = self.peers.as_ref().is_some_and(|peers| peers.is_connected(node));
         (node == self.node_id() || is_connected) && self.eligibility(node) == Eligibility::Eligible
+    }
+
+    /// Whether this node is stalled. It then relies only on peers that have just tested their disks.
+    pub(super) fn is_stalled(&self) -> bool {
+        self.eligibility(self.node_id()) == Eligibility::Stalled
+    }
+
+    fn has_working_disk(&self, peer: u64) -> bool {
+        self.service()
+            .is_ok_and(|service| service.groups.has_working_disk(peer))
+    }
+
+    /// Whether most of these nodes have just shown this stalled node that their disks work.
+    pub(super) fn have_working_majority(&self, nodes: impl ExactSizeIterator<Item = u64>) -> bool {
+        let half = nodes.len() / 2;
+        nodes.filter(|id| self.has_working_disk(*id)).count() > half
     }
 
     fn led_groups(&self) -> Vec<Arc<Group>> {
@@ -109,7 +125,9 @@ impl Controller {
             .service()
             .map(|service| service.local_groups())
             .unwrap_or_default();
-        groups.retain(|group| group.is_leader());
+        // A leader whose apply has stalled since its election holds the group without serving it.
+        let holds = |group: &Group| self.is_stalled() && group.leader() == Some(self.node_id());
+        groups.retain(|group| group.is_leader() || holds(group));
         groups
     }
 
@@ -133,8 +151,16 @@ impl Controller {
             };
             (candidate, id)
         };
-        let voters = group.members().voters.into_iter();
-        let ready = voters.filter(|id| *id != health.own_id && health.is_ready(*id));
+        let voters = group.members().voters;
+        let voters = voters.iter().copied();
+        // A stalled node cannot vote. Without a majority of working disks, the group would lose a slow leader and elect none.
+        let is_stalled = self.is_stalled();
+        if is_stalled && !self.have_working_majority(voters.clone()) {
+            return None;
+        }
+        let ready = voters.filter(|id| {
+            *id != health.own_id && health.is_ready(*id) && (!is_stalled || self.has_working_disk(*id))
+        });
         best_candidate(number, ready.map(candidate).collect())
     }
 
@@ -162,12 +188,15 @@ impl Controller {
             (!candidate.is_unreliable && candidate.eligibility < own).then_some(transfer)
         });
         let outcomes = join_all(transfers.collect::<Vec<_>>()).await;
-        let failed = outcomes.iter().filter(|outcome| outcome.is_err()).count();
+        // A stalled node does not see its successor: it first has to store the new term.
+        let is_unseen = |error: &MemberError| own == Eligibility::Stalled && *error == MemberError::Unknown;
+        let errors = outcomes.iter().filter_map(|outcome| outcome.as_ref().err());
+        let failed = errors.filter(|error| !is_unseen(error)).count();
         if !outcomes.is_empty() {
-            let reason = if own == Eligibility::Full {
-                "cannot store messages"
-            } else {
-                "is in maintenance"
+            let reason = match own {
+                Eligibility::Full => "cannot store messages",
+                Eligibility::Stalled => "has stalled",
+                Eligibility::Eligible | Eligibility::InMaintenance => "is in maintenance",
             };
             let groups = outcomes.len() - failed;
             tracing::info!(groups, failed, "handed over leadership: this node {reason}");
@@ -238,7 +267,7 @@ impl Controller {
 }
 
 /// Hands over this node's groups for as long as it should not lead. This is not part of the controller loop, which may be waiting
-/// for the very disk that is full.
+/// for the very disk that is full or hung.
 pub(super) async fn hand_over_while_ineligible(streams: Weak<Streams>) {
     while let Some(ineligible) = streams.upgrade().map(|service| service.groups.until_ineligible()) {
         ineligible.await;

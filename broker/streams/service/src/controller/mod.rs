@@ -4,7 +4,7 @@ mod balance;
 mod bucket_access;
 mod converge;
 mod crowding;
-mod full_node;
+mod failed_disk;
 mod grow;
 mod leadership;
 mod leave;
@@ -134,7 +134,6 @@ impl Controller {
             tokio::spawn(run_controller(weak(), cluster.groups_per_node)),
             tokio::spawn(track_remote_leaders(weak())),
             tokio::spawn(leadership::hand_over_while_ineligible(weak())),
-            tokio::spawn(full_node::release_clients_while_full(weak())),
         ];
         if service.cluster().node_id() == grow::STANDALONE_NODE_ID {
             tasks.push(tokio::spawn(grow::adopt_groups(

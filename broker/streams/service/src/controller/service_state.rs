@@ -17,6 +17,8 @@ pub enum ServiceState {
     /// The node's disk is full, or it is catching up after that, while a majority of nodes has space. Kafka
     /// clients stay connected.
     Full,
+    /// The node's disk or one of its Raft groups has stalled, or it is catching up after that, while most nodes are healthy.
+    Stalled,
     /// An operator took the node out of service, until that is ended or the node restarts.
     Maintenance,
     /// The node was removed from the cluster. This is final.
@@ -38,17 +40,14 @@ impl Controller {
         });
     }
 
-    /// Takes this node out of service because its disk is full, or puts it back. Maintenance and removal take precedence.
-    pub(super) fn set_full(&self, on: bool) {
-        let (from, to) = if on {
-            (ServiceState::InService, ServiceState::Full)
-        } else {
-            (ServiceState::Full, ServiceState::InService)
-        };
+    /// Takes this node out of service because its disk is full or stalled, or puts it back. Maintenance and removal take
+    /// precedence.
+    pub(super) fn set_failure(&self, failure: Option<ServiceState>) {
+        let new = failure.unwrap_or_default();
         self.service_state.send_if_modified(|state| {
-            let is_due = *state == from;
+            let is_due = *state != new && !matches!(state, ServiceState::Maintenance | ServiceState::Removed);
             if is_due {
-                *state = to;
+                *state = new;
             }
             is_due
         });

@@ -79,6 +79,11 @@ impl Cluster<'_> {
         unavailable.into_values().collect()
     }
 
+    /// Whether this node's disk has left a write pending for seconds, and has not kept up since.
+    pub fn is_disk_stalled(self) -> bool {
+        self.streams.groups.is_disk_stalled()
+    }
+
     /// Returns the local groups that have committed entries and have applied none for seconds. It never waits for them, unlike
     /// calls that read their state.
     pub fn apply_stalled_groups(self) -> Vec<u32> {
