@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use mainstem_routing::RouteSource;
 use mainstem_streams::Error;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::SessionRoute;
 use super::levels::{ANNOUNCEMENT_TTL, Levels};
@@ -39,8 +39,10 @@ impl SessionRoute {
     pub(super) async fn prune(self: Arc<Self>) {
         let mut pruner = Pruner::default();
         loop {
-            if !pruner.has_work(&self) {
-                self.levels_changed.notified().await;
+            let changed = self.levels_changed.notified();
+            match pruner.next_work(&self) {
+                Some(at) => drop(timeout_at(at, changed).await),
+                None => changed.await,
             }
             sleep(PASS_INTERVAL).await;
             if let Err(error) = pruner.pass(&self).await {
@@ -101,8 +103,16 @@ impl SessionRoute {
 }
 
 impl Pruner {
-    fn has_work(&self, route: &SessionRoute) -> bool {
-        self.needs_scan(route) || !route.announced_levels().is_empty()
+    /// When a pass can have something to do, unless the topic levels change.
+    fn next_work(&self, route: &SessionRoute) -> Option<Instant> {
+        if self.needs_scan(route) {
+            return Some(Instant::now());
+        }
+        route
+            .announced_levels()
+            .into_iter()
+            .map(|(_, expires)| expires)
+            .min()
     }
 
     fn needs_scan(&self, route: &SessionRoute) -> bool {
