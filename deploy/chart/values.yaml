@@ -161,7 +161,7 @@ ingress:
   # An existing Secret for all hosts instead.
   tlsSecret: ""
 
-# `config.streams.max_memory` defaults to half of the memory limit.
+# The broker sizes its caches, budgets and memory streams for the memory limit, which should be at least 256Mi.
 resources:
   requests:
     cpu: 500m

@@ -144,7 +144,7 @@ def _values_as_typed(world: World) -> None:
     assert {item["metadata"]["namespace"] for item in objects.values()} == {"2024"}
     assert set(objects["Secret/mainstem-7-users"]["data"]) == {"007", "12345678"}
     config = yaml.safe_load(objects["Secret/mainstem-7-config"]["stringData"]["mainstem.yaml"])
-    assert config["streams"]["max_memory"] == "1024MiB"
+    assert "streams" not in config
     assert config["auth"]["users"][1] == {"name": 12345678, "password_file": "/etc/mainstem/users/12345678"}
     assert config["stomp"]["enabled"] is False
     assert objects["PodDisruptionBudget/mainstem-7"]["spec"]["maxUnavailable"] == 0

@@ -13,6 +13,7 @@ mod key_table;
 mod kind;
 mod leafnodes;
 mod leaves;
+pub mod memory_plan;
 mod nats_auth;
 pub mod nats_server;
 mod nkey;
@@ -45,7 +46,7 @@ use self::report::{Origin, Report};
 use self::schema::Entry;
 use self::variables::Variables;
 use self::yaml::{Body, Name, Node};
-use crate::options::Options;
+use crate::options::{LimitsOptions, Options};
 
 /// Variable that names the configuration file, as `--config` does.
 pub const FILE_VARIABLE: &str = "MAINSTEM_CONFIG";
@@ -107,7 +108,7 @@ impl LoadError {
     }
 }
 
-/// Sizes thread pools and configures telemetry from the environment, for nats-server mode, whose file and flags have no such settings.
+/// Sizes thread pools and memory, and configures telemetry from the environment, for nats-server mode, whose file and flags have no such settings.
 ///
 /// # Errors
 /// A `MAINSTEM_LIMITS_*` variable is invalid.
@@ -122,7 +123,10 @@ pub fn with_variables(mut options: Options) -> Result<Options, LoadError> {
         }
         .load()?
         .limits;
-        (options.limits.workers, options.limits.pools) = (limits.workers, limits.pools);
+        options.limits = LimitsOptions {
+            max_pending_bytes: options.limits.max_pending_bytes,
+            ..limits
+        };
     }
     Ok(options)
 }

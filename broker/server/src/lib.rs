@@ -79,7 +79,13 @@ fn serve(Serve { sources, mode }: Serve, commit: &str) -> Result<ExitCode, Failu
     match mode {
         Mode::Print => print(&config::effective_yaml(&options)),
         Mode::Check => {
-            for warning in options.warnings.iter().chain(&start::fixture_warnings(&options)) {
+            let memory_warning = start::memory_plan(&options).warning();
+            for warning in options
+                .warnings
+                .iter()
+                .chain(&start::fixture_warnings(&options))
+                .chain(&memory_warning)
+            {
                 errln!("warning: {warning}");
             }
             start::check(&options).map_err(|error| Failure::new(error.exit(), error.to_string()))?;

@@ -54,9 +54,6 @@ leafnodes: {}
   "admin" (dict "host" "0.0.0.0" "port" 8222)
   "cluster" (dict "name" $name "listen" "0.0.0.0:6222" "peers" $peers "founder" (first $peers))
 -}}
-{{- with ((.Values.resources).limits).memory -}}
-  {{- $_ := set $defaults "streams" (dict "max_memory" (printf "%dMiB" (div (include "mainstem.mebibytes" .) 2))) -}}
-{{- end -}}
 {{- if include "mainstem.tlsSecret" (list . "nodes") -}}
   {{- $directory := "/etc/mainstem/nodes-tls/" -}}
   {{- $_ := set $defaults.cluster "tls" (dict

@@ -8,6 +8,7 @@ mod churn;
 mod direct;
 mod durability;
 mod many_consumers;
+mod memory_plan;
 mod older;
 mod pacing;
 mod pull;

@@ -8,6 +8,7 @@ mod tls;
 
 use front_common::serving::FrontLifecycle as _;
 use front_http_common::Api;
+use mainstem_core::config::CoreLimits;
 use mainstem_core::config::{AuthConfig, SYSTEM_ACCOUNT};
 use mainstem_net::config::{TlsConfig, WebsocketConfig};
 
@@ -326,7 +327,10 @@ fn check_no_auth_user(auth: &AuthConfig, name: Option<&str>, key: &str, report: 
 
 fn check_nats_limits(options: &Options, report: &mut Report) {
     let payload = options.nats.max_payload_bytes;
-    let pending = options.limits.max_pending_bytes;
+    let pending = options
+        .limits
+        .max_pending_bytes
+        .unwrap_or(CoreLimits::default().max_pending_bytes);
     if payload > pending {
         let [payload, pending] = [payload, pending].map(|bytes| units::print_size(bytes as u64));
         let text = format!("{payload} must not exceed limits.max_pending ({pending})");

@@ -26,7 +26,6 @@ mod streams;
 pub mod telemetry;
 mod tiered_storage;
 
-use mainstem_core::config::CoreLimits;
 use mainstem_monitoring::config::AdminConfig;
 use tracing_subscriber::EnvFilter;
 
@@ -35,7 +34,8 @@ pub use self::rules::host_of_url;
 use self::rules::{DIRECTORY, FILE, HOST, PATH_PREFIX, WORD};
 use super::kind::{Kind, Rule, Value};
 use super::schema::{Field, Key, Records};
-use crate::options::{LogFormat, LogLevel, LogOptions, Options};
+use crate::memory_plan::MIN_LIMIT_BYTES;
+use crate::options::{LimitsOptions, LogFormat, LogLevel, LogOptions, Options};
 
 const MINUTE_MS: u64 = 60_000;
 const HOUR_MS: u64 = 3_600_000;
@@ -238,48 +238,48 @@ static ADMIN: &[Key<AdminConfig>] = &[
     ),
 ];
 
-static LIMITS: &[Key<CoreLimits>] = &[
+static LIMITS: &[Key<LimitsOptions>] = &[
     Key::value(
         "cores",
         Kind::Count { min: 0, max: 1024 },
-        at!(CoreLimits, pools.cores),
-        "Number of cores that thread pools and Raft groups are sized for. 0: those available, within the CPU affinity and cgroup quota.",
+        at!(LimitsOptions, pools.cores),
+        "Number of cores that thread pools and Raft groups are sized for. 0: those available, within the CPU affinity and cgroup quota, and at most one per 64 MiB of limits.memory.",
     ),
     Key::value(
         "workers",
         Kind::Count { min: 0, max: 1024 },
-        at!(CoreLimits, workers),
+        at!(LimitsOptions, workers),
         "Worker threads for client connections. 0: one per core.",
     )
     .flag("workers"),
     Key::value(
         "service_threads",
         Kind::Count { min: 0, max: 1024 },
-        at!(CoreLimits, pools.service_threads),
+        at!(LimitsOptions, pools.service_threads),
         "Threads for Kafka and HTTP connections, TLS handshakes and cluster links. 0: one per core, at least 2.",
     ),
     Key::value(
         "stream_threads",
         Kind::Count { min: 0, max: 1024 },
-        at!(CoreLimits, pools.stream_threads),
+        at!(LimitsOptions, pools.stream_threads),
         "Threads for Raft groups and consumers. 0: one per core; with up to two cores, 1 on a standalone node and 2 in a cluster.",
     ),
     Key::value(
         "reader_threads",
         Kind::Count { min: 0, max: 1024 },
-        at!(CoreLimits, pools.reader_threads),
+        at!(LimitsOptions, pools.reader_threads),
         "Threads for disk reads. 0: one per core, at least 4.",
     ),
     Key::value(
         "compute_threads",
         Kind::Count { min: 0, max: 1024 },
-        at!(CoreLimits, pools.compute_threads),
+        at!(LimitsOptions, pools.compute_threads),
         "Threads for password hashes, and as many for schemas. 0: half the cores, at least 2.",
     ),
     Key::value(
         "storage_jobs",
         Kind::Count { min: 0, max: 1024 },
-        at!(CoreLimits, pools.storage_jobs),
+        at!(LimitsOptions, pools.storage_jobs),
         "Concurrent RocksDB flushes and compactions. 0: half the cores, at least 2.",
     ),
     Key::value(
@@ -288,41 +288,62 @@ static LIMITS: &[Key<CoreLimits>] = &[
             min: 0,
             max: mainstem_streams::MAX_STANDALONE_GROUPS as u64,
         },
-        at!(CoreLimits, pools.stream_groups),
+        at!(LimitsOptions, pools.stream_groups),
         "Raft groups that a standalone node spreads new streams and partitions over. 0: one per two cores, up to 13.",
     ),
-    Key::value(
+    Key::optional(
+        "memory",
+        Kind::Size {
+            min: MIN_LIMIT_BYTES as u64,
+            max: 64 * TIB,
+        },
+        at!(LimitsOptions, memory_bytes),
+        "the cgroup's limit, or else the RAM",
+        "The node's memory limit, from which the defaults of all caches, budgets and memory streams follow.",
+    ),
+    Key::optional(
         "max_pending",
         Kind::Size {
             min: 64 * KIB,
             max: 4 * GIB,
         },
-        at!(CoreLimits, max_pending_bytes),
+        at!(LimitsOptions, max_pending_bytes),
+        "half of limits.output_budget or the largest message, up to 64 MiB",
         "Maximum outbound bytes buffered per connection before the client is disconnected as a slow consumer.",
     ),
-    Key::value(
+    Key::optional(
         "worker_queue",
         Kind::Size {
             min: MIB,
             max: 4 * GIB,
         },
-        at!(CoreLimits, worker_queue_bytes),
+        at!(LimitsOptions, worker_queue_bytes),
+        "a share of limits.memory, up to 16 MiB",
         "Maximum bytes queued between two workers before backpressure is applied to publishers.",
     ),
-    Key::value(
+    Key::optional(
         "route_cache_entries",
         Kind::Count {
             min: 64,
             max: 16 << 20,
         },
-        at!(CoreLimits, route_cache_entries),
+        at!(LimitsOptions, route_cache_entries),
+        "a share of limits.memory, up to 65,536",
         "Maximum subjects in each worker's routing cache.",
     ),
-    Key::value(
+    Key::optional(
         "request_budget",
         Kind::Size { min: MIB, max: TIB },
-        at!(CoreLimits, request_budget_bytes),
+        at!(LimitsOptions, request_budget_bytes),
+        "a share of limits.memory, up to 256 MiB",
         "Memory for large requests that are being received, across all connections of the node. Above it, their senders are slowed down.",
+    ),
+    Key::optional(
+        "output_budget",
+        Kind::Size { min: MIB, max: TIB },
+        at!(LimitsOptions, output_budget_bytes),
+        "an eighth of limits.memory, and at least twice a configured limits.max_pending",
+        "Memory for output that clients have not read yet, across all connections of the node. As it fills, stored messages wait, publishers are throttled, and the clients with the largest backlogs are disconnected.",
     ),
 ];
 

@@ -35,7 +35,7 @@ pub static STREAMS: &[Key<StreamsOptions>] = &[
             max: MAX_BYTES,
         },
         at!(StreamsOptions, max_memory_bytes),
-        "75% of system memory",
+        "a quarter of limits.memory, less 32 MiB",
         "Maximum size of memory streams across all accounts.",
     )
     .flag("max-memory"),
@@ -52,31 +52,34 @@ pub static STREAMS: &[Key<StreamsOptions>] = &[
         at!(StreamsOptions, strict),
         "Reject JetStream API requests with unknown fields.",
     ),
-    Key::value(
+    Key::optional(
         "tail",
         Kind::Size {
             min: MIB,
             max: 64 * GIB,
         },
         at!(StreamsOptions, tail_bytes),
+        "a share of limits.memory, up to 16 MiB",
         "Size of the cache for recently written messages.",
     ),
-    Key::value(
+    Key::optional(
         "log_cache",
         Kind::Size {
             min: 64 * KIB,
             max: 64 * GIB,
         },
         at!(StreamsOptions, log_cache_bytes),
+        "a share of limits.memory, up to 16 MiB",
         "Size of the read cache for older messages.",
     ),
-    Key::value(
+    Key::optional(
         "index_cache",
         Kind::Size {
             min: MIB,
             max: 64 * GIB,
         },
         at!(StreamsOptions, index_cache_bytes),
+        "a share of limits.memory, up to 64 MiB",
         "Size of the index block cache.",
     ),
     Key::optional(

@@ -128,13 +128,14 @@ pub(super) static TIERED_STORAGE: &[Key<TieredStorageConfig>] = &[
         "the system CAs",
         "CA certificates for verifying the store and AWS STS, PEM.",
     ),
-    Key::value(
+    Key::optional(
         "memory",
         Kind::Size {
             min: 32 * MIB,
             max: TIB,
         },
         at!(TieredStorageConfig, memory_bytes),
+        "a sixteenth of limits.memory, from 32 to 256 MiB",
         "Memory of each node for the tier: half for cached blocks, a quarter for downloads and a quarter for uploads.",
     ),
     Key::value(

@@ -16,7 +16,7 @@ use super::draft::{DEFAULT_HOST, Draft, validate_port};
 use super::reading::split_host_port;
 use super::resolve_auth::{check_no_auth_user, resolve_auth};
 use super::tls::{self, Tls};
-use crate::options::{LogFormat, LogOptions, Options, Personality, StreamsOptions};
+use crate::options::{LimitsOptions, LogFormat, LogOptions, Options, Personality, StreamsOptions};
 use crate::secret;
 use crate::topic_filters;
 
@@ -139,10 +139,9 @@ fn listener_tls(draft: &mut Draft) -> Result<Option<TlsConfig>, String> {
     tls.for_listener().map(Some)
 }
 
-fn core_limits(draft: &Draft, warnings: &mut Vec<String>) -> Result<CoreLimits, String> {
-    let default = CoreLimits::default();
+fn core_limits(draft: &Draft, warnings: &mut Vec<String>) -> Result<LimitsOptions, String> {
     let max_pending = match draft.max_pending {
-        0 => default.max_pending_bytes,
+        0 => CoreLimits::default().max_pending_bytes,
         bytes => usize::try_from(bytes).unwrap_or(0),
     };
     let max_payload = if draft.max_payload == 0 {
@@ -163,16 +162,16 @@ fn core_limits(draft: &Draft, warnings: &mut Vec<String>) -> Result<CoreLimits, 
     if max_pending < MIN_PENDING_BYTES {
         warnings.push(format!("max_pending has a minimum of {MIN_PENDING_BYTES} bytes"));
     }
-    Ok(CoreLimits {
-        max_pending_bytes: max_pending.max(MIN_PENDING_BYTES),
-        ..default
+    Ok(LimitsOptions {
+        max_pending_bytes: (draft.max_pending != 0).then_some(max_pending.max(MIN_PENDING_BYTES)),
+        ..LimitsOptions::default()
     })
 }
 
 fn resolve_nats(
     draft: &Draft,
     tls: Option<TlsConfig>,
-    max_pending_bytes: usize,
+    max_pending_bytes: Option<usize>,
     warnings: &mut Vec<String>,
 ) -> Result<NatsConfig, String> {
     let default = NatsConfig::default();
@@ -195,7 +194,9 @@ fn resolve_nats(
     let max_payload_bytes = match draft.max_payload {
         0 => default.max_payload_bytes,
         // A negative value means unlimited, which is capped at `max_pending`.
-        bytes => usize::try_from(bytes).unwrap_or(max_pending_bytes.min(MAX_PAYLOAD_BYTES)),
+        bytes => {
+            usize::try_from(bytes).unwrap_or(max_pending_bytes.unwrap_or(usize::MAX).min(MAX_PAYLOAD_BYTES))
+        }
     };
     if max_payload_bytes > MAX_PAYLOAD_BYTES {
         return Err(format!(

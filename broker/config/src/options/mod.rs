@@ -15,7 +15,8 @@ use front_nats::leaf::LeafConfig;
 use front_stomp::config::StompConfig;
 use mainstem_bridge::config::BridgeConfig;
 use mainstem_bucket::TieredStorageConfig;
-use mainstem_core::config::{AuthConfig, CoreLimits};
+use mainstem_core::config::AuthConfig;
+use mainstem_core::pools::Pools;
 use mainstem_monitoring::config::AdminConfig;
 use mainstem_net::config::TlsConfig;
 use mainstem_otlp::config::TelemetryConfig;
@@ -41,7 +42,7 @@ pub struct Options {
     pub auth: AuthConfig,
     pub admin: AdminConfig,
     pub telemetry: TelemetryConfig,
-    pub limits: CoreLimits,
+    pub limits: LimitsOptions,
     pub log: LogOptions,
     /// Directory of all persistent data. Default `./mainstem-data`.
     pub data_dir: PathBuf,
@@ -73,6 +74,21 @@ pub struct FixturesOptions {
     pub user: Option<String>,
 }
 
+/// Thread and memory settings. The [memory plan](crate::memory_plan) derives each size that is `None`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LimitsOptions {
+    /// 0: one per core.
+    pub workers: usize,
+    pub pools: Pools,
+    /// The node's memory limit; `None`: that of the cgroup, or the RAM.
+    pub memory_bytes: Option<usize>,
+    pub max_pending_bytes: Option<usize>,
+    pub worker_queue_bytes: Option<usize>,
+    pub route_cache_entries: Option<usize>,
+    pub request_budget_bytes: Option<usize>,
+    pub output_budget_bytes: Option<usize>,
+}
+
 /// Whether the process behaves as Mainstem or emulates nats-server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Personality {
@@ -89,20 +105,20 @@ pub struct StreamsOptions {
     pub enabled: bool,
     /// Disk limit for the streams of all accounts; `None`: a share of the disk, computed at startup.
     pub max_store_bytes: Option<u64>,
-    /// Limit for the memory streams of all accounts; `None`: 75% of the system's memory.
+    /// Limit for the memory streams of all accounts; `None`: from the memory plan, like the sizes of the caches.
     pub max_memory_bytes: Option<u64>,
     /// Domain of the API (`$JS.<domain>.API`). Default none.
     pub domain: Option<String>,
     /// Reject API requests with unknown fields. Default true.
     pub strict: bool,
-    /// Size of the in-memory cache of recently appended log entries. Default 16 MiB.
-    pub tail_bytes: usize,
+    /// Size of the in-memory cache of recently appended log entries.
+    pub tail_bytes: Option<usize>,
     /// Size from which a commit is written to a blob file. By default the store chooses by the load, and by what fsyncs cost.
     pub blob_threshold_bytes: Option<usize>,
-    /// Size of the read cache for older parts of the log. Default 16 MiB.
-    pub log_cache_bytes: usize,
-    /// Size of the index block cache. Default 64 MiB.
-    pub index_cache_bytes: usize,
+    /// Size of the read cache for older parts of the log.
+    pub log_cache_bytes: Option<usize>,
+    /// Size of the index block cache.
+    pub index_cache_bytes: Option<usize>,
     /// Nothing is stored while free disk space is below this; `None`: derived from the disk's size.
     pub min_free_bytes: Option<u64>,
     /// Percentage of deleted data above which a log segment is compacted. Default 50.
@@ -298,10 +314,10 @@ impl Default for StreamsOptions {
             max_memory_bytes: None,
             domain: None,
             strict: true,
-            tail_bytes: 16 << 20,
+            tail_bytes: None,
             blob_threshold_bytes: None,
-            log_cache_bytes: 16 << 20,
-            index_cache_bytes: 64 << 20,
+            log_cache_bytes: None,
+            index_cache_bytes: None,
             min_free_bytes: None,
             max_garbage_percent: 50,
             scrub_interval_ms: 7 * 24 * 3_600_000,
@@ -399,7 +415,7 @@ impl Default for Options {
             auth: AuthConfig::default(),
             admin: AdminConfig::default(),
             telemetry: TelemetryConfig::default(),
-            limits: CoreLimits::default(),
+            limits: LimitsOptions::default(),
             log: LogOptions::default(),
             data_dir: PathBuf::from("./mainstem-data"),
             pid_file: None,

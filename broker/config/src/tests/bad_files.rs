@@ -149,7 +149,7 @@ fn unknown_keys() {
         (
             "limits:\n  zebra: 1\n",
             &[
-                "2:3: limits.zebra: unknown key; allowed: cores, workers, service_threads, stream_threads, reader_threads, compute_threads, storage_jobs, stream_groups, max_pending, worker_queue, route_cache_entries, request_budget",
+                "2:3: limits.zebra: unknown key; allowed: cores, workers, service_threads, stream_threads, reader_threads, compute_threads, storage_jobs, stream_groups, memory, max_pending, worker_queue, route_cache_entries, request_budget, output_budget",
             ],
         ),
         (
@@ -318,12 +318,12 @@ fn values_out_of_bounds() {
         ),
         (
             "limits: {max_pending: 1KiB}\n",
-            &["1:23: limits.max_pending: 1KiB is below the minimum; allowed: 64KiB to 4GiB"],
+            &["1:23: limits.max_pending: 1KiB is below the minimum; allowed: 64KiB to 4GiB, or off"],
         ),
         (
             "limits: {route_cache_entries: 63}\n",
             &[
-                "1:31: limits.route_cache_entries: 63 is below the minimum; allowed: an integer from 64 to 16777216",
+                "1:31: limits.route_cache_entries: 63 is below the minimum; allowed: an integer from 64 to 16777216, or off",
             ],
         ),
         (

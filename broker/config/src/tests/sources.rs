@@ -102,7 +102,7 @@ fn a_file_sets_keys_of_every_kind() {
     assert_eq!(options.admin.port, None);
     assert_eq!(
         (options.limits.workers, options.limits.max_pending_bytes),
-        (2, 10_000_000)
+        (2, Some(10_000_000))
     );
     assert_eq!(options.auth.accounts[0].max_connections, Some(3));
     let users = &options.auth.users;

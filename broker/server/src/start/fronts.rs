@@ -139,7 +139,7 @@ impl Frontends {
         let named = named.collect();
         let management = Service::new(ServiceParts {
             node_name: super::node_name::displayed(options, nats.server_name()),
-            max_memory_bytes: super::process::memory::available(),
+            max_memory_bytes: super::memory_plan(options).limit_bytes as u64,
             system_account: nats.system_account.clone(),
             clock: clock(),
             clients: Arc::clone(&clients),

@@ -51,6 +51,7 @@ pub use self::error::StartError;
 pub use self::fixtures::fixture_warnings;
 use self::fronts::Frontends;
 use self::monitoring::readiness::Readiness;
+pub use self::process::memory::plan as memory_plan;
 use self::process::open_files::OpenFiles;
 use self::process::signals::Signals;
 use self::process::{files, systemd};
@@ -88,7 +89,7 @@ pub fn run(options: Options, log: LogHandle, reload: Reload, commit: &str) -> Ex
 
 /// Runs the broker on its runtimes. Returns [`StartError::Damaged`] only once the node may be rebuilt.
 fn run_broker(options: &Options, log: &LogHandle, reload: Reload) -> Result<ExitCode, StartError> {
-    let services = runtime("services", options.limits.pools.service_threads())?;
+    let services = runtime("services", memory_plan(options).core.pools.service_threads())?;
     let monitor = runtime("monitor", MONITOR_THREADS)?;
     let mut signals = services.block_on(async { Signals::listen() })?;
     let watchdog = ExitWatchdog::default();
@@ -246,7 +247,13 @@ impl Broker {
         let open_files = OpenFiles::raise(&options);
         open_files.cap_connections(&mut options.nats);
         let issuers = PreparedIssuers::load(&options.auth.issuers).map_err(StartError::Issuer)?;
-        let node = Node::new(options.limits.clone());
+        let plan = memory_plan(&options);
+        tracing::info!("{plan}");
+        if let Some(warning) = plan.warning() {
+            tracing::warn!("{warning}");
+        }
+        plan.lower_allowances();
+        let node = Node::new(plan.core);
         node.accounts
             .set_header_rewriter(mainstem_routing::rewrite_headers);
         node.accounts.set_cluster_name(&options.cluster.name);
@@ -256,7 +263,7 @@ impl Broker {
         if let Some(domain) = &options.streams.domain {
             node.domain.set(domain);
         }
-        let compute_threads = options.limits.pools.compute_threads();
+        let compute_threads = node.limits.pools.compute_threads();
         mainstem_schema_registry::set_compute_threads(compute_threads);
         let access = Access::start(&options.auth, &node.accounts, compute_threads)?;
         let mut nats = options.nats.clone();

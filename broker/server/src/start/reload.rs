@@ -33,7 +33,12 @@ impl Broker {
             return Err("turning operator mode on or off requires a restart".to_owned());
         }
         self.open_files.cap_connections(&mut new.nats);
-        let needs_restart = revert_restart_only_settings(&self.options, &mut new);
+        let mut needs_restart = revert_restart_only_settings(&self.options, &mut new);
+        // The default of `max_pending` was sized for the largest message at startup.
+        if new.nats.max_payload_bytes > self.serving.front.node.limits.max_pending_bytes {
+            new.nats.max_payload_bytes = self.options.nats.max_payload_bytes;
+            needs_restart.push("nats.max_payload");
+        }
         if let Some(listener) = new.listeners_bypassing_client_certs().next() {
             return Err(format!(
                 "{listener}.tls.plaintext_port stays open until a restart, and would admit anonymous clients"
@@ -65,7 +70,7 @@ impl Broker {
         if let Some(running) = &self.streams
             && new.streams.enabled
         {
-            running.reload(&self.options.streams, &new.streams);
+            running.reload(&self.options.streams, &new);
         }
         self.serving.reload(nats).await;
         self.frontends.reload(frontends).await;

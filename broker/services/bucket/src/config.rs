@@ -16,6 +16,9 @@ use url::Url;
 use crate::s3::S3Bucket;
 use crate::transport::Transport;
 
+/// The tier's memory on a node that has enough.
+pub const DEFAULT_MEMORY_BYTES: usize = 256 << 20;
+
 /// The `tiered_storage` section. The configuration reference describes each key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TieredStorageConfig {
@@ -32,7 +35,7 @@ pub struct TieredStorageConfig {
     pub sts_endpoint: Option<String>,
     pub instance_metadata: bool,
     pub ca_file: Option<PathBuf>,
-    pub memory_bytes: usize,
+    pub memory_bytes: Option<usize>,
     pub object_bytes: usize,
     pub upload_interval: Duration,
     pub delete_delay: Duration,
@@ -54,7 +57,7 @@ impl Default for TieredStorageConfig {
             sts_endpoint: None,
             instance_metadata: false,
             ca_file: None,
-            memory_bytes: 256 << 20,
+            memory_bytes: None,
             object_bytes: 32 << 20,
             upload_interval: Duration::from_mins(10),
             delete_delay: Duration::from_hours(24),
@@ -125,7 +128,7 @@ impl TieredStorageConfig {
             .map_err(|error| BadSetting::new("bucket", error))?;
         Ok(Some(TierOptions {
             bucket: Arc::new(bucket),
-            memory_bytes: self.memory_bytes,
+            memory_bytes: self.memory_bytes.unwrap_or(DEFAULT_MEMORY_BYTES),
             object_bytes: self.object_bytes,
             upload_interval: self.upload_interval,
             delete_delay: self.delete_delay,

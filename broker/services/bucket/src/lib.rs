@@ -7,4 +7,4 @@ mod s3;
 mod tests;
 mod transport;
 
-pub use config::{BadSetting, Secret, TieredStorageConfig};
+pub use config::{BadSetting, DEFAULT_MEMORY_BYTES, Secret, TieredStorageConfig};

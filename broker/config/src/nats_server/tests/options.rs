@@ -40,7 +40,7 @@ fn defaults_are_those_of_nats_server() {
     assert_eq!((options.admin.bind_host(), options.admin.port), ("0.0.0.0", None));
     assert_eq!(
         (options.nats.max_payload_bytes, options.limits.max_pending_bytes),
-        (1 << 20, 64 << 20)
+        (1 << 20, None)
     );
     assert_eq!(
         (options.nats.auth_timeout_ms, options.nats.max_connections),
@@ -190,7 +190,7 @@ fn limits_and_durations_parse_their_units() {
         (60_000, 2_000, 500)
     );
     assert!(nats.no_header_support);
-    assert_eq!(options.limits.max_pending_bytes, 1 << 20);
+    assert_eq!(options.limits.max_pending_bytes, Some(1 << 20));
 }
 
 #[test]

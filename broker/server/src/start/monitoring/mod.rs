@@ -5,6 +5,7 @@ pub(super) mod identity_metrics;
 mod import_metrics;
 pub(super) mod limits;
 pub(super) mod login_metrics;
+mod memory_metrics;
 pub(super) mod readiness;
 mod store_metrics;
 mod tier_metrics;
@@ -75,6 +76,11 @@ pub(super) async fn start(
     front_nats::monitor::register(&mut registry, &source);
     apply_stalls::register(&mut registry, streams);
     registry.add_metric_source(Arc::new(limits::LimitMetrics {
+        node: Arc::clone(&front.node),
+        streams: streams.clone(),
+    }));
+    registry.add_metric_source(Arc::new(memory_metrics::MemoryMetrics {
+        plan: super::memory_plan(options),
         node: Arc::clone(&front.node),
         streams: streams.clone(),
     }));

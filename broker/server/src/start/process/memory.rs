@@ -2,9 +2,27 @@
 
 use std::fs;
 use std::path::Path;
+use std::sync::LazyLock;
+
+use mainstem_config::memory_plan::MemoryPlan;
+use mainstem_config::options::Options;
+
+/// Returns the memory plan for `options`. The available memory is measured once, because it sizes the caches at startup.
+pub fn plan(options: &Options) -> MemoryPlan {
+    static AVAILABLE_BYTES: LazyLock<u64> = LazyLock::new(available);
+    MemoryPlan::new(options, *AVAILABLE_BYTES as usize)
+}
+
+/// Returns the resident memory that no file backs, which the kernel cannot reclaim.
+pub(in crate::start) fn anonymous_bytes() -> Option<u64> {
+    let status = fs::read_to_string("/proc/self/status").ok()?;
+    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?;
+    let kib: u64 = line.split_whitespace().next()?.parse().ok()?;
+    Some(kib << 10)
+}
 
 /// Returns the bytes of RAM available to this process.
-pub(in crate::start) fn available() -> u64 {
+fn available() -> u64 {
     let info = rustix::system::sysinfo();
     let all = (info.totalram as u64).saturating_mul(u64::from(info.mem_unit));
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();

@@ -1,6 +1,7 @@
 //! Opens the store, and starts and stops the stream service and everything built on it.
 
 mod capacity;
+mod limit_keeper;
 mod operator;
 mod settings;
 
@@ -10,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use front_jetstream::{ClientOnlyFront, JetStream};
 use front_nats::Front;
+use mainstem_config::memory_plan::{MemoryPlan, Part};
 use mainstem_config::nats_server::default_store_dir;
 use mainstem_config::options::{Options, Personality, StreamsOptions};
 use mainstem_exchanges::Topologies;
@@ -22,15 +24,15 @@ use parking_lot::Mutex;
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::Notify;
 
+use self::limit_keeper::LimitKeeper;
 use self::settings::{
     StorageLimits, account_limits, default_limits, format_bytes, front_config, log_banner, service_options,
-    signed_limit,
 };
 use super::cluster::{ClusterNode, node_id_error};
 use super::data_dir::{damage, identity, recover};
 use super::fronts::Frontends;
 use super::stream_events::EventDispatcher;
-use super::{StartError, http};
+use super::{StartError, http, memory_plan};
 
 /// Time limit for tasks to finish when a reload disables streams.
 const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -98,6 +100,7 @@ const MAX_DEFAULT_STORES: usize = 64;
 /// The running stream service, its store, and the frontends attached to it.
 pub(super) struct RunningStreams {
     republisher: Arc<Republisher>,
+    keeper: Arc<LimitKeeper>,
     pub(super) store: Arc<Storage>,
     pub(super) streams: Arc<Streams>,
     pub(super) router: Arc<Router>,
@@ -127,7 +130,11 @@ pub(super) async fn start(
     if !options.streams.enabled {
         return Ok(None);
     }
-    let tier = options.tiered_storage.load()?;
+    let plan = memory_plan(options);
+    let mut tier = options.tiered_storage.load()?;
+    if let Some(tier) = &mut tier {
+        tier.memory_bytes = plan.bytes(Part::Tier);
+    }
     tracing::info!("Starting JetStream");
     let began = Instant::now();
     let OpenedStore { dir, bounds, store } = match cluster {
@@ -158,7 +165,7 @@ pub(super) async fn start(
         tracing::warn!("forced recovery: continuing as a single node; data held only by other nodes is lost");
     }
     let jetstream = JetStream::new(&front.jetstream_context, front_config(options, &dir, &bounds));
-    let pools = options.limits.pools;
+    let pools = plan.core.pools;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(pools.stream_threads(cluster.is_some()))
         .event_interval(TASKS_PER_EVENT_POLL)
@@ -175,6 +182,12 @@ pub(super) async fn start(
         operator::set_initial_limits(&mut settings, &front.access.users());
     }
     settings.tier = tier;
+    settings.raft.dirty_bytes = settings.raft.dirty_bytes.min(plan.dirty_bytes());
+    settings.raft.memory_snapshot_bytes = settings
+        .raft
+        .memory_snapshot_bytes
+        .min(plan.memory_garbage_bytes() as u64);
+    settings.raft.memory_lag_bytes = plan.memory_lag_bytes() as u64;
     settings.reader_threads = pools.reader_threads();
     settings.standalone_groups = pools.stream_groups();
     if let Some(cluster) = cluster {
@@ -297,6 +310,8 @@ pub(super) async fn start(
     frontends.clients.router.store(Some(Arc::clone(&router)));
     kafka.set_streams(Some((Arc::clone(&streams), topics)));
     let store = Arc::new(store);
+    let keeper = LimitKeeper::new(&streams, &store, &jetstream, bounds, plan.limit_bytes as u64);
+    runtime_guard.handle().spawn(Arc::clone(&keeper).run());
     frontends
         .management
         .set_store(kafka.topics().map(|topics| mainstem_management::Store {
@@ -319,6 +334,7 @@ pub(super) async fn start(
     tracing::info!("Took {:.3} s to start JetStream", began.elapsed().as_secs_f64());
     Ok(Some(RunningStreams {
         store,
+        keeper,
         management: Arc::clone(&frontends.management),
         directory,
         jwt_accounts: is_operator_mode.then(|| Arc::clone(&front.access)),
@@ -345,14 +361,14 @@ struct OpenedStore {
 }
 
 async fn open_in(options: &Options, dir: PathBuf) -> Result<OpenedStore, StartError> {
-    let bounds = StorageLimits::resolve(&options.streams, &dir)?;
+    let bounds = StorageLimits::resolve(options, &dir)?;
     log_banner(&options.streams, &dir, &bounds);
     let opening = (options.streams.clone(), dir.clone());
-    let jobs = options.limits.pools.storage_jobs();
+    let plan = memory_plan(options);
     let has_peers = damage::has_peers(options);
     // Open on a blocking thread, so that signals are still handled while a large store opens.
     #[allow(clippy::disallowed_methods, reason = "once, at the start")]
-    let opened = tokio::task::spawn_blocking(move || open(&opening.0, &opening.1, jobs, has_peers)).await;
+    let opened = tokio::task::spawn_blocking(move || open(&opening.0, &opening.1, &plan, has_peers)).await;
     let store = opened.map_err(|panic| StartError::Streams(panic.to_string()))?;
     Ok(OpenedStore { dir, bounds, store })
 }
@@ -475,12 +491,16 @@ impl RunningStreams {
     }
 
     /// Applies new storage limits, the set of accounts with streams, and their limits.
-    pub(super) fn reload(&self, old: &StreamsOptions, options: &StreamsOptions) {
+    pub(super) fn reload(&self, old: &StreamsOptions, new: &Options) {
+        let options = &new.streams;
         let bytes = |options: &StreamsOptions| (options.max_memory_bytes, options.max_store_bytes);
         if bytes(old) != bytes(options) {
-            match StorageLimits::resolve(options, &self.jetstream.config().store_dir) {
-                Ok(bounds) => self.set_bounds(&bounds),
+            match StorageLimits::resolve(new, &self.jetstream.config().store_dir) {
+                Ok(bounds) => self.set_bounds(bounds),
                 Err(error) => tracing::error!("cannot update stream storage limits: {error}"),
+            }
+            if let Some(warning) = memory_plan(new).warning() {
+                tracing::warn!("{warning}");
             }
         }
         if self.jwt_accounts.is_some() {
@@ -498,12 +518,10 @@ impl RunningStreams {
         }
     }
 
-    fn set_bounds(&self, bounds: &StorageLimits) {
+    fn set_bounds(&self, bounds: StorageLimits) {
         let memory = bounds.memory_bytes;
         let store = bounds.store_bytes;
-        self.streams
-            .set_limits(signed_limit(Some(memory)), signed_limit(Some(store)));
-        self.jetstream.set_storage_limits(memory, store);
+        self.keeper.set(bounds);
         tracing::info!(
             "Stream storage limits: {} in memory and {} on disk",
             format_bytes(memory),
@@ -548,15 +566,17 @@ pub(super) fn store_dir(options: &Options) -> PathBuf {
 fn open(
     options: &StreamsOptions,
     dir: &Path,
-    background_jobs: usize,
+    plan: &MemoryPlan,
     has_peers: bool,
 ) -> Result<Storage, StartError> {
-    let defaults = mainstem_storage::Options::for_dir(dir);
+    let defaults = mainstem_storage::Options::for_dir(dir).with_write_buffers(plan.bytes(Part::WriteBuffers));
     let store_options = mainstem_storage::Options {
         blob_bytes: options.blob_threshold_bytes,
-        tail_bytes: options.tail_bytes,
-        cache_bytes: options.log_cache_bytes,
-        state_cache_bytes: options.index_cache_bytes,
+        tail_bytes: plan.bytes(Part::Tail),
+        cache_bytes: plan.bytes(Part::LogCache),
+        block_cache_bytes: plan.bytes(Part::LogBlocks),
+        memory_garbage_bytes: plan.memory_garbage_bytes() as u64,
+        state_cache_bytes: plan.bytes(Part::IndexCache),
         scrub_interval: std::time::Duration::from_millis(options.scrub_interval_ms),
         scrub_bytes_per_s: options.scrub_bytes_per_s,
         min_free_bytes: options.min_free_bytes.unwrap_or(defaults.min_free_bytes),
@@ -567,7 +587,7 @@ fn open(
         } else {
             mainstem_streams::applied_end
         },
-        background_jobs,
+        background_jobs: plan.core.pools.storage_jobs(),
         ..defaults
     };
     let store = Storage::open(dir, store_options).map_err(|source| StartError::Store {

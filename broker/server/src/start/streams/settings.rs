@@ -9,18 +9,20 @@ use mainstem_config::options::{AccountStreams, Options, StreamsOptions};
 use mainstem_streams::AccountLimits;
 
 use super::capacity;
-use crate::start::StartError;
-use crate::start::process::memory;
+use crate::start::{StartError, memory_plan};
 
 /// Storage limits for all streams together.
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct StorageLimits {
+    /// Whether `memory_bytes` comes from the memory plan, and not from a setting.
+    pub(super) is_memory_planned: bool,
     pub(super) memory_bytes: u64,
     pub(super) store_bytes: u64,
 }
 
 impl StorageLimits {
     /// Returns the configured limits, or their defaults.
-    pub(super) fn resolve(options: &StreamsOptions, dir: &Path) -> Result<Self, StartError> {
+    pub(super) fn resolve(options: &Options, dir: &Path) -> Result<Self, StartError> {
         mainstem_storage::create_data_dir(dir).map_err(|source| StartError::File {
             what: format!("cannot create {}", dir.display()),
             source,
@@ -30,10 +32,10 @@ impl StorageLimits {
             source,
         })?;
         Ok(Self {
-            memory_bytes: options
-                .max_memory_bytes
-                .unwrap_or_else(|| memory::available() / 4 * 3),
+            is_memory_planned: options.streams.max_memory_bytes.is_none(),
+            memory_bytes: memory_plan(options).max_memory_bytes as u64,
             store_bytes: options
+                .streams
                 .max_store_bytes
                 .unwrap_or_else(|| capacity::default_max_store(dir)),
         })

@@ -476,6 +476,26 @@ impl Streams {
         info
     }
 
+    /// The sum of `max_bytes` over this node's replicas of the memory streams that were created before `created_before_ns`.
+    /// Returns `None` unless it exceeds `limit_bytes`.
+    pub fn memory_reserved_beyond(&self, limit_bytes: u64, created_before_ns: u64) -> Option<u64> {
+        self.meta.with(|catalog| {
+            if catalog.totals(None).reserved_bytes(Storage::Memory) as u64 <= limit_bytes {
+                return None;
+            }
+            let counts = |record: &&Arc<StreamRecord>| {
+                record.config.storage == Storage::Memory
+                    && record.created_ns < created_before_ns
+                    && self.replica_for(record).is_some()
+            };
+            let reserved = catalog
+                .all()
+                .filter(counts)
+                .map(|record| record.config.max_bytes.max(0) as u64);
+            Some(reserved.fold(0, u64::saturating_add)).filter(|bytes| *bytes > limit_bytes)
+        })
+    }
+
     pub fn accounts(&self) -> Vec<Arc<str>> {
         self.meta.with(|catalog| catalog.accounts())
     }
@@ -572,13 +592,16 @@ impl Streams {
                 Error::StorageExceeded,
             ),
         };
+        // Each replica of a memory stream must fit on one node.
+        let exceeds_one_node =
+            config.storage == Storage::Memory && wanted > 0 && (0..config.max_bytes).contains(&node_limit);
         let exceeds = |limit: i64, account| {
             limit >= 0 && wanted > 0 && reserved(account).saturating_add(wanted) > limit
         };
         let nodes = self.meta.with_members(|members| members.active().count()).max(1) as i64;
         let limit = if !has_tiers && exceeds(account_limit, Some(account)) {
             crate::limits::account_limit(config.storage)
-        } else if exceeds(node_limit.saturating_mul(nodes), None) {
+        } else if exceeds_one_node || exceeds(node_limit.saturating_mul(nodes), None) {
             crate::limits::node_limit(config.storage)
         } else {
             return Ok(());

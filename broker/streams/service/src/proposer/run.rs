@@ -8,6 +8,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use futures_util::stream::{FuturesOrdered, Stream};
+use mainstem_core::config::allowances::PENDING_WRITES;
 use mainstem_core::limits::Limit;
 use mainstem_record::EntryBuilder;
 
@@ -42,6 +43,7 @@ type PendingProposal = Pin<Box<dyn Future<Output = CompletedProposal> + Send>>;
 
 struct CompletedProposal {
     started_ns: u64,
+    bytes: usize,
     waiters: Vec<Waiters>,
     sent: SentCommands,
     outcome: ProposalResult,
@@ -98,6 +100,7 @@ pub(crate) struct Proposer {
     /// The timer for the next check of the buffered publishes.
     pub(super) buffer_timer: Option<Pin<Box<tokio::time::Sleep>>>,
     in_flight: FuturesOrdered<PendingProposal>,
+    in_flight_bytes: usize,
     leader_tracker: LeaderTracker,
     linger: Linger,
     /// Running totals of the proposals started and completed.
@@ -133,6 +136,7 @@ impl Proposer {
             buffered_bytes: 0,
             buffer_timer: None,
             in_flight: FuturesOrdered::new(),
+            in_flight_bytes: 0,
             leader_tracker: LeaderTracker::default(),
             started_count: 0,
             completed_count: 0,
@@ -217,7 +221,10 @@ impl Proposer {
         if self.in_flight.is_empty() {
             return self.linger.poll(cx, &self.queue).is_ready();
         }
-        if self.counter_gate.is_blocking(self.completed_count) {
+        // An entry can be one message of any size, so the number of entries does not bound their memory.
+        if self.in_flight_bytes >= PENDING_WRITES.limit() / 2
+            || self.counter_gate.is_blocking(self.completed_count)
+        {
             return false;
         }
         let next = NextEntry {
@@ -504,10 +511,12 @@ impl Proposer {
             future = self.with_fence(future, tag);
         }
         self.started_count += 1;
+        self.in_flight_bytes += contents.bytes;
         let started_ns = self.clock.steady_ns();
         self.in_flight.push_back(Box::pin(async move {
             CompletedProposal {
                 started_ns,
+                bytes: contents.bytes,
                 waiters: contents.waiters,
                 sent,
                 outcome: future.await,
@@ -518,6 +527,7 @@ impl Proposer {
     /// Handles the result of the oldest proposal, which has just been removed from `in_flight`.
     fn complete(&mut self, completed: CompletedProposal) {
         self.completed_count += 1;
+        self.in_flight_bytes -= completed.bytes;
         debug_assert_eq!(
             self.completed_count + self.in_flight.len() as u64,
             self.started_count,
