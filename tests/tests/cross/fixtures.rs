@@ -236,6 +236,35 @@ fn files_are_reloaded_and_a_restart_repeats_nothing() -> Result<()> {
 }
 
 #[test]
+fn requests_are_answered_while_a_file_is_saved_and_reloaded() -> Result<()> {
+    let version = |n: u64| format!("topics: [{{ name: t{n} }}]\nreplies: [{{ nats: version, body: {n} }}]");
+    let setup = FixtureSetup::start(1, None, &version(1))?;
+    let address = setup
+        .brokers
+        .endpoint(0, ADMIN)
+        .address(Protocol::Nats)
+        .to_string();
+    let requests = async {
+        let options = async_nats::ConnectOptions::with_user_and_password(ADMIN.into(), ADMIN.into());
+        let client = options.connect(address).await?;
+        // An editor truncates the file, and writes it some time later.
+        setup.write_fixture("")?;
+        let mut saving = std::pin::pin!(tokio::time::sleep(std::time::Duration::from_millis(600)));
+        loop {
+            tokio::select! {
+                () = &mut saving => break,
+                reply = client.request("version", "".into()) => ensure!(reply?.payload == "1"),
+            }
+        }
+        setup.write_fixture(&version(2))?;
+        while client.request("version", "".into()).await?.payload != "2" {}
+        Ok(())
+    };
+    let runtime = tokio::runtime::Runtime::new()?;
+    runtime.block_on(async { tokio::time::timeout(WAIT_TIMEOUT, requests).await? })
+}
+
+#[test]
 fn a_cluster_runs_a_file_once_and_fails_over() -> Result<()> {
     const MESSAGES: u64 = 30;
     let setup = FixtureSetup::start(3, None, "")?;
