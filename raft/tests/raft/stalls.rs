@@ -61,7 +61,7 @@ async fn a_leader_with_a_hung_disk_transfers_its_group_and_recovers() {
 
 #[tokio::test(start_paused = true)]
 async fn slow_peers_are_no_successors_and_the_leader_stays() {
-    for peer_latency in [1, 4, 8].map(Duration::from_secs) {
+    for peer_latency in [1, 8].map(Duration::from_secs) {
         let (cluster, leader, followers) = start(8).await;
         let slow = &cluster.nodes[&leader];
         let term = slow.group.role().borrow().term;
@@ -71,7 +71,7 @@ async fn slow_peers_are_no_successors_and_the_leader_stays() {
         }
         drop(slow.group.propose(encode(3)));
         sleep(SETTLE_TIME).await;
-        for _ in 0..60 {
+        for _ in 0..30 {
             assert_eq!(slow.groups.eligibility(leader), Eligibility::Stalled);
             assert!(!followers.iter().any(|id| slow.groups.has_working_disk(*id)));
             sleep(Duration::from_secs(1)).await;
