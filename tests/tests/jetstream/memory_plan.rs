@@ -35,11 +35,7 @@ async fn the_plan_is_reported_and_limits_memory_streams() -> Result<()> {
         "mainstem_memory_part_limit_bytes{part=\"output\"} 33554432",
     )
     .await?;
-    until_metric(
-        &server,
-        "mainstem_memory_part_used_bytes{part=\"memory_streams\"} 0",
-    )
-    .await?;
+    until_metric(&server, "mainstem_memory_part_used_bytes{part=\"requests\"} 0").await?;
     let mut api = Api::open(&server).await?;
     api.stream("s", json!({"storage": "memory", "subjects": ["s"]}))
         .await?;
