@@ -15,6 +15,8 @@ pub const RETRY_DELAY: Duration = Duration::from_millis(50);
 const SMALL_READ_BYTES: usize = 256 << 10;
 /// The least that a read reserves, because its first message may exceed its size.
 const MIN_RESERVED_BYTES: usize = 1 << 20;
+/// The part of the budget that new readers may use, as on the core's connections.
+const NEW_READER_SIXTEENTHS: usize = 11;
 /// A reader lags if it takes less than `MIN_PACE_BYTES` of a response in `PACE_INTERVAL`.
 const MIN_PACE_BYTES: usize = 256 << 10;
 const PACE_INTERVAL: Duration = Duration::from_secs(2);
@@ -27,10 +29,12 @@ pub struct ReadPermit {
 }
 
 impl ReadPermit {
-    /// Permits a read of up to `max_bytes`, or returns `None` if it must wait. The last quarter of the budget is reserved for readers
+    /// Permits a read of up to `max_bytes`, or returns `None` if it must wait. The last part of the budget is reserved for readers
     /// that have kept up with earlier messages.
     pub fn acquire(budget: &Arc<OutputBudget>, max_bytes: usize, has_kept_up: bool) -> Option<Self> {
-        if budget.is_exhausted() || (budget.is_full() && !has_kept_up) {
+        if budget.is_exhausted()
+            || (!has_kept_up && budget.used() > budget.limit() / 16 * NEW_READER_SIXTEENTHS)
+        {
             return None;
         }
         let share = (budget.limit() / 2).saturating_sub(budget.used()) / 4;
@@ -43,7 +47,7 @@ impl ReadPermit {
     }
 }
 
-/// Finds out whether the reader of a response lags while the budget is full.
+/// Finds out whether the reader of a response lags while the budget is tight, where its memory keeps other readers waiting.
 pub struct WritePace {
     budget: Arc<OutputBudget>,
     /// Ends the current measurement. Set once the response has found the socket full.
@@ -78,7 +82,7 @@ impl WritePace {
             });
             ready!(timer.as_mut().poll(cx));
             self.timer = None;
-            if self.written_bytes < MIN_PACE_BYTES && self.budget.is_full() {
+            if self.written_bytes < MIN_PACE_BYTES && self.budget.is_tight() {
                 Limit::OutputBudget
                     .report("closed a Kafka or HTTP connection that did not read its response");
                 return Poll::Ready(());

@@ -196,7 +196,7 @@ impl Pull {
         }
         let budget = self.inbox.budget();
         let permit = ReadPermit::acquire(budget, buffer_limit(budget), self.delivered > 0);
-        // Without a permit, the buffer is at its smallest, and only messages that fit it are requested.
+        // Without a permit, the buffer is small, and only messages that fit it are requested.
         if permit.is_none() && (self.is_next_oversized || budget.is_exhausted()) {
             self.request = Some(Request::delay(responses::RETRY_DELAY));
             return Ok(());
