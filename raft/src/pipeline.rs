@@ -23,6 +23,8 @@ const MAX_IN_FLIGHT: usize = 32;
 /// Time without progress after which an append fails. It is long because a peer's disk may stall for seconds, and resending
 /// entries only makes it slower.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
+/// Interval at which an unanswered append of an in-memory group checks whether it delays a purge.
+const PURGE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum delay of a commit-only request while waiting for entries. Only reads on followers notice it.
 const COMMIT_DELAY: Duration = Duration::from_millis(2);
 /// Size from which a pipeline's first request is preceded by a probe for whether the peer needs it.
@@ -84,11 +86,39 @@ impl Pipeline {
         }
         let permit = self.window.acquire(bytes).await;
         let response = self.peer.append(&self.network, &append, APPEND_TIMEOUT);
+        let next = append.prev_log_id.next_index();
         Either::Right(async move {
-            let response = response.await?;
+            let response = self.unless_purging(next, response).await?;
             permit.on_response();
             to_append_result(response, bounds)
         })
+    }
+
+    /// Awaits the response to an append from index `next`. An in-memory group gives up once those entries are to be purged,
+    /// because the open pipeline would keep its whole log in memory until the append times out.
+    async fn unless_purging(
+        &self,
+        next: u64,
+        response: impl Future<Output = Result<AppendResponse, RPCError<Types>>>,
+    ) -> Result<AppendResponse, RPCError<Types>> {
+        let shared = self
+            .network
+            .members()
+            .get(&self.peer.group.group)
+            .filter(|member| member.log.durability() == mainstem_storage::Durability::Memory)
+            .map(|member| member.shared.clone());
+        let Some(shared) = shared else {
+            return response.await;
+        };
+        let mut response = std::pin::pin!(response);
+        loop {
+            if let Ok(response) = tokio::time::timeout(PURGE_CHECK_INTERVAL, &mut response).await {
+                return response;
+            }
+            if next < shared.purge_target() {
+                return Err(unreachable("the replica needs a snapshot").into());
+            }
+        }
     }
 
     /// Whether the entries are about to be purged, or would not fit on the peer's disk. Openraft purges nothing that an open
