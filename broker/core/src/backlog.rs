@@ -16,7 +16,9 @@ const MAX_STRAIN: Duration = Duration::from_millis(250);
 /// Bytes of stored messages that a connection holds.
 const STORED_WINDOW_BYTES: usize = 1 << 20;
 /// The window for stored messages while the budget is tight, and the smallest growth of a backlog that counts.
-const SMALL_BATCH_BYTES: usize = 64 << 10;
+pub(crate) const SMALL_BATCH_BYTES: usize = 64 << 10;
+/// A reader has proven that it keeps up once it has read this much without lagging. A handshake is smaller.
+const PROOF_BYTES: u64 = 8 << 10;
 
 /// How well a reader copes with its backlog.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,8 +34,13 @@ pub(crate) enum Pace {
 pub(crate) struct Backlog {
     /// Set while output is pending after a flush.
     waiting: Option<Box<Waiting>>,
-    /// The reader lagged the last time that output waited for it.
-    has_lagged: bool,
+    last_lag: Option<Box<Lag>>,
+}
+
+/// The moment at which a reader that lagged had read its output.
+struct Lag {
+    ended: Instant,
+    written_bytes: u64,
 }
 
 /// Measures the lag by the output that was pending at one moment. Once that is written, the next measurement starts.
@@ -56,8 +63,12 @@ impl Backlog {
 
     #[cold]
     fn measure(&mut self, out: &mut Outbound, budget: &Arc<OutputBudget>) {
-        if let Some(ended) = self.waiting.take_if(|waiting| out.written_bytes() >= waiting.end) {
-            self.has_lagged = ended.since.elapsed() >= MAX_LAG;
+        let ended = self.waiting.take_if(|waiting| out.written_bytes() >= waiting.end);
+        if ended.is_some_and(|ended| ended.since.elapsed() >= MAX_LAG) {
+            self.last_lag = Some(Box::new(Lag {
+                ended: Instant::now(),
+                written_bytes: out.written_bytes(),
+            }));
         }
         if out.pending() == 0 {
             return;
@@ -87,16 +98,19 @@ impl Backlog {
         }
     }
 
-    /// Implements [`Conn::stored_window`](crate::Conn::stored_window).
-    pub(crate) fn stored_window(&self, out: &Outbound, budget: &OutputBudget) -> usize {
+    /// Implements [`Conn::stored_window`](crate::Conn::stored_window). `is_next_small` means that the next message is known to fit a
+    /// small batch.
+    pub(crate) fn stored_window(&self, out: &Outbound, budget: &OutputBudget, is_next_small: bool) -> usize {
         if !budget.is_tight() {
             return STORED_WINDOW_BYTES.saturating_sub(out.pending());
         }
-        // Slow readers stop first, so that a crowd of them cannot starve new or proven ones. New readers stop before the budget
-        // is full, so that stored messages alone get no slow reader closed.
-        let sixteenths = if self.has_lagged {
+        // A reader that has just lagged stops first, so that others get the room that it freed. Unproven readers stop before the
+        // budget is full, so that their messages get no slow reader closed. Small messages let a reader prove itself at little cost.
+        let lag = self.last_lag.as_deref();
+        let proof_bytes = out.written_bytes() - lag.map_or(0, |lag| lag.written_bytes);
+        let sixteenths = if lag.is_some_and(|lag| lag.ended.elapsed() < MAX_LAG) {
             9
-        } else if out.written_bytes() < SMALL_BATCH_BYTES as u64 {
+        } else if proof_bytes < PROOF_BYTES && !is_next_small {
             11
         } else {
             16
@@ -141,7 +155,7 @@ mod tests {
         }
 
         fn window(&self, budget: &OutputBudget) -> usize {
-            self.backlog.stored_window(&self.out, budget)
+            self.backlog.stored_window(&self.out, budget, false)
         }
     }
 
@@ -156,7 +170,7 @@ mod tests {
         }
         drop(block);
         for reader in &mut readers {
-            assert_eq!(budget.used(), MIB);
+            assert_eq!(budget.used() / MIB, 1);
             reader.read(MIB, &budget);
         }
         assert_eq!(budget.used(), 0);
@@ -202,5 +216,15 @@ mod tests {
         assert_eq!(windows(10), [SMALL_BATCH_BYTES, 0, SMALL_BATCH_BYTES]);
         assert_eq!(windows(12), [SMALL_BATCH_BYTES, 0, 0]);
         assert_eq!(windows(17), [0; 3]);
+        tokio::time::advance(MAX_LAG).await;
+        assert_eq!(windows(10), [SMALL_BATCH_BYTES; 3], "one lag is forgiven");
+        let _others = budget.reserve(15 * MIB);
+        for reader in [&slow, &new] {
+            assert_eq!(reader.window(&budget), 0);
+            assert_eq!(
+                reader.backlog.stored_window(&reader.out, &budget, true),
+                SMALL_BATCH_BYTES
+            );
+        }
     }
 }

@@ -257,10 +257,17 @@ impl Conn {
     /// Returns the bytes of stored messages that the connection may be given now. Any positive value admits one message, however
     /// large. If it is 0 while no output is pending, the node's budget has no room, and the caller must ask again later.
     pub fn stored_window(&self) -> usize {
+        self.stored_window_for(false)
+    }
+
+    /// Like [`stored_window`](Self::stored_window), for a sender that knows whether its next message is small.
+    pub(crate) fn stored_window_for(&self, is_next_small: bool) -> usize {
         let Some(budget) = self.output_budget.get() else {
             return 0;
         };
-        self.backlog.borrow().stored_window(&self.out.borrow(), budget)
+        self.backlog
+            .borrow()
+            .stored_window(&self.out.borrow(), budget, is_next_small)
     }
 
     /// As [`Backlog::pace`].

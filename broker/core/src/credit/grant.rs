@@ -106,7 +106,7 @@ impl Subscribers {
     }
 
     /// Returns one recipient for each connection on `worker`.
-    fn on(&self, worker: &Worker) -> Vec<Recipient> {
+    fn on(&self, worker: &Worker, is_next_small: bool) -> Vec<Recipient> {
         let Some(local) = worker.account(self.account) else {
             return Vec::new();
         };
@@ -116,12 +116,14 @@ impl Subscribers {
         let mut recipients: Vec<Recipient> = subscriptions
             .filter(|found| self.filter.as_ref().is_none_or(|filter| filter == found.filter()))
             .map(|subscription| Recipient {
+                is_next_small,
                 conn: Rc::clone(subscription.conn()),
                 subscription: Some(subscription),
             })
             .collect();
         for conn in self.links.iter().flat_map(|links| worker.links.conns(links)) {
             recipients.push(Recipient {
+                is_next_small,
                 conn,
                 subscription: None,
             });
@@ -141,14 +143,14 @@ impl Node {
             let (subscribers, request, transit) =
                 (Arc::clone(&subscribers), request.clone(), transit.clone());
             self.call(index, move |worker| {
-                let recipients = subscribers.on(worker);
+                let recipients = subscribers.on(worker, request.demand.is_next_small);
                 let shares = recipients.len() * workers.count_ones() as usize;
                 for recipient in recipients {
                     let task = Grant {
                         worker: Rc::clone(worker),
                         recipient,
                         transit: transit.clone(),
-                        share_bytes: request.bytes / shares,
+                        share_bytes: request.demand.bytes / shares,
                     };
                     tokio::task::spawn_local(task.run(request.clone()));
                 }
@@ -194,9 +196,14 @@ struct Recipient {
     conn: Rc<Conn>,
     /// `None` for a leaf link.
     subscription: Option<Rc<Subscription>>,
+    is_next_small: bool,
 }
 
 impl Recipient {
+    fn window(&self) -> usize {
+        self.conn.stored_window_for(self.is_next_small)
+    }
+
     fn is_withheld(&self) -> bool {
         let is_withheld = |own: &Rc<Subscription>| own.is_credit_withheld.get() && !own.is_closed();
         self.subscription.as_ref().is_some_and(is_withheld)
@@ -204,7 +211,7 @@ impl Recipient {
 
     /// Whether the window has room beyond the credit that was granted.
     fn has_room(&self) -> bool {
-        self.conn.stored_window() > self.conn.credit().reserved_bytes.get()
+        self.window() > self.conn.credit().reserved_bytes.get()
     }
 
     /// Waits until `is_ready` holds, or the connection closes.
@@ -213,7 +220,7 @@ impl Recipient {
         while !is_ready() && !self.conn.is_closed() {
             answer.block();
             let changed = self.conn.credit().changed.notified();
-            if self.conn.stored_window() > 0 || self.conn.pending_bytes() > 0 {
+            if self.window() > 0 || self.conn.pending_bytes() > 0 {
                 changed.await;
             } else {
                 // The output budget is full, and no write to this connection will signal that it has room again.
@@ -252,22 +259,21 @@ impl Drop for Reservation {
 impl Grant {
     async fn run(self, request: Request) {
         let Request {
-            bytes,
+            demand,
             answer,
             released,
         } = request;
         let Self {
             worker, recipient, ..
         } = &self;
-        let conn = &recipient.conn;
         let Some(mut released) = released else {
-            let is_open = || conn.stored_window() > 0 && !recipient.is_withheld();
+            let is_open = || recipient.window() > 0 && !recipient.is_withheld();
             return recipient.wait(&answer, is_open).await;
         };
         let _reservation = tokio::select! {
             biased;
             _ = released.changed() => return,
-            reservation = self.reserve(bytes, &answer) => reservation,
+            reservation = self.reserve(demand.bytes, &answer) => reservation,
         };
         drop(answer);
         let _ = tokio::time::timeout(LEASE, released.changed()).await;
@@ -296,7 +302,7 @@ impl Grant {
                 break transit;
             }
         };
-        answer.limit_to(conn.stored_window().max(MIN_GRANT_BYTES));
+        answer.limit_to(recipient.window().max(MIN_GRANT_BYTES));
         credit.reserved_bytes.update(|reserved| reserved + bytes);
         Reservation {
             conn: Rc::clone(conn),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::Notify;
 
-use super::{Advance, Credit};
+use super::{Advance, Credit, Demand};
 use crate::account::Account;
 use crate::node::Node;
 
@@ -57,12 +57,10 @@ impl CreditLine {
         let answered = Arc::new(Notify::new());
         let notify = Arc::clone(&answered);
         let wake = move || notify.notify_one();
-        let credit = self.node.request_credit(
-            &self.account.name,
-            &self.inbox,
-            PIECE_BYTES.max(self.last_piece_bytes),
-            wake,
-        );
+        let bytes = PIECE_BYTES.max(self.last_piece_bytes);
+        let credit =
+            self.node
+                .request_credit(&self.account.name, &self.inbox, Demand::new(bytes, bytes), wake);
         while credit.granted_bytes() == 0 {
             answered.notified().await;
         }

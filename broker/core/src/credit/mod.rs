@@ -22,6 +22,7 @@ pub use self::line::CreditLine;
 pub(crate) use self::peer::{CREDIT_CHANNEL, ReceivedFrame};
 use self::peer::{PeerCredits, RemoteRequest};
 use crate::account::Account;
+use crate::backlog::SMALL_BATCH_BYTES;
 use crate::config::CoreLimits;
 use crate::inject::random;
 use crate::interest::MAX_PEERS;
@@ -144,10 +145,27 @@ impl Drop for Answer {
     }
 }
 
+/// What a sender requests credit for.
+#[derive(Clone, Copy, Debug)]
+pub struct Demand {
+    bytes: usize,
+    is_next_small: bool,
+}
+
+impl Demand {
+    /// Messages of `bytes` in all, of which the first has at most `next_bytes`.
+    pub fn new(bytes: usize, next_bytes: usize) -> Self {
+        Self {
+            bytes,
+            is_next_small: next_bytes <= SMALL_BATCH_BYTES,
+        }
+    }
+}
+
 /// A request for credit, or the report of an advance.
 #[derive(Clone)]
 struct Request {
-    bytes: usize,
+    demand: Demand,
     answer: Arc<Answer>,
     /// Closes when the sender drops the credit. `None` for a report, whose bytes have been sent already.
     released: Option<watch::Receiver<()>>,
@@ -155,17 +173,17 @@ struct Request {
 
 impl Request {
     fn new(
-        bytes: usize,
+        demand: Demand,
         released: Option<watch::Receiver<()>>,
         reply: impl Fn(Reply) + Send + Sync + 'static,
     ) -> Self {
         let answer = Arc::new(Answer {
-            bytes: AtomicUsize::new(bytes.max(1)),
+            bytes: AtomicUsize::new(demand.bytes.max(1)),
             is_blocked: AtomicBool::new(false),
             reply: Box::new(reply),
         });
         Self {
-            bytes,
+            demand,
             answer,
             released,
         }
@@ -185,25 +203,25 @@ impl Node {
             return;
         }
         let (advance, _) = self.credits.advance(bytes.max(MIN_REPORT_BYTES));
-        let report = Request::new(advance.bytes, None, move |_| {
+        let report = Request::new(Demand::new(advance.bytes, bytes), None, move |_| {
             let _repaid_with_the_answer = &advance;
         });
         self.ask_subscribers(account, inbox, &report);
     }
 
-    /// Requests credit for `bytes` from the subscribers of `inbox`. Calls `wake`, on any thread, when the request is blocked and
+    /// Requests credit from the subscribers of `inbox`. Calls `wake`, on any thread, when the request is blocked and
     /// when it is granted.
     pub fn request_credit(
         &self,
         account: &str,
         inbox: &[u8],
-        bytes: usize,
+        demand: Demand,
         wake: impl Fn() + Send + Sync + 'static,
     ) -> Credit {
         let progress = Arc::new(Progress::default());
         let (release, released) = watch::channel(());
         let shared = Arc::clone(&progress);
-        let request = Request::new(bytes, Some(released), move |reply| {
+        let request = Request::new(demand, Some(released), move |reply| {
             match reply {
                 Reply::Blocked => shared.was_blocked.store(true, Ordering::Release),
                 Reply::Granted { bytes } => shared.granted_bytes.store(bytes, Ordering::Release),

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::grant::{Subscribers, Transit};
-use super::{Answer, Reply, Request};
+use super::{Answer, Demand, Reply, Request};
 use crate::account::{Account, AccountId};
 use crate::interest::MAX_WORKERS;
 use crate::message::{Entry, Run};
@@ -29,14 +29,17 @@ enum Kind {
     Blocked = 3,
     Granted = 4,
     Released = 5,
+    /// A request whose first message is small.
+    SmallRequest = 6,
 }
 
-const KINDS: [Kind; 5] = [
+const KINDS: [Kind; 6] = [
     Kind::Request,
     Kind::Report,
     Kind::Blocked,
     Kind::Granted,
     Kind::Released,
+    Kind::SmallRequest,
 ];
 
 /// The open requests between this node and one peer, by their IDs.
@@ -155,9 +158,15 @@ impl Node {
         let id = self.credits.next_request_id.fetch_add(1, Ordering::Relaxed);
         credits.sent.lock().insert(id, Arc::clone(&request.answer));
         let is_report = request.released.is_none();
-        let kind = if is_report { Kind::Report } else { Kind::Request };
+        let kind = if is_report {
+            Kind::Report
+        } else if request.demand.is_next_small {
+            Kind::SmallRequest
+        } else {
+            Kind::Request
+        };
         let exchange = self.exchange(peer, account, id);
-        if !exchange.send(kind, inbox, request.bytes) {
+        if !exchange.send(kind, inbox, request.demand.bytes) {
             credits.sent.lock().remove(&id);
         }
         (!is_report).then(|| RemoteRequest(exchange))
@@ -167,7 +176,7 @@ impl Node {
     pub(crate) fn on_credit_frame(&self, peer: usize, frame: &ReceivedFrame) {
         let credits = self.peer_credits(peer);
         match frame.kind {
-            Kind::Request => {
+            Kind::Request | Kind::SmallRequest => {
                 let (release, released) = watch::channel(());
                 credits.received.lock().insert(frame.id, release);
                 self.answer_peer(peer, frame, Some(released));
@@ -188,7 +197,11 @@ impl Node {
     fn answer_peer(&self, peer: usize, frame: &ReceivedFrame, released: Option<watch::Receiver<()>>) {
         let ReceivedFrame { account, inbox, .. } = frame;
         let exchange = self.exchange(peer, account.id, frame.id);
-        let request = Request::new(frame.bytes, released, move |reply| {
+        let demand = Demand {
+            bytes: frame.bytes,
+            is_next_small: matches!(frame.kind, Kind::SmallRequest),
+        };
+        let request = Request::new(demand, released, move |reply| {
             match reply {
                 Reply::Blocked => exchange.send(Kind::Blocked, NO_INBOX, 0),
                 Reply::Granted { bytes } => exchange.send(Kind::Granted, NO_INBOX, bytes),

@@ -30,7 +30,9 @@ fn a_burst_of_changes_is_coalesced() {
     let mut link = cluster.link(0, 0, hub_of("x"));
     let client = cluster.client(0, 1);
     (0..8000).for_each(|number| client.subscribe(&format!("passing.{number}"), None));
-    client.worker.unsubscribe_all(&client.conn);
+    for subscription in client.conn.all_subscriptions() {
+        client.worker.unsubscribe(&subscription);
+    }
     client.subscribe("kept", None);
     cluster.settle();
     assert!(link.client.conn.pending_bytes() < 100);

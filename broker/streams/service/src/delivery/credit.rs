@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 
 use mainstem_core::Node;
-use mainstem_core::credit::{Advance, Credit};
+use mainstem_core::credit::{Advance, Credit, Demand};
 
 use super::EngineParts;
 use super::consumer::Consumer;
@@ -177,12 +177,13 @@ impl Consumer {
         } else if picks.list.len() == MAX_SLICE_MESSAGES || bytes >= MAX_SLICE_BYTES {
             bytes = bytes.max(BACKLOG_BYTES);
         }
+        let demand = Demand::new(bytes as usize, cost(&picks.list[0]) as usize);
         let key = self.key;
         let request = |to: &Target| {
             let inbox = parts.inbox.clone();
             let wake = move || inbox.run(move |engine| engine.make_ready(key));
             RecipientCredit {
-                credit: node.request_credit(&to.account, &to.subject, bytes as usize, wake),
+                credit: node.request_credit(&to.account, &to.subject, demand, wake),
                 answer_due_ns: now_ns + ANSWER_TIMEOUT_NS,
                 spent_bytes: 0,
             }
