@@ -2,6 +2,7 @@
 
 use anyhow::{Result, ensure};
 use mainstem_tests::mqtt::{Broker, Login, Publish, Wire, id};
+use mainstem_tests::operator::until;
 use mainstem_tests::watch;
 
 /// The connection is closed if a small part of the backlog waits in its output.
@@ -111,6 +112,41 @@ async fn few_large_messages_are_queued_behind_a_full_window() -> Result<()> {
     assert_eq!(mqttz["clients"][0]["queued"], 2);
     for number in 0..COUNT {
         assert_eq!(client.receive_and_ack().await?.payload[0], number);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn small_messages_pass_stalled_readers_that_hold_the_output_budget() -> Result<()> {
+    const USED: &str = "mainstem_memory_part_used_bytes{part=\"output\"} ";
+    let broker = Broker::start_with(
+        "limits: { output_budget: 16MiB, max_pending: 3MiB }\nmqtt: { write_deadline: 1h }",
+    )?;
+    let mut stalled = Vec::new();
+    for number in 0..32 {
+        let mut client = Login::v5(&format!("stalled{number}"))
+            .connect(broker.address()?)
+            .await?;
+        client.subscribe("large/#", 1).await?;
+        stalled.push(client);
+    }
+    publish_all(&broker, large).await?;
+    until("the stalled readers hold over half of the budget", async || {
+        let metrics = watch::get_text(&broker.server, "/metrics")?;
+        let used = metrics
+            .lines()
+            .find_map(|line| line.strip_prefix(USED)?.parse::<u64>().ok());
+        Ok(used.filter(|used| *used > 8 << 20))
+    })
+    .await?;
+    let mut healthy = Login::v5("healthy").connect(broker.address()?).await?;
+    healthy.subscribe("small", 1).await?;
+    let mut publisher = Login::v5("publisher").connect(broker.address()?).await?;
+    for number in 0..COUNT {
+        publisher
+            .publish(&Publish::new("small", vec![number]).qos(1))
+            .await?;
+        assert_eq!(healthy.receive_and_ack().await?.payload[0], number);
     }
     Ok(())
 }

@@ -29,6 +29,9 @@ const MAX_UNSAVED_ACKS: u32 = 64;
 const SAVE_DELAY: Duration = Duration::from_secs(5);
 /// Once this much is queued, new messages wait in the stream.
 const MAX_QUEUED_BYTES: usize = 1 << 20;
+/// A queue of at most this size is kept and sent even while the output budget is tight, so that slow readers of large messages do
+/// not delay a client that keeps up.
+const SMALL_QUEUE_BYTES: usize = 64 << 10;
 
 #[derive(Default)]
 pub(crate) struct Outbox {
@@ -121,7 +124,9 @@ impl Outbox {
             .len()
             .saturating_sub(std::mem::take(&mut self.arrivals));
         let first_seq = self.queue.get(first)?.0.seq;
+        let is_about_to_be_sent = self.queued_bytes <= SMALL_QUEUE_BYTES && self.has_capacity();
         if budget.is_tight()
+            && !is_about_to_be_sent
             && self
                 .queue
                 .range(first..)
@@ -298,7 +303,13 @@ pub(crate) fn pump(connection: &Connection, conn: &Rc<Conn>) {
 /// Returns the bytes of queued messages that may be sent now.
 fn sendable_bytes(connection: &Connection, conn: &Conn, client: &mut Client) -> usize {
     let outbox = &mut client.outbox;
-    let mut bytes = outbox.credit.request(connection, conn);
+    let budget = connection.local.front.node.output_budget();
+    let is_small = outbox.queued_bytes <= SMALL_QUEUE_BYTES && conn.pending_bytes() == 0 && budget.is_tight();
+    let mut bytes = if is_small {
+        SMALL_QUEUE_BYTES
+    } else {
+        outbox.credit.request(connection, conn)
+    };
     // Only sending frees a message that is not left to the stream, so it must not wait for a budget that it helps to fill.
     if bytes == 0
         && conn.pending_bytes() == 0
