@@ -243,7 +243,7 @@ static LIMITS: &[Key<LimitsOptions>] = &[
         "cores",
         Kind::Count { min: 0, max: 1024 },
         at!(LimitsOptions, pools.cores),
-        "Number of cores that thread pools and Raft groups are sized for. 0: those available, within the CPU affinity and cgroup quota, and at most one per 64 MiB of limits.memory.",
+        "Cores that thread pools and Raft groups are sized for. 0: those within the CPU affinity and cgroup quota, at most one per 64 MiB of limits.memory.",
     ),
     Key::value(
         "workers",
@@ -343,7 +343,7 @@ static LIMITS: &[Key<LimitsOptions>] = &[
         Kind::Size { min: MIB, max: TIB },
         at!(LimitsOptions, output_budget_bytes),
         "an eighth of limits.memory, and at least twice a configured limits.max_pending",
-        "Memory for output that clients have not read yet, across all connections of the node. As it fills, stored messages wait, publishers are throttled, and the clients with the largest backlogs are disconnected.",
+        "Memory for the unread output of all connections. As it fills, stored messages wait, publishers are throttled, and the clients with the largest backlogs are disconnected.",
     ),
 ];
 
