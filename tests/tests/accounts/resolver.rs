@@ -197,7 +197,8 @@ async fn nodes_without_streams_catch_up_after_being_down_or_new() -> Result<()> 
     first.restart(Signal::KILL)?;
     second.start_again()?;
     second.await_ready()?;
-    ensure!(connect(&second, &User::bearer(&deleted)).await.is_err());
+    let login = connect(&second, &User::bearer(&deleted)).await;
+    ensure!(login.is_err(), "{}", second.log());
     let third = start(2)?;
     for node in [&third, &second, &first] {
         // A node applies the account JWT updates that it missed before it serves clients.

@@ -343,7 +343,7 @@ impl Broker {
         if let Some(cluster) = &mut cluster {
             cluster.await_links().await;
             if let Some(resolver) = &frontends.identity.resolver {
-                resolver.catch_up().await;
+                resolver.catch_up(cluster.await_all_links(&options)).await;
             }
         }
         if let Some(running) = &streams {

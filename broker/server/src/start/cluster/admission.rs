@@ -113,7 +113,7 @@ impl ClusterNode {
         Ok(())
     }
 
-    async fn probe_patiently(&self, options: &Options) -> RunningPeers {
+    pub(super) async fn probe_patiently(&self, options: &Options) -> RunningPeers {
         let addresses = self.members.addresses(&options.cluster);
         mainstem_cluster::probe_peers(
             &self.transport,

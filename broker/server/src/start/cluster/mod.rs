@@ -324,12 +324,24 @@ impl ClusterNode {
                 // The probe has its own timeout.
                 let _ = initial_probe.await;
             }
-            while !self.members.are_linked() {
-                tokio::time::sleep(LINK_POLL_INTERVAL).await;
-            }
+            self.until_linked().await;
         };
         // On timeout, continue: the links will come up later.
         let _ = tokio::time::timeout(LINK_TIMEOUT, linked).await;
+    }
+
+    /// Waits for the links to all running peers, including those that are too busy for [`await_links`](Self::await_links). The
+    /// caller limits the time.
+    pub(super) async fn await_all_links(&self, options: &Options) {
+        let running = self.probe_patiently(options).await;
+        self.members.set_initial_reachable(running.nodes);
+        self.until_linked().await;
+    }
+
+    async fn until_linked(&self) {
+        while !self.members.are_linked() {
+            tokio::time::sleep(LINK_POLL_INTERVAL).await;
+        }
     }
 
     /// Probes the configured addresses and the members' last known addresses for running nodes.

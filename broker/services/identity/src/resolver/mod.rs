@@ -151,11 +151,15 @@ impl Resolver {
     }
 
     /// Waits until the JWTs of all linked peers are in effect, so that a node that was down admits nobody who was revoked
-    /// meanwhile. Call it once, before serving clients.
-    pub async fn catch_up(&self) {
-        let (sender, caught_up) = oneshot::channel();
-        *self.caught_up.lock() = Some(sender);
-        self.wake();
+    /// meanwhile. `linked` ends when the running peers are linked. Call it once, before serving clients.
+    pub async fn catch_up(&self, linked: impl Future<Output = ()>) {
+        let caught_up = async {
+            linked.await;
+            let (sender, agreed) = oneshot::channel();
+            *self.caught_up.lock() = Some(sender);
+            self.wake();
+            agreed.await
+        };
         if tokio::time::timeout(CATCH_UP_TIMEOUT, caught_up).await.is_err() {
             tracing::warn!(
                 "account resolver: serving clients before all nodes have confirmed their account JWTs"
