@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::outbound::Outbound;
-use crate::output_budget::{OutputBudget, OutputReservation};
+use crate::output_budget::{OutputBudget, OutputReservation, Standing};
 
 /// A reader lags once output has waited for it this long.
 const MAX_LAG: Duration = Duration::from_secs(2);
@@ -16,7 +16,7 @@ const MAX_STRAIN: Duration = Duration::from_millis(250);
 /// Bytes of stored messages that a connection holds.
 const STORED_WINDOW_BYTES: usize = 1 << 20;
 /// The window for stored messages while the budget is tight, and the smallest growth of a backlog that counts.
-pub(crate) const SMALL_BATCH_BYTES: usize = 64 << 10;
+pub const SMALL_BATCH_BYTES: usize = 64 << 10;
 /// A reader has proven that it keeps up once it has read this much without lagging. A handshake is smaller.
 const PROOF_BYTES: u64 = 8 << 10;
 
@@ -104,18 +104,15 @@ impl Backlog {
         if !budget.is_tight() {
             return STORED_WINDOW_BYTES.saturating_sub(out.pending());
         }
-        // A reader that has just lagged stops first, so that others get the room that it freed. Unproven readers stop before the
-        // budget is full, so that their messages get no slow reader closed. Small messages let a reader prove itself at little cost.
         let lag = self.last_lag.as_deref();
         let proof_bytes = out.written_bytes() - lag.map_or(0, |lag| lag.written_bytes);
-        let sixteenths = if lag.is_some_and(|lag| lag.ended.elapsed() < MAX_LAG) {
-            9
-        } else if proof_bytes < PROOF_BYTES && !is_next_small {
-            11
-        } else {
-            16
+        let standing = match lag {
+            Some(lag) if lag.ended.elapsed() < MAX_LAG => Standing::JustLagged,
+            _ if proof_bytes >= PROOF_BYTES || is_next_small => Standing::Trusted,
+            Some(_) => Standing::Lagged,
+            None => Standing::New,
         };
-        if out.pending() > 0 || budget.used() > budget.limit() / 16 * sixteenths {
+        if out.pending() > 0 || !budget.admits(standing) {
             0
         } else {
             SMALL_BATCH_BYTES
@@ -218,6 +215,11 @@ mod tests {
         assert_eq!(windows(17), [0; 3]);
         tokio::time::advance(MAX_LAG).await;
         assert_eq!(windows(10), [SMALL_BATCH_BYTES; 3], "one lag is forgiven");
+        assert_eq!(
+            windows(11),
+            [SMALL_BATCH_BYTES, 0, SMALL_BATCH_BYTES],
+            "new readers go first"
+        );
         let _others = budget.reserve(15 * MIB);
         for reader in [&slow, &new] {
             assert_eq!(reader.window(&budget), 0);

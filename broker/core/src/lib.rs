@@ -48,6 +48,7 @@ mod trace;
 pub mod transform;
 mod worker;
 
+pub use backlog::SMALL_BATCH_BYTES;
 pub use conn::{Conn, ConnIo, DisconnectReason, Encoder, LONG_SUBJECT_BYTES, RunSelection, Traffic};
 pub use deliver::{Forbidden, Publisher};
 pub use inject::{BackpressureGate, Injection, InjectionResult};
@@ -55,7 +56,7 @@ pub use interest::{MAX_PEERS, MAX_WORKERS};
 pub use message::{Entry, Run, Span};
 pub use node::Node;
 pub use outbound::{BufferPool, MAX_SLICES, Outbound};
-pub use output_budget::{OutputBudget, OutputReservation};
+pub use output_budget::{OutputBudget, OutputReservation, Standing};
 pub use peers::{
     ForwardError, ForwardReceiver, InboundBatch, Peer, PeerError, PeerInterest, PeerMessage, PeerOrigin,
     PeerRun, PeerTraffic,

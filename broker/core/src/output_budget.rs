@@ -5,7 +5,7 @@
 //!
 //! | Used | Step |
 //! |---|---|
-//! | Over half: *tight* | The publishers of a backlog are throttled, and stored messages are sent one small batch at a time. They stop first for readers that have lagged, then for new ones |
+//! | Over half: *tight* | The publishers of a backlog are throttled, and stored messages are sent one small batch at a time. They stop for one [`Standing`] after another |
 //! | Over three quarters: *full* | Connections that lag are closed |
 //! | All: *exhausted* | Connections that are merely strained are closed too, and stored messages wait |
 
@@ -31,6 +31,19 @@ pub struct OutputBudget {
     used: AtomicUsize,
     /// Gets a permit when the budget becomes full.
     filled: Notify,
+}
+
+/// What is known about a reader of stored messages. Each value is the sixteenths of the budget up to which such a reader is served.
+#[derive(Clone, Copy, Debug)]
+pub enum Standing {
+    /// The reader has just ended a lag. It stops first, so that others get the room that it freed.
+    JustLagged = 9,
+    /// The reader has not kept up since it lagged. It leaves room for new readers.
+    Lagged = 10,
+    /// The reader is unknown. It stops before the budget is full, so that its messages get no slow reader closed.
+    New = 11,
+    /// The reader has kept up, or its next message is small enough to find out.
+    Trusted = 16,
 }
 
 /// Output that counts against the budget until it is dropped.
@@ -66,6 +79,11 @@ impl OutputBudget {
 
     pub fn is_exhausted(&self) -> bool {
         self.used() > self.limit
+    }
+
+    /// Whether a reader of this standing may be given more stored messages.
+    pub fn admits(&self, standing: Standing) -> bool {
+        self.used() <= self.limit / 16 * standing as usize
     }
 
     fn full_bytes(&self) -> usize {

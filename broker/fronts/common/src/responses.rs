@@ -6,7 +6,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use mainstem_core::limits::Limit;
-use mainstem_core::{OutputBudget, OutputReservation};
+use mainstem_core::{OutputBudget, OutputReservation, Standing};
 use tokio::time::{Sleep, sleep};
 
 /// The delay before a read that the budget had no room for is tried again.
@@ -15,8 +15,6 @@ pub const RETRY_DELAY: Duration = Duration::from_millis(50);
 const SMALL_READ_BYTES: usize = 256 << 10;
 /// The least that a read reserves, because its first message may exceed its size.
 const MIN_RESERVED_BYTES: usize = 1 << 20;
-/// The part of the budget that new readers may use, as on the core's connections.
-const NEW_READER_SIXTEENTHS: usize = 11;
 /// A reader lags if it takes less than `MIN_PACE_BYTES` of a response in `PACE_INTERVAL`.
 const MIN_PACE_BYTES: usize = 256 << 10;
 const PACE_INTERVAL: Duration = Duration::from_secs(2);
@@ -29,12 +27,9 @@ pub struct ReadPermit {
 }
 
 impl ReadPermit {
-    /// Permits a read of up to `max_bytes`, or returns `None` if it must wait. The last part of the budget is reserved for readers
-    /// that have kept up with earlier messages.
-    pub fn acquire(budget: &Arc<OutputBudget>, max_bytes: usize, has_kept_up: bool) -> Option<Self> {
-        if budget.is_exhausted()
-            || (!has_kept_up && budget.used() > budget.limit() / 16 * NEW_READER_SIXTEENTHS)
-        {
+    /// Permits a read of up to `max_bytes`, or returns `None` if it must wait.
+    pub fn acquire(budget: &Arc<OutputBudget>, max_bytes: usize, standing: Standing) -> Option<Self> {
+        if !budget.admits(standing) {
             return None;
         }
         let share = (budget.limit() / 2).saturating_sub(budget.used()) / 4;

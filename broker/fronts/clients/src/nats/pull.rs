@@ -1,12 +1,12 @@
 //! Reads a stream through a JetStream pull consumer: a durable one, or a temporary one for a replay.
 //!
 //! A pull request either fetches the available messages or waits for a single message. So a reader that has enough leaves no
-//! request pending, whose deliveries would be stuck until their ack wait expires.
+//! request pending, whose deliveries would be stuck until their ack wait expires. While the output budget is full, a fetch waits for
+//! [credit](mainstem_core::credit), like that of any NATS client.
 
 use std::collections::HashMap;
 use std::time::Duration;
 
-use front_common::responses::{self, ReadPermit};
 use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout_at};
@@ -16,6 +16,8 @@ use super::{Client, Publish, check_filter};
 use crate::{Error, Inbox, Kind, Message, Result, Verdict, buffer_limit, with_timeout};
 
 const PULL_EXPIRY: Duration = Duration::from_secs(10);
+/// How long a replay's fetch waits for credit. The consumer then ends it, which tells that wait from a lost leader.
+const REPLAY_FETCH_EXPIRY: Duration = Duration::from_secs(2);
 /// A pull request counts as lost this long after its expiry.
 const EXPIRY_GRACE: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
@@ -45,10 +47,8 @@ pub struct Pull {
     /// Inbox subject for deliveries; `None` while paused.
     reply: Option<String>,
     request: Option<Request>,
-    /// The last request found no more messages.
+    /// No more messages are known to be available.
     is_drained: bool,
-    /// The last request ended before a message that exceeded its size.
-    is_next_oversized: bool,
     delivered: u64,
     /// Acknowledgement subjects, by stream sequence.
     unsettled: HashMap<u64, String>,
@@ -65,7 +65,6 @@ struct Request {
     remaining: u64,
     waits: bool,
     deadline: Instant,
-    _permit: Option<ReadPermit>,
 }
 
 impl Request {
@@ -75,7 +74,6 @@ impl Request {
             remaining: 0,
             waits: true,
             deadline: Instant::now() + duration,
-            _permit: None,
         }
     }
 }
@@ -176,8 +174,7 @@ impl Pull {
             limits,
             reply: None,
             request: None,
-            is_drained: false,
-            is_next_oversized: false,
+            is_drained: replay_position.is_some() && info["num_pending"] == 0,
             delivered: 0,
             unsettled: HashMap::new(),
         })
@@ -194,36 +191,26 @@ impl Pull {
             self.client.subscribe_inbox(PULL_PREFIX, inbox.clone()).await?;
             self.reply = Some(inbox);
         }
-        let budget = self.inbox.budget();
-        let permit = ReadPermit::acquire(budget, buffer_limit(budget), self.delivered > 0);
-        // Without a permit, the buffer is small, and only messages that fit it are requested.
-        if permit.is_none() && (self.is_next_oversized || budget.is_exhausted()) {
-            self.request = Some(Request::delay(responses::RETRY_DELAY));
-            return Ok(());
-        }
-        let max_bytes = permit
-            .as_ref()
-            .map_or_else(|| buffer_limit(budget), |permit| permit.max_bytes);
         let waits = self.is_drained;
         let limits = &self.limits;
         let remaining = if waits { 1 } else { limits.batch.min(count as u64) };
-        let (body, timeout) = if waits {
-            (
-                json!({ "batch": 1, "expires": limits.expires.as_nanos() as u64 }),
-                limits.expires + EXPIRY_GRACE,
-            )
+        let mut body = json!({ "batch": remaining });
+        let expires = if waits {
+            limits.expires
+        } else if self.replay_position.is_some() {
+            REPLAY_FETCH_EXPIRY
         } else {
-            (
-                json!({ "batch": remaining, "no_wait": true, "max_bytes": limits.bytes.min(max_bytes as u64) }),
-                EXPIRY_GRACE,
-            )
+            Duration::ZERO
         };
+        body["expires"] = json!(expires.as_nanos() as u64);
+        if !waits {
+            body["no_wait"] = true.into();
+            body["max_bytes"] = limits.bytes.min(buffer_limit(self.inbox.budget()) as u64).into();
+        }
         self.request = Some(Request {
             remaining,
             waits,
-            deadline: Instant::now() + timeout,
-            // A request that waits for a new message holds no memory.
-            _permit: permit.filter(|_| !waits || self.is_next_oversized),
+            deadline: Instant::now() + expires + EXPIRY_GRACE,
         });
         let subject = format!("$JS.API.CONSUMER.MSG.NEXT.{}", self.consumer);
         self.client
@@ -267,7 +254,7 @@ impl Pull {
     }
 
     fn handle(&mut self, mut message: Message) -> Result<()> {
-        let Some((ack, [deliveries, sequence, delivered, timestamp_ns])) = message
+        let Some((ack, [deliveries, sequence, delivered, timestamp_ns, pending])) = message
             .reply
             .take()
             .and_then(|ack| parse_ack_subject(&ack).map(|numbers| (ack, numbers)))
@@ -278,8 +265,9 @@ impl Pull {
         if self.replay_position.is_some() && delivered != self.delivered + 1 {
             return Err(interrupted_error());
         }
-        (self.delivered, self.is_drained) = (delivered, false);
-        self.is_next_oversized = false;
+        self.delivered = delivered;
+        // A replay's fetch has an expiry, so one without messages to fetch would wait.
+        self.is_drained = self.replay_position.is_some() && pending == 0;
         self.request.take_if(|request| {
             request.remaining = request.remaining.saturating_sub(1);
             request.remaining == 0
@@ -304,7 +292,6 @@ impl Pull {
 
     fn end_request(&mut self, status: &str) -> Result<()> {
         self.is_drained = true;
-        self.is_next_oversized = status == "409 Message Size Exceeds MaxBytes";
         self.request = match status.split_once(' ').unwrap_or((status, "")) {
             ("404" | "408", _) | ("409", "Batch Completed" | "Message Size Exceeds MaxBytes") => None,
             ("409", "Leadership Change" | "Server Shutdown") if self.replay_position.is_some() => {
@@ -486,8 +473,8 @@ fn consumer_config(name: &str, filter: &str, is_durable: bool, start: &Start) ->
     config
 }
 
-/// The delivery count, stream sequence, consumer sequence and timestamp in an acknowledgement subject.
-fn parse_ack_subject(ack: &str) -> Option<[u64; 4]> {
+/// The delivery count, stream sequence, consumer sequence, timestamp and pending count in an acknowledgement subject.
+fn parse_ack_subject(ack: &str) -> Option<[u64; 5]> {
     let tokens: Vec<_> = ack.strip_prefix("$JS.ACK.")?.split('.').collect();
     // The long form starts with a domain and an account.
     let mut numbers = tokens
@@ -495,6 +482,7 @@ fn parse_ack_subject(ack: &str) -> Option<[u64; 4]> {
         .skip(if tokens.len() > 7 { 4 } else { 2 })
         .map(|token| token.parse().ok());
     Some([
+        numbers.next()??,
         numbers.next()??,
         numbers.next()??,
         numbers.next()??,

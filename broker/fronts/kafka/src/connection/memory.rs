@@ -7,7 +7,7 @@ use std::sync::Arc;
 use front_common::responses::ReadPermit;
 use mainstem_core::budget::Charge;
 use mainstem_core::limits::Limit;
-use mainstem_core::{Node, OutputBudget, OutputReservation};
+use mainstem_core::{Node, OutputBudget, OutputReservation, Standing};
 use parking_lot::{Mutex, MutexGuard};
 use wire_kafka::{Api, Reader};
 
@@ -31,8 +31,8 @@ struct State {
     /// Covers the records that a fetch is reading.
     permit: Option<ReadPermit>,
     response: OutputReservation,
-    /// Whether the response to an earlier fetch has been written.
-    has_kept_up: bool,
+    /// Trusted once the response to an earlier fetch has been written.
+    standing: Standing,
 }
 
 fn no_memory(limit: Limit) -> CloseReason {
@@ -48,7 +48,7 @@ impl ConnectionMemory {
             output_budget: Arc::clone(node.output_budget()),
             permit: None,
             response: node.output_budget().reserve(0),
-            has_kept_up: false,
+            standing: Standing::New,
         }))
     }
 
@@ -69,7 +69,7 @@ impl ConnectionMemory {
     pub(crate) fn begin_read(&self, max_bytes: usize) -> Option<usize> {
         let state = &mut *self.lock();
         state.permit = None;
-        state.permit = ReadPermit::acquire(&state.output_budget, max_bytes, state.has_kept_up);
+        state.permit = ReadPermit::acquire(&state.output_budget, max_bytes, state.standing);
         Some(state.permit.as_ref()?.max_bytes)
     }
 
@@ -88,7 +88,9 @@ impl ConnectionMemory {
             return Err(no_memory(Limit::OutputBudget));
         }
         // The connection reads its next request only after it has written this response.
-        state.has_kept_up |= is_permitted;
+        if is_permitted {
+            state.standing = Standing::Trusted;
+        }
         state.response.set(bytes);
         Ok(())
     }

@@ -31,7 +31,7 @@ const SAVE_DELAY: Duration = Duration::from_secs(5);
 const MAX_QUEUED_BYTES: usize = 1 << 20;
 /// A queue of at most this size is kept and sent even while the output budget is tight, so that slow readers of large messages do
 /// not delay a client that keeps up.
-const SMALL_QUEUE_BYTES: usize = 64 << 10;
+const SMALL_QUEUE_BYTES: usize = mainstem_core::SMALL_BATCH_BYTES;
 
 #[derive(Default)]
 pub(crate) struct Outbox {

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use front_http_common::ReadPermit;
+use mainstem_core::Standing;
 use mainstem_topics::Scope;
 use mainstem_topics::records::{Cursor, PartitionRecords};
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -51,7 +52,7 @@ impl Instance {
             context.caller.refresh()?;
             let budget = context.caller.output_budget();
             let wanted_bytes = COPIES_PER_RECORD * max_bytes.min(MAX_POLL_BYTES);
-            let Some(permit) = ReadPermit::acquire(budget, wanted_bytes, false) else {
+            let Some(permit) = ReadPermit::acquire(budget, wanted_bytes, Standing::New) else {
                 if Instant::now() >= deadline {
                     return Ok(b"[]".into());
                 }
