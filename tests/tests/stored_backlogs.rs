@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use anyhow::{Result, ensure};
 use mainstem_tests::cluster::Cluster;
+use mainstem_tests::deadline::Deadline;
 use mainstem_tests::jetstream::{Api, encode_publish, start};
 use mainstem_tests::server::Server;
 use mainstem_tests::watch::{get_json, until};
@@ -189,4 +190,54 @@ async fn a_pull_that_waits_for_room_expires_without_its_messages() -> Result<()>
     assert_eq!(info["num_ack_pending"], delivered);
     assert_eq!(info["num_pending"], MESSAGES - delivered);
     Ok(())
+}
+
+/// Stalls one member of a deliver group while the other reads, then stalls both. No message is lost or repeated.
+async fn check_deliver_group(slow_node: &Server, fast_node: &Server) -> Result<()> {
+    const BACKLOG: usize = 1200;
+    let mut api = Api::open(slow_node).await?;
+    fill(&mut api, BACKLOG).await?;
+    let mut members = [connect(slow_node).await?, connect(fast_node).await?];
+    for member in &mut members {
+        member.send("SUB inbox workers 1\r\n").await?;
+        member.round_trip().await?;
+    }
+    let config = json!({"ack_policy": "none", "deliver_subject": "inbox", "deliver_group": "workers"});
+    api.consumer("s", "c", config).await?;
+    let mut numbers = Vec::new();
+    for _ in 0..BACKLOG / 2 {
+        numbers.push(number_of(&members[1].message().await?.payload)?);
+    }
+    for node in [slow_node, fast_node] {
+        let connz = until(node, "/connz", |connz| largest_backlog(connz) > 0).await?;
+        ensure!(largest_backlog(&connz) <= MAX_PENDING_BYTES, "{connz}");
+    }
+    let deadline = Deadline::start();
+    while numbers.len() < BACKLOG {
+        deadline.check()?;
+        for member in &mut members {
+            for message in member.round_trip().await? {
+                numbers.push(number_of(&message.payload)?);
+            }
+        }
+    }
+    numbers.sort_unstable();
+    ensure!(numbers.into_iter().eq(0..BACKLOG), "a message was repeated");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_deliver_group_passes_its_stalled_member() -> Result<()> {
+    let server = start_monitored()?;
+    Api::open(&server).await?.stream("s", json!({})).await?;
+    check_deliver_group(&server, &server).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deliver_group_passes_its_stalled_member_on_another_node() -> Result<()> {
+    let cluster = Cluster::start_with(3, CONFIG).await?;
+    cluster.create_stream(0, "s", json!({"num_replicas": 3})).await?;
+    let [_, slow, fast] = cluster.await_preferred_leader("s").await?;
+    let checked = check_deliver_group(cluster.node(slow), cluster.node(fast)).await;
+    checked.map_err(|error| cluster.attach_logs(error))
 }

@@ -72,6 +72,10 @@ impl QueueRoute {
         self.pick_with(self.members.len() as u64, random)
     }
 
+    pub(crate) fn member_count(&self) -> u64 {
+        self.members.len() as u64 + self.workers.iter().chain(&self.peers).map(weight).sum::<u64>()
+    }
+
     /// Picks another worker or peer, weighted by its members, after those on the publisher's worker have declined a message.
     pub(crate) fn pick_other(&self, random: u64) -> Option<usize> {
         match self.pick_with(0, random)? {

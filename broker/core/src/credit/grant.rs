@@ -58,11 +58,13 @@ impl Transit {
 /// The subscribers of an inbox whose credit a sender needs. A subscription to the inbox itself, or to its siblings with a final
 /// `*`, is the reader's own. If there is one, broader filters are observers, which must not delay the reader.
 pub(super) struct Subscribers {
-    account: AccountId,
-    inbox: Box<[u8]>,
+    pub(super) account: AccountId,
+    pub(super) inbox: Box<[u8]>,
     /// The reader's own filter. `None` stands for all that match.
     filter: Option<Vec<u8>>,
     links: Vec<LinkList>,
+    has_plain: bool,
+    group_count: usize,
     pub(super) destinations: Destinations,
 }
 
@@ -73,6 +75,8 @@ impl Subscribers {
             inbox: inbox.into(),
             filter: None,
             links: Vec::new(),
+            has_plain: false,
+            group_count: 0,
             destinations: 0,
         };
         let parent_len = inbox
@@ -92,7 +96,14 @@ impl Subscribers {
         found
     }
 
+    /// Whether each message goes to only one of the subscribers.
+    pub(super) fn are_one_group(&self) -> bool {
+        self.group_count == 1 && !self.has_plain && self.links.is_empty()
+    }
+
     fn add(&mut self, interest: &Interest) {
+        self.has_plain |= interest.plain != 0;
+        self.group_count += interest.queues.len();
         self.destinations |= interest.plain;
         for (destination, _) in interest.queues.iter().flat_map(|queue| &queue.members) {
             self.destinations |= 1 << destination;
@@ -183,6 +194,11 @@ impl Conn {
         }
     }
 
+    /// Whether a queue group's stored messages go to other members, because this one has a backlog and has not granted them.
+    pub(crate) fn passes_stored_on(&self) -> bool {
+        self.pace().is_some() && self.stored_window() == 0 && self.credit().reserved_bytes.get() == 0
+    }
+
     /// Withholds credit for a subscription while the frontend itself holds messages of it that the client cannot take yet.
     pub fn withhold_credit(&self, subscription_id: &[u8], is_withheld: bool) {
         if let Some(subscription) = self.subscription(subscription_id) {
@@ -261,15 +277,18 @@ impl Grant {
         let Request {
             demand,
             answer,
-            released,
+            mut released,
         } = request;
         let Self {
             worker, recipient, ..
         } = &self;
-        let Some(mut released) = released else {
+        if demand.is_report {
             let is_open = || recipient.window() > 0 && !recipient.is_withheld();
-            return recipient.wait(&answer, is_open).await;
-        };
+            return tokio::select! {
+                () = recipient.wait(&answer, is_open) => answer.agree(demand.bytes),
+                _ = released.changed() => {}
+            };
+        }
         let _reservation = tokio::select! {
             biased;
             _ = released.changed() => return,
@@ -302,7 +321,7 @@ impl Grant {
                 break transit;
             }
         };
-        answer.limit_to(recipient.window().max(MIN_GRANT_BYTES));
+        answer.agree(recipient.window().max(MIN_GRANT_BYTES));
         credit.reserved_bytes.update(|reserved| reserved + bytes);
         Reservation {
             conn: Rc::clone(conn),

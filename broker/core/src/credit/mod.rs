@@ -3,6 +3,9 @@
 //! A sender [requests](Node::request_credit) credit for an inbox from the workers and peers with its subscribers. Each connection
 //! [grants](grant) requests in order, while its [window](crate::Conn::stored_window) is open.
 //!
+//! All subscribers must grant a request, unless they are the members of one queue group. Then the first to grant it decides, and
+//! members without room [pass their messages on](crate::Conn::passes_stored_on).
+//!
 //! To spare readers that keep up this round trip, a node may send [`MAX_ADVANCED_BYTES`] in advance, and
 //! [report](Node::report_sent) them afterwards. An advance is repaid once its connection's window is open. A slow reader therefore
 //! gets at most that much beyond its window, and until it has read it, all senders request their credit first.
@@ -11,9 +14,10 @@ mod grant;
 mod line;
 mod peer;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 pub(crate) use self::grant::ConnCredit;
@@ -118,30 +122,68 @@ enum Reply {
     Granted { bytes: usize },
 }
 
+type ReplyHandler = Box<dyn Fn(Reply) + Send>;
+
 /// The answer to a request, shared by all that have yet to agree to it. The last to drop it grants the request, so a closed
 /// connection or a lost link never leaves a sender waiting.
 struct Answer {
     bytes: AtomicUsize,
     is_blocked: AtomicBool,
-    reply: Box<dyn Fn(Reply) + Send + Sync>,
+    /// The subscribers are one queue group, so that one member's agreement grants the request.
+    needs_one: bool,
+    /// `None` once the request is granted.
+    reply: Mutex<Option<ReplyHandler>>,
 }
 
 impl Answer {
     fn block(&self) {
-        if !self.is_blocked.swap(true, Ordering::Relaxed) {
-            (self.reply)(Reply::Blocked);
+        if !self.is_blocked.swap(true, Ordering::Relaxed)
+            && let Some(reply) = &*self.reply.lock()
+        {
+            reply(Reply::Blocked);
         }
     }
 
-    fn limit_to(&self, bytes: usize) {
+    /// Records that one connection or peer accepts up to `bytes`.
+    fn agree(&self, bytes: usize) {
         self.bytes.fetch_min(bytes.max(1), Ordering::Relaxed);
+        if self.needs_one {
+            self.grant();
+        }
+    }
+
+    fn grant(&self) {
+        let reply = self.reply.lock().take();
+        if let Some(reply) = reply {
+            let bytes = self.bytes.load(Ordering::Relaxed);
+            reply(Reply::Granted { bytes });
+        }
     }
 }
 
 impl Drop for Answer {
     fn drop(&mut self) {
-        let bytes = *self.bytes.get_mut();
-        (self.reply)(Reply::Granted { bytes });
+        self.grant();
+    }
+}
+
+/// The subscribers of an inbox, in each account that its messages reach.
+struct Audience(Vec<Subscribers>);
+
+impl Audience {
+    fn find(account: &Account, inbox: &[u8], with_importers: bool) -> Self {
+        let mut found = vec![Subscribers::find(account, inbox)];
+        if with_importers {
+            account.visit_importers(inbox, |account, inbox| {
+                found.push(Subscribers::find(account, inbox))
+            });
+        }
+        found.retain(|subscribers| subscribers.destinations != 0);
+        Self(found)
+    }
+
+    fn is_one_group(&self) -> bool {
+        matches!(&self.0[..], [subscribers] if subscribers.are_one_group())
     }
 }
 
@@ -150,6 +192,8 @@ impl Drop for Answer {
 pub struct Demand {
     bytes: usize,
     is_next_small: bool,
+    /// The bytes have been sent already, on an advance.
+    is_report: bool,
 }
 
 impl Demand {
@@ -158,6 +202,7 @@ impl Demand {
         Self {
             bytes,
             is_next_small: next_bytes <= SMALL_BATCH_BYTES,
+            is_report: false,
         }
     }
 }
@@ -167,20 +212,22 @@ impl Demand {
 struct Request {
     demand: Demand,
     answer: Arc<Answer>,
-    /// Closes when the sender drops the credit. `None` for a report, whose bytes have been sent already.
-    released: Option<watch::Receiver<()>>,
+    /// Closes when the sender drops the credit, or when a report is granted.
+    released: watch::Receiver<()>,
 }
 
 impl Request {
     fn new(
+        audience: &Audience,
         demand: Demand,
-        released: Option<watch::Receiver<()>>,
-        reply: impl Fn(Reply) + Send + Sync + 'static,
+        released: watch::Receiver<()>,
+        reply: impl Fn(Reply) + Send + 'static,
     ) -> Self {
         let answer = Arc::new(Answer {
             bytes: AtomicUsize::new(demand.bytes.max(1)),
             is_blocked: AtomicBool::new(false),
-            reply: Box::new(reply),
+            needs_one: audience.is_one_group(),
+            reply: Mutex::new(Some(Box::new(reply))),
         });
         Self {
             demand,
@@ -203,10 +250,18 @@ impl Node {
             return;
         }
         let (advance, _) = self.credits.advance(bytes.max(MIN_REPORT_BYTES));
-        let report = Request::new(Demand::new(advance.bytes, bytes), None, move |_| {
-            let _repaid_with_the_answer = &advance;
+        let audience = Audience::find(&self.accounts.get_or_create(account), inbox, true);
+        let demand = Demand {
+            is_report: true,
+            ..Demand::new(advance.bytes, bytes)
+        };
+        let (release, released) = watch::channel(());
+        let remote = Arc::new(OnceLock::new());
+        let kept_until_granted = (advance, release, Arc::clone(&remote));
+        let report = Request::new(&audience, demand, released, move |_| {
+            let _ = &kept_until_granted;
         });
-        self.ask_subscribers(account, inbox, &report);
+        remote.get_or_init(|| self.ask_subscribers(audience, &report));
     }
 
     /// Requests credit from the subscribers of `inbox`. Calls `wake`, on any thread, when the request is blocked and
@@ -221,7 +276,8 @@ impl Node {
         let progress = Arc::new(Progress::default());
         let (release, released) = watch::channel(());
         let shared = Arc::clone(&progress);
-        let request = Request::new(demand, Some(released), move |reply| {
+        let audience = Audience::find(&self.accounts.get_or_create(account), inbox, true);
+        let request = Request::new(&audience, demand, released, move |reply| {
             match reply {
                 Reply::Blocked => shared.was_blocked.store(true, Ordering::Release),
                 Reply::Granted { bytes } => shared.granted_bytes.store(bytes, Ordering::Release),
@@ -231,22 +287,18 @@ impl Node {
         Credit {
             progress,
             _release: release,
-            _remote: self.ask_subscribers(account, inbox, &request),
+            _remote: self.ask_subscribers(audience, &request),
         }
     }
 
-    /// Passes a request to the workers and peers with subscribers of `inbox`, also in importing accounts.
-    fn ask_subscribers(&self, account: &str, inbox: &[u8], request: &Request) -> Vec<RemoteRequest> {
-        let account = self.accounts.get_or_create(account);
+    /// Passes a request to the workers and peers with subscribers.
+    fn ask_subscribers(&self, audience: Audience, request: &Request) -> Vec<RemoteRequest> {
         let mut remote = Vec::new();
-        let mut ask = |account: &Account, inbox: &[u8]| {
-            let subscribers = Subscribers::find(account, inbox);
+        for subscribers in audience.0 {
             let peers = destinations::each(subscribers.destinations & !WORKER_MASK);
-            remote.extend(peers.filter_map(|peer| self.ask_peer(peer, account.id, inbox, request)));
+            remote.extend(peers.filter_map(|peer| self.ask_peer(peer, &subscribers, request)));
             self.ask_workers(subscribers, request, &self.credits.transit);
-        };
-        ask(&account, inbox);
-        account.visit_importers(inbox, ask);
+        }
         remote
     }
 }

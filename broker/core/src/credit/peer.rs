@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::grant::{Subscribers, Transit};
-use super::{Answer, Demand, Reply, Request};
+use super::{Answer, Audience, Demand, Reply, Request};
 use crate::account::{Account, AccountId};
 use crate::interest::MAX_WORKERS;
 use crate::message::{Entry, Run};
@@ -136,6 +136,10 @@ impl Node {
             .store(grants, Ordering::Relaxed);
     }
 
+    pub(crate) fn peer_grants_credit(&self, peer: usize) -> bool {
+        self.peer_credits(peer).is_supported.load(Ordering::Relaxed)
+    }
+
     /// Ends all requests to and from a peer, after frames may have been lost. Their senders ask again for their next messages.
     pub(crate) fn reset_peer_credit(&self, peer: usize) {
         let credits = self.peer_credits(peer);
@@ -147,41 +151,38 @@ impl Node {
     pub(super) fn ask_peer(
         &self,
         peer: usize,
-        account: AccountId,
-        inbox: &[u8],
+        subscribers: &Subscribers,
         request: &Request,
     ) -> Option<RemoteRequest> {
-        let credits = self.peer_credits(peer);
-        if !credits.is_supported.load(Ordering::Relaxed) {
+        if !self.peer_grants_credit(peer) {
             return None;
         }
+        let credits = self.peer_credits(peer);
         let id = self.credits.next_request_id.fetch_add(1, Ordering::Relaxed);
         credits.sent.lock().insert(id, Arc::clone(&request.answer));
-        let is_report = request.released.is_none();
-        let kind = if is_report {
+        let kind = if request.demand.is_report {
             Kind::Report
         } else if request.demand.is_next_small {
             Kind::SmallRequest
         } else {
             Kind::Request
         };
-        let exchange = self.exchange(peer, account, id);
-        if !exchange.send(kind, inbox, request.demand.bytes) {
+        let exchange = self.exchange(peer, subscribers.account, id);
+        if !exchange.send(kind, &subscribers.inbox, request.demand.bytes) {
             credits.sent.lock().remove(&id);
         }
-        (!is_report).then(|| RemoteRequest(exchange))
+        Some(RemoteRequest(exchange))
     }
 
     /// Handles a peer's frame. Call it once the deliveries that preceded it are in the workers' inboxes.
     pub(crate) fn on_credit_frame(&self, peer: usize, frame: &ReceivedFrame) {
         let credits = self.peer_credits(peer);
         match frame.kind {
-            Kind::Request | Kind::SmallRequest => {
+            Kind::Request | Kind::SmallRequest | Kind::Report => {
                 let (release, released) = watch::channel(());
                 credits.received.lock().insert(frame.id, release);
-                self.answer_peer(peer, frame, Some(released));
+                self.answer_peer(peer, frame, released);
             }
-            Kind::Report => self.answer_peer(peer, frame, None),
             Kind::Released => drop(credits.received.lock().remove(&frame.id)),
             Kind::Blocked => {
                 let answer = credits.sent.lock().get(&frame.id).cloned();
@@ -189,32 +190,29 @@ impl Node {
             }
             Kind::Granted => {
                 let answer = credits.sent.lock().remove(&frame.id);
-                answer.inspect(|answer| answer.limit_to(frame.bytes));
+                answer.inspect(|answer| answer.agree(frame.bytes));
             }
         }
     }
 
-    fn answer_peer(&self, peer: usize, frame: &ReceivedFrame, released: Option<watch::Receiver<()>>) {
+    fn answer_peer(&self, peer: usize, frame: &ReceivedFrame, released: watch::Receiver<()>) {
         let ReceivedFrame { account, inbox, .. } = frame;
         let exchange = self.exchange(peer, account.id, frame.id);
         let demand = Demand {
             bytes: frame.bytes,
             is_next_small: matches!(frame.kind, Kind::SmallRequest),
+            is_report: matches!(frame.kind, Kind::Report),
         };
-        let request = Request::new(demand, released, move |reply| {
+        // The peer has followed stream imports, but only this node knows who awaits a response from an imported service.
+        let audience = Audience::find(account, inbox, account.is_own_reply(inbox));
+        let request = Request::new(&audience, demand, released, move |reply| {
             match reply {
                 Reply::Blocked => exchange.send(Kind::Blocked, NO_INBOX, 0),
                 Reply::Granted { bytes } => exchange.send(Kind::Granted, NO_INBOX, bytes),
             };
         });
-        let transit = &self.peer_credits(peer).transit;
-        let ask = |account: &Account, inbox: &[u8]| {
-            self.ask_workers(Subscribers::find(account, inbox), &request, transit);
-        };
-        ask(account, inbox);
-        // The peer has followed stream imports, but only this node knows who awaits a response from an imported service.
-        if account.is_own_reply(inbox) {
-            account.visit_importers(inbox, ask);
+        for subscribers in audience.0 {
+            self.ask_workers(subscribers, &request, &self.peer_credits(peer).transit);
         }
     }
 }

@@ -4,10 +4,20 @@ use std::rc::Rc;
 
 use super::protected_subject;
 use crate::conn::Conn;
-use crate::interest::destinations::WORKER_MASK;
+use crate::interest::destinations::{Destinations, WORKER_MASK};
 use crate::message::{Batch, BatchRun, Origin, Run, RunAddress};
 use crate::route::{Pick, QueueRoute};
 use crate::worker::{LocalAccount, Worker};
+
+/// As the set of those that declined a stored message: no member had room for it, so the next one takes it regardless.
+const ALL_PEERS: Destinations = !WORKER_MASK;
+
+/// Which members of a queue group are offered a message.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Offer {
+    ToAll,
+    ToThoseWithRoom,
+}
 
 impl Worker {
     /// Delivers one message to one member of a queue group. Returns false if it has none. `sole` means that the message has no
@@ -24,7 +34,7 @@ impl Worker {
             None => return false,
             Some(Pick::Remote(destination)) => destination,
             Some(Pick::Member(first)) => {
-                if self.deliver_to_member(queue, (run.subject, run), first, publisher) {
+                if self.deliver_to_member(queue, (run.subject, run), first, publisher, Offer::ToAll) {
                     return true;
                 }
                 // All local members declined (no echo, or message limit reached), so try another worker or peer.
@@ -52,9 +62,13 @@ impl Worker {
         (route, run): (&[u8], &Run<'_>),
         first: usize,
         publisher: Option<&Rc<Conn>>,
+        offer: Offer,
     ) -> bool {
         let members = queue.members[first..].iter().chain(&queue.members[..first]);
         for member in members.filter(|member| !member.conn().denies_stored(route, protected_subject(run))) {
+            if offer == Offer::ToThoseWithRoom && member.conn().passes_stored_on() {
+                continue;
+            }
             if self.deliver_plain(std::slice::from_ref(member), run, publisher) > 0 {
                 return true;
             }
@@ -62,8 +76,21 @@ impl Worker {
         false
     }
 
-    /// Delivers a message that was routed here for a queue group. If this worker's members have left or are denied the subject,
-    /// the message goes on to a destination that has not declined it yet.
+    /// A consumer's deliveries avoid members without room, so that a slow member does not set the pace of its group.
+    fn offer_for(&self, queue: &QueueRoute, run: &Run<'_>, batch_run: &BatchRun) -> Offer {
+        let is_delivery = |entry| run.reply(entry).starts_with(b"$JS.ACK.");
+        let is_stored = batch_run.origin.is_none() && run.entries.first().is_some_and(is_delivery);
+        // A node of format 7 drops a message that all members have declined.
+        let is_resent = (batch_run.from_peer).is_none_or(|peer| self.node.peer_grants_credit(peer.into()));
+        if is_stored && is_resent && queue.member_count() > 1 && batch_run.declined & ALL_PEERS != ALL_PEERS {
+            Offer::ToThoseWithRoom
+        } else {
+            Offer::ToAll
+        }
+    }
+
+    /// Delivers a message that was routed here for a queue group. If this worker's members have left, are denied the subject or
+    /// have no room, the message goes on to a destination that has not declined it yet.
     pub(super) fn deliver_routed_to_queue(
         &self,
         local: &LocalAccount,
@@ -75,6 +102,7 @@ impl Worker {
         let subject = batch.route(batch_run);
         let route = self.route(local, subject);
         let queue = route.queues.iter().find(|queue| *queue.name == *name);
+        let offer = queue.map_or(Offer::ToAll, |queue| self.offer_for(queue, run, batch_run));
         if let Some(queue) = queue
             && let Some(first) = self.random().checked_rem(queue.members.len() as u64)
         {
@@ -85,20 +113,27 @@ impl Worker {
                 }
                 _ => None,
             };
-            if self.deliver_to_member(queue, (subject, run), first as usize, publisher.as_ref()) {
+            if self.deliver_to_member(queue, (subject, run), first as usize, publisher.as_ref(), offer) {
                 return;
             }
         }
-        let declined = batch_run.declined | (1 << self.index);
+        let mut declined = batch_run.declined | (1 << self.index);
         let fallback = |excluded| queue?.fallback(excluded, self.random());
         // Only the publisher's node chooses among peers, so any other node returns the message to it.
-        let destination = match batch_run.from_peer.map(usize::from) {
+        let mut destination = match batch_run.from_peer.map(usize::from) {
             None => fallback(declined),
             Some(peer) if self.node.peers.accepts_returns(peer) => {
                 fallback(declined | !WORKER_MASK).or(Some(peer))
             }
             Some(_) => fallback(declined | !WORKER_MASK),
         };
+        if destination.is_none() && offer == Offer::ToThoseWithRoom {
+            declined = ALL_PEERS;
+            destination = match queue.and_then(|queue| queue.pick(self.random())) {
+                Some(Pick::Remote(destination)) => Some(destination),
+                Some(Pick::Member(_)) | None => Some(self.index),
+            };
+        }
         if let Some(destination) = destination {
             let address = RunAddress {
                 destinations: 1 << destination,
