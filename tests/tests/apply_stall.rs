@@ -1,14 +1,15 @@
-//! Tests stalls on a standalone node: a hung fsync, and an apply that holds its thread and its state machine's lock.
+//! Tests stalls: a standalone node's hung fsync, and an apply that holds its thread and its state machine's lock.
 
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::faultfs::ErrorInjector;
 use mainstem_tests::http::Client;
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::server::{Launch, Signal};
-use mainstem_tests::{binaries, watch};
-use serde_json::json;
+use mainstem_tests::{binaries, operator, watch};
+use serde_json::{Value, json};
 
 /// The number of subjects to store: enough that the broker does not cache all their index entries at startup.
 const SUBJECTS: u64 = 3000;
@@ -63,6 +64,47 @@ async fn a_group_that_applies_nothing_is_reported_and_the_probes_pass() -> Resul
     server.await_log("Raft group applies entries again")?;
     watch::get_text(&server, "/healthz")?;
     watch::until_metric(&server, "mainstem_raft_apply_stalled_groups 0").await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_applies_nothing_hands_its_group_over() -> Result<()> {
+    let errors = ErrorInjector::new()?;
+    operator::run_binary(&errors.write_wrapper_script()?, 3, async |cluster| {
+        let config = json!({"num_replicas": 3, "max_msgs_per_subject": 1});
+        cluster.create_stream(0, "k", config).await?;
+        let [leader, other, _] = cluster.await_preferred_leader("k").await?;
+        let mut api = Api::open(cluster.node(other)).await?;
+        for number in 0..SUBJECTS {
+            api.send(&format!("k.{number}"), "old").await?;
+        }
+        api.until_state("k", |state| state["messages"] == SUBJECTS)
+            .await?;
+        cluster.stop(leader, Signal::TERM)?;
+        cluster.start_again(leader)?;
+        ensure!(cluster.await_preferred_leader("k").await?[0] == leader);
+        let stalled = cluster.node(leader);
+        errors.hang("r", stalled.dir())?;
+        api.send(&format!("k.{}", SUBJECTS / 2), "new").await?;
+
+        stalled.await_log("Raft group has applied nothing for 5 s")?;
+        operator::until("another node leads", async || {
+            let mut api = Api::open(cluster.node(other)).await?;
+            let info = api.call("STREAM.INFO.k", &Value::Null);
+            let info = tokio::time::timeout(Duration::from_secs(1), info).await??;
+            let name = &info["cluster"]["leader"];
+            Ok((name.is_string() && *name != format!("n{leader}")).then_some(()))
+        })
+        .await?;
+        api.publish_stored("k.after", "moved").await?;
+
+        errors.clear()?;
+        stalled.await_log("Raft group applies entries again")?;
+        cluster.await_replicas("k").await?;
+        api.until_state("k", |state| state["last_seq"] == SUBJECTS + 2)
+            .await
+            .map(drop)
+    })
+    .await
 }
 
 #[tokio::test]

@@ -132,9 +132,13 @@ fn stalled_kafka_and_http_readers_make_room_for_others() -> Result<()> {
 
     let mut reader = endpoint.resume(Protocol::Kafka, "copy", "backlog.>")?;
     (0..BACKLOG_MESSAGES).try_for_each(|_| reader.receive().map(drop))?;
-    let page = http.get("/v1/nats/backlog.a?replay=all&max=1&wait=20s")?.ok()?;
-    ensure!(page["messages"][0]["data"] == *message.body);
-    Ok(())
+    // Together, these polls ask for several times the budget.
+    let polls = in_parallel(&[(); 24], |()| {
+        let page = http.get("/v1/nats/backlog.a?replay=all&max=4&wait=25s")?.ok()?;
+        ensure!(page["messages"][0]["data"] == *message.body);
+        Ok(())
+    });
+    polls.into_iter().collect()
 }
 
 /// Stalls temporary subscribers of one topic, and publishes twice the memory for streams to it.
