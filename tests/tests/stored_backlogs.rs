@@ -26,7 +26,12 @@ async fn fill(api: &mut Api, count: usize) -> Result<()> {
     for number in 0..count {
         let mut payload = vec![b'.'; PAYLOAD_BYTES];
         payload[..8].copy_from_slice(format!("{number:08}").as_bytes());
-        api.publish_stored("s.a", payload).await?;
+        // Waiting for every twentieth message lets the others share its commit.
+        if (count - 1 - number).is_multiple_of(20) {
+            api.publish_stored("s.a", payload).await?;
+        } else {
+            api.send("s.a", payload).await?;
+        }
     }
     Ok(())
 }
