@@ -178,6 +178,8 @@ pub(crate) struct BatchRun {
     queue: Option<Span>,
     /// The workers of this node, and the peers of the publisher's node, on which no member of the queue group took the run.
     pub(crate) declined: Destinations,
+    /// The whole queue group has declined this stored message once, so a member takes it even if it has no room.
+    pub(crate) is_last_offer: bool,
     /// The run has no other recipient, so its publisher gets a "no responders" status if this destination cannot deliver it.
     pub(crate) sole: bool,
     /// The publisher, for "no responders" and backpressure. `None` for the broker's own messages.
@@ -230,6 +232,7 @@ pub(crate) struct RunAddress<'a> {
     pub(crate) destinations: Destinations,
     pub(crate) queue: Option<&'a [u8]>,
     pub(crate) declined: Destinations,
+    pub(crate) is_last_offer: bool,
     pub(crate) sole: bool,
     pub(crate) origin: Option<Origin>,
     pub(crate) from_peer: Option<u8>,
@@ -246,6 +249,7 @@ impl RunAddress<'_> {
             destinations: 0,
             queue: None,
             declined: 0,
+            is_last_offer: false,
             sole: false,
             origin: None,
             from_peer: None,
@@ -307,6 +311,7 @@ impl Batch {
             destinations: address.destinations,
             queue,
             declined: address.declined,
+            is_last_offer: address.is_last_offer,
             sole: address.sole,
             origin: address.origin,
             from_peer: address.from_peer,
@@ -358,6 +363,7 @@ impl Batch {
             destinations: 0,
             queue: None,
             declined: 0,
+            is_last_offer: false,
             sole: false,
             origin: None,
             from_peer: None,
@@ -379,6 +385,7 @@ impl Batch {
             destinations: 1 << destination,
             queue: Some(queue),
             declined: 0,
+            is_last_offer: false,
             sole: false,
             origin: None,
             from_peer: source.from_peer,
@@ -473,6 +480,7 @@ mod tests {
             destinations: 2,
             queue,
             declined: 0,
+            is_last_offer: false,
             sole: false,
             origin: Some(Origin {
                 peer: None,

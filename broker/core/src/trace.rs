@@ -201,6 +201,7 @@ impl TracedPublish<'_> {
             destinations: peers,
             queue,
             declined: 0,
+            is_last_offer: false,
             sole: false,
             origin: Some(self.origin()),
             from_peer: None,

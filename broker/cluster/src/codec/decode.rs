@@ -197,6 +197,7 @@ impl<'a> Reader<'a> {
             sole: flags & flag::SOLE_RECIPIENT != 0,
             tapped: flags & flag::TAPPED != 0,
             is_returned: flags & flag::RETURNED != 0,
+            is_last_offer: flags & flag::LAST_OFFER != 0,
             declined_peers: match flags & flag::DECLINED_PEERS {
                 0 => 0,
                 _ => u16::try_from(self.varint()?).map_err(|_| Malformed::IntegerRange)?,

@@ -104,6 +104,7 @@ impl Encoder {
             | flag_if(flag::SOLE_RECIPIENT, run.sole)
             | flag_if(flag::TAPPED, run.tapped)
             | flag_if(flag::RETURNED, run.is_returned)
+            | flag_if(flag::LAST_OFFER, run.is_last_offer)
             | flag_if(flag::DECLINED_PEERS, run.declined_peers != 0);
         self.bytes.push(flags);
         self.optional_string(run.queue);

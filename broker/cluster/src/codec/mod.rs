@@ -42,4 +42,5 @@ mod flag {
     pub(super) const TAPPED: u8 = 16;
     pub(super) const RETURNED: u8 = 32;
     pub(super) const DECLINED_PEERS: u8 = 64;
+    pub(super) const LAST_OFFER: u8 = 128;
 }

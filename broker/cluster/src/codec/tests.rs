@@ -32,16 +32,20 @@ struct RunFlags {
     sole: bool,
     tapped: bool,
     is_returned: bool,
+    is_last_offer: bool,
     declined_peers: u16,
 }
 
 fn run_flags() -> impl Strategy<Value = RunFlags> {
-    any::<(bool, bool, bool, u16)>().prop_map(|(sole, tapped, is_returned, declined_peers)| RunFlags {
-        sole,
-        tapped,
-        is_returned,
-        declined_peers,
-    })
+    any::<(bool, bool, bool, bool, u16)>().prop_map(
+        |(sole, tapped, is_returned, is_last_offer, declined_peers)| RunFlags {
+            sole,
+            tapped,
+            is_returned,
+            is_last_offer,
+            declined_peers,
+        },
+    )
 }
 
 /// A subject, and each message's reply subject, headers and payload.
@@ -143,6 +147,7 @@ fn put(encoder: &mut Encoder, owned: &OwnedRecord) {
                 sole: flags.sole,
                 tapped: flags.tapped,
                 is_returned: flags.is_returned,
+                is_last_offer: flags.is_last_offer,
                 declined_peers: flags.declined_peers,
                 origin: from.map(origin),
                 run,
@@ -185,6 +190,7 @@ fn to_owned_record(record: &Record<'_>) -> OwnedRecord {
                 sole: run.sole,
                 tapped: run.tapped,
                 is_returned: run.is_returned,
+                is_last_offer: run.is_last_offer,
                 declined_peers: run.declined_peers,
             },
             origin: run.origin.map(to_pair),
@@ -289,6 +295,7 @@ fn large_run_is_split_into_several_messages() {
             queue: None,
             sole: false,
             is_returned: false,
+            is_last_offer: false,
             declined_peers: 0,
             tapped: true,
             origin: None,

@@ -112,6 +112,7 @@ impl Worker {
                 destinations: route.destinations,
                 queue: None,
                 declined: 0,
+                is_last_offer: false,
                 sole: onward.may_be_sole && delivered == 0 && is_only_destination,
                 origin: Some(origin),
                 from_peer: None,

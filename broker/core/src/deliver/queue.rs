@@ -4,13 +4,10 @@ use std::rc::Rc;
 
 use super::protected_subject;
 use crate::conn::Conn;
-use crate::interest::destinations::{Destinations, WORKER_MASK};
+use crate::interest::destinations::WORKER_MASK;
 use crate::message::{Batch, BatchRun, Origin, Run, RunAddress};
 use crate::route::{Pick, QueueRoute};
 use crate::worker::{LocalAccount, Worker};
-
-/// As the set of those that declined a stored message: no member had room for it, so the next one takes it regardless.
-const ALL_PEERS: Destinations = !WORKER_MASK;
 
 /// Which members of a queue group are offered a message.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -76,17 +73,15 @@ impl Worker {
         false
     }
 
-    /// A consumer's deliveries avoid members without room, so that a slow member does not set the pace of its group.
-    fn offer_for(&self, queue: &QueueRoute, run: &Run<'_>, batch_run: &BatchRun) -> Offer {
+    /// Whether the run is a consumer's delivery that is offered again if the whole group declines it. Nodes of format 7 do not.
+    fn has_second_offer(&self, queue: &QueueRoute, run: &Run<'_>, batch_run: &BatchRun) -> bool {
         let is_delivery = |entry| run.reply(entry).starts_with(b"$JS.ACK.");
-        let is_stored = batch_run.origin.is_none() && run.entries.first().is_some_and(is_delivery);
-        // A node of format 7 drops a message that all members have declined.
-        let is_resent = (batch_run.from_peer).is_none_or(|peer| self.node.peer_grants_credit(peer.into()));
-        if is_stored && is_resent && queue.member_count() > 1 && batch_run.declined & ALL_PEERS != ALL_PEERS {
-            Offer::ToThoseWithRoom
-        } else {
-            Offer::ToAll
-        }
+        let mut peers =
+            (queue.peers.iter().map(|(peer, _)| *peer)).chain(batch_run.from_peer.map(usize::from));
+        batch_run.origin.is_none()
+            && !batch_run.is_last_offer
+            && run.entries.first().is_some_and(is_delivery)
+            && peers.all(|peer| self.node.peer_grants_credit(peer))
     }
 
     /// Delivers a message that was routed here for a queue group. If this worker's members have left, are denied the subject or
@@ -102,7 +97,13 @@ impl Worker {
         let subject = batch.route(batch_run);
         let route = self.route(local, subject);
         let queue = route.queues.iter().find(|queue| *queue.name == *name);
-        let offer = queue.map_or(Offer::ToAll, |queue| self.offer_for(queue, run, batch_run));
+        // Deliveries avoid members without room, so that a slow member does not set the pace. A sole member keeps their order.
+        let second_offer = queue.filter(|queue| self.has_second_offer(queue, run, batch_run));
+        let offer = if second_offer.is_some_and(|queue| queue.member_count() > 1) {
+            Offer::ToThoseWithRoom
+        } else {
+            Offer::ToAll
+        };
         if let Some(queue) = queue
             && let Some(first) = self.random().checked_rem(queue.members.len() as u64)
         {
@@ -127,18 +128,20 @@ impl Worker {
             }
             Some(_) => fallback(declined | !WORKER_MASK),
         };
-        if destination.is_none() && offer == Offer::ToThoseWithRoom {
-            declined = ALL_PEERS;
-            destination = match queue.and_then(|queue| queue.pick(self.random())) {
-                Some(Pick::Remote(destination)) => Some(destination),
-                Some(Pick::Member(_)) | None => Some(self.index),
-            };
+        let mut is_last_offer = batch_run.is_last_offer;
+        if let (None, Some(queue)) = (destination, second_offer) {
+            (declined, is_last_offer) = (0, true);
+            destination = queue.pick(self.random()).map(|pick| match pick {
+                Pick::Member(_) => self.index,
+                Pick::Remote(destination) => destination,
+            });
         }
         if let Some(destination) = destination {
             let address = RunAddress {
                 destinations: 1 << destination,
                 queue: Some(name),
                 declined,
+                is_last_offer,
                 sole: batch_run.sole,
                 origin: batch_run.origin,
                 from_peer: batch_run.from_peer,

@@ -212,6 +212,7 @@ impl Peer {
                     sole: batch_run.sole,
                     tapped: batch_run.tapped,
                     is_returned: batch_run.from_peer.is_some(),
+                    is_last_offer: batch_run.is_last_offer,
                     declined_peers: (batch_run.declined >> MAX_WORKERS) as u16,
                     origin: batch_run.origin.map(to_peer_origin),
                     run,

@@ -50,6 +50,8 @@ pub struct PeerRun<'a> {
     pub tapped: bool,
     /// The run was published on the receiver, and no member of its queue group on the sender took it. Format 7.
     pub is_returned: bool,
+    /// The whole queue group has declined this stored message once, so a member takes it even if it has no room. Format 8.
+    pub is_last_offer: bool,
     /// The peers that have returned the run before, as a bit set that only the publisher's node interprets. Format 7.
     pub declined_peers: u16,
     /// The publisher, or `None` for the broker's own messages.

@@ -250,6 +250,7 @@ impl Node {
             destinations: 1 << destination,
             queue: None,
             declined: 0,
+            is_last_offer: false,
             sole: false,
             origin: (source.conn != 0).then_some(origin),
             from_peer: None,

@@ -287,6 +287,37 @@ fn injections_go_to_peers_too() {
     );
 }
 
+#[test]
+fn deliveries_avoid_a_member_without_room_until_no_other_is_left() {
+    let cluster = TestCluster::new(3);
+    for (from, to) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
+        cluster.peer(from, to).set_accepts_returns(true);
+        cluster.peer(from, to).set_grants_credit(true);
+    }
+    let deliver = |count: usize, payload: &[u8]| {
+        let mut injection = Injection::new(&cluster.node(0).accounts.global());
+        (0..count).for_each(|_| injection.push(b"work", b"stored", b"$JS.ACK.s.c", b"", payload));
+        cluster.node(0).inject(injection);
+    };
+    let stalled = cluster.subscribe(1, 0, "work", Some("g"));
+    cluster.stop_reading(&stalled);
+    cluster.run_until_idle();
+    deliver(1, &vec![0; 2 << 20]);
+    cluster.run_until_idle();
+    let healthy = cluster.subscribe(2, 0, "work", Some("g"));
+    cluster.run_until_idle();
+    deliver(50, b"x");
+    cluster.run_until_idle();
+    assert_eq!((cluster.delivered(1), cluster.received(&healthy).len()), (1, 50));
+
+    // The stalled member declines its share before it learns that it is the last.
+    deliver(50, b"x");
+    cluster.deliver_queued(0, 1);
+    cluster.close(&healthy);
+    cluster.run_until_idle();
+    assert_eq!(cluster.delivered(1), 51);
+}
+
 /// Records the runs that it receives as a tap or forward receiver.
 #[derive(Default)]
 struct RunRecorder {

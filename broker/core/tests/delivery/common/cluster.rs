@@ -14,15 +14,22 @@ use parking_lot::Mutex;
 
 use super::on_worker;
 
-/// The bytes that a connection received, and its number of "no responders" notices.
+/// A connection's socket, which records what it is given.
 #[derive(Clone, Default)]
-struct Received(Arc<Mutex<(Vec<u8>, usize)>>);
+struct Received(Arc<Mutex<Socket>>);
+
+#[derive(Default)]
+struct Socket {
+    bytes: Vec<u8>,
+    no_responders: usize,
+    is_full: bool,
+}
 
 impl ConnIo for Received {
     fn flush(&self, out: &mut Outbound, pool: &mut BufferPool) {
-        while out.pending() > 0 {
+        while out.pending() > 0 && !self.0.lock().is_full {
             let front = out.front().to_vec();
-            self.0.lock().0.extend_from_slice(&front);
+            self.0.lock().bytes.extend_from_slice(&front);
             out.advance(front.len(), pool);
         }
     }
@@ -32,7 +39,7 @@ impl ConnIo for Received {
     }
 
     fn no_responders(&self, _subject: &[u8], _reply: &[u8]) {
-        self.0.lock().1 += 1;
+        self.0.lock().no_responders += 1;
     }
 }
 
@@ -297,12 +304,17 @@ impl TestCluster {
 
     /// Returns the bytes that a client has received.
     pub fn received(&self, client: &Client) -> Vec<u8> {
-        client.received.0.lock().0.clone()
+        client.received.0.lock().bytes.clone()
+    }
+
+    /// Makes a client's socket accept nothing from now on.
+    pub fn stop_reading(&self, client: &Client) {
+        client.received.0.lock().is_full = true;
     }
 
     /// Returns the number of "no responders" notices that a client has received.
     pub fn no_responders_count(&self, client: &Client) -> usize {
-        client.received.0.lock().1
+        client.received.0.lock().no_responders
     }
 
     /// Counts the messages delivered to all connections of a node.
