@@ -133,8 +133,13 @@ fn stalled_kafka_and_http_readers_make_room_for_others() -> Result<()> {
     let mut reader = endpoint.resume(Protocol::Kafka, "copy", "backlog.>")?;
     (0..BACKLOG_MESSAGES).try_for_each(|_| reader.receive().map(drop))?;
     // Together, these polls ask for several times the budget.
-    let polls = in_parallel(&[(); 24], |()| {
-        let page = http.get("/v1/nats/backlog.a?replay=all&max=4&wait=25s")?.ok()?;
+    let polls = in_parallel(&[0, 25, 25].repeat(10), |wait_s| {
+        let response = http.get(&format!("/v1/nats/backlog.a?replay=all&max=4&wait={wait_s}s"))?;
+        // A poll that may not wait can be refused, but an empty page would mark the end of the replay.
+        if *wait_s == 0 && response.status == 503 {
+            return Ok(());
+        }
+        let page = response.ok()?;
         ensure!(page["messages"][0]["data"] == *message.body);
         Ok(())
     });

@@ -41,6 +41,8 @@ pub struct Pull {
     pub inbox: Inbox,
     /// For a replay, the stream sequence before its first message.
     pub replay_position: Option<u64>,
+    /// Whether this is a replay that started with messages to read.
+    pub has_backlog: bool,
     /// The consumer as `STREAM.CONSUMER`, for use in API subjects.
     consumer: String,
     limits: Limits,
@@ -166,15 +168,17 @@ impl Pull {
         if matches!(start, Start::Sequence(first) if replay_position >= Some(*first)) {
             inbox.note_gap();
         }
+        let has_backlog = replay_position.is_some() && info["num_pending"] != 0;
         Ok(Self {
             client,
             inbox,
             replay_position,
+            has_backlog,
             consumer,
             limits,
             reply: None,
             request: None,
-            is_drained: replay_position.is_some() && info["num_pending"] == 0,
+            is_drained: replay_position.is_some() && !has_backlog,
             delivered: 0,
             unsettled: HashMap::new(),
         })

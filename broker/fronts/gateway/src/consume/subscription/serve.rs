@@ -17,6 +17,8 @@ use crate::error::{Error, Result};
 
 /// How long a poll that has a message waits for more.
 const LINGER: Duration = Duration::from_millis(25);
+/// How long a poll waits for the first message of a replay's backlog, whatever its own `wait`.
+const BACKLOG_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of frames to receive before handling commands again.
 const FRAMES_PER_TURN: usize = 4096;
 
@@ -25,10 +27,20 @@ type Verdicts = Vec<(u64, Verdict)>;
 impl Subscription {
     pub(super) async fn attach(&mut self, mut reader: Reader) -> Result<Option<String>> {
         self.source.resume(reader.mode.max).await?;
-        reader.deadline = Instant::now() + reader.mode.wait.max(self.options.latency);
+        let min_wait = if self.has_backlog() {
+            BACKLOG_TIMEOUT
+        } else {
+            self.options.latency
+        };
+        reader.deadline = Instant::now() + reader.mode.wait.max(min_wait);
         let cursor = self.cursor(reader.after.unwrap_or(self.tracker.last_number));
         self.reader = Some(reader);
         Ok(cursor)
+    }
+
+    /// Whether the source is known to have messages, so that an empty batch would falsely mark the end of a replay.
+    fn has_backlog(&self) -> bool {
+        matches!(&self.source, Source::Stream(pull) if pull.has_backlog)
     }
 
     fn cursor(&self, number: u64) -> Option<String> {
@@ -72,6 +84,11 @@ impl Subscription {
         if !mode.is_event_stream {
             missed.truncate(mode.max.into());
             self.pause_or_unsubscribe().await?;
+            if self.has_backlog() && self.source.inbox().count() == 0 {
+                return Err(Error::unavailable(
+                    "the stored messages did not arrive in time: read again",
+                ));
+            }
         }
         let (deliveries, acks) = if missed.is_empty() {
             self.take_batch(mode)?
