@@ -19,6 +19,8 @@ pub struct RunningPeers {
     pub with_data: BTreeSet<String>,
     /// The addresses of nodes with another cluster ID, each with the reason for the refusal.
     pub foreign: BTreeMap<String, String>,
+    /// The addresses that timed out. A node that is only busy cannot be told from a host that is down.
+    pub silent: BTreeSet<String>,
 }
 
 /// Returns the nodes that respond at these addresses, and the nodes that they report. Waits at most `timeout`, and not at all
@@ -53,6 +55,7 @@ pub async fn probe_peers(
             Ok((address, Err(PeerConnectError::OtherCluster(reason)))) => {
                 drop(peers.foreign.insert(address, reason))
             }
+            Ok((address, Err(PeerConnectError::TimedOut))) => drop(peers.silent.insert(address)),
             Ok((_, Err(_))) | Err(_) => {}
         }
     }

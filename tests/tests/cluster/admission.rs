@@ -392,3 +392,24 @@ async fn a_node_is_not_recovered_while_it_or_its_cluster_runs() -> Result<()> {
     };
     test.await.with_context(|| logs(&nodes))
 }
+
+#[tokio::test]
+async fn a_recovery_waits_for_peers_that_miss_its_first_probe() -> Result<()> {
+    let mut nodes = Peers::new()?.start(SECRET)?;
+    let test = async {
+        store(&nodes[0], "A", 3).await?;
+        cluster_id(&nodes[2]).await?;
+        stop(&mut nodes[2])?;
+        ensure!(recover(&nodes[2])?.status.success());
+
+        nodes[..2].iter().try_for_each(Server::pause)?;
+        nodes[2].start_again()?;
+        nodes[2].await_log("the recovery waits for peers that do not respond")?;
+        for node in &nodes[..2] {
+            node.signal(Signal::CONT)?;
+        }
+        ensure!(nodes[2].await_ready().is_err(), "the node started");
+        nodes[2].await_log("To cancel the recovery").map(drop)
+    };
+    test.await.with_context(|| logs(&nodes))
+}

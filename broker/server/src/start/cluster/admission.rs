@@ -1,5 +1,6 @@
 //! Keeps the nodes of other clusters, and hosts without the shared secret, out of this node's cluster.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -8,6 +9,7 @@ use mainstem_cluster::RunningPeers;
 use mainstem_config::options::{Options, Personality};
 use mainstem_streams::Streams;
 use mainstem_transport::{AdmissionRules, ClusterId, Identity, Transport};
+use tokio::time::Instant;
 
 use super::ClusterNode;
 use crate::start::StartError;
@@ -20,6 +22,9 @@ const SECRET_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Timeout of a probe whose result decides whether the node starts. A busy peer can miss the first, short one.
 const PATIENT_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Time for which a forced recovery probes peers that time out, before it counts them as lost.
+const RECOVERY_PROBE_TIME: Duration = Duration::from_secs(20);
 
 /// Returns the rules with which a node starts.
 pub(super) fn initial_rules(dir: &Path, node: NodeIdentity, has_secret: bool) -> AdmissionRules {
@@ -102,15 +107,20 @@ impl ClusterNode {
 
     /// Checks that a forced recovery does not split a running cluster. Without a cluster ID, the old members still accept this node.
     async fn check_recovery(&self, options: &Options) -> Result<(), StartError> {
-        let running = self.probe_patiently(options).await;
         let peers = &options.cluster.peers;
-        let in_cluster = peers
-            .iter()
-            .filter(|peer| running.foreign.contains_key(*peer) || running.with_data.contains(*peer));
-        if in_cluster.count() * 2 > peers.len() {
-            return Err(StartError::RecoveryBesideCluster);
+        let deadline = Instant::now() + RECOVERY_PROBE_TIME;
+        let mut in_cluster = BTreeSet::new();
+        loop {
+            let running = self.probe_patiently(options).await;
+            in_cluster.extend(running.foreign.into_keys().chain(running.with_data));
+            if peers.iter().filter(|peer| in_cluster.contains(*peer)).count() * 2 > peers.len() {
+                return Err(StartError::RecoveryBesideCluster);
+            }
+            if running.silent.is_empty() || Instant::now() >= deadline {
+                return Ok(());
+            }
+            tracing::info!(peers = ?running.silent, "the recovery waits for peers that do not respond");
         }
-        Ok(())
     }
 
     pub(super) async fn probe_patiently(&self, options: &Options) -> RunningPeers {
