@@ -393,23 +393,59 @@ async fn a_node_is_not_recovered_while_it_or_its_cluster_runs() -> Result<()> {
     test.await.with_context(|| logs(&nodes))
 }
 
+/// Starts a forced recovery of the third node while the others are paused. Returns once it waits for them.
+async fn recover_beside_paused_peers(nodes: &mut [Server]) -> Result<()> {
+    store(&nodes[0], "A", 3).await?;
+    cluster_id(&nodes[2]).await?;
+    stop(&mut nodes[2])?;
+    ensure!(recover(&nodes[2])?.status.success());
+    nodes[..2].iter().try_for_each(Server::pause)?;
+    nodes[2].start_again()?;
+    nodes[2]
+        .await_log("the recovery waits for peers that do not respond")
+        .map(drop)
+}
+
 #[tokio::test]
 async fn a_recovery_waits_for_peers_that_miss_its_first_probe() -> Result<()> {
     let mut nodes = Peers::new()?.start(SECRET)?;
     let test = async {
-        store(&nodes[0], "A", 3).await?;
-        cluster_id(&nodes[2]).await?;
-        stop(&mut nodes[2])?;
-        ensure!(recover(&nodes[2])?.status.success());
-
-        nodes[..2].iter().try_for_each(Server::pause)?;
-        nodes[2].start_again()?;
-        nodes[2].await_log("the recovery waits for peers that do not respond")?;
+        recover_beside_paused_peers(&mut nodes).await?;
         for node in &nodes[..2] {
             node.signal(Signal::CONT)?;
         }
         ensure!(nodes[2].await_ready().is_err(), "the node started");
         nodes[2].await_log("To cancel the recovery").map(drop)
+    };
+    test.await.with_context(|| logs(&nodes))
+}
+
+#[tokio::test]
+async fn a_recovery_proceeds_without_peers_that_never_respond() -> Result<()> {
+    let mut nodes = Peers::new()?.start(SECRET)?;
+    let test = async {
+        recover_beside_paused_peers(&mut nodes).await?;
+        nodes[2].await_ready()?;
+        ensure!(stream_names(&nodes[2]).await? == json!(["A"]));
+        store(&nodes[2], "B", 1).await
+    };
+    test.await.with_context(|| logs(&nodes))
+}
+
+#[tokio::test]
+async fn a_recovery_can_be_cancelled_while_it_waits() -> Result<()> {
+    let mut nodes = Peers::new()?.start(SECRET)?;
+    let test = async {
+        recover_beside_paused_peers(&mut nodes).await?;
+        fs::remove_file(data_dir(&nodes[2]).join("recover"))?;
+        ensure!(nodes[2].await_ready().is_err(), "the node started");
+        nodes[2].await_log("the forced recovery was cancelled")?;
+        nodes[2].await_exit()?;
+        for node in &nodes[..2] {
+            node.signal(Signal::CONT)?;
+        }
+        start(&mut nodes[2])?;
+        store(&nodes[2], "B", 3).await
     };
     test.await.with_context(|| logs(&nodes))
 }

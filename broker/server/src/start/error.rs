@@ -34,6 +34,10 @@ pub enum StartError {
          data directory"
     )]
     RecoveryBesideCluster,
+    #[error(
+        "the forced recovery was cancelled, because the file `recover` was deleted: start the node again"
+    )]
+    RecoveryCancelled,
     #[error("{what}: {source}")]
     File { what: String, source: io::Error },
     #[error("cannot start threads: {0}")]
@@ -79,7 +83,7 @@ impl StartError {
             | Self::Issuer(_)
             | Self::Telemetry(_)
             | Self::TieredStorage(_) => Exit::Config,
-            Self::Admin(_) => Exit::Unavailable,
+            Self::Admin(_) | Self::RecoveryCancelled => Exit::Unavailable,
             Self::File { .. } => Exit::CannotCreate,
             Self::Threads(_) => Exit::OsError,
             Self::Store {

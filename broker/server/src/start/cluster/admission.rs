@@ -16,6 +16,7 @@ use crate::start::StartError;
 use crate::start::data_dir::admission_files::SavedRules;
 use crate::start::data_dir::identity::NodeIdentity;
 use crate::start::data_dir::{peer_file, recover};
+use crate::start::streams::store_dir;
 
 /// Interval at which a node checks whether all members have presented the secret, until they have.
 const SECRET_CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -112,6 +113,9 @@ impl ClusterNode {
         let mut in_cluster = BTreeSet::new();
         loop {
             let running = self.probe_patiently(options).await;
+            if !recover::is_requested(&store_dir(options)) {
+                return Err(StartError::RecoveryCancelled);
+            }
             in_cluster.extend(running.foreign.into_keys().chain(running.with_data));
             if peers.iter().filter(|peer| in_cluster.contains(*peer)).count() * 2 > peers.len() {
                 return Err(StartError::RecoveryBesideCluster);
