@@ -8,8 +8,8 @@ use mainstem_transport::Hello;
 
 use crate::common::{Member, wait_linked, wait_until};
 
-/// Starts a node that probes these addresses and advertises an unresolvable host name.
-fn start(id: u64, list: &[String]) -> Member {
+/// Starts a node that advertises an unresolvable host name. Its discovery probes these addresses once it runs.
+fn start(id: u64, list: &[String]) -> (Member, Discovery) {
     let member = Member::start(id, TcpListener::bind("0.0.0.0:0").unwrap());
     let own = Hello {
         cluster: "test".into(),
@@ -32,19 +32,26 @@ fn start(id: u64, list: &[String]) -> Member {
             transport.set_peers(peers);
         }
     });
-    tokio::spawn(discovery.track_peers());
-    member
+    (member, discovery)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_are_reached_at_their_probed_or_source_address() {
-    let first = start(1, &[]);
+    let (first, first_discovery) = start(1, &[]);
     let list = [format!("localhost:{}", first.address.port())];
-    let members = [first, start(2, &list), start(3, &list)];
+    let mut members = vec![first];
+    // Node 1 does not connect back yet. Otherwise its source address could arrive before the probe's response.
+    for id in [2, 3] {
+        let (member, discovery) = start(id, &list);
+        let mut discovered = discovery.discovered();
+        tokio::spawn(discovery.track_peers());
+        let peers = discovered.wait_for(|peers| !peers.is_empty()).await.unwrap();
+        assert_eq!(peers[&1], list[0]);
+        members.push(member);
+    }
+    tokio::spawn(first_discovery.track_peers());
     wait_until(|| members.iter().all(|member| member.cluster.snapshot().len() == 2)).await;
     wait_linked(&members).await;
-    // Each node keeps the address through which it discovered the peer.
-    assert_eq!(members[1].peer(1).address, list[0]);
     for id in [2, 3] {
         let port = members[id as usize - 1].address.port();
         assert_eq!(members[0].peer(id).address, format!("127.0.0.1:{port}"));
