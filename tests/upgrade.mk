@@ -1,14 +1,10 @@
 # The upgrade test, and the older binaries that it starts from.
 
-# The oldest commit that a rolling upgrade can start from. It has format 6.
-OLDEST_FROM := 379b8e16
-# The last release. It has format 7.
-FROM ?= ab0398f2
+# The oldest commit that a rolling upgrade can start from: release 0.1.0, with format 7.
+OLDEST_FROM := ab0398f2
+FROM ?= $(OLDEST_FROM)
 PREVIOUS := $(CACHE)/previous
 PREVIOUS_BIN = $(PREVIOUS)/$(shell git rev-parse --verify --short=12 '$(FROM)^{commit}')/mainstem
-
-# The test of format 7's activation needs a binary of format 6.
-NOT_FROM = $(if $(shell git grep -l 'const FORMAT_VERSION: u32 = 6' '$(FROM)' -- broker/streams),,--skip upgrade::format_7::)
 
 # The old binary is built first, so that the target directory ends up with the current one.
 .PHONY: upgrade
@@ -17,7 +13,7 @@ upgrade: ## upgrade three nodes of commit FROM (ab0398f2) under load, one after 
 	    { echo 'FROM=$(FROM): a rolling upgrade starts from $(OLDEST_FROM) or a later commit; see docs/operate/upgrading.md' >&2; exit 1; }
 	@$(MAKE) --no-print-directory $(PREVIOUS_BIN)
 	@$(MAKE) --no-print-directory build clients-kcat nextest
-	MAINSTEM_PREVIOUS=$(PREVIOUS_BIN) $(RUN_TESTS) $(call module,upgrade) --run-ignored only --no-capture -- $(NOT_FROM)
+	MAINSTEM_PREVIOUS=$(PREVIOUS_BIN) $(RUN_TESTS) $(call module,upgrade) --run-ignored only --no-capture
 
 # Older commits are built unoptimized, and in a profile of their own: cargo would mistake their packages for the current ones.
 PREVIOUS_PROFILE := inherits='"dev"' debug=false incremental=false debug-assertions=false overflow-checks=false \

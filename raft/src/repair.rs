@@ -21,7 +21,6 @@ use crate::snapshot::{Chunk, SnapshotMessage, decode_chunk, encode_chunk, encode
 use crate::types::NodeId;
 use crate::wire::{self, PeerResult, Refusal, WireValue};
 
-const COPY_FORMAT_VERSION: u32 = 7;
 const COPY_TIMEOUT: Duration = Duration::from_secs(15);
 /// The size limits of one repair response. A single entry may exceed the byte limit.
 const MAX_COPY_BYTES: usize = 4 << 20;
@@ -175,9 +174,6 @@ impl Groups {
                 .min(known_committed(&*self.log, &*self.state, network, group));
         if indexes.is_empty() || !transport.is_connected(peer, Service::Snapshot) {
             return None;
-        }
-        if transport.format_version(peer) < COPY_FORMAT_VERSION {
-            return Some(LogCopy::empty(indexes.end));
         }
         let request = encode_message(&SnapshotMessage::Copy {
             group,

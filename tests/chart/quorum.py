@@ -13,7 +13,7 @@ from world import CHART, RELEASE, SHORT_DRAIN, World, expect, expect_refusal
 
 CHANGE = ("--reuse-values", "--set", "config.nats.max_payload=2MiB")
 IMPATIENT = ("--set", "upgradeGuard.timeoutSeconds=1")
-OLD_RELEASE = "4662c1f"
+OLD_RELEASE = "ab0398f2"
 # The old chart has no cluster secret, which the current binary requires of a new cluster.
 INSECURE = ("--set-json", 'merge.container.env=[{"name": "MAINSTEM_CLUSTER_INSECURE", "value": "true"}]')
 

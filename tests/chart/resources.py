@@ -77,7 +77,7 @@ def tls_and_failures(world: World) -> None:
 
 
 def wait_for_a_rolling_upgrade(world: World) -> None:
-    """The pods start with the binary that OLD_BIN names, which lacks `mainstem apply`, or else with the current one."""
+    """The pods start with the binary that OLD_BIN names, or else with the current one."""
     space = "resources-old"
     _prepare(world, space)
     world.install(space, *SHORT_DRAIN, f"--set=image.tag={'previous' if os.environ.get('OLD_BIN') else 'other'}")

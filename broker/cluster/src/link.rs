@@ -14,7 +14,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
 
 use crate::cluster::Shared;
-use crate::codec::{Packer, Request, Status, open_response};
+use crate::codec::{Packer, Request, Status};
 use crate::inbound::{Inbound, UrlUpdate};
 use crate::outgoing::{LinkEnd, Outgoing};
 use crate::snapshot::PeerSnapshot;
@@ -139,7 +139,6 @@ impl Link {
     /// Handles a message from the peer.
     pub(crate) fn on_message(&self, message: &Bytes, shared: &Shared) {
         let Some(peer) = self.peer.get() else { return };
-        peer.set_accepts_returns(shared.all_support_format(7));
         peer.set_grants_credit(shared.all_support_format(8));
         let mut is_changed = false;
         let result = self.inbound().on_message(peer, message, &mut |update| {
@@ -173,7 +172,7 @@ impl Link {
             Ok(Request::Open { name, needs_interest }) => {
                 self.info().name = name;
                 self.inbound().open(peer);
-                responder.send(open_response());
+                responder.send(Status::Accepted.encode());
                 if needs_interest {
                     self.interest_requested.notify_one();
                 }

@@ -307,7 +307,6 @@ fn resolve_targets(
     let run = batch.run(&batch.runs[at]);
     if ingress.is_some_and(|ingress| ingress.is_for_remote_copy) {
         account.interest.with_filter(route, |interest| {
-            plain = interest.plain & !WORKER_MASK;
             LinkRoute::add(&mut links, &interest.links, route);
         });
     } else {

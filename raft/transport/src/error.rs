@@ -72,7 +72,7 @@ pub enum StreamError {
     FormatVersion { theirs: u32, used: u32 },
     #[error(
         "a release with format version {0} cannot share a cluster with one that requires {min}: upgrade all nodes to release \
-         379b8e16 first, or stop all nodes and upgrade them together",
+         0.1.0 first, or stop all nodes and upgrade them together",
         min = crate::MIN_FORMAT_VERSION
     )]
     UnsupportedFormat(u32),

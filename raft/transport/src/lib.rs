@@ -52,7 +52,7 @@ const PROTOCOL_VERSION: u32 = 1;
 /// The format version assumed for a node that announces none.
 const FIRST_FORMAT_VERSION: u32 = 1;
 /// The oldest format version that a peer may have. Features up to this version are used without a check.
-pub const MIN_FORMAT_VERSION: u32 = 6;
+pub const MIN_FORMAT_VERSION: u32 = 7;
 
 /// The purpose of a stream. Each peer has one stream per service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

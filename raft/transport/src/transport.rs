@@ -577,16 +577,16 @@ mod tests {
         for level in 0..MIN_FORMAT_VERSION {
             let message = check(level).unwrap_err().to_string();
             assert!(
-                message.contains("379b8e16") && message.contains("stop all nodes"),
+                message.contains("0.1.0") && message.contains("stop all nodes"),
                 "{message}"
             );
         }
-        check(6).unwrap();
-        transport.require_format_version(7);
-        assert!(matches!(
-            check(6),
-            Err(StreamError::FormatVersion { theirs: 6, used: 7 })
-        ));
         check(7).unwrap();
+        transport.require_format_version(8);
+        assert!(matches!(
+            check(7),
+            Err(StreamError::FormatVersion { theirs: 7, used: 8 })
+        ));
+        check(8).unwrap();
     }
 }

@@ -332,7 +332,7 @@ fn headers_take_either_separator_and_times_are_rfc_3339() -> Result<()> {
             "{send}"
         );
         assert!(
-            message["time"].is_null() || is_rfc_3339(&message["time_rfc3339"]),
+            message["timestamp_ms"].is_i64() || is_rfc_3339(&message["time_rfc3339"]),
             "{message}"
         );
     }

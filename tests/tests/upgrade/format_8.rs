@@ -1,18 +1,62 @@
 //! Tests that data format version 8 is written only once all nodes support it, and that older nodes are then rejected.
 
 use anyhow::{Context as _, Result, ensure};
+use mainstem_tests::jetstream::Api;
 use mainstem_tests::kafka::start_cluster_with;
 use mainstem_tests::operator::until;
-use mainstem_tests::server::Server;
+use mainstem_tests::server::{Server, Signal};
 use mainstem_tests::{binaries, http};
 use serde_json::{Value, json};
 
-use super::format_7::{ACTIVATED, check_downgrade_is_refused, create_stream, until_logged};
 use super::replace_binary;
 use crate::repair::logs;
 
 const CONFIG: &str =
     "auth: {no_auth_user: admin, users: [{name: admin, password: admin, admin_role: administrator}]}";
+
+const ACTIVATED: &str = "format version 8 is now in use";
+
+async fn until_logged(nodes: &[Server], text: &str) -> Result<()> {
+    until(text, async || Ok(logs(nodes).contains(text).then_some(()))).await
+}
+
+async fn create_stream(node: &Server, name: &str) -> Result<()> {
+    until("the stream exists", async || {
+        Api::open(node)
+            .await?
+            .stream(name, json!({"num_replicas": 3}))
+            .await?;
+        Ok(Some(()))
+    })
+    .await
+}
+
+/// Checks that the old binary can neither open the last node's data nor join with an empty directory. Then
+/// upgrades the node again.
+async fn check_downgrade_is_refused(nodes: &mut [Server]) -> Result<()> {
+    ensure!(
+        replace_binary(&mut nodes[2], false).is_err(),
+        "the old binary started"
+    );
+    nodes[2].await_exit()?;
+    nodes[2].await_log("the data directory uses format version 8")?;
+
+    let [data_dir, aside] = ["mainstem-data", "aside"].map(|name| nodes[2].dir().join(name));
+    std::fs::rename(&data_dir, &aside)?;
+    nodes[2].start_again()?;
+    until_logged(nodes, "uses format version 8: upgrade it").await?;
+    nodes[2].signal(Signal::KILL)?;
+    nodes[2].await_exit()?;
+
+    // The peers may have rejected the node before it created the directory.
+    if data_dir.exists() {
+        std::fs::remove_dir_all(&data_dir)?;
+    }
+    std::fs::rename(&aside, &data_dir)?;
+    nodes[2].set_program(&binaries::broker()?.canonicalize()?);
+    nodes[2].start_again()?;
+    nodes[2].await_ready()
+}
 
 /// Calls the admin API until it succeeds. A user's password is its name.
 async fn call(node: &Server, user: &str, request: &str, body: Value) -> Result<Value> {

@@ -4,7 +4,6 @@
 
 mod admission;
 mod durable_consumer;
-mod format_7;
 mod format_8;
 mod forwarding;
 mod identity;

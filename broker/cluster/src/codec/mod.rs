@@ -17,7 +17,7 @@ pub use fuzz::check_round_trips;
 
 pub(crate) use decode::{Malformed, Record, decode};
 pub(crate) use packer::Packer;
-pub(crate) use request::{Request, Status, open_response};
+pub(crate) use request::{Request, Status};
 
 /// Version of the link protocol. A peer with a different version is refused when it opens its link.
 const VERSION: u8 = 1;

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 
+use super::VERSION;
 use super::decode::{Malformed, Reader};
 use super::encode::put_varint;
-use super::{LEAF_URLS, VERSION};
 
 /// A control request to a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,12 +30,6 @@ pub(crate) enum Status {
     Refused,
     /// The receiver cannot reach the sender, so it has no use for its interest yet. The sender should retry.
     NotReady,
-}
-
-/// Encodes [`Status::Accepted`] for [`Request::Open`], with an extra byte that announces the newest kind of record that
-/// this node knows. Peers with format 6 send no newer kind.
-pub(crate) fn open_response() -> Bytes {
-    Bytes::from_static(&[VERSION, 0, LEAF_URLS])
 }
 
 const OPEN: u8 = 1;

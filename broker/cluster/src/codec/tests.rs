@@ -324,8 +324,6 @@ fn large_run_is_split_into_several_messages() {
 
 #[test]
 fn statuses_round_trip() {
-    assert_eq!(Status::decode(&open_response()), Ok(Status::Accepted));
-    assert_eq!(open_response()[2], LEAF_URLS);
     for status in [
         Status::Accepted,
         Status::Resync,

@@ -123,10 +123,7 @@ impl Worker {
         // Only the publisher's node chooses among peers, so any other node returns the message to it.
         let mut destination = match batch_run.from_peer.map(usize::from) {
             None => fallback(declined),
-            Some(peer) if self.node.peers.accepts_returns(peer) => {
-                fallback(declined | !WORKER_MASK).or(Some(peer))
-            }
-            Some(_) => fallback(declined | !WORKER_MASK),
+            Some(peer) => fallback(declined | !WORKER_MASK).or(Some(peer)),
         };
         let mut is_last_offer = batch_run.is_last_offer;
         if let (None, Some(queue)) = (destination, second_offer) {

@@ -6,7 +6,6 @@ use super::deliver::ACK_PREFIX;
 use super::interest::LinkList;
 use crate::domain;
 use crate::interest::Interest;
-use crate::interest::destinations::WORKER_MASK;
 use crate::subject;
 
 /// The filters with which clients watch JetStream's traffic. No server announces its consumers that way.
@@ -49,7 +48,7 @@ pub(super) enum Audience {
     Subscribers,
     /// Only the mirror or source with this [`private_inbox`]. It copies a whole stream, so the allow list does not limit it.
     Copy(Vec<u8>),
-    /// Only the links and peers that want exactly this inbox: the mirror or source is behind a link, or on a node of format 6.
+    /// Only the links that want exactly this inbox: the mirror or source is behind another link.
     RemoteCopy,
     Nobody,
 }
@@ -88,7 +87,7 @@ impl LeafLink {
     }
 
     fn has_remote_copy(&self, inbox: &[u8]) -> bool {
-        let is_remote = |found: &Interest| found.plain & !WORKER_MASK != 0 || self.has_other(&found.links);
+        let is_remote = |found: &Interest| self.has_other(&found.links);
         is_copy_inbox(inbox) && self.account.interest.with_filter(inbox, is_remote) == Some(true)
     }
 

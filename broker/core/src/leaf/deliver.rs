@@ -76,7 +76,7 @@ pub(crate) struct Ingress {
     pub(super) subject: Vec<u8>,
     /// The queue groups that the remote side asks this server to deliver to, separated by whitespace.
     pub(super) groups: Vec<u8>,
-    /// Whether the messages go only to the links and peers whose filter is exactly their inbox.
+    /// Whether the messages go only to the links whose filter is exactly their inbox.
     pub(crate) is_for_remote_copy: bool,
 }
 

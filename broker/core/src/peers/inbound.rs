@@ -40,9 +40,9 @@ struct PendingInterest {
     count: u32,
 }
 
-/// Whether a peer has sent these deliveries in case the subscriber of their inbox is a mirror or source of format 6. This node's
-/// mirrors and sources have a [`leaf::private_inbox`], so the subscriber is a client, which must not see them.
-fn is_for_format_6_copy(message: &PeerRun<'_>) -> bool {
+/// Whether only a mirror or source may get these deliveries. A peer of format 7 sends them to any subscriber of their inbox. This
+/// node's mirrors and sources have a [`leaf::private_inbox`], so the subscriber is a client, which must not see them.
+fn is_for_copies_only(message: &PeerRun<'_>) -> bool {
     let mut replies = message.run.entries.iter().map(|entry| message.run.reply(entry));
     message.route.is_some_and(leaf::is_copy_inbox)
         && message.queue.is_none()
@@ -156,7 +156,7 @@ impl<'p> InboundBatch<'p> {
     }
 
     fn on_run(&mut self, message: &PeerRun<'_>) {
-        if is_for_format_6_copy(message) {
+        if is_for_copies_only(message) {
             if self.peer.withheld_log.lock().should_log(LOG_INTERVAL) {
                 tracing::warn!(
                     peer = self.peer.id(),

@@ -99,11 +99,6 @@ impl Peer {
         item.inspect(|item| self.emit(item, take)).is_some()
     }
 
-    /// Sets whether queue group messages that no member here takes are [returned](PeerRun::is_returned) to the peer.
-    pub fn set_accepts_returns(&self, accepts: bool) {
-        self.slot().accepts_returns.store(accepts, Ordering::Relaxed);
-    }
-
     /// Sets whether stored messages take [credit](crate::credit) from the peer's connections. Format 8.
     pub fn set_grants_credit(&self, grants: bool) {
         self.node.set_peer_grants_credit(self.destination, grants);

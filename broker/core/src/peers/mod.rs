@@ -89,10 +89,6 @@ impl Peers {
         &self.slots[destination - MAX_WORKERS]
     }
 
-    pub(crate) fn accepts_returns(&self, destination: usize) -> bool {
-        self.slot(destination).accepts_returns.load(Ordering::Relaxed)
-    }
-
     fn is_up(&self, destination: usize) -> bool {
         self.up.load(Ordering::Relaxed) & (1 << destination) != 0
     }

@@ -75,8 +75,6 @@ pub(crate) struct PeerSlot {
     pub(super) queue: Inbox<PeerItem>,
     /// Interest changes were dropped, so the peer's view of this node is stale.
     needs_resync: AtomicBool,
-    /// See [`Peer::set_accepts_returns`](super::Peer::set_accepts_returns).
-    pub(super) accepts_returns: AtomicBool,
     /// Time at which an item was last dequeued, or the queue was last empty.
     progress_at_ms: AtomicU64,
     in_msgs: AtomicU64,

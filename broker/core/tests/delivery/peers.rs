@@ -291,7 +291,6 @@ fn injections_go_to_peers_too() {
 fn deliveries_avoid_a_member_without_room_until_no_other_is_left() {
     let cluster = TestCluster::new(3);
     for (from, to) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
-        cluster.peer(from, to).set_accepts_returns(true);
         cluster.peer(from, to).set_grants_credit(true);
     }
     let deliver = |count: usize, payload: &[u8]| {

@@ -20,7 +20,7 @@ pub(crate) const PREFIX: &str = "$JS.ACK.";
 pub(crate) const FILTER: &str = "$JS.ACK.>";
 /// Payload of [`AckKind::Unseen`], used only between nodes.
 const UNSEEN_PAYLOAD: &str = "-NAK unseen";
-/// Payload of [`AckKind::Return`], used only between nodes. Older nodes read it as a plain `-NAK`.
+/// Payload of [`AckKind::Return`], used only between nodes.
 const RETURN_PAYLOAD: &str = "-NAK return";
 /// Payload of [`AckKind::Release`], used only between nodes.
 const RELEASE_PAYLOAD: &str = "-NAK release";

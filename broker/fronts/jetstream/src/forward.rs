@@ -50,7 +50,7 @@ pub(crate) async fn dispatch(jetstream: &Arc<JetStream>, request: &Request) -> A
 async fn dispatch_once(jetstream: &Arc<JetStream>, streams: &Streams, request: &Request) -> ApiResponse {
     let cluster = streams.cluster();
     if request.expected_version.is_some()
-        && let Err(error) = check_conditional(streams, request).await
+        && let Err(error) = check_conditional(request)
     {
         return ops::refuse(&error.into());
     }
@@ -72,8 +72,8 @@ async fn dispatch_once(jetstream: &Arc<JetStream>, streams: &Streams, request: &
     }
 }
 
-/// Refuses an expected version that the operation, or an older leader, would ignore.
-async fn check_conditional(streams: &Streams, request: &Request) -> Result<(), Error> {
+/// Refuses an expected version that the operation would ignore.
+fn check_conditional(request: &Request) -> Result<(), Error> {
     let is_supported = matches!(
         Op::parse(&request.subject),
         Some(
@@ -84,7 +84,7 @@ async fn check_conditional(streams: &Streams, request: &Request) -> Result<(), E
                 | Op::ConsumerDelete { .. }
         )
     );
-    if !is_supported || streams.cluster().require_format_7().await?.is_none() {
+    if !is_supported {
         return Err(Error::BadRequest);
     }
     Ok(())

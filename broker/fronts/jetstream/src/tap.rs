@@ -568,12 +568,8 @@ impl AckTap {
             [] => Default::default(),
             reply => requester.pack(reply),
         };
-        let mut kind = ack::parse_kind(payload, &reply);
-        if streams.cluster().load_format_version() < 7 {
-            kind = kind.before_format_7();
-        }
         let ack = Ack {
-            kind,
+            kind: ack::parse_kind(payload, &reply),
             stream_seq: subject.stream_seq,
             consumer_seq: subject.consumer_seq,
             delivered: subject.delivered,

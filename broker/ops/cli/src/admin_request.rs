@@ -92,7 +92,7 @@ pub(super) fn warn_if_incomplete<T>(responses: &[NodeResponse<WithJson<T>>], sto
         led: u64,
         missing: Vec<String>,
     }
-    // An older node reports none.
+    // Only the lists of groups and sessions report their coverage.
     let coverage =
         |response: &NodeResponse<WithJson<T>>| Coverage::deserialize(&response.data.json["coverage"]).ok();
     let all = Vec::from_iter(responses.iter().filter_map(coverage));

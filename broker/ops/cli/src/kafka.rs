@@ -56,8 +56,7 @@ struct PartitionLag {
     topic: String,
     partition: i32,
     offset: Option<i64>,
-    /// An older node omits this, and lists only partitions with a commit.
-    committed: Option<bool>,
+    committed: bool,
     end: Option<i64>,
     lag: Option<i64>,
     #[serde(flatten)]
@@ -99,7 +98,7 @@ impl GroupLag {
 
 impl PartitionLag {
     fn row(&self) -> Vec<String> {
-        let offset = self.offset.filter(|_| self.committed != Some(false));
+        let offset = self.offset.filter(|_| self.committed);
         let offsets = [offset, self.end, self.lag].map(print::or_dash);
         [self.topic.clone(), self.partition.to_string()]
             .into_iter()

@@ -78,12 +78,6 @@ impl Server {
 
     async fn maintenance_request(&self, node: &str, is_on: Option<bool>) -> Result<Status> {
         let request = json!({ "node": node, "maintenance": is_on });
-        match self.node_request("MAINTENANCE", &request).await {
-            // An older server without maintenance mode answers "bad request".
-            Err(error) if error.to_string() == "bad request" && !node.is_empty() => {
-                bail!("this server does not support maintenance: upgrade all nodes first")
-            }
-            response => response,
-        }
+        self.node_request("MAINTENANCE", &request).await
     }
 }

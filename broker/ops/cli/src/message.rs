@@ -23,7 +23,6 @@ pub type Header = (Vec<u8>, Option<Vec<u8>>);
 #[serde(try_from = "RawMessage")]
 pub struct StoredMessage {
     pub seq: u64,
-    pub time: String,
     pub time_rfc3339: Option<String>,
     pub subject: String,
     pub headers: Vec<Header>,
@@ -36,7 +35,6 @@ impl TryFrom<RawMessage> for StoredMessage {
     fn try_from(raw: RawMessage) -> Result<Self, Self::Error> {
         Ok(Self {
             seq: raw.sequence,
-            time: raw.time.to_string(),
             time_rfc3339: rfc3339(raw.time.unix_timestamp_nanos()),
             subject: raw.subject,
             headers: parse_headers(&BASE64_STANDARD.decode(raw.headers.unwrap_or_default())?),
@@ -60,7 +58,6 @@ impl Delivery {
         Ok(Self {
             message: StoredMessage {
                 seq: info.stream_sequence,
-                time: info.published.to_string(),
                 time_rfc3339: rfc3339(info.published.unix_timestamp_nanos()),
                 subject: message.subject.to_string(),
                 headers: headers_of(message.headers.as_ref()),

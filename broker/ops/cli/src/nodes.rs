@@ -54,7 +54,7 @@ pub(super) struct Member {
     /// Number of groups with a current or planned replica on it.
     pub(super) replicas: u64,
     /// Highest format version that it supports.
-    pub(super) level: Option<u64>,
+    pub(super) level: u64,
     /// Streams whose replicas cannot be moved off it.
     stuck: Vec<String>,
     /// While it departs and is offline, the streams that are unavailable until it returns.

@@ -129,7 +129,8 @@ pub fn line(as_json: bool, fields: &Value, text: &str) -> Result<()> {
 /// Prints a stream message on one line.
 pub fn message(as_json: bool, message: &StoredMessage) -> Result<()> {
     let StoredMessage { seq, subject, .. } = message;
-    let mut fields = json!({"seq": seq, "time": message.time, "time_rfc3339": message.time_rfc3339, "subject": subject, "headers": null});
+    let mut fields =
+        json!({"seq": seq, "time_rfc3339": message.time_rfc3339, "subject": subject, "headers": null});
     if !message.headers.is_empty() {
         put_headers(&mut fields, &message.headers);
     }
@@ -143,7 +144,6 @@ pub fn entry_json(entry: &Entry) -> Value {
         "bucket": entry.bucket,
         "key": entry.key,
         "revision": entry.revision,
-        "created": entry.created.to_string(),
         "created_rfc3339": rfc3339(entry.created.unix_timestamp_nanos()),
         "operation": operation(entry.operation),
     });

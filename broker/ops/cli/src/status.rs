@@ -65,7 +65,7 @@ pub(super) struct Node {
     pub(super) level: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) zone: Option<String>,
-    /// `None` if the node is offline, has no streams or is of an older release.
+    /// `None` if the node is offline or has no streams.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) disk: Option<WithJson<Disk>>,
 }
@@ -313,8 +313,7 @@ pub(super) fn add_states(status: &mut Status, nodes: &[Member]) {
         node.replicas = member.replicas;
         node.voter = member.voter;
         node.zone.clone_from(&member.zone);
-        // A leader of an older release does not report format versions, so assume 1.
-        node.level = member.level.unwrap_or(1);
+        node.level = member.level;
     }
 }
 

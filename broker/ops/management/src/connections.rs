@@ -88,8 +88,6 @@ impl Service {
                 .collect();
             items.extend(ids.iter().filter_map(|id| found.remove(&id.to_string())));
         }
-        // Nodes of format 6 do not filter by user.
-        items.retain(|item| sees_all_users || is_own(actor, item));
         self.link_connections(&mut cluster, actor, &mut items).await?;
         let names = cluster
             .nodes
@@ -285,9 +283,7 @@ pub(crate) struct DescribeConnections {
     account: Option<String>,
     ids: Vec<ClusterConnectionId>,
     subscriptions: bool,
-    /// Whether the calling node hides the Kafka topics and groups that its user may not see. Older releases do not, so they get
-    /// no Kafka subscriptions.
-    #[serde(default)]
+    /// Always true. Without it, a node of format 7 leaves out Kafka subscriptions.
     filters_kafka_subscriptions: bool,
 }
 
@@ -307,8 +303,7 @@ impl NodeCall for DescribeConnections {
         for &(protocol, ref source) in &service.connection_sources {
             let account = self.account.clone();
             let node = service.node_name.clone();
-            let subscriptions =
-                self.subscriptions && (protocol != Protocol::Kafka || self.filters_kafka_subscriptions);
+            let subscriptions = self.subscriptions;
             let clock = Arc::clone(&service.clock);
             let show = move |client: &Client<'_>| {
                 is_in_account(client, account.as_deref())

@@ -36,18 +36,6 @@ impl Service {
         streams: Vec<StreamRef>,
         name: Option<&str>,
     ) -> Result<Vec<StoredConsumer>> {
-        if self
-            .store()?
-            .streams
-            .cluster()
-            .require_format_7()
-            .await?
-            .is_none()
-        {
-            return Err(
-                Kind::Unavailable.with("consumers can be declared and exported once all nodes are upgraded")
-            );
-        }
         let mut by_group = BTreeMap::<u32, Vec<StreamRef>>::new();
         for stream in streams {
             by_group.entry(stream.group()).or_default().push(stream);

@@ -153,7 +153,7 @@ impl Service {
         // A pause is not part of the version, so it cannot overwrite an edit.
         let condition = match operation {
             "CONSUMER.PAUSE" => None,
-            _ => self.store()?.condition(actor).await?,
+            _ => actor.expected_version(),
         };
         if actor.expected_version().is_some() && condition.is_none() {
             version::check(
@@ -172,15 +172,8 @@ impl Service {
     }
 
     async fn current_consumer_version(&self, actor: &Actor, stream: &str, name: &str) -> Result<u64> {
-        match self
-            .consumer(actor, stream, name)
-            .await
-            .map(|found| found.version)
-        {
-            Ok(Some(version)) => Ok(version.0),
-            Ok(None) => {
-                Err(Kind::Unavailable.with("the stream's leader cannot check versions until it is upgraded"))
-            }
+        match self.consumer(actor, stream, name).await {
+            Ok(found) => Ok(found.version.0),
             Err(error) if error.kind == Kind::NotFound => Ok(version::ABSENT),
             Err(error) => Err(error),
         }
@@ -276,7 +269,7 @@ fn consumer(info: &ConsumerInfo, now_ns: u64) -> Consumer {
         paused,
         paused_until: paused.then(|| time(info.config.pause_until_ns)),
         filters: info.config.filters().map(str::to_owned).collect(),
-        version: Some(U64(version::consumer(info.created_ns, &info.config))),
+        version: U64(version::consumer(info.created_ns, &info.config)),
         lag: info.num_pending,
         unacknowledged: info.num_ack_pending as u64,
         redelivered: info.num_redelivered as u64,

@@ -26,8 +26,7 @@ pub enum Kind {
     Forbidden,
     NotFound,
     Conflict,
-    /// The resource does not have the expected [version](crate::version). Nodes of format 6 cannot decode this kind, so no call
-    /// that they make may return it.
+    /// The resource does not have the expected [version](crate::version).
     Modified,
     TooLarge,
     /// A quota is exhausted, or a destination is full.

@@ -15,8 +15,6 @@ use crate::model::{
 };
 use crate::{Kind, Result, Service};
 
-/// The lowest format version that a node must support to answer scrub and accept-loss calls.
-const MIN_FORMAT_VERSION: u32 = 7;
 const MAX_LISTED_STREAMS: usize = 100;
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(50);
 
@@ -78,17 +76,14 @@ impl Service {
     }
 
     async fn scrub_report(&self, call: Scrub) -> Result<ScrubReport> {
-        let streams = &self.store()?.streams;
+        // A node without streams does not know which nodes have some.
+        self.store()?;
         let mut cluster = self.cluster_query()?;
-        let mut unsupported = Vec::new();
         for node in std::mem::take(&mut cluster.nodes) {
             match node.state {
                 // Skip nodes that are not members of the stream cluster, because they store nothing.
                 None => {}
                 Some(_) if !node.is_connected => cluster.missing.push(node.name),
-                Some(_) if streams.cluster().format_version_of(node.id) < MIN_FORMAT_VERSION => {
-                    unsupported.push(node.name)
-                }
                 Some(_) => cluster.nodes.push(node),
             }
         }
@@ -97,7 +92,7 @@ impl Service {
         Ok(ScrubReport {
             nodes,
             missing: cluster.missing,
-            unsupported,
+            unsupported: Vec::new(),
         })
     }
 }

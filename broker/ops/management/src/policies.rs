@@ -137,7 +137,7 @@ impl Service {
                 found.as_ref().map_or(version::ABSENT, version::policy),
             )?;
         }
-        store.condition(actor).await
+        Ok(actor.expected_version())
     }
 
     /// Returns the account's queue policies by name, each with the number of queues that it applies to.

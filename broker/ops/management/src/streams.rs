@@ -303,8 +303,7 @@ impl Service {
 
     /// Reads, updates or deletes a stream, if it still has the version that the actor expects.
     async fn call_stream(&self, actor: &Actor, operation: &str, name: &str, body: &Value) -> Result<Value> {
-        let condition = self.store()?.condition(actor).await?;
-        self.call_jetstream_if(actor, operation, &[name], body, condition)
+        self.call_jetstream_if(actor, operation, &[name], body, actor.expected_version())
             .await
             .map_err(|error| version::explain(actor, "stream", name, error))
     }

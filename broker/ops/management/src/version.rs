@@ -145,14 +145,6 @@ pub(crate) fn explain(actor: &Actor, noun: &'static str, name: &str, error: Erro
 }
 
 impl Store {
-    /// The version for a leader to check as it commits. Before format 7 there is none, and only the caller's check applies.
-    pub(crate) async fn condition(&self, actor: &Actor) -> Result<Option<u64>> {
-        if actor.expected_version().is_none() || self.streams.cluster().require_format_7().await?.is_none() {
-            return Ok(None);
-        }
-        Ok(actor.expected_version())
-    }
-
     /// Checks the actor's expected version against the resource that `stream` holds.
     pub(crate) async fn check_version(
         &self,

@@ -286,25 +286,25 @@ fn reopen_after_rotation_creates_a_new_file() {
 }
 
 #[test]
-fn former_crate_names_apply_at_startup_and_after_a_reload() {
+fn aliases_apply_at_startup_and_after_a_reload() {
     let filtered = |filter: &str| LogOptions {
         filter: Some(filter.into()),
         ..nats_server_options()
     };
     let log = |round: u8| {
         tracing::debug!(target: "front_jetstream::api", "jetstream {round}");
-        tracing::debug!(target: "front_gateway::api", "gateway {round}");
+        tracing::debug!(target: "mainstem_monitoring::checks", "monitoring {round}");
         tracing::debug!(target: "front_http_common::serve", "common {round}");
     };
     let text = capture_log(filtered("front_nats=debug"), |handle, path| {
         log(1);
         let options = LogOptions {
             file: Some(path.to_owned()),
-            ..filtered("front_http=debug")
+            ..filtered("mainstem_admin=debug")
         };
         handle.reload(&options).unwrap();
         log(2);
     });
     let messages: Vec<_> = text.lines().filter_map(|line| line.rsplit("] ").next()).collect();
-    assert_eq!(messages, ["jetstream 1", "gateway 2"]);
+    assert_eq!(messages, ["jetstream 1", "monitoring 2"]);
 }

@@ -7,14 +7,8 @@ pub enum Delays<'a> {
     Hold(&'a mut Held),
     /// Pass through them, because the delay is over or the message is not sent.
     Pass,
-    /// Pass through them with a warning that gives this reason, because the caller cannot delay the message.
-    Unsupported(&'static str),
-}
-
-impl Delays<'_> {
-    pub const NOT_AMQP: Self = Self::Unsupported("only AMQP publishes and dead letters are delayed");
-    pub const BEFORE_FORMAT_7: Self =
-        Self::Unsupported("a delay behind another exchange needs all nodes to be upgraded");
+    /// Pass through them with a warning, because only AMQP publishes and dead letters are delayed.
+    NotAmqp,
 }
 
 /// The delayed exchanges at which a message has stopped, if any.

@@ -30,7 +30,7 @@ pub(crate) fn encode(page: &Page) -> Bytes {
         out.put_u64(row.timestamp_ns);
         out.put_bytes(&row.payload);
     }
-    // Headers come last: builds before format 4 ignore them there, and send none.
+    // The headers of all rows come last, and only if any row has some.
     if page.messages.iter().any(|row| !row.headers.is_empty()) {
         page.messages.iter().for_each(|row| out.put_bytes(&row.headers));
     }

@@ -180,7 +180,7 @@ impl Topology {
                 held.delay_ms = delay_ms;
                 false
             }
-            (Delays::Unsupported(reason), Some(_)) => {
+            (Delays::NotAmqp, Some(_)) => {
                 if self
                     .ignored_delay_log
                     .try_lock()
@@ -188,7 +188,7 @@ impl Topology {
                 {
                     tracing::warn!(
                         account = &*self.account,
-                        "exchange {exchange:?} ignores a message's x-delay: {reason}"
+                        "exchange {exchange:?} ignores a message's x-delay: only AMQP publishes and dead letters are delayed"
                     );
                 }
                 true

@@ -138,15 +138,6 @@ impl Acl {
         })
     }
 
-    /// Whether nodes of format 6 would fail to enforce the ACL: they know no group settings.
-    pub(crate) fn needs_format_7(&self) -> bool {
-        self.resource == Resource::Group
-            && matches!(
-                self.operation,
-                Operation::AlterConfigs | Operation::DescribeConfigs
-            )
-    }
-
     /// Whether the ACL's name or prefix matches a resource name.
     pub fn applies_to(&self, name: &str) -> bool {
         self.names().covers(name.as_bytes())

@@ -24,7 +24,7 @@ pub struct User {
     /// Password hashes. A password is checked against the first one, and a SCRAM proof against that of its mechanism.
     /// Change them with [`NewHashes`].
     pub hashes: Vec<String>,
-    /// The digest of earlier hashes, if logins made since those were set remain valid. Needs format 7.
+    /// The digest of earlier hashes, if logins made since those were set remain valid.
     #[serde(skip_serializing_if = "is_default")]
     pub keeps_logins_since: Option<String>,
     /// The admin role as stored. Access depends on [`effective_role`](Self::effective_role).

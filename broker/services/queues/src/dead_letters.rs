@@ -405,17 +405,12 @@ impl Queues {
             account, exchange, ..
         } = route;
         let mut held = Held::default();
-        let (mut names, mut subjects) = self
+        let (names, subjects) = self
             .route_through_exchange(account, exchange, keys, headers, Delays::Hold(&mut held))
             .await?;
         let mut delay = None;
         if !held.exchanges.is_empty() {
-            delay = self.prepare_delay(account, exchange, &held).await.ok()?;
-            if delay.is_none() {
-                (names, subjects) = self
-                    .route_through_exchange(account, exchange, keys, headers, Delays::BEFORE_FORMAT_7)
-                    .await?;
-            }
+            delay = Some(self.prepare_delay(account, exchange, &held).await.ok()?);
         }
         Some(Routed {
             names,

@@ -43,9 +43,6 @@ impl Queues {
         }
         // The type decides which policies apply to a queue.
         permissions::change_policies(principal)?;
-        if streams.cluster().require_format_7().await?.is_none() {
-            return Err(PolicyError::NeedsUpgrade("default_queue_type"));
-        }
         let stream = self
             .store_in_policy_stream(account, DEFAULT_TYPE_KEY, name, None)
             .await?;

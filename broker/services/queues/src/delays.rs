@@ -63,11 +63,6 @@ impl Delay {
         }
     }
 
-    /// Whether a node of format 6 would misroute the copy: it routes a due message through its first exchange again.
-    fn needs_format_7(&self) -> bool {
-        !self.exchanges.is_empty()
-    }
-
     /// Returns the copy's headers, given those of the message.
     pub fn headers(&self, block: &[u8], clock: &TrustedClock) -> Vec<u8> {
         with_due(
@@ -119,17 +114,11 @@ fn planned_remaining_ms(delay_ms: u64, waited_ms: u64) -> u64 {
 impl Queues {
     /// Returns the result of [`prepare_delay`](Self::prepare_delay), if it is known without waiting.
     pub fn find_delay(&self, account: &str, first_exchange: &str, held: &Held) -> Option<Delay> {
-        let delay = Delay::new(
-            self.find_delay_queue(account, held.delay_ms)?,
-            first_exchange,
-            held,
-        );
-        (!delay.needs_format_7() || self.streams().ok()?.cluster().load_format_version() >= 7)
-            .then_some(delay)
+        let queue = self.find_delay_queue(account, held.delay_ms)?;
+        Some(Delay::new(queue, first_exchange, held))
     }
 
-    /// Prepares the delay of a message that was published to `first_exchange`. Returns `None` if that needs format 7, which is not
-    /// active: the caller then routes the message again, without a delay.
+    /// Prepares the delay of a message that was published to `first_exchange`.
     ///
     /// # Errors
     /// As [`Queues::resolve_queue`].
@@ -138,13 +127,9 @@ impl Queues {
         account: &str,
         first_exchange: &str,
         held: &Held,
-    ) -> Result<Option<Delay>, QueueError> {
+    ) -> Result<Delay, QueueError> {
         let queue = self.get_or_create_delay_queue(account, held.delay_ms).await?;
-        let delay = Delay::new(queue, first_exchange, held);
-        if delay.needs_format_7() && self.streams()?.cluster().require_format_7().await?.is_none() {
-            return Ok(None);
-        }
-        Ok(Some(delay))
+        Ok(Delay::new(queue, first_exchange, held))
     }
 
     /// The first delay queue for `left_ms`, if this node has used it before.

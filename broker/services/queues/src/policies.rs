@@ -22,7 +22,6 @@ use serde_json::Value as Json;
 use crate::arguments::{ArgumentError, Arguments, CONSUMER_TIMEOUT, DELIVERY_LIMIT, QUEUE_TYPE, Value};
 use crate::commands::QueueCommand;
 use crate::default_type::DEFAULT_TYPE_KEY;
-use crate::delayed_retry::RETRY_ARGUMENTS;
 use crate::limits::refine_limits;
 use crate::pattern::Pattern;
 use crate::permissions::{self, Denied};
@@ -95,8 +94,6 @@ pub enum PolicyError {
     ApplyTo(Box<str>),
     #[error("a policy cannot set '{0}': it is fixed when the queue is declared")]
     Fixed(&'static str),
-    #[error("{0} is not available until every node is upgraded to format version 7")]
-    NeedsUpgrade(&'static str),
     #[error(transparent)]
     Argument(#[from] ArgumentError),
     #[error(transparent)]
@@ -363,7 +360,7 @@ impl Queues {
         metadata.iter().flat_map(parse_policies).collect()
     }
 
-    /// Creates or replaces a policy, and reapplies policies to all queues. An `expected` version needs format 7.
+    /// Creates or replaces a policy, and reapplies policies to all queues.
     ///
     /// # Errors
     /// The policy is invalid, or cannot be stored now.
@@ -376,13 +373,7 @@ impl Queues {
     ) -> Result<(), PolicyError> {
         permissions::change_policies(principal)?;
         let account = &principal.account().name;
-        let arguments = policy.validate()?.arguments;
-        // An older node would skip the whole policy, because it does not know these keys.
-        if RETRY_ARGUMENTS.iter().any(|name| arguments.get(name).is_some())
-            && self.streams()?.cluster().require_format_7().await?.is_none()
-        {
-            return Err(PolicyError::NeedsUpgrade("delayed retry"));
-        }
+        policy.validate()?;
         let policy = &Policy {
             owner: self.suspensions.access.route_grant(principal).map(Box::from),
             incarnation: self.policy_incarnation(account, &policy.name).await?,

@@ -58,8 +58,6 @@ pub fn subject_by_priority(streams: Option<&Streams>, stream: &StreamRef, priori
     if let (Some(streams), Some(priority)) = (streams, priority)
         && let Some(config) = streams.config(stream.account(), stream.name())
         && let Some(levels) = Levels::of(&config)
-        // Older nodes store every message of a quorum queue at the default level, which would reorder equal priorities.
-        && (levels != QUORUM_LEVELS || streams.cluster().load_format_version() >= 7)
     {
         return levels.subject(subject, priority);
     }

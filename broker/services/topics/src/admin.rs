@@ -237,7 +237,7 @@ impl Scope<'_> {
         if self.is_unfinished(&topic) {
             self.finish_creation(&topic).await?;
         }
-        let condition = self.condition().await?;
+        let condition = self.expected_version;
         let command = PartitionCommand::ConfigChange(change).expecting(condition);
         // Clients see the settings of partition 0, so update it last. A conditional change updates only that one, and is then copied.
         let count = if condition.is_some() { 1 } else { topic.partitions };
@@ -292,7 +292,7 @@ impl Scope<'_> {
             return Err(refused);
         }
         PartitionCommand::ConfigChange(change)
-            .expecting(self.condition().await?)
+            .expecting(self.expected_version)
             .send(self.store, &first, topic.mark())
             .await?;
         self.finish_creation(&topic).await?;
@@ -312,7 +312,7 @@ impl Scope<'_> {
                     .await
             }
             Ok(_) | Err((ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, _)) => {
-                self.delete_streams(&self.existing_partitions(name, 0), self.condition().await?)
+                self.delete_streams(&self.existing_partitions(name, 0), self.expected_version)
                     .await
             }
             Err(refused) => Err(refused),
@@ -377,15 +377,6 @@ impl Scope<'_> {
             .map_err(refused)?;
         }
         self.look_up(name).await
-    }
-
-    /// The version for the leader of partition 0 to check. Before format 7, only the lookup checks it.
-    async fn condition(&self) -> Result<Option<u64>, Refused> {
-        let cluster = self.store.streams.cluster();
-        if self.expected_version.is_none() || cluster.require_format_7().await.map_err(refused)?.is_none() {
-            return Ok(None);
-        }
-        Ok(self.expected_version)
     }
 
     /// A new topic with default settings and no ID yet.

@@ -17,15 +17,6 @@ const MAX_PASSES: usize = 4;
 impl Scope<'_> {
     pub(crate) async fn propagate_settings(&self, name: &str) -> Result<(), Refused> {
         let streams = &self.store.streams;
-        if streams
-            .cluster()
-            .require_format_7()
-            .await
-            .map_err(refused)?
-            .is_none()
-        {
-            return Ok(());
-        }
         // A copy can overwrite a concurrent change, so repeat until a pass finds no difference.
         for _ in 0..MAX_PASSES {
             streams.cluster().refresh().await.map_err(refused)?;

@@ -18,7 +18,6 @@ impl Scope<'_> {
         let cluster = streams.cluster();
         let mut positions = local_positions(streams);
         if let LeaderLocation::Remote(leader) = cluster.metadata_leader_location()
-            && cluster.load_format_version() >= 7
             && let Ok(response) = cluster.call(leader, &QuorumRequest {}).await
         {
             positions = response;

@@ -8,10 +8,7 @@ pub const FORMAT_VERSION: u32 = 8;
 #[derive(Clone, Copy, Debug)]
 pub struct ActiveFormat<const N: u32>(());
 
-/// Proof of format version 7. `docs/internals/formats.md` lists its contents.
-pub type Format7 = ActiveFormat<7>;
-
-/// Proof of format version 8, the current one.
+/// Proof of format version 8. `docs/internals/formats.md` lists its contents.
 pub type Format8 = ActiveFormat<8>;
 
 /// Creates a token. Only the stream service calls this, once it has seen that version `N` is active; it does not re-export it.

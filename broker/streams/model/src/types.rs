@@ -347,18 +347,6 @@ pub enum AckKind {
     Next(PullRequest),
 }
 
-impl AckKind {
-    /// The closest kind that stores nothing which a node of format 6 cannot read.
-    #[must_use]
-    pub fn before_format_7(self) -> Self {
-        match self {
-            Self::Release => Self::Return,
-            Self::Annotated { kind, .. } => kind.before_format_7(),
-            kind => kind,
-        }
-    }
-}
-
 /// A pull request or acknowledgement from a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ConsumerInput {

@@ -60,7 +60,7 @@ pub use events::{
     Advisory, CallResponse, ClusterEvent, ConsumerEvent, Delivery, DeliveryCapacity, FrontId, Published,
     Selector, Status, Stored, StreamEvents, Target,
 };
-pub use format_version::{FORMAT_VERSION, Format7, Format8};
+pub use format_version::{FORMAT_VERSION, Format8};
 pub use handle::{ConsumerRef, StreamRef};
 pub use integrity::{IntegrityStatus, UnreadableMessages};
 pub use keys::transaction_state::TimestampPeriod;

@@ -46,7 +46,7 @@ async fn peer_format_version_comes_from_its_latest_handshake() {
     let address = listener.local_addr().unwrap();
     own.set_peers(BTreeMap::from([(2, address.to_string())]));
     let mut listener = Some(listener);
-    for announced in [8, 7, 6] {
+    for announced in [9, 8, 7] {
         let (peer, _) = node(2, announced);
         let at = listener.take();
         let at = at.unwrap_or_else(|| TcpListener::bind(address).unwrap());

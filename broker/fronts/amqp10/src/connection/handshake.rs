@@ -7,7 +7,6 @@ use front_queues::amqp::login::{self, Login};
 use front_queues::{Protocol, count};
 use mainstem_core::auth::{AuthError, Connected, Principal};
 use mainstem_message::amqp10::encode_segment;
-use mainstem_queues::Backend;
 use wire_amqp10::{
     AMQP_HEADER, Close, Encoded, Error, Field, Frame, FrameKind, MIN_MAX_FRAME_BYTES, Open, Performative,
     SASL_HEADER, SaslChallenge, SaslMechanisms, SaslOutcome, Value, condition, write_frame,
@@ -228,13 +227,14 @@ fn on_open(cx: Context<'_>, principal: Principal, open: &Open<'_>) -> Result<(),
     let connected = login::enter_vhost(cx.connection, cx.conn, &principal, &requested.vhost)
         .map_err(|text| Refusal::new(condition::NOT_ALLOWED, text))?;
     let store = cx.store()?;
-    let work = prepare(
-        Backend::clone(&store),
-        connected.clone(),
-        requested.container_subject.clone(),
-    );
-    cx.run(&store, work, move |cx, prepared| {
-        if let Err(reason) = prepared
+    let principal = connected.clone();
+    let subject = requested.container_subject.clone();
+    let release = async move {
+        await_container_release(principal, subject).await;
+        Ok(())
+    };
+    cx.run(&store, release, move |cx, released| {
+        if let Err(reason) = released
             .map_err(CloseReason::from)
             .and_then(|()| start(cx, connected, requested))
         {
@@ -244,34 +244,15 @@ fn on_open(cx: Context<'_>, principal: Principal, open: &Open<'_>) -> Result<(),
     Ok(())
 }
 
-/// Checks that the cluster can store AMQP 1.0 messages, and gives the container ID's last connection time to close.
-async fn prepare(
-    store: Backend,
-    principal: Principal,
-    container_subject: Option<String>,
-) -> Result<(), Refusal> {
-    let format = store.streams.cluster().require_format_7().await;
-    let format = format.map_err(|error| {
-        Refusal::new(
-            condition::INTERNAL_ERROR,
-            format!("the cluster is not ready: {error}"),
-        )
-    })?;
-    if format.is_none() {
-        return Err(Refusal::new(
-            condition::NOT_ALLOWED,
-            "AMQP 1.0 needs all nodes to be upgraded",
-        ));
-    }
-    if let Some(subject) = container_subject {
-        for _ in 0..CONTAINER_CHECKS {
-            if !principal.account().has_named_interest(subject.as_bytes()) {
-                break;
-            }
-            tokio::time::sleep(CONTAINER_CHECK_INTERVAL).await;
+/// Gives the last connection with this container ID time to close.
+async fn await_container_release(principal: Principal, container_subject: Option<String>) {
+    let Some(subject) = container_subject else { return };
+    for _ in 0..CONTAINER_CHECKS {
+        if !principal.account().has_named_interest(subject.as_bytes()) {
+            break;
         }
+        tokio::time::sleep(CONTAINER_CHECK_INTERVAL).await;
     }
-    Ok(())
 }
 
 fn start(cx: Context<'_>, principal: Connected, requested: Requested) -> Result<(), CloseReason> {

@@ -49,8 +49,6 @@ enum DelayMode {
     Hold,
     /// The message passes, because its protocol has no delays.
     NotAmqp,
-    /// The message passes, because the cluster's format does not support its delay.
-    BeforeFormat7,
 }
 
 /// The next step of routing.
@@ -155,13 +153,8 @@ impl Route {
             }
             Stage::CreateDelayQueue(held) => {
                 let prepared = store.queues.prepare_delay(account, &self.exchange, &held).await;
-                self.delay = prepared.map_err(PublishError::Delay)?;
-                if self.delay.is_some() {
-                    self.find_subject()
-                } else {
-                    self.delay_mode = DelayMode::BeforeFormat7;
-                    Stage::MatchBindings
-                }
+                self.delay = Some(prepared.map_err(PublishError::Delay)?);
+                self.find_subject()
             }
             Stage::RouteExtraKeys => {
                 let keys: Vec<Box<[u8]>> = self.keys().map(Box::from).collect();
@@ -199,8 +192,7 @@ impl Route {
         let mut held = Held::default();
         let delays = match self.delay_mode {
             DelayMode::Hold => Delays::Hold(&mut held),
-            DelayMode::NotAmqp => Delays::NOT_AMQP,
-            DelayMode::BeforeFormat7 => Delays::BEFORE_FORMAT_7,
+            DelayMode::NotAmqp => Delays::NotAmqp,
         };
         let keys: Vec<&[u8]> = self.keys().collect();
         let message = Message {

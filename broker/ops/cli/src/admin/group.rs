@@ -223,11 +223,7 @@ fn print_group(group: &GroupInfo) -> Result<()> {
     section(
         &["SETTING", "VALUE"],
         settings.map(|(name, value)| vec![name.clone(), or_dash(Some(value))]),
-    )?;
-    if group.member_list.is_empty() && group.members > 0 {
-        warn("the group's coordinator runs an earlier release, which does not list members");
-    }
-    Ok(())
+    )
 }
 
 /// Resets a group's offsets topic by topic. If a topic fails, the changes to earlier topics are still printed.
@@ -260,10 +256,7 @@ async fn reset(api: &Api<'_>, args: Reset) -> Result<()> {
     params["group"] = json!(name);
     params["partition"] = json!(args.partition);
     params["dry_run"] = json!(dry_run);
-    // An earlier release refuses this key.
-    if args.share {
-        params["share"] = json!(true);
-    }
+    params["share"] = json!(args.share);
     let mut changes = Vec::new();
     let outcome = async {
         for topic in topics {

@@ -21,7 +21,6 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(15);
 struct Report {
     nodes: Vec<Node>,
     missing: BTreeSet<String>,
-    unsupported: Vec<String>,
 }
 
 #[derive(Deserialize)]
@@ -81,11 +80,6 @@ impl Server {
             print::json(&report)?;
         } else {
             report.print()?;
-        }
-        for node in &report.unsupported {
-            warn(&format!(
-                "node {node:?} runs an earlier release, which cannot scrub"
-            ));
         }
         let mut problems = Vec::from_iter(missing.iter().map(|node| format!("node {node:?} did not answer")));
         for node in report.nodes.iter().filter(|node| node.read_only) {
@@ -227,18 +221,16 @@ impl Report {
             "REPAIRED",
             "OUTSTANDING",
         ];
-        let absent =
-            |name: &str, reason: &str| [name, reason, "-", "-", "-", "-"].map(str::to_owned).to_vec();
+        let silent = |name: &String| {
+            [name.as_str(), "NO ANSWER", "-", "-", "-", "-"]
+                .map(str::to_owned)
+                .to_vec()
+        };
         let rows = self
             .nodes
             .iter()
             .map(Node::cells)
-            .chain(
-                self.unsupported
-                    .iter()
-                    .map(|name| absent(name, "earlier release")),
-            )
-            .chain(self.missing.iter().map(|name| absent(name, "NO ANSWER")));
+            .chain(self.missing.iter().map(silent));
         table(&titles, rows)?;
         let mut rows = Vec::new();
         for node in &self.nodes {

@@ -90,8 +90,7 @@ impl Server {
     async fn unbind(&self, account: Option<&str>, binding: Binding) -> Result<()> {
         #[derive(Deserialize)]
         struct Unbound {
-            /// An older node does not say.
-            removed: Option<bool>,
+            removed: bool,
         }
         let Binding {
             exchange, to, key, ..
@@ -102,11 +101,7 @@ impl Server {
         let done: WithJson<Unbound> = self
             .amqp_request("BINDING.REMOVE", account, binding_request(binding))
             .await?;
-        let line = match done.removed {
-            Some(true) => "binding removed",
-            Some(false) => &absent,
-            None => "binding removed, if it existed",
-        };
+        let line = if done.removed { "binding removed" } else { &absent };
         self.report_success(&done, line)
     }
 

@@ -3,16 +3,14 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use async_nats::jetstream::consumer::Info;
 use futures_util::StreamExt as _;
-use mainstem_queues::{CONSUMER, priority_subjects, stream_name_of};
-use mainstem_streams_model::config::StreamConfig;
+use mainstem_queues::{CONSUMER, stream_name_of};
 use serde::Deserialize;
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::Server;
 use crate::message::StoredMessage;
-use crate::{Server, errln};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -23,8 +21,8 @@ struct ReadyMessage {
 }
 
 impl Server {
-    /// Prints the first `count` ready messages. `consumer` is the queue's shared consumer.
-    pub(super) async fn peek(&self, queue: &str, consumer: &Info, count: usize) -> Result<()> {
+    /// Prints the first `count` ready messages.
+    pub(super) async fn peek(&self, queue: &str, count: usize) -> Result<()> {
         let subject = format!(
             "{}.CONSUMER.MSG.NEXT.{}.{CONSUMER}",
             self.api_prefix,
@@ -57,7 +55,6 @@ impl Server {
                     deadline = Instant::now() + self.timeout;
                 }
                 404 => break,
-                400 if left == count => return self.peek_at_older_leader(queue, consumer, count).await,
                 503 if Instant::now() < deadline => sleep(RETRY_INTERVAL).await,
                 503 if end.description.is_none() => bail!("cannot read queue {queue}: it has no leader"),
                 _ => bail!(
@@ -67,44 +64,5 @@ impl Server {
             }
         }
         Ok(())
-    }
-
-    /// Fallback for a leader that does not support peek: reads the queue's stream directly. Such a leader does not report which
-    /// delivered messages were requeued, so they are shown only if no message is unacknowledged.
-    async fn peek_at_older_leader(&self, queue: &str, consumer: &Info, count: usize) -> Result<()> {
-        let stream = stream_name_of(queue);
-        let metadata = self.stream_info(&stream).await?.typed.config.metadata;
-        let mut subjects = priority_subjects(&StreamConfig {
-            name: stream.as_str().into(),
-            metadata: serde_json::from_value(json!(metadata)).unwrap_or_default(),
-            ..StreamConfig::default()
-        });
-        subjects.push(">".into());
-        let delivered = consumer.delivered.stream_sequence;
-        let has_delivered = consumer.num_ack_pending > 0;
-        let mut first = 1;
-        if has_delivered && self.has_unacknowledged(queue).await? {
-            errln!("warning: the queue's leader runs an older version: some ready messages may be omitted");
-            first = delivered + 1;
-        }
-        let mut left = count;
-        for (rank, subject) in subjects.iter().enumerate() {
-            let mut seq = first;
-            while left > 0
-                && let Some(message) = self.next_stored(&stream, subject, seq).await?
-            {
-                seq = message.seq + 1;
-                if !subjects[..rank].iter().any(|higher| **higher == message.subject) {
-                    self.print_queued(&message, has_delivered && message.seq <= delivered)?;
-                    left -= 1;
-                }
-            }
-        }
-        Ok(())
-    }
-
-    async fn has_unacknowledged(&self, queue: &str) -> Result<bool> {
-        let found = self.find_queues(None, Some(queue)).await?;
-        Ok(found.first().and_then(|queue| queue.messages_unacknowledged) != Some(0))
     }
 }

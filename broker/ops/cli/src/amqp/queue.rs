@@ -207,9 +207,7 @@ impl Server {
         let consumer: Result<PullConsumer, _> = stream.get_consumer(CONSUMER).await;
         let consumer = consumer.map_err(|error| anyhow::anyhow!("cannot read queue {shown}: {error}"))?;
         if !ack {
-            return self
-                .unless_refused(self.peek(name, consumer.cached_info(), count))
-                .await;
+            return self.unless_refused(self.peek(name, count)).await;
         }
         let batch = consumer
             .fetch()
@@ -236,8 +234,7 @@ impl Server {
     }
 
     pub(super) fn print_queued(&self, message: &StoredMessage, redelivered: bool) -> Result<()> {
-        let mut fields =
-            json!({"time": message.time, "time_rfc3339": message.time_rfc3339, "redelivered": redelivered});
+        let mut fields = json!({"time_rfc3339": message.time_rfc3339, "redelivered": redelivered});
         put_headers(&mut fields, &message.headers);
         put_text_and_bytes(&mut fields, "payload", &message.payload);
         let payload = String::from_utf8_lossy(&message.payload);

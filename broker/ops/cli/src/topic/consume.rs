@@ -51,7 +51,7 @@ struct Fetch {
 struct FetchedPartition {
     next: i64,
     records: Vec<Record>,
-    /// Whether the partition has no leader. An older node does not say.
+    /// Whether the partition has no leader.
     #[serde(default)]
     unavailable: bool,
     /// Whether the next records cannot be read from tiered storage now.
@@ -66,9 +66,7 @@ struct Record {
     timestamp_ms: i64,
     key: Option<String>,
     value: Option<String>,
-    headers: BTreeMap<String, Vec<Option<String>>>,
-    /// An older node sends the headers only as text.
-    exact_headers: Option<Vec<(String, Option<String>)>>,
+    exact_headers: Vec<(String, Option<String>)>,
 }
 
 impl Consume {
@@ -242,10 +240,9 @@ impl Server {
     fn print_record(&self, partition: u32, record: &Record) -> Result<()> {
         let key = decode(record.key.as_deref())?;
         let offset = record.offset;
-        let mut fields = json!({"partition": partition, "offset": offset, "timestamp_ms": record.timestamp_ms, "headers": record.headers});
-        if let Some(headers) = &record.exact_headers {
-            put_headers(&mut fields, &decode_headers(headers)?);
-        }
+        let mut fields =
+            json!({"partition": partition, "offset": offset, "timestamp_ms": record.timestamp_ms});
+        put_headers(&mut fields, &decode_headers(&record.exact_headers)?);
         put_bytes(&mut fields, "key", key.as_deref());
         let key = key
             .map(|key| format!("{}: ", String::from_utf8_lossy(&key)))

@@ -231,7 +231,6 @@ impl Server {
     async fn look_up_topic(&self, topic: &str) -> Result<ListedTopic> {
         let request = json!({"topic": topic});
         let list = self.admin_data::<Vec<ListedTopic>>((PREFIX, "LIST"), &request);
-        // An older node lists all topics, which may not fit in a response.
         let listed = self.unless_denied(PREFIX, list).await.unwrap_or_default();
         let found = listed
             .into_iter()

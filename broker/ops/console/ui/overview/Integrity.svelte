@@ -11,7 +11,7 @@
   const minute = (value: string | null) => value && time(value).slice(0, 16);
 
   function scrub({ stats }: ClusterNode) {
-    if (!stats?.integrity) return badge("Earlier release");
+    if (!stats?.integrity) return null;
     const { scrubbing, verified_bytes, total_bytes, scrub_due } = stats.integrity;
     if (!scrubbing) return scrub_due ? `Due ${minute(scrub_due)}` : "On request";
     return [badge("Running", "accent"), `${bytes(verified_bytes)} of ${bytes(Math.max(total_bytes, verified_bytes))}`];

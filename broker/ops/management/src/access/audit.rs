@@ -68,7 +68,7 @@ pub(crate) struct AuditPage {
 pub(crate) struct AuditSearch {
     /// The account whose entries are searched, or `None` for all accounts.
     account: Option<String>,
-    /// Selects only the deletions of this account. Nodes of format 6 ignore it, so the caller filters their replies too.
+    /// Selects only the deletions of this account.
     deletions_of: Option<String>,
     text: String,
     before: u64,
@@ -215,8 +215,7 @@ impl Service {
             before: u64::MAX,
             limit: MAX_PAGE,
         };
-        let records = cluster.call_all(&search).await.into_iter().flatten();
-        let deletions = records.filter(|record| record.deletes(account));
+        let deletions = cluster.call_all(&search).await.into_iter().flatten();
         deletions.map(|record| record.id.0 + 1).max().unwrap_or(0)
     }
 }

@@ -32,7 +32,7 @@ pub(crate) struct Session {
     user: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     grant: Option<String>,
-    /// The fingerprint of the key that signed an OIDC user's token. Older releases omit and ignore it.
+    /// The fingerprint of the key that signed an OIDC user's token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     signing_key: Option<u64>,
     fingerprint: String,

@@ -81,10 +81,6 @@ impl Service {
             "move the position of the forwarder",
             group,
         )?;
-        // An earlier release's coordinator would create a consumer group.
-        if reset.share && store.streams.cluster().require_format_7().await?.is_none() {
-            return Err(Kind::Unavailable.with("share groups are available once all nodes are upgraded"));
-        }
         let query = MessageQuery {
             kind: SourceKind::Topic,
             name: topic.to_owned(),

@@ -165,8 +165,8 @@ pub struct Consumer {
     pub delivered_sequence: U64,
     pub ack_floor: U64,
     pub last_delivery: Option<String>,
-    /// The version of the settings, for `If-Match`. Null if the stream's leader runs an older release.
-    pub version: Option<U64>,
+    /// The version of the settings, for `If-Match`.
+    pub version: U64,
 }
 
 /// A Kafka consumer group or share group.

@@ -76,7 +76,7 @@ pub struct NodeStats {
     /// The number of Raft groups that have a replica on this node.
     pub groups: usize,
     pub groups_led: usize,
-    /// The node's scrub and damage status. Null if the node has no streams, or runs an earlier release.
+    /// The node's scrub and damage status. Null if the node has no streams.
     pub integrity: Option<Integrity>,
     /// The node's requests to the tiered storage bucket, by operation: `put`, `get`, `delete` or `list`. Omitted without a bucket.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

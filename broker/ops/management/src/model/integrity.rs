@@ -11,7 +11,7 @@ pub struct ScrubReport {
     pub nodes: Vec<NodeScrub>,
     /// Nodes that did not answer.
     pub missing: Vec<String>,
-    /// Nodes whose release cannot scrub.
+    /// Always empty. The command line of 0.1.0 requires the field.
     pub unsupported: Vec<String>,
 }
 

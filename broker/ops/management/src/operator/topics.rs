@@ -302,7 +302,7 @@ fn to_json(record: &Record) -> Value {
             .or_default()
             .push(header.value.as_deref().map(String::from_utf8_lossy));
     }
-    // Released clients print `headers` verbatim, so the exact bytes need a separate field.
+    // The command line of 0.1.0 requires `headers`, which is text. Other readers use the exact bytes.
     let exact_headers: Value = record
         .headers
         .iter()

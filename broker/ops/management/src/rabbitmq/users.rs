@@ -157,8 +157,6 @@ pub(super) async fn without_permissions(request: Request) -> Reply {
 /// The fields of a user in a PUT or in definitions.
 pub(super) struct Update {
     tags: Vec<String>,
-    /// The cluster's active format, which decides how the tags are stored.
-    format_version: u32,
     /// The user's new password hashes, or `None` to keep its password.
     hashes: Option<model::NewHashes>,
 }
@@ -185,12 +183,7 @@ impl Update {
             }
             (None, None) => None,
         };
-        let format_version = request.service.store()?.streams.cluster().load_format_version();
-        Ok(Self {
-            tags,
-            format_version,
-            hashes,
-        })
+        Ok(Self { tags, hashes })
     }
 
     /// Applies the update to an existing or new user. A new user's own account is that of the virtual host `/`.
@@ -199,7 +192,7 @@ impl Update {
             account: request.default_account().to_owned(),
             ..User::default()
         });
-        user.set_tags(&self.tags, self.format_version);
+        user.set_tags(&self.tags);
         if let Some(hashes) = &self.hashes {
             hashes.apply(&mut user);
         }

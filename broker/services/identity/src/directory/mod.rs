@@ -146,7 +146,6 @@ impl Directory {
             .await
             .map_err(|_| busy())?;
         streams.cluster().require_format_8().await?;
-        streams.cluster().require_format_7().await?;
         let format = streams.cluster().load_format_version();
         // Catch up, plan against the loaded revision, and write only if that revision is still the latest.
         let revision = loop {
@@ -254,23 +253,7 @@ impl Directory {
             // A node of format 7 cannot read the records of route owners. Without one, a deleted user's routes are suspended.
             changes.retain(|change| !change.needs_format_8());
         }
-        if format >= 7 {
-            set_creation_times(&rows, &mut changes);
-        } else {
-            // A node of format 6 cannot read `keeps_logins_since`. Without the field, a replaced hash closes the user's connections.
-            for change in &mut changes {
-                if let Change::User(_, Some(user)) = change {
-                    user.keeps_logins_since = None;
-                }
-                if let Change::Acls(_, Some(acls)) = change
-                    && let Some(acl) = acls.iter().find(|acl| acl.needs_format_7())
-                {
-                    return Err(Error::Invalid(format!(
-                        "cannot {acl} until all nodes have been upgraded"
-                    )));
-                }
-            }
-        }
+        set_creation_times(&rows, &mut changes);
         let mut changes = checker.check(&mut rows, changes)?;
         rows.disown_deleted(&mut changes);
         Ok(PlannedChange {

@@ -95,7 +95,7 @@ impl Directory {
     /// Writes or removes an ownership record if the current one satisfies `condition`, and returns whether it did.
     ///
     /// # Errors
-    /// There is no quorum, a node lacks format 7, or the directory is full.
+    /// There is no quorum, or the directory is full.
     pub async fn set_ownership(
         &self,
         streams: &Streams,
@@ -103,11 +103,6 @@ impl Directory {
         record: Option<Ownership>,
         condition: &(dyn Fn(Option<&Ownership>) -> bool + Sync),
     ) -> Result<bool> {
-        if streams.cluster().require_format_7().await?.is_none() {
-            return Err(unavailable(
-                "applying declarations needs format 7: upgrade all nodes first",
-            ));
-        }
         let plan = |rows: &Rows| {
             let change =
                 condition(rows.ownership.get(key)).then(|| Change::Ownership(key.clone(), record.clone()));

@@ -20,10 +20,9 @@ impl DirectoryOwner for Directory {
     fn check_row(&self, row: &Row) -> Result<Option<String>, BackupError> {
         let is_small = check_size(std::slice::from_ref(row), 0).is_ok();
         match is_small.then(|| Change::decode(row)).flatten() {
-            Some(change) if self.format() < format_of(&change) => Err(BackupError::failed(format!(
-                "the backup's managed users need format {}: upgrade all nodes first",
-                format_of(&change)
-            ))),
+            Some(change) if change.needs_format_8() && self.format() < 8 => Err(BackupError::failed(
+                "the backup's managed users need format 8: upgrade all nodes first",
+            )),
             Some(Change::Account(name, _)) => Ok(Some(name)),
             Some(_) => Ok(None),
             None => Err(BackupError::Damaged(
@@ -71,29 +70,6 @@ impl DirectoryOwner for Directory {
                 Err(error) => Err(BackupError::failed(error.to_string())),
             }
         })
-    }
-}
-
-/// The format that must be active before the change is written; 0 if any will do.
-fn format_of(change: &Change) -> u32 {
-    if change.needs_format_8() {
-        8
-    } else if needs_format_7(change) {
-        7
-    } else {
-        0
-    }
-}
-
-fn needs_format_7(change: &Change) -> bool {
-    match change {
-        Change::User(_, Some(user)) => {
-            user.keeps_logins_since.is_some() || user.admin_role == Some(crate::model::AdminRole::Rabbitmq)
-        }
-        Change::Account(_, Some(account)) => account.created_ns != 0,
-        Change::Acls(_, Some(acls)) => acls.iter().any(crate::acl::Acl::needs_format_7),
-        Change::Ownership(..) => true,
-        _ => false,
     }
 }
 

@@ -5,9 +5,7 @@ use mainstem_core::auth::{Right, Role};
 use crate::model::{AdminRole, User};
 
 const ADMINISTRATOR: &str = "administrator";
-/// The first format in which all nodes can read [`AdminRole::Rabbitmq`].
-const RABBITMQ_ROLE_FORMAT: u32 = 7;
-/// The role that format 6 stores for each tag. The first entry that matches one of a user's tags applies.
+/// The role that format 6 stored for each tag. The first entry that matches one of a user's tags applies.
 const FORMAT_6_ROLES: [(&str, AdminRole); 4] = [
     (ADMINISTRATOR, AdminRole::Administrator),
     ("policymaker", AdminRole::Administrator),
@@ -43,8 +41,8 @@ pub fn tags_of(role: Option<AdminRole>, written: &[String]) -> Vec<&str> {
 }
 
 impl User {
-    /// Replaces the user's tags and admin role, in a form that nodes of `format_version` can read.
-    pub fn set_tags(&mut self, tags: &[String], format_version: u32) {
+    /// Replaces the user's tags and admin role.
+    pub fn set_tags(&mut self, tags: &[String]) {
         // Writing back the tag that is reported for another API's role, as an import of exported definitions does, keeps that role.
         if self.tags.is_empty()
             && tags_of(self.admin_role, &[])
@@ -54,11 +52,7 @@ impl User {
             return;
         }
         self.tags = tags.to_vec();
-        self.admin_role = if format_version >= RABBITMQ_ROLE_FORMAT {
-            role_of(tags)
-        } else {
-            format_6_role(tags)
-        };
+        self.admin_role = role_of(tags);
     }
 
     /// The admin role in effect. It differs from the stored one only if format 6 derived that from the user's tags.

@@ -272,10 +272,5 @@ fn a_user_of_format_6_gains_no_right() {
             role == AdminRole::Administrator,
             "{row}"
         );
-        if role == AdminRole::Rabbitmq {
-            let mut written = user.clone();
-            written.set_tags(&user.tags, 6);
-            assert_eq!(written, user, "nodes of format 6 must be able to read it");
-        }
     }
 }

@@ -20,7 +20,7 @@ pub(super) const PREFIX: &str = "$MAINSTEM.RESOLVER.";
 pub(super) const OFFER: &str = "$MAINSTEM.RESOLVER.OFFER";
 const ANSWER: &str = ".ANSWER";
 const RECORDS: &str = ".RECORDS";
-/// The suffix for a signed deletion request. Nodes of format 6 subscribe only to suffixes of one token, so they get none.
+/// The suffix for a signed deletion request.
 const DELETION: &str = ".SIGNED.DELETION";
 
 const BUCKETS: usize = 256;

@@ -130,7 +130,7 @@ impl Bindings {
             keys: &[&key],
             properties: &properties.unwrap_or_default(),
         };
-        let routed = topology.route_without_lease(topics::EXCHANGE, &message, Delays::NOT_AMQP, |name| {
+        let routed = topology.route_without_lease(topics::EXCHANGE, &message, Delays::NotAmqp, |name| {
             if let Ok(queue) = streams.find(&self.account, &names::stream_name_of(name)) {
                 each(streams, queue, &key);
             }

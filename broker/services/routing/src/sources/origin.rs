@@ -171,12 +171,6 @@ impl<'a> Origin<'a> {
 
     /// Switches to the origin that `identity` names. Only the last write takes effect, so a crash before it is harmless.
     async fn switch(&mut self, identity: Row, created_ns: Option<u64>) -> Result<(), FeedError> {
-        // Nodes before format 7 know only the first origin's mark.
-        if self.streams.cluster().require_format_7().await?.is_none() {
-            return Err(FeedError::Interrupted(
-                "the origin was replaced: copying continues once all nodes are upgraded",
-            ));
-        }
         if let Some(created_ns) = self.created_ns {
             self.write_key(Row::KeyByCreation(created_ns)).await?;
         }

@@ -190,16 +190,11 @@ impl GroupEntry {
         Ok(offsets)
     }
 
-    /// The [`CommittedOffset::sent_seq`] of offsets that a transaction sends now; `None` before format 7. The caller holds the
+    /// The [`CommittedOffset::sent_seq`] of offsets that a transaction sends now. The caller holds the
     /// offsets lock until the transaction is stored, so that every later commit gets a higher sequence.
-    pub(crate) fn next_sent_seq(&self, streams: &Streams) -> Result<Option<u64>, ErrorCode> {
-        if streams.cluster().load_format_version() < 7 {
-            return Ok(None);
-        }
+    pub(crate) fn next_sent_seq(&self, streams: &Streams) -> Result<u64, ErrorCode> {
         let bounds = streams.reads().bounds(self.stream.account(), STREAM);
-        Ok(Some(
-            bounds.map_err(|error| coordinator_code(&error))?.last_seq + 1,
-        ))
+        Ok(bounds.map_err(|error| coordinator_code(&error))?.last_seq + 1)
     }
 
     /// Stores offsets, except where a partition has one that was sent later. Offsets without a `sent_seq` count as sent when the

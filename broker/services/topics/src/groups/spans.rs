@@ -63,7 +63,7 @@ impl TracedCommit {
         trace_offset_commit(store, &request);
         let streams = Arc::clone(&store.streams);
         let peers = streams.cluster().connected_peers();
-        if peers.is_empty() || streams.cluster().load_format_version() < 7 {
+        if peers.is_empty() {
             return;
         }
         let Ok(permit) = ANNOUNCEMENTS.try_acquire() else {

@@ -1,8 +1,7 @@
 //! Appends produced batches, each stored as it arrived.
 //!
 //! A partition remembers the last batches of each idempotent producer. A retried batch gets its original offset, and an
-//! out-of-order one is refused. While any node is too old for that, the producer ID and sequence serve as the batch's message ID
-//! instead.
+//! out-of-order one is refused.
 
 use std::time::Duration;
 

@@ -242,7 +242,7 @@ impl Scope<'_> {
             let _offsets = entry.offsets.lock().await;
             let sent_seq = entry.next_sent_seq(&self.store.streams)?;
             for commit in commits.values_mut() {
-                commit.sent_seq = sent_seq;
+                commit.sent_seq = Some(sent_seq);
             }
             let recorded = guard.change(|transaction| {
                 transaction.check_producer(producer)?;

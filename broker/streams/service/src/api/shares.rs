@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use super::consumer_queries::{await_reply, query_engine};
+use crate::Consumers;
 use crate::command::{Command, ConsumerId};
 use crate::config::{ConsumerConfig, Retention};
 use crate::error::Error;
 use crate::metadata::reconcile::into_result;
 use crate::replica_manager::replica::Replica;
 use crate::share::{Share, ShareStatus};
-use crate::{Consumers, Format7};
 
 impl<'a> Consumers<'a> {
     /// A share consumer's configuration in the local replica.
@@ -25,7 +25,6 @@ impl<'a> Consumers<'a> {
         share: &'a Share,
         mut config: ConsumerConfig,
         start_seq: Option<u64>,
-        _format: Format7,
     ) -> Result<(), Error> {
         let account = share.stream().account();
         let stream = share.stream().id();

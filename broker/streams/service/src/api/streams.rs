@@ -326,22 +326,12 @@ impl Streams {
     ) -> Result<(), Error> {
         let (record, replica) = self.locate_arrived(account, name).await?;
         let id = record.id;
-        let needs_erasure = erase && record.config.storage == crate::config::Storage::File;
-        if needs_erasure && self.cluster().require_format_7().await?.is_some() {
-            self.repeat_until_done(id, &Command::EraseMessage { stream: id, seq })
-                .await?;
+        let command = if erase && record.config.storage == crate::config::Storage::File {
+            Command::EraseMessage { stream: id, seq }
         } else {
-            self.repeat_until_done(id, &Command::DeleteMessage { stream: id, seq })
-                .await?;
-            if needs_erasure {
-                tracing::warn!(
-                    account,
-                    stream = name,
-                    seq,
-                    "a deleted message is not erased, because that needs format version 7 on all nodes"
-                );
-            }
-        }
+            Command::DeleteMessage { stream: id, seq }
+        };
+        self.repeat_until_done(id, &command).await?;
         self.on_removed(&replica, move |engine| engine.on_message_deleted(id, seq));
         Ok(())
     }

@@ -258,8 +258,8 @@ impl Backup {
             }
         }
         let header = Header {
-            // The previous release can read an archive unless it has omitted messages, or directory rows of format 7.
-            format: 6,
+            // The previous release reads the archive too, unless it has directory rows of format 8.
+            format: 7,
             is_cluster,
             taken_ns,
             next_stream_id,

@@ -14,7 +14,7 @@ use crate::replica_manager::replica::Replica;
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Controller {
-    /// Whether the group's leader needs the bucket. The cluster has a marker only once it has uploaded, and so has format 7.
+    /// Whether the group's leader needs the bucket. The cluster has a marker only once it has uploaded.
     pub(super) fn needs_bucket(&self, replica: &Replica) -> bool {
         self.meta.with_tiers(|tiers| tiers.marker().is_some())
             && replica

@@ -114,9 +114,6 @@ impl Streams {
     ) -> Result<Vec<RangeInclusive<u64>>, Error> {
         let refusal = |reason: &'static str| Error::DeleteFailed(reason.into());
         let (record, _) = self.locate(account, stream)?;
-        self.cluster().require_format_7().await?.ok_or(refusal(
-            "older nodes may have a good copy: finish the upgrade first",
-        ))?;
         let requests = self.readers.repairs();
         requests.add();
         if !requests.wait_until_served(LAST_ATTEMPT_TIMEOUT).await {

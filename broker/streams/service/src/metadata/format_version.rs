@@ -14,7 +14,7 @@ use futures_util::future::BoxFuture;
 use mainstem_transport::MIN_FORMAT_VERSION;
 
 use crate::error::Error;
-use crate::format_version::{ActiveFormat, FORMAT_VERSION, Format7, Format8, assume_active};
+use crate::format_version::{ActiveFormat, FORMAT_VERSION, Format8, assume_active};
 use crate::meta::{Members, MetaCommand};
 use crate::{Cluster, Streams};
 
@@ -58,13 +58,8 @@ pub(crate) async fn upgrade_cluster_format(streams: Weak<Streams>) {
 }
 
 impl<'a> Cluster<'a> {
-    /// Activates format version 7 if necessary, and returns proof that it is active. `None`: some node is not known to support
+    /// Activates format version 8 if necessary, and returns proof that it is active. `None`: some node is not known to support
     /// it.
-    pub async fn require_format_7(self) -> Result<Option<Format7>, Error> {
-        self.require_format().await
-    }
-
-    /// As [`require_format_7`](Self::require_format_7), for format version 8.
     pub async fn require_format_8(self) -> Result<Option<Format8>, Error> {
         self.require_format().await
     }
@@ -138,16 +133,11 @@ impl<'a> Cluster<'a> {
 
     /// Notes that a version is active, and returns the newest one that is.
     fn note_format(self, version: u32) -> u32 {
-        if version >= MIN_FORMAT_VERSION
-            && let Some(peers) = &self.streams.peers
-        {
-            // Only the first call sets it.
-            let _ = peers.min_format_active.set(());
-            if version >= 7 {
-                let _ = peers.format_7_active.set(());
+        if version >= MIN_FORMAT_VERSION {
+            if let Some(peers) = &self.streams.peers {
+                // Only the first call sets it.
+                let _ = peers.min_format_active.set(());
             }
-        }
-        if version >= 7 {
             self.streams.log.allow_format_7();
         }
         self.streams

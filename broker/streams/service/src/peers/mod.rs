@@ -36,7 +36,6 @@ const LEADER_RETRY_DELAY: Duration = Duration::from_millis(100);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LeaderReport {
     pub(crate) group: u32,
-    /// 0 if the leader runs an older version that does not report it.
     pub(crate) term: u64,
     pub(crate) voters: BTreeSet<u64>,
     pub(crate) learners: BTreeSet<u64>,
@@ -55,8 +54,6 @@ pub(crate) struct Peers {
     leaders: Mutex<HashMap<u32, (NodeId, u64)>>,
     /// Set once the cluster has committed the minimum format version. Until then, this node must write to no data group.
     pub(crate) min_format_active: SetOnce<()>,
-    /// Set once format version 7 is active.
-    pub(crate) format_7_active: SetOnce<()>,
 }
 
 impl Peers {
@@ -67,7 +64,6 @@ impl Peers {
             meta,
             leaders: Mutex::default(),
             min_format_active: SetOnce::new(),
-            format_7_active: SetOnce::new(),
         })
     }
 

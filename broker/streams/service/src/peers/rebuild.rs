@@ -12,7 +12,6 @@ use mainstem_rpc::{Call as _, Message as _};
 use mainstem_transport::{NodeId, Service, Transport};
 
 use super::{PeerRequest, PeerResponse, RESPONSE_TIMEOUT, send_request};
-use crate::command::StreamId;
 use crate::controller::nodes::format_list;
 use crate::replica_manager::replica::META;
 
@@ -26,8 +25,7 @@ pub enum RebuildBlocked {
 }
 
 /// Asks the connected peers whether every replicated group of `node` has a quorum of healthy voters without it. If `node` is
-/// unknown, all replicated groups need one. Peers before format 7 can confirm only the metadata group's quorum, which suffices if
-/// there is no newer peer.
+/// unknown, all replicated groups need one.
 ///
 /// # Errors
 /// A quorum is missing, or was not confirmed.
@@ -38,7 +36,6 @@ pub async fn check_rebuild(transport: &Transport, node: Option<NodeId>) -> Resul
     let peers: Vec<NodeId> = peers
         .filter(|id| transport.is_connected(*id, Service::Beat))
         .collect();
-    let has_newer_peer = peers.iter().any(|id| transport.format_version(*id) >= 7);
     let responses = join_all(peers.iter().map(|peer| ask(transport, *peer, node))).await;
     let mut healthy = BTreeSet::new();
     let mut groups = Vec::new();
@@ -55,7 +52,7 @@ pub async fn check_rebuild(transport: &Transport, node: Option<NodeId>) -> Resul
         group.is_unsettled || healthy_voters.count() * 2 <= group.voters.len()
     };
     let lacking: BTreeSet<u32> = groups.iter().filter(lacks_quorum).map(|group| group.id).collect();
-    if healthy.is_empty() || (has_newer_peer && groups.is_empty()) || lacking.contains(&META) {
+    if healthy.is_empty() || groups.is_empty() || lacking.contains(&META) {
         Err(RebuildBlocked::Metadata)
     } else if lacking.is_empty() {
         Ok(())
@@ -67,11 +64,6 @@ pub async fn check_rebuild(transport: &Transport, node: Option<NodeId>) -> Resul
 
 /// Returns `None` unless the peer is healthy, and has just confirmed the metadata group's quorum.
 async fn ask(transport: &Transport, peer: NodeId, node: Option<NodeId>) -> Option<Response> {
-    if transport.format_version(peer) < 7 {
-        let barrier = PeerRequest::ConfirmStreams(Vec::new());
-        let response = send_request::<Vec<StreamId>>(transport, peer, &barrier, RESPONSE_TIMEOUT).await;
-        return matches!(response, PeerResponse::Done(_)).then(Response::default);
-    }
     let mut bytes = vec![Request::NUMBER];
     let node = node.unwrap_or(0);
     Request { node }.encode(&mut bytes).ok()?;

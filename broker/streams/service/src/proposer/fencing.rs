@@ -43,7 +43,7 @@ impl Numbering {
 }
 
 impl Proposer {
-    /// Returns the tag for the next proposal, or `None` on a standalone node and before format 7.
+    /// Returns the tag for the next proposal, or `None` on a standalone node.
     pub(super) fn next_tag(&mut self, kind: TagKind) -> Option<ProposalTag> {
         let id = ProposalId {
             node: self.route.tagging_node()?,

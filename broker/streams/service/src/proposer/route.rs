@@ -149,10 +149,9 @@ impl LeaderRoute {
         self.peers.is_some()
     }
 
-    /// Returns this node's ID if it tags its proposals, which it does in a cluster from format 7.
+    /// Returns this node's ID if it tags its proposals, which it does in a cluster.
     pub(super) fn tagging_node(&self) -> Option<u64> {
-        let peers = self.peers.as_ref()?;
-        peers.format_7_active.initialized().then(|| peers.node_id())
+        Some(self.peers.as_ref()?.node_id())
     }
 
     fn replica(&self) -> Option<Arc<Group>> {

@@ -108,7 +108,7 @@ impl Pass<'_> {
         let record = self.streams.meta.with(|catalog| catalog.get(self.stream));
         let stays = record
             .is_some_and(|record| record.group == self.replica.number() && record.moves.current().is_none());
-        if !stays || !self.replica.is_leader() || self.streams.cluster().load_format_version() < 7 {
+        if !stays || !self.replica.is_leader() {
             return Err(Error::NotAvailable.into());
         }
         if plan.needs_retire {

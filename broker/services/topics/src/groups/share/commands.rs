@@ -16,7 +16,6 @@ use mainstem_streams::{Error, LeaderLocation, StreamRef};
 use tokio::time::timeout;
 use wire_kafka::ErrorCode;
 
-use super::require_format;
 use crate::error::{Refused, plain, refused};
 use crate::groups::GroupEntry;
 use crate::records::{Isolation, Seek};
@@ -249,10 +248,7 @@ async fn execute(store: &Topics, command: &ShareCommand, settings: &GroupSetting
         _ => None,
     };
     let config = settings.to_consumer_config(&command.group);
-    let format = require_format(streams)
-        .await
-        .map_err(|_| refused(Error::NotAvailable))?;
-    let mut stored = consumers.put_share(&share, config, start_seq, format).await;
+    let mut stored = consumers.put_share(&share, config, start_seq).await;
     if stored.is_ok() && command.action() == ShareAction::Reset {
         stored = consumers.reset_share(&share, command.offset as u64 + 1).await;
     }

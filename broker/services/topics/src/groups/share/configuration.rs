@@ -6,7 +6,7 @@ use mainstem_rpc::topics::{GroupSettingsChange, GroupSettingsRequest, GroupSetti
 use mainstem_streams::{Error, LeaderLocation};
 use wire_kafka::ErrorCode;
 
-use super::{check_name, dead_letters, require_format};
+use super::{check_name, dead_letters};
 use crate::admin::Operation;
 use crate::error::{Refused, plain, refused};
 use crate::groups::{GroupEntry, offsets};
@@ -71,7 +71,6 @@ impl Scope<'_> {
         }
         check_name(group)?;
         let streams = &self.store.streams;
-        require_format(streams).await?;
         offsets::get_or_create_stream(streams, self.account())
             .await
             .map_err(refused)?;
@@ -94,11 +93,9 @@ impl Scope<'_> {
     ) -> Result<GroupSettingsResponse, Refused> {
         let cluster = self.store.streams.cluster();
         let stream = match self.store.streams.look_up(self.account(), offsets::STREAM).await {
-            Ok(stream) if cluster.require_format_7().await.map_err(refused)?.is_some() => stream,
-            Ok(_) | Err(Error::StreamNotFound) if change.is_none() => {
-                return Ok(GroupSettingsResponse::default());
-            }
-            other => return Err(refused(other.err().unwrap_or(Error::NotAvailable))),
+            Ok(stream) => stream,
+            Err(Error::StreamNotFound) if change.is_none() => return Ok(GroupSettingsResponse::default()),
+            Err(error) => return Err(refused(error)),
         };
         let request = GroupSettingsRequest {
             account: self.account().to_owned(),

@@ -10,7 +10,7 @@ use wire_kafka::messages::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatRespon
 
 use super::commands::{self, PartitionCommand};
 use super::membership::{FirstSubscription, HeartbeatContext, JOIN_EPOCH};
-use super::{check_name, dead_letters, require_format};
+use super::{check_name, dead_letters};
 use crate::error::{Refused, error_fields, plain};
 use crate::groups::assigned::text_bytes;
 use crate::groups::{Caller, GroupEntry};
@@ -132,7 +132,6 @@ impl GroupEntry {
         if self.members().share.is_some() {
             return Ok(());
         }
-        require_format(&store.streams).await?;
         let mut cached = self.offsets.lock().await;
         let loaded = self.load_offsets(store, cached.take()).await.map_err(plain)?;
         let has_offsets = !cached.insert(loaded).0.is_empty();

@@ -13,13 +13,12 @@ mod heartbeat;
 mod membership;
 mod records;
 
-use mainstem_streams::{Format7, Streams};
 use wire_kafka::ErrorCode;
 
 pub use self::admin::ShareOffsetReset;
 pub(super) use self::membership::ShareGroup;
 pub use self::records::{SharePartition, SharedRecords};
-use crate::error::{Refused, coordinator_code, plain};
+use crate::error::Refused;
 use crate::routes::position::GROUP_PREFIX;
 
 /// The type and the protocol that lists of groups report.
@@ -38,14 +37,4 @@ pub fn check_name(group: &str) -> Result<(), Refused> {
         return Ok(());
     };
     Err((ErrorCode::INVALID_REQUEST, reason))
-}
-
-async fn require_format(streams: &Streams) -> Result<Format7, Refused> {
-    let format = streams.cluster().require_format_7().await;
-    format
-        .map_err(|error| plain(coordinator_code(&error)))?
-        .ok_or_else(|| {
-            let reason = "share groups are available once all nodes have been upgraded";
-            (ErrorCode::INVALID_REQUEST, reason.to_owned())
-        })
 }

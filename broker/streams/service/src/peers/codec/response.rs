@@ -111,7 +111,7 @@ impl ResponseBody for Vec<LeaderReport> {
                 nodes.iter().for_each(|node| out.put_varint(*node));
             }
         }
-        // Terms go last, where older nodes ignore them.
+        // The terms of all reports come last.
         self.iter().for_each(|report| out.put_varint(report.term));
     }
 
@@ -132,7 +132,7 @@ impl ResponseBody for Vec<LeaderReport> {
         let count = read_count(bytes, MAX_GROUPS)?;
         let mut all: Self = (0..count).map(|_| one(bytes)).collect::<Result<_, Malformed>>()?;
         for report in &mut all {
-            report.term = bytes.varint().unwrap_or_default();
+            report.term = bytes.varint()?;
         }
         Ok(all)
     }
@@ -215,7 +215,7 @@ impl ResponseBody for Vec<(StreamId, StreamInfo)> {
             ];
             numbers.iter().for_each(|number| out.put_varint(*number));
         }
-        // The sizes in tiered storage go last, where older nodes ignore them.
+        // The tiered sizes of all streams come last.
         for (_, info) in self {
             out.put_varint(info.state.remote_bytes);
             out.put_varint(info.state.backlog_bytes);
@@ -253,8 +253,8 @@ impl ResponseBody for Vec<(StreamId, StreamInfo)> {
         let count = read_count(bytes, MAX_STREAMS)?;
         let mut all: Self = (0..count).map(|_| one(bytes)).collect::<Result<_, Malformed>>()?;
         for (_, info) in &mut all {
-            info.state.remote_bytes = bytes.varint().unwrap_or_default();
-            info.state.backlog_bytes = bytes.varint().unwrap_or_default();
+            info.state.remote_bytes = bytes.varint()?;
+            info.state.backlog_bytes = bytes.varint()?;
         }
         Ok(all)
     }

@@ -54,9 +54,7 @@ impl Handler for User {
         check(context, self)?;
         assessment.warnings = acl_warnings(context, self, current)?;
         if stored.is_some() {
-            let format = context.service.store()?.streams.cluster().load_format_version();
-            assessment.directory_changes =
-                read(context, |_, rows| changes(context, rows, self, None, format))??;
+            assessment.directory_changes = read(context, |_, rows| changes(context, rows, self, None))??;
         }
         let has_password = self.password.is_some() || self.password_hash.is_some();
         match stored {
@@ -93,7 +91,6 @@ impl Handler for User {
         let name = &self.name;
         let stored = authorized_row(context, name)?.unwrap_or_default();
         let hashes = new_hashes(context, self, stored.hashes).await?;
-        let format = service.store()?.streams.cluster().load_format_version();
         let plan = |rows: &Rows| {
             check_version(context, rows, name)?;
             if self.access_only && !rows.users.contains_key(name) {
@@ -101,7 +98,7 @@ impl Handler for User {
                     "user {name:?} not found: declare it without access_only in its default account"
                 )));
             }
-            changes(context, rows, self, hashes.as_ref(), format)
+            changes(context, rows, self, hashes.as_ref())
         };
         service.directory.change(actor, "user.put", name, plan).await?;
         Ok(())
@@ -210,12 +207,11 @@ async fn new_hashes(context: Context<'_>, entry: &User, current: Vec<String>) ->
 /// Fails if the directory would refuse the entry, apart from missing roles, which the same run may create.
 fn check(context: Context<'_>, entry: &User) -> Result<()> {
     let Context { service, actor } = context;
-    let format = service.store()?.streams.cluster().load_format_version();
     let mut entry = entry.clone();
     entry.roles.retain(|role| service.role(actor, role).is_ok());
     Ok(service
         .directory
-        .dry_run(actor, &|rows| changes(context, rows, &entry, None, format))?)
+        .dry_run(actor, &|rows| changes(context, rows, &entry, None))?)
 }
 
 fn changes(
@@ -223,7 +219,6 @@ fn changes(
     rows: &Rows,
     entry: &User,
     hashes: Option<&NewHashes>,
-    format_version: u32,
 ) -> Result<Vec<Change>, DirectoryError> {
     let account = &context.actor.account().name;
     let name = &entry.name;
@@ -246,7 +241,7 @@ fn changes(
         // Setting the same tags again would widen the rights of a user that format 6 stored.
         if user.tags != entry.rabbitmq_tags || user.effective_role() != role {
             user.admin_role = None;
-            user.set_tags(&entry.rabbitmq_tags, format_version);
+            user.set_tags(&entry.rabbitmq_tags);
             user.admin_role = entry.admin_role.or(user.admin_role);
         }
     }
