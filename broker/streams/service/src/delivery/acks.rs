@@ -86,11 +86,11 @@ impl ConsumerEngine {
                 self.handle_pull(key, request);
             }
         }
-        let owners = self
+        let queue = self
             .consumers
             .get(&key)
-            .and_then(|consumer| consumer.owners.as_ref());
-        if owners.is_some_and(|owners| owners.awaits_claims()) {
+            .and_then(|consumer| consumer.kind.queue());
+        if queue.is_some_and(|queue| queue.owners.awaits_claims()) {
             self.make_ready(key);
         }
         self.arm_timer(key);
@@ -139,7 +139,7 @@ impl ConsumerEngine {
             // stream.
             consumer.mark_acked(seq);
         }
-        if let Some(dead) = &mut consumer.dead_letters {
+        if let Some(dead) = consumer.kind.dead_letters_mut() {
             dead.mark_unready(seq, None);
             // A client that rejected the message is waiting for its removal to be confirmed.
             let rejected = dead
@@ -215,7 +215,7 @@ impl ConsumerEngine {
         consumer.last_used_ns = self.now_ns;
         // Queue messages are requeued in any order, so for them a sequence below the ack floor does not mean that the nak is
         // stale.
-        let is_below = consumer.owners.is_none() && ack.consumer_seq <= consumer.ack_floor.consumer;
+        let is_below = !consumer.is_queue() && ack.consumer_seq <= consumer.ack_floor.consumer;
         if is_below || consumer.pending.get(ack.stream_seq).is_none() {
             return;
         }
@@ -311,7 +311,7 @@ impl ConsumerEngine {
         let flow = self
             .consumers
             .get_mut(&key)
-            .and_then(|consumer| consumer.push.as_mut()?.flow.as_mut());
+            .and_then(|consumer| consumer.kind.push_mut()?.flow.as_mut());
         if flow.is_some_and(|flow| flow.on_response(id)) {
             let consumer = self.consumers.get(&key);
             if consumer.is_some_and(|consumer| consumer.config.ack_policy == AckPolicy::FlowControl) {
@@ -325,8 +325,8 @@ impl ConsumerEngine {
 /// Acknowledges one message. Returns whether it was pending.
 fn ack_one(consumer: &mut Consumer, seq: u64) -> bool {
     let was_pending = consumer.pending.remove(seq).is_some();
-    if let Some(owners) = &mut consumer.owners {
-        owners.release(seq);
+    if let Some(queue) = consumer.kind.queue_mut() {
+        queue.owners.release(seq);
     }
     if was_pending {
         consumer.mark_acked(seq);

@@ -7,20 +7,23 @@ use mainstem_storage::StorageError;
 
 use super::attempts::{DeliveryEnd, DeliveryState, ENDED_FLAG};
 use super::changes::RemovalReason;
-use super::consumer::{Consumer, Pace, ProgressDelta};
+use super::consumer::{Consumer, ConsumerKind, Pace, ProgressDelta, Reservation};
 use super::input::ConsumerKey;
-use super::owners::{Owners, queue_consumer};
 use super::pending::PendingAcks;
-use super::priorities::Priorities;
-use super::push::Push;
-use super::selectors::has_skipped_messages;
+use super::queue::owners::{is_owned, queue_consumer};
+use super::queue::priorities::Priorities;
+use super::queue::selectors::has_skipped_messages;
+use super::reading::ReadState;
 use super::spans::TracedDeliveries;
+use super::stream::StreamConsumer;
+use super::stream::initial_messages::restore_initial_messages;
+use super::stream::push::Push;
 use super::{ConsumerEngine, Timer, waiting};
 use crate::command::StreamId;
-use crate::config::{AckPolicy, ConsumerConfig, DeliverPolicy, ReplayPolicy, share_group_of};
+use crate::config::{AckPolicy, ConsumerConfig, share_group_of};
 use crate::events::{StreamEvents, Target};
 use crate::handle::{ConsumerRef, StreamRef};
-use crate::machine::{ConsumerState, MAX_LEAD_NS, SeqSet, StreamState, View};
+use crate::machine::{ConsumerState, StreamState, View};
 use crate::matching::Filters;
 
 /// Interval at which a new leader activates its queues, to spread the load.
@@ -121,8 +124,11 @@ impl ConsumerEngine {
             tracing::error!(stream = key.0.0, consumer = key.1.0, %error, "cannot restore consumer");
             None
         })?;
-        consumer.needs_initial_info =
-            consumer.is_push() && consumer.delivered.consumer == 0 && is_recent(consumer.created_ns, wall_ns);
+        if let Some(stream) = consumer.kind.stream_mut() {
+            stream.needs_initial_info = stream.push.is_some()
+                && consumer.delivered.consumer == 0
+                && is_recent(consumer.created_ns, wall_ns);
+        }
         let has_pending = !consumer.pending.is_empty();
         let name = Box::from(&**consumer.handle.name());
         self.keys_by_name.insert((key.0, name), key);
@@ -149,7 +155,7 @@ impl ConsumerEngine {
             && let Some(up_to) = consumer.next_reservation(None)
         {
             consumer.delta.reserve = up_to;
-            consumer.requested_reservation = up_to;
+            consumer.reservation.requested = up_to;
             self.dirty.insert(key);
         }
     }
@@ -169,14 +175,17 @@ impl ConsumerEngine {
         if filters_changed && consumer.has_unacked() {
             self.refiltered.insert(key);
         }
-        (consumer.cached_count, consumer.initial_info) = (None, None);
-        consumer.needs_initial_info = false;
+        consumer.cached_count = None;
         let mut redeliver = Vec::new();
-        if config.deliver_subject != consumer.config.deliver_subject
-            || config.deliver_group != consumer.config.deliver_group
-        {
-            consumer.push = new_push_state(&consumer.handle, &config, self.now_ns);
-            redeliver = consumer.pending.sequences().collect();
+        if let Some(stream) = consumer.kind.stream_mut() {
+            stream.initial_info = None;
+            stream.needs_initial_info = false;
+            if config.deliver_subject != consumer.config.deliver_subject
+                || config.deliver_group != consumer.config.deliver_group
+            {
+                stream.push = new_push_state(&consumer.handle, &config, self.now_ns);
+                redeliver = consumer.pending.sequences().collect();
+            }
         }
         if config.pause_until_ns != consumer.config.pause_until_ns {
             consumer.is_paused = config.pause_until_ns > self.parts.clock.wall_ns();
@@ -228,21 +237,25 @@ pub(super) fn restore_consumer(
     let handle = ConsumerRef::new(stream, Arc::clone(&state.name));
     let mut consumer = consumer_from_state(key, handle, state, stream_state, now_ns);
     consumer.is_paused = state.config.pause_until_ns > wall_ns;
-    if consumer.share.is_some() {
+    if consumer.is_share() {
         consumer.restore_share(state, now_ns, wall_ns);
         return Ok(Some(consumer));
     }
-    if consumer.owners.is_some() {
-        consumer.priorities = Priorities::for_stream(events, stream_state);
+    if let Some(queue) = consumer.kind.queue_mut() {
+        queue.priorities = Priorities::for_stream(events, stream_state);
     }
     let lead_ns = view.last_timestamp_ns().saturating_sub(wall_ns);
     restore_pending(&mut consumer, state, (now_ns, wall_ns), lead_ns);
-    if consumer.owners.is_some() && consumer.priorities.is_none() && has_skipped_messages(view, &consumer)? {
-        consumer.priorities = Some(Box::default());
+    if consumer.is_queue()
+        && consumer.kind.priorities().is_none()
+        && has_skipped_messages(view, &consumer)?
+        && let Some(queue) = consumer.kind.queue_mut()
+    {
+        queue.priorities = Some(Box::default());
     }
-    if consumer.priorities.is_some() && consumer.reserved <= consumer.delivered.stream {
+    if consumer.kind.priorities().is_some() && consumer.reservation.committed <= consumer.delivered.stream {
         // No reservation of future deliveries is outstanding, so the previous leader's deliveries are known exactly.
-        consumer.maybe_delivered_seq = 0;
+        consumer.reservation.maybe_delivered = 0;
     }
     restore_initial_messages(view, &mut consumer)?;
     Ok(Some(consumer))
@@ -256,9 +269,19 @@ fn consumer_from_state(
     now_ns: u64,
 ) -> Consumer {
     let takes_acks = state.config.ack_policy != AckPolicy::None;
+    let kind = if state.config.is_share() {
+        ConsumerKind::Share(Box::default())
+    } else if is_owned(&state.config) && !state.config.is_push() {
+        ConsumerKind::Queue(Box::default())
+    } else {
+        ConsumerKind::Stream(StreamConsumer {
+            push: new_push_state(&handle, &state.config, now_ns),
+            ..StreamConsumer::default()
+        })
+    };
     Consumer {
         key,
-        push: new_push_state(&handle, &state.config, now_ns),
+        kind,
         handle,
         filters: state.filters.clone(),
         config: Arc::clone(&state.config),
@@ -267,25 +290,19 @@ fn consumer_from_state(
         next_seq: state.delivered.stream + 1,
         delivered: state.delivered,
         ack_floor: state.ack_floor,
-        reserved: state.reserved,
-        requested_reservation: state.reserved,
-        maybe_delivered_seq: if takes_acks {
-            state.reserved.min(stream.last_seq)
-        } else {
-            0
+        reservation: Reservation {
+            committed: state.reserved,
+            requested: state.reserved,
+            maybe_delivered: if takes_acks {
+                state.reserved.min(stream.last_seq)
+            } else {
+                0
+            },
         },
         cached_count: None,
-        last_per_subject: SeqSet::default(),
-        unlisted_up_to: None,
         pending: PendingAcks::default(),
         traced: TracedDeliveries::new(),
-        owners: Owners::from_config(&state.config),
-        dead_letters: None,
-        priorities: None,
-        single_active: None,
-        share: state.config.is_share().then(Box::default),
         waiting: waiting::PullQueue::default(),
-        pin: None,
         reset: None,
         is_paused: false,
         pace: Pace::default(),
@@ -293,13 +310,8 @@ fn consumer_from_state(
         last_used_ns: now_ns,
         activity: state.activity,
         exhausted: BTreeSet::new(),
-        initial_info: None,
-        needs_initial_info: false,
         is_ready: false,
-        is_reading: false,
-        unpacked: None,
-        last_index: 0,
-        misses: None,
+        read: ReadState::default(),
     }
 }
 
@@ -320,9 +332,9 @@ fn restore_pending(
     (now_ns, wall_ns): (u64, u64),
     lead_ns: u64,
 ) {
-    if let Some(owners) = &mut consumer.owners {
+    if let Some(queue) = consumer.kind.queue_mut() {
         consumer.pending.keep_order();
-        owners.await_claims(now_ns);
+        queue.owners.await_claims(now_ns);
     }
     for pending in state.pending.values() {
         let seq = pending.stream_seq;
@@ -347,58 +359,9 @@ fn restore_pending(
             consumer.pending.set_state(seq, DeliveryState::Unconfirmed);
         } else {
             consumer.pending.set_state(seq, DeliveryState::Ended);
-            if left_ns > 0 && consumer.owners.is_some() {
+            if left_ns > 0 && consumer.is_queue() {
                 consumer.pending.mark_delayed(seq);
             }
         }
     }
-}
-
-/// Sets up delivery of the remaining messages that predate the consumer, for the policies that treat them specially: last per
-/// subject, and replay at the original pace.
-fn restore_initial_messages(view: &mut View, consumer: &mut Consumer) -> Result<(), StorageError> {
-    let stream = consumer.key.0;
-    // With one message per subject, every message is its subject's last.
-    let has_earlier = view
-        .stream(stream)
-        .is_some_and(|stream| stream.config.max_msgs_per_subject != 1);
-    // The subject index lacks remote messages. A consumer that has fallen behind them gets them all, rather than too few.
-    let next_seq = consumer.delivered.stream + 1;
-    let is_behind = view
-        .stream(stream)
-        .is_some_and(|stream| stream.has_remote() && next_seq < stream.first_local_seq());
-    let wants_last =
-        has_earlier && !is_behind && consumer.config.deliver_policy == DeliverPolicy::LastPerSubject;
-    let replays = consumer.config.replay_policy == ReplayPolicy::Original;
-    // If the consumer was created at a time that has been rewound, it is unknown which messages predate it.
-    let is_rewound = consumer.created_ns.saturating_sub(view.last_timestamp_ns()) > MAX_LEAD_NS;
-    if is_rewound || (!wants_last && !replays) {
-        return Ok(());
-    }
-    let since = view.local_seq_at_time(stream, consumer.created_ns)?;
-    if next_seq >= since {
-        return Ok(());
-    }
-    if replays {
-        consumer.pace.original_up_to = Some(since - 1);
-    }
-    if wants_last {
-        consumer.last_per_subject = SeqSet::default();
-        consumer.unlisted_up_to = Some(since - 1);
-        consumer.next_seq = since;
-        if !view.is_long_scan(stream, &consumer.filters)? {
-            list_initial_messages(view, consumer)?;
-        }
-    }
-    Ok(())
-}
-
-/// Fills a consumer's last-per-subject list, unless that is done. A long scan is a cache miss, if the lookup allows those.
-pub(super) fn list_initial_messages(view: &mut View, consumer: &mut Consumer) -> Result<(), StorageError> {
-    if let Some(up_to) = consumer.unlisted_up_to {
-        let from = consumer.delivered.stream + 1;
-        consumer.last_per_subject = view.initial_seqs(consumer.key, &consumer.filters, from, up_to)?;
-        consumer.unlisted_up_to = None;
-    }
-    Ok(())
 }

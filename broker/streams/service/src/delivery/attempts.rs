@@ -6,7 +6,7 @@
 use super::ConsumerEngine;
 use super::consumer::Consumer;
 use super::input::ConsumerKey;
-use super::owners::Owners;
+use super::queue::QueueConsumer;
 
 /// The reason that a delivery has ended without settling its message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,8 +63,8 @@ impl Consumer {
         }
         self.pending.decrement_delivery_count(seq);
         // Only a redelivery may arrive after a later message.
-        let keeps_order = |owners: &Owners| !owners.is_overtaken(seq);
-        if end != DeliveryEnd::Unsent || !self.owners.as_deref().is_some_and(keeps_order) {
+        let keeps_order = |queue: &QueueConsumer| !queue.owners.is_overtaken(seq);
+        if end != DeliveryEnd::Unsent || !self.kind.queue().is_some_and(keeps_order) {
             self.pending.mark_redelivered(seq);
         }
     }
@@ -73,7 +73,7 @@ impl Consumer {
     #[inline]
     pub(super) fn is_marked_redelivered(&self, seq: u64) -> bool {
         self.pending.is_marked_redelivered(seq)
-            || (seq <= self.maybe_delivered_seq && self.pending.get(seq).is_none())
+            || (seq <= self.reservation.maybe_delivered && self.pending.get(seq).is_none())
     }
 }
 
@@ -113,7 +113,7 @@ impl ConsumerEngine {
         // A consumer with owners learns of a lost reader directly.
         let delivered_ns = unacked.delivered_ns(consumer.ack_wait_ns(unacked.count));
         let may_be_lost =
-            consumer.owners.is_none() && self.parts.registry.disconnects().may_have_lost(delivered_ns);
+            !consumer.is_queue() && self.parts.registry.disconnects().may_have_lost(delivered_ns);
         match unacked.state {
             DeliveryState::Ended => self.requeue(key, seq),
             _ if may_be_lost => self.end_delivery(key, seq, DeliveryEnd::Interrupted),

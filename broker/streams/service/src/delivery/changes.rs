@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::consumer::{Consumer, InfoRequest};
 use super::input::ConsumerKey;
-use super::owners::queue_consumer;
+use super::queue::owners::queue_consumer;
 use super::{ConsumerEngine, Timer};
 use crate::command::{Command, ConsumerId, StreamId};
 use crate::events::{Advisory, Status};
@@ -153,12 +153,7 @@ impl ConsumerEngine {
             }
             let may_get = self.consumers.get(&key).is_some_and(|consumer| {
                 let is_behind = consumer.next_seq <= status.last_seq || consumer.pending.queued() > 0;
-                let has_demand = match (&consumer.push, &consumer.share) {
-                    (Some(push), _) => push.active,
-                    (None, Some(share)) => share.has_waiters(),
-                    (None, None) => !consumer.waiting.is_empty(),
-                };
-                has_demand && is_behind
+                consumer.has_recipient() && is_behind
             });
             if may_get {
                 self.make_ready(key);
@@ -166,10 +161,12 @@ impl ConsumerEngine {
             let head_changed = change.removed && !change.consumers;
             let needs_check = |consumer: &Consumer| {
                 let dead = consumer
-                    .dead_letters
-                    .as_ref()
+                    .kind
+                    .dead_letters()
                     .filter(|_| consumer.waiting.is_empty());
-                dead.is_some_and(|dead| head_changed || consumer.priorities.is_some() || dead.needs_check())
+                dead.is_some_and(|dead| {
+                    head_changed || consumer.kind.priorities().is_some() || dead.needs_check()
+                })
             };
             if self.consumers.get(&key).is_some_and(|active| needs_check(active)) {
                 self.serve(key);
@@ -215,7 +212,7 @@ impl ConsumerEngine {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };
-        consumer.last_per_subject.remove_below(first_seq);
+        consumer.kind.unlist_below(first_seq);
         if consumer.exhausted.first().is_some_and(|&seq| seq < first_seq) {
             consumer.exhausted = consumer.exhausted.split_off(&first_seq);
         }
@@ -294,7 +291,7 @@ impl ConsumerEngine {
         };
         for seq in deleted {
             consumer.exhausted.remove(seq);
-            consumer.last_per_subject.remove(*seq);
+            consumer.kind.unlist(*seq);
         }
         let is_pending = |seq: &&u64| consumer.pending.get(**seq).is_some();
         let deleted: Vec<u64> = deleted.iter().filter(is_pending).copied().collect();
@@ -313,7 +310,7 @@ impl ConsumerEngine {
         let Some(consumer) = self
             .consumers
             .get(&key)
-            .filter(|consumer| reason == RemovalReason::Removed && consumer.share.is_none())
+            .filter(|consumer| reason == RemovalReason::Removed && !consumer.is_share())
         else {
             return;
         };

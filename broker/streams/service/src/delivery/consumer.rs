@@ -7,23 +7,20 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::credit::ConsumerCredit;
-use super::dead_messages::DeadLetterState;
 use super::input::ConsumerKey;
-use super::owners::Owners;
 use super::pending::PendingAcks;
 use super::picks::CachedCount;
-use super::priorities::Priorities;
-use super::priority_groups::Pin;
-use super::push::Push;
+use super::queue::QueueConsumer;
+use super::reading::ReadState;
 use super::reset::Reset;
-use super::share::ShareState;
-use super::single_active::SingleActive;
+use super::share::ShareConsumer;
 use super::spans::TracedDeliveries;
+use super::stream::StreamConsumer;
 use super::waiting;
 use crate::command::{self, SeqPair};
 use crate::config::{AckPolicy, ConsumerConfig, PriorityPolicy, Retention};
 use crate::handle::ConsumerRef;
-use crate::machine::{Activity, MissHistory, SeqSet};
+use crate::machine::Activity;
 use crate::matching::Filters;
 use crate::share::SettleError;
 use crate::types::{Ack, AckKind, ConsumerInfo};
@@ -34,6 +31,7 @@ const MAX_EXHAUSTED: usize = 65_536;
 /// The runtime state of one consumer. `Progress` commands carry it to the state machine.
 pub(super) struct Consumer {
     pub(super) key: ConsumerKey,
+    pub(super) kind: ConsumerKind,
     pub(super) handle: ConsumerRef,
     pub(super) config: Arc<ConsumerConfig>,
     pub(super) retention: Retention,
@@ -43,33 +41,12 @@ pub(super) struct Consumer {
     pub(super) next_seq: u64,
     pub(super) delivered: SeqPair,
     pub(super) ack_floor: SeqPair,
-    /// Committed reservation: stream sequences up to this one may be delivered.
-    pub(super) reserved: u64,
-    /// Highest reservation requested, whether committed or not.
-    pub(super) requested_reservation: u64,
-    /// A previous leader may have delivered sequences up to this one, so they are marked as redelivered.
-    pub(super) maybe_delivered_seq: u64,
+    pub(super) reservation: Reservation,
     /// Cached number of undelivered messages, which can be expensive to count.
     pub(super) cached_count: Option<CachedCount>,
-    /// Undelivered initial messages of a last-per-subject consumer. They precede all others.
-    pub(super) last_per_subject: SeqSet,
-    /// Set until a long scan has filled `last_per_subject`: the last sequence that predates the consumer.
-    pub(super) unlisted_up_to: Option<u64>,
     pub(super) pending: PendingAcks,
     pub(super) traced: TracedDeliveries,
-    /// Delivery ownership. Only queue consumers have it.
-    pub(super) owners: Option<Box<Owners>>,
-    /// Expiry and dead-letter state. Only queue consumers have it.
-    pub(super) dead_letters: Option<Box<DeadLetterState>>,
-    /// Set if a queue delivers out of stream order, because of priorities or selectors.
-    pub(super) priorities: Option<Box<Priorities>>,
-    /// Set if a queue has a single active consumer.
-    pub(super) single_active: Option<Box<SingleActive>>,
-    /// Set if the consumer belongs to a share group.
-    pub(super) share: Option<Box<ShareState>>,
     pub(super) waiting: waiting::PullQueue,
-    pub(super) push: Option<Push>,
-    pub(super) pin: Option<Box<Pin>>,
     pub(super) reset: Option<Box<Reset>>,
     pub(super) is_paused: bool,
     pub(super) pace: Pace,
@@ -79,21 +56,27 @@ pub(super) struct Consumer {
     pub(super) activity: Activity,
     /// The newest [`MAX_EXHAUSTED`] messages that reached the delivery limit and have not been acknowledged or removed since.
     pub(super) exhausted: BTreeSet<u64>,
-    /// A new push consumer's info from before its first delivery, kept for the create response.
-    pub(super) initial_info: Option<Box<ConsumerInfo>>,
-    /// Whether `initial_info` must be saved before the first delivery.
-    pub(super) needs_initial_info: bool,
     /// Whether the consumer is in the engine's `ready` queue.
     pub(super) is_ready: bool,
-    /// Whether a reader thread is loading data for the consumer.
-    pub(super) is_reading: bool,
-    /// A compressed Kafka batch that a reader thread has just decompressed for the consumer, with the batch's log entry index
-    /// and its position in that entry.
-    pub(super) unpacked: Option<Box<((u64, u32), crate::unpack::Unpacked)>>,
-    /// Index of the log entry that held the last message of the previous delivery batch.
-    pub(super) last_index: u64,
-    /// Cache misses so far in the lookup of the next messages.
-    pub(super) misses: Option<Box<MissHistory>>,
+    pub(super) read: ReadState,
+}
+
+/// The kind of a consumer, with the state that only this kind has. It is fixed while the consumer is active.
+#[expect(clippy::large_enum_variant, reason = "most consumers are of the largest kind")]
+pub(super) enum ConsumerKind {
+    Stream(StreamConsumer),
+    Queue(Box<QueueConsumer>),
+    Share(Box<ShareConsumer>),
+}
+
+/// The stream sequences that a leader may deliver before its deliveries are replicated. Each field is an inclusive upper bound.
+pub(super) struct Reservation {
+    /// Sequences up to this one may be delivered.
+    pub(super) committed: u64,
+    /// The highest sequence requested, whether committed or not.
+    pub(super) requested: u64,
+    /// A previous leader may have delivered sequences up to this one, so they are marked as redelivered.
+    pub(super) maybe_delivered: u64,
 }
 
 /// Delivery pacing, for credit, rate limits, retry delays and replay at the original pace.
@@ -277,7 +260,24 @@ fn push_seq(ranges: &mut Vec<(u64, u64)>, seq: u64) {
 
 impl Consumer {
     pub(super) fn is_push(&self) -> bool {
-        self.push.is_some()
+        self.kind.push().is_some()
+    }
+
+    pub(super) fn is_queue(&self) -> bool {
+        matches!(self.kind, ConsumerKind::Queue(_))
+    }
+
+    pub(super) fn is_share(&self) -> bool {
+        matches!(self.kind, ConsumerKind::Share(_))
+    }
+
+    /// Whether a client is waiting for messages.
+    pub(super) fn has_recipient(&self) -> bool {
+        match &self.kind {
+            ConsumerKind::Stream(StreamConsumer { push: Some(push), .. }) => push.active,
+            ConsumerKind::Stream(_) | ConsumerKind::Queue(_) => !self.waiting.is_empty(),
+            ConsumerKind::Share(share) => share.has_waiters(),
+        }
     }
 
     pub(super) fn takes_acks(&self) -> bool {
@@ -321,12 +321,12 @@ impl Consumer {
         let before = std::mem::replace(&mut self.config, config);
         self.waiting.authorized_generation = None;
         if self.config.priority_policy != PriorityPolicy::PinnedClient {
-            self.pin = None;
+            self.take_pin();
         }
         let is_wait_changed =
             (before.ack_wait_ns, &before.backoff_ns) != (self.config.ack_wait_ns, &self.config.backoff_ns);
         // A lock keeps the duration that its holder was told.
-        if is_wait_changed && self.share.is_none() {
+        if is_wait_changed && !self.is_share() {
             let config = &self.config;
             self.pending.move_deadlines(|count, deadline_ns| {
                 let delivered_ns = deadline_ns.saturating_sub(ack_wait_ns(&before, count));
@@ -359,7 +359,7 @@ impl Consumer {
     /// Records that a message is settled and needs no further delivery.
     pub(super) fn mark_acked(&mut self, seq: u64) {
         self.delta.mark_acked(seq);
-        if let Some(priorities) = &mut self.priorities {
+        if let Some(priorities) = self.kind.priorities_mut() {
             priorities.mark_settled(seq);
         }
     }
@@ -374,21 +374,22 @@ impl Consumer {
         match self.pending.first() {
             None => {
                 // The remaining last-per-subject messages are undelivered, so the floor stays below them.
-                let next_seq = match self.unlisted_up_to {
-                    Some(_) => self.delivered.stream.max(self.ack_floor.stream) + 1,
-                    None => self.last_per_subject.first().unwrap_or(self.next_seq),
+                let initial = self.kind.stream().map(|stream| &stream.last_per_subject);
+                let next_seq = if initial.is_some_and(|initial| initial.unlisted_up_to.is_some()) {
+                    self.delivered.stream.max(self.ack_floor.stream) + 1
+                } else {
+                    initial
+                        .and_then(|initial| initial.seqs.first())
+                        .unwrap_or(self.next_seq)
                 };
                 self.ack_floor = SeqPair {
                     consumer: self.delivered.consumer,
                     stream: next_seq.saturating_sub(1),
                 }
             }
-            Some((seq, initial_info)) => {
+            Some((seq, first)) => {
                 self.ack_floor.stream = self.ack_floor.stream.max(seq - 1);
-                self.ack_floor.consumer = self
-                    .ack_floor
-                    .consumer
-                    .max(initial_info.consumer_seq.saturating_sub(1));
+                self.ack_floor.consumer = self.ack_floor.consumer.max(first.consumer_seq.saturating_sub(1));
             }
         }
     }

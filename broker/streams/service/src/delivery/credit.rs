@@ -86,7 +86,11 @@ impl Consumer {
             .requests
             .iter_mut()
             .map(|request| &mut request.credit);
-        self.push.iter_mut().map(|push| &mut push.credit).chain(pulls)
+        self.kind
+            .push_mut()
+            .into_iter()
+            .map(|push| &mut push.credit)
+            .chain(pulls)
     }
 
     /// Whether all recipients have yet to grant the credit requested from them, so that a lookup would be in vain.
@@ -188,7 +192,7 @@ impl Consumer {
                 spent_bytes: 0,
             }
         };
-        if let Some(push) = &mut self.push {
+        if let Some(push) = self.kind.push_mut() {
             push.credit.get_or_insert_with(|| request(&push.to));
         }
         for index in chosen {
@@ -214,7 +218,7 @@ impl Consumer {
 
     /// Charges `bytes` that were just sent to the current recipient.
     pub(super) fn spend_credit(&mut self, node: &Node, bytes: u64) {
-        let (to, credit) = match (&mut self.push, self.waiting.requests.front_mut()) {
+        let (to, credit) = match (self.kind.push_mut(), self.waiting.requests.front_mut()) {
             (Some(push), _) => (&push.to, &mut push.credit),
             (None, Some(request)) => (&request.to, &mut request.credit),
             (None, None) => return,
@@ -228,13 +232,13 @@ impl Consumer {
     /// Releases the credit that the consumer is not about to use. Call it whenever the consumer has been served.
     pub(super) fn release_credit(&mut self, now_ns: u64) {
         let credit = &mut self.pace.credit;
-        if !self.is_reading {
+        if !self.read.is_running {
             credit.advance = None;
         }
         if !credit.has_requests {
             return;
         }
-        let continues = std::mem::take(&mut credit.is_waiting) || self.is_reading || self.is_ready;
+        let continues = std::mem::take(&mut credit.is_waiting) || self.read.is_running || self.is_ready;
         let mut has_requests = false;
         let mut due_ns = None;
         for slot in self.credits() {

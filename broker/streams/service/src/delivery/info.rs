@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::ConsumerEngine;
@@ -61,21 +60,25 @@ impl ConsumerEngine {
         if self
             .consumers
             .get(&key)
-            .is_none_or(|consumer| !consumer.needs_initial_info)
+            .is_none_or(|consumer| !consumer.kind.needs_initial_info())
         {
             return true;
         }
         let (info, missed) = self.build_info(key, Reads::Disk);
         if let Some(missed) = missed
             && let Some(consumer) = self.consumers.get_mut(&key)
-            && let Some(ahead_bytes) = consumer.misses.get_or_insert_default().record(&missed)
+            && let Some(ahead_bytes) = consumer.read.misses.get_or_insert_default().record(&missed)
         {
             self.read_for(key, DiskRead::State(missed, ahead_bytes));
             return false;
         }
-        if let Some(consumer) = self.consumers.get_mut(&key) {
-            consumer.initial_info = info.map(Box::new);
-            consumer.needs_initial_info = false;
+        if let Some(stream) = self
+            .consumers
+            .get_mut(&key)
+            .and_then(|consumer| consumer.kind.stream_mut())
+        {
+            stream.initial_info = info.map(Box::new);
+            stream.needs_initial_info = false;
         }
         true
     }
@@ -113,7 +116,10 @@ impl ConsumerEngine {
     ) {
         if let Purpose::Creation { requested_ns } = purpose
             && let Some(consumer) = self.consumers.get_mut(&key)
-            && let Some(info) = consumer.initial_info.take()
+            && let Some(info) = consumer
+                .kind
+                .stream_mut()
+                .and_then(|stream| stream.initial_info.take())
             && is_recent(info.created_ns, requested_ns)
         {
             return self.respond_with_info(key, Some(*info), reply);
@@ -135,8 +141,9 @@ impl ConsumerEngine {
         }
         if matches!(purpose, Purpose::Creation { .. })
             && let Some(consumer) = self.consumers.get_mut(&key)
+            && let Some(stream) = consumer.kind.stream_mut()
         {
-            consumer.needs_initial_info = false;
+            stream.needs_initial_info = false;
         }
         if purpose == Purpose::Monitoring {
             drop(reply.send(info));
@@ -161,10 +168,7 @@ impl ConsumerEngine {
 
     /// Whether the consumer's deliver subject has a subscriber.
     pub(crate) fn is_bound(&mut self, key: ConsumerKey) -> bool {
-        let push = self
-            .consumers
-            .get(&key)
-            .and_then(|consumer| consumer.push.as_ref());
+        let push = self.consumers.get(&key).and_then(|consumer| consumer.kind.push());
         push.is_some_and(|push| push.has_subscriber(&*self.parts.events))
     }
 
@@ -202,8 +206,10 @@ impl ConsumerEngine {
             });
         };
         consumer.waiting.drop_unsubscribed(&*self.parts.events);
-        if let Some(owners) = &mut consumer.owners {
-            owners.prune_idle(consumer.handle.stream().account(), &*self.parts.events);
+        if let Some(queue) = consumer.kind.queue_mut() {
+            queue
+                .owners
+                .prune_idle(consumer.handle.stream().account(), &*self.parts.events);
         }
         let (mut info, missed) = with_view(&mut |view| consumer_info(view, consumer, Arc::clone(&stream)));
         if let Some(info) = &mut info {
@@ -234,27 +240,10 @@ fn consumer_info(view: &mut View, consumer: &mut Consumer, stream: Arc<str>) -> 
         num_waiting: consumer.waiting.len(),
         num_returned: consumer.pending.queued(),
         num_delayed: consumer.pending.delayed().len(),
-        readers: reader_inboxes(consumer),
+        readers: consumer.reader_inboxes(),
         num_pending: count_undelivered(view, consumer).ok()?,
         push_bound: false,
-        pinned: consumer.pin.as_ref().map(|pin| pin.client.clone()),
+        pinned: consumer.kind.pinned_client().cloned(),
         cluster: None,
     })
-}
-
-fn reader_inboxes(consumer: &Consumer) -> Vec<Bytes> {
-    let Some(owners) = &consumer.owners else {
-        return Vec::new();
-    };
-    let waiting = consumer
-        .waiting
-        .requests
-        .iter()
-        .map(|request| &request.to.subject);
-    let standby = consumer
-        .single_active
-        .iter()
-        .flat_map(|single_active| &single_active.standby);
-    let standby = standby.map(|request| &request.to.subject);
-    waiting.chain(standby).chain(owners.inboxes()).cloned().collect()
 }

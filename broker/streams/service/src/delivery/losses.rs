@@ -28,7 +28,7 @@ impl ConsumerEngine {
     /// Traces the messages that a queue has dropped because it has no dead-letter exchange.
     pub(super) fn trace_dropped(&mut self, key: ConsumerKey) {
         if let Some(consumer) = self.consumers.get_mut(&key)
-            && let Some(dead) = &mut consumer.dead_letters
+            && let Some(dead) = consumer.kind.dead_letters_mut()
         {
             let losses = std::mem::take(&mut dead.losses);
             self.trace_losses(losses);

@@ -4,46 +4,37 @@
 //! lags behind it: progress is proposed in batches, deliveries are reserved in advance, and a restart marks reserved messages
 //! as redelivered. Idle consumers have no runtime state.
 //!
+//! The folders [`stream`], [`queue`] and [`share`] hold what only one [kind](consumer::ConsumerKind) of consumer needs.
+//!
 //! A *turn* is one iteration of the engine's event loop. A *slice* is a batch of deliveries for one consumer.
 
 mod acks;
 mod activation;
 mod attempts;
-mod bypass;
 mod changes;
 mod consumer;
 mod credit;
-mod dead_messages;
 mod deadlines;
-mod delayed_retry;
 mod disconnects;
 mod info;
 mod input;
 mod jobs;
 mod losses;
 mod moves;
-mod owners;
-mod peek;
 mod pending;
 mod picks;
 mod planner;
-mod priorities;
-mod priority_groups;
 mod progress;
 mod pulls;
-mod purge;
-mod push;
+mod queue;
 mod quiesce;
 mod reading;
-mod reap;
 mod reset;
-mod selectors;
 mod serve;
 mod share;
-mod single_active;
 mod slice;
 mod spans;
-mod subscription_waiters;
+mod stream;
 mod tick;
 mod time;
 mod timers;
@@ -62,7 +53,7 @@ pub use self::disconnects::announce_dropped_clients;
 pub(crate) use self::input::{ConsumerKey, EngineInbox, Input};
 use self::progress::Proposal;
 use self::reading::DiskReads;
-pub(crate) use self::subscription_waiters::SubscriptionWaiters;
+pub(crate) use self::stream::subscription_waiters::SubscriptionWaiters;
 pub(crate) use self::time::ExpiryGate;
 use self::timers::Timers;
 use crate::clock::Sleep;

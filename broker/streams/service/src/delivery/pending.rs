@@ -67,7 +67,7 @@ pub(super) struct PendingAcks {
     redelivery_queue: VecDeque<u64>,
     /// Replaces `redelivery_queue` if redeliveries must follow stream order.
     ordered_queue: Option<BTreeSet<u64>>,
-    /// Messages whose deadline ends a [retry delay](super::delayed_retry).
+    /// Messages whose deadline ends a [retry delay](super::queue::delayed_retry).
     delayed: BTreeSet<u64>,
     /// The annotations of a queue's messages. They are empty for any message that is only marked as redelivered.
     annotations: BTreeMap<u64, Arc<[u8]>>,

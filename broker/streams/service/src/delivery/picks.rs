@@ -1,9 +1,10 @@
 //! Selects the messages for a consumer's next delivery batch (slice), and counts its backlog.
 
-use super::activation::list_initial_messages;
+use super::ConsumerEngine;
 use super::consumer::Consumer;
 use super::input::ConsumerKey;
-use super::{ConsumerEngine, priorities};
+use super::queue::priorities;
+use super::stream::initial_messages::list_initial_messages;
 use crate::machine::{CacheMiss, Position, StreamState, View};
 use mainstem_storage::StorageError;
 
@@ -80,11 +81,11 @@ impl ConsumerEngine {
             .parts
             .machine
             .read_with_misses(!consumer.needs_disk(), |view| count_undelivered(view, consumer));
-        if missed.is_none() && !consumer.is_reading {
-            consumer.misses = None;
+        if missed.is_none() && !consumer.read.is_running {
+            consumer.read.misses = None;
         }
         let missed = missed?;
-        let ahead_bytes = consumer.misses.get_or_insert_default().record(&missed)?;
+        let ahead_bytes = consumer.read.misses.get_or_insert_default().record(&missed)?;
         Some((missed, ahead_bytes))
     }
 
@@ -136,7 +137,7 @@ fn fill_picks(
     max_bytes: u64,
 ) -> Result<(), StorageError> {
     let mut bytes = MAX_SLICE_BYTES.saturating_sub(max_bytes);
-    if consumer.priorities.is_some() {
+    if consumer.kind.priorities().is_some() {
         return priorities::pick_by_priority(view, consumer, picks, limit, bytes);
     }
     list_initial_messages(view, consumer)?;
@@ -144,7 +145,7 @@ fn fill_picks(
     let cursor = pick_new_messages(view, consumer, picks, limit, &mut bytes)?;
     let mut pending = count_pending(view, consumer, &cursor)?;
     // In a queue, requeued messages count too.
-    let is_queue = consumer.owners.is_some();
+    let is_queue = consumer.is_queue();
     if is_queue {
         let picked = picks.list.iter().filter(|pick| !pick.is_new).count();
         pending += consumer.pending.queued().saturating_sub(picked) as u64;
@@ -205,7 +206,12 @@ fn pick_new_messages(
     };
     let mut capacity = consumer.ack_capacity();
     let stable_seq = view.stable_seq(consumer.key.0);
-    for seq in consumer.last_per_subject.iter_from(0) {
+    for seq in consumer
+        .kind
+        .last_per_subject()
+        .into_iter()
+        .flat_map(|seqs| seqs.iter_from(0))
+    {
         if picks.is_full(limit, *bytes) {
             return Ok(cursor);
         }
@@ -279,7 +285,7 @@ pub(super) fn try_pick(
         picks.stop = StopReason::Blocked;
         return false;
     }
-    if consumer.takes_acks() && position.seq > consumer.reserved {
+    if consumer.takes_acks() && position.seq > consumer.reservation.committed {
         picks.stop = StopReason::NeedsReservation(position.seq);
         return false;
     }
@@ -321,8 +327,9 @@ impl CachedCount {
 /// Counts the messages that remain after `cursor`: later matches, and the rest of the last-per-subject list.
 fn count_pending(view: &mut View, consumer: &mut Consumer, cursor: &PickCursor) -> Result<u64, StorageError> {
     let listed = consumer
-        .last_per_subject
-        .len()
+        .kind
+        .last_per_subject()
+        .map_or(0, |seqs| seqs.len())
         .saturating_sub(cursor.last_per_subject_taken as u64);
     let id = consumer.key.0;
     let next_seq = cursor.next_seq;
@@ -384,7 +391,7 @@ fn extend_count(
 
 /// Counts all messages that the consumer has not delivered yet.
 pub(super) fn count_undelivered(view: &mut View, consumer: &mut Consumer) -> Result<u64, StorageError> {
-    if let Some(priorities) = &consumer.priorities {
+    if let Some(priorities) = consumer.kind.priorities() {
         return priorities.ready_count(view, (consumer.key.0, &consumer.pending));
     }
     list_initial_messages(view, consumer)?;
@@ -399,7 +406,10 @@ pub(super) fn count_undelivered(view: &mut View, consumer: &mut Consumer) -> Res
 impl Consumer {
     /// Whether its lookups have missed the cache so often that they read the disk.
     pub(super) fn needs_disk(&self) -> bool {
-        self.misses.as_ref().is_some_and(|misses| misses.needs_disk())
+        self.read
+            .misses
+            .as_ref()
+            .is_some_and(|misses| misses.needs_disk())
     }
 
     /// Returns the sequence to reserve up to, if a new reservation is due. `needed` is the sequence that a delivery is waiting
@@ -407,17 +417,17 @@ impl Consumer {
     pub(super) fn next_reservation(&self, needed: Option<u64>) -> Option<u64> {
         let up_to = match needed {
             // A share consumer does not count the deliveries that a failover interrupts.
-            _ if self.share.is_some() => return None,
+            _ if self.is_share() => return None,
             // With a limit of one delivery, clients expect no redeliveries. A failover marks all reserved messages as such, so
             // reserve only what is requested.
             _ if self.max_deliver() == Some(1) => needed? + self.demand().0.clamp(1, RESERVE_AHEAD / 32) - 1,
             Some(seq) => seq + RESERVE_AHEAD,
-            None if self.takes_acks() && self.next_seq + RESERVE_AHEAD / 2 > self.requested_reservation => {
+            None if self.takes_acks() && self.next_seq + RESERVE_AHEAD / 2 > self.reservation.requested => {
                 self.next_seq + RESERVE_AHEAD
             }
             None => return None,
         };
-        Some(up_to).filter(|&up_to| up_to > self.requested_reservation)
+        Some(up_to).filter(|&up_to| up_to > self.reservation.requested)
     }
 
     /// Corrects the cached count for new messages that were selected but then left for the next slice.
@@ -425,7 +435,7 @@ impl Consumer {
         let last = picks.list.iter().rev().find(|pick| pick.is_new);
         let is_next = last.is_none_or(|last| last.position.seq + 1 == self.next_seq);
         match &mut self.cached_count {
-            Some(cached) if is_next && self.last_per_subject.is_empty() => {
+            Some(cached) if is_next && self.kind.last_per_subject().is_none() => {
                 cached.next_seq = self.next_seq;
                 cached.count += picks.deferred_count;
             }
@@ -436,20 +446,21 @@ impl Consumer {
     /// Releases the unused part of the reservation, so that the next leader does not treat it as delivered. Sequences that a
     /// previous leader may have delivered stay reserved. Returns whether anything was released.
     pub(super) fn release_reservation(&mut self) -> bool {
-        if self.priorities.is_some() && self.maybe_delivered_seq > 0 {
+        if self.kind.priorities().is_some() && self.reservation.maybe_delivered > 0 {
             // Messages that a previous leader may have delivered still wait behind others of higher priority.
             return false;
         }
-        let delivered = self.delivered.stream.max(self.maybe_delivered_seq);
+        let delivered = self.delivered.stream.max(self.reservation.maybe_delivered);
         // Include reservations that are not committed or proposed yet.
         let reserved = self
-            .reserved
-            .max(self.requested_reservation)
+            .reservation
+            .committed
+            .max(self.reservation.requested)
             .max(self.delta.reserve);
         let releases = self.takes_acks() && reserved > delivered;
         if releases {
-            self.reserved = delivered;
-            self.requested_reservation = self.reserved;
+            self.reservation.committed = delivered;
+            self.reservation.requested = self.reservation.committed;
             self.delta.reserve = 0;
             self.delta.position_changed = true;
         }

@@ -112,7 +112,7 @@ impl ConsumerEngine {
                     // In a queue that rejects publishes when full, a committed delivery frees capacity.
                     consumer.delta.is_urgent()
                         || consumer.reset.is_some()
-                        || (consumer.owners.is_some() && consumer.handle.stream().refuses_new())
+                        || (consumer.is_queue() && consumer.handle.stream().refuses_new())
                 })
         };
         if self.proposal.is_some() || self.dirty.is_empty() {
@@ -219,14 +219,14 @@ impl ConsumerEngine {
             if let Some(priorities) = self
                 .consumers
                 .get_mut(&key)
-                .and_then(|active| active.priorities.as_mut())
+                .and_then(|active| active.kind.priorities_mut())
             {
                 priorities.on_removed(&delta.acked);
             }
             let dead = self
                 .consumers
                 .get_mut(&key)
-                .and_then(|active| active.dead_letters.as_mut());
+                .and_then(|active| active.kind.dead_letters_mut());
             if dead.is_some_and(|dead| dead.on_removed(&delta.acked) | dead.on_removed(&delta.deleted)) {
                 self.make_ready(key);
             }
@@ -235,8 +235,8 @@ impl ConsumerEngine {
             }
             if let Some(consumer) = self.consumers.get_mut(&key) {
                 // Do not restore a sequence reservation that was released in the meantime; none of its messages were delivered.
-                let reserved = delta.reserve.min(consumer.requested_reservation);
-                consumer.reserved = consumer.reserved.max(reserved);
+                let reserved = delta.reserve.min(consumer.reservation.requested);
+                consumer.reservation.committed = consumer.reservation.committed.max(reserved);
                 self.make_ready(key);
             }
         }
@@ -249,7 +249,7 @@ impl ConsumerEngine {
             .set_no_later(Timer::Progress, self.progress_not_before_ns);
         for ProposedProgress { key, delta, .. } in consumers {
             if let Some(consumer) = self.consumers.get_mut(&key) {
-                consumer.requested_reservation = consumer.reserved;
+                consumer.reservation.requested = consumer.reservation.committed;
                 consumer.pace.not_before_ns = self.now_ns + RETRY_DELAY_NS;
                 consumer.delta.merge_older(delta);
                 self.dirty.insert(key);
@@ -277,7 +277,7 @@ impl ConsumerEngine {
             self.retry_progress(proposal.consumers);
         }
         // The readers of share consumers get an error instead, and turn to the new leader themselves.
-        self.consumers.retain(|_, consumer| consumer.share.is_none());
+        self.consumers.retain(|_, consumer| !consumer.is_share());
         for consumer in self.consumers.values_mut() {
             let delta = std::mem::take(&mut consumer.delta);
             for ack in delta
@@ -288,24 +288,17 @@ impl ConsumerEngine {
             }
             let stream = consumer.handle.stream();
             let name = consumer.handle.name();
-            let claims = consumer
-                .owners
-                .iter()
-                .flat_map(|owners| owners.claims(&consumer.pending));
-            for claim in claims.take(MAX_FORWARDED_ACKS) {
-                self.parts.inbox.ack(consumer.key.0, name, claim);
-            }
-            for rejected in consumer
-                .dead_letters
-                .iter()
-                .flat_map(|dead| dead.rejection_acks())
-            {
-                self.parts.inbox.ack(consumer.key.0, name, rejected);
+            if let Some(queue) = consumer.kind.queue() {
+                let claims = queue.owners.claims(&consumer.pending).take(MAX_FORWARDED_ACKS);
+                for ack in claims.chain(queue.dead_letters.rejection_acks()) {
+                    self.parts.inbox.ack(consumer.key.0, name, ack);
+                }
             }
             let standby = consumer
-                .single_active
-                .iter_mut()
-                .flat_map(|single_active| single_active.standby.drain(..));
+                .kind
+                .queue_mut()
+                .into_iter()
+                .flat_map(|queue| queue.take_standby());
             for request in consumer.waiting.requests.drain(..).chain(standby) {
                 self.parts
                     .inbox
@@ -353,7 +346,7 @@ fn progress_command(consumer: &Consumer, delta: &ProgressDelta) -> Command {
         stream: consumer.key.0,
         consumer: consumer.key.1,
         delivered: consumer.delivered,
-        reserved: delta.reserve.max(consumer.reserved),
+        reserved: delta.reserve.max(consumer.reservation.committed),
         pending: delta.pending.values().cloned().collect(),
         acked: [&delta.acked[..], &delta.deleted].concat(),
         abandoned: delta.abandoned.clone(),

@@ -5,13 +5,12 @@ use std::hash::BuildHasher;
 use foldhash::fast::FixedState;
 
 use super::ConsumerEngine;
-use super::consumer::Consumer;
 use super::input::ConsumerKey;
 use super::waiting::WaitingPull;
 use crate::config::ConsumerConfig;
 use crate::events::{Status, Target};
 use crate::handle::StreamRef;
-use crate::types::{PullRequest, Window};
+use crate::types::PullRequest;
 
 /// Hard limit on waiting pull requests per consumer, regardless of `max_waiting`.
 const MAX_WAITING: usize = 65_536;
@@ -43,9 +42,10 @@ impl ConsumerEngine {
             return;
         };
         consumer.last_used_ns = now_ns;
-        let effective_priority = match consumer.owners {
-            Some(_) => self.parts.events.reader_priority(&request.reply),
-            None => consumer.effective_priority_of(&request),
+        let effective_priority = if consumer.is_queue() {
+            self.parts.events.reader_priority(&request.reply)
+        } else {
+            consumer.effective_priority_of(&request)
         };
         let to = Target {
             account: consumer.handle.stream().account().clone(),
@@ -75,53 +75,12 @@ impl ConsumerEngine {
             heartbeat_ns: request.idle_heartbeat_ns,
             next_heartbeat_ns: None,
         };
-        if consumer.owners.is_some() {
-            consumer.record_demand(
-                request.window.map_or(0, |window| window.credit),
-                self.parts.clock.wall_ns(),
-            );
-            match request.window {
-                Some(window) if window.is_drain => return self.drain(key, waiting, window),
-                Some(window) if window.credit == 0 => {
-                    return self.withdraw(key, &waiting.to.subject, window.seen);
-                }
-                _ => {}
-            }
+        if consumer.is_queue() {
+            return self.pull_from_queue(key, waiting);
         }
         waiting.reset_heartbeat(now_ns);
-        consumer.admit(waiting);
+        consumer.waiting.push(waiting);
         self.make_ready(key);
-        self.arm_timer(key);
-    }
-
-    /// Replaces a queue reader's waiting request with a [drain](Window::is_drain).
-    fn drain(&mut self, key: ConsumerKey, mut request: WaitingPull, window: Window) {
-        let Some(consumer) = self.consumers.get_mut(&key) else {
-            return;
-        };
-        let awaits_claims = consumer.awaits_claims();
-        let Some(owners) = &mut consumer.owners else {
-            return;
-        };
-        let events = &*self.parts.events;
-        let to = request.to.clone();
-        owners.register_idle(&to, events);
-        consumer
-            .waiting
-            .requests
-            .retain(|queued| queued.to.subject != to.subject);
-        request.messages_left = owners.credit_of(&to.subject, window);
-        request.no_wait = true;
-        let is_served = match &mut consumer.single_active {
-            Some(single_active) => single_active.admit_drain(&request, awaits_claims, events),
-            None => true,
-        };
-        if is_served && request.messages_left > 0 {
-            consumer.waiting.push(request);
-            self.make_ready(key);
-        } else {
-            events.send_status(&to, &consumer.handle, &Status::Drained);
-        }
         self.arm_timer(key);
     }
 
@@ -178,43 +137,6 @@ impl ConsumerEngine {
             subject: request.reply,
         };
         self.parts.events.send_status(&to, &consumer.handle, status);
-    }
-}
-
-impl Consumer {
-    /// Queues a pull request. A queue reader with a prefetch window has only one waiting request, into which further ones are
-    /// merged.
-    fn admit(&mut self, mut request: WaitingPull) {
-        if let (Some(owners), Some((window, _))) = (&self.owners, request.window) {
-            let credit = owners.credit_of(&request.to.subject, window);
-            let standby = self
-                .single_active
-                .iter_mut()
-                .flat_map(|single_active| &mut single_active.standby);
-            let mut existing = self.waiting.requests.iter_mut().chain(standby);
-            if let Some(existing) = existing.find(|queued| queued.is_same_reader(&request)) {
-                return existing.merge(&request, credit);
-            }
-            request.messages_left = request.messages_left.min(credit);
-            if request.messages_left == 0 {
-                return;
-            }
-        }
-        if self.owners.is_some() && request.no_wait {
-            // A repeated single-message get replaces the waiting one, and never becomes the single active consumer.
-            self.waiting
-                .requests
-                .retain(|queued| queued.to.subject != request.to.subject);
-            return self.waiting.push(request);
-        }
-        let awaits_claims = self.awaits_claims();
-        let admitted = match &mut self.single_active {
-            Some(single_active) => single_active.admit(request, awaits_claims),
-            None => Some(request),
-        };
-        if let Some(request) = admitted {
-            self.waiting.push(request);
-        }
     }
 }
 

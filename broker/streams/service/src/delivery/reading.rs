@@ -10,7 +10,7 @@ use mainstem_storage::{GroupId, LogStore, StorageError};
 use super::ConsumerEngine;
 use super::consumer::Consumer;
 use super::input::ConsumerKey;
-use crate::machine::{CacheMiss, Position, is_remote_index};
+use crate::machine::{CacheMiss, MissHistory, Position, is_remote_index};
 use crate::readers::REPAIR_TIMEOUT;
 use crate::tier::DOWNLOAD_RETRY_DELAY;
 use crate::trusted_time::TrustedClock;
@@ -39,6 +39,33 @@ pub(super) enum DiskRead {
 /// Log entries read for a slice, by index. `None` for an entry that no longer exists.
 pub(super) type Entries = HashMap<u64, Option<Bytes>>;
 
+/// What one consumer is reading, and has read.
+#[derive(Default)]
+pub(super) struct ReadState {
+    /// Whether a reader thread is loading data for the consumer.
+    pub(super) is_running: bool,
+    /// The Kafka batch that a reader thread has just decompressed for the consumer.
+    pub(super) decompressed: Option<Box<Decompressed>>,
+    /// Index of the log entry that held the last message of the previous delivery batch.
+    pub(super) last_index: u64,
+    /// Cache misses so far in the lookup of the next messages.
+    pub(super) misses: Option<Box<MissHistory>>,
+}
+
+/// A decompressed batch, with the position of the message that it was decompressed for.
+pub(super) struct Decompressed {
+    position: Position,
+    pub(super) batch: Unpacked,
+}
+
+impl Decompressed {
+    pub(super) fn contains(&self, wanted: &Position) -> bool {
+        self.position.index == wanted.index
+            && self.position.ordinal == wanted.ordinal
+            && self.batch.ordinal(wanted.part).is_some()
+    }
+}
+
 /// An engine's running and queued disk reads.
 #[derive(Default)]
 pub(super) struct DiskReads {
@@ -51,7 +78,7 @@ impl ConsumerEngine {
     /// Starts or queues a read for a consumer, which is served when it completes.
     pub(super) fn read_for(&mut self, key: ConsumerKey, request: DiskRead) {
         if let Some(consumer) = self.consumers.get_mut(&key) {
-            consumer.is_reading = true;
+            consumer.read.is_running = true;
             match request {
                 // A download or a scan takes no place among the concurrent reads, or it would delay other consumers.
                 DiskRead::State(CacheMiss::Block(block), _) => {
@@ -101,7 +128,7 @@ impl ConsumerEngine {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };
-        consumer.is_reading = true;
+        consumer.read.is_running = true;
         let readers = self.parts.readers.clone();
         let events = self.parts.events.clone();
         let inbox = self.parts.inbox.clone();
@@ -113,17 +140,18 @@ impl ConsumerEngine {
             let unpacked = unpacked
                 .ok()
                 .flatten()
-                .map(|unpacked| Box::new(((position.index, position.ordinal), unpacked)));
+                .map(|batch| Box::new(Decompressed { position, batch }));
             inbox.run(move |engine| {
                 if unpacked.is_none() {
                     engine.delay_delivery(key, BUSY_RETRY_DELAY_NS);
                 }
                 if let Some(consumer) = engine.consumers.get_mut(&key) {
-                    (consumer.is_reading, consumer.unpacked) = (false, unpacked);
+                    consumer.read.is_running = false;
+                    consumer.read.decompressed = unpacked;
                     engine.serve_with(key, &entries);
                 }
                 if let Some(consumer) = engine.consumers.get_mut(&key) {
-                    consumer.unpacked = None;
+                    consumer.read.decompressed = None;
                 }
             });
         });
@@ -157,7 +185,7 @@ impl ConsumerEngine {
         if is_accepted {
             self.reads.in_flight += 1;
         } else if let Some(consumer) = self.consumers.get_mut(&key) {
-            consumer.is_reading = false;
+            consumer.read.is_running = false;
             self.delay_delivery(key, BUSY_RETRY_DELAY_NS);
             self.arm_timer(key);
         }
@@ -208,7 +236,7 @@ impl ConsumerEngine {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };
-        consumer.is_reading = false;
+        consumer.read.is_running = false;
         match read {
             Ok(entries) => self.serve_with(key, &entries),
             Err(error) => {
@@ -227,7 +255,7 @@ impl Consumer {
         };
         let first = *indexes.first()?;
         let last = *indexes.last()?;
-        let is_next = self.last_index.checked_add(1) == Some(first);
+        let is_next = self.read.last_index.checked_add(1) == Some(first);
         let is_contiguous = last.checked_sub(first) == Some(indexes.len() as u64 - 1);
         (is_next && is_contiguous).then_some(last + 1)
     }

@@ -4,6 +4,7 @@ use tokio::sync::oneshot;
 
 use super::ConsumerEngine;
 use super::activation::restore_consumer;
+use super::consumer::ConsumerKind;
 use super::input::ConsumerKey;
 use crate::machine::MissHistory;
 use crate::types::ConsumerInfo;
@@ -53,16 +54,17 @@ impl ConsumerEngine {
             return self.deactivate(key);
         };
         let old = std::mem::replace(&mut **consumer, fresh);
-        (consumer.waiting, consumer.pin) = (old.waiting, old.pin);
-        (consumer.is_ready, consumer.is_reading) = (old.is_ready, old.is_reading);
-        if consumer.config.deliver_subject == old.config.deliver_subject {
-            consumer.push = old.push;
+        consumer.waiting = old.waiting;
+        consumer.is_ready = old.is_ready;
+        consumer.read.is_running = old.read.is_running;
+        if let (Some(stream), ConsumerKind::Stream(before)) = (consumer.kind.stream_mut(), old.kind) {
+            stream.pin = before.pin;
+            if consumer.config.deliver_subject == old.config.deliver_subject {
+                stream.push = before.push;
+            }
         }
-        let info_requests = old
-            .delta
-            .info_requests
-            .into_iter()
-            .map(|info_requests| info_requests.reply);
+        self.load_queue_policy(key);
+        let info_requests = old.delta.info_requests.into_iter().map(|request| request.reply);
         for reply in info_requests.chain(old.reset.map(|reset| reset.reply)) {
             self.describe_to(key, reply, MissHistory::default());
         }

@@ -30,7 +30,7 @@ impl ConsumerEngine {
         if self
             .consumers
             .get(&key)
-            .is_some_and(|consumer| consumer.share.is_some())
+            .is_some_and(|consumer| consumer.is_share())
         {
             return self.serve_share(key);
         }
@@ -72,14 +72,14 @@ impl ConsumerEngine {
         }
         // Wait until readers have claimed the messages that a previous leader delivered to them: unclaimed ones must be
         // redelivered before newer messages.
-        if consumer.is_reading || consumer.awaits_claims() || consumer.pace.not_before_ns > self.now_ns {
+        if consumer.read.is_running || consumer.awaits_claims() || consumer.pace.not_before_ns > self.now_ns {
             return false;
         }
-        if consumer.needs_initial_info {
+        if consumer.kind.needs_initial_info() {
             return self.save_initial_info(key) && self.may_deliver(key);
         }
         let events = &self.parts.events;
-        let has_recipient = match &mut consumer.push {
+        let has_recipient = match consumer.kind.push_mut() {
             Some(push) => {
                 let was_active = push.active;
                 if was_active && !push.has_subscriber(&**events) {
@@ -119,7 +119,7 @@ impl ConsumerEngine {
         let is_repeated =
             !picks.unread.is_empty() || picks.compressed.is_some() || picks.stop == StopReason::NeedsCredit;
         if consumer.delivered.consumer > before || !is_repeated {
-            consumer.misses = None;
+            consumer.read.misses = None;
         }
         if picks.deferred_count > 0 {
             consumer.adjust_cached_count(&picks);
@@ -160,7 +160,7 @@ impl ConsumerEngine {
         };
         if let Some(up_to) = consumer.next_reservation(needed) {
             consumer.delta.reserve = up_to;
-            consumer.requested_reservation = up_to;
+            consumer.reservation.requested = up_to;
         }
         if !consumer.delta.is_empty() {
             self.dirty.insert(key);
@@ -243,7 +243,7 @@ impl Consumer {
             // The bytes allowed in 10 ms.
             bits => (bits / 800).max(1),
         };
-        match &self.push {
+        match self.kind.push() {
             Some(push) => {
                 let window = push.flow.as_ref().map_or(u64::MAX, |flow| flow.capacity());
                 (u64::MAX, window.min(rate_bytes))
@@ -290,14 +290,14 @@ impl Consumer {
     /// Advances the consumer's stream position past `seq`.
     pub(super) fn advance_past(&mut self, seq: u64) {
         self.delivered.stream = self.delivered.stream.max(seq);
-        self.last_per_subject.remove_below(seq + 1);
+        self.kind.unlist_below(seq + 1);
         self.next_seq = self.next_seq.max(seq + 1);
     }
 
     /// Updates the consumer's state and progress for a delivery.
     pub(super) fn record_delivery(&mut self, pick: &Pick, now_ns: u64, wall_ns: u64) {
         let seq = pick.position.seq;
-        if let Some(dead) = &mut self.dead_letters {
+        if let Some(dead) = self.kind.dead_letters_mut() {
             dead.mark_unready(seq, Some(pick.position.size));
             // The head of the queue has changed, so its cached TTL is stale.
             dead.head_ttl = None;
@@ -312,7 +312,7 @@ impl Consumer {
         self.last_used_ns = now_ns;
         if self.takes_acks() {
             let deadline_ns = now_ns.saturating_add(self.ack_wait_ns(pick.count));
-            if pick.is_new && seq <= self.maybe_delivered_seq {
+            if pick.is_new && seq <= self.reservation.maybe_delivered {
                 self.pending.mark_redelivered(seq);
             }
             self.pending

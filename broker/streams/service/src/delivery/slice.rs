@@ -11,7 +11,6 @@ use super::picks::{Pick, Picks, StopReason};
 use super::reading::Entries;
 use crate::Leadership;
 use crate::config::AckPolicy;
-use crate::dead_letters::DeadLetterCause;
 use crate::events::{Delivery, DeliveryCapacity, Status};
 use crate::handle::ConsumerRef;
 use crate::types::PinnedClient;
@@ -49,10 +48,10 @@ pub(super) fn dispatch(
         picks.unread.dedup();
         defer_from(consumer, picks, locations.len(), now_ns, StopReason::NeedsRead);
     }
-    consumer.last_index = picks
+    consumer.read.last_index = picks
         .list
         .last()
-        .map_or(consumer.last_index, |last| last.position.index);
+        .map_or(consumer.read.last_index, |last| last.position.index);
     let wall_ns = parts.clock.wall_ns();
     let fair_share = picks
         .list
@@ -62,7 +61,7 @@ pub(super) fn dispatch(
     let mut sent_to_current = 0;
     let mut capacity = DeliveryCapacity::Available;
     let mut unpacked_bytes = 0;
-    let pinned = consumer.pin.as_ref().map(|pin| pin.client.clone());
+    let pinned = consumer.kind.pinned_client().cloned();
     loop {
         let mut slice = Slice {
             parts,
@@ -89,11 +88,12 @@ pub(super) fn dispatch(
             break;
         }
         let position = picks.list[at].position;
-        let ready = consumer.unpacked.take_if(|ready| {
-            ready.0 == (position.index, position.ordinal) && ready.1.ordinal(position.part).is_some()
-        });
+        let ready = consumer
+            .read
+            .decompressed
+            .take_if(|ready| ready.contains(&position));
         let Some(unpacked) = ready
-            .map(|ready| ready.1)
+            .map(|ready| ready.batch)
             .or_else(|| Unpacked::try_new(&*parts.events, &batch, position.part))
         else {
             picks.compressed = locations[at].map(|(frame, _)| (position, frames[frame as usize].clone()));
@@ -196,11 +196,7 @@ fn delivery_of<'a>(
     let seq = pick.position.seq;
     let is_marked = consumer.is_marked_redelivered(seq);
     // A queue's readers get the mark as annotations. For other clients, only a count above 1 tells of a redelivery.
-    let min_count = if is_marked && consumer.owners.is_none() {
-        2
-    } else {
-        1
-    };
+    let min_count = if is_marked && !consumer.is_queue() { 2 } else { 1 };
     Delivery {
         subject: native.subject,
         headers: native.headers,
@@ -251,36 +247,8 @@ impl<'a> Slice<'a> {
             });
             match (found, frame) {
                 (Ok(EntryRecord::Message(native)), Some((frame, _))) => {
-                    if consumer.dead_letters.is_some() {
-                        let ttl_ns = self.parts.events.message_ttl_ns(native.headers);
-                        // With priorities, an expired message can follow an unexpired one, so check `max_age` here too.
-                        let dead = consumer
-                            .dead_letters
-                            .as_ref()
-                            .filter(|_| consumer.priorities.is_some());
-                        let max_age_ns = dead.and_then(|dead| dead.policy.max_age_ns);
-                        let ttl_ns = ttl_ns.into_iter().chain(max_age_ns).min();
-                        if consumer.is_expired(&self.parts.clock, pick, ttl_ns, self.wall_ns)
-                            && self.parts.expiry.is_open(&self.parts.clock)
-                        {
-                            if consumer.is_bypassing() {
-                                consumer.decline(pick);
-                            } else {
-                                consumer.discard_ready(
-                                    pick,
-                                    DeadLetterCause::Expired,
-                                    (self.now_ns, self.wall_ns),
-                                );
-                            }
-                            *at += 1;
-                            continue;
-                        }
-                    }
-                    if consumer
-                        .selector()
-                        .is_some_and(|selector| !selector.selects(native.headers))
-                    {
-                        consumer.decline(pick);
+                    let times = (self.now_ns, self.wall_ns);
+                    if consumer.is_queue() && consumer.withhold(self.parts, pick, native.headers, times) {
                         *at += 1;
                         continue;
                     }
@@ -322,7 +290,7 @@ impl<'a> Slice<'a> {
         sent_to_current: &mut u64,
         fair_share: u64,
     ) -> bool {
-        let is_accepted = match &mut consumer.push {
+        let is_accepted = match consumer.kind.push_mut() {
             Some(push) => push.admit(delivery.subject),
             None => self.assign_request(consumer, &delivery, pick, sent_to_current, fair_share),
         };
@@ -330,9 +298,9 @@ impl<'a> Slice<'a> {
             return false;
         }
         consumer.record_delivery(pick, self.now_ns, self.wall_ns);
-        if let (Some(owners), Some(request)) = (&mut consumer.owners, consumer.waiting.requests.front()) {
+        if let (Some(queue), Some(request)) = (consumer.kind.queue_mut(), consumer.waiting.requests.front()) {
             let seqs = (pick.position.seq, consumer.delivered.consumer);
-            owners.assign(seqs, &request.to.subject, self.now_ns);
+            queue.owners.assign(seqs, &request.to.subject, self.now_ns);
         }
         self.deliveries.push(delivery);
         if let Some(request) = consumer
@@ -419,7 +387,7 @@ impl<'a> Slice<'a> {
         consumer.decline(pick);
         if pick.is_new {
             consumer.next_seq = consumer.next_seq.max(seq + 1);
-            consumer.last_per_subject.remove(seq);
+            consumer.kind.unlist(seq);
         } else if consumer.pending.remove(seq).is_some() {
             consumer.delta.mark_abandoned(seq);
         }
@@ -436,7 +404,7 @@ impl<'a> Slice<'a> {
         });
         let bytes: u64 = bytes.sum();
         let events = &self.parts.events;
-        let to = match (&consumer.push, consumer.waiting.requests.front()) {
+        let to = match (consumer.kind.push(), consumer.waiting.requests.front()) {
             (Some(push), _) => &push.to,
             (None, Some(request)) => &request.to,
             (None, None) => return,
@@ -452,7 +420,7 @@ impl<'a> Slice<'a> {
         }
         self.deliveries.clear();
         let needs_acks = consumer.config.ack_policy == AckPolicy::FlowControl && consumer.ack_capacity() == 0;
-        if let Some(push) = &mut consumer.push {
+        if let Some(push) = consumer.kind.push_mut() {
             if let Some(id) = push.flow.as_mut().and_then(|flow| flow.on_sent(bytes)) {
                 events.send_status(&push.to, &consumer.handle, &Status::FlowControl { id });
             }

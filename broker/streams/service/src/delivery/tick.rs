@@ -70,7 +70,7 @@ impl ConsumerEngine {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };
-        if let Some(push) = &mut consumer.push {
+        if let Some(push) = consumer.kind.push_mut() {
             if push.active {
                 push.wait_guard = None;
             } else if push.wait_guard.is_none() {
@@ -80,15 +80,12 @@ impl ConsumerEngine {
                 push.next_check_ns = self.now_ns;
             }
         }
-        let push = consumer.push.as_ref();
+        let push = consumer.kind.push();
         let not_before_ns = consumer.pace.not_before_ns;
         let idle_ns = consumer
             .inactive_threshold_ns()
             .unwrap_or_else(|| idle_timeout_ns(consumer, active_count));
-        let dead_ns = consumer
-            .dead_letters
-            .as_ref()
-            .and_then(|dead| dead.next_timer_ns());
+        let dead_ns = consumer.kind.dead_letters().and_then(|dead| dead.next_timer_ns());
         let resume_ns = consumer.is_paused.then(|| {
             let left_ns = consumer
                 .config
@@ -101,11 +98,7 @@ impl ConsumerEngine {
             resume_ns,
             consumer.pin_deadline(),
             consumer.pending.next_deadline(),
-            consumer.owners.as_ref().and_then(|owners| owners.next_check()),
-            consumer
-                .single_active
-                .as_ref()
-                .and_then(|single_active| single_active.next_check()),
+            consumer.kind.queue().and_then(|queue| queue.next_reader_check()),
             dead_ns.map(|at_ns| at_ns.max(self.now_ns + MIN_TIMER_DELAY_NS)),
             consumer.waiting.next_time(),
             push.map(|push| push.next_check_ns),
@@ -138,7 +131,7 @@ impl ConsumerEngine {
             return;
         };
         let expired = consumer.pending.take_expired(self.now_ns);
-        if consumer.share.is_some() {
+        if consumer.is_share() {
             expired.into_iter().for_each(|seq| consumer.expire_lock(seq));
             return self.on_share_changed(key);
         }
@@ -158,7 +151,7 @@ impl ConsumerEngine {
         if consumer.is_dead(seq) {
             return;
         }
-        let policy = consumer.dead_letters.as_ref().map(|dead| dead.policy);
+        let policy = consumer.kind.dead_letters().map(|dead| dead.policy);
         let max_deliver = policy.and_then(|policy| policy.max_deliver);
         if max_deliver.is_some_and(|max| count >= max) {
             consumer.discard_pending(seq, DeadLetterCause::DeliveryLimit, None);
@@ -170,16 +163,10 @@ impl ConsumerEngine {
         } else if consumer.max_deliver().is_some_and(|max| count >= max) {
             self.abandon(key, seq, count);
         } else {
-            if let Some(dead) = &mut consumer.dead_letters {
-                dead.requeue(seq);
-            }
-            if let Some(priorities) = &mut consumer.priorities {
-                priorities.requeue(seq);
+            if let Some(queue) = consumer.kind.queue_mut() {
+                queue.requeue(seq);
             }
             consumer.pending.queue(seq);
-            if let Some(owners) = &mut consumer.owners {
-                owners.release(seq);
-            }
             self.make_ready(key);
         }
     }
@@ -214,7 +201,7 @@ impl ConsumerEngine {
         if let Some(push) = self
             .consumers
             .get_mut(&key)
-            .and_then(|consumer| consumer.push.as_mut())
+            .and_then(|consumer| consumer.kind.push_mut())
         {
             push.next_check_ns = self.now_ns;
             self.tick(key);
@@ -227,8 +214,8 @@ impl ConsumerEngine {
             return;
         };
         let Some(push) = consumer
-            .push
-            .as_mut()
+            .kind
+            .push_mut()
             .filter(|push| push.next_check_ns <= self.now_ns)
         else {
             return;
@@ -305,7 +292,7 @@ impl ConsumerEngine {
             });
             consumer.waiting.refresh();
         }
-        let Some(push) = consumer.push.as_mut().filter(|push| push.active) else {
+        let Some(push) = consumer.kind.push_mut().filter(|push| push.active) else {
             return;
         };
         if push.next_heartbeat_ns.is_some_and(|due| due <= now_ns) {
@@ -329,17 +316,11 @@ impl ConsumerEngine {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return true;
         };
-        let is_used = match (&consumer.push, &mut consumer.share) {
-            (Some(push), _) => push.active,
-            (None, Some(share)) => {
-                share.drop_closed_waiters();
-                share.has_waiters()
-            }
-            (None, None) => {
-                consumer.waiting.drop_unsubscribed(&*self.parts.events);
-                !consumer.waiting.is_empty()
-            }
-        };
+        consumer.waiting.drop_unsubscribed(&*self.parts.events);
+        if let Some(share) = consumer.kind.share_mut() {
+            share.drop_closed_waiters();
+        }
+        let is_used = consumer.has_recipient();
         // The clients of a migrated consumer cannot connect before its stream is complete.
         let is_importing = |view: &mut crate::machine::View| {
             view.stream(key.0)
@@ -371,14 +352,14 @@ impl ConsumerEngine {
                 // Deactivating would lose uncommitted progress.
                 let is_committed = consumer.delta.is_empty() && self.proposal.is_none();
                 let is_due = consumer
-                    .dead_letters
-                    .as_ref()
+                    .kind
+                    .dead_letters()
                     .is_some_and(|dead| dead.next_timer_ns().is_some());
                 let is_idle = !is_due
                     && !consumer.is_paused
-                    && consumer.pin.is_none()
+                    && consumer.kind.pinned_client().is_none()
                     && consumer.pending.is_empty()
-                    && consumer.last_per_subject.is_empty()
+                    && consumer.kind.last_per_subject().is_none()
                     && !consumer.is_push()
                     && !consumer.release_reservation()
                     && consumer.exhausted.is_empty();

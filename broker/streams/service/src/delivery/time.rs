@@ -334,7 +334,7 @@ impl ConsumerEngine {
         self.time.latest_ns = 0;
         self.start();
         for (key, consumer) in &mut self.consumers {
-            if let Some(dead) = &mut consumer.dead_letters {
+            if let Some(dead) = consumer.kind.dead_letters_mut() {
                 dead.check_head_at(self.now_ns);
             }
             self.timers.set_no_later(Timer::Consumer(*key), self.now_ns);

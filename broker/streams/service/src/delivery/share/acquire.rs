@@ -37,7 +37,7 @@ impl ConsumerEngine {
             return waiter.refuse(error);
         };
         if let Some(consumer) = self.consumers.get_mut(&key)
-            && let Some(state) = &mut consumer.share
+            && let Some(state) = consumer.kind.share_mut()
         {
             consumer.last_used_ns = self.now_ns;
             // Looking for closed waiters only when the queue would grow takes constant time per request.
@@ -69,7 +69,7 @@ impl ConsumerEngine {
             } else if let Some(state) = self
                 .consumers
                 .get_mut(&key)
-                .and_then(|active| active.share.as_mut())
+                .and_then(|active| active.kind.share_mut())
             {
                 state.waiters.push_front(waiter);
             }
@@ -86,7 +86,7 @@ impl ConsumerEngine {
         if consumer.reset.is_some() || consumer.pace.not_before_ns > self.now_ns {
             return None;
         }
-        consumer.share.as_mut()?.waiters.pop_front()
+        consumer.kind.share_mut()?.waiters.pop_front()
     }
 
     fn lock_messages(&mut self, key: ConsumerKey, demand: &mut Demand) -> Vec<AcquiredRange> {
@@ -103,7 +103,7 @@ impl ConsumerEngine {
             && let Some(new) = self.cached_lookup(key, |view, consumer, _| select_new(view, consumer, demand))
             && let Some(consumer) = self.consumers.get_mut(&key)
         {
-            consumer.misses = None;
+            consumer.read.misses = None;
             demand.messages += new.seqs.len() as u64;
             demand.bytes += new.bytes;
             for seq in new.seqs {

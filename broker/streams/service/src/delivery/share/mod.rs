@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use super::ConsumerEngine;
 use super::attempts::{DeliveryEnd, DeliveryState};
-use super::consumer::Consumer;
+use super::consumer::{Consumer, ConsumerKind};
 use super::input::ConsumerKey;
 use crate::command;
 use crate::dead_letters::DeadLetterCause;
@@ -23,8 +23,9 @@ use crate::share::{DeadRecord, DeadRecords, MAX_DEAD_RECORDS, Share, ShareStatus
 /// Marks a rejected message in its replicated delivery count.
 const REJECTED_FLAG: u32 = 1 << 31;
 
+/// The state that only a share consumer has.
 #[derive(Default)]
-pub(super) struct ShareState {
+pub(super) struct ShareConsumer {
     waiters: VecDeque<Waiter>,
     /// The pending messages that wait to be archived. It can still list messages that were removed from the stream.
     dead: BTreeMap<u64, DeadLetterCause>,
@@ -32,13 +33,29 @@ pub(super) struct ShareState {
     is_dead_reported: bool,
 }
 
-impl ShareState {
+impl ShareConsumer {
     pub(super) fn has_waiters(&self) -> bool {
         !self.waiters.is_empty()
     }
 
     pub(super) fn drop_closed_waiters(&mut self) {
         self.waiters.retain(|waiter| !waiter.demand().is_closed);
+    }
+}
+
+impl ConsumerKind {
+    fn share(&self) -> Option<&ShareConsumer> {
+        match self {
+            Self::Share(share) => Some(share),
+            Self::Stream(_) | Self::Queue(_) => None,
+        }
+    }
+
+    pub(super) fn share_mut(&mut self) -> Option<&mut ShareConsumer> {
+        match self {
+            Self::Share(share) => Some(share),
+            Self::Stream(_) | Self::Queue(_) => None,
+        }
     }
 }
 
@@ -88,7 +105,7 @@ impl Consumer {
     }
 
     fn mark_dead(&mut self, seq: u64, cause: DeadLetterCause) {
-        if let Some(share) = &mut self.share {
+        if let Some(share) = self.kind.share_mut() {
             share.dead.insert(seq, cause);
             self.pending.set_deadline(seq, u64::MAX);
         }
@@ -131,7 +148,7 @@ impl ConsumerEngine {
         if !consumer.delta.is_empty() {
             self.dirty.insert(key);
         }
-        if let Some(share) = &mut consumer.share
+        if let Some(share) = consumer.kind.share_mut()
             && !share.dead.is_empty()
             && !std::mem::replace(&mut share.is_dead_reported, true)
         {
@@ -147,7 +164,7 @@ impl ConsumerEngine {
     pub(crate) fn dead_records(&mut self, share: &Share, after_seq: u64) -> Option<DeadRecords> {
         let key = self.active_share(share)?;
         let consumer = self.consumers.get_mut(&key)?;
-        let state = consumer.share.as_mut()?;
+        let state = consumer.kind.share_mut()?;
         let before = state.dead.len();
         state.dead.retain(|seq, _| consumer.pending.get(*seq).is_some());
         if let count @ 1.. = before - state.dead.len() {
@@ -184,8 +201,8 @@ impl ConsumerEngine {
             for &seq in seqs {
                 // After a reset or a change of leader, the message may be alive again.
                 if consumer
-                    .share
-                    .as_mut()
+                    .kind
+                    .share_mut()
                     .and_then(|share| share.dead.remove(&seq))
                     .is_some()
                 {
@@ -204,7 +221,7 @@ impl ConsumerEngine {
         ShareStatus {
             locked: consumer.pending.locked_count() as u64,
             redelivered: consumer.pending.redelivered_count() as u64,
-            dead: consumer.share.as_ref().map_or(0, |share| share.dead.len()) as u64,
+            dead: consumer.kind.share().map_or(0, |share| share.dead.len()) as u64,
             ..ShareStatus::default()
         }
     }

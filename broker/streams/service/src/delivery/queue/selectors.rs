@@ -10,13 +10,13 @@ use bytes::Bytes;
 use foldhash::fast::FixedState;
 use mainstem_storage::StorageError;
 
-use super::ConsumerEngine;
-use super::consumer::Consumer;
-use super::input::ConsumerKey;
-use super::picks::StopReason;
 use super::priorities::Backlog;
-use super::reading::Entries;
-use super::waiting::WaitingPull;
+use crate::delivery::ConsumerEngine;
+use crate::delivery::consumer::Consumer;
+use crate::delivery::input::ConsumerKey;
+use crate::delivery::picks::StopReason;
+use crate::delivery::reading::Entries;
+use crate::delivery::waiting::WaitingPull;
 use crate::events::Selector;
 use crate::machine::View;
 
@@ -35,7 +35,7 @@ struct RequestGroup {
 impl RequestGroup {
     /// Finds the first group of requests whose backlog may have ready messages, and whose client is not blocked.
     fn next(consumer: &Consumer, last_seq: u64, now_ns: u64) -> Option<Self> {
-        let priorities = consumer.priorities.as_ref()?;
+        let priorities = consumer.kind.priorities()?;
         let is_behind = |request: &WaitingPull| {
             let backlog = match inbox_of(request) {
                 Some(inbox) => priorities
@@ -84,7 +84,7 @@ impl RequestGroup {
     }
 
     fn swap_backlogs(&self, consumer: &mut Consumer) {
-        let (Some(inbox), Some(priorities)) = (&self.inbox, consumer.priorities.as_deref_mut()) else {
+        let (Some(inbox), Some(priorities)) = (&self.inbox, consumer.kind.priorities_mut()) else {
             return;
         };
         let backlogs = priorities.selector_backlogs.get_or_insert_default();
@@ -102,14 +102,14 @@ fn inbox_of(request: &WaitingPull) -> Option<&Bytes> {
 
 impl ConsumerEngine {
     /// Returns the selector of the reader at `inbox`. The first selector switches the queue to out-of-order delivery.
-    pub(super) fn selector_of(&mut self, key: ConsumerKey, inbox: &Bytes) -> Option<Selector> {
-        self.consumers.get(&key)?.owners.as_ref()?;
+    pub(in crate::delivery) fn selector_of(&mut self, key: ConsumerKey, inbox: &Bytes) -> Option<Selector> {
+        self.consumers.get(&key)?.kind.queue()?;
         let selector = self.parts.events.selector(inbox)?;
         self.deliver_out_of_order(key)?;
         let consumer = self.consumers.get_mut(&key)?;
         let backlogs = consumer
-            .priorities
-            .as_mut()?
+            .kind
+            .priorities_mut()?
             .selector_backlogs
             .get_or_insert_default();
         if !backlogs.contains_key(inbox) {
@@ -120,7 +120,7 @@ impl ConsumerEngine {
     }
 
     /// Delivers a slice of one backlog, and reschedules the consumer for the next backlog.
-    pub(super) fn deliver_selected(&mut self, key: ConsumerKey, read: &Entries) {
+    pub(in crate::delivery) fn deliver_selected(&mut self, key: ConsumerKey, read: &Entries) {
         let last_seq = |view: &mut View| view.stream(key.0).map_or(0, |stream| stream.last_seq);
         let last_seq = self.parts.machine.with(last_seq);
         let Some(consumer) = self.consumers.get_mut(&key) else {
@@ -147,20 +147,23 @@ impl ConsumerEngine {
 
 impl Consumer {
     /// Whether any reader has used a selector on this queue.
-    pub(super) fn has_selectors(&self) -> bool {
-        self.priorities
-            .as_ref()
+    pub(in crate::delivery) fn has_selectors(&self) -> bool {
+        self.kind
+            .priorities()
             .is_some_and(|priorities| priorities.selector_backlogs.is_some())
     }
 
     /// The selector of the reader being served.
-    pub(super) fn selector(&self) -> Option<&Selector> {
-        self.priorities.as_ref()?.backlog.selector.as_ref()
+    pub(in crate::delivery) fn selector(&self) -> Option<&Selector> {
+        self.kind.priorities()?.backlog.selector.as_ref()
     }
 }
 
 /// Whether the queue has undelivered messages below its last delivered sequence.
-pub(super) fn has_skipped_messages(view: &mut View, consumer: &Consumer) -> Result<bool, StorageError> {
+pub(in crate::delivery) fn has_skipped_messages(
+    view: &mut View,
+    consumer: &Consumer,
+) -> Result<bool, StorageError> {
     let stream = consumer.key.0;
     let delivered_seq = consumer.delivered.stream;
     let first_seq = view.stream(stream).map_or(0, |stream| stream.first_local_seq());

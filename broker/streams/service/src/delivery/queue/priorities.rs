@@ -10,20 +10,20 @@ use std::collections::BTreeSet;
 
 use mainstem_storage::StorageError;
 
-use super::ConsumerEngine;
-use super::consumer::Consumer;
-use super::input::ConsumerKey;
-use super::pending::PendingAcks;
-use super::picks::{Pick, Picks, StopReason, try_pick};
 use super::selectors::SelectorBacklogs;
 use crate::command::StreamId;
+use crate::delivery::ConsumerEngine;
+use crate::delivery::consumer::Consumer;
+use crate::delivery::input::ConsumerKey;
+use crate::delivery::pending::PendingAcks;
+use crate::delivery::picks::{Pick, Picks, StopReason, try_pick};
 use crate::events::{Selector, StreamEvents};
 use crate::machine::{Position, StreamState, View};
 use crate::matching::Filters;
 
 /// A queue's priority levels, and its readers' scan positions in them.
 #[derive(Debug, Default)]
-pub(super) struct Priorities {
+pub(in crate::delivery) struct Priorities {
     /// Subject filters of each priority except the lowest, highest first. The lowest has all remaining messages.
     filters: Vec<Filters>,
     /// The backlog being served: that of the readers without a selector, unless another is swapped in.
@@ -48,7 +48,7 @@ pub(super) struct Backlog {
 }
 
 impl Backlog {
-    pub(super) fn new(selector: Option<Selector>) -> Self {
+    pub(in crate::delivery) fn new(selector: Option<Selector>) -> Self {
         Self {
             selector,
             ..Self::default()
@@ -63,7 +63,10 @@ impl Backlog {
 
 impl Priorities {
     /// Returns `None` if the stream has no priorities, or does not need its implicit ones yet.
-    pub(super) fn for_stream(events: &dyn StreamEvents, stream: &StreamState) -> Option<Box<Self>> {
+    pub(in crate::delivery) fn for_stream(
+        events: &dyn StreamEvents,
+        stream: &StreamState,
+    ) -> Option<Box<Self>> {
         if stream.num_subjects <= 1 && events.queue_policy(&stream.config).has_implicit_priorities {
             return None;
         }
@@ -174,7 +177,7 @@ impl Priorities {
     }
 
     /// Counts the messages that are neither pending nor settled. Requeued messages count as pending.
-    pub(super) fn ready_count(
+    pub(in crate::delivery) fn ready_count(
         &self,
         view: &mut View,
         (stream, pending): (StreamId, &PendingAcks),
@@ -186,14 +189,14 @@ impl Priorities {
     }
 
     /// Rewinds all scan positions to a requeued message.
-    pub(super) fn requeue(&mut self, seq: u64) {
+    pub(in crate::delivery) fn requeue(&mut self, seq: u64) {
         for next_seq in self.backlogs().flat_map(|backlog| &mut backlog.next_seqs) {
             *next_seq = seq.min(*next_seq);
         }
     }
 
     /// Records a settled message.
-    pub(super) fn mark_settled(&mut self, seq: u64) {
+    pub(in crate::delivery) fn mark_settled(&mut self, seq: u64) {
         self.settled.insert(seq);
     }
 
@@ -202,7 +205,7 @@ impl Priorities {
     }
 
     /// Forgets settled messages whose removal from the stream is committed.
-    pub(super) fn on_removed(&mut self, ranges: &[(u64, u64)]) {
+    pub(in crate::delivery) fn on_removed(&mut self, ranges: &[(u64, u64)]) {
         for &(first, last) in ranges {
             if first == last {
                 self.settled.remove(&first);
@@ -214,7 +217,7 @@ impl Priorities {
 }
 
 /// Selects up to `limit` messages in priority order.
-pub(super) fn pick_by_priority(
+pub(in crate::delivery) fn pick_by_priority(
     view: &mut View,
     consumer: &mut Consumer,
     picks: &mut Picks,
@@ -223,7 +226,7 @@ pub(super) fn pick_by_priority(
 ) -> Result<(), StorageError> {
     let stream = consumer.key.0;
     let mut capacity = consumer.ack_capacity();
-    let Some(priorities) = &mut consumer.priorities else {
+    let Some(priorities) = consumer.kind.priorities_mut() else {
         return Ok(());
     };
     let next = priorities.next_ready(view, (stream, &consumer.pending), limit)?;
@@ -234,7 +237,7 @@ pub(super) fn pick_by_priority(
     }
     if next.is_empty() && priorities.backlog.selector.is_none() {
         // Every message that a previous leader may have delivered has been delivered since.
-        consumer.maybe_delivered_seq = 0;
+        consumer.reservation.maybe_delivered = 0;
     }
     for position in next {
         if picks.is_full(limit, bytes) {
@@ -261,19 +264,19 @@ pub(super) fn pick_by_priority(
 impl ConsumerEngine {
     /// Switches a queue to out-of-order delivery, unless it uses that already.
     pub(super) fn deliver_out_of_order(&mut self, key: ConsumerKey) -> Option<&mut Priorities> {
-        if self.consumers.get(&key)?.priorities.is_none() {
+        if self.consumers.get(&key)?.kind.priorities().is_none() {
             let settled = self.uncommitted_acks(key).collect();
             let consumer = self.consumers.get_mut(&key)?;
-            consumer.priorities = Some(Box::new(Priorities {
+            consumer.kind.queue_mut()?.priorities = Some(Box::new(Priorities {
                 settled,
                 ..Priorities::default()
             }));
-            if consumer.maybe_delivered_seq < consumer.next_seq {
+            if consumer.reservation.maybe_delivered < consumer.next_seq {
                 // Every message that a previous leader may have delivered has been delivered since.
-                consumer.maybe_delivered_seq = 0;
+                consumer.reservation.maybe_delivered = 0;
             }
         }
-        self.consumers.get_mut(&key)?.priorities.as_deref_mut()
+        self.consumers.get_mut(&key)?.kind.priorities_mut()
     }
 
     /// Loads a queue's priority levels from its stream.
@@ -286,7 +289,7 @@ impl ConsumerEngine {
         let is_out_of_order = self
             .consumers
             .get(&key)
-            .is_some_and(|consumer| consumer.priorities.is_some());
+            .is_some_and(|consumer| consumer.kind.priorities().is_some());
         if (new.is_some() || is_out_of_order)
             && let Some(priorities) = self.deliver_out_of_order(key)
         {
@@ -295,15 +298,15 @@ impl ConsumerEngine {
     }
 
     /// Loads a queue's implicit priority levels once it holds messages of more than one.
-    pub(super) fn check_implicit_priorities(&mut self, key: ConsumerKey) {
+    pub(in crate::delivery) fn check_implicit_priorities(&mut self, key: ConsumerKey) {
         if let Some(consumer) = self.consumers.get(&key)
             && consumer
-                .dead_letters
-                .as_ref()
+                .kind
+                .dead_letters()
                 .is_some_and(|dead| dead.policy.has_implicit_priorities)
             && consumer
-                .priorities
-                .as_ref()
+                .kind
+                .priorities()
                 .is_none_or(|priorities| priorities.filters.is_empty())
             && self
                 .parts
@@ -317,21 +320,21 @@ impl ConsumerEngine {
 
 impl Consumer {
     /// Number of extra messages to scan beyond the demand: twice as many as the last slice skipped.
-    pub(super) fn lookahead(&self) -> u64 {
-        self.priorities
-            .as_ref()
+    pub(in crate::delivery) fn lookahead(&self) -> u64 {
+        self.kind
+            .priorities()
             .map_or(0, |priorities| 2 * priorities.backlog.declined.len() as u64)
     }
 
     /// Skips a message for the readers being served.
-    pub(super) fn decline(&mut self, pick: &Pick) {
-        if let Some(priorities) = &mut self.priorities {
+    pub(in crate::delivery) fn decline(&mut self, pick: &Pick) {
+        if let Some(priorities) = self.kind.priorities_mut() {
             priorities.backlog.declined.insert(pick.position.seq);
         }
     }
 
     /// Builds the [`Pick`] for a ready message, with its delivery count.
-    pub(super) fn pick(&self, position: Position) -> Pick {
+    pub(in crate::delivery) fn pick(&self, position: Position) -> Pick {
         let unacked = self.pending.get(position.seq);
         Pick {
             position,

@@ -4,22 +4,22 @@
 
 use mainstem_core::limits::Limit;
 
-use super::ConsumerEngine;
-use super::attempts::DeliveryEnd;
-use super::consumer::Consumer;
-use super::input::ConsumerKey;
+use crate::delivery::ConsumerEngine;
+use crate::delivery::attempts::DeliveryEnd;
+use crate::delivery::consumer::Consumer;
+use crate::delivery::input::ConsumerKey;
 
 /// Number of delayed messages at which a queue stops making first deliveries.
 const MAX_DELAYED: usize = 65_536;
 
 impl ConsumerEngine {
     /// Holds back a message whose delivery has ended.
-    pub(super) fn delay_retry(&mut self, key: ConsumerKey, seq: u64, delay_ns: u64) {
+    pub(in crate::delivery) fn delay_retry(&mut self, key: ConsumerKey, seq: u64, delay_ns: u64) {
         self.defer_redelivery(key, seq, delay_ns);
         if let Some(consumer) = self.consumers.get_mut(&key)
-            && let Some(owners) = &mut consumer.owners
+            && let Some(queue) = consumer.kind.queue_mut()
         {
-            owners.release(seq);
+            queue.owners.release(seq);
             consumer.pending.mark_delayed(seq);
         }
         self.make_ready(key);
@@ -40,11 +40,11 @@ impl ConsumerEngine {
 }
 
 impl Consumer {
-    pub(super) fn has_too_many_delayed(&self) -> bool {
+    pub(in crate::delivery) fn has_too_many_delayed(&self) -> bool {
         self.pending.delayed().len() >= MAX_DELAYED
     }
 
-    pub(super) fn report_too_many_delayed(&self) {
+    pub(in crate::delivery) fn report_too_many_delayed(&self) {
         let stream = self.handle.stream();
         Limit::DelayedRetries.report_in(
             stream.account(),
@@ -56,8 +56,8 @@ impl Consumer {
     }
 
     /// The delay that the queue's policy asks for after a delivery has ended in this way.
-    pub(super) fn retry_delay_ns(&self, seq: u64, end: DeliveryEnd, now_ns: u64) -> Option<u64> {
-        let policy = &self.dead_letters.as_ref()?.policy;
+    pub(in crate::delivery) fn retry_delay_ns(&self, seq: u64, end: DeliveryEnd, now_ns: u64) -> Option<u64> {
+        let policy = &self.kind.dead_letters()?.policy;
         let retry = policy.delayed_retry?;
         let unacked = self.pending.get(seq)?;
         let is_exhausted = policy.max_deliver.is_some_and(|max| unacked.count >= max);

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
-use super::input::{ConsumerKey, EngineInbox};
+use crate::delivery::input::{ConsumerKey, EngineInbox};
 use crate::events::Target;
 
 /// Waiting consumers by account and deliver subject. Bounded by the number of push consumers.
@@ -22,14 +22,19 @@ pub(crate) struct SubscriptionWaiters {
 }
 
 /// Registers a waiting consumer until dropped.
-pub(super) struct WaitGuard {
+pub(in crate::delivery) struct WaitGuard {
     waiters: Arc<SubscriptionWaiters>,
     to: Target,
     key: ConsumerKey,
 }
 
 impl SubscriptionWaiters {
-    pub(super) fn wait(self: &Arc<Self>, to: &Target, key: ConsumerKey, inbox: &EngineInbox) -> WaitGuard {
+    pub(in crate::delivery) fn wait(
+        self: &Arc<Self>,
+        to: &Target,
+        key: ConsumerKey,
+        inbox: &EngineInbox,
+    ) -> WaitGuard {
         let mut waiting = self.waiting();
         let subjects = waiting.entry(Arc::clone(&to.account)).or_default();
         let consumers = subjects.entry(to.subject.clone()).or_default();

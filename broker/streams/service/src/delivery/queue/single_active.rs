@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::ConsumerEngine;
-use super::input::ConsumerKey;
-use super::waiting::WaitingPull;
+use crate::delivery::ConsumerEngine;
+use crate::delivery::input::ConsumerKey;
+use crate::delivery::waiting::WaitingPull;
 use crate::events::{StreamEvents, Target};
 
 /// Interval between checks that the active reader still subscribes.
@@ -14,18 +14,22 @@ const CHECK_INTERVAL_NS: u64 = 100_000_000;
 
 /// The active reader of a queue, and those on standby.
 #[derive(Debug, Default)]
-pub(super) struct SingleActive {
+pub(in crate::delivery) struct SingleActive {
     /// Inbox and priority of the active reader.
     active: Option<(Bytes, i64)>,
     /// One request per standby reader, by descending priority and then by arrival.
-    pub(super) standby: VecDeque<WaitingPull>,
+    pub(in crate::delivery) standby: VecDeque<WaitingPull>,
     next_check_ns: u64,
 }
 
 impl SingleActive {
     /// Returns the request if its sender is the active reader, and otherwise puts it on standby. With `awaits_claims`, no reader
     /// becomes active, because the previous leader's active reader may still claim messages.
-    pub(super) fn admit(&mut self, request: WaitingPull, awaits_claims: bool) -> Option<WaitingPull> {
+    pub(in crate::delivery) fn admit(
+        &mut self,
+        request: WaitingPull,
+        awaits_claims: bool,
+    ) -> Option<WaitingPull> {
         if self.active.is_none() && self.standby.is_empty() && !awaits_claims {
             self.active = Some((request.to.subject.clone(), request.effective_priority));
         }
@@ -128,21 +132,24 @@ impl SingleActive {
         next
     }
 
-    pub(super) fn next_check(&self) -> Option<u64> {
+    pub(in crate::delivery) fn next_check(&self) -> Option<u64> {
         (!self.standby.is_empty()).then_some(self.next_check_ns)
     }
 }
 
 impl ConsumerEngine {
     /// Activates the next reader if the active one has left or has a lower priority.
-    pub(super) fn check_single_active(&mut self, key: ConsumerKey) {
+    pub(in crate::delivery) fn check_single_active(&mut self, key: ConsumerKey) {
         let now_ns = self.now_ns;
         let events = &self.parts.events;
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };
         let awaits_claims = consumer.awaits_claims();
-        let Some(single_active) = consumer
+        let Some(queue) = consumer.kind.queue_mut() else {
+            return;
+        };
+        let Some(single_active) = queue
             .single_active
             .as_mut()
             .filter(|single_active| single_active.next_check_ns <= now_ns)
@@ -157,13 +164,10 @@ impl ConsumerEngine {
         if single_active.is_preempted() {
             single_active.standby.retain(|request| is_subscribed(&request.to));
         }
-        let owners = consumer.owners.as_ref();
-        single_active.preempt(&mut consumer.waiting.requests, |inbox| {
-            owners.is_some_and(|owners| owners.owns_any(inbox))
-        });
+        let owners = &queue.owners;
+        single_active.preempt(&mut consumer.waiting.requests, |inbox| owners.owns_any(inbox));
         // A reader that has left stays active until its messages are requeued, so that they are delivered first.
-        let next = single_active
-            .next(|to| is_subscribed(to) || owners.is_some_and(|owners| owners.owns_any(&to.subject)));
+        let next = single_active.next(|to| is_subscribed(to) || owners.owns_any(&to.subject));
         if let Some(request) = next {
             consumer.waiting.push(request);
             self.make_ready(key);

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
-use super::ConsumerEngine;
 use super::dead_messages::first_ready;
-use super::input::ConsumerKey;
+use crate::delivery::ConsumerEngine;
+use crate::delivery::input::ConsumerKey;
 use crate::machine::{MissHistory, View};
 use crate::types::ConsumerInfo;
 

@@ -9,9 +9,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use mainstem_storage::StorageError;
 
-use super::consumer::Consumer;
-use super::picks::{Pick, count_undelivered};
 use crate::dead_letters::{DeadLetterCause, QueuePolicy};
+use crate::delivery::EngineParts;
+use crate::delivery::consumer::Consumer;
+use crate::delivery::picks::{Pick, count_undelivered};
 use crate::machine::{Loss, Padding, View};
 use crate::trusted_time::TrustedClock;
 use crate::types::{Ack, AckKind};
@@ -35,16 +36,16 @@ const REFILL_NS: u64 = 500_000_000;
 
 /// Expiry, length limit and dead-letter state of one queue consumer.
 #[derive(Debug, Default)]
-pub(super) struct DeadLetterState {
-    pub(super) policy: QueuePolicy,
+pub(in crate::delivery) struct DeadLetterState {
+    pub(in crate::delivery) policy: QueuePolicy,
     /// Dead messages that stay in the stream until they are dead-lettered, by sequence.
-    pub(super) awaiting_dead_letter: BTreeMap<u64, DeadMessage>,
+    pub(in crate::delivery) awaiting_dead_letter: BTreeMap<u64, DeadMessage>,
     /// Whether a batch of dead letters is in flight.
     pub(super) is_sending: bool,
     /// Earliest monotonic time for sending the next batch.
-    pub(super) not_before_ns: u64,
+    pub(in crate::delivery) not_before_ns: u64,
     /// Sequence and per-message TTL of the first ready message, once it has been read.
-    pub(super) head_ttl: Option<(u64, Option<u64>)>,
+    pub(in crate::delivery) head_ttl: Option<(u64, Option<u64>)>,
     /// Monotonic time at which the first ready message expires.
     head_expiry_ns: Option<u64>,
     sizes: UnreadySizes,
@@ -58,15 +59,15 @@ pub(super) struct DeadLetterState {
     /// Dead messages per cause since the last report.
     pub(super) death_counts: Vec<(DeadLetterCause, u64)>,
     /// The ready messages that were dropped in this turn, while tracing is on.
-    pub(super) losses: Vec<Loss>,
+    pub(in crate::delivery) losses: Vec<Loss>,
 }
 
 /// A dead message that awaits dead-lettering.
 #[derive(Debug)]
-pub(super) struct DeadMessage {
+pub(in crate::delivery) struct DeadMessage {
     pub(super) cause: DeadLetterCause,
     /// Reply subject of the client that rejected it, which gets a confirmation once it is removed.
-    pub(super) reply: Option<Bytes>,
+    pub(in crate::delivery) reply: Option<Bytes>,
 }
 
 /// Sizes of the messages that may still be in the stream but are not ready for delivery, because they are delivered, settled or
@@ -107,13 +108,6 @@ pub(super) enum HeadScan {
 }
 
 impl DeadLetterState {
-    pub(super) fn new(policy: QueuePolicy) -> Box<Self> {
-        Box::new(Self {
-            policy,
-            ..Self::default()
-        })
-    }
-
     /// Whether the policy limits the age, count or size of ready messages.
     pub(super) fn limits_backlog(&self) -> bool {
         let QueuePolicy {
@@ -126,17 +120,17 @@ impl DeadLetterState {
     }
 
     /// Whether new messages require a scan of the head even if no reader is waiting.
-    pub(super) fn needs_check(&self) -> bool {
+    pub(in crate::delivery) fn needs_check(&self) -> bool {
         self.head_ttl.is_none() || self.policy.max_msgs.or(self.policy.max_bytes).is_some()
     }
 
     /// Has the first ready message checked at this monotonic time, if it has a TTL.
-    pub(super) fn check_head_at(&mut self, at_ns: u64) {
+    pub(in crate::delivery) fn check_head_at(&mut self, at_ns: u64) {
         self.head_expiry_ns = self.head_expiry_ns.and(Some(at_ns));
     }
 
     /// Monotonic time of the next expiry, dead-letter attempt or unused-queue check.
-    pub(super) fn next_timer_ns(&self) -> Option<u64> {
+    pub(in crate::delivery) fn next_timer_ns(&self) -> Option<u64> {
         let has_unsent = !self.is_sending && !self.awaiting_dead_letter.is_empty();
         let retry_ns = has_unsent.then_some(self.not_before_ns);
         let (used_ns, is_read) = self.last_use;
@@ -153,12 +147,12 @@ impl DeadLetterState {
     }
 
     /// Whether further ready messages must stay in the queue when they die.
-    pub(super) fn is_full(&self) -> bool {
+    pub(in crate::delivery) fn is_full(&self) -> bool {
         self.awaiting_dead_letter.len() >= MAX_AWAITING_DEAD_LETTER
     }
 
     /// Whether the destination has refused the last batch, or is far behind the expired messages that deliveries come across.
-    pub(super) fn is_stalled(&self, now_ns: u64) -> bool {
+    pub(in crate::delivery) fn is_stalled(&self, now_ns: u64) -> bool {
         self.not_before_ns > now_ns || self.awaiting_dead_letter.len() >= 2 * MAX_AWAITING_DEAD_LETTER
     }
 
@@ -172,7 +166,7 @@ impl DeadLetterState {
     }
 
     /// Excludes a message from the ready bytes. Without a `size`, uses the one recorded earlier.
-    pub(super) fn mark_unready(&mut self, seq: u64, size: Option<u32>) {
+    pub(in crate::delivery) fn mark_unready(&mut self, seq: u64, size: Option<u32>) {
         let size = size
             .map(|size| self.padding.weight(seq, size))
             .or_else(|| self.sizes.by_seq.get(&seq).map(|(size, _)| *size));
@@ -182,14 +176,14 @@ impl DeadLetterState {
     }
 
     /// Counts a requeued message as ready again.
-    pub(super) fn requeue(&mut self, seq: u64) {
+    pub(in crate::delivery) fn requeue(&mut self, seq: u64) {
         if let Some(&(size, _)) = self.sizes.by_seq.get(&seq) {
             self.sizes.set(seq, size, false);
         }
     }
 
     /// Forgets ranges that were removed from the stream. Returns whether the byte limit must be rechecked.
-    pub(super) fn on_removed(&mut self, ranges: &[(u64, u64)]) -> bool {
+    pub(in crate::delivery) fn on_removed(&mut self, ranges: &[(u64, u64)]) -> bool {
         ranges
             .iter()
             .for_each(|&(first, last)| self.sizes.remove_range(first, last));
@@ -208,7 +202,7 @@ impl DeadLetterState {
     }
 
     /// Rebuilds the clients' rejections of messages that await dead-lettering, for forwarding to the next leader.
-    pub(super) fn rejection_acks(&self) -> impl Iterator<Item = Ack> {
+    pub(in crate::delivery) fn rejection_acks(&self) -> impl Iterator<Item = Ack> {
         let rejected = self
             .awaiting_dead_letter
             .iter()
@@ -267,8 +261,8 @@ pub(super) fn scan_head(
     let ready = count_undelivered(view, consumer)? + consumer.pending.queued() as u64;
     let wanted = consumer.waiting.wanted(ready);
     let limits_bytes = consumer
-        .dead_letters
-        .as_ref()
+        .kind
+        .dead_letters()
         .is_some_and(|dead| dead.policy.max_bytes.is_some());
     let bytes = if limits_bytes {
         view.queue_body_bytes(consumer.key.0)?
@@ -278,7 +272,7 @@ pub(super) fn scan_head(
     let awaits_claims = consumer.awaits_claims();
     // A delivery checks the message's own TTL anyway, except that a bypass leaves expired messages to this scan.
     let needs_ttl = wanted == 0 || consumer.is_bypassing();
-    let Some(dead) = &mut consumer.dead_letters else {
+    let Some(dead) = consumer.kind.dead_letters_mut() else {
         return Ok(HeadScan::Alive);
     };
     let policy = dead.policy;
@@ -287,7 +281,7 @@ pub(super) fn scan_head(
     for _ in 0..MAX_CHECKS_PER_SCAN {
         let first = first_ready(view, consumer)?;
         let grace_ns = first.map_or(0, |pick| consumer.grace_ns(&pick, wall_ns));
-        let Some(dead) = &mut consumer.dead_letters else {
+        let Some(dead) = consumer.kind.dead_letters_mut() else {
             break;
         };
         let Some(pick) = first else {
@@ -338,7 +332,7 @@ pub(super) fn scan_head(
 
 /// Returns the queue's next message in delivery order.
 pub(super) fn first_ready(view: &mut View, consumer: &mut Consumer) -> Result<Option<Pick>, StorageError> {
-    if let Some(priorities) = &mut consumer.priorities {
+    if let Some(priorities) = consumer.kind.priorities_mut() {
         let first = priorities.first_ready(view, (consumer.key.0, &consumer.pending))?;
         return Ok(first.map(|position| consumer.pick(position)));
     }
@@ -362,47 +356,62 @@ pub(super) fn first_ready(view: &mut View, consumer: &mut Consumer) -> Result<Op
 
 impl Consumer {
     /// Whether deliveries of a previous leader are still waiting to be claimed by their owners.
-    pub(super) fn awaits_claims(&self) -> bool {
-        let (Some(owners), Some(dead)) = (&self.owners, &self.dead_letters) else {
+    pub(in crate::delivery) fn awaits_claims(&self) -> bool {
+        let Some(queue) = self.kind.queue() else {
             return false;
         };
         let known = self.pending.queued()
             + self.pending.delayed().len()
-            + dead.awaiting_dead_letter.len()
-            + owners.count();
-        owners.awaits_claims() && self.pending.len() > known
+            + queue.dead_letters.awaiting_dead_letter.len()
+            + queue.owners.count();
+        queue.owners.awaits_claims() && self.pending.len() > known
     }
 
-    /// Whether the message has outlived `ttl_ns` and its grace period.
-    pub(super) fn is_expired(
-        &self,
-        clock: &TrustedClock,
+    /// Checks a message that is about to be delivered. Returns `true` if it has expired, or the reader's selector rejects it.
+    pub(in crate::delivery) fn withhold(
+        &mut self,
+        parts: &EngineParts,
         pick: &Pick,
-        ttl_ns: Option<u64>,
-        wall_ns: u64,
+        headers: &[u8],
+        (now_ns, wall_ns): (u64, u64),
     ) -> bool {
-        ttl_ns.is_some_and(|ttl_ns| {
-            has_outlived(
-                clock,
-                pick.position.timestamp_ns,
-                ttl_ns.max(self.grace_ns(pick, wall_ns)),
-                wall_ns,
-            )
-        })
+        // With priorities, an expired message can follow an unexpired one, so check `max_age` here too.
+        let out_of_order = self.kind.queue().filter(|queue| queue.priorities.is_some());
+        let max_age_ns = out_of_order.and_then(|queue| queue.dead_letters.policy.max_age_ns);
+        let ttl_ns = parts
+            .events
+            .message_ttl_ns(headers)
+            .into_iter()
+            .chain(max_age_ns)
+            .min();
+        let is_expired = ttl_ns.is_some_and(|ttl_ns| {
+            let life_ns = ttl_ns.max(self.grace_ns(pick, wall_ns));
+            has_outlived(&parts.clock, pick.position.timestamp_ns, life_ns, wall_ns)
+                && parts.expiry.is_open(&parts.clock)
+        });
+        if is_expired && !self.is_bypassing() {
+            self.discard_ready(pick, DeadLetterCause::Expired, (now_ns, wall_ns));
+            return true;
+        }
+        let is_declined = is_expired || self.selector().is_some_and(|selector| !selector.selects(headers));
+        if is_declined {
+            self.decline(pick);
+        }
+        is_declined
     }
 
     fn has_demand(&self, wall_ns: u64) -> bool {
         !self.waiting.is_empty()
             || self
-                .dead_letters
-                .as_ref()
+                .kind
+                .dead_letters()
                 .is_some_and(|dead| dead.expects_refill && wall_ns < self.activity.delivered_ns + REFILL_NS)
     }
 
     /// Tracks continuous demand. Must be called before a request with this `credit` is admitted.
     pub(super) fn record_demand(&mut self, credit: u64, wall_ns: u64) {
         let is_new = !self.has_demand(wall_ns);
-        if let Some(dead) = &mut self.dead_letters {
+        if let Some(dead) = self.kind.dead_letters_mut() {
             dead.expects_refill = credit >= WIDE_WINDOW;
             if is_new {
                 dead.demand_since_ns = wall_ns;
@@ -413,8 +422,8 @@ impl Consumer {
     /// The age below which a message does not expire, because only the broker has delayed its first delivery.
     fn grace_ns(&self, pick: &Pick, wall_ns: u64) -> u64 {
         let was_awaited = self
-            .dead_letters
-            .as_ref()
+            .kind
+            .dead_letters()
             .is_some_and(|dead| dead.demand_since_ns <= pick.position.timestamp_ns + EXPIRY_SLACK_NS);
         if !(was_awaited && pick.count == 1 && self.has_demand(wall_ns)) {
             0
@@ -435,10 +444,10 @@ impl Consumer {
     ) {
         let seq = pick.position.seq;
         let keeps = self
-            .dead_letters
-            .as_ref()
+            .kind
+            .dead_letters()
             .is_some_and(|dead| dead.policy.has_dead_letter_target);
-        if !keeps && let Some(dead) = &mut self.dead_letters {
+        if !keeps && let Some(dead) = self.kind.dead_letters_mut() {
             let loss = Loss {
                 stream: self.key.0,
                 position: pick.position,
@@ -455,7 +464,7 @@ impl Consumer {
             self.record_delivery(pick, now_ns, wall_ns);
             return self.discard_pending(seq, cause, None);
         }
-        if let Some(dead) = &mut self.dead_letters {
+        if let Some(dead) = self.kind.dead_letters_mut() {
             dead.count_death(cause);
         }
         self.drop_ready(pick);
@@ -471,20 +480,24 @@ impl Consumer {
             self.pending.remove(seq);
         }
         self.mark_acked(seq);
-        if let Some(dead) = &mut self.dead_letters {
+        if let Some(dead) = self.kind.dead_letters_mut() {
             dead.mark_unready(seq, Some(pick.position.size));
         }
         self.update_ack_floor();
     }
 
     /// Handles the death of a delivered message: schedules it for dead-lettering, or drops it.
-    pub(super) fn discard_pending(&mut self, seq: u64, cause: DeadLetterCause, reply: Option<Bytes>) {
-        if let Some(owners) = &mut self.owners {
-            owners.release(seq);
-        }
-        let Some(dead) = &mut self.dead_letters else {
+    pub(in crate::delivery) fn discard_pending(
+        &mut self,
+        seq: u64,
+        cause: DeadLetterCause,
+        reply: Option<Bytes>,
+    ) {
+        let Some(queue) = self.kind.queue_mut() else {
             return;
         };
+        queue.owners.release(seq);
+        let dead = &mut queue.dead_letters;
         dead.mark_unready(seq, None);
         if let Some(message) = dead.awaiting_dead_letter.get_mut(&seq) {
             message.reply = reply.or(message.reply.take());
@@ -503,9 +516,9 @@ impl Consumer {
     }
 
     /// Whether the message awaits dead-lettering.
-    pub(super) fn is_dead(&self, seq: u64) -> bool {
-        self.dead_letters
-            .as_ref()
+    pub(in crate::delivery) fn is_dead(&self, seq: u64) -> bool {
+        self.kind
+            .dead_letters()
             .is_some_and(|dead| dead.awaiting_dead_letter.contains_key(&seq))
     }
 }
@@ -516,10 +529,8 @@ mod tests {
 
     #[test]
     fn unready_messages_do_not_count_toward_max_bytes() {
-        let mut dead = DeadLetterState::new(QueuePolicy {
-            max_bytes: Some(100),
-            ..QueuePolicy::default()
-        });
+        let mut dead = DeadLetterState::default();
+        dead.policy.max_bytes = Some(100);
         let excess = |dead: &DeadLetterState, ready| Excess::new(dead, (ready, 0), 150).bytes;
         assert_eq!(excess(&dead, 3), 50);
         dead.mark_unready(1, Some(60));

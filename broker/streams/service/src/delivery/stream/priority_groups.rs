@@ -5,19 +5,19 @@
 
 use std::sync::Arc;
 
-use super::consumer::Consumer;
-use super::input::ConsumerKey;
-use super::picks::Pick;
-use super::waiting::WaitingPull;
-use super::{ConsumerEngine, EngineParts};
 use crate::config::PriorityPolicy;
+use crate::delivery::consumer::Consumer;
+use crate::delivery::input::ConsumerKey;
+use crate::delivery::picks::Pick;
+use crate::delivery::waiting::WaitingPull;
+use crate::delivery::{ConsumerEngine, EngineParts};
 use crate::events::{ConsumerEvent, Status};
 use crate::types::{PinnedClient, PullPriority, PullRequest};
 
 const LOWEST_PRIORITY: i64 = 9;
 
-pub(super) struct Pin {
-    pub(super) client: PinnedClient,
+pub(in crate::delivery) struct Pin {
+    pub(in crate::delivery) client: PinnedClient,
     group: String,
     /// Monotonic time of the pinned client's last pull.
     renewed_ns: u64,
@@ -25,7 +25,11 @@ pub(super) struct Pin {
 
 impl Consumer {
     /// Checks a request against the priority policy. A request of the pinned client renews its pin.
-    pub(super) fn check_priority(&mut self, request: &PullRequest, now_ns: u64) -> Option<Status> {
+    pub(in crate::delivery) fn check_priority(
+        &mut self,
+        request: &PullRequest,
+        now_ns: u64,
+    ) -> Option<Status> {
         let policy = self.config.priority_policy;
         let invalid = |reason| Some(Status::BadRequest(reason));
         let unset = PullPriority::default();
@@ -55,7 +59,12 @@ impl Consumer {
         {
             return invalid("Invalid Priority Group");
         }
-        let pin = self.pin.as_mut().filter(|_| !requested.pin_id.is_empty())?;
+        let pin = self
+            .kind
+            .stream_mut()?
+            .pin
+            .as_mut()
+            .filter(|_| !requested.pin_id.is_empty())?;
         if *pin.client.id != *requested.pin_id {
             return Some(Status::PinMismatch);
         }
@@ -65,7 +74,7 @@ impl Consumer {
 
     /// Computes a request's [`WaitingPull::effective_priority`]. Requests without a group come last, and keep that rank if the
     /// policy changes.
-    pub(super) fn effective_priority_of(&self, request: &PullRequest) -> i64 {
+    pub(in crate::delivery) fn effective_priority_of(&self, request: &PullRequest) -> i64 {
         match (self.config.priority_policy, &request.priority) {
             (PriorityPolicy::Prioritized, Some(requested)) => LOWEST_PRIORITY + 1 - requested.priority,
             _ => 0,
@@ -74,7 +83,7 @@ impl Consumer {
 
     /// The position of the first waiting request that may get this message.
     #[inline]
-    pub(super) fn first_eligible(&self, pick: &Pick) -> Option<usize> {
+    pub(in crate::delivery) fn first_eligible(&self, pick: &Pick) -> Option<usize> {
         if matches!(
             self.config.priority_policy,
             PriorityPolicy::None | PriorityPolicy::Prioritized
@@ -86,12 +95,12 @@ impl Consumer {
     }
 
     /// Whether the priority policy lets this request get this message.
-    pub(super) fn is_eligible(&self, request: &WaitingPull, pick: &Pick) -> bool {
+    pub(in crate::delivery) fn is_eligible(&self, request: &WaitingPull, pick: &Pick) -> bool {
         match self.config.priority_policy {
             PriorityPolicy::None | PriorityPolicy::Prioritized => true,
             PriorityPolicy::PinnedClient => {
-                let pin = self.pin.as_ref();
-                pin.is_none_or(|pin| request.pin_id() == Some(&*pin.client.id))
+                let pin = self.kind.pinned_client();
+                pin.is_none_or(|client| request.pin_id() == Some(&*client.id))
             }
             PriorityPolicy::Overflow => {
                 let backlog = pick.pending + u64::from(pick.is_new);
@@ -103,11 +112,11 @@ impl Consumer {
     }
 
     /// Ends the requests that carry an outdated pin.
-    pub(super) fn end_stale_pins(&mut self, parts: &EngineParts) {
+    pub(in crate::delivery) fn end_stale_pins(&mut self, parts: &EngineParts) {
         if self.config.priority_policy != PriorityPolicy::PinnedClient {
             return;
         }
-        let pinned = self.pin.as_ref().map(|pin| &*pin.client.id);
+        let pinned = self.kind.pinned_client().map(|client| &*client.id);
         self.waiting.requests.retain(|request| {
             let is_stale = request
                 .pin_id()
@@ -124,8 +133,11 @@ impl Consumer {
     }
 
     /// Pins a client for a delivery if none is. Returns whether it pinned one.
-    pub(super) fn offer_pin(&mut self, parts: &EngineParts, now_ns: u64) -> bool {
-        if self.config.priority_policy != PriorityPolicy::PinnedClient || self.pin.is_some() {
+    pub(in crate::delivery) fn offer_pin(&mut self, parts: &EngineParts, now_ns: u64) -> bool {
+        let Some(stream) = self.kind.stream_mut() else {
+            return false;
+        };
+        if self.config.priority_policy != PriorityPolicy::PinnedClient || stream.pin.is_some() {
             return false;
         }
         let Some(requested) = self
@@ -138,7 +150,7 @@ impl Consumer {
         };
         let since_ns = parts.clock.wall_ns();
         requested.pin_id = format!("{since_ns:016X}{:06X}", self.delivered.consumer & 0xff_ffff);
-        self.pin = Some(Box::new(Pin {
+        stream.pin = Some(Box::new(Pin {
             client: PinnedClient {
                 id: requested.pin_id.as_str().into(),
                 since_ns,
@@ -149,29 +161,35 @@ impl Consumer {
         true
     }
 
-    pub(super) fn pin_deadline(&self) -> Option<u64> {
+    pub(in crate::delivery) fn pin_deadline(&self) -> Option<u64> {
         let timeout_ns = self.config.priority_timeout_ns.unsigned_abs();
-        self.pin
-            .as_ref()
-            .map(|pin| pin.renewed_ns.saturating_add(timeout_ns))
+        Some(self.pin()?.renewed_ns.saturating_add(timeout_ns))
+    }
+
+    fn pin(&self) -> Option<&Pin> {
+        self.kind.stream()?.pin.as_deref()
+    }
+
+    pub(in crate::delivery) fn take_pin(&mut self) -> Option<Box<Pin>> {
+        self.kind.stream_mut()?.pin.take()
     }
 }
 
 impl ConsumerEngine {
     /// Announces a new pin if a message was delivered with it. Otherwise withdraws it, since a client learns its pin only from a
     /// message.
-    pub(super) fn confirm_or_withdraw_pin(&mut self, key: ConsumerKey, was_delivered: bool) {
+    pub(in crate::delivery) fn confirm_or_withdraw_pin(&mut self, key: ConsumerKey, was_delivered: bool) {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };
-        if let Some(pin) = consumer.pin.as_ref().filter(|_| was_delivered) {
+        if let Some(pin) = consumer.pin().filter(|_| was_delivered) {
             let event = ConsumerEvent::Pinned {
                 group: pin.group.clone(),
                 id: Arc::clone(&pin.client.id),
             };
             return event.announce(&*self.parts.events, &consumer.handle);
         }
-        consumer.pin = None;
+        consumer.take_pin();
         for requested in consumer
             .waiting
             .requests
@@ -183,12 +201,12 @@ impl ConsumerEngine {
         self.make_ready(key);
     }
 
-    pub(super) fn expire_pin(&mut self, key: ConsumerKey) {
+    pub(in crate::delivery) fn expire_pin(&mut self, key: ConsumerKey) {
         if let Some(consumer) = self.consumers.get_mut(&key)
             && consumer
                 .pin_deadline()
                 .is_some_and(|deadline_ns| deadline_ns <= self.now_ns)
-            && let Some(pin) = consumer.pin.take()
+            && let Some(pin) = consumer.take_pin()
         {
             ConsumerEvent::Unpinned {
                 group: pin.group,
@@ -201,7 +219,7 @@ impl ConsumerEngine {
     pub(crate) fn unpin(&mut self, key: ConsumerKey, group: String) {
         self.ensure_active(key, false);
         if let Some(consumer) = self.consumers.get_mut(&key) {
-            consumer.pin = None;
+            consumer.take_pin();
             ConsumerEvent::Unpinned {
                 group,
                 reason: "admin",

@@ -5,9 +5,9 @@ use std::time::Duration;
 use mainstem_core::auth::Reader;
 use tokio::time::Instant;
 
-use super::credit::RecipientCredit;
 use super::subscription_waiters::WaitGuard;
 use crate::config::ConsumerConfig;
+use crate::delivery::credit::RecipientCredit;
 use crate::error::Error;
 use crate::events::{Status, StreamEvents, Target};
 use crate::handle::ConsumerRef;
@@ -35,11 +35,11 @@ const CHECK_INTERVAL_PER_CONSUMER_NS: u64 = 250_000;
 
 /// State that only push consumers have.
 #[derive(Debug)]
-pub(super) struct Push {
-    pub(super) to: Target,
-    pub(super) credit: Option<RecipientCredit>,
+pub(in crate::delivery) struct Push {
+    pub(in crate::delivery) to: Target,
+    pub(in crate::delivery) credit: Option<RecipientCredit>,
     /// Whether the deliver subject has a subscriber.
-    pub(super) active: bool,
+    pub(in crate::delivery) active: bool,
     is_denied: bool,
     deliver_group: Option<Box<[u8]>>,
     /// Read permissions of the deliver subject's subscribers, from [`StreamEvents::authorize_push`].
@@ -47,18 +47,18 @@ pub(super) struct Push {
     /// The subject of the next message, if one of `readers` may not read it.
     denied_subject: Option<Box<[u8]>>,
     /// Monotonic time of the next interest check.
-    pub(super) next_check_ns: u64,
+    pub(in crate::delivery) next_check_ns: u64,
     check_interval_ns: u64,
     /// Held while there is no subscriber, so that a new subscription wakes the consumer immediately.
-    pub(super) wait_guard: Option<WaitGuard>,
-    pub(super) flow: Option<FlowControl>,
+    pub(in crate::delivery) wait_guard: Option<WaitGuard>,
+    pub(in crate::delivery) flow: Option<FlowControl>,
     /// Monotonic time of the next heartbeat; `None` if heartbeats are disabled.
-    pub(super) next_heartbeat_ns: Option<u64>,
+    pub(in crate::delivery) next_heartbeat_ns: Option<u64>,
 }
 
 /// Flow control state: tracks the bytes sent that no client response covers yet.
 #[derive(Debug)]
-pub(super) struct FlowControl {
+pub(in crate::delivery) struct FlowControl {
     window: u64,
     unconfirmed_bytes: u64,
     /// ID of the outstanding request, and the bytes that its response will cover.
@@ -69,7 +69,7 @@ pub(super) struct FlowControl {
 }
 
 impl Push {
-    pub(super) fn new(to: Target, config: &ConsumerConfig, now_ns: u64) -> Self {
+    pub(in crate::delivery) fn new(to: Target, config: &ConsumerConfig, now_ns: u64) -> Self {
         let is_copying = config.direct || config.sourcing;
         Self {
             to,
@@ -92,12 +92,12 @@ impl Push {
     }
 
     /// Whether the consumer's own client is subscribed. An observer with a wildcard must not use up deliveries while it is away.
-    pub(super) fn has_subscriber(&self, events: &dyn StreamEvents) -> bool {
+    pub(in crate::delivery) fn has_subscriber(&self, events: &dyn StreamEvents) -> bool {
         events.has_push_subscriber(&self.to, self.deliver_group.as_deref())
     }
 
     /// Records the result of an interest check and schedules the next. `consumers` is the number of active consumers.
-    pub(super) fn record_interest(&mut self, active: bool, now_ns: u64, consumers: usize) {
+    pub(in crate::delivery) fn record_interest(&mut self, active: bool, now_ns: u64, consumers: usize) {
         if active != self.active {
             self.check_interval_ns = INITIAL_CHECK_INTERVAL_NS;
         }
@@ -116,7 +116,7 @@ impl Push {
     }
 
     /// Whether permissions allow delivery. The periodic interest check resumes a paused consumer.
-    pub(super) fn authorize(
+    pub(in crate::delivery) fn authorize(
         &mut self,
         events: &dyn StreamEvents,
         consumer: &ConsumerRef,
@@ -150,7 +150,7 @@ impl Push {
 
     /// Whether a message with this subject may be delivered. If not, the consumer pauses.
     #[inline]
-    pub(super) fn admit(&mut self, subject: &[u8]) -> bool {
+    pub(in crate::delivery) fn admit(&mut self, subject: &[u8]) -> bool {
         let is_admitted = self.readers.iter().all(|reader| reader.may_read(subject));
         if !is_admitted {
             self.denied_subject = Some(subject.into());
@@ -159,12 +159,16 @@ impl Push {
     }
 
     /// Whether there is a subscriber and flow control allows delivery.
-    pub(super) fn may_deliver(&self) -> bool {
+    pub(in crate::delivery) fn may_deliver(&self) -> bool {
         self.active && self.flow.as_ref().is_none_or(|flow| !flow.is_stalled())
     }
 
     /// Sends a flow control request, unless one is unanswered.
-    pub(super) fn request_flow_control(&mut self, events: &dyn StreamEvents, consumer: &ConsumerRef) {
+    pub(in crate::delivery) fn request_flow_control(
+        &mut self,
+        events: &dyn StreamEvents,
+        consumer: &ConsumerRef,
+    ) {
         if let Some(flow) = self.flow.as_mut().filter(|flow| flow.outstanding.is_none()) {
             events.send_status(
                 &self.to,
@@ -177,7 +181,7 @@ impl Push {
     }
 
     /// ID of the outstanding flow control request.
-    pub(super) fn outstanding_flow_id(&self) -> Option<u64> {
+    pub(in crate::delivery) fn outstanding_flow_id(&self) -> Option<u64> {
         self.flow
             .as_ref()
             .and_then(|flow| flow.outstanding)
@@ -204,17 +208,17 @@ impl FlowControl {
         }
     }
 
-    pub(super) fn is_stalled(&self) -> bool {
+    pub(in crate::delivery) fn is_stalled(&self) -> bool {
         self.unconfirmed_bytes > self.window
     }
 
     /// Bytes that may be sent before flow control stalls.
-    pub(super) fn capacity(&self) -> u64 {
+    pub(in crate::delivery) fn capacity(&self) -> u64 {
         (self.window + 1).saturating_sub(self.unconfirmed_bytes)
     }
 
     /// Counts sent bytes. Returns the ID of a flow control request if one must be sent now.
-    pub(super) fn on_sent(&mut self, bytes: u64) -> Option<u64> {
+    pub(in crate::delivery) fn on_sent(&mut self, bytes: u64) -> Option<u64> {
         self.unconfirmed_bytes += bytes;
         let is_stalled = self.is_stalled();
         if let Some((_, covered)) = &mut self.outstanding {
@@ -235,7 +239,7 @@ impl FlowControl {
     }
 
     /// Handles a flow control response. Returns `false` if `id` is not the outstanding request.
-    pub(super) fn on_response(&mut self, id: u64) -> bool {
+    pub(in crate::delivery) fn on_response(&mut self, id: u64) -> bool {
         let Some((_, bytes)) = self.outstanding.take_if(|(outstanding, _)| *outstanding == id) else {
             return false;
         };

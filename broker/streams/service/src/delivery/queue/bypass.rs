@@ -4,21 +4,22 @@
 //! [out of order](super::priorities), and its readers skip them. The scan of the queue's head has its own position, and
 //! dead-letters them in order as room becomes free. This state is not persisted.
 
-use super::ConsumerEngine;
-use super::consumer::Consumer;
-use super::input::ConsumerKey;
+use crate::delivery::ConsumerEngine;
+use crate::delivery::consumer::Consumer;
+use crate::delivery::input::ConsumerKey;
 
 impl Consumer {
     pub(super) fn is_bypassing(&self) -> bool {
-        self.priorities
-            .as_ref()
+        self.kind
+            .priorities()
             .is_some_and(|priorities| priorities.has_separate_head())
     }
 
     /// Ends a bypass if no dead letter is left. Call it when the head of the queue is alive.
     pub(super) fn end_bypass_if_drained(&mut self) {
-        if let (Some(priorities), Some(dead)) = (&mut self.priorities, &self.dead_letters)
-            && dead.awaiting_dead_letter.is_empty()
+        if let Some(queue) = self.kind.queue_mut()
+            && let Some(priorities) = &mut queue.priorities
+            && queue.dead_letters.awaiting_dead_letter.is_empty()
         {
             priorities.rejoin_head();
         }
@@ -32,7 +33,7 @@ impl ConsumerEngine {
             return false;
         };
         let is_bypassing = consumer.is_bypassing();
-        let Some(dead) = consumer.dead_letters.as_mut().filter(|dead| dead.is_full()) else {
+        let Some(dead) = consumer.kind.dead_letters_mut().filter(|dead| dead.is_full()) else {
             return false;
         };
         if !is_bypassing && !dead.is_stalled(self.now_ns) {

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use super::ConsumerEngine;
-use super::activation::restore_consumer;
-use super::consumer::Consumer;
-use super::input::ConsumerKey;
+use crate::delivery::ConsumerEngine;
+use crate::delivery::activation::restore_consumer;
+use crate::delivery::consumer::Consumer;
+use crate::delivery::input::ConsumerKey;
 use crate::error::Error;
 use crate::from_storage;
 use crate::machine::Position;
@@ -50,7 +50,7 @@ impl Consumer {
     /// Whether the message is ready. Being in the stream is not enough, since an acknowledged message stays there until its
     /// removal is committed.
     fn would_deliver(&self, seq: u64) -> bool {
-        match (self.pending.get(seq), &self.priorities) {
+        match (self.pending.get(seq), self.kind.priorities()) {
             (Some(unacked), _) => unacked.is_queued(),
             (None, Some(priorities)) => !priorities.is_settled(seq),
             (None, None) => seq >= self.next_seq,

@@ -11,12 +11,12 @@ use bytes::Bytes;
 use foldhash::fast::FixedState;
 use mainstem_core::limits::Limit;
 
-use super::ConsumerEngine;
-use super::attempts::DeliveryEnd;
-use super::input::ConsumerKey;
-use super::pending::PendingAcks;
 use crate::command::ConsumerId;
 use crate::config::{ConsumerConfig, OWNED_KEY, Retention};
+use crate::delivery::ConsumerEngine;
+use crate::delivery::attempts::DeliveryEnd;
+use crate::delivery::input::ConsumerKey;
+use crate::delivery::pending::PendingAcks;
 use crate::events::{StreamEvents, Target};
 use crate::machine::StreamState;
 use crate::types::{Ack, AckKind, Window};
@@ -38,13 +38,13 @@ const CLAIM_TIMEOUT_NS: u64 = 5_000_000_000;
 /// Number of entries for settled messages that are tolerated before a cleanup.
 const MAX_STALE_ENTRIES: usize = 1024;
 
-fn is_owned(config: &ConsumerConfig) -> bool {
+pub(in crate::delivery) fn is_owned(config: &ConsumerConfig) -> bool {
     let value = config.metadata.get(OWNED_KEY);
     value.is_some_and(|value| &**value == "true")
 }
 
 /// Returns the stream's only consumer if the stream is a queue.
-pub(super) fn queue_consumer(stream: &StreamState) -> Option<ConsumerId> {
+pub(in crate::delivery) fn queue_consumer(stream: &StreamState) -> Option<ConsumerId> {
     let mut consumers = stream.consumers();
     let consumer = consumers
         .next()
@@ -55,7 +55,7 @@ pub(super) fn queue_consumer(stream: &StreamState) -> Option<ConsumerId> {
 
 /// The owners of one consumer's deliveries.
 #[derive(Debug, Default)]
-pub(super) struct Owners {
+pub(in crate::delivery) struct Owners {
     /// Each inbox's deliveries in the order sent, as consumer sequence and stream sequence.
     by_inbox: HashMap<Bytes, BTreeSet<(u64, u64)>, FixedState>,
     by_seq: HashMap<u64, Owner, FixedState>,
@@ -87,18 +87,18 @@ struct Owner {
 }
 
 impl Owners {
-    /// Returns `None` unless the configuration enables delivery ownership.
-    pub(super) fn from_config(config: &ConsumerConfig) -> Option<Box<Self>> {
-        is_owned(config).then(Box::default)
-    }
-
     /// Starts the period in which owners can claim a previous leader's deliveries.
-    pub(super) fn await_claims(&mut self, now_ns: u64) {
+    pub(in crate::delivery) fn await_claims(&mut self, now_ns: u64) {
         self.claims_end_ns = Some(now_ns + FAILOVER_CLAIM_TIMEOUT_NS);
     }
 
     /// Makes `inbox` the owner of a delivery.
-    pub(super) fn assign(&mut self, (seq, consumer_seq): (u64, u64), inbox: &Bytes, now_ns: u64) {
+    pub(in crate::delivery) fn assign(
+        &mut self,
+        (seq, consumer_seq): (u64, u64),
+        inbox: &Bytes,
+        now_ns: u64,
+    ) {
         self.release(seq);
         if self.highest_sent.1 != *inbox {
             self.highest_sent_elsewhere = self.highest_sent_elsewhere.max(seq.min(self.highest_sent.0));
@@ -132,7 +132,7 @@ impl Owners {
     }
 
     /// Removes the owner of a message that was settled or requeued.
-    pub(super) fn release(&mut self, seq: u64) {
+    pub(in crate::delivery) fn release(&mut self, seq: u64) {
         let Some(owner) = self.by_seq.remove(&seq) else {
             return;
         };
@@ -147,7 +147,7 @@ impl Owners {
     }
 
     /// Builds a claim for each owned delivery, for forwarding to the next leader.
-    pub(super) fn claims(&self, pending: &PendingAcks) -> impl Iterator<Item = Ack> {
+    pub(in crate::delivery) fn claims(&self, pending: &PendingAcks) -> impl Iterator<Item = Ack> {
         self.by_seq.iter().filter_map(|(&seq, owner)| {
             let unacked = pending.get(seq)?;
             Some(Ack {
@@ -178,7 +178,7 @@ impl Owners {
     }
 
     /// Forgets the idle inboxes that have lost their subscribers. Returns whether any remain.
-    pub(super) fn prune_idle(&mut self, account: &str, events: &dyn StreamEvents) -> bool {
+    pub(in crate::delivery) fn prune_idle(&mut self, account: &str, events: &dyn StreamEvents) -> bool {
         self.idle.retain(|inbox| events.has_interest(account, inbox));
         !self.idle.is_empty()
     }
@@ -207,17 +207,17 @@ impl Owners {
     }
 
     /// Number of owned messages.
-    pub(super) fn count(&self) -> usize {
+    pub(in crate::delivery) fn count(&self) -> usize {
         self.by_seq.len()
     }
 
     /// Whether a previous leader's deliveries can still be claimed.
-    pub(super) fn awaits_claims(&self) -> bool {
+    pub(in crate::delivery) fn awaits_claims(&self) -> bool {
         self.claims_end_ns.is_some()
     }
 
     /// Whether a later message was delivered to a different inbox than the owner of this one.
-    pub(super) fn is_overtaken(&self, seq: u64) -> bool {
+    pub(in crate::delivery) fn is_overtaken(&self, seq: u64) -> bool {
         match self.by_seq.get(&seq) {
             Some(owner) if owner.inbox == self.highest_sent.1 => self.highest_sent_elsewhere > seq,
             _ => self.highest_sent.0 > seq,
@@ -251,7 +251,7 @@ impl Owners {
         lost
     }
 
-    pub(super) fn next_check(&self) -> Option<u64> {
+    pub(in crate::delivery) fn next_check(&self) -> Option<u64> {
         let next_check_ns = (!self.by_inbox.is_empty()).then_some(self.next_check_ns);
         next_check_ns.into_iter().chain(self.claims_end_ns).min()
     }
@@ -316,17 +316,17 @@ impl ConsumerEngine {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };
-        let Some(owners) = &mut consumer.owners else {
+        let Some(queue) = consumer.kind.queue_mut() else {
             return;
         };
         consumer
             .waiting
             .requests
             .retain(|request| request.to.subject != *inbox);
-        if let Some(single_active) = &mut consumer.single_active {
+        if let Some(single_active) = &mut queue.single_active {
             single_active.withdraw(inbox);
         }
-        for seq in owners.withdraw(inbox, seen) {
+        for seq in queue.owners.withdraw(inbox, seen) {
             self.end_delivery(key, seq, DeliveryEnd::Unsent);
         }
         self.check_single_active(key);
@@ -334,15 +334,16 @@ impl ConsumerEngine {
     }
 
     /// Requeues messages whose owner has unsubscribed or did not claim them in time.
-    pub(super) fn requeue_abandoned(&mut self, key: ConsumerKey) {
+    pub(in crate::delivery) fn requeue_abandoned(&mut self, key: ConsumerKey) {
         let now_ns = self.now_ns;
         let consumers = self.consumers.len() as u64;
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };
         let Some(owners) = consumer
-            .owners
-            .as_mut()
+            .kind
+            .queue_mut()
+            .map(|queue| &mut queue.owners)
             .filter(|owners| owners.next_check().is_some_and(|at| at <= now_ns))
         else {
             return;
@@ -359,22 +360,18 @@ impl ConsumerEngine {
     }
 
     /// Whether a nak comes from the message's current owner and refers to its current delivery. Always true without ownership.
-    pub(super) fn is_from_owner(&self, key: ConsumerKey, ack: &Ack) -> bool {
-        let Some(consumer) = self
-            .consumers
-            .get(&key)
-            .filter(|consumer| consumer.owners.is_some())
-        else {
+    pub(in crate::delivery) fn is_from_owner(&self, key: ConsumerKey, ack: &Ack) -> bool {
+        let Some(consumer) = self.consumers.get(&key).filter(|consumer| consumer.is_queue()) else {
             return true;
         };
         consumer.pending.is_outstanding(ack.stream_seq, ack.delivered) && !self.is_owned_by_other(key, ack)
     }
 
     /// Replaces the annotations of a queue's message, if `ack` comes from its owner.
-    pub(super) fn annotate(&mut self, key: ConsumerKey, ack: &Ack, annotations: Arc<[u8]>) {
+    pub(in crate::delivery) fn annotate(&mut self, key: ConsumerKey, ack: &Ack, annotations: Arc<[u8]>) {
         if self.is_from_owner(key, ack)
             && let Some(consumer) = self.consumers.get_mut(&key)
-            && consumer.owners.is_some()
+            && consumer.is_queue()
             && !consumer.pending.annotate(ack.stream_seq, annotations)
         {
             let stream = consumer.handle.stream();
@@ -390,7 +387,7 @@ impl ConsumerEngine {
 
     /// Whether the message is now owned by another reader than the sender of `ack`. Such an ack is ignored, and a sender that
     /// needs a confirmation retries.
-    pub(super) fn is_owned_by_other(&self, key: ConsumerKey, ack: &Ack) -> bool {
+    pub(in crate::delivery) fn is_owned_by_other(&self, key: ConsumerKey, ack: &Ack) -> bool {
         let is_owned_by_other = || {
             let consumer = self.consumers.get(&key)?;
             let Owner {
@@ -398,7 +395,7 @@ impl ConsumerEngine {
                 is_claimed,
                 assigned_ns,
                 consumer_seq,
-            } = consumer.owners.as_ref()?.by_seq.get(&ack.stream_seq)?;
+            } = consumer.kind.queue()?.owners.by_seq.get(&ack.stream_seq)?;
             let unacked = consumer.pending.get(ack.stream_seq)?;
             Some(match &ack.reply {
                 // Accept the ack: the other client claimed the message long ago, so no delivery of it can arrive after this ack
@@ -420,18 +417,19 @@ impl ConsumerEngine {
 
     /// Handles an inbox's claim that it received a delivery, possibly from a previous leader. Returns `false` if the ack is not
     /// a claim: it has no inbox, or the consumer has no ownership.
-    pub(super) fn claim(&mut self, key: ConsumerKey, ack: &Ack) -> bool {
+    pub(in crate::delivery) fn claim(&mut self, key: ConsumerKey, ack: &Ack) -> bool {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return false;
         };
-        let (Some(owners), Some(inbox)) = (&mut consumer.owners, &ack.reply) else {
+        let (Some(queue), Some(inbox)) = (consumer.kind.queue_mut(), &ack.reply) else {
             return false;
         };
+        let owners = &mut queue.owners;
         let is_current = consumer.pending.is_outstanding(ack.stream_seq, ack.delivered);
         if is_current && !owners.has_owner(ack.stream_seq) {
             owners.assign((ack.stream_seq, ack.consumer_seq), inbox, self.now_ns);
             consumer.pending.confirm(ack.stream_seq);
-            if let Some(single_active) = &mut consumer.single_active {
+            if let Some(single_active) = &mut queue.single_active {
                 single_active.on_claim(inbox, self.parts.events.reader_priority(inbox));
             }
         }

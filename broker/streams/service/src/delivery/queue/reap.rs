@@ -6,14 +6,14 @@ use bytes::Bytes;
 use mainstem_record::Native;
 use mainstem_storage::StorageError;
 
-use super::ConsumerEngine;
-use super::consumer::Consumer;
-use super::dead_messages::{DeadLetterState, HeadScan, scan_head};
-use super::input::ConsumerKey;
-use super::picks::Pick;
-use super::reading::{DiskRead, Entries};
-use super::slice::{FrameLocation, load};
+use super::dead_messages::{HeadScan, scan_head};
 use crate::dead_letters::{DeadLetter, DeadLetterCause, DeadLetters};
+use crate::delivery::ConsumerEngine;
+use crate::delivery::consumer::Consumer;
+use crate::delivery::input::ConsumerKey;
+use crate::delivery::picks::Pick;
+use crate::delivery::reading::{DiskRead, Entries};
+use crate::delivery::slice::{FrameLocation, load};
 use crate::events::StreamEvents;
 use crate::machine::{CacheMiss, Padding, View};
 use crate::trusted_time::TrustedClock;
@@ -35,11 +35,11 @@ const MAX_SCANS_PER_TURN: usize = 64;
 
 impl ConsumerEngine {
     /// Loads the queue policy and priorities from the stream's configuration. Does nothing for other consumers.
-    pub(super) fn load_queue_policy(&mut self, key: ConsumerKey) {
+    pub(in crate::delivery) fn load_queue_policy(&mut self, key: ConsumerKey) {
         if self
             .consumers
             .get(&key)
-            .is_none_or(|consumer| consumer.owners.is_none())
+            .is_none_or(|consumer| !consumer.is_queue())
         {
             return;
         }
@@ -53,14 +53,15 @@ impl ConsumerEngine {
             .as_ref()
             .map(|config| self.parts.events.queue_policy(config));
         let policy = policy.unwrap_or_default();
-        let dead = consumer
-            .dead_letters
-            .get_or_insert_with(|| DeadLetterState::new(policy));
+        let Some(queue) = consumer.kind.queue_mut() else {
+            return;
+        };
+        let dead = &mut queue.dead_letters;
         dead.policy = policy;
         dead.padding = config.as_deref().map(Padding::from_config).unwrap_or_default();
         dead.last_use = (self.now_ns, false);
-        if consumer.single_active.is_some() != policy.is_single_active {
-            consumer.single_active = policy.is_single_active.then(Box::default);
+        if queue.single_active.is_some() != policy.is_single_active {
+            queue.single_active = policy.is_single_active.then(Box::default);
         }
         if policy.max_bytes.is_none() {
             return;
@@ -85,38 +86,35 @@ impl ConsumerEngine {
     }
 
     /// Marks the queue as used now, which postpones its expiry.
-    pub(super) fn touch_queue(&mut self, key: ConsumerKey) {
+    pub(in crate::delivery) fn touch_queue(&mut self, key: ConsumerKey) {
         let now_ns = self.now_ns;
         if let Some(dead) = self
             .consumers
             .get_mut(&key)
-            .and_then(|consumer| consumer.dead_letters.as_mut())
+            .and_then(|consumer| consumer.kind.dead_letters_mut())
         {
             dead.last_use.0 = dead.last_use.0.max(now_ns);
         }
     }
 
     /// Reports the queue as unused if it has had no readers or requests for the policy's timeout.
-    pub(super) fn check_unused(&mut self, key: ConsumerKey) {
+    pub(in crate::delivery) fn check_unused(&mut self, key: ConsumerKey) {
         let now_ns = self.now_ns;
         let events = &self.parts.events;
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };
-        let unused_ns = consumer
-            .dead_letters
-            .as_ref()
-            .and_then(|dead| dead.policy.unused_ns);
-        let Some(unused_ns) = unused_ns else { return };
-        consumer.waiting.drop_unsubscribed(&**events);
-        let account = consumer.handle.stream().account();
-        let owners = consumer.owners.as_mut();
-        let has_owners =
-            owners.is_some_and(|owners| owners.count() > 0 || owners.prune_idle(account, &**events));
-        let is_read = has_owners || !consumer.waiting.is_empty();
-        let Some(dead) = &mut consumer.dead_letters else {
+        let Some(queue) = consumer.kind.queue_mut() else {
             return;
         };
+        let dead = &mut queue.dead_letters;
+        let Some(unused_ns) = dead.policy.unused_ns else {
+            return;
+        };
+        consumer.waiting.drop_unsubscribed(&**events);
+        let account = consumer.handle.stream().account();
+        let has_owners = queue.owners.count() > 0 || queue.owners.prune_idle(account, &**events);
+        let is_read = has_owners || !consumer.waiting.is_empty();
         if is_read {
             // The readers may leave at any time before the next check, so count the queue as used until then.
             dead.last_use = (now_ns + USAGE_CHECK_INTERVAL_NS, true);
@@ -131,13 +129,13 @@ impl ConsumerEngine {
     }
 
     /// Removes dead messages from the head of the queue. Returns whether delivery may proceed.
-    pub(super) fn remove_dead_messages(&mut self, key: ConsumerKey, read: &Entries) -> bool {
+    pub(in crate::delivery) fn remove_dead_messages(&mut self, key: ConsumerKey, read: &Entries) -> bool {
         if self.bypass_stalled_dead_letters(key) {
             return true;
         }
         let times = (self.now_ns, self.parts.clock.wall_ns());
         let needs_scan = |consumer: &Consumer| {
-            let dead = consumer.dead_letters.as_ref();
+            let dead = consumer.kind.dead_letters();
             dead.is_some_and(|dead| {
                 dead.limits_backlog() || consumer.waiting.is_empty() || consumer.is_bypassing()
             })
@@ -165,7 +163,7 @@ impl ConsumerEngine {
                 self.dirty.insert(key);
             }
             if consumer.waiting.is_empty() {
-                consumer.misses = None;
+                consumer.read.misses = None;
             }
             if is_clear {
                 consumer.end_bypass_if_drained();
@@ -178,7 +176,7 @@ impl ConsumerEngine {
 
     /// Runs `lookup` on cached state. On a cache miss, starts a read and returns `None`; after repeated misses, blocks on the
     /// disk instead. Also `None` on a read error.
-    pub(super) fn cached_lookup<R>(
+    pub(in crate::delivery) fn cached_lookup<R>(
         &mut self,
         key: ConsumerKey,
         mut lookup: impl FnMut(&mut View, &mut Consumer, &TrustedClock) -> Result<R, StorageError>,
@@ -186,19 +184,19 @@ impl ConsumerEngine {
         let consumer = self
             .consumers
             .get_mut(&key)
-            .filter(|consumer| !consumer.is_reading)?;
+            .filter(|consumer| !consumer.read.is_running)?;
         let machine = Arc::clone(&self.parts.machine);
         let (found, missed): (_, Option<CacheMiss>) = machine
             .read_with_misses(!consumer.needs_disk(), |view| {
                 lookup(view, consumer, &self.parts.clock)
             });
         if let Some(missed) = missed.filter(|_| found.is_err()) {
-            match consumer.misses.get_or_insert_default().record(&missed) {
+            match consumer.read.misses.get_or_insert_default().record(&missed) {
                 Some(ahead_bytes) => {
                     self.read_for(key, DiskRead::State(missed, ahead_bytes));
                     return None;
                 }
-                None => consumer.misses = None,
+                None => consumer.read.misses = None,
             }
         }
         found.inspect_err(|error| self.on_read_error(key, error)).ok()
@@ -227,7 +225,7 @@ impl ConsumerEngine {
                 if let Some(dead) = self
                     .consumers
                     .get_mut(&key)
-                    .and_then(|consumer| consumer.dead_letters.as_mut())
+                    .and_then(|consumer| consumer.kind.dead_letters_mut())
                 {
                     dead.head_ttl = Some((pick.position.seq, ttl_ns));
                 }
@@ -240,12 +238,12 @@ impl ConsumerEngine {
     }
 
     /// Reports the counts of dead messages, and sends the next batch of dead letters.
-    pub(super) fn send_dead_letters(&mut self, key: ConsumerKey, read: &Entries) {
+    pub(in crate::delivery) fn send_dead_letters(&mut self, key: ConsumerKey, read: &Entries) {
         let now_ns = self.now_ns;
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };
-        let Some(dead) = &mut consumer.dead_letters else {
+        let Some(dead) = consumer.kind.dead_letters_mut() else {
             return;
         };
         for (cause, count) in dead.death_counts.drain(..) {
@@ -274,7 +272,7 @@ impl ConsumerEngine {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };
-        let Some(dead) = &mut consumer.dead_letters else {
+        let Some(dead) = consumer.kind.dead_letters_mut() else {
             return;
         };
         let events = Arc::clone(&self.parts.events);
@@ -327,7 +325,7 @@ impl ConsumerEngine {
         if let Some(dead) = self
             .consumers
             .get_mut(&key)
-            .and_then(|consumer| consumer.dead_letters.as_mut())
+            .and_then(|consumer| consumer.kind.dead_letters_mut())
         {
             dead.is_sending = false;
             dead.not_before_ns = if settled.is_empty() {
@@ -341,13 +339,13 @@ impl ConsumerEngine {
 
     /// Schedules a rejected message for dead-lettering. Returns `false` if it is not pending or the queue keeps no dead letters;
     /// the caller then acknowledges it.
-    pub(super) fn reject(&mut self, key: ConsumerKey, ack: &Ack) -> bool {
+    pub(in crate::delivery) fn reject(&mut self, key: ConsumerKey, ack: &Ack) -> bool {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return false;
         };
         let keeps = consumer
-            .dead_letters
-            .as_ref()
+            .kind
+            .dead_letters()
             .is_some_and(|dead| dead.policy.has_dead_letter_target);
         if !keeps || consumer.pending.get(ack.stream_seq).is_none() {
             return false;
@@ -367,8 +365,9 @@ fn next_dead_letters(
     let mut deleted = Vec::new();
     let mut bytes = 0;
     let waiting = consumer
-        .dead_letters
-        .iter()
+        .kind
+        .dead_letters()
+        .into_iter()
         .flat_map(|dead| dead.awaiting_dead_letter.keys());
     for &seq in waiting.take(MAX_DEAD_LETTERS_IN_FLIGHT) {
         match view.position(consumer.key.0, seq)? {

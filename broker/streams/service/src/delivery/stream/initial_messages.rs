@@ -1,0 +1,76 @@
+//! The messages that were stored before a consumer was created.
+
+use mainstem_storage::StorageError;
+
+use crate::config::{DeliverPolicy, ReplayPolicy};
+use crate::delivery::consumer::Consumer;
+use crate::machine::{MAX_LEAD_NS, SeqSet, View};
+
+/// The undelivered initial messages of a last-per-subject consumer. They precede all others.
+#[derive(Default)]
+pub(in crate::delivery) struct LastPerSubject {
+    pub(in crate::delivery) seqs: SeqSet,
+    /// Set until a long scan has filled `seqs`: the last sequence that predates the consumer.
+    pub(in crate::delivery) unlisted_up_to: Option<u64>,
+}
+
+/// Sets up delivery of the remaining messages that predate the consumer, for the policies that treat them specially: last per
+/// subject, and replay at the original pace.
+pub(in crate::delivery) fn restore_initial_messages(
+    view: &mut View,
+    consumer: &mut Consumer,
+) -> Result<(), StorageError> {
+    let stream = consumer.key.0;
+    // With one message per subject, every message is its subject's last.
+    let has_earlier = view
+        .stream(stream)
+        .is_some_and(|stream| stream.config.max_msgs_per_subject != 1);
+    // The subject index lacks remote messages. A consumer that has fallen behind them gets them all, rather than too few.
+    let next_seq = consumer.delivered.stream + 1;
+    let is_behind = view
+        .stream(stream)
+        .is_some_and(|stream| stream.has_remote() && next_seq < stream.first_local_seq());
+    let wants_last =
+        has_earlier && !is_behind && consumer.config.deliver_policy == DeliverPolicy::LastPerSubject;
+    let replays = consumer.config.replay_policy == ReplayPolicy::Original;
+    // If the consumer was created at a time that has been rewound, it is unknown which messages predate it.
+    let is_rewound = consumer.created_ns.saturating_sub(view.last_timestamp_ns()) > MAX_LEAD_NS;
+    if is_rewound || (!wants_last && !replays) {
+        return Ok(());
+    }
+    let since = view.local_seq_at_time(stream, consumer.created_ns)?;
+    if next_seq >= since {
+        return Ok(());
+    }
+    if replays {
+        consumer.pace.original_up_to = Some(since - 1);
+    }
+    if wants_last && let Some(state) = consumer.kind.stream_mut() {
+        state.last_per_subject = LastPerSubject {
+            seqs: SeqSet::default(),
+            unlisted_up_to: Some(since - 1),
+        };
+        consumer.next_seq = since;
+        if !view.is_long_scan(stream, &consumer.filters)? {
+            list_initial_messages(view, consumer)?;
+        }
+    }
+    Ok(())
+}
+
+/// Fills a consumer's last-per-subject list, unless that is done. A long scan is a cache miss, if the lookup allows those.
+pub(in crate::delivery) fn list_initial_messages(
+    view: &mut View,
+    consumer: &mut Consumer,
+) -> Result<(), StorageError> {
+    if let Some(stream) = consumer.kind.stream_mut()
+        && let Some(up_to) = stream.last_per_subject.unlisted_up_to
+    {
+        let from = consumer.delivered.stream + 1;
+        stream.last_per_subject = LastPerSubject {
+            seqs: view.initial_seqs(consumer.key, &consumer.filters, from, up_to)?,
+            unlisted_up_to: None,
+        };
+    }
+    Ok(())
+}
