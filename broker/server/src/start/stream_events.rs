@@ -13,8 +13,8 @@ use mainstem_routing::{BoxFuture, Republisher, Router};
 use mainstem_streams::config::{ConsumerConfig, StreamConfig};
 use mainstem_streams::{
     Advisory, ClusterEvent, ConsumerInput, ConsumerRef, DeadLetterCause, DeadLetters, Delivery,
-    DeliveryCapacity, Error, FrontId, Published, QueuePolicy, Selector, Status, StreamEvents, StreamRef,
-    Target,
+    DeliveryCapacity, Error, FrontId, Published, QueueEvents, QueuePolicy, Selector, Status, StreamEvents,
+    StreamRef, Target,
 };
 
 /// Routes deliveries to JetStream, except those for MQTT shared subscriptions and for queues. Publish outcomes go to the
@@ -152,6 +152,34 @@ impl StreamEvents for EventDispatcher {
         self.jetstream.cluster_event(event);
     }
 
+    fn queues(&self) -> &dyn QueueEvents {
+        self
+    }
+
+    fn unpack(
+        &self,
+        batch: &Batch<'_>,
+        from: u32,
+        visit: &mut dyn FnMut(u32, Native<'_>) -> ControlFlow<()>,
+    ) {
+        self.kafka.unpack(batch, from, visit);
+    }
+
+    fn try_unpack(
+        &self,
+        batch: &Batch<'_>,
+        from: u32,
+        visit: &mut dyn FnMut(u32, Native<'_>) -> ControlFlow<()>,
+    ) -> bool {
+        self.kafka.try_unpack(batch, from, visit)
+    }
+
+    fn compact_batch(&self, batch: &Batch<'_>, deleted: &[u64]) -> Option<Vec<u8>> {
+        front_kafka::compact_batch(batch, deleted)
+    }
+}
+
+impl QueueEvents for EventDispatcher {
     fn queue_policy(&self, stream: &StreamConfig) -> QueuePolicy {
         mainstem_queues::policy_of(stream)
     }
@@ -182,27 +210,5 @@ impl StreamEvents for EventDispatcher {
 
     fn dead_letters(&self, letters: DeadLetters) {
         self.queues.dead_letters(letters);
-    }
-
-    fn unpack(
-        &self,
-        batch: &Batch<'_>,
-        from: u32,
-        visit: &mut dyn FnMut(u32, Native<'_>) -> ControlFlow<()>,
-    ) {
-        self.kafka.unpack(batch, from, visit);
-    }
-
-    fn try_unpack(
-        &self,
-        batch: &Batch<'_>,
-        from: u32,
-        visit: &mut dyn FnMut(u32, Native<'_>) -> ControlFlow<()>,
-    ) -> bool {
-        self.kafka.try_unpack(batch, from, visit)
-    }
-
-    fn compact_batch(&self, batch: &Batch<'_>, deleted: &[u64]) -> Option<Vec<u8>> {
-        front_kafka::compact_batch(batch, deleted)
     }
 }

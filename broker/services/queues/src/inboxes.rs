@@ -61,7 +61,7 @@ fn reader_token(inbox: &[u8]) -> Option<&str> {
     std::str::from_utf8(reader?).ok()
 }
 
-/// Implements [`StreamEvents::reader_priority`](mainstem_streams::StreamEvents::reader_priority): readers of a higher priority
+/// Implements [`QueueEvents::reader_priority`](mainstem_streams::QueueEvents::reader_priority): readers of a higher priority
 /// get messages first.
 pub fn reader_priority(inbox: &[u8]) -> i64 {
     let priority =

@@ -92,7 +92,7 @@ pub(crate) fn ms_to_ns(ms: u64) -> u64 {
         .min(MAX_DURATION_NS)
 }
 
-/// Implements [`StreamEvents::queue_policy`](mainstem_streams::StreamEvents::queue_policy).
+/// Implements [`QueueEvents::queue_policy`](mainstem_streams::QueueEvents::queue_policy).
 pub fn policy_of(config: &StreamConfig) -> QueuePolicy {
     let arguments = Arguments::effective(&config.metadata).filter(|_| names::is_queue_name(&config.name));
     arguments.map_or_else(QueuePolicy::default, |arguments| arguments.policy(config))

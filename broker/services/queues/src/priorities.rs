@@ -64,7 +64,7 @@ pub fn subject_by_priority(streams: Option<&Streams>, stream: &StreamRef, priori
     subject
 }
 
-/// Implements [`StreamEvents::priority_subjects`](mainstem_streams::StreamEvents::priority_subjects).
+/// Implements [`QueueEvents::priority_subjects`](mainstem_streams::QueueEvents::priority_subjects).
 pub fn priority_subjects(config: &StreamConfig) -> Vec<Box<str>> {
     let (true, Some(levels)) = (names::is_queue_name(&config.name), Levels::of(config)) else {
         return Vec::new();

@@ -338,7 +338,7 @@ impl Queues {
         metadata.is_some_and(|metadata| stream_queues::is_stream_queue(&metadata))
     }
 
-    /// Implements [`StreamEvents::on_queue_unused`](mainstem_streams::StreamEvents::on_queue_unused): deletes the queue and its
+    /// Implements [`QueueEvents::on_queue_unused`](mainstem_streams::QueueEvents::on_queue_unused): deletes the queue and its
     /// messages.
     pub fn on_unused(self: &Arc<Self>, stream: &StreamRef) {
         let queues = Arc::clone(self);

@@ -20,11 +20,11 @@ pub struct QueuePolicy {
     pub max_bytes: Option<u64>,
     /// Maximum deliveries per message.
     pub max_deliver: Option<u64>,
-    /// If set, dead messages stay in the stream until [`StreamEvents::dead_letters`](crate::StreamEvents::dead_letters) has
+    /// If set, dead messages stay in the stream until [`QueueEvents::dead_letters`](crate::QueueEvents::dead_letters) has
     /// settled them. Otherwise they are removed immediately.
     pub has_dead_letter_target: bool,
     /// Time without readers or requests after which the queue is reported to
-    /// [`StreamEvents::on_queue_unused`](crate::StreamEvents::on_queue_unused).
+    /// [`QueueEvents::on_queue_unused`](crate::QueueEvents::on_queue_unused).
     pub unused_ns: Option<u64>,
     /// Whether the queue has a single active consumer.
     pub is_single_active: bool,

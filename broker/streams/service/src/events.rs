@@ -11,9 +11,9 @@ use mainstem_record::{Batch, Native};
 
 use crate::Leadership;
 use crate::config::{ConsumerConfig, StreamConfig};
-use crate::dead_letters::{DeadLetterCause, DeadLetters, QueuePolicy};
 use crate::error::Error;
 use crate::handle::{ConsumerRef, StreamRef};
+use crate::queue_events::{PlainQueues, QueueEvents};
 use crate::types::{ClusterInfo, ConsumerInput, PinnedClient};
 
 /// Identifies the frontend that published a message and receives its outcome. Not stored.
@@ -127,50 +127,9 @@ pub trait StreamEvents: Send + Sync + 'static {
     /// Reports an availability change to the affected account's operators and to those of the whole cluster.
     fn cluster_event(&self, _event: ClusterEvent<'_>) {}
 
-    /// The queue policy for this stream, if it is a queue.
-    fn queue_policy(&self, stream: &StreamConfig) -> QueuePolicy {
-        let _ = stream;
-        QueuePolicy::default()
-    }
-
-    /// The subjects of a queue's priorities except the lowest, highest first. Empty for a plain FIFO queue.
-    fn priority_subjects(&self, stream: &StreamConfig) -> Vec<Box<str>> {
-        let _ = stream;
-        Vec::new()
-    }
-
-    /// The consumer priority of the queue reader at `inbox`. Lower priorities get only the messages that higher ones have no
-    /// credit for.
-    fn reader_priority(&self, inbox: &[u8]) -> i64 {
-        let _ = inbox;
-        0
-    }
-
-    /// The selector of the queue reader at `inbox`; `None` if it takes all messages. Rejected messages stay for other readers.
-    fn selector(&self, inbox: &[u8]) -> Option<Selector> {
-        let _ = inbox;
-        None
-    }
-
-    /// The per-message TTL in these headers, if any.
-    fn message_ttl_ns(&self, headers: &[u8]) -> Option<u64> {
-        let _ = headers;
-        None
-    }
-
-    /// Reports that `count` messages of a queue died of `cause`.
-    fn on_dead_messages(&self, queue: &ConsumerRef, cause: DeadLetterCause, count: u64) {
-        let _ = (queue, cause, count);
-    }
-
-    /// Reports that a queue has been unused for its [timeout](QueuePolicy::unused_ns).
-    fn on_queue_unused(&self, queue: &ConsumerRef) {
-        let _ = queue;
-    }
-
-    /// Takes the dead messages of a queue that has a [dead-letter target](QueuePolicy::has_dead_letter_target).
-    fn dead_letters(&self, letters: DeadLetters) {
-        drop(letters);
+    /// The receiver of the callbacks that concern only queues.
+    fn queues(&self) -> &dyn QueueEvents {
+        &PlainQueues
     }
 
     /// Unpacks a batch record: visits its messages in order from offset `from`, until `visit` breaks. Unreadable messages are
@@ -201,28 +160,6 @@ pub trait StreamEvents: Send + Sync + 'static {
     fn compact_batch(&self, batch: &Batch<'_>, deleted: &[u64]) -> Option<Vec<u8>> {
         let _ = (batch, deleted);
         None
-    }
-}
-
-/// A predicate on a message's header block that selects the messages for a queue reader.
-#[derive(Clone)]
-pub struct Selector(Arc<HeaderPredicate>);
-
-type HeaderPredicate = dyn Fn(&[u8]) -> bool + Send + Sync;
-
-impl Selector {
-    pub fn new(selects: impl Fn(&[u8]) -> bool + Send + Sync + 'static) -> Self {
-        Self(Arc::new(selects))
-    }
-
-    pub fn selects(&self, headers: &[u8]) -> bool {
-        (self.0)(headers)
-    }
-}
-
-impl std::fmt::Debug for Selector {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Selector")
     }
 }
 

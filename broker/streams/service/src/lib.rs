@@ -24,6 +24,7 @@ mod options;
 mod peers;
 mod proposer;
 mod queue;
+mod queue_events;
 mod readers;
 mod reads;
 mod registry;
@@ -58,7 +59,7 @@ pub use delivery::announce_dropped_clients;
 pub use error::Error;
 pub use events::{
     Advisory, CallResponse, ClusterEvent, ConsumerEvent, Delivery, DeliveryCapacity, FrontId, Published,
-    Selector, Status, Stored, StreamEvents, Target,
+    Status, Stored, StreamEvents, Target,
 };
 pub use format_version::{FORMAT_VERSION, Format8};
 pub use handle::{ConsumerRef, StreamRef};
@@ -80,6 +81,7 @@ pub use peers::calls::Service;
 pub use peers::rebuild::{RebuildBlocked, check_rebuild};
 pub use peers::{CapturedSubjects, CapturesChanged, ClientOnlyNode};
 pub use proposer::{Pipeline, PublishBatch, Sharing, StreamPublisher};
+pub use queue_events::{QueueEvents, Selector};
 pub use reads::fetch::{FetchedRecord, GrowthWatch, RecordContent, StreamBounds};
 pub use reads::messages::{Batch, BatchEnd};
 pub use reads::peek::{PeekCursor, PeekPage};

@@ -42,7 +42,7 @@ pub(crate) fn matches_headers(selector: &Selector, block: &[u8]) -> bool {
 }
 
 /// Parses the selector encoded in a consumer's inbox subject, for the queue's leader to apply. Implements
-/// [`StreamEvents::selector`](mainstem_streams::StreamEvents::selector).
+/// [`QueueEvents::selector`](mainstem_streams::QueueEvents::selector).
 pub fn selector_of(inbox: &[u8]) -> Option<mainstem_streams::Selector> {
     let selector = Selector::parse(&mainstem_queues::selector_of(inbox)?).ok()?;
     Some(mainstem_streams::Selector::new(move |block| {

@@ -50,7 +50,7 @@ impl ConsumerEngine {
                 }
                 let required = stream.consumers().filter(must_be_active);
                 keys.extend(required.map(|consumer| (stream.id, consumer.id)));
-                let expires = || events.queue_policy(&stream.config).unused_ns.is_some();
+                let expires = || events.queues().queue_policy(&stream.config).unused_ns.is_some();
                 let queue = queue_consumer(stream).filter(|_| stream.msgs > 0 || expires());
                 queues.extend(queue.map(|consumer| (stream.id, consumer)));
             }

@@ -43,7 +43,7 @@ impl ConsumerEngine {
         };
         consumer.last_used_ns = now_ns;
         let effective_priority = if consumer.is_queue() {
-            self.parts.events.reader_priority(&request.reply)
+            self.parts.events.queues().reader_priority(&request.reply)
         } else {
             consumer.effective_priority_of(&request)
         };

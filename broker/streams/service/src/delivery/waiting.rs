@@ -6,7 +6,8 @@ use bytes::Bytes;
 use mainstem_core::auth::Reader;
 
 use super::credit::RecipientCredit;
-use crate::events::{Selector, Status, StreamEvents, Target};
+use crate::events::{Status, StreamEvents, Target};
+use crate::queue_events::Selector;
 use crate::types::{PullPriority, PullRequest, Window};
 
 /// A pull request that is waiting for messages.

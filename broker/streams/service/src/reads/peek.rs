@@ -46,7 +46,7 @@ impl<'a> Reads<'a> {
             .consumers()
             .find_consumer(&replica, record.id, consumer)
             .ok_or(Error::ConsumerNotFound)?;
-        let priority_subjects = self.streams.events.priority_subjects(&record.config);
+        let priority_subjects = self.streams.events.queues().priority_subjects(&record.config);
         let Some((rank, candidates)) = next_candidates(&replica, record.id, &priority_subjects, from).await?
         else {
             return Ok(PeekPage::default());
@@ -60,13 +60,19 @@ impl<'a> Reads<'a> {
             last_seq = unread.seq - 1;
         }
 
-        let max_age_ns = self.streams.events.queue_policy(&record.config).max_age_ns;
+        let max_age_ns = self
+            .streams
+            .events
+            .queues()
+            .queue_policy(&record.config)
+            .max_age_ns;
         let now_ns = self.streams.clock.wall_ns();
         // An expired message is removed only when it reaches the head.
         let is_expired = |message: &StoredMessage| {
             let mut limits = self
                 .streams
                 .events
+                .queues()
                 .message_ttl_ns(&message.headers)
                 .into_iter()
                 .chain(max_age_ns);

@@ -380,6 +380,7 @@ impl Consumer {
         let max_age_ns = out_of_order.and_then(|queue| queue.dead_letters.policy.max_age_ns);
         let ttl_ns = parts
             .events
+            .queues()
             .message_ttl_ns(headers)
             .into_iter()
             .chain(max_age_ns)

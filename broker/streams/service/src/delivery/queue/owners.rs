@@ -430,7 +430,7 @@ impl ConsumerEngine {
             owners.assign((ack.stream_seq, ack.consumer_seq), inbox, self.now_ns);
             consumer.pending.confirm(ack.stream_seq);
             if let Some(single_active) = &mut queue.single_active {
-                single_active.on_claim(inbox, self.parts.events.reader_priority(inbox));
+                single_active.on_claim(inbox, self.parts.events.queues().reader_priority(inbox));
             }
         }
         let is_renewal = owners

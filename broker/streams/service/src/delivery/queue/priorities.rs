@@ -17,9 +17,10 @@ use crate::delivery::consumer::Consumer;
 use crate::delivery::input::ConsumerKey;
 use crate::delivery::pending::PendingAcks;
 use crate::delivery::picks::{Pick, Picks, StopReason, try_pick};
-use crate::events::{Selector, StreamEvents};
+use crate::events::StreamEvents;
 use crate::machine::{Position, StreamState, View};
 use crate::matching::Filters;
+use crate::queue_events::Selector;
 
 /// A queue's priority levels, and its readers' scan positions in them.
 #[derive(Debug, Default)]
@@ -67,10 +68,15 @@ impl Priorities {
         events: &dyn StreamEvents,
         stream: &StreamState,
     ) -> Option<Box<Self>> {
-        if stream.num_subjects <= 1 && events.queue_policy(&stream.config).has_implicit_priorities {
+        if stream.num_subjects <= 1
+            && events
+                .queues()
+                .queue_policy(&stream.config)
+                .has_implicit_priorities
+        {
             return None;
         }
-        let filters = events.priority_subjects(&stream.config);
+        let filters = events.queues().priority_subjects(&stream.config);
         (!filters.is_empty()).then(|| {
             Box::new(Self {
                 filters: filters.iter().map(|subject| Filters::new([&**subject])).collect(),

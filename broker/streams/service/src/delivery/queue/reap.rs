@@ -51,7 +51,7 @@ impl ConsumerEngine {
         let config = machine.with(|view| Some(Arc::clone(&view.stream(key.0)?.config)));
         let policy = config
             .as_ref()
-            .map(|config| self.parts.events.queue_policy(config));
+            .map(|config| self.parts.events.queues().queue_policy(config));
         let policy = policy.unwrap_or_default();
         let Some(queue) = consumer.kind.queue_mut() else {
             return;
@@ -124,7 +124,7 @@ impl ConsumerEngine {
         if dead.last_use.0 + unused_ns <= now_ns {
             // Restart the timeout, so that the report repeats if the queue is not deleted.
             dead.last_use.0 = now_ns;
-            events.on_queue_unused(&consumer.handle);
+            events.queues().on_queue_unused(&consumer.handle);
         }
     }
 
@@ -217,7 +217,7 @@ impl ConsumerEngine {
                 .as_ref()
                 .and_then(|(entry, ordinal)| native_message(entry, *ordinal));
             Ok(Some(message.and_then(|message| {
-                self.parts.events.message_ttl_ns(message.headers)
+                self.parts.events.queues().message_ttl_ns(message.headers)
             })))
         });
         match ttl {
@@ -247,7 +247,10 @@ impl ConsumerEngine {
             return;
         };
         for (cause, count) in dead.death_counts.drain(..) {
-            self.parts.events.on_dead_messages(&consumer.handle, cause, count);
+            self.parts
+                .events
+                .queues()
+                .on_dead_messages(&consumer.handle, cause, count);
         }
         if !dead.can_send_batch(now_ns) || self.is_leaving(key.0) {
             return;
@@ -309,6 +312,7 @@ impl ConsumerEngine {
             let deliveries = letters.iter().filter_map(delivered).collect();
             self.parts
                 .events
+                .queues()
                 .dead_letters(DeadLetters::new(stream, letters, deliveries, reply_to));
         }
         for seq in lost {

@@ -17,8 +17,8 @@ use crate::delivery::input::ConsumerKey;
 use crate::delivery::picks::StopReason;
 use crate::delivery::reading::Entries;
 use crate::delivery::waiting::WaitingPull;
-use crate::events::Selector;
 use crate::machine::View;
+use crate::queue_events::Selector;
 
 /// The backlogs of readers with selectors, by inbox.
 pub(super) type SelectorBacklogs = HashMap<Bytes, Backlog, FixedState>;
@@ -104,7 +104,7 @@ impl ConsumerEngine {
     /// Returns the selector of the reader at `inbox`. The first selector switches the queue to out-of-order delivery.
     pub(in crate::delivery) fn selector_of(&mut self, key: ConsumerKey, inbox: &Bytes) -> Option<Selector> {
         self.consumers.get(&key)?.kind.queue()?;
-        let selector = self.parts.events.selector(inbox)?;
+        let selector = self.parts.events.queues().selector(inbox)?;
         self.deliver_out_of_order(key)?;
         let consumer = self.consumers.get_mut(&key)?;
         let backlogs = consumer

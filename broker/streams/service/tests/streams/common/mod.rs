@@ -21,8 +21,8 @@ use mainstem_streams::config::{AckPolicy, ConsumerConfig, StreamConfig};
 use mainstem_streams::{
     Ack, AckKind, Action, Advisory, Clock, ClusterSetup, ConsumerInfo, ConsumerInput, ConsumerRef,
     DeadLetterCause, DeadLetters, Delivery, DeliveryCapacity, Error, FrontId, InfoOptions, Options,
-    PublishBatch, Published, PullRequest, QueuePolicy, ServiceParts, Sleep, Status, Stored, StreamEvents,
-    StreamInfo, StreamRef, Streams, Target, TrustedClock,
+    PublishBatch, Published, PullRequest, QueueEvents, QueuePolicy, ServiceParts, Sleep, Status, Stored,
+    StreamEvents, StreamInfo, StreamRef, Streams, Target, TrustedClock,
 };
 use parking_lot::Mutex;
 
@@ -261,6 +261,35 @@ impl StreamEvents for Recorder {
         });
     }
 
+    fn queues(&self) -> &dyn QueueEvents {
+        self
+    }
+
+    fn publish_advisory(&self, _account: &str, advisory: Advisory) {
+        self.change(|state| state.advisories.push(advisory));
+    }
+
+    /// Test batches are space-separated words. A `?` stands for an unreadable message.
+    fn unpack(
+        &self,
+        batch: &Batch<'_>,
+        from: u32,
+        visit: &mut dyn FnMut(u32, Native<'_>) -> ControlFlow<()>,
+    ) {
+        for (number, word) in (0..).zip(batch.data.split(|byte| *byte == b' ')) {
+            let message = Native {
+                subject: batch.subject,
+                payload: word,
+                ..Native::default()
+            };
+            if number >= from && word != b"?" && visit(number, message).is_break() {
+                return;
+            }
+        }
+    }
+}
+
+impl QueueEvents for Recorder {
     fn queue_policy(&self, stream: &StreamConfig) -> QueuePolicy {
         let number = |key: &str| stream.metadata.get(key).map(|value| value.parse().unwrap());
         QueuePolicy {
@@ -294,29 +323,6 @@ impl StreamEvents for Recorder {
                 seqs.iter().for_each(|(seq, _)| letters.settle(*seq));
             }
         });
-    }
-
-    fn publish_advisory(&self, _account: &str, advisory: Advisory) {
-        self.change(|state| state.advisories.push(advisory));
-    }
-
-    /// Test batches are space-separated words. A `?` stands for an unreadable message.
-    fn unpack(
-        &self,
-        batch: &Batch<'_>,
-        from: u32,
-        visit: &mut dyn FnMut(u32, Native<'_>) -> ControlFlow<()>,
-    ) {
-        for (number, word) in (0..).zip(batch.data.split(|byte| *byte == b' ')) {
-            let message = Native {
-                subject: batch.subject,
-                payload: word,
-                ..Native::default()
-            };
-            if number >= from && word != b"?" && visit(number, message).is_break() {
-                return;
-            }
-        }
     }
 }
 
