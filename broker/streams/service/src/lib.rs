@@ -15,6 +15,7 @@ mod delivery;
 mod events;
 mod handle;
 mod ingress;
+mod instants;
 mod integrity;
 mod limits;
 mod memory_backlogs;

@@ -106,7 +106,7 @@ impl ConsumerEngine {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };
-        consumer.last_used_ns = self.now_ns;
+        consumer.last_used = self.now;
         // This leader never delivered the sequence: it is bogus, or a previous leader was further ahead.
         if seq >= consumer.next_seq {
             return;
@@ -193,7 +193,7 @@ impl ConsumerEngine {
         if FixedState::default().hash_one(ack.consumer_seq) % 100 >= percent {
             return;
         }
-        let delivered_ns = unacked.delivered_ns(consumer.ack_wait_ns(unacked.count));
+        let delivered_at = unacked.delivered_at(consumer.ack_wait_ns(unacked.count));
         let handle = &consumer.handle;
         self.parts.events.publish_advisory(
             handle.stream().account(),
@@ -203,7 +203,7 @@ impl ConsumerEngine {
                 stream_seq: ack.stream_seq,
                 consumer_seq: ack.consumer_seq,
                 deliveries: ack.delivered,
-                took_ns: self.now_ns.saturating_sub(delivered_ns),
+                took_ns: self.now.ns_since(delivered_at),
             },
         );
     }
@@ -212,7 +212,7 @@ impl ConsumerEngine {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };
-        consumer.last_used_ns = self.now_ns;
+        consumer.last_used = self.now;
         // Queue messages are requeued in any order, so for them a sequence below the ack floor does not mean that the nak is
         // stale.
         let is_below = !consumer.is_queue() && ack.consumer_seq <= consumer.ack_floor.consumer;
@@ -245,7 +245,7 @@ impl ConsumerEngine {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };
-        consumer.last_used_ns = self.now_ns;
+        consumer.last_used = self.now;
         consumer.pending.confirm(seq);
         if let Some(unacked) = consumer.pending.get(seq) {
             let wait_ns = consumer.ack_wait_ns(unacked.count);
@@ -255,11 +255,11 @@ impl ConsumerEngine {
 
     /// Schedules redelivery `delay_ns` from now, and replicates that deadline so that it survives a failover.
     pub(super) fn defer_redelivery(&mut self, key: ConsumerKey, seq: u64, delay_ns: u64) {
-        let wall_ns = self.parts.clock.wall_ns();
+        let wall = self.parts.clock.wall();
         if let Some(consumer) = self.consumers.get_mut(&key) {
-            let deadline_ns = self.now_ns.saturating_add(delay_ns);
-            consumer.pending.set_deadline(seq, deadline_ns);
-            consumer.record_deferral(seq, wall_ns.saturating_add(delay_ns));
+            let deadline = self.now + delay_ns;
+            consumer.pending.set_deadline(seq, deadline);
+            consumer.record_deferral(seq, wall + delay_ns);
             self.dirty.insert(key);
         }
     }

@@ -23,6 +23,7 @@ use crate::command::StreamId;
 use crate::config::{AckPolicy, ConsumerConfig, share_group_of};
 use crate::events::{StreamEvents, Target};
 use crate::handle::{ConsumerRef, StreamRef};
+use crate::instants::{Now, SteadyTime, WallTime};
 use crate::machine::{ConsumerState, StreamState, View};
 use crate::matching::Filters;
 
@@ -60,12 +61,12 @@ impl ConsumerEngine {
             self.activate(key);
         }
         for timer in expiry_timers {
-            self.timers.set_no_later(timer, self.now_ns);
+            self.timers.set_no_later(timer, self.now);
         }
         // Queues and their messages can expire without any client. Stagger their activation, since there may be many.
-        for (at, key) in queues.into_iter().enumerate() {
-            let at_ns = self.now_ns + at as u64 * QUEUE_ACTIVATION_INTERVAL_NS;
-            self.timers.set_no_later(Timer::Consumer(key), at_ns);
+        for (index, key) in queues.into_iter().enumerate() {
+            let at = self.now + index as u64 * QUEUE_ACTIVATION_INTERVAL_NS;
+            self.timers.set_no_later(Timer::Consumer(key), at);
         }
     }
 
@@ -109,12 +110,11 @@ impl ConsumerEngine {
             };
             if self.parts.machine.with(exists) {
                 self.timers
-                    .set_no_later(Timer::Consumer(key), self.now_ns + HIDDEN_RETRY_NS);
+                    .set_no_later(Timer::Consumer(key), self.now + HIDDEN_RETRY_NS);
             }
             return None;
         };
-        let wall_ns = self.parts.clock.wall_ns();
-        let times = (self.now_ns, wall_ns);
+        let times = self.times();
         let events = &*self.parts.events;
         let restored = self
             .parts
@@ -127,7 +127,7 @@ impl ConsumerEngine {
         if let Some(stream) = consumer.kind.stream_mut() {
             stream.needs_initial_info = stream.push.is_some()
                 && consumer.delivered.consumer == 0
-                && is_recent(consumer.created_ns, wall_ns);
+                && is_recent(consumer.created_ns, times.wall);
         }
         let has_pending = !consumer.pending.is_empty();
         let name = Box::from(&**consumer.handle.name());
@@ -183,7 +183,7 @@ impl ConsumerEngine {
             if config.deliver_subject != consumer.config.deliver_subject
                 || config.deliver_group != consumer.config.deliver_group
             {
-                stream.push = new_push_state(&consumer.handle, &config, self.now_ns);
+                stream.push = new_push_state(&consumer.handle, &config, self.now);
                 redeliver = consumer.pending.sequences().collect();
             }
         }
@@ -191,7 +191,7 @@ impl ConsumerEngine {
             consumer.is_paused = config.pause_until_ns > self.parts.clock.wall_ns();
         }
         consumer.configure(config);
-        consumer.last_used_ns = self.now_ns;
+        consumer.last_used = self.now;
         if filters_changed && let Err(error) = machine.with(|view| restore_initial_messages(view, consumer)) {
             tracing::error!(consumer = ?consumer.handle, %error, "cannot determine the consumer's initial messages after a filter change");
         }
@@ -204,9 +204,9 @@ impl ConsumerEngine {
 }
 
 /// Whether the consumer is so new that its create request may still be in progress.
-pub(super) fn is_recent(created_ns: u64, wall_ns: u64) -> bool {
+pub(super) fn is_recent(created_ns: u64, wall: WallTime) -> bool {
     const RECENT_NS: u64 = 10_000_000_000;
-    wall_ns.abs_diff(created_ns) < RECENT_NS
+    wall.as_ns().abs_diff(created_ns) < RECENT_NS
 }
 
 /// Whether the consumer must run without a client request: it pushes, or has an inactivity threshold, a pause, pending acks or a
@@ -226,7 +226,7 @@ pub(super) fn restore_consumer(
     view: &mut View,
     events: &dyn StreamEvents,
     (key, stream): (ConsumerKey, StreamRef),
-    (now_ns, wall_ns): (u64, u64),
+    now: Now,
 ) -> Result<Option<Consumer>, StorageError> {
     let Some(stream_state) = view.stream(key.0).filter(|stream| stream.is_resident()) else {
         return Ok(None);
@@ -235,17 +235,17 @@ pub(super) fn restore_consumer(
         return Ok(None);
     };
     let handle = ConsumerRef::new(stream, Arc::clone(&state.name));
-    let mut consumer = consumer_from_state(key, handle, state, stream_state, now_ns);
-    consumer.is_paused = state.config.pause_until_ns > wall_ns;
+    let mut consumer = consumer_from_state(key, handle, state, stream_state, now.steady);
+    consumer.is_paused = state.config.pause_until_ns > now.wall.as_ns();
     if consumer.is_share() {
-        consumer.restore_share(state, now_ns, wall_ns);
+        consumer.restore_share(state, now);
         return Ok(Some(consumer));
     }
     if let Some(queue) = consumer.kind.queue_mut() {
         queue.priorities = Priorities::for_stream(events, stream_state);
     }
-    let lead_ns = view.last_timestamp_ns().saturating_sub(wall_ns);
-    restore_pending(&mut consumer, state, (now_ns, wall_ns), lead_ns);
+    let lead_ns = WallTime::from_ns(view.last_timestamp_ns()).ns_since(now.wall);
+    restore_pending(&mut consumer, state, now, lead_ns);
     if consumer.is_queue()
         && consumer.kind.priorities().is_none()
         && has_skipped_messages(view, &consumer)?
@@ -266,7 +266,7 @@ fn consumer_from_state(
     handle: ConsumerRef,
     state: &ConsumerState,
     stream: &StreamState,
-    now_ns: u64,
+    now: SteadyTime,
 ) -> Consumer {
     let takes_acks = state.config.ack_policy != AckPolicy::None;
     let kind = if state.config.is_share() {
@@ -275,7 +275,7 @@ fn consumer_from_state(
         ConsumerKind::Queue(Box::default())
     } else {
         ConsumerKind::Stream(StreamConsumer {
-            push: new_push_state(&handle, &state.config, now_ns),
+            push: new_push_state(&handle, &state.config, now),
             ..StreamConsumer::default()
         })
     };
@@ -307,7 +307,7 @@ fn consumer_from_state(
         is_paused: false,
         pace: Pace::default(),
         delta: ProgressDelta::default(),
-        last_used_ns: now_ns,
+        last_used: now,
         activity: state.activity,
         exhausted: BTreeSet::new(),
         is_ready: false,
@@ -315,39 +315,31 @@ fn consumer_from_state(
     }
 }
 
-fn new_push_state(handle: &ConsumerRef, config: &ConsumerConfig, now_ns: u64) -> Option<Push> {
+fn new_push_state(handle: &ConsumerRef, config: &ConsumerConfig, now: SteadyTime) -> Option<Push> {
     config.is_push().then(|| {
         let to = Target {
             account: handle.stream().account().clone(),
             subject: config.deliver_subject.as_bytes().to_vec().into(),
         };
-        Push::new(to, config, now_ns)
+        Push::new(to, config, now)
     })
 }
 
 /// Restores unacknowledged deliveries with their remaining ack wait. The group's time is `lead_ns` ahead until it is rewound.
-fn restore_pending(
-    consumer: &mut Consumer,
-    state: &ConsumerState,
-    (now_ns, wall_ns): (u64, u64),
-    lead_ns: u64,
-) {
+fn restore_pending(consumer: &mut Consumer, state: &ConsumerState, now: Now, lead_ns: u64) {
     if let Some(queue) = consumer.kind.queue_mut() {
         consumer.pending.keep_order();
-        queue.owners.await_claims(now_ns);
+        queue.owners.await_claims(now.steady);
     }
     for pending in state.pending.values() {
         let seq = pending.stream_seq;
         let count = u64::from(pending.delivery_count & !ENDED_FLAG);
-        let rewound_ns = pending.delivered_ns.saturating_sub(lead_ns).max(wall_ns);
-        let end_ns = pending
-            .delivered_ns
-            .min(rewound_ns)
-            .saturating_add(consumer.ack_wait_ns(count));
-        let left_ns = end_ns.saturating_sub(wall_ns);
+        let stored = WallTime::from_ns(pending.delivered_ns);
+        let rewound = (stored - lead_ns).max(now.wall);
+        let deadline = now.steady_at(stored.min(rewound) + consumer.ack_wait_ns(count));
         consumer
             .pending
-            .record_delivery(seq, pending.consumer_seq, count, now_ns.saturating_add(left_ns));
+            .record_delivery(seq, pending.consumer_seq, count, deadline);
         if let Some(annotations) = &pending.annotations {
             consumer.pending.annotate(seq, Arc::clone(annotations));
         }
@@ -359,7 +351,7 @@ fn restore_pending(
             consumer.pending.set_state(seq, DeliveryState::Unconfirmed);
         } else {
             consumer.pending.set_state(seq, DeliveryState::Ended);
-            if left_ns > 0 && consumer.is_queue() {
+            if deadline > now.steady && consumer.is_queue() {
                 consumer.pending.mark_delayed(seq);
             }
         }

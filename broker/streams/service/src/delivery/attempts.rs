@@ -91,7 +91,7 @@ impl ConsumerEngine {
             return;
         }
         // The delay grows with the delivery count, which must therefore still include this delivery.
-        let delay_ns = consumer.retry_delay_ns(seq, end, self.now_ns);
+        let delay_ns = consumer.retry_delay_ns(seq, end, self.now);
         consumer.end_attempt(seq, end);
         match delay_ns {
             Some(delay_ns) => self.delay_retry(key, seq, delay_ns),
@@ -111,9 +111,9 @@ impl ConsumerEngine {
             return;
         };
         // A consumer with owners learns of a lost reader directly.
-        let delivered_ns = unacked.delivered_ns(consumer.ack_wait_ns(unacked.count));
+        let delivered_at = unacked.delivered_at(consumer.ack_wait_ns(unacked.count));
         let may_be_lost =
-            !consumer.is_queue() && self.parts.registry.disconnects().may_have_lost(delivered_ns);
+            !consumer.is_queue() && self.parts.registry.disconnects().may_have_lost(delivered_at);
         match unacked.state {
             DeliveryState::Ended => self.requeue(key, seq),
             _ if may_be_lost => self.end_delivery(key, seq, DeliveryEnd::Interrupted),

@@ -128,7 +128,7 @@ impl ConsumerEngine {
             } else {
                 MIN_EXPIRE_INTERVAL_NS
             };
-            self.timers.set_no_later(Timer::Expire(id), self.now_ns + wait_ns);
+            self.timers.set_no_later(Timer::Expire(id), self.now + wait_ns);
         }
         let Some(keys) = self.concerned_keys(id, status) else {
             // Activate the queue even without readers, because its messages may expire or exceed a limit.
@@ -385,7 +385,6 @@ impl ConsumerEngine {
         } else {
             (due_ns - wall_ns).max(MIN_EXPIRE_INTERVAL_NS)
         };
-        self.timers
-            .set(Timer::Expire(stream), Some(self.now_ns + delay_ns));
+        self.timers.set(Timer::Expire(stream), Some(self.now + delay_ns));
     }
 }

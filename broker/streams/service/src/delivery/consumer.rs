@@ -20,6 +20,7 @@ use super::waiting;
 use crate::command::{self, SeqPair};
 use crate::config::{AckPolicy, ConsumerConfig, PriorityPolicy, Retention};
 use crate::handle::ConsumerRef;
+use crate::instants::{SteadyTime, WallTime};
 use crate::machine::Activity;
 use crate::matching::Filters;
 use crate::share::SettleError;
@@ -51,8 +52,8 @@ pub(super) struct Consumer {
     pub(super) is_paused: bool,
     pub(super) pace: Pace,
     pub(super) delta: ProgressDelta,
-    /// Monotonic time of the last use.
-    pub(super) last_used_ns: u64,
+    /// Time of the last use.
+    pub(super) last_used: SteadyTime,
     pub(super) activity: Activity,
     /// The newest [`MAX_EXHAUSTED`] messages that reached the delivery limit and have not been acknowledged or removed since.
     pub(super) exhausted: BTreeSet<u64>,
@@ -83,12 +84,12 @@ pub(super) struct Reservation {
 #[derive(Debug, Default)]
 pub(super) struct Pace {
     pub(super) credit: ConsumerCredit,
-    /// Earliest monotonic time of the next delivery.
-    pub(super) not_before_ns: u64,
+    /// Earliest time of the next delivery.
+    pub(super) not_before: SteadyTime,
     /// Messages up to this sequence are replayed at their original pace.
     pub(super) original_up_to: Option<u64>,
     /// Timestamp of the last replayed message, and the monotonic time of its delivery.
-    pub(super) last_replayed: Option<(u64, u64)>,
+    pub(super) last_replayed: Option<(WallTime, SteadyTime)>,
 }
 
 /// A consumer's progress that is not committed yet, and the responses that wait for its commit.
@@ -328,21 +329,20 @@ impl Consumer {
         // A lock keeps the duration that its holder was told.
         if is_wait_changed && !self.is_share() {
             let config = &self.config;
-            self.pending.move_deadlines(|count, deadline_ns| {
-                let delivered_ns = deadline_ns.saturating_sub(ack_wait_ns(&before, count));
-                delivered_ns.saturating_add(ack_wait_ns(config, count))
+            self.pending.move_deadlines(|count, deadline| {
+                deadline - ack_wait_ns(&before, count) + ack_wait_ns(config, count)
             });
         }
     }
 
-    /// Records that a message is redelivered at wall-clock time `redeliver_ns`. The state machine stores only delivery times, so
+    /// Records that a message is redelivered at `due`. The state machine stores only delivery times, so
     /// this records the one whose ack wait ends then.
-    pub(super) fn record_deferral(&mut self, seq: u64, redeliver_ns: u64) {
+    pub(super) fn record_deferral(&mut self, seq: u64, due: WallTime) {
         if let Some(unacked) = self.pending.get(seq) {
             let pending = command::Pending {
                 stream_seq: seq,
                 consumer_seq: unacked.consumer_seq,
-                delivered_ns: redeliver_ns.saturating_sub(self.ack_wait_ns(unacked.count)),
+                delivered_ns: (due - self.ack_wait_ns(unacked.count)).as_ns(),
                 delivery_count: unacked.stored_count(),
                 annotations: self.pending.annotations(seq),
             };

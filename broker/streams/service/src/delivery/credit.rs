@@ -14,6 +14,7 @@ use super::picks::{MAX_SLICE_BYTES, MAX_SLICE_MESSAGES, Pick, Picks, StopReason}
 use super::slice::{DELIVERY_OVERHEAD_BYTES, defer_from};
 use super::waiting::WaitingPull;
 use crate::events::Target;
+use crate::instants::SteadyTime;
 
 /// A recipient whose node has not answered after this long loses its turn to the others.
 const ANSWER_TIMEOUT_NS: u64 = 100_000_000;
@@ -38,7 +39,7 @@ pub(super) struct ConsumerCredit {
 #[derive(Debug)]
 pub(super) struct RecipientCredit {
     credit: Credit,
-    answer_due_ns: u64,
+    answer_due: SteadyTime,
     spent_bytes: u64,
 }
 
@@ -57,8 +58,8 @@ impl RecipientCredit {
     }
 
     /// Whether the consumer still waits for this recipient before it turns to others.
-    fn is_awaited(&self, now_ns: u64) -> bool {
-        !self.credit.was_blocked() && now_ns < self.answer_due_ns
+    fn is_awaited(&self, now: SteadyTime) -> bool {
+        !self.credit.was_blocked() && now < self.answer_due
     }
 }
 
@@ -72,8 +73,8 @@ impl WaitingPull {
     }
 
     /// Whether the request's client has no room, so that other requests are served instead.
-    pub(super) fn is_blocked(&self, now_ns: u64) -> bool {
-        let is_blocked = |credit: &RecipientCredit| !credit.is_granted() && !credit.is_awaited(now_ns);
+    pub(super) fn is_blocked(&self, now: SteadyTime) -> bool {
+        let is_blocked = |credit: &RecipientCredit| !credit.is_granted() && !credit.is_awaited(now);
         self.credit.as_ref().is_some_and(is_blocked)
     }
 }
@@ -107,7 +108,7 @@ impl Consumer {
         &mut self,
         parts: &EngineParts,
         picks: &mut Picks,
-        now_ns: u64,
+        now: SteadyTime,
     ) -> VecDeque<WaitingPull> {
         let (Some(node), Some(&first)) = (parts.events.node(), picks.list.first()) else {
             return VecDeque::new();
@@ -128,8 +129,8 @@ impl Consumer {
         }
         if granted_bytes == 0 {
             self.waiting.requests = others;
-            self.request_credit(parts, node, picks, now_ns);
-            defer_from(self, picks, 0, now_ns, StopReason::NeedsCredit);
+            self.request_credit(parts, node, picks, now);
+            defer_from(self, picks, 0, now, StopReason::NeedsCredit);
             return VecDeque::new();
         }
         self.pace.credit.was_blocked = was_blocked;
@@ -141,7 +142,7 @@ impl Consumer {
         let (wanted, _) = self.demand();
         let count = (covered.count() as u64).min(wanted).max(1) as usize;
         if count < picks.list.len() {
-            defer_from(self, picks, count, now_ns, StopReason::SliceFull);
+            defer_from(self, picks, count, now, StopReason::SliceFull);
         }
         others
     }
@@ -164,10 +165,10 @@ impl Consumer {
     }
 
     /// Requests credit from the recipients among which the picks would be shared.
-    fn request_credit(&mut self, parts: &EngineParts, node: &Node, picks: &Picks, now_ns: u64) {
+    fn request_credit(&mut self, parts: &EngineParts, node: &Node, picks: &Picks, now: SteadyTime) {
         let requests = &self.waiting.requests;
         let is_open = |&index: &usize| {
-            !requests[index].is_blocked(now_ns) && self.is_eligible(&requests[index], &picks.list[0])
+            !requests[index].is_blocked(now) && self.is_eligible(&requests[index], &picks.list[0])
         };
         let mut open = (0..requests.len()).filter(is_open).peekable();
         let priority = open.peek().map(|&index| requests[index].effective_priority);
@@ -188,7 +189,7 @@ impl Consumer {
             let wake = move || inbox.run(move |engine| engine.make_ready(key));
             RecipientCredit {
                 credit: node.request_credit(&to.account, &to.subject, demand, wake),
-                answer_due_ns: now_ns + ANSWER_TIMEOUT_NS,
+                answer_due: now + ANSWER_TIMEOUT_NS,
                 spent_bytes: 0,
             }
         };
@@ -230,7 +231,7 @@ impl Consumer {
     }
 
     /// Releases the credit that the consumer is not about to use. Call it whenever the consumer has been served.
-    pub(super) fn release_credit(&mut self, now_ns: u64) {
+    pub(super) fn release_credit(&mut self, now: SteadyTime) {
         let credit = &mut self.pace.credit;
         if !self.read.is_running {
             credit.advance = None;
@@ -240,20 +241,20 @@ impl Consumer {
         }
         let continues = std::mem::take(&mut credit.is_waiting) || self.read.is_running || self.is_ready;
         let mut has_requests = false;
-        let mut due_ns = None;
+        let mut due = None;
         for slot in self.credits() {
             slot.take_if(|own| own.is_granted() && (!continues || own.remaining_bytes() == 0));
             has_requests |= slot.is_some();
             if let Some(own) = slot
                 .as_ref()
-                .filter(|own| !own.is_granted() && own.is_awaited(now_ns))
+                .filter(|own| !own.is_granted() && own.is_awaited(now))
             {
-                due_ns = Some(own.answer_due_ns.min(due_ns.unwrap_or(u64::MAX)));
+                due = Some(own.answer_due.min(due.unwrap_or(SteadyTime::NEVER)));
             }
         }
         self.pace.credit.has_requests = has_requests;
-        if let Some(due_ns) = due_ns.filter(|_| self.waiting.len() > 1) {
-            self.waiting.wake_at(due_ns);
+        if let Some(due) = due.filter(|_| self.waiting.len() > 1) {
+            self.waiting.wake_at(due);
         }
     }
 }

@@ -46,10 +46,9 @@ impl Default for DeadlineRounds {
 
 impl ConsumerEngine {
     pub(super) fn arm_deadline(&mut self, id: StreamId, due_ns: u64) {
-        let now_ns = self.parts.clock.for_deadline(self.parts.clock.wall_ns(), due_ns);
-        let wait_ns = due_ns.saturating_sub(now_ns).min(MAX_WAIT_NS);
-        self.timers
-            .set_no_later(Timer::Deadline(id), self.now_ns + wait_ns);
+        let wall_ns = self.parts.clock.for_deadline(self.parts.clock.wall_ns(), due_ns);
+        let wait_ns = due_ns.saturating_sub(wall_ns).min(MAX_WAIT_NS);
+        self.timers.set_no_later(Timer::Deadline(id), self.now + wait_ns);
     }
 
     /// Starts a round of expiries and schedule firings if one of the stream's deadlines is due, and otherwise sets the timer.
@@ -62,16 +61,16 @@ impl ConsumerEngine {
                 .and_then(|state| Some((state.next_deadline_ns()?, Arc::clone(&state.config))))
         });
         let Some((due_ns, config)) = next else { return };
-        let now_ns = self.parts.clock.wall_ns();
+        let wall_ns = self.parts.clock.wall_ns();
         if !self.parts.expiry.is_open(&self.parts.clock) {
             return;
         }
         let Some(stream) = self.stream(id) else {
             // The stream is being created, restored or deleted.
-            return self.arm_deadline(id, due_ns.max(now_ns + RETRY_NS));
+            return self.arm_deadline(id, due_ns.max(wall_ns + RETRY_NS));
         };
-        let now_ns = self.parts.clock.for_deadline(now_ns, due_ns);
-        if due_ns > now_ns {
+        let wall_ns = self.parts.clock.for_deadline(wall_ns, due_ns);
+        if due_ns > wall_ns {
             return self.arm_deadline(id, due_ns);
         }
         let parts = &self.parts;
@@ -90,8 +89,8 @@ impl ConsumerEngine {
                 events,
                 stream,
                 config,
-                due_by_ns: now_ns,
-                now_ns: clock.wall_ns(),
+                due_by_ns: wall_ns,
+                wall_ns: clock.wall_ns(),
                 entry: None,
             };
             let pause_ns = run_round(planner, &readers, &proposals, term)
@@ -102,7 +101,7 @@ impl ConsumerEngine {
                 });
             drop(permit);
             if pause_ns > 0 {
-                clock.sleep_until(clock.steady_ns() + pause_ns).await;
+                clock.sleep_until(clock.steady() + pause_ns).await;
             }
             id
         }));
@@ -113,7 +112,7 @@ impl ConsumerEngine {
             && let Poll::Ready(Some(id)) = self.deadline_rounds.running.poll_next_unpin(cx)
         {
             self.deadline_rounds.streams.remove(&id);
-            self.timers.set_no_later(Timer::Deadline(id), self.now_ns);
+            self.timers.set_no_later(Timer::Deadline(id), self.now);
         }
     }
 }

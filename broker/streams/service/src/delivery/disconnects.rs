@@ -9,6 +9,7 @@ use bytes::Bytes;
 use mainstem_transport::{Service, Transport};
 
 use crate::Consumers;
+use crate::instants::SteadyTime;
 
 /// Deliveries may still go to a disconnected client for this long, until its subscriptions are withdrawn on all nodes.
 const WITHDRAWAL_NS: u64 = 1_000_000_000;
@@ -20,8 +21,8 @@ pub(crate) struct Disconnects {
 }
 
 impl Disconnects {
-    pub(super) fn may_have_lost(&self, delivered_ns: u64) -> bool {
-        delivered_ns < self.lost_until_ns.load(Ordering::Relaxed)
+    pub(super) fn may_have_lost(&self, delivered_at: SteadyTime) -> bool {
+        delivered_at.as_ns() < self.lost_until_ns.load(Ordering::Relaxed)
     }
 }
 
@@ -29,9 +30,11 @@ impl Consumers<'_> {
     /// Records that this node or a peer has dropped clients. The deliveries that are unacknowledged now do not count if they time
     /// out.
     pub fn on_clients_dropped(self) {
-        let until_ns = self.streams.clock().steady_ns().saturating_add(WITHDRAWAL_NS);
+        let until = self.streams.clock().steady() + WITHDRAWAL_NS;
         let disconnects = self.streams.registry.disconnects();
-        disconnects.lost_until_ns.fetch_max(until_ns, Ordering::Relaxed);
+        disconnects
+            .lost_until_ns
+            .fetch_max(until.as_ns(), Ordering::Relaxed);
     }
 }
 

@@ -11,6 +11,7 @@ use super::input::ConsumerKey;
 use super::picks::count_undelivered;
 use super::reading::DiskRead;
 use crate::command::{SeqPair, StreamId};
+use crate::instants::WallTime;
 use crate::machine::{CacheMiss, MissHistory, View};
 use crate::types::{ConsumerInfo, SeqInfo};
 
@@ -19,7 +20,7 @@ use crate::types::{ConsumerInfo, SeqInfo};
 enum Purpose {
     /// A create request, which reached the engine at this wall time.
     Creation {
-        requested_ns: u64,
+        requested_at: WallTime,
     },
     Request,
     Monitoring,
@@ -44,9 +45,9 @@ impl ConsumerEngine {
         self.reserve_ahead(key);
         self.touch_queue(key);
         let (reply, response) = oneshot::channel();
-        let requested_ns = self.parts.clock.wall_ns();
+        let requested_at = self.parts.clock.wall();
         self.describe_for(
-            Purpose::Creation { requested_ns },
+            Purpose::Creation { requested_at },
             key,
             reply,
             MissHistory::default(),
@@ -114,13 +115,13 @@ impl ConsumerEngine {
         reply: oneshot::Sender<Option<ConsumerInfo>>,
         mut misses: MissHistory,
     ) {
-        if let Purpose::Creation { requested_ns } = purpose
+        if let Purpose::Creation { requested_at } = purpose
             && let Some(consumer) = self.consumers.get_mut(&key)
             && let Some(info) = consumer
                 .kind
                 .stream_mut()
                 .and_then(|stream| stream.initial_info.take())
-            && is_recent(info.created_ns, requested_ns)
+            && is_recent(info.created_ns, requested_at)
         {
             return self.respond_with_info(key, Some(*info), reply);
         }
@@ -198,7 +199,7 @@ impl ConsumerEngine {
         let stream = Arc::clone(handle.name());
         self.expire_requests(key);
         let Some(consumer) = self.consumers.get_mut(&key) else {
-            let times = (self.now_ns, self.parts.clock.wall_ns());
+            let times = self.times();
             let events = &*self.parts.events;
             return with_view(&mut |view| {
                 let mut consumer = restore_consumer(view, events, (key, handle.clone()), times).ok()??;

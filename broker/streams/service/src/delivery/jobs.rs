@@ -41,7 +41,7 @@ impl ConsumerEngine {
                 let reply = proposals.submit_in_term(&Command::AdvanceJobs { stream }, term);
                 if let Err(error) = ProposalQueue::outcome(reply).await {
                     tracing::debug!(stream = stream.0, %error, "removal of messages is delayed");
-                    clock.sleep_until(clock.steady_ns() + RETRY_NS).await;
+                    clock.sleep_until(clock.steady() + RETRY_NS).await;
                 }
             }
         }

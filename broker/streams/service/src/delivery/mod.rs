@@ -60,6 +60,7 @@ use crate::clock::Sleep;
 use crate::command::StreamId;
 use crate::events::StreamEvents;
 use crate::handle::StreamRef;
+use crate::instants::{Now, SteadyTime};
 use crate::machine::GroupMachine;
 use crate::proposer::{LeaderRoute, ProposalQueue};
 use crate::readers::Readers;
@@ -142,15 +143,15 @@ pub(crate) struct ConsumerEngine {
     /// The last dirty consumer that was proposed. The next proposal continues after it.
     last_proposed: Option<ConsumerKey>,
     proposal: Option<Proposal>,
-    /// Earliest monotonic time for the next proposal; delays the retry after a failed one.
-    progress_not_before_ns: u64,
+    /// Earliest time for the next proposal; delays the retry after a failed one.
+    progress_not_before: SteadyTime,
     /// Set once format 8 is known to be active.
     has_format_8: bool,
-    sleep: Option<(u64, Sleep)>,
+    sleep: Option<(SteadyTime, Sleep)>,
     /// Wakes the engine while it waits for the leader lease.
     lease_timer: Option<Sleep>,
-    /// Monotonic time at the start of the current turn.
-    now_ns: u64,
+    /// Time at the start of the current turn.
+    now: SteadyTime,
 }
 
 impl ConsumerEngine {
@@ -172,17 +173,17 @@ impl ConsumerEngine {
             dirty: BTreeSet::new(),
             last_proposed: None,
             proposal: None,
-            progress_not_before_ns: 0,
+            progress_not_before: SteadyTime::ORIGIN,
             has_format_8: false,
             sleep: None,
             lease_timer: None,
-            now_ns: 0,
+            now: SteadyTime::ORIGIN,
         }
     }
 
     /// Runs until the inbox is closed and all progress is committed, or until `lost` signals the loss of leadership.
     pub(crate) async fn run(mut self, lost: impl Future<Output = ()>) {
-        self.now_ns = self.parts.clock.steady_ns();
+        self.now = self.parts.clock.steady();
         self.start();
         let ended = std::future::poll_fn(|cx| self.poll_turn(cx));
         let end = tokio::select! {
@@ -201,7 +202,7 @@ impl ConsumerEngine {
             return Poll::Ready(ExitReason::LostLeadership);
         }
         self.parts.inbox.queue().register(cx);
-        self.now_ns = self.parts.clock.steady_ns();
+        self.now = self.parts.clock.steady();
         if self.parts.inbox.is_quiescing() && !self.parts.inbox.is_closed() {
             self.poll_quiesce(cx);
             return Poll::Pending;
@@ -272,7 +273,7 @@ impl ConsumerEngine {
     }
 
     fn serve_ready(&mut self) {
-        let end_ns = self.parts.clock.steady_ns() + TURN_BUDGET_NS;
+        let end = self.parts.clock.steady() + TURN_BUDGET_NS;
         for _ in 0..MAX_SLICES_PER_TURN {
             let Some(key) = self.ready.pop_front() else {
                 return;
@@ -281,7 +282,7 @@ impl ConsumerEngine {
                 consumer.is_ready = false;
                 self.serve(key);
             }
-            if self.parts.clock.steady_ns() > end_ns {
+            if self.parts.clock.steady() > end {
                 return;
             }
         }
@@ -308,6 +309,14 @@ impl ConsumerEngine {
             && !std::mem::replace(&mut consumer.is_ready, true)
         {
             self.ready.push_back(key);
+        }
+    }
+
+    /// The start of the current turn, and the current wall time.
+    fn times(&self) -> Now {
+        Now {
+            steady: self.now,
+            wall: self.parts.clock.wall(),
         }
     }
 

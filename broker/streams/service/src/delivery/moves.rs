@@ -147,7 +147,7 @@ impl ConsumerEngine {
         };
         let handle = consumer.handle.clone();
         for request in std::mem::take(&mut consumer.waiting.requests) {
-            self.retry_pull_later(handle.clone(), request.remainder(self.now_ns));
+            self.retry_pull_later(handle.clone(), request.remainder(self.now));
         }
     }
 }

@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use super::attempts::{DeliveryState, ENDED_FLAG};
+use crate::instants::SteadyTime;
 use crate::share::LockHolder;
 
 /// Number of stale deadlines that are tolerated before the heap is rebuilt.
@@ -24,8 +25,8 @@ pub(super) struct Unacked {
     pub(super) state: DeliveryState,
     /// The reader that has locked the message. Only share consumers have locks.
     holder: Option<LockHolder>,
-    /// Monotonic time at which the ack wait ends.
-    deadline_ns: u64,
+    /// Time at which the ack wait ends.
+    deadline: SteadyTime,
     /// Whether it is due for redelivery.
     is_due: bool,
     /// Whether the redelivery queue has an entry for it. The entry remains if the redelivery is deferred.
@@ -48,13 +49,13 @@ impl Unacked {
     }
 
     /// Time until the message is due for redelivery.
-    pub(super) fn remaining_ns(&self, now_ns: u64) -> u64 {
-        self.deadline_ns.saturating_sub(now_ns)
+    pub(super) fn remaining_ns(&self, now: SteadyTime) -> u64 {
+        self.deadline.ns_since(now)
     }
 
     /// Time of the last delivery, assuming that its ack wait was `wait_ns`.
-    pub(super) fn delivered_ns(&self, wait_ns: u64) -> u64 {
-        self.deadline_ns.saturating_sub(wait_ns)
+    pub(super) fn delivered_at(&self, wait_ns: u64) -> SteadyTime {
+        self.deadline - wait_ns
     }
 }
 
@@ -63,7 +64,7 @@ impl Unacked {
 pub(super) struct PendingAcks {
     unacked: BTreeMap<u64, Unacked>,
     /// Min-heap of deadline and sequence. Entries that no longer match their message's deadline are ignored.
-    deadlines: BinaryHeap<Reverse<(u64, u64)>>,
+    deadlines: BinaryHeap<Reverse<(SteadyTime, u64)>>,
     redelivery_queue: VecDeque<u64>,
     /// Replaces `redelivery_queue` if redeliveries must follow stream order.
     ordered_queue: Option<BTreeSet<u64>>,
@@ -161,13 +162,13 @@ impl PendingAcks {
     }
 
     /// Records the `count`th delivery of a message.
-    pub(super) fn record_delivery(&mut self, seq: u64, consumer_seq: u64, count: u64, deadline_ns: u64) {
+    pub(super) fn record_delivery(&mut self, seq: u64, consumer_seq: u64, count: u64, deadline: SteadyTime) {
         let unacked = self.unacked.entry(seq).or_insert(Unacked {
             consumer_seq,
             count: 0,
             state: DeliveryState::Sent,
             holder: None,
-            deadline_ns,
+            deadline,
             is_due: false,
             has_queue_entry: false,
         });
@@ -181,7 +182,7 @@ impl PendingAcks {
         }
         unacked.count = count;
         unacked.state = DeliveryState::Sent;
-        self.set_deadline(seq, deadline_ns);
+        self.set_deadline(seq, deadline);
     }
 
     pub(super) fn set_state(&mut self, seq: u64, state: DeliveryState) {
@@ -199,18 +200,18 @@ impl PendingAcks {
         }
     }
 
-    /// Confirms the deliveries in a non-empty `range` that `holder` has locked. Returns those whose lock ends before `before_ns`.
+    /// Confirms the deliveries in a non-empty `range` that `holder` has locked. Returns those whose lock ends before `before`.
     pub(super) fn confirm_locks(
         &mut self,
         holder: LockHolder,
         range: RangeInclusive<u64>,
-        before_ns: u64,
+        before: SteadyTime,
     ) -> Vec<u64> {
         let mut ending_early = Vec::new();
         for (&seq, unacked) in self.unacked.range_mut(range) {
             if unacked.holder == Some(holder) && unacked.state == DeliveryState::Unconfirmed {
                 unacked.state = DeliveryState::Sent;
-                if unacked.deadline_ns < before_ns {
+                if unacked.deadline < before {
                     ending_early.push(seq);
                 }
             }
@@ -261,35 +262,35 @@ impl PendingAcks {
     }
 
     /// Sets a message's redelivery deadline, and cancels an immediate redelivery.
-    pub(super) fn set_deadline(&mut self, seq: u64, deadline_ns: u64) {
+    pub(super) fn set_deadline(&mut self, seq: u64, deadline: SteadyTime) {
         let Some(unacked) = self.unacked.get_mut(&seq) else {
             return;
         };
-        unacked.deadline_ns = deadline_ns;
+        unacked.deadline = deadline;
         self.delayed.remove(&seq);
         if std::mem::take(&mut unacked.is_due) {
             self.queued -= 1;
         }
-        self.deadlines.push(Reverse((deadline_ns, seq)));
+        self.deadlines.push(Reverse((deadline, seq)));
         if self.deadlines.len() > 2 * self.unacked.len() + MAX_STALE_DEADLINES {
             self.deadlines = self
                 .unacked
                 .iter()
                 .filter(|(_, unacked)| !unacked.is_due)
-                .map(|(&seq, unacked)| Reverse((unacked.deadline_ns, seq)))
+                .map(|(&seq, unacked)| Reverse((unacked.deadline, seq)))
                 .collect();
         }
     }
 
     /// Recomputes each deadline as `moved(delivery count, old deadline)`, except for messages that are already due for
     /// redelivery.
-    pub(super) fn move_deadlines(&mut self, moved: impl Fn(u64, u64) -> u64) {
+    pub(super) fn move_deadlines(&mut self, moved: impl Fn(u64, SteadyTime) -> SteadyTime) {
         let unqueued = self.unacked.iter().filter(|(_, unacked)| !unacked.is_due);
         let deadlines: Vec<_> = unqueued
-            .map(|(&seq, unacked)| (seq, moved(unacked.count, unacked.deadline_ns)))
+            .map(|(&seq, unacked)| (seq, moved(unacked.count, unacked.deadline)))
             .collect();
-        for (seq, deadline_ns) in deadlines {
-            self.set_deadline(seq, deadline_ns);
+        for (seq, deadline) in deadlines {
+            self.set_deadline(seq, deadline);
         }
     }
 
@@ -380,16 +381,16 @@ impl PendingAcks {
         }
     }
 
-    /// Returns the messages whose ack wait has ended at `now_ns`, in ascending order. The caller must queue, defer or remove
+    /// Returns the messages whose ack wait has ended at `now`, in ascending order. The caller must queue, defer or remove
     /// each.
-    pub(super) fn take_expired(&mut self, now_ns: u64) -> Vec<u64> {
+    pub(super) fn take_expired(&mut self, now: SteadyTime) -> Vec<u64> {
         let mut expired = Vec::new();
-        while let Some(&Reverse((deadline_ns, seq))) = self.deadlines.peek() {
-            if deadline_ns > now_ns {
+        while let Some(&Reverse((deadline, seq))) = self.deadlines.peek() {
+            if deadline > now {
                 break;
             }
             self.deadlines.pop();
-            if self.is_current(seq, deadline_ns) {
+            if self.is_current(seq, deadline) {
                 expired.push(seq);
             }
         }
@@ -399,10 +400,10 @@ impl PendingAcks {
     }
 
     /// The earliest ack deadline.
-    pub(super) fn next_deadline(&mut self) -> Option<u64> {
-        while let Some(&Reverse((deadline_ns, seq))) = self.deadlines.peek() {
-            if self.is_current(seq, deadline_ns) {
-                return Some(deadline_ns);
+    pub(super) fn next_deadline(&mut self) -> Option<SteadyTime> {
+        while let Some(&Reverse((deadline, seq))) = self.deadlines.peek() {
+            if self.is_current(seq, deadline) {
+                return Some(deadline);
             }
             self.deadlines.pop();
         }
@@ -410,14 +411,14 @@ impl PendingAcks {
     }
 
     /// The latest ack deadline.
-    pub(super) fn last_deadline(&self) -> Option<u64> {
-        self.unacked.values().map(|unacked| unacked.deadline_ns).max()
+    pub(super) fn last_deadline(&self) -> Option<SteadyTime> {
+        self.unacked.values().map(|unacked| unacked.deadline).max()
     }
 
-    fn is_current(&self, seq: u64, deadline_ns: u64) -> bool {
+    fn is_current(&self, seq: u64, deadline: SteadyTime) -> bool {
         self.unacked
             .get(&seq)
-            .is_some_and(|unacked| unacked.deadline_ns == deadline_ns && !unacked.is_due)
+            .is_some_and(|unacked| unacked.deadline == deadline && !unacked.is_due)
     }
 }
 
@@ -425,38 +426,42 @@ impl PendingAcks {
 mod tests {
     use super::*;
 
+    fn at(ns: u64) -> SteadyTime {
+        SteadyTime::from_ns(ns)
+    }
+
     #[test]
     fn unacknowledged_message_expires_once() {
         let mut pending = PendingAcks::default();
-        pending.record_delivery(1, 1, 1, 100);
-        pending.record_delivery(2, 2, 1, 101);
-        assert_eq!(pending.next_deadline(), Some(100));
-        assert_eq!(pending.take_expired(100), [1]);
+        pending.record_delivery(1, 1, 1, at(100));
+        pending.record_delivery(2, 2, 1, at(101));
+        assert_eq!(pending.next_deadline(), Some(at(100)));
+        assert_eq!(pending.take_expired(at(100)), [1]);
         pending.queue(1);
-        assert!(pending.take_expired(100).is_empty());
-        assert_eq!(pending.next_deadline(), Some(101));
+        assert!(pending.take_expired(at(100)).is_empty());
+        assert_eq!(pending.next_deadline(), Some(at(101)));
     }
 
     #[test]
     fn a_later_deadline_replaces_the_earlier() {
         let mut pending = PendingAcks::default();
-        pending.record_delivery(1, 1, 1, 100);
-        pending.set_deadline(1, 200);
-        assert!(pending.take_expired(150).is_empty());
-        assert_eq!(pending.take_expired(200), [1]);
+        pending.record_delivery(1, 1, 1, at(100));
+        pending.set_deadline(1, at(200));
+        assert!(pending.take_expired(at(150)).is_empty());
+        assert_eq!(pending.take_expired(at(200)), [1]);
     }
 
     #[test]
     fn an_acknowledged_message_is_not_delivered_again() {
         let mut pending = PendingAcks::default();
-        pending.record_delivery(1, 1, 1, 100);
-        pending.record_delivery(2, 2, 1, 100);
+        pending.record_delivery(1, 1, 1, at(100));
+        pending.record_delivery(2, 2, 1, at(100));
         pending.queue(1);
         pending.queue(2);
         assert!(pending.remove(1).is_some());
         assert_eq!(pending.next_queued().map(|(seq, _)| seq), Some(2));
         assert_eq!(pending.queued(), 1);
-        pending.record_delivery(2, 3, 2, 300);
+        pending.record_delivery(2, 3, 2, at(300));
         assert_eq!((pending.queued(), pending.redelivered_count()), (0, 1));
         assert_eq!(pending.get(2).map(|unacked| unacked.consumer_seq), Some(2));
     }
@@ -464,20 +469,20 @@ mod tests {
     #[test]
     fn a_queued_message_that_gets_a_delay_waits_for_it() {
         let mut pending = PendingAcks::default();
-        pending.record_delivery(1, 1, 1, 100);
+        pending.record_delivery(1, 1, 1, at(100));
         pending.queue(1);
-        pending.set_deadline(1, 500);
+        pending.set_deadline(1, at(500));
         assert_eq!(pending.next_queued(), None);
-        assert_eq!(pending.take_expired(500), [1]);
+        assert_eq!(pending.take_expired(at(500)), [1]);
     }
 
     #[test]
     fn a_message_is_queued_only_once() {
         let mut pending = PendingAcks::default();
-        pending.record_delivery(1, 1, 1, 100);
+        pending.record_delivery(1, 1, 1, at(100));
         for _ in 0..3 {
             pending.queue(1);
-            pending.set_deadline(1, 500);
+            pending.set_deadline(1, at(500));
         }
         pending.queue(1);
         assert_eq!(pending.redelivery_queue.len(), 1);
@@ -493,7 +498,7 @@ mod tests {
     fn requeued_messages_keep_stream_order() {
         let mut pending = PendingAcks::default();
         pending.keep_order();
-        (1..=4).for_each(|seq| pending.record_delivery(seq, seq, 1, 100));
+        (1..=4).for_each(|seq| pending.record_delivery(seq, seq, 1, at(100)));
         [3, 1, 4].into_iter().for_each(|seq| pending.queue(seq));
         assert_eq!(pending.next_queued().map(|(seq, _)| seq), Some(1));
         pending.put_back(1);
@@ -505,9 +510,9 @@ mod tests {
     #[test]
     fn stale_deadlines_do_not_accumulate() {
         let mut pending = PendingAcks::default();
-        pending.record_delivery(1, 1, 1, u64::MAX);
+        pending.record_delivery(1, 1, 1, SteadyTime::NEVER);
         for seq in 2..100_000 {
-            pending.record_delivery(seq, seq, 1, 1_000_000 + seq);
+            pending.record_delivery(seq, seq, 1, at(1_000_000 + seq));
             pending.remove(seq);
         }
         assert!(pending.deadlines.len() <= MAX_STALE_DEADLINES + 3);

@@ -42,7 +42,7 @@ pub(super) struct Planner {
     pub(super) config: Arc<StreamConfig>,
     /// Deadlines up to this time are due.
     pub(super) due_by_ns: u64,
-    pub(super) now_ns: u64,
+    pub(super) wall_ns: u64,
     /// The log entry that was read last.
     pub(super) entry: Option<(u64, Bytes)>,
 }
@@ -132,7 +132,7 @@ impl Planner {
                     seq,
                     TimedAction::Fire {
                         due_ns,
-                        next_ns: self.now_ns + POSTPONE_NS,
+                        next_ns: self.wall_ns + POSTPONE_NS,
                         rolls_up: false,
                     },
                     None,
@@ -166,7 +166,7 @@ impl Planner {
         let id = self.stream.id();
         let loaded = self.load(|view| view.position(id, seq)).ok()??;
         let pattern = Pattern::from_headers(loaded.native()?.headers).ok()??;
-        Some(pattern.next_repetition(self.now_ns, self.now_ns)?.0)
+        Some(pattern.next_repetition(self.wall_ns, self.wall_ns)?.0)
     }
 
     fn fire(&mut self, proposal: &mut Proposal, seq: u64, due_ns: u64) -> Result<(), Error> {
@@ -217,7 +217,7 @@ impl Planner {
             None => None,
         };
         let content = source.as_ref().and_then(LoadedRecord::native).unwrap_or(schedule);
-        let (next_ns, next) = pattern.next_repetition(due_ns, self.now_ns).unzip();
+        let (next_ns, next) = pattern.next_repetition(due_ns, self.wall_ns).unzip();
         let headers = &timed::fired_headers(
             &self.config,
             (schedule.subject, schedule.headers),

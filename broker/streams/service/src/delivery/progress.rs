@@ -76,7 +76,7 @@ impl ConsumerEngine {
             self.propose(true);
         } else {
             self.timers
-                .set_no_later(Timer::Progress, self.now_ns + LAZY_PROPOSAL_DELAY_NS);
+                .set_no_later(Timer::Progress, self.now + LAZY_PROPOSAL_DELAY_NS);
         }
     }
 
@@ -118,14 +118,14 @@ impl ConsumerEngine {
         if self.proposal.is_some() || self.dirty.is_empty() {
             return false;
         }
-        if self.now_ns < self.progress_not_before_ns {
+        if self.now < self.progress_not_before {
             self.timers
-                .set_no_later(Timer::Progress, self.progress_not_before_ns);
+                .set_no_later(Timer::Progress, self.progress_not_before);
             return false;
         }
         if !force && !self.dirty.iter().any(urgent) {
             self.timers
-                .set_no_later(Timer::Progress, self.now_ns + LAZY_PROPOSAL_DELAY_NS);
+                .set_no_later(Timer::Progress, self.now + LAZY_PROPOSAL_DELAY_NS);
             return false;
         }
         self.has_format_8 = self.has_format_8 || (self.parts.format_version)() >= 8;
@@ -244,13 +244,13 @@ impl ConsumerEngine {
 
     /// Schedules the progress of a failed proposal to be proposed again. This is harmless if it did commit after all.
     fn retry_progress(&mut self, consumers: Vec<ProposedProgress>) {
-        self.progress_not_before_ns = self.now_ns + RETRY_DELAY_NS;
+        self.progress_not_before = self.now + RETRY_DELAY_NS;
         self.timers
-            .set_no_later(Timer::Progress, self.progress_not_before_ns);
+            .set_no_later(Timer::Progress, self.progress_not_before);
         for ProposedProgress { key, delta, .. } in consumers {
             if let Some(consumer) = self.consumers.get_mut(&key) {
                 consumer.reservation.requested = consumer.reservation.committed;
-                consumer.pace.not_before_ns = self.now_ns + RETRY_DELAY_NS;
+                consumer.pace.not_before = self.now + RETRY_DELAY_NS;
                 consumer.delta.merge_older(delta);
                 self.dirty.insert(key);
             }
@@ -300,9 +300,7 @@ impl ConsumerEngine {
                 .into_iter()
                 .flat_map(|queue| queue.take_standby());
             for request in consumer.waiting.requests.drain(..).chain(standby) {
-                self.parts
-                    .inbox
-                    .pull(stream, name, request.remainder(self.now_ns));
+                self.parts.inbox.pull(stream, name, request.remainder(self.now));
             }
         }
     }

@@ -36,12 +36,12 @@ impl ConsumerEngine {
         if let Some(status) = self.refuse_pull(key, &request) {
             return self.respond_with_status(key, request, &status);
         }
-        let now_ns = self.now_ns;
+        let now = self.now;
         let selector = self.selector_of(key, &request.reply);
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };
-        consumer.last_used_ns = now_ns;
+        consumer.last_used = now;
         let effective_priority = if consumer.is_queue() {
             self.parts.events.queues().reader_priority(&request.reply)
         } else {
@@ -71,14 +71,14 @@ impl ConsumerEngine {
             delivered: 0,
             credit: None,
             no_wait: request.no_wait,
-            expires_ns: (request.expires_ns > 0).then(|| now_ns.saturating_add(request.expires_ns)),
+            expires_at: (request.expires_ns > 0).then(|| now + request.expires_ns),
             heartbeat_ns: request.idle_heartbeat_ns,
-            next_heartbeat_ns: None,
+            next_heartbeat: None,
         };
         if consumer.is_queue() {
             return self.pull_from_queue(key, waiting);
         }
-        waiting.reset_heartbeat(now_ns);
+        waiting.reset_heartbeat(now);
         consumer.waiting.push(waiting);
         self.make_ready(key);
         self.arm_timer(key);
@@ -91,7 +91,7 @@ impl ConsumerEngine {
             return Some(Status::PushBased);
         }
         if let Some(status) = check_request_limits(&consumer.config, request)
-            .or_else(|| consumer.check_priority(request, self.now_ns))
+            .or_else(|| consumer.check_priority(request, self.now))
         {
             return Some(status);
         }
@@ -127,7 +127,7 @@ impl ConsumerEngine {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };
-        consumer.last_used_ns = self.now_ns;
+        consumer.last_used = self.now;
         // Stay silent: a client that expects heartbeats would only retry immediately.
         if *status == Status::MaxWaiting && request.idle_heartbeat_ns > 0 {
             return;

@@ -279,11 +279,11 @@ fn read_entries(
     indexes: &[u64],
     clock: &TrustedClock,
 ) -> Result<Entries, StorageError> {
-    let end_ns = clock.steady_ns() + READ_BUDGET_NS;
+    let end = clock.steady() + READ_BUDGET_NS;
     let mut entries = Entries::with_capacity(indexes.len());
     // The log would report a block as missing. The repeated lookup downloads it again if it was evicted.
     for &index in indexes.iter().filter(|index| !is_remote_index(**index)) {
-        if !entries.is_empty() && clock.steady_ns() > end_ns {
+        if !entries.is_empty() && clock.steady() > end {
             break;
         }
         let entry = match log.get(group, index) {

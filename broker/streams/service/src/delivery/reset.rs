@@ -38,11 +38,11 @@ impl ConsumerEngine {
 
     /// Rebuilds the runtime state from the state machine after the reset has committed. Clients stay attached.
     pub(super) fn finish_reset(&mut self, key: ConsumerKey) {
+        let times = self.times();
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };
         let stream = consumer.handle.stream().clone();
-        let times = (self.now_ns, self.parts.clock.wall_ns());
         let events = &*self.parts.events;
         let Ok(Some(fresh)) = self
             .parts

@@ -11,6 +11,7 @@ use super::slice::dispatch;
 use super::waiting::WaitingPull;
 use crate::command;
 use crate::events::{DeliveryCapacity, Status};
+use crate::instants::{Now, SteadyTime, WallTime};
 use crate::machine::View;
 
 /// Delivery delay after the queue to a recipient's worker or node was full.
@@ -52,7 +53,7 @@ impl ConsumerEngine {
             self.trace_dropped(key);
         }
         if let Some(consumer) = self.consumers.get_mut(&key) {
-            consumer.release_credit(self.now_ns);
+            consumer.release_credit(self.now);
         }
         self.arm_timer(key);
     }
@@ -72,7 +73,7 @@ impl ConsumerEngine {
         }
         // Wait until readers have claimed the messages that a previous leader delivered to them: unclaimed ones must be
         // redelivered before newer messages.
-        if consumer.read.is_running || consumer.awaits_claims() || consumer.pace.not_before_ns > self.now_ns {
+        if consumer.read.is_running || consumer.awaits_claims() || consumer.pace.not_before > self.now {
             return false;
         }
         if consumer.kind.needs_initial_info() {
@@ -83,7 +84,7 @@ impl ConsumerEngine {
             Some(push) => {
                 let was_active = push.active;
                 if was_active && !push.has_subscriber(&**events) {
-                    push.record_interest(false, self.now_ns, consumers);
+                    push.record_interest(false, self.now, consumers);
                 }
                 push.may_deliver() && push.authorize(&**events, &consumer.handle, &consumer.config)
             }
@@ -98,7 +99,7 @@ impl ConsumerEngine {
 
     /// Selects and delivers one slice, and returns why it ended. `None` if state must be read first, or cannot be read.
     pub(super) fn deliver(&mut self, key: ConsumerKey, read: &Entries) -> Option<StopReason> {
-        let now_ns = self.now_ns;
+        let now = self.now;
         let collect = |view: &mut View, consumer: &mut Consumer, _: &_| {
             let (wanted, max_bytes) = consumer.demand();
             picks::pick_messages(view, consumer, wanted, max_bytes)
@@ -106,14 +107,14 @@ impl ConsumerEngine {
         let mut picks = self.cached_lookup(key, collect)?;
         let consumer = self.consumers.get_mut(&key)?;
 
-        consumer.apply_replay_pace(&mut picks, now_ns);
+        consumer.apply_replay_pace(&mut picks, now);
         let before = consumer.delivered.consumer;
         if !picks.list.is_empty() {
             consumer.end_stale_pins(&self.parts);
         }
-        let others = consumer.take_credit(&self.parts, &mut picks, now_ns);
-        let is_new_pin = !picks.list.is_empty() && consumer.offer_pin(&self.parts, now_ns);
-        let outcome = dispatch(&self.parts, consumer, &mut picks, (now_ns, read));
+        let others = consumer.take_credit(&self.parts, &mut picks, now);
+        let is_new_pin = !picks.list.is_empty() && consumer.offer_pin(&self.parts, now);
+        let outcome = dispatch(&self.parts, consumer, &mut picks, (now, read));
         consumer.restore_requests(others, &mut picks);
         // The lookup is repeated after a read or a grant, and must then get past the same cache misses, or those would be in vain.
         let is_repeated =
@@ -222,8 +223,8 @@ impl ConsumerEngine {
 
     pub(super) fn delay_delivery(&mut self, key: ConsumerKey, delay_ns: u64) {
         if let Some(consumer) = self.consumers.get_mut(&key) {
-            let until_ns = self.now_ns + delay_ns;
-            consumer.pace.not_before_ns = consumer.pace.not_before_ns.max(until_ns);
+            let until = self.now + delay_ns;
+            consumer.pace.not_before = consumer.pace.not_before.max(until);
         }
     }
 
@@ -256,7 +257,7 @@ impl Consumer {
     }
 
     /// For replay at the original pace: keeps only the picks that are due, and schedules the next.
-    fn apply_replay_pace(&mut self, picks: &mut Picks, now_ns: u64) {
+    fn apply_replay_pace(&mut self, picks: &mut Picks, now: SteadyTime) {
         let Some(up_to) = self.pace.original_up_to else {
             return;
         };
@@ -269,18 +270,19 @@ impl Consumer {
                 self.pace.original_up_to = None;
                 return;
             }
-            let due_ns = match self.pace.last_replayed {
-                Some((timestamp_ns, sent_ns)) => sent_ns + position.timestamp_ns.saturating_sub(timestamp_ns),
-                None => now_ns,
+            let stored = WallTime::from_ns(position.timestamp_ns);
+            let due = match self.pace.last_replayed {
+                Some((previous, sent_at)) => sent_at + stored.ns_since(previous),
+                None => now,
             };
-            if due_ns > now_ns {
+            if due > now {
                 picks.list.truncate(at);
                 self.cached_count = None;
                 picks.stop = StopReason::Blocked;
-                self.pace.not_before_ns = due_ns;
+                self.pace.not_before = due;
                 return;
             }
-            self.pace.last_replayed = Some((position.timestamp_ns, now_ns));
+            self.pace.last_replayed = Some((stored, now));
         }
         if picks.stop == StopReason::End && picks.list.is_empty() {
             self.pace.original_up_to = None;
@@ -295,7 +297,7 @@ impl Consumer {
     }
 
     /// Updates the consumer's state and progress for a delivery.
-    pub(super) fn record_delivery(&mut self, pick: &Pick, now_ns: u64, wall_ns: u64) {
+    pub(super) fn record_delivery(&mut self, pick: &Pick, now: Now) {
         let seq = pick.position.seq;
         if let Some(dead) = self.kind.dead_letters_mut() {
             dead.mark_unready(seq, Some(pick.position.size));
@@ -308,22 +310,22 @@ impl Consumer {
             self.advance_past(seq);
         }
         self.delta.position_changed = true;
-        self.activity.delivered_ns = wall_ns;
-        self.last_used_ns = now_ns;
+        self.activity.delivered_ns = now.wall.as_ns();
+        self.last_used = now.steady;
         if self.takes_acks() {
-            let deadline_ns = now_ns.saturating_add(self.ack_wait_ns(pick.count));
+            let deadline = now.steady + self.ack_wait_ns(pick.count);
             if pick.is_new && seq <= self.reservation.maybe_delivered {
                 self.pending.mark_redelivered(seq);
             }
             self.pending
-                .record_delivery(seq, consumer_seq, pick.count, deadline_ns);
+                .record_delivery(seq, consumer_seq, pick.count, deadline);
             let unacked = self.pending.get(seq);
             self.delta.pending.insert(
                 seq,
                 command::Pending {
                     stream_seq: seq,
                     consumer_seq: unacked.map_or(consumer_seq, |unacked| unacked.consumer_seq),
-                    delivered_ns: wall_ns,
+                    delivered_ns: now.wall.as_ns(),
                     delivery_count: unacked.map_or(1, |unacked| unacked.stored_count()),
                     annotations: self.pending.annotations(seq),
                 },

@@ -13,6 +13,7 @@ use crate::Leadership;
 use crate::config::AckPolicy;
 use crate::events::{Delivery, DeliveryCapacity, Status};
 use crate::handle::ConsumerRef;
+use crate::instants::{Now, SteadyTime};
 use crate::types::PinnedClient;
 use crate::unpack::{EntryRecord, Unpacked, find_record};
 
@@ -26,14 +27,14 @@ pub(super) fn dispatch(
     parts: &EngineParts,
     consumer: &mut Consumer,
     picks: &mut Picks,
-    (now_ns, read): (u64, &Entries),
+    (now, read): (SteadyTime, &Entries),
 ) -> Result<DeliveryCapacity, StorageError> {
     if picks
         .list
         .first()
         .is_some_and(|first| consumer.first_eligible(first).is_none())
     {
-        defer_from(consumer, picks, 0, now_ns, StopReason::Blocked);
+        defer_from(consumer, picks, 0, now, StopReason::Blocked);
     }
     if picks.list.is_empty() {
         return Ok(DeliveryCapacity::Available);
@@ -46,13 +47,13 @@ pub(super) fn dispatch(
             .map(|pick| pick.position.index)
             .collect();
         picks.unread.dedup();
-        defer_from(consumer, picks, locations.len(), now_ns, StopReason::NeedsRead);
+        defer_from(consumer, picks, locations.len(), now, StopReason::NeedsRead);
     }
     consumer.read.last_index = picks
         .list
         .last()
         .map_or(consumer.read.last_index, |last| last.position.index);
-    let wall_ns = parts.clock.wall_ns();
+    let wall = parts.clock.wall();
     let fair_share = picks
         .list
         .len()
@@ -66,8 +67,7 @@ pub(super) fn dispatch(
         let mut slice = Slice {
             parts,
             pinned: pinned.as_ref(),
-            now_ns,
-            wall_ns,
+            now: Now { steady: now, wall },
             capacity,
             deliveries: Vec::with_capacity(picks.list.len() - at),
         };
@@ -81,10 +81,10 @@ pub(super) fn dispatch(
         // The slice stopped at a batch record: unpack it and continue with its messages.
         let Some(batch) = batch else { return Ok(capacity) };
         if unpacked_bytes >= MAX_UNPACKED_BYTES
-            || (unpacked_bytes > 0 && parts.clock.steady_ns() > now_ns + super::TURN_BUDGET_NS)
+            || (unpacked_bytes > 0 && parts.clock.steady() > now + super::TURN_BUDGET_NS)
         {
             picks.unread.clear();
-            defer_from(consumer, picks, at, now_ns, StopReason::SliceFull);
+            defer_from(consumer, picks, at, now, StopReason::SliceFull);
             break;
         }
         let position = picks.list[at].position;
@@ -97,7 +97,7 @@ pub(super) fn dispatch(
             .or_else(|| Unpacked::try_new(&*parts.events, &batch, position.part))
         else {
             picks.compressed = locations[at].map(|(frame, _)| (position, frames[frame as usize].clone()));
-            defer_from(consumer, picks, at, now_ns, StopReason::NeedsRead);
+            defer_from(consumer, picks, at, now, StopReason::NeedsRead);
             break;
         };
         relocate(&picks.list[at..], &unpacked, frames.len(), &mut locations[at..]);
@@ -115,7 +115,7 @@ pub(super) fn defer_from(
     consumer: &mut Consumer,
     picks: &mut Picks,
     at: usize,
-    now_ns: u64,
+    now: SteadyTime,
     stop: StopReason,
 ) {
     let rest = &picks.list[at..];
@@ -123,7 +123,7 @@ pub(super) fn defer_from(
     picks.deferred_count += rest.iter().filter(|pick| pick.is_new).count() as u64;
     // In a replay at the original pace, the next message is due. A rate limit still applies.
     if consumer.pace.original_up_to.is_some() {
-        consumer.pace.not_before_ns = consumer.pace.not_before_ns.min(now_ns);
+        consumer.pace.not_before = consumer.pace.not_before.min(now);
     }
     picks.list.truncate(at);
     picks.stop = stop;
@@ -224,8 +224,7 @@ fn delivery_of<'a>(
 struct Slice<'a> {
     parts: &'a EngineParts,
     pinned: Option<&'a PinnedClient>,
-    now_ns: u64,
-    wall_ns: u64,
+    now: Now,
     capacity: DeliveryCapacity,
     deliveries: Vec<Delivery<'a>>,
 }
@@ -247,8 +246,7 @@ impl<'a> Slice<'a> {
             });
             match (found, frame) {
                 (Ok(EntryRecord::Message(native)), Some((frame, _))) => {
-                    let times = (self.now_ns, self.wall_ns);
-                    if consumer.is_queue() && consumer.withhold(self.parts, pick, native.headers, times) {
+                    if consumer.is_queue() && consumer.withhold(self.parts, pick, native.headers, self.now) {
                         *at += 1;
                         continue;
                     }
@@ -297,10 +295,10 @@ impl<'a> Slice<'a> {
         if !is_accepted {
             return false;
         }
-        consumer.record_delivery(pick, self.now_ns, self.wall_ns);
+        consumer.record_delivery(pick, self.now);
         if let (Some(queue), Some(request)) = (consumer.kind.queue_mut(), consumer.waiting.requests.front()) {
             let seqs = (pick.position.seq, consumer.delivered.consumer);
-            queue.owners.assign(seqs, &request.to.subject, self.now_ns);
+            queue.owners.assign(seqs, &request.to.subject, self.now.steady);
         }
         self.deliveries.push(delivery);
         if let Some(request) = consumer
@@ -356,7 +354,7 @@ impl<'a> Slice<'a> {
                 None => 0,
             };
             if request.try_charge(bytes) {
-                request.reset_heartbeat(self.now_ns);
+                request.reset_heartbeat(self.now.steady);
                 *sent_to_current += 1;
                 return true;
             }
@@ -427,15 +425,15 @@ impl<'a> Slice<'a> {
             if needs_acks {
                 push.request_flow_control(&**events, &consumer.handle);
             }
-            if push.next_heartbeat_ns.is_some() {
-                push.next_heartbeat_ns = Some(self.now_ns + consumer.config.idle_heartbeat_ns.max(0) as u64);
+            if push.next_heartbeat.is_some() {
+                push.next_heartbeat = Some(self.now.steady + consumer.config.idle_heartbeat_ns.max(0) as u64);
             }
         }
         if consumer.config.rate_limit_bits_per_s > 0 {
             let takes_ns =
                 u128::from(bytes) * 8 * 1_000_000_000 / u128::from(consumer.config.rate_limit_bits_per_s);
-            let from_ns = consumer.pace.not_before_ns.max(self.now_ns);
-            consumer.pace.not_before_ns = from_ns.saturating_add(u64::try_from(takes_ns).unwrap_or(u64::MAX));
+            let from = consumer.pace.not_before.max(self.now.steady);
+            consumer.pace.not_before = from + u64::try_from(takes_ns).unwrap_or(u64::MAX);
         }
     }
 }

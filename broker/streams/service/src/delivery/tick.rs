@@ -7,6 +7,7 @@ use crate::command::Command;
 use crate::config::AckPolicy;
 use crate::dead_letters::DeadLetterCause;
 use crate::events::{Advisory, ConsumerEvent, Status};
+use crate::instants::SteadyTime;
 
 /// Idle time after which a consumer without an inactivity threshold is deactivated.
 const IDLE_TIMEOUT_NS: u64 = 30_000_000_000;
@@ -33,7 +34,7 @@ fn idle_timeout_ns(consumer: &Consumer, active_count: usize) -> u64 {
 
 impl ConsumerEngine {
     pub(super) fn run_timers(&mut self) {
-        while let Some(timer) = self.timers.pop(self.now_ns) {
+        while let Some(timer) = self.timers.pop(self.now) {
             match timer {
                 Timer::Consumer(key) if self.consumers.contains_key(&key) => self.tick(key),
                 // A queue whose staggered activation is due.
@@ -77,38 +78,38 @@ impl ConsumerEngine {
                 let waiters = self.parts.registry.subscription_waiters();
                 push.wait_guard = Some(waiters.wait(&push.to, key, &self.parts.inbox));
                 // Check again, in case a subscription arrived just before the registration.
-                push.next_check_ns = self.now_ns;
+                push.next_check = self.now;
             }
         }
         let push = consumer.kind.push();
-        let not_before_ns = consumer.pace.not_before_ns;
+        let not_before = consumer.pace.not_before;
         let idle_ns = consumer
             .inactive_threshold_ns()
             .unwrap_or_else(|| idle_timeout_ns(consumer, active_count));
-        let dead_ns = consumer.kind.dead_letters().and_then(|dead| dead.next_timer_ns());
-        let resume_ns = consumer.is_paused.then(|| {
+        let dead_at = consumer.kind.dead_letters().and_then(|dead| dead.next_timer());
+        let resume_at = consumer.is_paused.then(|| {
             let left_ns = consumer
                 .config
                 .pause_until_ns
                 .saturating_sub(self.parts.clock.wall_ns());
-            self.now_ns.saturating_add(left_ns.max(MIN_TIMER_DELAY_NS))
+            self.now + left_ns.max(MIN_TIMER_DELAY_NS)
         });
         let may_retire = !consumer.is_paused || consumer.inactive_threshold_ns().is_some();
         let times = [
-            resume_ns,
+            resume_at,
             consumer.pin_deadline(),
             consumer.pending.next_deadline(),
             consumer.kind.queue().and_then(|queue| queue.next_reader_check()),
-            dead_ns.map(|at_ns| at_ns.max(self.now_ns + MIN_TIMER_DELAY_NS)),
+            dead_at.map(|at| at.max(self.now + MIN_TIMER_DELAY_NS)),
             consumer.waiting.next_time(),
-            push.map(|push| push.next_check_ns),
+            push.map(|push| push.next_check),
             push.filter(|push| push.active)
-                .and_then(|push| push.next_heartbeat_ns),
-            (not_before_ns > self.now_ns).then_some(not_before_ns),
-            may_retire.then_some(consumer.last_used_ns.saturating_add(idle_ns).max(self.now_ns + 1)),
+                .and_then(|push| push.next_heartbeat),
+            (not_before > self.now).then_some(not_before),
+            may_retire.then_some((consumer.last_used + idle_ns).max(self.now + 1)),
         ];
-        let at_ns = times.into_iter().flatten().min();
-        self.timers.set(Timer::Consumer(key), at_ns);
+        let at = times.into_iter().flatten().min();
+        self.timers.set(Timer::Consumer(key), at);
     }
 
     fn expire_pause(&mut self, key: ConsumerKey) {
@@ -130,7 +131,7 @@ impl ConsumerEngine {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };
-        let expired = consumer.pending.take_expired(self.now_ns);
+        let expired = consumer.pending.take_expired(self.now);
         if consumer.is_share() {
             expired.into_iter().for_each(|seq| consumer.expire_lock(seq));
             return self.on_share_changed(key);
@@ -203,7 +204,7 @@ impl ConsumerEngine {
             .get_mut(&key)
             .and_then(|consumer| consumer.kind.push_mut())
         {
-            push.next_check_ns = self.now_ns;
+            push.next_check = self.now;
             self.tick(key);
         }
     }
@@ -216,18 +217,18 @@ impl ConsumerEngine {
         let Some(push) = consumer
             .kind
             .push_mut()
-            .filter(|push| push.next_check_ns <= self.now_ns)
+            .filter(|push| push.next_check <= self.now)
         else {
             return;
         };
         let active = push.has_subscriber(&*self.parts.events);
         if active || push.active {
-            consumer.last_used_ns = self.now_ns;
+            consumer.last_used = self.now;
         }
         if active && !push.active && consumer.config.idle_heartbeat_ns > 0 {
-            push.next_heartbeat_ns = Some(self.now_ns + consumer.config.idle_heartbeat_ns as u64);
+            push.next_heartbeat = Some(self.now + consumer.config.idle_heartbeat_ns as u64);
         }
-        push.record_interest(active, self.now_ns, consumers);
+        push.record_interest(active, self.now, consumers);
     }
 
     /// Ends pull requests that have expired, or are no longer permitted.
@@ -235,7 +236,7 @@ impl ConsumerEngine {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };
-        let now_ns = self.now_ns;
+        let now = self.now;
         let events = &self.parts.events;
         let handle = &consumer.handle;
         if !handle.stream().is_enabled() {
@@ -252,11 +253,11 @@ impl ConsumerEngine {
                 reader.map(|reader| request.reader = reader).is_some()
             });
         }
-        if !consumer.waiting.is_due(now_ns) {
+        if !consumer.waiting.is_due(now) {
             return;
         }
         consumer.waiting.requests.retain(|request| {
-            if !request.is_expired(now_ns) {
+            if !request.is_expired(now) {
                 return true;
             }
             events.send_status(&request.to, handle, &request.timeout_status());
@@ -268,7 +269,7 @@ impl ConsumerEngine {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };
-        let now_ns = self.now_ns;
+        let now = self.now;
         let events = &self.parts.events;
         let handle = &consumer.handle;
         let mut heartbeat = Status::Heartbeat {
@@ -276,9 +277,9 @@ impl ConsumerEngine {
             last_stream_seq: consumer.next_seq.saturating_sub(1),
             stalled: None,
         };
-        if consumer.waiting.is_due(now_ns) {
+        if consumer.waiting.is_due(now) {
             consumer.waiting.requests.retain_mut(|request| {
-                if request.next_heartbeat_ns.is_none_or(|due| due > now_ns) {
+                if request.next_heartbeat.is_none_or(|due| due > now) {
                     return true;
                 }
                 // End a `no_wait` request instead: it would only be waiting for acks to free capacity.
@@ -287,7 +288,7 @@ impl ConsumerEngine {
                     return false;
                 }
                 events.send_status(&request.to, handle, &heartbeat);
-                request.reset_heartbeat(now_ns);
+                request.reset_heartbeat(now);
                 true
             });
             consumer.waiting.refresh();
@@ -295,7 +296,7 @@ impl ConsumerEngine {
         let Some(push) = consumer.kind.push_mut().filter(|push| push.active) else {
             return;
         };
-        if push.next_heartbeat_ns.is_some_and(|due| due <= now_ns) {
+        if push.next_heartbeat.is_some_and(|due| due <= now) {
             if let Status::Heartbeat { stalled, .. } = &mut heartbeat {
                 *stalled = push.outstanding_flow_id();
             }
@@ -305,7 +306,7 @@ impl ConsumerEngine {
                     push.request_flow_control(&**events, handle);
                 }
             }
-            push.next_heartbeat_ns = Some(now_ns + consumer.config.idle_heartbeat_ns as u64);
+            push.next_heartbeat = Some(now + consumer.config.idle_heartbeat_ns as u64);
         }
     }
 
@@ -327,18 +328,18 @@ impl ConsumerEngine {
                 .is_some_and(|stream| stream.config.is_importing())
         };
         if is_used || (consumer.inactive_threshold_ns().is_some() && self.parts.machine.with(is_importing)) {
-            consumer.last_used_ns = self.now_ns;
+            consumer.last_used = self.now;
             return false;
         }
-        let idle_ns = self.now_ns.saturating_sub(consumer.last_used_ns);
+        let idle_ns = self.now.ns_since(consumer.last_used);
         match consumer.inactive_threshold_ns() {
             Some(threshold_ns) => {
                 // Clients may still be processing deliveries, so the threshold starts at the last ack deadline.
-                let last_ns = consumer.pending.last_deadline().unwrap_or(0);
-                let busy = !consumer.is_push() && last_ns.saturating_add(threshold_ns) > self.now_ns;
+                let last_deadline = consumer.pending.last_deadline().unwrap_or(SteadyTime::ORIGIN);
+                let busy = !consumer.is_push() && last_deadline + threshold_ns > self.now;
                 if idle_ns < threshold_ns || busy {
                     if busy {
-                        consumer.last_used_ns = consumer.last_used_ns.max(last_ns);
+                        consumer.last_used = consumer.last_used.max(last_deadline);
                     }
                     return false;
                 }
@@ -354,7 +355,7 @@ impl ConsumerEngine {
                 let is_due = consumer
                     .kind
                     .dead_letters()
-                    .is_some_and(|dead| dead.next_timer_ns().is_some());
+                    .is_some_and(|dead| dead.next_timer().is_some());
                 let is_idle = !is_due
                     && !consumer.is_paused
                     && consumer.kind.pinned_client().is_none()
@@ -367,7 +368,7 @@ impl ConsumerEngine {
                     self.deactivate(key);
                     return true;
                 }
-                consumer.last_used_ns = self.now_ns;
+                consumer.last_used = self.now;
                 if !consumer.delta.is_empty() {
                     self.dirty.insert(key);
                 }
@@ -385,7 +386,7 @@ impl ConsumerEngine {
                 .submit_in_term(&Command::DeleteConsumer { stream, consumer }, self.parts.term),
         );
         if let Some(consumer) = self.consumers.get_mut(&key) {
-            consumer.last_used_ns = self.now_ns;
+            consumer.last_used = self.now;
             let handle = consumer.handle.clone();
             let stream = handle.stream().name().clone();
             let name = handle.name().clone();

@@ -267,8 +267,8 @@ impl ConsumerEngine {
         if tick.as_ref().map(|(tick_ns, _)| *tick_ns) != reading.tick_ns {
             *tick = reading.tick_ns.map(|tick_ns| {
                 let wait_ns = tick_ns.saturating_sub(reading.wall_ns);
-                let until_ns = self.parts.clock.steady_ns().saturating_add(wait_ns);
-                (tick_ns, self.parts.clock.sleep_until(until_ns))
+                let until = self.parts.clock.steady() + wait_ns;
+                (tick_ns, self.parts.clock.sleep_until(until))
             });
         }
         if tick
@@ -335,9 +335,9 @@ impl ConsumerEngine {
         self.start();
         for (key, consumer) in &mut self.consumers {
             if let Some(dead) = consumer.kind.dead_letters_mut() {
-                dead.check_head_at(self.now_ns);
+                dead.check_head_at(self.now);
             }
-            self.timers.set_no_later(Timer::Consumer(*key), self.now_ns);
+            self.timers.set_no_later(Timer::Consumer(*key), self.now);
         }
     }
 }

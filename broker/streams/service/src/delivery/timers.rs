@@ -4,12 +4,14 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
 use std::hash::Hash;
 
+use crate::instants::SteadyTime;
+
 /// Deadlines by key. Setting a key again replaces its deadline.
 #[derive(Debug)]
 pub(super) struct Timers<K> {
-    heap: BinaryHeap<Reverse<(u64, K)>>,
+    heap: BinaryHeap<Reverse<(SteadyTime, K)>>,
     /// The current deadline of each key. Heap entries that differ are stale.
-    due: HashMap<K, u64, foldhash::fast::FixedState>,
+    due: HashMap<K, SteadyTime, foldhash::fast::FixedState>,
 }
 
 impl<K> Default for Timers<K>
@@ -26,31 +28,31 @@ where
 
 impl<K: Ord + Hash + Copy> Timers<K> {
     /// Sets the deadline of `key`; `None` cancels it.
-    pub(super) fn set(&mut self, key: K, at_ns: Option<u64>) {
-        let Some(at_ns) = at_ns else {
+    pub(super) fn set(&mut self, key: K, at: Option<SteadyTime>) {
+        let Some(at) = at else {
             self.due.remove(&key);
             return;
         };
-        if self.due.insert(key, at_ns) != Some(at_ns) {
-            self.heap.push(Reverse((at_ns, key)));
+        if self.due.insert(key, at) != Some(at) {
+            self.heap.push(Reverse((at, key)));
             if self.heap.len() > 2 * self.due.len() + 1024 {
                 self.heap = self.due.iter().map(|(&key, &at)| Reverse((at, key))).collect();
             }
         }
     }
 
-    /// Sets the deadline of `key` to `at_ns`, unless it already has an earlier one.
-    pub(super) fn set_no_later(&mut self, key: K, at_ns: u64) {
-        if self.due.get(&key).is_none_or(|&due| due > at_ns) {
-            self.set(key, Some(at_ns));
+    /// Sets the deadline of `key` to `at`, unless it already has an earlier one.
+    pub(super) fn set_no_later(&mut self, key: K, at: SteadyTime) {
+        if self.due.get(&key).is_none_or(|&due| due > at) {
+            self.set(key, Some(at));
         }
     }
 
-    /// Removes and returns the next key that is due at `now_ns`.
-    pub(super) fn pop(&mut self, now_ns: u64) -> Option<K> {
-        while let Some(&Reverse((at_ns, key))) = self.heap.peek() {
-            let is_current = self.due.get(&key) == Some(&at_ns);
-            if is_current && at_ns > now_ns {
+    /// Removes and returns the next key that is due at `now`.
+    pub(super) fn pop(&mut self, now: SteadyTime) -> Option<K> {
+        while let Some(&Reverse((at, key))) = self.heap.peek() {
+            let is_current = self.due.get(&key) == Some(&at);
+            if is_current && at > now {
                 return None;
             }
             self.heap.pop();
@@ -63,10 +65,10 @@ impl<K: Ord + Hash + Copy> Timers<K> {
     }
 
     /// The earliest deadline.
-    pub(super) fn next(&mut self) -> Option<u64> {
-        while let Some(&Reverse((at_ns, key))) = self.heap.peek() {
-            if self.due.get(&key) == Some(&at_ns) {
-                return Some(at_ns);
+    pub(super) fn next(&mut self) -> Option<SteadyTime> {
+        while let Some(&Reverse((at, key))) = self.heap.peek() {
+            if self.due.get(&key) == Some(&at) {
+                return Some(at);
             }
             self.heap.pop();
         }
@@ -78,26 +80,30 @@ impl<K: Ord + Hash + Copy> Timers<K> {
 mod tests {
     use super::*;
 
+    fn at(ns: u64) -> SteadyTime {
+        SteadyTime::from_ns(ns)
+    }
+
     #[test]
     fn setting_a_key_replaces_its_deadline() {
         let mut timers = Timers::default();
-        timers.set('a', Some(10));
-        timers.set('b', Some(20));
-        timers.set('a', Some(30));
-        assert_eq!(timers.next(), Some(20));
-        assert_eq!(timers.pop(15), None);
-        assert_eq!(timers.pop(40), Some('b'));
-        assert_eq!(timers.pop(40), Some('a'));
-        assert_eq!(timers.pop(40), None);
+        timers.set('a', Some(at(10)));
+        timers.set('b', Some(at(20)));
+        timers.set('a', Some(at(30)));
+        assert_eq!(timers.next(), Some(at(20)));
+        assert_eq!(timers.pop(at(15)), None);
+        assert_eq!(timers.pop(at(40)), Some('b'));
+        assert_eq!(timers.pop(at(40)), Some('a'));
+        assert_eq!(timers.pop(at(40)), None);
     }
 
     #[test]
     fn an_earlier_time_is_kept() {
         let mut timers = Timers::default();
-        timers.set_no_later('a', 10);
-        timers.set_no_later('a', 20);
-        assert_eq!(timers.pop(10), Some('a'));
-        timers.set('a', Some(5));
+        timers.set_no_later('a', at(10));
+        timers.set_no_later('a', at(20));
+        assert_eq!(timers.pop(at(10)), Some('a'));
+        timers.set('a', Some(at(5)));
         timers.set('a', None);
         assert_eq!(timers.next(), None);
     }

@@ -7,6 +7,7 @@ use mainstem_core::auth::Reader;
 
 use super::credit::RecipientCredit;
 use crate::events::{Status, StreamEvents, Target};
+use crate::instants::SteadyTime;
 use crate::queue_events::Selector;
 use crate::types::{PullPriority, PullRequest, Window};
 
@@ -30,10 +31,10 @@ pub(super) struct WaitingPull {
     pub(super) delivered: u64,
     pub(super) credit: Option<RecipientCredit>,
     pub(super) no_wait: bool,
-    pub(super) expires_ns: Option<u64>,
+    pub(super) expires_at: Option<SteadyTime>,
     pub(super) heartbeat_ns: u64,
-    /// Monotonic time of the next heartbeat; `None` if none were requested.
-    pub(super) next_heartbeat_ns: Option<u64>,
+    /// Time of the next heartbeat; `None` if none were requested.
+    pub(super) next_heartbeat: Option<SteadyTime>,
     /// A queue reader's prefetch window, and a hash of its inbox that speeds up finding this request when the reader pulls
     /// again.
     pub(super) window: Option<(Window, u64)>,
@@ -41,17 +42,17 @@ pub(super) struct WaitingPull {
 
 impl WaitingPull {
     /// Time of the request's expiry or next heartbeat, whichever is first.
-    fn next_time(&self) -> Option<u64> {
-        self.expires_ns.into_iter().chain(self.next_heartbeat_ns).min()
+    fn next_time(&self) -> Option<SteadyTime> {
+        self.expires_at.into_iter().chain(self.next_heartbeat).min()
     }
 
-    pub(super) fn is_expired(&self, now_ns: u64) -> bool {
-        self.expires_ns.is_some_and(|expires| expires <= now_ns)
+    pub(super) fn is_expired(&self, now: SteadyTime) -> bool {
+        self.expires_at.is_some_and(|expires| expires <= now)
     }
 
     /// Whether this `no_wait` request should end when messages run out. Its expiry only bounds the wait for the first message.
     pub(super) fn is_satisfied(&self) -> bool {
-        self.no_wait && (self.expires_ns.is_none() || self.delivered > 0 || self.is_drain())
+        self.no_wait && (self.expires_at.is_none() || self.delivered > 0 || self.is_drain())
     }
 
     pub(super) fn is_drain(&self) -> bool {
@@ -75,9 +76,9 @@ impl WaitingPull {
     }
 
     /// Restarts the heartbeat interval after a heartbeat or message was sent.
-    pub(super) fn reset_heartbeat(&mut self, now_ns: u64) {
+    pub(super) fn reset_heartbeat(&mut self, now: SteadyTime) {
         if self.heartbeat_ns > 0 {
-            self.next_heartbeat_ns = Some(now_ns + self.heartbeat_ns);
+            self.next_heartbeat = Some(now + self.heartbeat_ns);
         }
     }
 
@@ -90,7 +91,7 @@ impl WaitingPull {
     /// Merges a further request of the same reader, whose `credit` limits their combined batch.
     pub(super) fn merge(&mut self, other: &Self, credit: u64) {
         self.messages_left += other.messages_left.min(credit.saturating_sub(self.messages_left));
-        self.expires_ns = self.expires_ns.max(other.expires_ns);
+        self.expires_at = self.expires_at.max(other.expires_at);
         self.window = other.window;
     }
 
@@ -111,12 +112,12 @@ impl WaitingPull {
     }
 
     /// The unfulfilled part of the request, for resubmission to the next leader.
-    pub(super) fn remainder(&self, now_ns: u64) -> PullRequest {
-        let left_ns = |expires_ns: u64| expires_ns.saturating_sub(now_ns).max(1);
+    pub(super) fn remainder(&self, now: SteadyTime) -> PullRequest {
+        let left_ns = |expires_at: SteadyTime| expires_at.ns_since(now).max(1);
         let expires_ns = if self.is_satisfied() {
             0
         } else {
-            self.expires_ns.map_or(0, left_ns)
+            self.expires_at.map_or(0, left_ns)
         };
         PullRequest {
             batch: self.messages_left,
@@ -159,7 +160,7 @@ impl WaitingPull {
 pub(super) struct PullQueue {
     pub(super) requests: VecDeque<WaitingPull>,
     /// Lower bound on the next expiry or heartbeat of any request; `None`: never.
-    due_ns: Option<u64>,
+    due: Option<SteadyTime>,
     /// Whether any request may have `no_wait` set.
     pub(super) any_no_wait: bool,
     /// The [generation](StreamEvents::access_generation) in which all requests were last authorized.
@@ -168,7 +169,7 @@ pub(super) struct PullQueue {
 
 impl PullQueue {
     pub(super) fn push(&mut self, request: WaitingPull) {
-        self.due_ns = self.due_ns.into_iter().chain(request.next_time()).min();
+        self.due = self.due.into_iter().chain(request.next_time()).min();
         self.any_no_wait |= request.no_wait;
         let before = self
             .requests
@@ -219,22 +220,22 @@ impl PullQueue {
     }
 
     /// Lower bound on the time of the next expiry or heartbeat.
-    pub(super) fn next_time(&self) -> Option<u64> {
-        self.due_ns.filter(|_| !self.requests.is_empty())
+    pub(super) fn next_time(&self) -> Option<SteadyTime> {
+        self.due.filter(|_| !self.requests.is_empty())
     }
 
-    /// Makes the queue due by `at_ns`, until the next [`refresh`](Self::refresh).
-    pub(super) fn wake_at(&mut self, at_ns: u64) {
-        self.due_ns = Some(self.due_ns.map_or(at_ns, |due_ns| due_ns.min(at_ns)));
+    /// Makes the queue due by `at`, until the next [`refresh`](Self::refresh).
+    pub(super) fn wake_at(&mut self, at: SteadyTime) {
+        self.due = Some(self.due.map_or(at, |due| due.min(at)));
     }
 
-    pub(super) fn is_due(&self, now_ns: u64) -> bool {
-        self.next_time().is_some_and(|due_ns| due_ns <= now_ns)
+    pub(super) fn is_due(&self, now: SteadyTime) -> bool {
+        self.next_time().is_some_and(|due| due <= now)
     }
 
-    /// Recomputes `due_ns` and `any_no_wait`.
+    /// Recomputes `due` and `any_no_wait`.
     pub(super) fn refresh(&mut self) {
-        self.due_ns = self.requests.iter().filter_map(WaitingPull::next_time).min();
+        self.due = self.requests.iter().filter_map(WaitingPull::next_time).min();
         self.any_no_wait = self.requests.iter().any(|request| request.no_wait);
     }
 
@@ -258,6 +259,10 @@ impl PullQueue {
 mod tests {
     use super::*;
 
+    fn at(ns: u64) -> SteadyTime {
+        SteadyTime::from_ns(ns)
+    }
+
     fn request(left: u64, expires_ns: u64, heartbeat_ns: Option<u64>) -> WaitingPull {
         WaitingPull {
             to: Target {
@@ -275,9 +280,9 @@ mod tests {
             delivered: 0,
             credit: None,
             no_wait: false,
-            expires_ns: Some(expires_ns),
+            expires_at: Some(at(expires_ns)),
             heartbeat_ns: 0,
-            next_heartbeat_ns: heartbeat_ns,
+            next_heartbeat: heartbeat_ns.map(at),
             window: None,
         }
     }
@@ -289,11 +294,11 @@ mod tests {
         queue.push(request(1, 50, None));
         queue.push(request(1, 70, Some(20)));
         queue.push(request(1, 60, None));
-        assert_eq!(queue.next_time(), Some(20));
-        assert!(queue.is_due(20) && !queue.is_due(19));
+        assert_eq!(queue.next_time(), Some(at(20)));
+        assert!(queue.is_due(at(20)) && !queue.is_due(at(19)));
         queue.requests.remove(1);
         queue.refresh();
-        assert_eq!(queue.next_time(), Some(50));
+        assert_eq!(queue.next_time(), Some(at(50)));
         queue.requests.clear();
         assert_eq!(queue.next_time(), None);
     }
@@ -330,20 +335,20 @@ mod tests {
     fn remainder_keeps_the_unfulfilled_demand() {
         let mut waiting = request(3, 100, None);
         waiting.heartbeat_ns = 40;
-        let remaining = waiting.remainder(90);
+        let remaining = waiting.remainder(at(90));
         assert_eq!(
             (remaining.batch, remaining.expires_ns, remaining.idle_heartbeat_ns),
             (3, 10, 5)
         );
-        assert_eq!(waiting.remainder(200).expires_ns, 1, "0 would be for ever");
+        assert_eq!(waiting.remainder(at(200)).expires_ns, 1, "0 would be for ever");
         (waiting.no_wait, waiting.delivered) = (true, 1);
         assert_eq!(
-            waiting.remainder(90).expires_ns,
+            waiting.remainder(at(90)).expires_ns,
             0,
             "it has waited for its first message"
         );
-        waiting.expires_ns = None;
-        assert_eq!(waiting.remainder(90).expires_ns, 0);
+        waiting.expires_at = None;
+        assert_eq!(waiting.remainder(at(90)).expires_ns, 0);
     }
 
     #[test]

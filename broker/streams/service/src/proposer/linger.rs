@@ -10,6 +10,7 @@ use std::task::{Context, Poll};
 use super::MIN_PIPELINED_BYTES;
 use super::chunk::Chunk;
 use crate::clock::Sleep;
+use crate::instants::SteadyTime;
 use crate::queue::Queue;
 use crate::trusted_time::TrustedClock;
 
@@ -34,15 +35,15 @@ struct ActiveLinger {
     latency_ns: u64,
     /// Number of queued chunks that ends the linger.
     target_chunks: usize,
-    started_ns: u64,
+    started_at: SteadyTime,
     end: Sleep,
 }
 
 impl ActiveLinger {
     /// Whether the linger was wasted: few chunks arrived, or not many more than at the usual rate.
-    fn is_wasted(&self, waiting: usize, now_ns: u64) -> bool {
+    fn is_wasted(&self, waiting: usize, now: SteadyTime) -> bool {
         let arrived = waiting.saturating_sub(self.queued_at_start);
-        let waited_ns = now_ns.saturating_sub(self.started_ns);
+        let waited_ns = now.ns_since(self.started_at);
         let usual = self.queued_at_start as u64 * waited_ns;
         arrived * 2 <= self.target_chunks - self.queued_at_start
             || arrived as u64 * self.latency_ns * 2 <= usual * 3
@@ -76,13 +77,13 @@ impl Linger {
             return;
         }
         let max_ns = latency_ns.min(MAX_LINGER_NS);
-        let started_ns = self.clock.steady_ns();
+        let started_at = self.clock.steady();
         self.wait = Some(ActiveLinger {
             queued_at_start: before,
             latency_ns,
             target_chunks: before + chunks,
-            started_ns,
-            end: self.clock.precise_sleep_until(started_ns + max_ns),
+            started_at,
+            end: self.clock.precise_sleep_until(started_at + max_ns),
         });
         queue.set_wake_threshold(before + chunks);
     }
@@ -97,7 +98,7 @@ impl Linger {
         if !is_enough && wait.end.as_mut().poll(cx).is_pending() {
             return Poll::Pending;
         }
-        let is_wasted = wait.is_wasted(waiting, self.clock.steady_ns());
+        let is_wasted = wait.is_wasted(waiting, self.clock.steady());
         self.wasted_streak = if is_wasted {
             (self.wasted_streak + 1).min(MAX_BACKOFF_EXPONENT)
         } else {

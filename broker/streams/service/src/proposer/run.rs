@@ -30,6 +30,7 @@ use crate::command::{ProposalTag, TagKind};
 use crate::error::Error;
 use crate::events::StreamEvents;
 use crate::from_storage;
+use crate::instants::SteadyTime;
 use crate::queue::Queue;
 use crate::trusted_time::TrustedClock;
 
@@ -42,7 +43,7 @@ pub(super) const LEADER_WAIT_NS: u64 = 5_000_000_000;
 type PendingProposal = Pin<Box<dyn Future<Output = CompletedProposal> + Send>>;
 
 struct CompletedProposal {
-    started_ns: u64,
+    started_at: SteadyTime,
     bytes: usize,
     waiters: Vec<Waiters>,
     sent: SentCommands,
@@ -261,7 +262,7 @@ impl Proposer {
         }
         let leader_wait = self.leader_wait.get_or_insert_with(|| {
             let route = Arc::clone(&self.route);
-            let end = self.clock.sleep_until(self.clock.steady_ns() + LEADER_WAIT_NS);
+            let end = self.clock.sleep_until(self.clock.steady() + LEADER_WAIT_NS);
             Box::pin(async move {
                 tokio::select! {
                     () = route.wait_for_leader() => {}
@@ -512,10 +513,10 @@ impl Proposer {
         }
         self.started_count += 1;
         self.in_flight_bytes += contents.bytes;
-        let started_ns = self.clock.steady_ns();
+        let started_at = self.clock.steady();
         self.in_flight.push_back(Box::pin(async move {
             CompletedProposal {
-                started_ns,
+                started_at,
                 bytes: contents.bytes,
                 waiters: contents.waiters,
                 sent,
@@ -535,7 +536,7 @@ impl Proposer {
         );
         self.counter_gate.on_completed(self.in_flight.len());
         // Take the measurements for the linger first, because the responses make publishers send more.
-        let took_ns = self.clock.steady_ns().saturating_sub(completed.started_ns);
+        let took_ns = self.clock.steady().ns_since(completed.started_at);
         let is_barrier = completed.waiters.iter().all(|waiters| waiters.len() == 0);
         let chunks = completed.waiters.len();
         let waiting = self.queue.len();

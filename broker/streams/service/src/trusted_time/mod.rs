@@ -15,6 +15,7 @@ use tokio::sync::Notify;
 use self::selector::STEP_NS;
 pub(crate) use self::selector::{MAX_SKEW_NS, PERSIST_NS};
 use crate::clock::{Clock, Sleep, SystemClock};
+use crate::instants::{SteadyTime, WallTime};
 
 /// A node that starts this long after its store's last entry treats its clock as unconfirmed.
 const SUSPECT_GAP_NS: u64 = 24 * 3600 * 1_000_000_000;
@@ -138,16 +139,25 @@ impl TrustedClock {
         self.wall_ns() / 1_000_000
     }
 
-    pub(crate) fn steady_ns(&self) -> u64 {
+    /// The trusted time.
+    pub(crate) fn wall(&self) -> WallTime {
+        WallTime::from_ns(self.wall_ns())
+    }
+
+    pub(crate) fn steady(&self) -> SteadyTime {
+        SteadyTime::from_ns(self.steady_ns())
+    }
+
+    fn steady_ns(&self) -> u64 {
         self.source.steady_ns()
     }
 
-    pub(crate) fn sleep_until(&self, steady_ns: u64) -> Sleep {
-        self.source.sleep_until(steady_ns)
+    pub(crate) fn sleep_until(&self, time: SteadyTime) -> Sleep {
+        self.source.sleep_until(time.as_ns())
     }
 
-    pub(crate) fn precise_sleep_until(&self, steady_ns: u64) -> Sleep {
-        self.source.precise_sleep_until(steady_ns)
+    pub(crate) fn precise_sleep_until(&self, time: SteadyTime) -> Sleep {
+        self.source.precise_sleep_until(time.as_ns())
     }
 
     /// Returns the time to compare with a deadline that removes data, which is normally `now_ns`.

@@ -82,14 +82,14 @@ impl Streams {
         tokio::spawn(async move {
             let clock = &watch.clock;
             loop {
-                let next_round_ns = clock.steady_ns() + pause.unwrap_or_default().as_nanos() as u64;
+                let next_round = clock.steady() + pause.unwrap_or_default().as_nanos() as u64;
                 tokio::select! {
                     () = clock.step_detected.notified() => {}
                     () = watch.unsettled_peer.notified(), if pause == Some(AGREED_INTERVAL) => {
                         pause = Some(PEER_INTERVAL);
                         continue;
                     }
-                    () = clock.sleep_until(next_round_ns), if pause.is_some() => {}
+                    () = clock.sleep_until(next_round), if pause.is_some() => {}
                     _ = stopping.wait_for(|is_stopping| *is_stopping) => break,
                 }
                 let Some(streams) = streams.upgrade() else { return };

@@ -36,7 +36,7 @@ impl ConsumerEngine {
         let Some(dead) = consumer.kind.dead_letters_mut().filter(|dead| dead.is_full()) else {
             return false;
         };
-        if !is_bypassing && !dead.is_stalled(self.now_ns) {
+        if !is_bypassing && !dead.is_stalled(self.now) {
             return false;
         }
         dead.cancel_head_check();

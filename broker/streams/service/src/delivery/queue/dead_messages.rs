@@ -13,6 +13,7 @@ use crate::dead_letters::{DeadLetterCause, QueuePolicy};
 use crate::delivery::EngineParts;
 use crate::delivery::consumer::Consumer;
 use crate::delivery::picks::{Pick, count_undelivered};
+use crate::instants::{Now, SteadyTime, WallTime};
 use crate::machine::{Loss, Padding, View};
 use crate::trusted_time::TrustedClock;
 use crate::types::{Ack, AckKind};
@@ -42,20 +43,22 @@ pub(in crate::delivery) struct DeadLetterState {
     pub(in crate::delivery) awaiting_dead_letter: BTreeMap<u64, DeadMessage>,
     /// Whether a batch of dead letters is in flight.
     pub(super) is_sending: bool,
-    /// Earliest monotonic time for sending the next batch.
-    pub(in crate::delivery) not_before_ns: u64,
+    /// Earliest time for sending the next batch.
+    pub(in crate::delivery) not_before: SteadyTime,
     /// Sequence and per-message TTL of the first ready message, once it has been read.
     pub(in crate::delivery) head_ttl: Option<(u64, Option<u64>)>,
-    /// Monotonic time at which the first ready message expires.
-    head_expiry_ns: Option<u64>,
+    /// Time at which the first ready message expires.
+    head_expiry: Option<SteadyTime>,
     sizes: UnreadySizes,
     pub(super) padding: Padding,
-    /// Wall-clock time since which consumers have had capacity without interruption.
-    demand_since_ns: u64,
+    /// Time since which consumers have had capacity without interruption.
+    demand_since: WallTime,
     /// The last pull request had a credit of at least `WIDE_WINDOW`, so another is expected as soon as it is filled.
     expects_refill: bool,
-    /// Monotonic time until which the queue counts as used, and whether it had readers at the last check.
-    pub(super) last_use: (u64, bool),
+    /// The queue counts as used until this time.
+    pub(super) used_until: SteadyTime,
+    /// Whether the queue had readers at the last check.
+    pub(super) has_readers: bool,
     /// Dead messages per cause since the last report.
     pub(super) death_counts: Vec<(DeadLetterCause, u64)>,
     /// The ready messages that were dropped in this turn, while tracing is on.
@@ -125,25 +128,22 @@ impl DeadLetterState {
     }
 
     /// Has the first ready message checked at this monotonic time, if it has a TTL.
-    pub(in crate::delivery) fn check_head_at(&mut self, at_ns: u64) {
-        self.head_expiry_ns = self.head_expiry_ns.and(Some(at_ns));
+    pub(in crate::delivery) fn check_head_at(&mut self, at: SteadyTime) {
+        self.head_expiry = self.head_expiry.and(Some(at));
     }
 
-    /// Monotonic time of the next expiry, dead-letter attempt or unused-queue check.
-    pub(in crate::delivery) fn next_timer_ns(&self) -> Option<u64> {
+    /// Time of the next expiry, dead-letter attempt or unused-queue check.
+    pub(in crate::delivery) fn next_timer(&self) -> Option<SteadyTime> {
         let has_unsent = !self.is_sending && !self.awaiting_dead_letter.is_empty();
-        let retry_ns = has_unsent.then_some(self.not_before_ns);
-        let (used_ns, is_read) = self.last_use;
-        let lasts_ns = if is_read { Some(0) } else { self.policy.unused_ns };
-        let unused_ns = self
-            .policy
-            .unused_ns
-            .and(lasts_ns)
-            .map(|lasts_ns| used_ns + lasts_ns);
-        [self.head_expiry_ns, retry_ns, unused_ns]
-            .into_iter()
-            .flatten()
-            .min()
+        let retry = has_unsent.then_some(self.not_before);
+        let usage_check = self.policy.unused_ns.map(|unused_ns| {
+            if self.has_readers {
+                self.used_until
+            } else {
+                self.used_until + unused_ns
+            }
+        });
+        [self.head_expiry, retry, usage_check].into_iter().flatten().min()
     }
 
     /// Whether further ready messages must stay in the queue when they die.
@@ -152,17 +152,17 @@ impl DeadLetterState {
     }
 
     /// Whether the destination has refused the last batch, or is far behind the expired messages that deliveries come across.
-    pub(in crate::delivery) fn is_stalled(&self, now_ns: u64) -> bool {
-        self.not_before_ns > now_ns || self.awaiting_dead_letter.len() >= 2 * MAX_AWAITING_DEAD_LETTER
+    pub(in crate::delivery) fn is_stalled(&self, now: SteadyTime) -> bool {
+        self.not_before > now || self.awaiting_dead_letter.len() >= 2 * MAX_AWAITING_DEAD_LETTER
     }
 
     pub(super) fn cancel_head_check(&mut self) {
-        self.head_expiry_ns = None;
+        self.head_expiry = None;
     }
 
     /// Whether a batch of dead letters can be sent now.
-    pub(super) fn can_send_batch(&self, now_ns: u64) -> bool {
-        !self.is_sending && !self.awaiting_dead_letter.is_empty() && self.not_before_ns <= now_ns
+    pub(super) fn can_send_batch(&self, now: SteadyTime) -> bool {
+        !self.is_sending && !self.awaiting_dead_letter.is_empty() && self.not_before <= now
     }
 
     /// Excludes a message from the ready bytes. Without a `size`, uses the one recorded earlier.
@@ -245,9 +245,9 @@ impl Excess {
     }
 }
 
-fn has_outlived(clock: &TrustedClock, stored_ns: u64, life_ns: u64, wall_ns: u64) -> bool {
-    let now_ns = clock.for_deadline(wall_ns, stored_ns.saturating_add(life_ns));
-    now_ns.saturating_sub(stored_ns) >= life_ns
+fn has_outlived(clock: &TrustedClock, stored_ns: u64, life_ns: u64, wall: WallTime) -> bool {
+    let trusted_ns = clock.for_deadline(wall.as_ns(), stored_ns.saturating_add(life_ns));
+    trusted_ns.saturating_sub(stored_ns) >= life_ns
 }
 
 /// Discards expired and excess messages from the head of the queue.
@@ -255,7 +255,7 @@ pub(super) fn scan_head(
     clock: &TrustedClock,
     view: &mut View,
     consumer: &mut Consumer,
-    (now_ns, wall_ns): (u64, u64),
+    now: Now,
     may_expire: bool,
 ) -> Result<HeadScan, StorageError> {
     let ready = count_undelivered(view, consumer)? + consumer.pending.queued() as u64;
@@ -277,10 +277,10 @@ pub(super) fn scan_head(
     };
     let policy = dead.policy;
     let mut excess = Excess::new(dead, (ready, wanted), bytes);
-    dead.head_expiry_ns = None;
+    dead.head_expiry = None;
     for _ in 0..MAX_CHECKS_PER_SCAN {
         let first = first_ready(view, consumer)?;
-        let grace_ns = first.map_or(0, |pick| consumer.grace_ns(&pick, wall_ns));
+        let grace_ns = first.map_or(0, |pick| consumer.grace_ns(&pick, now.wall));
         let Some(dead) = consumer.kind.dead_letters_mut() else {
             break;
         };
@@ -297,12 +297,16 @@ pub(super) fn scan_head(
         let ttl_ns = message_ttl_ns.into_iter().chain(policy.max_age_ns).min();
         let ttl_ns = ttl_ns.filter(|_| may_expire);
         let is_expired = ttl_ns
-            .is_some_and(|ttl_ns| has_outlived(clock, position.timestamp_ns, ttl_ns.max(grace_ns), wall_ns));
+            .is_some_and(|ttl_ns| has_outlived(clock, position.timestamp_ns, ttl_ns.max(grace_ns), now.wall));
         if !is_expired && !excess.is_nonzero() {
-            dead.head_expiry_ns = ttl_ns.map(|ttl_ns| {
+            dead.head_expiry = ttl_ns.map(|ttl_ns| {
                 let expiry_ns = position.timestamp_ns.saturating_add(ttl_ns);
-                let wall_ns = clock.for_deadline(wall_ns, expiry_ns);
-                now_ns + expiry_ns.checked_sub(wall_ns).unwrap_or(EXPIRY_SLACK_NS).max(1)
+                let trusted_ns = clock.for_deadline(now.wall.as_ns(), expiry_ns);
+                now.steady
+                    + expiry_ns
+                        .checked_sub(trusted_ns)
+                        .unwrap_or(EXPIRY_SLACK_NS)
+                        .max(1)
             });
             return Ok(HeadScan::Alive);
         }
@@ -325,7 +329,7 @@ pub(super) fn scan_head(
         } else {
             DeadLetterCause::MaxLength
         };
-        consumer.discard_ready(&pick, cause, (now_ns, wall_ns));
+        consumer.discard_ready(&pick, cause, now);
     }
     Ok(HeadScan::Incomplete)
 }
@@ -373,7 +377,7 @@ impl Consumer {
         parts: &EngineParts,
         pick: &Pick,
         headers: &[u8],
-        (now_ns, wall_ns): (u64, u64),
+        now: Now,
     ) -> bool {
         // With priorities, an expired message can follow an unexpired one, so check `max_age` here too.
         let out_of_order = self.kind.queue().filter(|queue| queue.priorities.is_some());
@@ -386,12 +390,12 @@ impl Consumer {
             .chain(max_age_ns)
             .min();
         let is_expired = ttl_ns.is_some_and(|ttl_ns| {
-            let life_ns = ttl_ns.max(self.grace_ns(pick, wall_ns));
-            has_outlived(&parts.clock, pick.position.timestamp_ns, life_ns, wall_ns)
+            let life_ns = ttl_ns.max(self.grace_ns(pick, now.wall));
+            has_outlived(&parts.clock, pick.position.timestamp_ns, life_ns, now.wall)
                 && parts.expiry.is_open(&parts.clock)
         });
         if is_expired && !self.is_bypassing() {
-            self.discard_ready(pick, DeadLetterCause::Expired, (now_ns, wall_ns));
+            self.discard_ready(pick, DeadLetterCause::Expired, now);
             return true;
         }
         let is_declined = is_expired || self.selector().is_some_and(|selector| !selector.selects(headers));
@@ -401,32 +405,31 @@ impl Consumer {
         is_declined
     }
 
-    fn has_demand(&self, wall_ns: u64) -> bool {
+    fn has_demand(&self, wall: WallTime) -> bool {
         !self.waiting.is_empty()
-            || self
-                .kind
-                .dead_letters()
-                .is_some_and(|dead| dead.expects_refill && wall_ns < self.activity.delivered_ns + REFILL_NS)
+            || self.kind.dead_letters().is_some_and(|dead| {
+                dead.expects_refill
+                    && wall.ns_since(WallTime::from_ns(self.activity.delivered_ns)) < REFILL_NS
+            })
     }
 
     /// Tracks continuous demand. Must be called before a request with this `credit` is admitted.
-    pub(super) fn record_demand(&mut self, credit: u64, wall_ns: u64) {
-        let is_new = !self.has_demand(wall_ns);
+    pub(super) fn record_demand(&mut self, credit: u64, wall: WallTime) {
+        let is_new = !self.has_demand(wall);
         if let Some(dead) = self.kind.dead_letters_mut() {
             dead.expects_refill = credit >= WIDE_WINDOW;
             if is_new {
-                dead.demand_since_ns = wall_ns;
+                dead.demand_since = wall;
             }
         }
     }
 
     /// The age below which a message does not expire, because only the broker has delayed its first delivery.
-    fn grace_ns(&self, pick: &Pick, wall_ns: u64) -> u64 {
-        let was_awaited = self
-            .kind
-            .dead_letters()
-            .is_some_and(|dead| dead.demand_since_ns <= pick.position.timestamp_ns + EXPIRY_SLACK_NS);
-        if !(was_awaited && pick.count == 1 && self.has_demand(wall_ns)) {
+    fn grace_ns(&self, pick: &Pick, wall: WallTime) -> u64 {
+        let was_awaited = self.kind.dead_letters().is_some_and(|dead| {
+            dead.demand_since <= WallTime::from_ns(pick.position.timestamp_ns) + EXPIRY_SLACK_NS
+        });
+        if !(was_awaited && pick.count == 1 && self.has_demand(wall)) {
             0
         } else if self.has_selectors() {
             // Waiting readers have selectors, and may not want this message.
@@ -437,12 +440,7 @@ impl Consumer {
     }
 
     /// Handles the death of a ready message: schedules it for dead-lettering, or drops it.
-    pub(super) fn discard_ready(
-        &mut self,
-        pick: &Pick,
-        cause: DeadLetterCause,
-        (now_ns, wall_ns): (u64, u64),
-    ) {
+    pub(super) fn discard_ready(&mut self, pick: &Pick, cause: DeadLetterCause, now: Now) {
         let seq = pick.position.seq;
         let keeps = self
             .kind
@@ -462,7 +460,7 @@ impl Consumer {
         }
         if keeps {
             // Record it as delivered, so that a new leader knows that it is still in the stream.
-            self.record_delivery(pick, now_ns, wall_ns);
+            self.record_delivery(pick, now);
             return self.discard_pending(seq, cause, None);
         }
         if let Some(dead) = self.kind.dead_letters_mut() {
@@ -508,7 +506,7 @@ impl Consumer {
         if dead.policy.has_dead_letter_target {
             dead.awaiting_dead_letter
                 .insert(seq, DeadMessage { cause, reply });
-            self.pending.set_deadline(seq, u64::MAX);
+            self.pending.set_deadline(seq, SteadyTime::NEVER);
         } else {
             self.pending.remove(seq);
             self.mark_acked(seq);

@@ -8,6 +8,7 @@ use crate::delivery::ConsumerEngine;
 use crate::delivery::attempts::DeliveryEnd;
 use crate::delivery::consumer::Consumer;
 use crate::delivery::input::ConsumerKey;
+use crate::instants::SteadyTime;
 
 /// Number of delayed messages at which a queue stops making first deliveries.
 const MAX_DELAYED: usize = 65_536;
@@ -56,7 +57,12 @@ impl Consumer {
     }
 
     /// The delay that the queue's policy asks for after a delivery has ended in this way.
-    pub(in crate::delivery) fn retry_delay_ns(&self, seq: u64, end: DeliveryEnd, now_ns: u64) -> Option<u64> {
+    pub(in crate::delivery) fn retry_delay_ns(
+        &self,
+        seq: u64,
+        end: DeliveryEnd,
+        now: SteadyTime,
+    ) -> Option<u64> {
         let policy = &self.kind.dead_letters()?.policy;
         let retry = policy.delayed_retry?;
         let unacked = self.pending.get(seq)?;
@@ -70,7 +76,7 @@ impl Consumer {
             DeliveryEnd::Returned | DeliveryEnd::Released => retry.delays_returned.then_some(delay_ns),
             // Before format 8, only its near deadline shows that a previous leader was delaying the message.
             DeliveryEnd::Interrupted => {
-                Some(unacked.remaining_ns(now_ns)).filter(|left_ns| (1..=delay_ns).contains(left_ns))
+                Some(unacked.remaining_ns(now)).filter(|left_ns| (1..=delay_ns).contains(left_ns))
             }
             DeliveryEnd::Unsent => None,
         }

@@ -18,6 +18,7 @@ use self::priorities::Priorities;
 use self::single_active::SingleActive;
 use super::consumer::ConsumerKind;
 use super::waiting::WaitingPull;
+use crate::instants::SteadyTime;
 
 /// The state that only a queue's consumer has.
 #[derive(Default)]
@@ -41,7 +42,7 @@ impl QueueConsumer {
     }
 
     /// The time of the next check of the queue's readers.
-    pub(super) fn next_reader_check(&self) -> Option<u64> {
+    pub(super) fn next_reader_check(&self) -> Option<SteadyTime> {
         let standby = self
             .single_active
             .as_ref()

@@ -18,6 +18,7 @@ use crate::delivery::attempts::DeliveryEnd;
 use crate::delivery::input::ConsumerKey;
 use crate::delivery::pending::PendingAcks;
 use crate::events::{StreamEvents, Target};
+use crate::instants::SteadyTime;
 use crate::machine::StreamState;
 use crate::types::{Ack, AckKind, Window};
 
@@ -62,15 +63,15 @@ pub(in crate::delivery) struct Owners {
     /// Inboxes that still hold messages but have stopped consuming.
     withdrawn: HashSet<Bytes, FixedState>,
     /// Inboxes that still hold messages but have no subscriber, each with the monotonic time at which that was noticed.
-    unsubscribed: HashMap<Bytes, u64, FixedState>,
+    unsubscribed: HashMap<Bytes, SteadyTime, FixedState>,
     /// Inboxes that have drained their request. They still consume, although they may have neither a request nor messages.
     idle: HashSet<Bytes, FixedState>,
     /// Deliveries to check for a claim, oldest first, as delivery time and stream sequence.
-    unclaimed: VecDeque<(u64, u64)>,
-    /// Monotonic time of the next check that owners still subscribe.
-    next_check_ns: u64,
+    unclaimed: VecDeque<(SteadyTime, u64)>,
+    /// Time of the next check that owners still subscribe.
+    next_check: SteadyTime,
     /// Deadline for claiming a previous leader's deliveries.
-    claims_end_ns: Option<u64>,
+    claims_end: Option<SteadyTime>,
     /// The highest stream sequence that was delivered, and the inbox that received it.
     highest_sent: (u64, Bytes),
     /// The highest stream sequence delivered to any inbox other than the one in `highest_sent`.
@@ -81,15 +82,15 @@ pub(in crate::delivery) struct Owners {
 struct Owner {
     inbox: Bytes,
     consumer_seq: u64,
-    assigned_ns: u64,
+    assigned_at: SteadyTime,
     /// Whether the owner has confirmed that it received the message.
     is_claimed: bool,
 }
 
 impl Owners {
     /// Starts the period in which owners can claim a previous leader's deliveries.
-    pub(in crate::delivery) fn await_claims(&mut self, now_ns: u64) {
-        self.claims_end_ns = Some(now_ns + FAILOVER_CLAIM_TIMEOUT_NS);
+    pub(in crate::delivery) fn await_claims(&mut self, now: SteadyTime) {
+        self.claims_end = Some(now + FAILOVER_CLAIM_TIMEOUT_NS);
     }
 
     /// Makes `inbox` the owner of a delivery.
@@ -97,7 +98,7 @@ impl Owners {
         &mut self,
         (seq, consumer_seq): (u64, u64),
         inbox: &Bytes,
-        now_ns: u64,
+        now: SteadyTime,
     ) {
         self.release(seq);
         if self.highest_sent.1 != *inbox {
@@ -110,11 +111,11 @@ impl Owners {
         let owner = Owner {
             inbox: inbox.clone(),
             consumer_seq,
-            assigned_ns: now_ns,
+            assigned_at: now,
             is_claimed: false,
         };
         self.by_seq.insert(seq, owner);
-        self.unclaimed.push_back((now_ns, seq));
+        self.unclaimed.push_back((now, seq));
         let sent = (consumer_seq, seq);
         match self.by_inbox.get_mut(inbox) {
             Some(held) => drop(held.insert(sent)),
@@ -213,7 +214,7 @@ impl Owners {
 
     /// Whether a previous leader's deliveries can still be claimed.
     pub(in crate::delivery) fn awaits_claims(&self) -> bool {
-        self.claims_end_ns.is_some()
+        self.claims_end.is_some()
     }
 
     /// Whether a later message was delivered to a different inbox than the owner of this one.
@@ -236,13 +237,13 @@ impl Owners {
     }
 
     /// Releases and returns the deliveries that were not claimed in time.
-    fn take_lost(&mut self, now_ns: u64) -> Vec<u64> {
+    fn take_lost(&mut self, now: SteadyTime) -> Vec<u64> {
         let mut lost = Vec::new();
-        while let Some(&(assigned_ns, seq)) = self.unclaimed.front()
-            && assigned_ns + CLAIM_TIMEOUT_NS <= now_ns
+        while let Some(&(assigned_at, seq)) = self.unclaimed.front()
+            && assigned_at + CLAIM_TIMEOUT_NS <= now
         {
             self.unclaimed.pop_front();
-            let is_lost = |owner: &Owner| owner.assigned_ns == assigned_ns && !owner.is_claimed;
+            let is_lost = |owner: &Owner| owner.assigned_at == assigned_at && !owner.is_claimed;
             if self.by_seq.get(&seq).is_some_and(is_lost) {
                 self.release(seq);
                 lost.push(seq);
@@ -251,26 +252,26 @@ impl Owners {
         lost
     }
 
-    pub(in crate::delivery) fn next_check(&self) -> Option<u64> {
-        let next_check_ns = (!self.by_inbox.is_empty()).then_some(self.next_check_ns);
-        next_check_ns.into_iter().chain(self.claims_end_ns).min()
+    pub(in crate::delivery) fn next_check(&self) -> Option<SteadyTime> {
+        let next_check = (!self.by_inbox.is_empty()).then_some(self.next_check);
+        next_check.into_iter().chain(self.claims_end).min()
     }
 
     /// Releases and returns, in ascending order, the messages whose owner has unsubscribed or did not claim them in time.
     fn take_abandoned(
         &mut self,
-        now_ns: u64,
+        now: SteadyTime,
         pending: &PendingAcks,
         is_subscribed: impl Fn(&Bytes) -> bool,
     ) -> Vec<u64> {
         let noticed = std::mem::take(&mut self.unsubscribed);
         let mut gone = Vec::new();
         for inbox in self.by_inbox.keys().filter(|inbox| !is_subscribed(inbox)) {
-            let since_ns = noticed.get(inbox).copied().unwrap_or(now_ns);
-            if now_ns - since_ns >= LAST_ACKS_TIMEOUT_NS {
+            let since = noticed.get(inbox).copied().unwrap_or(now);
+            if now.ns_since(since) >= LAST_ACKS_TIMEOUT_NS {
                 gone.push(inbox.clone());
             } else {
-                self.unsubscribed.insert(inbox.clone(), since_ns);
+                self.unsubscribed.insert(inbox.clone(), since);
             }
         }
         let mut abandoned = Vec::new();
@@ -283,8 +284,8 @@ impl Owners {
             abandoned.push(seq);
         }
         self.withdrawn.retain(|inbox| self.by_inbox.contains_key(inbox));
-        abandoned.extend(self.take_lost(now_ns));
-        if self.claims_end_ns.take_if(|end_ns| *end_ns <= now_ns).is_some() {
+        abandoned.extend(self.take_lost(now));
+        if self.claims_end.take_if(|end| *end <= now).is_some() {
             abandoned.extend(pending.sequences().filter(|&seq| !self.has_owner(seq)));
         }
         if self.by_seq.len() > 2 * pending.len() + MAX_STALE_ENTRIES {
@@ -335,7 +336,7 @@ impl ConsumerEngine {
 
     /// Requeues messages whose owner has unsubscribed or did not claim them in time.
     pub(in crate::delivery) fn requeue_abandoned(&mut self, key: ConsumerKey) {
-        let now_ns = self.now_ns;
+        let now = self.now;
         let consumers = self.consumers.len() as u64;
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
@@ -344,14 +345,14 @@ impl ConsumerEngine {
             .kind
             .queue_mut()
             .map(|queue| &mut queue.owners)
-            .filter(|owners| owners.next_check().is_some_and(|at| at <= now_ns))
+            .filter(|owners| owners.next_check().is_some_and(|at| at <= now))
         else {
             return;
         };
-        owners.next_check_ns = now_ns + CHECK_INTERVAL_NS.max(consumers * CHECK_INTERVAL_PER_CONSUMER_NS);
+        owners.next_check = now + CHECK_INTERVAL_NS.max(consumers * CHECK_INTERVAL_PER_CONSUMER_NS);
         let events = &self.parts.events;
         let account = consumer.handle.stream().account();
-        let abandoned = owners.take_abandoned(now_ns, &consumer.pending, |inbox| {
+        let abandoned = owners.take_abandoned(now, &consumer.pending, |inbox| {
             events.has_interest(account, inbox)
         });
         for seq in abandoned {
@@ -393,7 +394,7 @@ impl ConsumerEngine {
             let Owner {
                 inbox,
                 is_claimed,
-                assigned_ns,
+                assigned_at,
                 consumer_seq,
             } = consumer.kind.queue()?.owners.by_seq.get(&ack.stream_seq)?;
             let unacked = consumer.pending.get(ack.stream_seq)?;
@@ -403,7 +404,7 @@ impl ConsumerEngine {
                 Some(_)
                     if ack.kind == AckKind::Ack
                         && *is_claimed
-                        && assigned_ns + FAILOVER_CLAIM_TIMEOUT_NS <= self.now_ns =>
+                        && *assigned_at + FAILOVER_CLAIM_TIMEOUT_NS <= self.now =>
                 {
                     false
                 }
@@ -427,7 +428,7 @@ impl ConsumerEngine {
         let owners = &mut queue.owners;
         let is_current = consumer.pending.is_outstanding(ack.stream_seq, ack.delivered);
         if is_current && !owners.has_owner(ack.stream_seq) {
-            owners.assign((ack.stream_seq, ack.consumer_seq), inbox, self.now_ns);
+            owners.assign((ack.stream_seq, ack.consumer_seq), inbox, self.now);
             consumer.pending.confirm(ack.stream_seq);
             if let Some(single_active) = &mut queue.single_active {
                 single_active.on_claim(inbox, self.parts.events.queues().reader_priority(inbox));
@@ -449,6 +450,10 @@ impl ConsumerEngine {
 mod tests {
     use super::*;
 
+    fn at(ns: u64) -> SteadyTime {
+        SteadyTime::from_ns(ns)
+    }
+
     #[test]
     fn messages_of_unsubscribed_owner_are_abandoned() {
         let a = Bytes::from_static(b"a");
@@ -456,14 +461,14 @@ mod tests {
         let mut owners = Owners::default();
         let mut pending = PendingAcks::default();
         for (seq, inbox) in [(1, &a), (2, &b), (3, &a), (4, &a)] {
-            pending.record_delivery(seq, seq, 1, u64::MAX);
-            owners.assign((seq, seq), inbox, 0);
+            pending.record_delivery(seq, seq, 1, SteadyTime::NEVER);
+            owners.assign((seq, seq), inbox, at(0));
         }
         owners.release(3);
-        let mut abandoned_at = |now_ns| owners.take_abandoned(now_ns, &pending, |inbox| *inbox == b);
-        assert!(abandoned_at(0).is_empty());
-        assert_eq!(abandoned_at(LAST_ACKS_TIMEOUT_NS), [1, 4]);
-        assert!(abandoned_at(LAST_ACKS_TIMEOUT_NS).is_empty());
+        let mut abandoned_at = |now| owners.take_abandoned(now, &pending, |inbox| *inbox == b);
+        assert!(abandoned_at(at(0)).is_empty());
+        assert_eq!(abandoned_at(at(LAST_ACKS_TIMEOUT_NS)), [1, 4]);
+        assert!(abandoned_at(at(LAST_ACKS_TIMEOUT_NS)).is_empty());
         assert_eq!(owners.by_seq.len(), 1);
     }
 
@@ -473,21 +478,25 @@ mod tests {
         let mut owners = Owners::default();
         let mut pending = PendingAcks::default();
         for seq in 1..=3 {
-            pending.record_delivery(seq, seq, 1, u64::MAX);
+            pending.record_delivery(seq, seq, 1, SteadyTime::NEVER);
         }
-        owners.await_claims(0);
-        owners.assign((2, 2), &inbox, 0);
+        owners.await_claims(at(0));
+        owners.assign((2, 2), &inbox, at(0));
         owners.mark_claimed(2, &inbox);
         assert!(
             owners
-                .take_abandoned(FAILOVER_CLAIM_TIMEOUT_NS - 1, &pending, |_| true)
+                .take_abandoned(at(FAILOVER_CLAIM_TIMEOUT_NS - 1), &pending, |_| true)
                 .is_empty()
         );
         assert_eq!(
-            owners.take_abandoned(FAILOVER_CLAIM_TIMEOUT_NS, &pending, |_| true),
+            owners.take_abandoned(at(FAILOVER_CLAIM_TIMEOUT_NS), &pending, |_| true),
             [1, 3]
         );
-        assert!(owners.take_abandoned(u64::MAX, &pending, |_| true).is_empty());
+        assert!(
+            owners
+                .take_abandoned(SteadyTime::NEVER, &pending, |_| true)
+                .is_empty()
+        );
     }
 
     #[test]
@@ -496,17 +505,17 @@ mod tests {
         let mut owners = Owners::default();
         let mut pending = PendingAcks::default();
         for seq in 1..=2 {
-            pending.record_delivery(seq, seq, 1, u64::MAX);
-            owners.assign((seq, seq), &inbox, 7);
+            pending.record_delivery(seq, seq, 1, SteadyTime::NEVER);
+            owners.assign((seq, seq), &inbox, at(7));
         }
         owners.mark_claimed(1, &inbox);
         assert!(
             owners
-                .take_abandoned(6 + CLAIM_TIMEOUT_NS, &pending, |_| true)
+                .take_abandoned(at(6 + CLAIM_TIMEOUT_NS), &pending, |_| true)
                 .is_empty()
         );
         assert_eq!(
-            owners.take_abandoned(7 + CLAIM_TIMEOUT_NS, &pending, |_| true),
+            owners.take_abandoned(at(7 + CLAIM_TIMEOUT_NS), &pending, |_| true),
             [2]
         );
         assert!(owners.has_owner(1) && owners.unclaimed.is_empty());
@@ -517,8 +526,8 @@ mod tests {
         let inbox = Bytes::from_static(b"a");
         let mut owners = Owners::default();
         let pending = PendingAcks::default();
-        (0..=MAX_STALE_ENTRIES as u64).for_each(|seq| owners.assign((seq, seq), &inbox, 0));
-        owners.take_abandoned(0, &pending, |_| true);
+        (0..=MAX_STALE_ENTRIES as u64).for_each(|seq| owners.assign((seq, seq), &inbox, at(0)));
+        owners.take_abandoned(at(0), &pending, |_| true);
         assert!(owners.by_seq.is_empty() && owners.by_inbox.is_empty());
     }
 }

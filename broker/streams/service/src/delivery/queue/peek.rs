@@ -22,7 +22,7 @@ impl ConsumerEngine {
         }
         // Activating the consumer would count as using the queue.
         let stream = self.stream(key.0).ok_or(Error::NotAvailable)?;
-        let times = (self.now_ns, self.parts.clock.wall_ns());
+        let times = self.times();
         let events = Arc::clone(&self.parts.events);
         let restored = self
             .parts

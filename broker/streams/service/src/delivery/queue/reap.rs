@@ -59,7 +59,8 @@ impl ConsumerEngine {
         let dead = &mut queue.dead_letters;
         dead.policy = policy;
         dead.padding = config.as_deref().map(Padding::from_config).unwrap_or_default();
-        dead.last_use = (self.now_ns, false);
+        dead.used_until = self.now;
+        dead.has_readers = false;
         if queue.single_active.is_some() != policy.is_single_active {
             queue.single_active = policy.is_single_active.then(Box::default);
         }
@@ -87,19 +88,19 @@ impl ConsumerEngine {
 
     /// Marks the queue as used now, which postpones its expiry.
     pub(in crate::delivery) fn touch_queue(&mut self, key: ConsumerKey) {
-        let now_ns = self.now_ns;
+        let now = self.now;
         if let Some(dead) = self
             .consumers
             .get_mut(&key)
             .and_then(|consumer| consumer.kind.dead_letters_mut())
         {
-            dead.last_use.0 = dead.last_use.0.max(now_ns);
+            dead.used_until = dead.used_until.max(now);
         }
     }
 
     /// Reports the queue as unused if it has had no readers or requests for the policy's timeout.
     pub(in crate::delivery) fn check_unused(&mut self, key: ConsumerKey) {
-        let now_ns = self.now_ns;
+        let now = self.now;
         let events = &self.parts.events;
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
@@ -114,16 +115,15 @@ impl ConsumerEngine {
         consumer.waiting.drop_unsubscribed(&**events);
         let account = consumer.handle.stream().account();
         let has_owners = queue.owners.count() > 0 || queue.owners.prune_idle(account, &**events);
-        let is_read = has_owners || !consumer.waiting.is_empty();
-        if is_read {
+        dead.has_readers = has_owners || !consumer.waiting.is_empty();
+        if dead.has_readers {
             // The readers may leave at any time before the next check, so count the queue as used until then.
-            dead.last_use = (now_ns + USAGE_CHECK_INTERVAL_NS, true);
+            dead.used_until = now + USAGE_CHECK_INTERVAL_NS;
             return;
         }
-        dead.last_use.1 = false;
-        if dead.last_use.0 + unused_ns <= now_ns {
+        if dead.used_until + unused_ns <= now {
             // Restart the timeout, so that the report repeats if the queue is not deleted.
-            dead.last_use.0 = now_ns;
+            dead.used_until = now;
             events.queues().on_queue_unused(&consumer.handle);
         }
     }
@@ -133,7 +133,7 @@ impl ConsumerEngine {
         if self.bypass_stalled_dead_letters(key) {
             return true;
         }
-        let times = (self.now_ns, self.parts.clock.wall_ns());
+        let times = self.times();
         let needs_scan = |consumer: &Consumer| {
             let dead = consumer.kind.dead_letters();
             dead.is_some_and(|dead| {
@@ -239,7 +239,7 @@ impl ConsumerEngine {
 
     /// Reports the counts of dead messages, and sends the next batch of dead letters.
     pub(in crate::delivery) fn send_dead_letters(&mut self, key: ConsumerKey, read: &Entries) {
-        let now_ns = self.now_ns;
+        let now = self.now;
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };
@@ -252,7 +252,7 @@ impl ConsumerEngine {
                 .queues()
                 .on_dead_messages(&consumer.handle, cause, count);
         }
-        if !dead.can_send_batch(now_ns) || self.is_leaving(key.0) {
+        if !dead.can_send_batch(now) || self.is_leaving(key.0) {
             return;
         }
         let Some((picks, deleted)) =
@@ -325,17 +325,17 @@ impl ConsumerEngine {
         for &seq in settled {
             self.acknowledge(key, seq, None);
         }
-        let now_ns = self.now_ns;
+        let now = self.now;
         if let Some(dead) = self
             .consumers
             .get_mut(&key)
             .and_then(|consumer| consumer.kind.dead_letters_mut())
         {
             dead.is_sending = false;
-            dead.not_before_ns = if settled.is_empty() {
-                now_ns + RETRY_DELAY_NS
+            dead.not_before = if settled.is_empty() {
+                now + RETRY_DELAY_NS
             } else {
-                now_ns
+                now
             };
             self.make_ready(key);
         }

@@ -16,15 +16,12 @@ impl ConsumerEngine {
             return;
         };
         let window = request.window.map(|(window, _)| window);
-        consumer.record_demand(
-            window.map_or(0, |window| window.credit),
-            self.parts.clock.wall_ns(),
-        );
+        consumer.record_demand(window.map_or(0, |window| window.credit), self.parts.clock.wall());
         match window {
             Some(window) if window.is_drain => self.drain(key, request, window),
             Some(window) if window.credit == 0 => self.withdraw(key, &request.to.subject, window.seen),
             _ => {
-                request.reset_heartbeat(self.now_ns);
+                request.reset_heartbeat(self.now);
                 consumer.admit(request);
                 self.make_ready(key);
                 self.arm_timer(key);

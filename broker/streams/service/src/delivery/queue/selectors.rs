@@ -17,6 +17,7 @@ use crate::delivery::input::ConsumerKey;
 use crate::delivery::picks::StopReason;
 use crate::delivery::reading::Entries;
 use crate::delivery::waiting::WaitingPull;
+use crate::instants::SteadyTime;
 use crate::machine::View;
 use crate::queue_events::Selector;
 
@@ -34,7 +35,7 @@ struct RequestGroup {
 
 impl RequestGroup {
     /// Finds the first group of requests whose backlog may have ready messages, and whose client is not blocked.
-    fn next(consumer: &Consumer, last_seq: u64, now_ns: u64) -> Option<Self> {
+    fn next(consumer: &Consumer, last_seq: u64, now: SteadyTime) -> Option<Self> {
         let priorities = consumer.kind.priorities()?;
         let is_behind = |request: &WaitingPull| {
             let backlog = match inbox_of(request) {
@@ -47,8 +48,7 @@ impl RequestGroup {
             backlog.is_none_or(|backlog| backlog.is_behind(last_seq))
         };
         let mut requests = consumer.waiting.requests.iter().enumerate();
-        let (index, first) =
-            requests.find(|(_, request)| !request.is_blocked(now_ns) && is_behind(request))?;
+        let (index, first) = requests.find(|(_, request)| !request.is_blocked(now) && is_behind(request))?;
         Some(Self {
             inbox: inbox_of(first).cloned(),
             selector: first.selector.clone(),
@@ -126,9 +126,9 @@ impl ConsumerEngine {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };
-        let now_ns = self.now_ns;
-        let Some(group) = RequestGroup::next(consumer, last_seq, now_ns) else {
-            return self.end_of_stream_for(key, |request| !request.is_blocked(now_ns));
+        let now = self.now;
+        let Some(group) = RequestGroup::next(consumer, last_seq, now) else {
+            return self.end_of_stream_for(key, |request| !request.is_blocked(now));
         };
         let others = group.isolate(consumer);
         let before = consumer.delivered.consumer;

@@ -8,6 +8,7 @@ use crate::delivery::ConsumerEngine;
 use crate::delivery::input::ConsumerKey;
 use crate::delivery::waiting::WaitingPull;
 use crate::events::{StreamEvents, Target};
+use crate::instants::SteadyTime;
 
 /// Interval between checks that the active reader still subscribes.
 const CHECK_INTERVAL_NS: u64 = 100_000_000;
@@ -19,7 +20,7 @@ pub(in crate::delivery) struct SingleActive {
     active: Option<(Bytes, i64)>,
     /// One request per standby reader, by descending priority and then by arrival.
     pub(in crate::delivery) standby: VecDeque<WaitingPull>,
-    next_check_ns: u64,
+    next_check: SteadyTime,
 }
 
 impl SingleActive {
@@ -60,7 +61,7 @@ impl SingleActive {
     pub(super) fn withdraw(&mut self, inbox: &Bytes) {
         self.standby.retain(|request| request.to.subject != *inbox);
         self.active.take_if(|(active, _)| active == inbox);
-        self.next_check_ns = 0;
+        self.next_check = SteadyTime::ORIGIN;
     }
 
     fn stand_by(&mut self, request: WaitingPull) {
@@ -132,15 +133,15 @@ impl SingleActive {
         next
     }
 
-    pub(in crate::delivery) fn next_check(&self) -> Option<u64> {
-        (!self.standby.is_empty()).then_some(self.next_check_ns)
+    pub(in crate::delivery) fn next_check(&self) -> Option<SteadyTime> {
+        (!self.standby.is_empty()).then_some(self.next_check)
     }
 }
 
 impl ConsumerEngine {
     /// Activates the next reader if the active one has left or has a lower priority.
     pub(in crate::delivery) fn check_single_active(&mut self, key: ConsumerKey) {
-        let now_ns = self.now_ns;
+        let now = self.now;
         let events = &self.parts.events;
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
@@ -152,11 +153,11 @@ impl ConsumerEngine {
         let Some(single_active) = queue
             .single_active
             .as_mut()
-            .filter(|single_active| single_active.next_check_ns <= now_ns)
+            .filter(|single_active| single_active.next_check <= now)
         else {
             return;
         };
-        single_active.next_check_ns = now_ns + CHECK_INTERVAL_NS;
+        single_active.next_check = now + CHECK_INTERVAL_NS;
         if single_active.active.is_none() && awaits_claims {
             return;
         }
@@ -200,9 +201,9 @@ mod tests {
             delivered: 0,
             credit: None,
             no_wait: false,
-            expires_ns: None,
+            expires_at: None,
             heartbeat_ns: 0,
-            next_heartbeat_ns: None,
+            next_heartbeat: None,
             window: None,
         }
     }

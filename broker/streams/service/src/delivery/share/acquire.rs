@@ -7,6 +7,7 @@ use crate::delivery::ConsumerEngine;
 use crate::delivery::consumer::Consumer;
 use crate::delivery::input::ConsumerKey;
 use crate::error::Error;
+use crate::instants::SteadyTime;
 use crate::machine::View;
 use crate::share::{AcquiredRange, Demand, LockHolder, Share, Waiter};
 
@@ -21,7 +22,7 @@ struct NewMessages {
 /// The locks that a reader gets from one consumer.
 struct Grant {
     holder: LockHolder,
-    deadline_ns: u64,
+    deadline: SteadyTime,
     ranges: Vec<AcquiredRange>,
 }
 
@@ -39,7 +40,7 @@ impl ConsumerEngine {
         if let Some(consumer) = self.consumers.get_mut(&key)
             && let Some(state) = consumer.kind.share_mut()
         {
-            consumer.last_used_ns = self.now_ns;
+            consumer.last_used = self.now;
             // Looking for closed waiters only when the queue would grow takes constant time per request.
             if state.waiters.len() == state.waiters.capacity() {
                 state.drop_closed_waiters();
@@ -83,7 +84,7 @@ impl ConsumerEngine {
             return None;
         }
         let consumer = self.consumers.get_mut(&key)?;
-        if consumer.reset.is_some() || consumer.pace.not_before_ns > self.now_ns {
+        if consumer.reset.is_some() || consumer.pace.not_before > self.now {
             return None;
         }
         consumer.kind.share_mut()?.waiters.pop_front()
@@ -95,7 +96,7 @@ impl ConsumerEngine {
         };
         let mut grant = Grant {
             holder: demand.holder,
-            deadline_ns: self.now_ns + consumer.ack_wait_ns(1),
+            deadline: self.now + consumer.ack_wait_ns(1),
             ranges: Vec::new(),
         };
         consumer.lock_redeliveries(demand, &mut grant);
@@ -152,7 +153,7 @@ impl Consumer {
     fn lock(&mut self, seq: u64, deliveries: u64, grant: &mut Grant) {
         self.delivered.consumer += 1;
         self.pending
-            .record_delivery(seq, self.delivered.consumer, deliveries, grant.deadline_ns);
+            .record_delivery(seq, self.delivered.consumer, deliveries, grant.deadline);
         self.pending.lock(seq, grant.holder);
         match grant.ranges.last_mut() {
             Some(last) if last.last_seq + 1 == seq && last.deliveries == deliveries => last.last_seq = seq,

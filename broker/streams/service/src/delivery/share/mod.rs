@@ -17,6 +17,7 @@ use super::consumer::{Consumer, ConsumerKind};
 use super::input::ConsumerKey;
 use crate::command;
 use crate::dead_letters::DeadLetterCause;
+use crate::instants::{Now, SteadyTime, WallTime};
 use crate::machine::ConsumerState;
 use crate::share::{DeadRecord, DeadRecords, MAX_DEAD_RECORDS, Share, ShareStatus, Waiter};
 
@@ -61,15 +62,17 @@ impl ConsumerKind {
 
 impl Consumer {
     /// Restores the pending messages. Those without a delay are due at once, and are then queued or found dead.
-    pub(super) fn restore_share(&mut self, state: &ConsumerState, now_ns: u64, wall_ns: u64) {
+    pub(super) fn restore_share(&mut self, state: &ConsumerState, now: Now) {
         self.pending.keep_order();
         let max_delay_ns = self.config.redelivery_delay_ns();
         for stored in state.pending.values() {
             let seq = stored.stream_seq;
             let count = u64::from(stored.delivery_count & !REJECTED_FLAG);
-            let delay_ns = stored.delivered_ns.saturating_sub(wall_ns).min(max_delay_ns);
+            let delay_ns = WallTime::from_ns(stored.delivered_ns)
+                .ns_since(now.wall)
+                .min(max_delay_ns);
             self.pending
-                .record_delivery(seq, stored.consumer_seq, count, now_ns + delay_ns);
+                .record_delivery(seq, stored.consumer_seq, count, now.steady + delay_ns);
             self.pending.set_state(seq, DeliveryState::Ended);
             if stored.delivery_count & REJECTED_FLAG != 0 {
                 self.mark_dead(seq, DeadLetterCause::Rejected);
@@ -89,7 +92,7 @@ impl Consumer {
         if self.pending.unlock(seq) {
             self.end_attempt(seq, end);
             if end.is_charged() {
-                self.store_pending(seq, 0, 0);
+                self.store_pending(seq, None, 0);
             }
         }
         if self.is_exhausted(seq) {
@@ -107,17 +110,17 @@ impl Consumer {
     fn mark_dead(&mut self, seq: u64, cause: DeadLetterCause) {
         if let Some(share) = self.kind.share_mut() {
             share.dead.insert(seq, cause);
-            self.pending.set_deadline(seq, u64::MAX);
+            self.pending.set_deadline(seq, SteadyTime::NEVER);
         }
     }
 
-    /// Replicates that a message's deliveries so far have ended, and that it is available from the wall time `available_ns`.
-    fn store_pending(&mut self, seq: u64, available_ns: u64, flags: u32) {
+    /// Replicates that a message's deliveries so far have ended, and that it is available from the time `available`, or else at once.
+    fn store_pending(&mut self, seq: u64, available: Option<WallTime>, flags: u32) {
         if let Some(unacked) = self.pending.get(seq) {
             let pending = command::Pending {
                 stream_seq: seq,
                 consumer_seq: unacked.consumer_seq,
-                delivered_ns: available_ns,
+                delivered_ns: available.map_or(0, WallTime::as_ns),
                 delivery_count: unacked.count as u32 | flags,
                 annotations: None,
             };

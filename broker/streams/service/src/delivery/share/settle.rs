@@ -9,6 +9,7 @@ use crate::dead_letters::DeadLetterCause;
 use crate::delivery::ConsumerEngine;
 use crate::delivery::attempts::DeliveryEnd;
 use crate::delivery::consumer::Consumer;
+use crate::instants::Now;
 use crate::machine::View;
 use crate::share::{Departure, LockHolder, SettleError, Settlement, Share, Verdict};
 
@@ -17,13 +18,6 @@ const MAX_SETTLED: u64 = 1 << 16;
 
 /// A lock restarts when its message is sent, if loading the message has taken longer than this.
 const MAX_LOAD_TIME_NS: u64 = 50_000_000;
-
-/// The monotonic and the wall time at which verdicts arrive.
-#[derive(Clone, Copy)]
-struct Now {
-    steady_ns: u64,
-    wall_ns: u64,
-}
 
 impl ConsumerEngine {
     /// Applies all of the verdicts or none, and replies once they are committed.
@@ -34,6 +28,7 @@ impl ConsumerEngine {
         settlements: &[Settlement],
         reply: oneshot::Sender<Result<(), SettleError>>,
     ) {
+        let now = self.times();
         let key = self.activate_any_by_name(share.stream().id(), share.consumer.name());
         let locked = key.and_then(|key| self.find_locked(self.consumers.get(&key)?, holder, settlements));
         let (Some(consumer), Some(locked)) = (key.and_then(|key| self.consumers.get_mut(&key)), locked)
@@ -42,15 +37,11 @@ impl ConsumerEngine {
             let _ = reply.send(Err(SettleError::NotLocked));
             return;
         };
-        let now = Now {
-            steady_ns: self.now_ns,
-            wall_ns: self.parts.clock.wall_ns(),
-        };
         let delay_ns = consumer.config.redelivery_delay_ns();
         for (seq, verdict) in locked {
             consumer.apply_verdict(seq, verdict, now, delay_ns);
         }
-        consumer.last_used_ns = self.now_ns;
+        consumer.last_used = self.now;
         let is_durable =
             |settlement: &Settlement| !matches!(settlement.verdict, Verdict::Renew | Verdict::Unsent);
         if settlements.iter().any(is_durable) {
@@ -107,10 +98,10 @@ impl ConsumerEngine {
         else {
             return;
         };
-        let deadline_ns = self.now_ns + consumer.ack_wait_ns(1);
-        let before_ns = deadline_ns.saturating_sub(MAX_LOAD_TIME_NS);
-        for seq in consumer.pending.confirm_locks(holder, seqs, before_ns) {
-            consumer.pending.set_deadline(seq, deadline_ns);
+        let deadline = self.now + consumer.ack_wait_ns(1);
+        let before = deadline - MAX_LOAD_TIME_NS;
+        for seq in consumer.pending.confirm_locks(holder, seqs, before) {
+            consumer.pending.set_deadline(seq, deadline);
         }
     }
 
@@ -134,23 +125,21 @@ impl Consumer {
     fn apply_verdict(&mut self, seq: u64, verdict: Verdict, now: Now, delay_ns: u64) {
         match verdict {
             Verdict::Accept | Verdict::Gap => self.finish_share(seq),
-            Verdict::Renew => self
-                .pending
-                .set_deadline(seq, now.steady_ns + self.ack_wait_ns(1)),
+            Verdict::Renew => self.pending.set_deadline(seq, now.steady + self.ack_wait_ns(1)),
             Verdict::Release if delay_ns == 0 || self.is_exhausted(seq) => {
                 self.requeue_share(seq, DeliveryEnd::Failed)
             }
             Verdict::Release => {
                 self.pending.unlock(seq);
                 self.end_attempt(seq, DeliveryEnd::Failed);
-                self.pending.set_deadline(seq, now.steady_ns + delay_ns);
-                self.store_pending(seq, now.wall_ns + delay_ns, 0);
+                self.pending.set_deadline(seq, now.steady + delay_ns);
+                self.store_pending(seq, Some(now.wall + delay_ns), 0);
             }
             Verdict::Reject => {
                 self.pending.unlock(seq);
                 self.end_attempt(seq, DeliveryEnd::Failed);
                 self.mark_dead(seq, DeadLetterCause::Rejected);
-                self.store_pending(seq, 0, REJECTED_FLAG);
+                self.store_pending(seq, None, REJECTED_FLAG);
             }
             Verdict::Unsent => self.requeue_share(seq, DeliveryEnd::Unsent),
         }

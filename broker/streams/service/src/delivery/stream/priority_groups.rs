@@ -12,6 +12,7 @@ use crate::delivery::picks::Pick;
 use crate::delivery::waiting::WaitingPull;
 use crate::delivery::{ConsumerEngine, EngineParts};
 use crate::events::{ConsumerEvent, Status};
+use crate::instants::SteadyTime;
 use crate::types::{PinnedClient, PullPriority, PullRequest};
 
 const LOWEST_PRIORITY: i64 = 9;
@@ -19,8 +20,8 @@ const LOWEST_PRIORITY: i64 = 9;
 pub(in crate::delivery) struct Pin {
     pub(in crate::delivery) client: PinnedClient,
     group: String,
-    /// Monotonic time of the pinned client's last pull.
-    renewed_ns: u64,
+    /// Time of the pinned client's last pull.
+    renewed_at: SteadyTime,
 }
 
 impl Consumer {
@@ -28,7 +29,7 @@ impl Consumer {
     pub(in crate::delivery) fn check_priority(
         &mut self,
         request: &PullRequest,
-        now_ns: u64,
+        now: SteadyTime,
     ) -> Option<Status> {
         let policy = self.config.priority_policy;
         let invalid = |reason| Some(Status::BadRequest(reason));
@@ -68,7 +69,7 @@ impl Consumer {
         if *pin.client.id != *requested.pin_id {
             return Some(Status::PinMismatch);
         }
-        pin.renewed_ns = now_ns;
+        pin.renewed_at = now;
         None
     }
 
@@ -133,7 +134,7 @@ impl Consumer {
     }
 
     /// Pins a client for a delivery if none is. Returns whether it pinned one.
-    pub(in crate::delivery) fn offer_pin(&mut self, parts: &EngineParts, now_ns: u64) -> bool {
+    pub(in crate::delivery) fn offer_pin(&mut self, parts: &EngineParts, now: SteadyTime) -> bool {
         let Some(stream) = self.kind.stream_mut() else {
             return false;
         };
@@ -156,14 +157,14 @@ impl Consumer {
                 since_ns,
             },
             group: requested.group.clone(),
-            renewed_ns: now_ns,
+            renewed_at: now,
         }));
         true
     }
 
-    pub(in crate::delivery) fn pin_deadline(&self) -> Option<u64> {
+    pub(in crate::delivery) fn pin_deadline(&self) -> Option<SteadyTime> {
         let timeout_ns = self.config.priority_timeout_ns.unsigned_abs();
-        Some(self.pin()?.renewed_ns.saturating_add(timeout_ns))
+        Some(self.pin()?.renewed_at + timeout_ns)
     }
 
     fn pin(&self) -> Option<&Pin> {
@@ -205,7 +206,7 @@ impl ConsumerEngine {
         if let Some(consumer) = self.consumers.get_mut(&key)
             && consumer
                 .pin_deadline()
-                .is_some_and(|deadline_ns| deadline_ns <= self.now_ns)
+                .is_some_and(|deadline| deadline <= self.now)
             && let Some(pin) = consumer.take_pin()
         {
             ConsumerEvent::Unpinned {

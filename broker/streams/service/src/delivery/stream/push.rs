@@ -11,6 +11,7 @@ use crate::delivery::credit::RecipientCredit;
 use crate::error::Error;
 use crate::events::{Status, StreamEvents, Target};
 use crate::handle::ConsumerRef;
+use crate::instants::SteadyTime;
 
 /// Maximum flow control window: bytes in flight to the client.
 const MAX_WINDOW_BYTES: u64 = 32 << 20;
@@ -46,14 +47,14 @@ pub(in crate::delivery) struct Push {
     readers: Vec<Reader>,
     /// The subject of the next message, if one of `readers` may not read it.
     denied_subject: Option<Box<[u8]>>,
-    /// Monotonic time of the next interest check.
-    pub(in crate::delivery) next_check_ns: u64,
+    /// Time of the next interest check.
+    pub(in crate::delivery) next_check: SteadyTime,
     check_interval_ns: u64,
     /// Held while there is no subscriber, so that a new subscription wakes the consumer immediately.
     pub(in crate::delivery) wait_guard: Option<WaitGuard>,
     pub(in crate::delivery) flow: Option<FlowControl>,
-    /// Monotonic time of the next heartbeat; `None` if heartbeats are disabled.
-    pub(in crate::delivery) next_heartbeat_ns: Option<u64>,
+    /// Time of the next heartbeat; `None` if heartbeats are disabled.
+    pub(in crate::delivery) next_heartbeat: Option<SteadyTime>,
 }
 
 /// Flow control state: tracks the bytes sent that no client response covers yet.
@@ -69,7 +70,7 @@ pub(in crate::delivery) struct FlowControl {
 }
 
 impl Push {
-    pub(in crate::delivery) fn new(to: Target, config: &ConsumerConfig, now_ns: u64) -> Self {
+    pub(in crate::delivery) fn new(to: Target, config: &ConsumerConfig, now: SteadyTime) -> Self {
         let is_copying = config.direct || config.sourcing;
         Self {
             to,
@@ -79,7 +80,7 @@ impl Push {
             deliver_group: (!config.deliver_group.is_empty()).then(|| config.deliver_group.as_bytes().into()),
             readers: Vec::new(),
             denied_subject: None,
-            next_check_ns: now_ns,
+            next_check: now,
             check_interval_ns: INITIAL_CHECK_INTERVAL_NS,
             wait_guard: None,
             flow: config.flow_control.then(if is_copying {
@@ -87,7 +88,7 @@ impl Push {
             } else {
                 FlowControl::new
             }),
-            next_heartbeat_ns: None,
+            next_heartbeat: None,
         }
     }
 
@@ -97,7 +98,7 @@ impl Push {
     }
 
     /// Records the result of an interest check and schedules the next. `consumers` is the number of active consumers.
-    pub(in crate::delivery) fn record_interest(&mut self, active: bool, now_ns: u64, consumers: usize) {
+    pub(in crate::delivery) fn record_interest(&mut self, active: bool, now: SteadyTime, consumers: usize) {
         if active != self.active {
             self.check_interval_ns = INITIAL_CHECK_INTERVAL_NS;
         }
@@ -111,7 +112,7 @@ impl Push {
             ACTIVE_CHECK_INTERVAL_NS.max(scaled_ns)
         };
         self.check_interval_ns = self.check_interval_ns.min(max_interval_ns);
-        self.next_check_ns = now_ns + self.check_interval_ns;
+        self.next_check = now + self.check_interval_ns;
         self.check_interval_ns = (self.check_interval_ns * 2).min(max_interval_ns);
     }
 
