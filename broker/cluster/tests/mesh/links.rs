@@ -409,7 +409,7 @@ async fn malformed_message_blocks_the_link_until_it_is_reopened() {
     while open().await.is_err() {}
     assert_eq!(open().await.unwrap(), &b"\x01\x03"[..]);
     node.transport.set_peers(peers(2, address));
-    while open().await.unwrap() != b"\x01\x00\x09"[..] {}
+    while open().await.unwrap() != b"\x01\x00"[..] {}
     let filter = b"\x01\x01\x02$G\x02\x00\x01a\x01";
     stranger
         .send(1, Service::Live, Bytes::from_static(filter))
@@ -423,7 +423,7 @@ async fn malformed_message_blocks_the_link_until_it_is_reopened() {
     assert_eq!(call(b"\x01\x02\x02").await.unwrap(), &b"\x01\x02"[..]);
     assert!(!node.node.accounts.global().has_interest(b"a"));
     assert_eq!(call(b"\x09").await.unwrap(), &b"\x01\x02"[..]);
-    assert_eq!(open().await.unwrap(), &b"\x01\x00\x09"[..]);
+    assert_eq!(open().await.unwrap(), &b"\x01\x00"[..]);
     assert_eq!(call(b"\x01\x02\x00").await.unwrap(), &b"\x01\x00"[..]);
     // A fence whose count does not match requests a resync.
     assert_eq!(call(b"\x01\x02\x05").await.unwrap(), &b"\x01\x01"[..]);

@@ -186,7 +186,7 @@ fn delivered_request_gets_no_notice_from_an_empty_queue_group() {
 }
 
 #[test]
-fn message_for_a_departed_queue_member_is_redirected_only_within_its_node() {
+fn message_for_a_departed_queue_member_goes_to_a_member_on_any_node() {
     let cluster = TestCluster::new(3);
     let [leaves, stays] = [0, 1].map(|worker| cluster.subscribe(1, worker, "q", Some("g")));
     let other = cluster.subscribe(1, 0, "r", Some("g"));
@@ -204,13 +204,8 @@ fn message_for_a_departed_queue_member_is_redirected_only_within_its_node() {
     drop(held);
     cluster.run_until_idle();
     assert_eq!(cluster.received(&stays).len(), 50);
-    let found = cluster.received(&elsewhere).len();
-    assert!((1..50).contains(&found));
-    assert_eq!(
-        cluster.no_responders_count(&client),
-        50 - found,
-        "one that left has none of its node, and no other node is asked"
-    );
+    assert_eq!(cluster.received(&elsewhere).len(), 50);
+    assert_eq!(cluster.no_responders_count(&client), 0);
 }
 
 #[test]
