@@ -18,6 +18,7 @@ mod deadlines;
 mod disconnects;
 mod info;
 mod input;
+mod invariants;
 mod jobs;
 mod losses;
 mod moves;
@@ -281,6 +282,9 @@ impl ConsumerEngine {
             if let Some(consumer) = self.consumers.get_mut(&key) {
                 consumer.is_ready = false;
                 self.serve(key);
+                if cfg!(debug_assertions) {
+                    self.assert_invariants(key);
+                }
             }
             if self.parts.clock.steady() > end {
                 return;

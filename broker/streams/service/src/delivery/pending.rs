@@ -126,6 +126,10 @@ impl PendingAcks {
         self.unacked.iter().next().map(|(&seq, unacked)| (seq, unacked))
     }
 
+    pub(super) fn last_seq(&self) -> Option<u64> {
+        self.unacked.last_key_value().map(|(&seq, _)| seq)
+    }
+
     pub(super) fn sequences(&self) -> impl Iterator<Item = u64> {
         self.unacked.keys().copied()
     }
