@@ -19,6 +19,7 @@ mod limits;
 mod live;
 mod node_name;
 mod nouns;
+mod permission_table;
 mod queue_peek;
 mod rabbitmq;
 mod resources;
