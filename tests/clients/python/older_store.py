@@ -19,6 +19,7 @@ import sys
 from collections.abc import Callable, Iterator
 from typing import Any
 
+import kafka_share_wire as share
 import paho.mqtt.client as paho
 import pika
 from checks import expect, expect_equal
@@ -30,6 +31,8 @@ PARTS = ["applied", "tail", "new"]
 PART, FORMAT = sys.argv[1], int(sys.argv[2])
 NODES = [json.loads(ports) for ports in sys.argv[3:]]
 PORTS = NODES[0]
+# A cluster with a node down cannot place three new replicas.
+REPLICAS = 3 if len(NODES) == 3 else 1
 PARTS_SO_FAR = PARTS[: PARTS.index(PART) + 1]
 KAFKA = {"bootstrap.servers": f"{HOST}:{PORTS['kafka']}", "log_level": 2, "retry.backoff.ms": 10}
 # Record timestamps must not depend on the real time, because the broker's clock is set to a fixed date.
@@ -137,10 +140,8 @@ def consumer(group: str) -> contextlib.closing[Consumer]:
 
 def write_kafka() -> None:
     """Commits one transaction and leaves another open, which the next part's producer aborts."""
-    # A cluster with a node down cannot place three new replicas.
-    replicas = 3 if len(NODES) == 3 else 1
     for kind in ["idempotent", "transactional"]:
-        created = Connection(f"{HOST}:{PORTS['kafka']}").create(f"{PART}-{kind}", replicas=replicas)
+        created = Connection(f"{HOST}:{PORTS['kafka']}").create(f"{PART}-{kind}", replicas=REPLICAS)
         expect_equal(created.error_code, 0, "topic creation")
     for name in PARTS_SO_FAR:
         produce_idempotent(name, PART)
@@ -204,6 +205,26 @@ def check_malformed_batches() -> None:
         expect_equal([(record.offset(), len(record)) for record in records], expected, "offsets and sizes")
 
 
+def share_broker() -> Any:
+    return share.Connection(f"{HOST}:{PORTS['kafka']}")
+
+
+def write_share_group() -> None:
+    """The group accepts the first of three records, and releases the second."""
+    broker = share_broker()
+    topic = broker.create_queue(f"{PART}-shared")
+    expect_equal(broker.produce(topic, batch([(TIMESTAMP_MS, None, b"job")] * 3)).error_code, 0, "producing")
+    member = share.Member(broker, topic)
+    member.take(2, records=2, exact=True)
+    member.settle(0, 0, share.ACCEPT)
+    member.settle(1, 1, share.RELEASE)
+
+
+def check_share_group(name: str) -> None:
+    deliveries = share.Member(share_broker(), f"{name}-shared").take(2, records=2, exact=True)
+    expect_equal([found[1:3] for found in deliveries], [(1, 2), (2, 1)], "offsets and delivery counts")
+
+
 def call(port: str, method: str, path: str, body: object = None, user: str = "app") -> Any:
     """Calls an HTTP API. Each user's password is its name."""
     login = base64.b64encode(f"{user}:{user}".encode()).decode()
@@ -255,8 +276,10 @@ def mirrored(name: str, sequence: int) -> Any:
 
 
 def write_mirror() -> None:
-    for config in [{"name": PART}, {"name": f"{PART}-mirror", "mirror": {"name": PART}}]:
-        expect_equal(request(f"$JS.API.STREAM.CREATE.{config['name']}", config).get("error"), None, "error")
+    configs: list[dict[str, object]] = [{"name": PART}, {"name": f"{PART}-mirror", "mirror": {"name": PART}}]
+    for config in configs:
+        created = request(f"$JS.API.STREAM.CREATE.{config['name']}", config | {"num_replicas": REPLICAS})
+        expect_equal(created.get("error"), None, "error")
     for name in PARTS_SO_FAR:
         mirrored(name, request(name, PART)["seq"])
 
@@ -289,6 +312,7 @@ def main() -> None:
         (2, write_kafka, check_kafka),
         (5, write_schema, check_schema),
         (5, write_mirror, check_mirror),
+        (7, write_share_group, check_share_group),
     ]:
         if FORMAT >= first_format:
             write()

@@ -23,7 +23,7 @@ use self::archive::OPENED_AT_S;
 
 const NEWEST_FORMAT: u8 = 8;
 /// The format that an older cluster commits without waiting for all its nodes.
-const MIN_CLUSTER_FORMAT: u8 = 6;
+const MIN_CLUSTER_FORMAT: u8 = 7;
 
 struct Release {
     commit: &'static str,
@@ -31,26 +31,31 @@ struct Release {
 }
 
 /// The releases with an archive of a standalone broker.
-const RELEASES: [Release; 4] = [
+const RELEASES: [Release; 5] = [
     Release {
         commit: "301b644",
         format: 1,
     },
-    CLUSTER_RELEASE,
+    FORMAT_2,
     Release {
         commit: "fc8c57df",
         format: 5,
     },
+    FORMAT_6,
     Release {
-        commit: "379b8e16",
-        format: 6,
+        commit: "ab0398f2",
+        format: 7,
     },
 ];
 
-/// The release that also has an archive of each node of a cluster.
-const CLUSTER_RELEASE: Release = Release {
+// These releases also have an archive of each node of a cluster.
+const FORMAT_2: Release = Release {
     commit: "4662c1f",
     format: 2,
+};
+const FORMAT_6: Release = Release {
+    commit: "379b8e16",
+    format: 6,
 };
 const CLUSTER_SIZE: usize = 3;
 
@@ -139,25 +144,35 @@ async fn stores_of_older_brokers_open_intact() -> Result<()> {
     Ok(())
 }
 
-async fn check_cluster(started_nodes: usize, format: u8) -> Result<()> {
+async fn check_cluster(release: &Release, started_nodes: usize, format: u8) -> Result<()> {
     let clock = archive::clock_at(OPENED_AT_S)?;
     let ports = free_ports(CLUSTER_SIZE)?;
     let mut nodes = Vec::new();
     for number in 0..started_nodes {
         let launch = archive::cluster_node(&binaries::broker()?, &clock, number, &ports)?;
-        archive::unpack(&format!("{}-n{number}", CLUSTER_RELEASE.commit), &launch)?;
+        archive::unpack(&format!("{}-n{number}", release.commit), &launch)?;
         nodes.push(launch.start()?);
     }
-    let checked = check(&nodes, &CLUSTER_RELEASE, CLUSTER_SIZE, format).await;
+    let checked = check(&nodes, release, CLUSTER_SIZE, format).await;
     checked.with_context(|| logs(&nodes))
 }
 
 #[tokio::test]
-async fn an_older_cluster_opens_with_all_nodes_upgraded_at_once() -> Result<()> {
-    check_cluster(CLUSTER_SIZE, NEWEST_FORMAT).await
+async fn a_format_2_cluster_opens_with_all_nodes_upgraded_at_once() -> Result<()> {
+    check_cluster(&FORMAT_2, CLUSTER_SIZE, NEWEST_FORMAT).await
 }
 
 #[tokio::test]
-async fn an_older_cluster_serves_with_two_of_three_nodes() -> Result<()> {
-    check_cluster(2, MIN_CLUSTER_FORMAT).await
+async fn a_format_2_cluster_serves_with_two_of_three_nodes() -> Result<()> {
+    check_cluster(&FORMAT_2, 2, MIN_CLUSTER_FORMAT).await
+}
+
+#[tokio::test]
+async fn a_format_6_cluster_opens_with_all_nodes_upgraded_at_once() -> Result<()> {
+    check_cluster(&FORMAT_6, CLUSTER_SIZE, NEWEST_FORMAT).await
+}
+
+#[tokio::test]
+async fn a_format_6_cluster_serves_with_two_of_three_nodes() -> Result<()> {
+    check_cluster(&FORMAT_6, 2, MIN_CLUSTER_FORMAT).await
 }

@@ -64,7 +64,8 @@ pub async fn write_first_half(api: &mut Api, replicas: usize) -> Result<()> {
 pub async fn write_second_half(api: &mut Api, replicas: usize) -> Result<()> {
     publish(api, MESSAGES / 2 + 1..=MESSAGES).await?;
     for sequence in DELETED_SEQUENCES {
-        let body = json!({"seq": sequence, "no_erase": sequence % 2 == 0});
+        // An erasure would flush the state, and leave no tail in the log.
+        let body = json!({"seq": sequence, "no_erase": true});
         api.call_ok(&format!("STREAM.MSG.DELETE.{FILE}"), &body).await?;
     }
     if replicas == 1 {
