@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::calls::{ClusterQuery, NodeCall};
+use crate::model::paging::MAX_LIMIT;
 use crate::model::{BucketKind, Follower, ListQuery, Page, QueueCounts, Stats, U64, time};
-use crate::paging::MAX_LIMIT;
 use crate::{Error, Result, Service, Store};
 
 /// Timeout for refreshing metadata. Without a quorum, a read continues with this node's copy.

@@ -12,10 +12,10 @@ use mainstem_streams::TrustedClock;
 use serde::{Deserialize, Serialize};
 
 use crate::calls::{ClusterQuery, NodeCall};
+use crate::model::paging::MAX_LIMIT;
 use crate::model::{
     ChannelState, ClientSubscription, Connection, ConnectionFilter, ConnectionPage, ListQuery, Protocol, time,
 };
-use crate::paging::MAX_LIMIT;
 use crate::{Result, Service};
 
 const SORT_KEYS: [&str; 6] = [

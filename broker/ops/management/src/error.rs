@@ -2,6 +2,7 @@
 
 use axum::http::StatusCode;
 use front_http_common::Rejection;
+use mainstem_admin_api::paging::UnknownSortKey;
 use mainstem_auth::{ChangeError, Outcome};
 use mainstem_core::budget::ChargeError;
 use mainstem_exchanges::Refusal;
@@ -75,6 +76,12 @@ impl ChangeError for Error {
             Kind::Timeout => Outcome::Unknown,
             _ => Outcome::Failed,
         }
+    }
+}
+
+impl From<UnknownSortKey> for Error {
+    fn from(error: UnknownSortKey) -> Self {
+        Kind::Invalid.with(error)
     }
 }
 

@@ -13,8 +13,8 @@ use tokio::time::timeout;
 use wire_amqp::Table;
 
 use crate::calls::READ_TIMEOUT;
+use crate::model::paging::MAX_LIMIT;
 use crate::model::{Binding, BindingFilter, DestinationType, Exchange, ListQuery, Page, U64};
-use crate::paging::MAX_LIMIT;
 use crate::queues::require_name;
 use crate::{Error, Kind, Result, Service, table, version};
 
@@ -201,7 +201,7 @@ impl Service {
         encode: Encoder,
     ) -> Result<()> {
         let work = async {
-            let link = new.link()?;
+            let link = link_of(new)?;
             permissions::bind(actor.principal(), link)?;
             self.check_destination(actor, link).await?;
             Ok(self
@@ -211,7 +211,7 @@ impl Service {
                 .await?)
         };
         actor
-            .change(Right::Topology, "binding.create", &new.label(), work)
+            .change(Right::Topology, "binding.create", &label_of(new), work)
             .await
     }
 
@@ -220,12 +220,12 @@ impl Service {
         let work = async {
             let topology = self.topology(actor).await?;
             let candidates = similar_bindings(&topology, old);
-            self.remove_link(actor, old.link()?, &encode_arguments(&old.arguments)?)
+            self.remove_link(actor, link_of(old)?, &encode_arguments(&old.arguments)?)
                 .await?;
             Ok(candidates.iter().any(|id| find_binding(&topology, id).is_none()))
         };
         actor
-            .change(Right::Topology, "binding.delete", &old.label(), work)
+            .change(Right::Topology, "binding.delete", &label_of(old), work)
             .await
     }
 
@@ -234,7 +234,7 @@ impl Service {
         let found = find_binding(&*self.topology(actor).await?, id);
         let label = found
             .as_ref()
-            .map_or_else(|| id.to_owned(), |found| binding(found).label());
+            .map_or_else(|| id.to_owned(), |found| label_of(&binding(found)));
         let work = async {
             let found = found.ok_or_else(|| Error::not_found("binding", id))?;
             let shown = binding(&found);
@@ -242,7 +242,7 @@ impl Service {
                 actor,
                 Link {
                     key: Some(&found.1.key),
-                    ..shown.link()?
+                    ..link_of(&shown)?
                 },
                 &found.1.arguments,
             )
@@ -274,22 +274,23 @@ impl Service {
     }
 }
 
-impl Binding {
-    pub(crate) fn link(&self) -> Result<Link<'_>> {
-        let destination = match self.destination_type {
-            DestinationType::Queue => Destination::Queue(require_name(&self.destination)?),
-            DestinationType::Exchange => Destination::Exchange(require_name(&self.destination)?),
-        };
-        Ok(Link {
-            source: require_name(&self.source)?,
-            destination,
-            key: Some(self.routing_key.as_bytes()),
-        })
-    }
+pub(crate) fn link_of(binding: &Binding) -> Result<Link<'_>> {
+    let destination = match binding.destination_type {
+        DestinationType::Queue => Destination::Queue(require_name(&binding.destination)?),
+        DestinationType::Exchange => Destination::Exchange(require_name(&binding.destination)?),
+    };
+    Ok(Link {
+        source: require_name(&binding.source)?,
+        destination,
+        key: Some(binding.routing_key.as_bytes()),
+    })
+}
 
-    fn label(&self) -> String {
-        format!("{} -> {} ({})", self.source, self.destination, self.routing_key)
-    }
+fn label_of(binding: &Binding) -> String {
+    format!(
+        "{} -> {} ({})",
+        binding.source, binding.destination, binding.routing_key
+    )
 }
 
 /// The IDs of the bindings that differ from `wanted` at most in their arguments.

@@ -17,20 +17,18 @@ use crate::connections::ClusterConnectionId;
 use crate::model::{ClientSubscription, Connection, Group, GroupAssignment, GroupMember, Protocol};
 use crate::{Result, Service};
 
-impl From<member_list::Member> for GroupMember {
-    fn from(member: member_list::Member) -> Self {
-        let assignments = member.assignments.into_iter().map(|item| GroupAssignment {
-            topic: item.topic,
-            partitions: item.partitions,
-        });
-        Self {
-            id: member.id,
-            instance_id: member.instance_id,
-            client_id: member.client_id,
-            host: member.host,
-            connection: None,
-            assignments: assignments.collect(),
-        }
+pub(crate) fn group_member(member: member_list::Member) -> GroupMember {
+    let assignments = member.assignments.into_iter().map(|item| GroupAssignment {
+        topic: item.topic,
+        partitions: item.partitions,
+    });
+    GroupMember {
+        id: member.id,
+        instance_id: member.instance_id,
+        client_id: member.client_id,
+        host: member.host,
+        connection: None,
+        assignments: assignments.collect(),
     }
 }
 
@@ -180,7 +178,7 @@ impl NodeCall for FindMembers {
         let found = member_list::find_members(&store.topics, &self.account, &is_wanted).await;
         Ok(found
             .into_iter()
-            .map(|(group, member)| (group, member.into()))
+            .map(|(group, member)| (group, group_member(member)))
             .collect())
     }
 }

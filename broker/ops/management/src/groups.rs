@@ -7,13 +7,13 @@ use mainstem_core::auth::{Principal, Role};
 use mainstem_core::reserved;
 use mainstem_streams::LeaderLocation;
 use mainstem_topics::groups::lag::{self, GroupLag};
-use mainstem_topics::groups::share;
 use mainstem_topics::records::backlog::{self, Backlog, Position};
 use serde::{Deserialize, Serialize};
 use wire_kafka::ErrorCode;
 use wire_kafka::messages::DeleteGroupsRequest;
 
 use crate::calls::{ClusterQuery, NodeCall, READ_TIMEOUT};
+use crate::group_members::group_member;
 use crate::group_members::may_see;
 use crate::model::{Group, GroupPartition, ListQuery, Page, ShareCounts, U64};
 use crate::{Error, Result, Service, Store};
@@ -209,22 +209,6 @@ impl Service {
     }
 }
 
-impl Group {
-    pub(crate) fn is_share_group(&self) -> bool {
-        self.protocol == share::PROTOCOL
-    }
-}
-
-impl GroupPartition {
-    /// A counter that grows as the group finishes records. One slow record holds back a share group's offset, but not this.
-    fn consumed(&self) -> u64 {
-        match (self.share, self.end_offset, self.lag) {
-            (Some(_), Some(end), Some(lag)) => end.0.saturating_sub(lag),
-            _ => self.offset.0,
-        }
-    }
-}
-
 /// Adds up a share group's counts. `None` if those of a partition are unknown.
 fn total_counts(partitions: &[GroupPartition]) -> Option<ShareCounts> {
     let mut total = ShareCounts::default();
@@ -315,7 +299,12 @@ fn group(found: GroupLag) -> Group {
         state: found.state,
         members: found.members,
         partitions: partitions.collect(),
-        member_list: found.member_list.into_iter().flatten().map(Into::into).collect(),
+        member_list: found
+            .member_list
+            .into_iter()
+            .flatten()
+            .map(group_member)
+            .collect(),
         ..Group::default()
     }
 }

@@ -113,7 +113,7 @@ impl NodeCall for Scrub {
             store.streams.start_scrub();
         }
         let status = store.streams.integrity();
-        let integrity = Integrity::from(&status);
+        let integrity = integrity_of(&status);
         let unreadable = status
             .unreadable
             .into_iter()
@@ -148,20 +148,18 @@ impl NodeCall for AcceptLoss {
     }
 }
 
-impl From<&IntegrityStatus> for Integrity {
-    fn from(status: &IntegrityStatus) -> Self {
-        let time = |unix_s: u64| (unix_s > 0).then(|| model::time(unix_s.saturating_mul(1_000_000_000)));
-        Self {
-            scrubbing: status.scrub.is_running,
-            verified_bytes: status.scrub.verified_bytes,
-            total_bytes: status.scrub.total_bytes,
-            scrub_completed: time(status.scrub.completed_unix_s),
-            scrub_due: time(status.scrub.due_unix_s),
-            damage_found: status.damage_found,
-            damage_repaired: status.damage_repaired,
-            damage_outstanding: status.damage_outstanding,
-            pending_erasures: status.pending_erasures,
-        }
+pub(crate) fn integrity_of(status: &IntegrityStatus) -> Integrity {
+    let time = |unix_s: u64| (unix_s > 0).then(|| model::time(unix_s.saturating_mul(1_000_000_000)));
+    Integrity {
+        scrubbing: status.scrub.is_running,
+        verified_bytes: status.scrub.verified_bytes,
+        total_bytes: status.scrub.total_bytes,
+        scrub_completed: time(status.scrub.completed_unix_s),
+        scrub_due: time(status.scrub.due_unix_s),
+        damage_found: status.damage_found,
+        damage_repaired: status.damage_repaired,
+        damage_outstanding: status.damage_outstanding,
+        pending_erasures: status.pending_erasures,
     }
 }
 

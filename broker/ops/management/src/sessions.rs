@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::calls::{ClusterQuery, NodeCall};
 use crate::connections::{ClusterConnectionId, may_disconnect};
+use crate::model::paging::MAX_LIMIT;
 use crate::model::{ListQuery, MqttSession, MqttSubscription, Page};
-use crate::paging::MAX_LIMIT;
 use crate::session_backlogs::CountBacklogs;
 use crate::{Kind, Result, Service};
 

@@ -20,19 +20,6 @@ const MAX_HISTORY: u8 = 64;
 /// Maximum attempts of an unconditional update that other updates keep overtaking.
 const MAX_UPDATE_ATTEMPTS: usize = 32;
 
-impl BucketKind {
-    pub(crate) fn prefix(self) -> &'static str {
-        match self {
-            Self::Kv => "KV_",
-            Self::Object => "OBJ_",
-        }
-    }
-
-    fn stream(self, name: &str) -> String {
-        format!("{}{name}", self.prefix())
-    }
-}
-
 impl Service {
     /// Lists streams, except those that back queues, topics and buckets.
     pub async fn streams(

@@ -33,8 +33,8 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 pub(crate) use self::json::Json;
+use crate::model::paging::MAX_LIMIT;
 use crate::model::{History, HistoryQuery, ListQuery, Overview};
-use crate::paging::MAX_LIMIT;
 use crate::{Error, Kind, Result, Service};
 
 pub(crate) type Routes = OpenApiRouter<Arc<Service>>;

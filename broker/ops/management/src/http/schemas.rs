@@ -9,7 +9,7 @@ use utoipa_axum::routes;
 
 use super::{Admin, Json, List, Routes};
 use crate::Result;
-use crate::message_ops::model::{
+use crate::model::messages::{
     DeletedSchemas, NewSchema, RegisteredSchema, SchemaCheck, SchemaCompatibility, SchemaQuery,
     SchemaSubject, SchemaVersion,
 };

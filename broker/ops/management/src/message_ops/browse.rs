@@ -253,7 +253,7 @@ impl Service {
                     actor,
                     page.into_entries(),
                     max_bytes.min(MAX_PAGE_BYTES),
-                    query.decoding(Decoding::Readable),
+                    Decoding::requested(query, Decoding::Readable),
                 )
                 .await?,
             next: encode_cursor(logs, &highs),
@@ -405,7 +405,7 @@ impl Export {
                 &self.actor,
                 entries,
                 usize::MAX,
-                self.query.decoding(Decoding::Standard),
+                Decoding::requested(&self.query, Decoding::Standard),
             )
             .await
     }

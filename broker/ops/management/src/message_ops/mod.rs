@@ -10,7 +10,6 @@ mod http;
 mod import;
 pub(crate) mod live;
 mod log;
-pub mod model;
 mod offsets;
 mod payload;
 mod publish;
@@ -28,6 +27,7 @@ pub(crate) use self::offsets::CommitOffsets;
 pub(crate) use self::search::ScanMessages;
 pub(crate) use self::stream_calls::{GetBounds, ReadMessages, RemoveMessages, WaitForMessages};
 use crate::{Kind, Result};
+use mainstem_admin_api::messages as model;
 
 fn lossy_text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()

@@ -43,9 +43,9 @@ pub(super) enum Decoding {
     Readable,
 }
 
-impl MessageQuery {
-    pub(super) fn decoding(&self, default: Decoding) -> Decoding {
-        match (self.decode, self.readable) {
+impl Decoding {
+    pub(super) fn requested(query: &MessageQuery, default: Decoding) -> Decoding {
+        match (query.decode, query.readable) {
             (Some(false), _) => Decoding::Off,
             (_, Some(false)) => Decoding::Standard,
             (_, Some(true)) => Decoding::Readable,

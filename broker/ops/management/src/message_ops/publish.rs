@@ -19,7 +19,7 @@ impl Service {
     pub async fn publish_message(&self, actor: &Actor, message: &NewMessage) -> Result<Published> {
         let kind = format!("{:?}", message.kind).to_lowercase();
         let work = async {
-            message.check_fields(&kind)?;
+            check_fields(message, &kind)?;
             let principal = actor.principal();
             let value = self.encode_payload(actor, message).await?;
             let payload = value.as_deref().unwrap_or_default();
@@ -77,7 +77,7 @@ impl Service {
         let publish = nats::Publish {
             subject: &message.name,
             reply,
-            headers: &message.headers_and_properties(),
+            headers: &headers_and_properties(message),
             payload,
             ..nats::Publish::default()
         };
@@ -115,7 +115,7 @@ impl Service {
             content_type: message.content_type.as_deref(),
             response_topic: message.reply_to.as_deref(),
             correlation_data: message.correlation_id.as_deref().map(str::as_bytes),
-            user_properties: &message.user_headers(),
+            user_properties: &user_headers(message),
             payload,
         };
         client.publish(&publish).await?;
@@ -131,7 +131,7 @@ impl Service {
         value: Option<&[u8]>,
     ) -> Result<Published> {
         let store = self.store()?;
-        let mut headers = message.headers_and_properties();
+        let mut headers = headers_and_properties(message);
         headers.extend(message.reply_to.clone().map(|to| ("reply-to".to_owned(), to)));
         let headers: Vec<_> = headers
             .iter()
@@ -170,8 +170,7 @@ impl Service {
         let (exchange, key) = exchange_and_key(message.kind, &message.name, message.key.as_deref());
         mainstem_queues::permissions::publish(principal, exchange, key.as_bytes())?;
         let headers = amqp::table(
-            &message
-                .user_headers()
+            &user_headers(message)
                 .into_iter()
                 .map(|(name, value)| (name, serde_json::Value::from(value)))
                 .collect(),
@@ -233,43 +232,42 @@ fn short_bytes(text: &Option<String>) -> Result<Option<ShortBytes<'_>>> {
         .map(|text| ShortBytes(text.as_bytes())))
 }
 
-impl NewMessage {
-    fn check_fields(&self, kind: &str) -> Result<()> {
-        use AddressKind::{Exchange, Mqtt, Queue, Topic};
-        let fields: [(&str, bool, &[AddressKind]); 6] = [
-            ("key", self.key.is_some(), &[Topic, Exchange]),
-            ("partition", self.partition.is_some(), &[Topic]),
-            ("qos", self.qos.is_some(), &[Mqtt]),
-            ("retain", self.retain.is_some(), &[Mqtt]),
-            ("expiry_ms", self.expiry_ms.is_some(), &[Mqtt, Exchange, Queue]),
-            ("priority", self.priority.is_some(), &[Exchange, Queue]),
-        ];
-        fields.into_iter().try_for_each(|(field, is_set, kinds)| {
-            require(
-                !is_set || kinds.contains(&self.kind),
-                &format!("{field} does not apply to the kind {kind:?}"),
-            )
-        })
-    }
+fn check_fields(message: &NewMessage, kind: &str) -> Result<()> {
+    use AddressKind::{Exchange, Mqtt, Queue, Topic};
+    let fields: [(&str, bool, &[AddressKind]); 6] = [
+        ("key", message.key.is_some(), &[Topic, Exchange]),
+        ("partition", message.partition.is_some(), &[Topic]),
+        ("qos", message.qos.is_some(), &[Mqtt]),
+        ("retain", message.retain.is_some(), &[Mqtt]),
+        ("expiry_ms", message.expiry_ms.is_some(), &[Mqtt, Exchange, Queue]),
+        ("priority", message.priority.is_some(), &[Exchange, Queue]),
+    ];
+    fields.into_iter().try_for_each(|(field, is_set, kinds)| {
+        require(
+            !is_set || kinds.contains(&message.kind),
+            &format!("{field} does not apply to the kind {kind:?}"),
+        )
+    })
+}
 
-    fn user_headers(&self) -> Headers {
-        self.headers
-            .iter()
-            .map(|header| (header.name.clone(), header.value.clone()))
-            .collect()
-    }
+fn user_headers(message: &NewMessage) -> Headers {
+    message
+        .headers
+        .iter()
+        .map(|header| (header.name.clone(), header.value.clone()))
+        .collect()
+}
 
-    fn headers_and_properties(&self) -> Headers {
-        let properties = [
-            ("content-type", &self.content_type),
-            ("correlation-id", &self.correlation_id),
-        ];
-        let mut headers = self.user_headers();
-        headers.extend(
-            properties
-                .into_iter()
-                .filter_map(|(name, value)| Some((name.to_owned(), value.clone()?))),
-        );
-        headers
-    }
+fn headers_and_properties(message: &NewMessage) -> Headers {
+    let properties = [
+        ("content-type", &message.content_type),
+        ("correlation-id", &message.correlation_id),
+    ];
+    let mut headers = user_headers(message);
+    headers.extend(
+        properties
+            .into_iter()
+            .filter_map(|(name, value)| Some((name.to_owned(), value.clone()?))),
+    );
+    headers
 }

@@ -58,7 +58,7 @@ impl Service {
                 match outcome {
                     Ok(()) => report.replayed += 1,
                     Err(error) if request.position.is_some() => return Err(error),
-                    Err(error) => report.skip(error.message),
+                    Err(error) => skip(&mut report, error.message),
                 }
             }
         }
@@ -177,11 +177,9 @@ async fn replay_range(log: &Log<'_>, request: &Replay) -> Result<Range<u64>> {
     }
 }
 
-impl Replayed {
-    fn skip(&mut self, reason: String) {
-        self.skipped += 1;
-        if self.reasons.len() < MAX_REASONS && !self.reasons.contains(&reason) {
-            self.reasons.push(reason);
-        }
+fn skip(outcome: &mut Replayed, reason: String) {
+    outcome.skipped += 1;
+    if outcome.reasons.len() < MAX_REASONS && !outcome.reasons.contains(&reason) {
+        outcome.reasons.push(reason);
     }
 }

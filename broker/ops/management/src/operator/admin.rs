@@ -18,9 +18,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{invalid, own_account, parse_body};
-use crate::message_ops::model::Reset;
+use crate::model::messages::Reset;
+use crate::model::paging::MAX_LIMIT;
 use crate::model::{ListQuery, Protocol};
-use crate::paging::MAX_LIMIT;
 use crate::{Kind, Result, Service};
 
 /// The audit log's name for this API.

@@ -105,8 +105,8 @@ impl Change {
                 self.arguments.get("alternate-exchange").and_then(Value::as_str),
             ),
             "EXCHANGE.DELETE" => permissions::delete_exchange(principal, &self.name),
-            "BINDING.ADD" => permissions::bind(principal, self.binding()?.link()?),
-            _ => permissions::unbind(principal, self.binding()?.link()?),
+            "BINDING.ADD" => permissions::bind(principal, exchanges::link_of(&self.binding()?)?),
+            _ => permissions::unbind(principal, exchanges::link_of(&self.binding()?)?),
         };
         Ok(decision.is_ok())
     }

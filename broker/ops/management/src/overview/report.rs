@@ -81,7 +81,7 @@ impl NodeCall for GetNodeReport {
         let viewer = self.clients_of.as_deref();
         if let Some(store) = &store {
             let status = store.streams.integrity();
-            reply.stats.integrity = Some((&status).into());
+            reply.stats.integrity = Some(crate::integrity::integrity_of(&status));
             reply
                 .alarms
                 .extend(unreadable::alarms(&service.node_name, viewer, &status.unreadable));

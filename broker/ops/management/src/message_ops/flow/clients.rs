@@ -9,11 +9,11 @@ use front_common::connection_registry::{Client, truncate_name};
 use mainstem_core::account::Account;
 use mainstem_core::{Subscription, address};
 
-use super::graph::{Link, node_id};
+use super::graph::{Link, flow_node, node_id};
 use super::observe::{MAX_LISTED, Observation, ObserveFlow};
 use crate::Service;
 use crate::message_ops::lossy_text;
-use crate::message_ops::model::{FlowKind, FlowNode};
+use crate::model::messages::{FlowKind, FlowNode};
 use crate::model::{Protocol, U64};
 
 /// Time budget for counting session backlogs. Counting can be slow, so later sessions may get no lag value.
@@ -82,7 +82,7 @@ fn add_bridges(service: &Service, account: &Account, subject: &str, found: &mut 
             )),
             total: Some(U64(bridge.sent)),
             // Use the ID of the bridge's session, so that the session supplies the lag.
-            ..FlowNode::new(FlowKind::Session, &bridge.session, &bridge.name)
+            ..flow_node(FlowKind::Session, &bridge.session, &bridge.name)
         };
         found.connected.push((
             Link::new(
@@ -132,7 +132,7 @@ async fn add_subscribers(service: &Service, account: &Account, subject: &str, fo
         let mut node = clients
             .get(&conn)
             .cloned()
-            .unwrap_or_else(|| FlowNode::new(FlowKind::Subscriber, "", "HTTP gateway or fixture"));
+            .unwrap_or_else(|| flow_node(FlowKind::Subscriber, "", "HTTP gateway or fixture"));
         let protocol = *node.protocol.get_or_insert(Protocol::Nats);
         if protocol != Protocol::Nats && skips_dollar_subject(&filter, subject) {
             continue;
@@ -203,9 +203,9 @@ async fn add_queue_consumers(
 fn describe(client: &Client<'_>, protocol: Protocol) -> FlowNode {
     let address = client.peer.to_string();
     let node = match (protocol, client.profile.name) {
-        (Protocol::Mqtt, client_id) => FlowNode::new(FlowKind::Session, client_id, client_id),
-        (_, "") => FlowNode::new(FlowKind::Subscriber, "", &address),
-        (_, name) => FlowNode::new(FlowKind::Subscriber, "", truncate_name(name)),
+        (Protocol::Mqtt, client_id) => flow_node(FlowKind::Session, client_id, client_id),
+        (_, "") => flow_node(FlowKind::Subscriber, "", &address),
+        (_, name) => flow_node(FlowKind::Subscriber, "", truncate_name(name)),
     };
     FlowNode {
         protocol: Some(protocol),
@@ -219,7 +219,7 @@ fn describe(client: &Client<'_>, protocol: Protocol) -> FlowNode {
 pub(super) fn shared_subscription(group: &str, filter: &str, protocol: Protocol) -> FlowNode {
     FlowNode {
         protocol: Some(protocol),
-        ..FlowNode::new(FlowKind::SharedSubscription, &format!("{group} {filter}"), group)
+        ..flow_node(FlowKind::SharedSubscription, &format!("{group} {filter}"), group)
     }
 }
 

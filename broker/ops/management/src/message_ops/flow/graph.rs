@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::message_ops::model::{Flow, FlowEdge, FlowKind, FlowNode};
+use crate::model::messages::{Flow, FlowEdge, FlowKind, FlowNode};
 
 const MAX_NODES: usize = 2000;
 
@@ -24,15 +24,13 @@ impl Link {
     }
 }
 
-impl FlowNode {
-    /// Creates a node whose ID is derived from `kind` and `key`. `key` must be unique among the nodes of that kind.
-    pub(super) fn new(kind: FlowKind, key: &str, name: &str) -> Self {
-        Self {
-            id: node_id(kind, key),
-            kind,
-            name: name.to_owned(),
-            ..Self::default()
-        }
+/// Creates a node whose ID is derived from `kind` and `key`. `key` must be unique among the nodes of that kind.
+pub(super) fn flow_node(kind: FlowKind, key: &str, name: &str) -> FlowNode {
+    FlowNode {
+        id: node_id(kind, key),
+        kind,
+        name: name.to_owned(),
+        ..FlowNode::default()
     }
 }
 

@@ -17,7 +17,7 @@ use mainstem_core::reserved;
 use mainstem_streams::command::StreamId;
 use mainstem_topics::records::backlog::{Backlog, Position};
 
-use self::graph::{Graph, Link};
+use self::graph::{Graph, Link, flow_node};
 pub(crate) use self::observe::ObserveFlow;
 use self::observe::{GroupOffsets, Observation, StreamCounters};
 use self::trace::Trace;
@@ -157,7 +157,7 @@ fn add_observations(
                 .reduce(u64::saturating_add)
                 .map(U64),
             lag: if offsets.is_empty() { None } else { lag.map(U64) },
-            ..FlowNode::new(FlowKind::Group, &format!("{parent}/{group}"), &group)
+            ..flow_node(FlowKind::Group, &format!("{parent}/{group}"), &group)
         };
         if let Some(share) = share {
             node.total = Some(U64(share.finished));

@@ -16,10 +16,10 @@ use mainstem_topics::groups::lag::{self, PartitionLag};
 use serde::{Deserialize, Serialize};
 
 use super::clients::{self, shared_subscription};
-use super::graph::{Link, node_id};
+use super::graph::{Link, flow_node, node_id};
 use crate::calls::NodeCall;
 use crate::message_ops::lossy_text;
-use crate::message_ops::model::{FlowKind, FlowNode};
+use crate::model::messages::{FlowKind, FlowNode};
 use crate::model::{Protocol, U64};
 use crate::{Result, Service, Store};
 
@@ -227,7 +227,7 @@ impl ObserveFlow {
                 let node = FlowNode {
                     protocol: Some(Protocol::Nats),
                     detail: Some(state.into()),
-                    ..FlowNode::new(
+                    ..flow_node(
                         FlowKind::Consumer,
                         &format!("{}/{}", info.stream, info.name),
                         &info.name,
@@ -310,7 +310,7 @@ impl ObserveFlow {
                     protocol: Some(Protocol::Mqtt),
                     detail: session.is_offline.then(|| "offline".into()),
                     lag: session.backlog.map(U64),
-                    ..FlowNode::new(FlowKind::Session, &session.client_id, &session.client_id)
+                    ..flow_node(FlowKind::Session, &session.client_id, &session.client_id)
                 };
                 found.stored.push((
                     Link::new(&node_id(FlowKind::Subject, subject), Some(&session.filter)),

@@ -6,10 +6,10 @@ use mainstem_core::config::{ExportConfig, MappingConfig, MappingDestination, Sha
 use mainstem_core::imports::{ImportStatus, Mapped, MappedShare};
 use mainstem_core::subject;
 
-use super::graph::{Graph, Link};
+use super::graph::{Graph, Link, flow_node};
 use crate::Service;
 use crate::message_ops::lossy_text;
-use crate::message_ops::model::{FlowKind, FlowNode, Sharing, SharingEntry};
+use crate::model::messages::{FlowKind, FlowNode, Sharing, SharingEntry};
 
 const MAX_ENTRIES: usize = 2000;
 
@@ -57,7 +57,7 @@ pub(super) fn add_mapping(
     let name = lossy_text(&subject);
     let node = FlowNode {
         detail: Some(format!("matches {source}")),
-        ..FlowNode::new(FlowKind::Mapping, &name, &name)
+        ..flow_node(FlowKind::Mapping, &name, &name)
     };
     let Some(id) = graph.add(link, node) else {
         return Vec::new();
@@ -96,7 +96,7 @@ pub(super) fn add_imports(graph: &mut Graph, actor: &Actor, parent: &str, subjec
         let node = FlowNode {
             detail: Some(format!("account {}", import.account)),
             inactive: status.error.as_ref().map(ToString::to_string),
-            ..FlowNode::new(kind, &index.to_string(), &import.subject)
+            ..flow_node(kind, &index.to_string(), &import.subject)
         };
         graph.add(Link::new(parent, Some(label)), node);
     }
@@ -107,7 +107,7 @@ pub(super) fn add_imports(graph: &mut Graph, actor: &Actor, parent: &str, subjec
         let is_stream = export.kind == ShareKind::Stream;
         let node = FlowNode {
             detail: Some(audience(export).to_owned()),
-            ..FlowNode::new(export_kind(export), &key, &export.subject)
+            ..flow_node(export_kind(export), &key, &export.subject)
         };
         let link = Link::new(parent, (!is_stream).then_some("also arrives from"));
         let Some(id) = graph.add(link, node) else {
@@ -118,7 +118,7 @@ pub(super) fn add_imports(graph: &mut Graph, actor: &Actor, parent: &str, subjec
             continue;
         }
         for status in importers_of(export, &importers).filter(|status| covers(&status.config.subject)) {
-            let node = FlowNode::new(FlowKind::Account, &status.importer, &status.importer);
+            let node = flow_node(FlowKind::Account, &status.importer, &status.importer);
             graph.add(Link::new(&id, Some(&status.config.subject)), node);
         }
     }

@@ -17,13 +17,13 @@ use mainstem_streams::command::StreamId;
 use mainstem_topics::Topic;
 use wire_amqp::{Properties, Table};
 
-use super::graph::{Graph, Link};
+use super::graph::{Graph, Link, flow_node};
 use super::observe::StreamTarget;
 use super::{ObserveFlow, sharing};
-use crate::message_ops::model::{AddressKind, FlowKind, FlowNode, FlowQuery};
 use crate::message_ops::publish::exchange_and_key;
 use crate::message_ops::{authorize, lossy_text, require};
 use crate::model::Protocol;
+use crate::model::messages::{AddressKind, FlowKind, FlowNode, FlowQuery};
 use crate::{Kind, Result, Service, Store};
 
 /// Limit on traced subjects: a cycle of transforms can produce new subjects indefinitely.
@@ -236,7 +236,7 @@ impl<'a> Trace<'a> {
         let node = FlowNode {
             protocol: Some(Protocol::Amqp),
             detail: Some(topology.exchange(name)?.kind.into()),
-            ..FlowNode::new(FlowKind::Exchange, name, name)
+            ..flow_node(FlowKind::Exchange, name, name)
         };
         let link = Link::new(&node.id, Some(key).filter(|key| !key.is_empty()));
         self.graph.add(Link::default(), node);
@@ -294,7 +294,7 @@ impl<'a> Trace<'a> {
         )?;
         let id = self
             .graph
-            .add(step.link.clone(), FlowNode::new(FlowKind::Subject, &name, &name))?;
+            .add(step.link.clone(), flow_node(FlowKind::Subject, &name, &name))?;
         self.request.subjects.insert(name.clone());
         self.published
             .insert((name, from_exchange, forwarder))
@@ -411,7 +411,7 @@ impl<'a> Trace<'a> {
         let node = |kind, protocol, name: &str, detail| FlowNode {
             protocol: Some(protocol),
             detail,
-            ..FlowNode::new(kind, name, name)
+            ..flow_node(kind, name, name)
         };
         if is_queue(stream) {
             let name = name_of(stream);

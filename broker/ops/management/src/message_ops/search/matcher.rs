@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use super::field::{Field, has_value};
 use super::text::Text;
-use crate::message_ops::model::{DataFormat, MessageQuery, ScanCounts};
 use crate::message_ops::payload::{Decoding, FieldKind, KEY, RecordField, Renderer, VALUE};
 use crate::message_ops::{parse_time, require};
+use crate::model::messages::{DataFormat, MessageQuery, ScanCounts};
 use crate::{Kind, Result};
 
 const MAX_CONDITION_BYTES: usize = 1024;
@@ -67,7 +67,7 @@ impl Conditions {
             field: field.map(Named::parse).transpose()?,
             since_ns: since.map(parse_time).transpose()?,
             until_ns: until.map(parse_time).transpose()?,
-            decoding: query.decoding(Decoding::Readable),
+            decoding: Decoding::requested(query, Decoding::Readable),
         };
         require(
             conditions.until_ns.is_none() || conditions.since_ns <= conditions.until_ns,

@@ -24,10 +24,10 @@ use super::matcher::{Conditions, Matcher};
 use super::sweep::{Chunk, Examiner, Match, Sweep};
 use crate::calls::NodeCall;
 use crate::message_ops::log::MAX_READ_ENTRIES;
-use crate::message_ops::model::{ScanCounts, SourceKind};
 use crate::message_ops::payload::{Decoding, Renderer};
 use crate::message_ops::stream_calls::{ReadMessages, stream_by_id};
 use crate::message_ops::window::PageLimits;
+use crate::model::messages::{ScanCounts, SourceKind};
 use crate::{Error, Kind, Result, Service};
 
 const CHUNK_BYTES: usize = 512 << 10;

@@ -17,9 +17,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::matcher::{Candidate, Matcher};
 use crate::message_ops::entry::{Entry, ITEM_OVERHEAD_BYTES, is_readable};
-use crate::message_ops::model::{ScanCounts, SourceKind};
 use crate::message_ops::stream_calls::WireMessage;
 use crate::message_ops::window::PageLimits;
+use crate::model::messages::{ScanCounts, SourceKind};
 
 /// Time limit for matching one chunk, because compression or a schema can expand a small chunk to gigabytes.
 const MAX_CHUNK_TIME: Duration = Duration::from_millis(500);

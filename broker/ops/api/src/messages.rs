@@ -1,11 +1,11 @@
-//! Requests and responses. These types are also the admin API's JSON.
+//! Messages, offsets, schemas and flows.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use crate::model::{Protocol, U64};
+use crate::{Protocol, U64};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]

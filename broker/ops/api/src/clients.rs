@@ -198,6 +198,12 @@ pub struct Group {
     pub warnings: Vec<String>,
 }
 
+impl Group {
+    pub fn is_share_group(&self) -> bool {
+        self.protocol == "share"
+    }
+}
+
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct ConnectionPage {
     pub items: Vec<Connection>,
@@ -247,6 +253,16 @@ pub struct GroupPartition {
     /// Only for a share group, if the partition's leader answers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub share: Option<ShareCounts>,
+}
+
+impl GroupPartition {
+    /// A counter that grows as the group finishes records. One slow record holds back a share group's offset, but not this.
+    pub fn consumed(&self) -> u64 {
+        match (self.share, self.end_offset, self.lag) {
+            (Some(_), Some(end), Some(lag)) => end.0.saturating_sub(lag),
+            _ => self.offset.0,
+        }
+    }
 }
 
 /// The states of a share group's unfinished records.

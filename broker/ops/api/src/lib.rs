@@ -1,4 +1,5 @@
-//! The service's request and response types, which are also the admin API's JSON.
+//! The requests and responses of the admin API. The administration service takes and returns them, and the command line imports
+//! them. Their JSON is a public interface.
 
 mod bridges;
 mod changes;
@@ -8,6 +9,8 @@ mod history;
 mod identity;
 mod integrity;
 mod leafnodes;
+pub mod messages;
+pub mod paging;
 mod routes;
 mod routing;
 mod stored;
@@ -76,7 +79,7 @@ pub struct Removed {
 }
 
 /// Formats a time as RFC 3339 in UTC.
-pub(crate) fn time(unix_ns: u64) -> String {
+pub fn time(unix_ns: u64) -> String {
     format!(
         "{:.3}",
         jiff::Timestamp::from_nanosecond(unix_ns.into()).unwrap_or_default()

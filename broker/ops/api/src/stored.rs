@@ -98,6 +98,19 @@ pub enum BucketKind {
     Object,
 }
 
+impl BucketKind {
+    pub fn prefix(self) -> &'static str {
+        match self {
+            Self::Kv => "KV_",
+            Self::Object => "OBJ_",
+        }
+    }
+
+    pub fn stream(self, name: &str) -> String {
+        format!("{}{name}", self.prefix())
+    }
+}
+
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 pub struct Bucket {
     pub name: String,

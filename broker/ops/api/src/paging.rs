@@ -2,18 +2,24 @@
 
 use std::cmp::Ordering;
 
-use crate::model::ListQuery;
-use crate::{Kind, Result};
+use crate::ListQuery;
 
 const DEFAULT_LIMIT: usize = 100;
-pub(crate) const MAX_LIMIT: usize = 1_000;
+pub const MAX_LIMIT: usize = 1_000;
+
+#[derive(Debug, thiserror::Error)]
+#[error("cannot sort by {wanted:?}; allowed: {allowed}")]
+pub struct UnknownSortKey {
+    wanted: String,
+    allowed: String,
+}
 
 /// Case-insensitive substring search.
 #[derive(Clone)]
-pub(crate) struct Matcher(String);
+pub struct Matcher(String);
 
 impl Matcher {
-    pub(crate) fn matches(&self, text: &str) -> bool {
+    pub fn matches(&self, text: &str) -> bool {
         match self.0.as_bytes() {
             [] => true,
             // ASCII fast path, which avoids an allocation for most names.
@@ -39,28 +45,29 @@ impl ListQuery {
         }
     }
 
-    pub(crate) fn matcher(&self) -> Matcher {
+    pub fn matcher(&self) -> Matcher {
         Matcher(fold_case(&self.search))
     }
 
     /// Returns the requested sort key, which must be one of `keys`. Defaults to the first.
-    pub(crate) fn sort_key(&self, keys: &[&'static str]) -> Result<&'static str> {
+    pub fn sort_key(&self, keys: &[&'static str]) -> Result<&'static str, UnknownSortKey> {
         let wanted = self.sort.strip_prefix('-').unwrap_or(&self.sort);
         let key = keys
             .iter()
             .copied()
             .find(|key| wanted.is_empty() || *key == wanted);
-        key.ok_or_else(|| {
-            Kind::Invalid.with(format!("cannot sort by {wanted:?}; allowed: {}", keys.join(", ")))
+        key.ok_or_else(|| UnknownSortKey {
+            wanted: wanted.to_owned(),
+            allowed: keys.join(", "),
         })
     }
 
-    pub(crate) fn is_descending(&self) -> bool {
+    pub fn is_descending(&self) -> bool {
         self.sort.starts_with('-')
     }
 
     /// Applies the requested sort direction to an ascending comparison.
-    pub(crate) fn apply_direction(&self, ordering: Ordering) -> Ordering {
+    pub fn apply_direction(&self, ordering: Ordering) -> Ordering {
         if self.is_descending() {
             ordering.reverse()
         } else {
@@ -74,7 +81,7 @@ impl ListQuery {
 
     /// Sorts `items` and keeps those up to the end of the requested page, which is all that one node can contribute to a merged
     /// list.
-    pub(crate) fn sort_and_truncate<T>(&self, items: &mut Vec<T>, compare: impl Fn(&T, &T) -> Ordering) {
+    pub fn sort_and_truncate<T>(&self, items: &mut Vec<T>, compare: impl Fn(&T, &T) -> Ordering) {
         if items.len() > self.page_end() {
             items.select_nth_unstable_by(self.page_end(), &compare);
             items.truncate(self.page_end());
@@ -83,7 +90,7 @@ impl ListQuery {
     }
 
     /// Returns the requested page of a sorted list.
-    pub(crate) fn take_page<T>(&self, items: Vec<T>) -> Vec<T> {
+    pub fn take_page<T>(&self, items: Vec<T>) -> Vec<T> {
         items
             .into_iter()
             .take(self.page_end())
