@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use mainstem_topics::groups::{lag, share};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -200,11 +201,11 @@ pub struct Group {
 
 impl Group {
     pub fn is_share_group(&self) -> bool {
-        self.protocol == "share"
+        self.protocol == share::PROTOCOL
     }
 }
 
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 pub struct ConnectionPage {
     pub items: Vec<Connection>,
     /// Matching items on all pages.
@@ -274,4 +275,14 @@ pub struct ShareCounts {
     pub redelivered: u64,
     /// Rejected or exhausted, and not yet in the dead-letter topic.
     pub awaiting_dead_letter: u64,
+}
+
+impl From<lag::ShareCounts> for ShareCounts {
+    fn from(counts: lag::ShareCounts) -> Self {
+        Self {
+            in_flight: counts.in_flight,
+            redelivered: counts.redelivered,
+            awaiting_dead_letter: counts.awaiting_dead_letter,
+        }
+    }
 }

@@ -238,7 +238,7 @@ pub enum AccessResource {
     TransactionalId,
 }
 
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 pub struct AccessAnswer {
     pub allowed: bool,
     pub reason: String,

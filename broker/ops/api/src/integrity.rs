@@ -5,7 +5,7 @@ use utoipa::ToSchema;
 
 use super::U64;
 
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 pub struct ScrubReport {
     /// The scrub status of each node that answered, sorted by node name.
     pub nodes: Vec<NodeScrub>,

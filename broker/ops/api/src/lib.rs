@@ -14,6 +14,9 @@ pub mod paging;
 mod routes;
 mod routing;
 mod stored;
+pub mod verbs;
+
+use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -34,6 +37,12 @@ pub use self::stored::*;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, ToSchema)]
 #[schema(value_type = String)]
 pub struct U64(pub u64);
+
+impl fmt::Display for U64 {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(out)
+    }
+}
 
 impl Serialize for U64 {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -73,7 +82,7 @@ pub struct Page<T> {
     pub missing: Vec<String>,
 }
 
-#[derive(Clone, Copy, Debug, Serialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Deserialize, Serialize, ToSchema)]
 pub struct Removed {
     pub messages: u64,
 }

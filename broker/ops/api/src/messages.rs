@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+pub use mainstem_schema_registry::{Compatibility, Format, Reference};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -194,7 +195,7 @@ pub enum DataFormat {
 }
 
 /// What a message is published to. `mqtt` is an MQTT topic, and `topic` a Kafka topic.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum AddressKind {
     Subject,
@@ -335,7 +336,7 @@ pub struct Replayed {
     pub cursor: Option<String>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum ResetTo {
     Earliest,
@@ -346,7 +347,7 @@ pub enum ResetTo {
 
 /// A request to move a Kafka group's offsets or a JetStream consumer's position. Names either `group` and `topic`, or `stream`
 /// and `consumer`.
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Reset {
     pub group: Option<String>,
@@ -366,13 +367,13 @@ pub struct Reset {
     pub dry_run: bool,
 }
 
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Deserialize, Serialize, ToSchema)]
 pub struct OffsetChanges {
     pub items: Vec<OffsetChange>,
 }
 
 /// The effect of a reset on one partition or consumer. Positions are those of the next message to deliver.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Deserialize, Serialize, ToSchema)]
 pub struct OffsetChange {
     pub partition: Option<i32>,
     pub before: Option<U64>,
@@ -408,7 +409,7 @@ pub struct RetainedLevel {
     pub message: Option<Message>,
 }
 
-#[derive(Debug, Deserialize, IntoParams)]
+#[derive(Debug, Deserialize, Serialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct SchemaQuery {
     pub subject: String,
@@ -416,7 +417,7 @@ pub struct SchemaQuery {
     pub version: Option<u32>,
 }
 
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Deserialize, Serialize, ToSchema)]
 pub struct SchemaSubject {
     pub subject: String,
     /// The schema's format: `AVRO`, `JSON` or `PROTOBUF`.
@@ -425,21 +426,21 @@ pub struct SchemaSubject {
     pub id: u32,
     pub versions: Vec<u32>,
     #[schema(value_type = String)]
-    pub compatibility: mainstem_schema_registry::Compatibility,
+    pub compatibility: Compatibility,
     /// The subject has no compatibility level of its own, and follows that of its context or the registry.
     pub inherits_compatibility: bool,
     /// The version of the subject's own compatibility level, for `If-Match`. 0 if it inherits the level.
     pub compatibility_version: U64,
 }
 
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Deserialize, Serialize, ToSchema)]
 pub struct SchemaVersion {
     #[serde(flatten)]
     pub subject: SchemaSubject,
     pub schema: String,
     /// The schemas that this one refers to. Each has a `name`, a `subject` and a `version`.
     #[schema(value_type = Vec<Object>)]
-    pub references: Vec<mainstem_schema_registry::Reference>,
+    pub references: Vec<Reference>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
@@ -449,12 +450,12 @@ pub struct NewSchema {
     /// The schema's format: `AVRO` (the default), `JSON` or `PROTOBUF`.
     #[serde(default)]
     #[schema(value_type = String)]
-    pub format: mainstem_schema_registry::Format,
+    pub format: Format,
     pub schema: String,
     /// The schemas that this one refers to. Each has a `name`, a `subject` and a `version`, which is -1 for the latest.
     #[serde(default)]
     #[schema(value_type = Vec<Object>)]
-    pub references: Vec<mainstem_schema_registry::Reference>,
+    pub references: Vec<Reference>,
 }
 
 #[derive(Debug, Deserialize, Serialize, ToSchema)]
@@ -469,7 +470,7 @@ pub struct SchemaCheck {
     pub compatible: bool,
     /// The compatibility level that was checked.
     #[schema(value_type = String)]
-    pub compatibility: mainstem_schema_registry::Compatibility,
+    pub compatibility: Compatibility,
     /// Why the schema is not compatible.
     pub reasons: Vec<String>,
     /// The version that already has this schema. Registering it again adds none.
@@ -483,7 +484,7 @@ pub struct SchemaCompatibility {
     pub subject: String,
     /// `NONE`; or `BACKWARD`, `FORWARD` or `FULL`, each also with `_TRANSITIVE`. Null to inherit the level.
     #[schema(value_type = Option<String>)]
-    pub compatibility: Option<mainstem_schema_registry::Compatibility>,
+    pub compatibility: Option<Compatibility>,
 }
 
 #[derive(Debug, Deserialize, Serialize, ToSchema)]
@@ -491,7 +492,7 @@ pub struct DeletedSchemas {
     pub versions: Vec<u32>,
 }
 
-#[derive(Debug, Deserialize, IntoParams)]
+#[derive(Debug, Deserialize, Serialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct FlowQuery {
     #[param(inline)]
@@ -504,7 +505,7 @@ pub struct FlowQuery {
     pub headers: Option<String>,
 }
 
-#[derive(Debug, Default, Serialize, ToSchema)]
+#[derive(Debug, Default, Deserialize, Serialize, ToSchema)]
 pub struct Flow {
     /// When the counters were read, since the Unix epoch.
     pub time_ms: u64,
@@ -562,14 +563,14 @@ pub enum FlowKind {
 }
 
 /// An account's mappings, exports and imports.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Deserialize, Serialize, ToSchema)]
 pub struct Sharing {
     pub items: Vec<SharingEntry>,
     /// The number of entries that were left out, beyond the first 2,000.
     pub omitted: usize,
 }
 
-#[derive(Debug, Default, Serialize, ToSchema)]
+#[derive(Debug, Default, Deserialize, Serialize, ToSchema)]
 pub struct SharingEntry {
     pub kind: FlowKind,
     /// The filter in this account.
@@ -583,7 +584,7 @@ pub struct SharingEntry {
     pub inactive: Option<String>,
 }
 
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Deserialize, Serialize, ToSchema)]
 pub struct FlowEdge {
     pub from: String,
     pub to: String,

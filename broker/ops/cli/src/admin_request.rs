@@ -1,4 +1,4 @@
-//! Admin requests to Mainstem's protocol frontends.
+//! Sends the verbs that follow a user's subject permissions: those for queues, topics, MQTT and the lag of groups.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -6,16 +6,13 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use async_nats::StatusCode;
 use futures_util::StreamExt as _;
+use mainstem_admin_api::verbs::{Part, Verb};
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::admin::warn;
-use super::response::WithJson;
 use super::{Server, escape};
-
-/// Timeout for each further node's response once the first has arrived.
-const NEXT_RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// One node's response to an admin request.
 #[derive(Debug, Deserialize)]
@@ -23,49 +20,45 @@ pub struct NodeResponse<T> {
     /// The node's name.
     pub node: Option<String>,
     /// Addresses a follow-up request to this node alone.
-    pub process: Option<Value>,
+    pub process: Option<String>,
     /// How many nodes respond.
     pub nodes: Option<u64>,
     pub data: T,
 }
 
 impl Server {
-    /// Sends an admin request that one node answers, and returns the `data` of its response.
-    pub(super) async fn admin_data<T: DeserializeOwned>(
+    /// Sends a request that one node answers. `account` is the value of `--account`.
+    pub(super) async fn call<V: Verb>(&self, account: Option<&str>, verb: &V) -> Result<V::Response> {
+        self.call_with_json::<V>(account, json!(verb)).await
+    }
+
+    /// Like [`call`](Self::call), for a request that comes from a user's file. The broker checks its form.
+    pub(super) async fn call_with_json<V: Verb>(
         &self,
-        subject: (&str, &str),
-        request: &impl Serialize,
-    ) -> Result<T> {
-        let mut responses = self.admin_request_as(subject, request, Some(1)).await?;
+        account: Option<&str>,
+        mut request: Value,
+    ) -> Result<V::Response> {
+        request["account"] = json!(account);
+        // The caller may go on after a denial.
+        let responses = self.collect::<V>(&request, Some(1), self.timeout);
+        let mut responses = self.unless_denied(V::PREFIX, responses).await?;
         Ok(responses.pop().context("no response")?.data)
     }
 
-    /// Sends an admin request to the frontend whose subjects start with `prefix`. Collects `wanted` responses or, if `None`, as
-    /// many as the node count that the responses report.
-    pub(super) async fn admin_request_as<T: DeserializeOwned>(
+    /// Sends a request, and collects `wanted` responses or, if `None`, as many as the node count that the responses report.
+    /// Waits up to `next_timeout` for each response after the first.
+    pub(super) async fn collect<V: Verb>(
         &self,
-        subject: (&str, &str),
-        request: &impl Serialize,
-        wanted: Option<usize>,
-    ) -> Result<Vec<NodeResponse<T>>> {
-        self.admin_request_within(subject, request, wanted, NEXT_RESPONSE_TIMEOUT)
-            .await
-    }
-
-    /// Like [`Self::admin_request_as`], and waits up to `next_timeout` for each response after the first.
-    pub(super) async fn admin_request_within<T: DeserializeOwned>(
-        &self,
-        (prefix, verb): (&str, &str),
-        request: &impl Serialize,
+        request: &Value,
         wanted: Option<usize>,
         next_timeout: Duration,
-    ) -> Result<Vec<NodeResponse<T>>> {
+    ) -> Result<Vec<NodeResponse<V::Response>>> {
         let inbox = self.client.new_inbox();
         let mut responses = self.client.subscribe(inbox.clone()).await?;
         let body = serde_json::to_vec(request)?.into();
-        let subject = format!("{prefix}{verb}");
+        let subject = format!("{}{}", V::PREFIX, V::NAME);
         self.client.publish_with_reply(subject, inbox, body).await?;
-        let mut all: Vec<NodeResponse<T>> = Vec::new();
+        let mut all: Vec<NodeResponse<V::Response>> = Vec::new();
         let mut timeout = self.timeout;
         while let Ok(Some(response)) = tokio::time::timeout(timeout, responses.next()).await {
             all.push(parse_response(&response)?);
@@ -85,17 +78,12 @@ impl Server {
 }
 
 /// Warns if the responses of all nodes may lack something. `stored` names what only a stream's leader reports.
-pub(super) fn warn_if_incomplete<T>(responses: &[NodeResponse<WithJson<T>>], stored: &str) {
-    #[derive(Deserialize)]
-    struct Coverage {
-        streams: u64,
-        led: u64,
-        missing: Vec<String>,
-    }
-    // Only the lists of groups and sessions report their coverage.
-    let coverage =
-        |response: &NodeResponse<WithJson<T>>| Coverage::deserialize(&response.data.json["coverage"]).ok();
-    let all = Vec::from_iter(responses.iter().filter_map(coverage));
+pub(super) fn warn_if_incomplete<T>(responses: &[NodeResponse<Part<T>>], stored: &str) {
+    let all = Vec::from_iter(
+        responses
+            .iter()
+            .filter_map(|response| response.data.coverage.as_ref()),
+    );
     let mut missing = BTreeSet::from_iter(all.iter().flat_map(|one| &one.missing));
     missing.retain(|name| {
         responses
@@ -114,7 +102,7 @@ pub(super) fn warn_if_incomplete<T>(responses: &[NodeResponse<WithJson<T>>], sto
     {
         warn("a node did not answer in time, so the result may be incomplete");
     }
-    let led: u64 = all.iter().map(|one| one.led).sum();
+    let led: usize = all.iter().map(|one| one.led).sum();
     if all.len() == responses.len() && all.iter().any(|one| one.streams > led) {
         warn(&format!(
             "{stored} were left out, because no leader answered for them: try again"

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 use mainstem_declarations::data_loss::{Origin, REFUSAL, StreamUpdate, in_bucket_terms};
-use serde_json::Value;
 
 use crate::jetstream::STREAM_NOT_FOUND;
 use crate::kv::BUCKET_STREAM_PREFIX;
@@ -12,13 +11,9 @@ use crate::response::none_if;
 use crate::{Server, confirm};
 
 /// Sends a request that the broker refuses if it can delete messages, and repeats it once the user has confirmed that.
-pub(crate) async fn send_guarded(
-    force: bool,
-    mut request: Value,
-    send: impl AsyncFn(Value) -> Result<()>,
-) -> Result<()> {
-    request["refuse_data_loss"] = (!force).into();
-    let Err(error) = send(request.clone()).await else {
+/// `send` gets whether the broker must refuse it.
+pub(crate) async fn send_guarded(force: bool, send: impl AsyncFn(bool) -> Result<()>) -> Result<()> {
+    let Err(error) = send(!force).await else {
         return Ok(());
     };
     let message = error.to_string();
@@ -26,8 +21,7 @@ pub(crate) async fn send_guarded(
         return Err(error);
     };
     confirm_loss(causes)?;
-    request["refuse_data_loss"] = false.into();
-    send(request).await
+    send(false).await
 }
 
 impl Server {

@@ -2,12 +2,12 @@
 
 use anyhow::{Result, ensure};
 use clap::{Args, Subcommand};
-use serde::Deserialize;
+use mainstem_admin_api::verbs::kafka::{GroupLag, ListLag, PartitionLag};
 use serde_json::json;
 
-use super::admin_request::{NodeResponse, warn_if_incomplete};
+use super::admin::group::{SHARE_TITLES, share_cells};
+use super::admin_request::warn_if_incomplete;
 use super::args::Client;
-use super::response::WithJson;
 use super::{Server, escape, print};
 use crate::{errln, output};
 
@@ -30,93 +30,35 @@ pub enum Verb {
     },
 }
 
-/// The groups that one node coordinates.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Groups {
-    groups: Vec<WithJson<GroupLag>>,
-    left_out: u64,
+fn group_row(group: &GroupLag) -> Vec<String> {
+    let texts = [&group.account, &group.group, &group.protocol, &group.state].map(String::clone);
+    texts
+        .into_iter()
+        .chain([group.members.to_string(), group.lag.to_string()])
+        .collect()
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct GroupLag {
-    account: String,
-    group: String,
-    protocol: String,
-    state: String,
-    members: u64,
-    lag: Option<i64>,
-    unavailable_partitions: u64,
-    partitions: Vec<PartitionLag>,
-}
-
-#[derive(Deserialize)]
-struct PartitionLag {
-    topic: String,
-    partition: i32,
-    offset: Option<i64>,
-    committed: bool,
-    end: Option<i64>,
-    lag: Option<i64>,
-    #[serde(flatten)]
-    share: Option<ShareCounts>,
-}
-
-/// The states of a share group's unfinished records.
-#[derive(Clone, Copy, Deserialize)]
-pub(crate) struct ShareCounts {
-    in_flight: u64,
-    redelivered: u64,
-    awaiting_dead_letter: u64,
-}
-
-impl ShareCounts {
-    /// The protocol of the groups that have these counts.
-    pub(crate) const PROTOCOL: &str = "share";
-    pub(crate) const TITLES: [&str; 3] = ["IN FLIGHT", "REDELIVERED", "AWAITING DEAD LETTER"];
-
-    pub(crate) fn cells(counts: Option<Self>) -> [String; 3] {
-        [
-            counts.map(|counts| counts.in_flight),
-            counts.map(|counts| counts.redelivered),
-            counts.map(|counts| counts.awaiting_dead_letter),
-        ]
-        .map(print::or_dash)
-    }
-}
-
-impl GroupLag {
-    fn row(&self) -> Vec<String> {
-        let texts = [&self.account, &self.group, &self.protocol, &self.state].map(String::clone);
-        texts
-            .into_iter()
-            .chain([self.members.to_string(), print::or_dash(self.lag)])
-            .collect()
-    }
-}
-
-impl PartitionLag {
-    fn row(&self) -> Vec<String> {
-        let offset = self.offset.filter(|_| self.committed);
-        let offsets = [offset, self.end, self.lag].map(print::or_dash);
-        [self.topic.clone(), self.partition.to_string()]
-            .into_iter()
-            .chain(offsets)
-            .collect()
-    }
+fn partition_row(partition: &PartitionLag) -> Vec<String> {
+    vec![
+        partition.topic.clone(),
+        partition.partition.to_string(),
+        print::or_dash(partition.is_committed.then_some(partition.offset)),
+        print::or_dash(partition.end),
+        print::or_dash(partition.lag),
+    ]
 }
 
 impl Server {
     pub(super) async fn kafka(&self, Verb::Groups { group, account }: Verb) -> Result<()> {
-        let request = json!({"group": group, "account": account});
+        let request = json!(ListLag {
+            account,
+            group: group.clone()
+        });
         // The coordinator responds seconds after the other nodes if it waits for a partition's leader.
-        let responses: Vec<NodeResponse<WithJson<Groups>>> = self
-            .admin_request_within(("$JS.API.KAFKA.", "GROUPS"), &request, None, self.timeout)
-            .await?;
+        let responses = self.collect::<ListLag>(&request, None, self.timeout).await?;
         warn_if_incomplete(&responses, "groups");
-        let groups = Vec::from_iter(responses.iter().flat_map(|response| &response.data.groups));
-        let left_out: u64 = responses.iter().map(|response| response.data.left_out).sum();
+        let groups = Vec::from_iter(responses.iter().flat_map(|response| &response.data.data.groups));
+        let left_out: u64 = responses.iter().map(|response| response.data.data.left_out).sum();
         let is_complete = left_out == 0
             && responses
                 .iter()
@@ -125,25 +67,25 @@ impl Server {
             Some(group) if groups.is_empty() => ensure!(!is_complete, "consumer group {group:?} not found"),
             _ if self.as_json => print::json(&groups)?,
             Some(_) => {
-                let has_share_group = groups.iter().any(|group| group.protocol == ShareCounts::PROTOCOL);
+                let has_share_group = groups.iter().any(|group| group.is_share_group());
                 let rows = groups
                     .iter()
                     .flat_map(|group| &group.partitions)
                     .map(|partition| {
-                        let mut row = partition.row();
+                        let mut row = partition_row(partition);
                         if has_share_group {
-                            row.extend(ShareCounts::cells(partition.share));
+                            row.extend(share_cells(partition.share.map(Into::into)));
                         }
                         row
                     });
                 let mut titles = vec!["TOPIC", "PARTITION", "OFFSET", "END", "LAG"];
                 if has_share_group {
-                    titles.extend(ShareCounts::TITLES);
+                    titles.extend(SHARE_TITLES);
                 }
                 print::table(&mut output::stdout(), &titles, rows.collect())?;
             }
             None => {
-                let rows = groups.iter().map(|group| group.row());
+                let rows = groups.iter().map(|group| group_row(group));
                 let titles = ["ACCOUNT", "GROUP", "PROTOCOL", "STATE", "MEMBERS", "LAG"];
                 print::table(&mut output::stdout(), &titles, rows.collect())?;
             }

@@ -160,8 +160,7 @@ impl Server {
                 }
             }
             Ok(())
-        })
-        .await
+        }).await
     }
 
     /// Publishes a batch, and waits until the server has received it.

@@ -38,6 +38,16 @@ impl<T> Serialize for WithJson<T> {
     }
 }
 
+/// The name of an enum's variant in JSON.
+pub fn name_of(variant: &impl Serialize) -> String {
+    crate::print::text(&serde_json::json!(variant))
+}
+
+/// The enum's variant that has this name in JSON.
+pub fn named<T: DeserializeOwned>(name: &str) -> Result<T> {
+    Ok(T::deserialize(Value::from(name))?)
+}
+
 /// An error that the JetStream API reports.
 #[derive(Debug, Deserialize, thiserror::Error)]
 #[error("{} ({})", .description.as_deref().unwrap_or("unknown error"), .err_code)]

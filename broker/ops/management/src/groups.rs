@@ -287,11 +287,7 @@ fn group(found: GroupLag) -> Group {
         end_offset: partition.end.map(U64),
         lag: partition.lag,
         owner: None,
-        share: partition.share.map(|counts| ShareCounts {
-            in_flight: counts.in_flight,
-            redelivered: counts.redelivered,
-            awaiting_dead_letter: counts.awaiting_dead_letter,
-        }),
+        share: partition.share.map(ShareCounts::from),
     });
     Group {
         name: found.group,

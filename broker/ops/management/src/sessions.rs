@@ -286,7 +286,7 @@ fn session(service: &Service, client: ClientInfo) -> MqttSession {
             .map(|number| ClusterConnectionId(service.process_id, number).to_string()),
         user: client.user,
         address: client.address,
-        version: client.protocol.map(str::to_owned),
+        version: client.protocol,
         since: client.since,
         expiry_seconds: client.expiry_s,
         will_topic: client.will_topic,

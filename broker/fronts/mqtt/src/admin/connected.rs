@@ -209,7 +209,7 @@ fn describe(pair: &ConnectionPair<Session>, subscriptions: bool) -> Option<Clien
                 user: owner_name(&client.principal).map(str::to_owned),
                 connection: Some(pair.conn.id()),
                 address: Some(facts.peer.to_string()),
-                protocol: Some(version_name(client.version)),
+                protocol: Some(version_name(client.version).to_owned()),
                 since: format_time(Timestamp::try_from(facts.started_at).ok()),
                 // The timeout is 1.5 times the keep alive.
                 keep_alive_s: Some(

@@ -2,11 +2,13 @@
 
 use anyhow::Result;
 use clap::{Args, Subcommand};
-use serde::Deserialize;
+use mainstem_admin_api::verbs::admin::{Disconnect, GetConnection, ListConnections};
+use mainstem_admin_api::{Connection as ConnectionInfo, ConnectionFilter, Page};
 use serde_json::json;
 
 use super::{Api, ListArgs, Row, joined, or_dash, section, warn};
 use crate::amqp::args::AccountArgs;
+use crate::response::{name_of, named};
 use crate::{Server, confirm, print};
 
 #[derive(Debug, Args)]
@@ -51,41 +53,6 @@ enum Verb {
     },
 }
 
-#[derive(Deserialize)]
-struct ConnectionInfo {
-    id: String,
-    protocol: String,
-    node: String,
-    account: String,
-    user: Option<String>,
-    expires: Option<String>,
-    throttled: bool,
-    name: String,
-    client: String,
-    address: String,
-    tls: bool,
-    websocket: bool,
-    embedded: bool,
-    since: String,
-    subscriptions: usize,
-    unacknowledged: u64,
-    pending_bytes: u64,
-    messages_in: u64,
-    messages_out: u64,
-    bytes_in: u64,
-    bytes_out: u64,
-    subscription_list: Vec<Subscription>,
-}
-
-#[derive(Deserialize)]
-struct Subscription {
-    target: String,
-    id: String,
-    group: Option<String>,
-    #[serde(default)]
-    partitions: Vec<i32>,
-}
-
 impl Row for ConnectionInfo {
     const TITLES: &[&str] = &[
         "ID", "PROTOCOL", "NODE", "ACCOUNT", "USER", "ADDRESS", "SUBS", "IN", "OUT", "PENDING", "NAME",
@@ -98,7 +65,7 @@ impl Row for ConnectionInfo {
     fn cells(&self) -> Vec<String> {
         vec![
             self.id.clone(),
-            self.protocol.clone(),
+            name_of(&self.protocol),
             self.node.clone(),
             self.account.clone(),
             or_dash(self.user.as_ref()),
@@ -126,23 +93,33 @@ impl Server {
                 sort,
                 list,
             } => {
-                let params = json!({"protocol": protocol, "node": node, "queue": queue, "sort": sort});
-                api.list::<ConnectionInfo>("CONNECTION.LIST", &list, params).await
+                let filter = ConnectionFilter {
+                    protocol: protocol.as_deref().map(named).transpose()?,
+                    node,
+                    queue,
+                    subscriptions: false,
+                };
+                let fetch = async |list| {
+                    let page = api
+                        .request(&ListConnections {
+                            list,
+                            filter: filter.clone(),
+                        })
+                        .await?;
+                    page.warnings.iter().for_each(|warning| warn(warning));
+                    Ok(Page {
+                        items: page.items,
+                        total: page.total,
+                        missing: page.missing,
+                    })
+                };
+                api.list(&list, &sort, fetch).await
             }
-            Verb::Info { id } => {
-                let params = json!({"id": id});
-                api.show("CONNECTION.INFO", &params, print_connection)
-                    .await
-                    .map(drop)
-            }
+            Verb::Info { id } => api.show(&GetConnection { id }, print_connection).await.map(drop),
             Verb::Rm { id, force } => {
                 confirm(force, &format!("Disconnect {id}"))?;
-                api.change(
-                    "CONNECTION.DELETE",
-                    &json!({"id": id}),
-                    &format!("disconnected {id}"),
-                )
-                .await
+                let success = format!("disconnected {id}");
+                api.change(&Disconnect { id }, &success).await
             }
         }
     }
@@ -167,7 +144,7 @@ fn print_connection(info: &ConnectionInfo) -> Result<()> {
     };
     print::pairs(&[
         ("ID", info.id.clone()),
-        ("Protocol", info.protocol.clone()),
+        ("Protocol", name_of(&info.protocol)),
         ("Name", or_dash(Some(&info.name))),
         ("Client", or_dash(Some(&info.client))),
         ("Address", info.address.clone()),

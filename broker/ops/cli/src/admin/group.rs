@@ -1,15 +1,14 @@
 //! The `mainstem group` command, which administers Kafka consumer groups and share groups.
 
-use std::collections::BTreeMap;
-
 use anyhow::{Context as _, Result, ensure};
 use clap::{Args, Subcommand};
-use serde::{Deserialize, Serialize};
-use serde_json::json;
+use mainstem_admin_api::messages::{self, OffsetChange, ResetTo};
+use mainstem_admin_api::verbs::admin::{DeleteGroup, GetGroup, ListGroups};
+use mainstem_admin_api::{Group as GroupInfo, ShareCounts, U64};
+use serde::Serialize;
 
 use super::{Api, ListArgs, Row, joined, note, or_dash, section, table, warn};
 use crate::amqp::args::AccountArgs;
-use crate::kafka::ShareCounts;
 use crate::position::Position;
 use crate::{Server, confirm, print};
 
@@ -70,65 +69,23 @@ struct Reset {
     force: bool,
 }
 
-#[derive(Deserialize)]
-struct GroupInfo {
-    name: String,
-    protocol: String,
-    state: String,
-    members: usize,
-    topics: Vec<String>,
-    lag: Option<u64>,
-    share: Option<ShareCounts>,
-    #[serde(default)]
-    settings: BTreeMap<String, String>,
-    partitions: Vec<Partition>,
-    #[serde(default)]
-    member_list: Vec<Member>,
-    #[serde(default)]
-    warnings: Vec<String>,
-}
-
-#[derive(Deserialize)]
-struct Partition {
+/// The change of one partition's offset. The broker's response covers one topic, and does not name it.
+#[derive(Serialize)]
+struct Moved {
     topic: String,
-    partition: i32,
-    offset: String,
-    committed: bool,
-    end_offset: Option<String>,
-    lag: Option<u64>,
-    /// The ID of the group member that the partition is assigned to.
-    owner: Option<String>,
-    share: Option<ShareCounts>,
+    #[serde(flatten)]
+    change: OffsetChange,
 }
 
-#[derive(Deserialize)]
-struct Member {
-    id: String,
-    client_id: String,
-    host: String,
-    connection: Option<String>,
-    assignments: Vec<Assignment>,
-}
+pub(crate) const SHARE_TITLES: [&str; 3] = ["IN FLIGHT", "REDELIVERED", "AWAITING DEAD LETTER"];
 
-#[derive(Deserialize)]
-struct Assignment {
-    topic: String,
-    partitions: Vec<i32>,
-}
-
-#[derive(Deserialize)]
-struct OffsetChanges {
-    items: Vec<OffsetChange>,
-}
-
-#[derive(Deserialize, Serialize)]
-struct OffsetChange {
-    /// The partition's topic. The CLI fills it in, because each response covers one topic and does not name it.
-    #[serde(default)]
-    topic: String,
-    partition: i32,
-    before: Option<String>,
-    after: String,
+pub(crate) fn share_cells(counts: Option<ShareCounts>) -> [String; 3] {
+    [
+        counts.map(|counts| counts.in_flight),
+        counts.map(|counts| counts.redelivered),
+        counts.map(|counts| counts.awaiting_dead_letter),
+    ]
+    .map(print::or_dash)
 }
 
 impl Row for GroupInfo {
@@ -158,19 +115,24 @@ impl Server {
         };
         match command.verb {
             Verb::Ls { topic, sort, list } => {
-                let params = json!({"topic": topic, "sort": sort});
-                api.list::<GroupInfo>("GROUP.LIST", &list, params).await
+                let fetch = async |list| {
+                    api.request(&ListGroups {
+                        list,
+                        topic: topic.clone(),
+                    })
+                    .await
+                };
+                api.list(&list, &sort, fetch).await
             }
             Verb::Info { name } => {
-                let params = json!({"name": name});
-                let group = api.show("GROUP.INFO", &params, print_group).await?;
+                let group = api.show(&GetGroup { name }, print_group).await?;
                 group.warnings.iter().for_each(|warning| warn(warning));
                 Ok(())
             }
             Verb::Rm { name, force } => {
                 confirm(force, &format!("Delete group {name} and its offsets"))?;
-                api.change("GROUP.DELETE", &json!({"name": name}), &format!("deleted {name}"))
-                    .await
+                let success = format!("deleted {name}");
+                api.change(&DeleteGroup { name }, &success).await
             }
             Verb::Reset(args) => reset(&api, args).await,
         }
@@ -180,10 +142,10 @@ impl Server {
 fn print_group(group: &GroupInfo) -> Result<()> {
     let names = ["Name", "Protocol", "State", "Members", "Lag", "Topics"];
     let mut pairs = Vec::from_iter(names.into_iter().zip(group.cells()));
-    let is_share_group = group.protocol == ShareCounts::PROTOCOL;
+    let is_share_group = group.is_share_group();
     if is_share_group {
         let names = ["In flight", "Redelivered", "Awaiting dead letter"];
-        pairs.extend(names.into_iter().zip(ShareCounts::cells(group.share)));
+        pairs.extend(names.into_iter().zip(share_cells(group.share)));
     }
     print::pairs(&pairs)?;
     let members = group.member_list.iter().map(|member| {
@@ -206,7 +168,7 @@ fn print_group(group: &GroupInfo) -> Result<()> {
             or_dash(partition.lag),
         ];
         if is_share_group {
-            row.extend(ShareCounts::cells(partition.share));
+            row.extend(share_cells(partition.share));
         } else {
             row.push(or_dash(partition.owner.as_ref()));
         }
@@ -214,7 +176,7 @@ fn print_group(group: &GroupInfo) -> Result<()> {
     });
     let mut titles = vec!["TOPIC", "PARTITION", "OFFSET", "END", "LAG"];
     if is_share_group {
-        titles.extend(ShareCounts::TITLES);
+        titles.extend(SHARE_TITLES);
     } else {
         titles.push("MEMBER");
     }
@@ -233,10 +195,7 @@ async fn reset(api: &Api<'_>, args: Reset) -> Result<()> {
     } = &args;
     let topics = match &args.topic {
         Some(topic) => vec![topic.clone()],
-        None => {
-            let group: GroupInfo = api.request("GROUP.INFO", &json!({"name": name})).await?;
-            group.topics
-        }
+        None => api.request(&GetGroup { name: name.clone() }).await?.topics,
     };
     ensure!(!topics.is_empty(), "group {name} has no offsets: pass --topic");
     let partition = args.partition.map(|number| format!(":{number}"));
@@ -248,24 +207,39 @@ async fn reset(api: &Api<'_>, args: Reset) -> Result<()> {
             partition.unwrap_or_default()
         ),
     )?;
-    let mut params = match to {
-        Position::Number(offset) => json!({"to": "position", "position": offset}),
-        Position::Time(time) => json!({"to": "time", "time": time.to_string()}),
-        end => json!({"to": end.to_string()}),
+    let mut verb = messages::Reset {
+        group: Some(name.clone()),
+        topic: None,
+        partition: args.partition,
+        share: args.share,
+        stream: None,
+        consumer: None,
+        to: ResetTo::Earliest,
+        position: None,
+        time: None,
+        dry_run: *dry_run,
     };
-    params["group"] = json!(name);
-    params["partition"] = json!(args.partition);
-    params["dry_run"] = json!(dry_run);
-    params["share"] = json!(args.share);
+    match to {
+        Position::Earliest => {}
+        Position::Latest => verb.to = ResetTo::Latest,
+        Position::Number(offset) => {
+            verb.to = ResetTo::Position;
+            verb.position = Some(U64(*offset));
+        }
+        Position::Time(time) => {
+            verb.to = ResetTo::Time;
+            verb.time = Some(time.to_string());
+        }
+    }
     let mut changes = Vec::new();
     let outcome = async {
         for topic in topics {
-            params["topic"] = json!(topic);
-            let response = api.request::<OffsetChanges>("GROUP.RESET", &params).await;
+            verb.topic = Some(topic.clone());
+            let response = api.request(&verb).await;
             let response = response.with_context(|| format!("cannot reset {name} on {topic}"))?;
-            changes.extend(response.items.into_iter().map(|change| OffsetChange {
+            changes.extend(response.items.into_iter().map(|change| Moved {
                 topic: topic.clone(),
-                ..change
+                change,
             }));
         }
         anyhow::Ok(())
@@ -277,12 +251,12 @@ async fn reset(api: &Api<'_>, args: Reset) -> Result<()> {
     if api.server.as_json {
         print::json(&changes)?;
     } else {
-        let rows = changes.into_iter().map(|change| {
+        let rows = changes.into_iter().map(|Moved { topic, change }| {
             vec![
-                change.topic,
-                change.partition.to_string(),
+                topic,
+                or_dash(change.partition),
                 or_dash(change.before),
-                change.after,
+                change.after.to_string(),
             ]
         });
         table(&["TOPIC", "PARTITION", "BEFORE", "AFTER"], rows)?;

@@ -13,20 +13,18 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use async_nats::StatusCode;
 use clap::Args;
 use futures_util::StreamExt as _;
+use mainstem_admin_api::paging::MAX_LIMIT;
+use mainstem_admin_api::verbs::Verb;
+use mainstem_admin_api::verbs::admin::{CONTINUED_HEADER, Envelope, PREFIX};
+use mainstem_admin_api::{ListQuery, Page};
 use mainstem_core::config::ADMIN_INBOX_PREFIX;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::response::WithJson;
 use crate::{Server, errln, escape, output, print};
 
-const PREFIX: &str = "$JS.API.ADMIN.";
-/// The header that marks each message of a multi-part response, except the last.
-const CONTINUED: &str = "Mainstem-Continued";
 /// Maximum size of an admin request. The broker does not respond to larger requests.
 const MAX_REQUEST_BYTES: usize = 256 << 10;
-const PAGE_ITEMS: usize = 1_000;
 const UNSUPPORTED: &str =
     "the server does not support this command: it is not Mainstem, or runs an earlier release";
 
@@ -52,7 +50,7 @@ struct Refusal {
 }
 
 /// A resource that an `ls` command prints as one table row.
-trait Row: DeserializeOwned {
+trait Row: Serialize {
     const TITLES: &[&str];
 
     /// Returns the name or ID that identifies this resource in a listing.
@@ -68,19 +66,19 @@ struct Api<'a> {
 }
 
 impl Api<'_> {
-    async fn request<T: DeserializeOwned>(&self, verb: &str, params: &impl Serialize) -> Result<T> {
+    async fn request<V: Verb>(&self, verb: &V) -> Result<V::Response> {
         #[derive(Deserialize)]
         struct Response {
             #[serde(default)]
             data: Value,
             error: Option<Refusal>,
         }
-        let response = self.exchange(verb, json!(params)).await?;
+        let response = self.exchange(V::NAME, json!(verb)).await?;
         let response: Response = serde_json::from_slice(&response).context("invalid response")?;
         match response.error {
             Some(refusal) if refusal.err_code.is_some() => bail!(UNSUPPORTED),
             Some(refusal) => Err(refusal.into()),
-            None => T::deserialize(response.data).context("invalid response"),
+            None => V::Response::deserialize(response.data).context("invalid response"),
         }
     }
 
@@ -88,7 +86,12 @@ impl Api<'_> {
     async fn exchange(&self, verb: &str, params: Value) -> Result<Vec<u8>> {
         let Server { client, timeout, .. } = self.server;
         let max_payload = client.server_info().max_payload;
-        let body = json!({"account": self.account, "max_payload": max_payload, "params": params}).to_string();
+        let body = json!(Envelope {
+            account: self.account.clone(),
+            max_payload: Some(max_payload),
+            params
+        })
+        .to_string();
         let max_bytes = max_payload.min(MAX_REQUEST_BYTES);
         ensure!(
             body.len() <= max_bytes,
@@ -103,49 +106,44 @@ impl Api<'_> {
             .await?;
         let mut response = Vec::new();
         loop {
-            let part = tokio::time::timeout(*timeout, parts.next())
-                .await
-                .map_err(|_| {
+            let part = tokio::time::timeout(*timeout, parts.next()).await.map_err(|_| {
                     anyhow!("no response to {PREFIX}{verb} within {timeout:?} (--timeout): the server is not Mainstem, or is busy and may still apply a change")
-                })?
-                .context("the connection was closed")?;
+                })?.context("the connection was closed")?;
             ensure!(part.status != Some(StatusCode::NO_RESPONDERS), UNSUPPORTED);
             response.extend_from_slice(&part.payload);
             if part
                 .headers
-                .is_none_or(|headers| headers.get(CONTINUED).is_none())
+                .is_none_or(|headers| headers.get(CONTINUED_HEADER).is_none())
             {
                 return Ok(response);
             }
         }
     }
 
-    /// Fetches and prints all pages of a list. `params` has its filters and its sort key.
-    async fn list<T: Row>(&self, verb: &str, args: &ListArgs, mut params: Value) -> Result<()> {
-        #[derive(Deserialize)]
-        #[serde(bound = "T: DeserializeOwned")]
-        struct Page<T> {
-            items: Vec<WithJson<T>>,
-            total: usize,
-            missing: Vec<String>,
-            #[serde(default)]
-            warnings: Vec<String>,
-        }
+    /// Fetches all pages of a list with `fetch`, and prints them.
+    async fn list<T: Row>(
+        &self,
+        args: &ListArgs,
+        sort: &str,
+        fetch: impl AsyncFn(ListQuery) -> Result<Page<T>>,
+    ) -> Result<()> {
         let limit = args.limit.map_or(usize::MAX, |limit| limit as usize);
-        params["search"] = json!(args.search);
         let mut items = Vec::new();
         let mut seen = HashSet::new();
         let mut missing = BTreeSet::new();
         let mut offset = 0;
         loop {
-            let count = PAGE_ITEMS.min(limit - offset);
-            params["offset"] = json!(offset);
-            params["limit"] = json!(count);
-            let page: Page<T> = self.request(verb, &params).await?;
+            let count = MAX_LIMIT.min(limit - offset);
+            let query = ListQuery {
+                search: args.search.clone(),
+                sort: sort.to_owned(),
+                offset,
+                limit: Some(count),
+            };
+            let page = fetch(query).await?;
             let page_items = page.items.into_iter();
             items.extend(page_items.filter(|item| seen.insert(item.key().to_owned())));
             missing.extend(page.missing);
-            page.warnings.iter().for_each(|warning| warn(warning));
             offset += count;
             let wanted = page.total.min(limit);
             if offset >= wanted {
@@ -163,29 +161,28 @@ impl Api<'_> {
         if self.server.as_json {
             return print::json(&items);
         }
-        table(T::TITLES, items.iter().map(|item| item.cells()))
+        table(T::TITLES, items.iter().map(Row::cells))
     }
 
     /// Requests one resource, and prints it as JSON with `--json`, or else with the `show` callback.
-    async fn show<T: DeserializeOwned>(
+    async fn show<V: Verb>(
         &self,
-        verb: &str,
-        params: &impl Serialize,
-        show: impl FnOnce(&T) -> Result<()>,
-    ) -> Result<T> {
-        let item: WithJson<T> = self.request(verb, params).await?;
+        verb: &V,
+        show: impl FnOnce(&V::Response) -> Result<()>,
+    ) -> Result<V::Response> {
+        let item = self.request(verb).await?;
         if self.server.as_json {
             print::json(&item)?;
         } else {
-            show(&item.typed)?;
+            show(&item)?;
         }
-        Ok(item.typed)
+        Ok(item)
     }
 
-    /// Sends a request that returns no data. On success, prints `line`, or the request's parameters with `--json`.
-    async fn change(&self, verb: &str, params: &Value, line: &str) -> Result<()> {
-        self.request::<()>(verb, params).await?;
-        self.server.report_success(params, line)
+    /// Sends a request that returns no data. On success, prints `line`, or the request with `--json`.
+    async fn change(&self, verb: &impl Verb<Response = ()>, line: &str) -> Result<()> {
+        self.request(verb).await?;
+        self.server.report_success(verb, line)
     }
 }
 

@@ -5,11 +5,15 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::{Args, Subcommand};
-use serde::{Deserialize, Serialize};
-use serde_json::json;
+use mainstem_admin_api::messages::{
+    DeletedSchemas, NewSchema, Reference, RegisteredSchema, SchemaCheck, SchemaCompatibility, SchemaQuery,
+    SchemaSubject, SchemaVersion,
+};
+use mainstem_admin_api::verbs::admin::{CheckSchema, DeleteSchema, ListSchemas};
 
 use super::{Api, ListArgs, Refusal, Row, joined, note, warn};
 use crate::amqp::args::AccountArgs;
+use crate::response::{name_of, named};
 use crate::{Server, confirm, escape, output, print, text};
 
 const INHERIT: &str = "inherit";
@@ -84,14 +88,6 @@ struct Source {
     references: Vec<Reference>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
-struct Reference {
-    name: String,
-    subject: String,
-    /// The version of the referenced schema, or -1 for the latest.
-    version: i32,
-}
-
 fn reference(text: &str) -> Result<Reference> {
     let (name, target) = text.split_once('=').context("expected name=subject[@version]")?;
     let (subject, version) = target
@@ -105,50 +101,7 @@ fn reference(text: &str) -> Result<Reference> {
     })
 }
 
-#[derive(Serialize)]
-struct NewSchema {
-    subject: String,
-    format: String,
-    schema: String,
-    references: Vec<Reference>,
-}
-
-#[derive(Deserialize)]
-struct SchemaInfo {
-    subject: String,
-    format: String,
-    version: u32,
-    id: u32,
-    versions: Vec<u32>,
-    compatibility: String,
-    /// The schema's text. List responses omit this field and `references`.
-    #[serde(default)]
-    schema: String,
-    #[serde(default)]
-    references: Vec<Reference>,
-}
-
-#[derive(Deserialize)]
-struct Registered {
-    subject: String,
-    version: u32,
-    id: u32,
-}
-
-#[derive(Deserialize)]
-struct Verdict {
-    compatible: bool,
-    compatibility: String,
-    reasons: Vec<String>,
-    existing_version: Option<u32>,
-}
-
-#[derive(Deserialize)]
-struct Deleted {
-    versions: Vec<u32>,
-}
-
-impl Row for SchemaInfo {
+impl Row for SchemaSubject {
     const TITLES: &[&str] = &["SUBJECT", "FORMAT", "VERSION", "ID", "COMPATIBILITY"];
 
     fn key(&self) -> &str {
@@ -161,7 +114,7 @@ impl Row for SchemaInfo {
             self.format.clone(),
             self.version.to_string(),
             self.id.to_string(),
-            self.compatibility.clone(),
+            name_of(&self.compatibility),
         ]
     }
 }
@@ -173,16 +126,19 @@ impl Server {
             account: command.target.account,
         };
         match command.verb {
-            Verb::Ls(list) => api.list::<SchemaInfo>("SCHEMA.LIST", &list, json!({})).await,
-            Verb::Info { subject, version } => {
-                let params = json!({"subject": subject, "version": version});
-                api.show("SCHEMA.INFO", &params, print_schema).await.map(drop)
+            Verb::Ls(list) => {
+                api.list(&list, "", async |query| api.request(&ListSchemas(query)).await)
+                    .await
             }
+            Verb::Info { subject, version } => api
+                .show(&SchemaQuery { subject, version }, print_schema)
+                .await
+                .map(drop),
             Verb::Create(source) => {
                 let latest = latest(&api, &source.subject).await?;
                 let new = source.read(latest.as_ref())?;
                 if latest.is_some() {
-                    let verdict: Verdict = api.request("SCHEMA.CHECK", &new).await?;
+                    let verdict = api.request(&CheckSchema(new.clone())).await?;
                     ensure!(
                         verdict.existing_version.is_some(),
                         "subject {:?} already exists with another schema: `mainstem schema update` adds a version",
@@ -203,9 +159,12 @@ impl Server {
                     return register(&api, &source.read(Some(&latest))?, Some(&latest)).await;
                 };
                 let own = (!level.eq_ignore_ascii_case(INHERIT)).then(|| level.to_uppercase());
-                let params = json!({"subject": subject, "compatibility": own});
+                let verb = SchemaCompatibility {
+                    subject: subject.clone(),
+                    compatibility: own.as_deref().map(named).transpose()?,
+                };
                 let line = format!("set the compatibility level of {subject} to {level}");
-                api.change("SCHEMA.CONFIGURE", &params, &line).await
+                api.change(&verb, &line).await
             }
             Verb::Rm {
                 subject,
@@ -217,14 +176,18 @@ impl Server {
                     version.map_or_else(|| "all versions".to_owned(), |number| format!("version {number}"));
                 let manner = if permanent { " permanently" } else { "" };
                 confirm(force, &format!("Delete {what} of {subject}{manner}"))?;
-                let params = json!({"subject": subject, "version": version, "permanent": permanent});
-                let report = |deleted: &Deleted| {
+                let verb = DeleteSchema {
+                    subject: subject.clone(),
+                    version,
+                    permanent,
+                };
+                let report = |deleted: &DeletedSchemas| {
                     note(&format!(
                         "deleted {subject} version {}{manner}",
                         joined(&deleted.versions)
                     ))
                 };
-                api.show("SCHEMA.DELETE", &params, report).await.map(drop)
+                api.show(&verb, report).await.map(drop)
             }
             Verb::Check(source) => {
                 let latest = latest(&api, &source.subject).await?;
@@ -235,11 +198,11 @@ impl Server {
                         new.subject
                     ));
                 }
-                let verdict = api.show("SCHEMA.CHECK", &new, print_verdict).await?;
+                let verdict = api.show(&CheckSchema(new.clone()), print_verdict).await?;
                 ensure!(
                     verdict.compatible,
                     "the schema is not {} compatible with {}",
-                    verdict.compatibility,
+                    name_of(&verdict.compatibility),
                     new.subject
                 );
                 Ok(())
@@ -249,29 +212,35 @@ impl Server {
 }
 
 /// The subject's latest version, or `None` if it has none.
-async fn latest(api: &Api<'_>, subject: &str) -> Result<Option<SchemaInfo>> {
-    match api.request("SCHEMA.INFO", &json!({"subject": subject})).await {
+async fn latest(api: &Api<'_>, subject: &str) -> Result<Option<SchemaVersion>> {
+    match api
+        .request(&SchemaQuery {
+            subject: subject.to_owned(),
+            version: None,
+        })
+        .await
+    {
         Err(error) if matches!(error.downcast_ref(), Some(Refusal { code: Some(404), .. })) => Ok(None),
         other => other.map(Some),
     }
 }
 
-async fn register(api: &Api<'_>, new: &NewSchema, latest: Option<&SchemaInfo>) -> Result<()> {
-    let report = |Registered { subject, version, id }: &Registered| {
+async fn register(api: &Api<'_>, new: &NewSchema, latest: Option<&SchemaVersion>) -> Result<()> {
+    let report = |RegisteredSchema { subject, version, id }: &RegisteredSchema| {
         note(
-            &if latest.is_some_and(|latest| latest.versions.contains(version)) {
+            &if latest.is_some_and(|latest| latest.subject.versions.contains(version)) {
                 format!("unchanged: the schema is already {subject} version {version} with ID {id}")
             } else {
                 format!("registered {subject} version {version} with ID {id}")
             },
         )
     };
-    api.show("SCHEMA.REGISTER", new, report).await.map(drop)
+    api.show(new, report).await.map(drop)
 }
 
 impl Source {
     /// Reads a new schema from a file or standard input. Options without a flag default to the subject's `latest` version.
-    fn read(&self, latest: Option<&SchemaInfo>) -> Result<NewSchema> {
+    fn read(&self, latest: Option<&SchemaVersion>) -> Result<NewSchema> {
         let file = self.file.as_ref().filter(|file| file.as_os_str() != "-");
         let schema = match file {
             Some(file) => text::read(file).with_context(|| format!("cannot read {}", file.display()))?,
@@ -286,13 +255,14 @@ impl Source {
             (Some(format), _) => format,
             (None, Some("avsc")) => "avro",
             (None, Some("proto")) => "protobuf",
-            (None, _) => latest.map_or("avro", |latest| &latest.format),
+            (None, _) => latest.map_or("avro", |latest| &latest.subject.format),
         };
-        let inherited =
-            latest.filter(|latest| self.references.is_empty() && latest.format.eq_ignore_ascii_case(format));
+        let inherited = latest.filter(|latest| {
+            self.references.is_empty() && latest.subject.format.eq_ignore_ascii_case(format)
+        });
         Ok(NewSchema {
             subject: self.subject.clone(),
-            format: format.to_uppercase(),
+            format: named(&format.to_uppercase())?,
             schema,
             references: inherited
                 .map_or(&self.references, |latest| &latest.references)
@@ -301,13 +271,13 @@ impl Source {
     }
 }
 
-fn print_schema(info: &SchemaInfo) -> Result<()> {
+fn print_schema(info: &SchemaVersion) -> Result<()> {
     let references = info.references.iter();
     let references = references.map(|to| format!("{}={}@{}", to.name, to.subject, to.version));
     let names = ["Subject", "Format", "Version", "ID", "Compatibility"];
-    let mut pairs = Vec::from_iter(names.into_iter().zip(info.cells()));
+    let mut pairs = Vec::from_iter(names.into_iter().zip(info.subject.cells()));
     pairs.extend([
-        ("Versions", joined(&info.versions)),
+        ("Versions", joined(&info.subject.versions)),
         ("References", joined(references)),
     ]);
     print::pairs(&pairs)?;
@@ -315,14 +285,14 @@ fn print_schema(info: &SchemaInfo) -> Result<()> {
     Ok(writeln!(output::stdout(), "\n{schema}")?)
 }
 
-fn print_verdict(verdict: &Verdict) -> Result<()> {
+fn print_verdict(verdict: &SchemaCheck) -> Result<()> {
     let mut out = output::stdout();
     for reason in &verdict.reasons {
         writeln!(out, "{}", escape::text(reason))?;
     }
     match verdict.existing_version {
         Some(version) => writeln!(out, "already registered as version {version}")?,
-        None if verdict.compatible => writeln!(out, "compatible ({})", escape::text(&verdict.compatibility))?,
+        None if verdict.compatible => writeln!(out, "compatible ({})", name_of(&verdict.compatibility))?,
         None => {}
     }
     Ok(())

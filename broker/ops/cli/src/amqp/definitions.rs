@@ -6,31 +6,20 @@ use std::io::{Read as _, Write as _};
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
+use mainstem_admin_api::verbs::amqp::{
+    AddBinding, AddVhost, DeclareExchange, DeclareQueue, ListPolicies, QueueRow, SetPolicy, SetVhost,
+};
 use mainstem_core::config::GLOBAL_ACCOUNT;
 use mainstem_queues::Arguments;
-use serde::de::IgnoredAny;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::args::{Definitions, DefinitionsVerb};
-use super::queue::QueueInfo;
 use crate::import::rabbitmq::{self, DEFAULT_VHOST, items, vhost_of};
 use crate::{Server, errln, escape, output, print};
 
-/// Each kind of definition with the request that creates it, in import order.
-const DEFINITION_KINDS: [(&str, &str); 4] = [
-    ("policies", "POLICY.SET"),
-    ("exchanges", "EXCHANGE.DECLARE"),
-    ("queues", "QUEUE.DECLARE"),
-    ("bindings", "BINDING.ADD"),
-];
-
-/// The response to creating a definition. Only a queue's has content.
-#[derive(Deserialize)]
-struct Created {
-    #[serde(default)]
-    queues: Vec<QueueInfo>,
-}
+/// The kinds of definitions, in import order.
+const DEFINITION_KINDS: [&str; 4] = ["policies", "exchanges", "queues", "bindings"];
 
 impl Server {
     pub(crate) async fn definitions(&self, command: Definitions) -> Result<()> {
@@ -59,9 +48,7 @@ impl Server {
     async fn import(&self, definitions: &Value, account: Option<&str>, vhost: Option<&str>) -> Result<()> {
         if definitions["permissions"].is_null()
             && definitions["vhosts"].is_null()
-            && DEFINITION_KINDS
-                .iter()
-                .all(|(kind, _)| definitions[kind].is_null())
+            && DEFINITION_KINDS.iter().all(|kind| definitions[kind].is_null())
         {
             bail!("the file has no queues, exchanges, bindings or policies");
         }
@@ -75,7 +62,7 @@ impl Server {
             .filter_map(|item| item["name"].as_str());
         let used = DEFINITION_KINDS
             .iter()
-            .flat_map(|(kind, _)| items(definitions, kind))
+            .flat_map(|kind| items(definitions, kind))
             .map(vhost_of);
         let vhosts: BTreeSet<&str> = named
             .chain(used)
@@ -85,28 +72,25 @@ impl Server {
             .into_iter()
             .filter(|name| account.is_none() && ![DEFAULT_VHOST, GLOBAL_ACCOUNT].contains(name))
         {
-            if let Err(error) = self
-                .amqp_request::<IgnoredAny>("VHOST.ADD", Some(name), json!({}))
-                .await
-            {
+            if let Err(error) = self.call(Some(name), &AddVhost {}).await {
                 warnings.push(format!("virtual host {name:?} was not created: {error:#}"));
             }
         }
         warnings.extend(self.import_queue_types(definitions, account, vhost).await);
-        for ((kind, verb), created) in DEFINITION_KINDS.iter().zip(&mut created) {
+        for (kind, created) in DEFINITION_KINDS.iter().zip(&mut created) {
             for item in items(definitions, kind).iter().filter(is_selected) {
                 if is_predeclared(kind, item) {
                     continue;
                 }
                 let account = account_of(item, account);
                 match self
-                    .amqp_request::<Created>(verb, account, without_unsupported(kind, item, &mut warnings))
+                    .create_definition(kind, account, without_unsupported(kind, item, &mut warnings))
                     .await
                 {
-                    Ok(response) => {
+                    Ok(queue) => {
                         *created += 1;
-                        if let (None, Some(queue)) = (account, response.queues.first()) {
-                            own_account.clone_from(&queue.account);
+                        if let (None, Some(queue)) = (account, queue) {
+                            own_account = queue.account;
                         }
                     }
                     Err(error) => {
@@ -148,6 +132,28 @@ impl Server {
         }
     }
 
+    /// Creates one of the [`DEFINITION_KINDS`]. Returns its description if it is a queue.
+    async fn create_definition(
+        &self,
+        kind: &str,
+        account: Option<&str>,
+        item: Value,
+    ) -> Result<Option<QueueRow>> {
+        match kind {
+            "policies" => self.call_with_json::<SetPolicy>(account, item).await?,
+            "exchanges" => self.call_with_json::<DeclareExchange>(account, item).await?,
+            "bindings" => self.call_with_json::<AddBinding>(account, item).await?,
+            _ => {
+                return Ok(self
+                    .call_with_json::<DeclareQueue>(account, item)
+                    .await?
+                    .queues
+                    .pop());
+            }
+        };
+        Ok(None)
+    }
+
     /// Sets the default queue types of all virtual hosts, or `only` of one. Returns a warning for each failure.
     async fn import_queue_types(
         &self,
@@ -165,11 +171,10 @@ impl Server {
                 continue;
             }
             let account = account.or((name != DEFAULT_VHOST).then_some(name));
-            let settings = json!({ "default_queue_type": queue_type });
-            if let Err(error) = self
-                .amqp_request::<IgnoredAny>("VHOST.SET", account, settings)
-                .await
-            {
+            let settings = SetVhost {
+                default_queue_type: queue_type.unwrap_or_default().to_owned(),
+            };
+            if let Err(error) = self.call(account, &settings).await {
                 warnings.push(format!(
                     "virtual host {name:?}: default_queue_type was not set: {error:#}"
                 ));
@@ -191,17 +196,14 @@ impl Server {
         let exchanges = self.exchanges(account).await?;
         let exchanges = exchanges
             .iter()
-            .map(|exchange| with_vhost(&exchange.typed, vhost))
+            .map(|exchange| with_vhost(exchange, vhost))
             .filter(|exchange| !is_predeclared("exchanges", exchange));
         let bindings = self.bindings(account, None).await?;
-        let bindings = bindings.iter().map(|binding| with_vhost(&binding.typed, vhost));
-        let policies = self.policies(account).await?;
-        let policies = policies.iter().map(|policy| with_vhost(&policy.typed, vhost));
+        let bindings = bindings.iter().map(|binding| with_vhost(binding, vhost));
+        let settings = self.call(account, &ListPolicies {}).await?;
+        let policies = settings.policies.iter().map(|policy| with_vhost(policy, vhost));
         let mut vhost_item = json!({ "name": vhost });
-        let settings = self
-            .amqp_request::<Value>("POLICY.LIST", account, json!({}))
-            .await?;
-        if let Some(queue_type @ ("quorum" | "stream")) = settings["default_queue_type"].as_str() {
+        if let queue_type @ ("quorum" | "stream") = settings.default_queue_type.as_str() {
             vhost_item["metadata"] = json!({ "default_queue_type": queue_type });
         }
         Ok(json!({
@@ -287,8 +289,13 @@ fn read(file: Option<&Path>) -> Result<String> {
     }
 }
 
+/// Turns a resource into a definition, which names its virtual host and has no state.
 fn with_vhost(item: &impl Serialize, vhost: &str) -> Value {
     let mut item = json!(item);
+    if let Some(fields) = item.as_object_mut() {
+        fields.remove("version");
+        fields.remove("suspended");
+    }
     item["vhost"] = vhost.into();
     item
 }

@@ -3,49 +3,24 @@
 use std::io::Write as _;
 
 use anyhow::{Context as _, Result};
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use mainstem_admin_api::verbs::amqp::{
+    AddBinding, Arguments, BindingSpec, DeclareExchange, DeleteExchange, ListBindings, ListExchanges,
+    RemoveBinding,
+};
+use mainstem_admin_api::{self as api, DestinationType};
+use serde_json::json;
 
 use super::args::{Binding, Exchange, ExchangeVerb};
-use super::{Arguments, arguments_cell, flags_cell};
-use crate::response::WithJson;
+use super::{arguments_cell, flags_cell};
+use crate::response::name_of;
 use crate::{Server, confirm, escape, output, print};
 
-/// An exchange, with the fields of RabbitMQ's definitions.
-#[derive(Default, Deserialize, Serialize)]
-#[serde(default)]
-pub(super) struct ExchangeInfo {
-    name: String,
-    #[serde(rename = "type")]
-    kind: String,
-    durable: bool,
-    auto_delete: bool,
-    internal: bool,
-    arguments: Arguments,
-}
-
-impl ExchangeInfo {
-    fn flags(&self) -> String {
-        flags_cell(&[
-            ("durable", self.durable),
-            ("auto-delete", self.auto_delete),
-            ("internal", self.internal),
-        ])
-    }
-}
-
-/// A binding, with the fields of RabbitMQ's definitions.
-#[derive(Default, Deserialize, Serialize)]
-#[serde(default)]
-pub(super) struct BindingInfo {
-    source: String,
-    destination: String,
-    destination_type: String,
-    routing_key: String,
-    arguments: Arguments,
-    /// A state, and no part of an exported definition.
-    #[serde(skip_serializing)]
-    suspended: bool,
+fn flags(exchange: &api::Exchange) -> String {
+    flags_cell(&[
+        ("durable", exchange.durable),
+        ("auto-delete", exchange.auto_delete),
+        ("internal", exchange.internal),
+    ])
 }
 
 impl Server {
@@ -61,12 +36,16 @@ impl Server {
                 internal,
                 arguments,
             } => {
-                let request = json!({
-                    "name": name, "type": kind, "auto_delete": auto_delete, "internal": internal,
-                    "arguments": Arguments::from_iter(arguments),
-                });
-                self.amqp_change("EXCHANGE.DECLARE", account, request, &format!("declared {name}"))
-                    .await
+                let success = format!("declared {name}");
+                let verb = DeclareExchange {
+                    name,
+                    kind: Some(kind),
+                    durable: None,
+                    auto_delete,
+                    internal,
+                    arguments: Arguments::from_iter(arguments),
+                };
+                self.amqp_change(account, &verb, &success).await
             }
             ExchangeVerb::Rm {
                 name,
@@ -75,12 +54,15 @@ impl Server {
             } => {
                 let shown = escape::text(&name);
                 confirm(force, &format!("Delete exchange {shown} and its bindings"))?;
-                let request = json!({ "name": name, "if_unused": if_unused });
-                self.amqp_change("EXCHANGE.DELETE", account, request, &format!("deleted {shown}"))
-                    .await
+                self.amqp_change(
+                    account,
+                    &DeleteExchange { name, if_unused },
+                    &format!("deleted {shown}"),
+                )
+                .await
             }
             ExchangeVerb::Bind(binding) => {
-                self.amqp_change("BINDING.ADD", account, binding_request(binding), "bound")
+                self.amqp_change(account, &AddBinding(spec(binding)), "bound")
                     .await
             }
             ExchangeVerb::Unbind(binding) => self.unbind(account, binding).await,
@@ -88,25 +70,19 @@ impl Server {
     }
 
     async fn unbind(&self, account: Option<&str>, binding: Binding) -> Result<()> {
-        #[derive(Deserialize)]
-        struct Unbound {
-            removed: bool,
-        }
         let Binding {
             exchange, to, key, ..
         } = &binding;
         let absent = format!(
             "nothing was removed: {exchange} has no binding to {to} with the key {key:?} and these arguments; `mainstem exchange info` lists its bindings"
         );
-        let done: WithJson<Unbound> = self
-            .amqp_request("BINDING.REMOVE", account, binding_request(binding))
-            .await?;
+        let done = self.call(account, &RemoveBinding(spec(binding))).await?;
         let line = if done.removed { "binding removed" } else { &absent };
         self.report_success(&done, line)
     }
 
-    pub(super) async fn exchanges(&self, account: Option<&str>) -> Result<Vec<WithJson<ExchangeInfo>>> {
-        self.list_all_pages("EXCHANGE.LIST", account, json!({})).await
+    pub(super) async fn exchanges(&self, account: Option<&str>) -> Result<Vec<api::Exchange>> {
+        Ok(self.call(account, &ListExchanges {}).await?.exchanges)
     }
 
     /// All bindings, or those from the exchange `source`.
@@ -114,12 +90,23 @@ impl Server {
         &self,
         account: Option<&str>,
         source: Option<&str>,
-    ) -> Result<Vec<WithJson<BindingInfo>>> {
-        self.list_all_pages("BINDING.LIST", account, json!({ "source": source }))
-            .await
+    ) -> Result<Vec<api::Binding>> {
+        let mut verb = ListBindings {
+            source: source.map(str::to_owned),
+            after: None,
+        };
+        let mut all = Vec::new();
+        loop {
+            let page = self.call(account, &verb).await?;
+            all.extend(page.bindings);
+            verb.after = page.next;
+            if verb.after.is_none() {
+                return Ok(all);
+            }
+        }
     }
 
-    fn list_exchanges(&self, exchanges: &[WithJson<ExchangeInfo>]) -> Result<()> {
+    fn list_exchanges(&self, exchanges: &[api::Exchange]) -> Result<()> {
         if self.as_json {
             return print::json(&exchanges);
         }
@@ -127,7 +114,7 @@ impl Server {
             vec![
                 exchange.name.clone(),
                 exchange.kind.clone(),
-                exchange.flags(),
+                flags(exchange),
                 arguments_cell(&exchange.arguments),
             ]
         });
@@ -138,23 +125,24 @@ impl Server {
     async fn show_exchange(&self, account: Option<&str>, name: &str) -> Result<()> {
         let mut all = self.exchanges(account).await?.into_iter();
         let exchange = all.find(|exchange| exchange.name == name);
-        let mut exchange = exchange.with_context(|| format!("exchange {} not found", escape::text(name)))?;
+        let exchange = &exchange.with_context(|| format!("exchange {} not found", escape::text(name)))?;
         let bindings = self.bindings(account, Some(name)).await?;
         if self.as_json {
-            exchange.json["bindings"] = json!(bindings);
-            return print::json(&exchange);
+            let mut shown = json!(exchange);
+            shown["bindings"] = json!(bindings);
+            return print::json(&shown);
         }
         print::pairs(&[
             ("Name", exchange.name.clone()),
             ("Type", exchange.kind.clone()),
-            ("Kind", exchange.flags()),
+            ("Kind", flags(exchange)),
             ("Arguments", arguments_cell(&exchange.arguments)),
         ])?;
         let rows = bindings.iter().map(|binding| {
             let mark = if binding.suspended { " (suspended)" } else { "" };
             vec![
                 binding.destination.clone(),
-                binding.destination_type.clone() + mark,
+                name_of(&binding.destination_type) + mark,
                 binding.routing_key.clone(),
                 arguments_cell(&binding.arguments),
             ]
@@ -166,10 +154,17 @@ impl Server {
     }
 }
 
-fn binding_request(binding: Binding) -> Value {
-    let destination_type = if binding.to_exchange { "exchange" } else { "queue" };
-    json!({
-        "source": binding.exchange, "destination": binding.to, "destination_type": destination_type,
-        "routing_key": binding.key, "arguments": Arguments::from_iter(binding.arguments),
-    })
+fn spec(binding: Binding) -> BindingSpec {
+    let destination_type = if binding.to_exchange {
+        DestinationType::Exchange
+    } else {
+        DestinationType::Queue
+    };
+    BindingSpec {
+        source: binding.exchange,
+        destination: binding.to,
+        destination_type: Some(destination_type),
+        routing_key: binding.key,
+        arguments: Arguments::from_iter(binding.arguments),
+    }
 }

@@ -8,76 +8,15 @@ mod policy;
 mod queue;
 
 use anyhow::Result;
-use serde::Deserialize;
-use serde::de::DeserializeOwned;
-use serde_json::{Map, Value, json};
+use mainstem_admin_api::verbs::Verb;
+use mainstem_admin_api::verbs::amqp::Arguments;
 
-use super::response::WithJson;
 use super::{Server, escape};
 
-/// Subject prefix of the broker's admin requests for queues and exchanges.
-const PREFIX: &str = "$JS.API.AMQP.";
-
-/// AMQP arguments, whose names and types are the user's.
-type Arguments = Map<String, Value>;
-
-/// A page of any list.
-#[derive(Deserialize)]
-#[serde(bound = "T: DeserializeOwned")]
-struct Page<T> {
-    #[serde(
-        rename = "queues",
-        alias = "exchanges",
-        alias = "bindings",
-        alias = "policies"
-    )]
-    items: Vec<WithJson<T>>,
-    /// The cursor of the next page.
-    next: Option<Value>,
-}
-
 impl Server {
-    /// Sends an admin request and returns the response's `data`. `account` is the value of `--account`.
-    async fn amqp_request<T: DeserializeOwned>(
-        &self,
-        verb: &str,
-        account: Option<&str>,
-        mut request: Value,
-    ) -> Result<T> {
-        request["account"] = json!(account);
-        // An import goes on after a denied definition.
-        self.unless_denied(PREFIX, self.admin_data((PREFIX, verb), &request))
-            .await
-    }
-
     /// Sends a change, and reports `success`.
-    async fn amqp_change(
-        &self,
-        verb: &str,
-        account: Option<&str>,
-        request: Value,
-        success: &str,
-    ) -> Result<()> {
-        let done: Value = self.amqp_request(verb, account, request).await?;
-        self.report_success(&done, success)
-    }
-
-    /// Fetches every page of a list.
-    async fn list_all_pages<T: DeserializeOwned>(
-        &self,
-        verb: &str,
-        account: Option<&str>,
-        mut request: Value,
-    ) -> Result<Vec<WithJson<T>>> {
-        let mut all = Vec::new();
-        loop {
-            let page: Page<T> = self.amqp_request(verb, account, request.clone()).await?;
-            all.extend(page.items);
-            match page.next {
-                None => return Ok(all),
-                Some(next) => request["after"] = next,
-            }
-        }
+    async fn amqp_change(&self, account: Option<&str>, verb: &impl Verb, success: &str) -> Result<()> {
+        self.report_success(&self.call(account, verb).await?, success)
     }
 }
 

@@ -1,63 +1,48 @@
 //! `mainstem policy`.
 
 use anyhow::{Context as _, Result, ensure};
-use serde::{Deserialize, Serialize};
-use serde_json::json;
+use mainstem_admin_api::verbs::amqp::{ListPolicies, RemovePolicy, SetPolicy};
+use mainstem_queues::Policy as QueuePolicy;
 
 use super::args::{NewPolicy, Policy, PolicyChanges, PolicyVerb};
-use super::{Arguments, arguments_cell};
+use super::arguments_cell;
 use crate::data_loss::send_guarded;
-use crate::response::WithJson;
 use crate::{Server, output, print};
 
-/// A policy, with the fields of RabbitMQ's definitions.
-#[derive(Default, Deserialize, Serialize)]
-#[serde(default)]
-pub(super) struct PolicyInfo {
-    name: String,
-    pattern: String,
-    #[serde(rename = "apply-to")]
-    apply_to: String,
-    definition: Arguments,
-    priority: i64,
+fn new_policy(new: NewPolicy) -> QueuePolicy {
+    let mut policy = QueuePolicy::default();
+    policy.name = new.name.into();
+    policy.pattern = new.pattern.into();
+    policy.apply_to = new.apply_to.into();
+    policy.definition.extend(new.arguments);
+    policy.priority = new.priority;
+    policy
 }
 
-impl From<NewPolicy> for PolicyInfo {
-    fn from(new: NewPolicy) -> Self {
-        Self {
-            name: new.name,
-            pattern: new.pattern,
-            apply_to: new.apply_to,
-            definition: Arguments::from_iter(new.arguments),
-            priority: new.priority,
-        }
+fn with_changes(mut policy: QueuePolicy, changes: PolicyChanges) -> Result<QueuePolicy> {
+    for name in &changes.unset {
+        let removed = policy.definition.remove(name);
+        ensure!(
+            removed.is_some(),
+            "policy {:?} does not set {name:?}",
+            policy.name
+        );
     }
+    policy.definition.extend(changes.arguments);
+    policy.pattern = changes.pattern.map_or(policy.pattern, Box::from);
+    policy.apply_to = changes.apply_to.map_or(policy.apply_to, Box::from);
+    policy.priority = changes.priority.unwrap_or(policy.priority);
+    Ok(policy)
 }
 
-impl PolicyInfo {
-    fn with_changes(mut self, changes: PolicyChanges) -> Result<Self> {
-        for name in &changes.unset {
-            let removed = self.definition.remove(name);
-            ensure!(removed.is_some(), "policy {:?} does not set {name:?}", self.name);
-        }
-        self.definition.extend(changes.arguments);
-        Ok(Self {
-            pattern: changes.pattern.unwrap_or(self.pattern),
-            apply_to: changes.apply_to.unwrap_or(self.apply_to),
-            priority: changes.priority.unwrap_or(self.priority),
-            ..self
-        })
-    }
-
-    fn cells(&self) -> [String; 5] {
-        [
-            self.name.clone(),
-            self.pattern.clone(),
-            self.apply_to.clone(),
-            self.priority.to_string(),
-            arguments_cell(&self.definition),
-        ]
-    }
+fn cells(policy: &QueuePolicy) -> [String; 5] {
+    [
+        policy.name.to_string(),
+        policy.pattern.to_string(),
+        policy.apply_to.to_string(),
+        policy.priority.to_string(),
+        arguments_cell(&policy.definition),
+    ]
 }
 
 impl Server {
@@ -71,38 +56,42 @@ impl Server {
                     .policies(account)
                     .await?
                     .iter()
-                    .any(|policy| policy.name == new.name);
+                    .any(|policy| *policy.name == new.name);
                 ensure!(
                     !exists,
                     "policy {:?} exists: change it with `policy update` or `policy set`",
                     new.name
                 );
-                self.set_policy(account, new.force, new.into(), "created").await
-            }
-            PolicyVerb::Update(changes) => {
-                let policy = self.find_policy(account, &changes.name).await?.typed;
-                self.set_policy(account, changes.force, policy.with_changes(changes)?, "updated")
+                self.set_policy(account, new.force, new_policy(new), "created")
                     .await
             }
-            PolicyVerb::Set(new) => self.set_policy(account, new.force, new.into(), "set").await,
+            PolicyVerb::Update(changes) => {
+                let policy = self.find_policy(account, &changes.name).await?;
+                self.set_policy(account, changes.force, with_changes(policy, changes)?, "updated")
+                    .await
+            }
+            PolicyVerb::Set(new) => self.set_policy(account, new.force, new_policy(new), "set").await,
             PolicyVerb::Rm { name, force } => {
                 let success = format!("removed policy {name}");
-                let send = async |request| {
-                    self.amqp_change("POLICY.REMOVE", account, request, &success)
-                        .await
+                let send = async |refuse_data_loss| {
+                    let verb = RemovePolicy {
+                        name: name.clone(),
+                        refuse_data_loss,
+                    };
+                    self.amqp_change(account, &verb, &success).await
                 };
-                send_guarded(force, json!({ "name": name }), send).await
+                send_guarded(force, send).await
             }
         }
     }
 
-    pub(super) async fn policies(&self, account: Option<&str>) -> Result<Vec<WithJson<PolicyInfo>>> {
-        self.list_all_pages("POLICY.LIST", account, json!({})).await
+    async fn policies(&self, account: Option<&str>) -> Result<Vec<QueuePolicy>> {
+        Ok(self.call(account, &ListPolicies {}).await?.policies)
     }
 
-    async fn find_policy(&self, account: Option<&str>, name: &str) -> Result<WithJson<PolicyInfo>> {
+    async fn find_policy(&self, account: Option<&str>, name: &str) -> Result<QueuePolicy> {
         let mut all = self.policies(account).await?.into_iter();
-        all.find(|policy| policy.name == name)
+        all.find(|policy| &*policy.name == name)
             .with_context(|| format!("policy {name:?} not found"))
     }
 
@@ -110,28 +99,34 @@ impl Server {
         &self,
         account: Option<&str>,
         force: bool,
-        policy: PolicyInfo,
+        policy: QueuePolicy,
         done: &str,
     ) -> Result<()> {
         let success = format!("{done} policy {}", policy.name);
-        let send = async |request| self.amqp_change("POLICY.SET", account, request, &success).await;
-        send_guarded(force, json!(policy), send).await
+        let send = async |refuse_data_loss| {
+            let verb = SetPolicy {
+                policy: policy.clone(),
+                refuse_data_loss,
+            };
+            self.amqp_change(account, &verb, &success).await
+        };
+        send_guarded(force, send).await
     }
 
-    fn list_policies(&self, policies: &[WithJson<PolicyInfo>]) -> Result<()> {
+    fn list_policies(&self, policies: &[QueuePolicy]) -> Result<()> {
         if self.as_json {
             return print::json(&policies);
         }
         let titles = ["POLICY", "PATTERN", "APPLIES TO", "PRIORITY", "DEFINITION"];
-        let rows = policies.iter().map(|policy| policy.cells().into()).collect();
+        let rows = policies.iter().map(|policy| cells(policy).into()).collect();
         print::table(&mut output::stdout(), &titles, rows)
     }
 
-    fn show_policy(&self, policy: &WithJson<PolicyInfo>) -> Result<()> {
+    fn show_policy(&self, policy: &QueuePolicy) -> Result<()> {
         if self.as_json {
             return print::json(policy);
         }
         let titles = ["Name", "Pattern", "Applies to", "Priority", "Definition"];
-        print::pairs(&Vec::from_iter(titles.into_iter().zip(policy.cells())))
+        print::pairs(&Vec::from_iter(titles.into_iter().zip(cells(policy))))
     }
 }

@@ -9,51 +9,29 @@ use async_nats::jetstream::consumer::PullConsumer;
 use async_nats::jetstream::context::PublishError;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
+use mainstem_admin_api::verbs::amqp::{
+    Arguments, DeclareQueue, DeleteQueue, ListQueues, PurgeQueue, QueueRow,
+};
 use mainstem_queues::{CONSUMER, stream_name_of, subject_of};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use serde_json::json;
 
 use super::args::{Queue, QueueVerb};
-use super::{Arguments, Page, arguments_cell, flags_cell};
+use super::{arguments_cell, flags_cell};
 use crate::lines::{FailedLine, Line};
 use crate::message::{Delivery, StoredMessage, put_headers, put_text_and_bytes};
-use crate::response::WithJson;
 use crate::{Server, confirm, errln, escape, output, print};
 
 /// Maximum wait for a queue to deliver its ready messages.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub(super) struct QueueInfo {
-    pub name: String,
-    pub account: String,
-    pub durable: bool,
-    pub auto_delete: bool,
-    pub exclusive: bool,
-    pub arguments: Arguments,
-    ignored_arguments: Vec<String>,
-    policy: Option<String>,
-    /// The counts are absent while the queue has no leader.
-    messages_ready: Option<u64>,
-    pub messages_unacknowledged: Option<u64>,
-    consumers: Option<u64>,
-}
-
-impl QueueInfo {
-    fn kind(&self) -> String {
-        flags_cell(&[
-            ("durable", self.durable),
-            ("transient", !self.durable),
-            ("exclusive", self.exclusive),
-            ("auto-delete", self.auto_delete),
-        ])
-    }
-}
-
-#[derive(Deserialize)]
-struct Removed {
-    messages: u64,
+fn kind(queue: &QueueRow) -> String {
+    flags_cell(&[
+        ("durable", queue.durable),
+        ("transient", !queue.durable),
+        ("exclusive", queue.exclusive),
+        ("auto-delete", queue.auto_delete),
+    ])
 }
 
 impl Server {
@@ -72,18 +50,22 @@ impl Server {
                 auto_delete,
                 arguments,
             } => {
-                let request = json!({
-                    "name": name, "durable": !transient, "auto_delete": auto_delete, "arguments": Arguments::from_iter(arguments),
-                });
-                let declared: Page<QueueInfo> = self.amqp_request("QUEUE.DECLARE", account, request).await?;
-                declared.items.iter().try_for_each(|queue| self.show_queue(queue))
+                let verb = DeclareQueue {
+                    name,
+                    durable: Some(!transient),
+                    auto_delete,
+                    arguments: Arguments::from_iter(arguments),
+                };
+                let declared = self.call(account, &verb).await?;
+                declared
+                    .queues
+                    .iter()
+                    .try_for_each(|queue| self.show_queue(queue))
             }
             QueueVerb::Purge { name, force } => {
                 let shown = escape::text(&name);
                 confirm(force, &format!("Delete all messages of queue {shown}"))?;
-                let done: WithJson<Removed> = self
-                    .amqp_request("QUEUE.PURGE", account, json!({ "name": name }))
-                    .await?;
+                let done = self.call(account, &PurgeQueue { name }).await?;
                 self.report_success(&done, &format!("deleted {} messages from {shown}", done.messages))
             }
             QueueVerb::Rm {
@@ -94,8 +76,16 @@ impl Server {
             } => {
                 let shown = escape::text(&name);
                 confirm(force, &format!("Delete queue {shown} and all its messages"))?;
-                let request = json!({ "name": name, "if_unused": if_unused, "if_empty": if_empty });
-                let done: WithJson<Removed> = self.amqp_request("QUEUE.DELETE", account, request).await?;
+                let done = self
+                    .call(
+                        account,
+                        &DeleteQueue {
+                            name,
+                            if_unused,
+                            if_empty,
+                        },
+                    )
+                    .await?;
                 self.report_success(&done, &format!("deleted {shown} with {} messages", done.messages))
             }
             QueueVerb::Get { name, count, ack } => {
@@ -119,9 +109,20 @@ impl Server {
         &self,
         account: Option<&str>,
         name: Option<&str>,
-    ) -> Result<Vec<WithJson<QueueInfo>>> {
-        self.list_all_pages("QUEUE.LIST", account, json!({ "name": name }))
-            .await
+    ) -> Result<Vec<QueueRow>> {
+        let mut verb = ListQueues {
+            name: name.map(str::to_owned),
+            after: None,
+        };
+        let mut all = Vec::new();
+        loop {
+            let page = self.call(account, &verb).await?;
+            all.extend(page.queues);
+            verb.after = page.next;
+            if verb.after.is_none() {
+                return Ok(all);
+            }
+        }
     }
 
     /// Runs a JetStream-based command, which always acts on the user's own account. Fails if `--account` names another account.
@@ -144,11 +145,11 @@ impl Server {
         result
     }
 
-    fn list_queues(&self, queues: &[WithJson<QueueInfo>]) -> Result<()> {
+    fn list_queues(&self, queues: &[QueueRow]) -> Result<()> {
         if self.as_json {
             return print::json(&queues);
         }
-        let row = |queue: &WithJson<QueueInfo>| -> Vec<String> {
+        let row = |queue: &QueueRow| -> Vec<String> {
             let counts = [
                 queue.messages_ready,
                 queue.messages_unacknowledged,
@@ -156,7 +157,7 @@ impl Server {
             ];
             let counts = counts.map(|count| count.map_or_else(|| "?".to_owned(), |count| count.to_string()));
             let names = [queue.name.clone(), queue.account.clone()];
-            let details = [queue.kind(), arguments_cell(&queue.arguments)];
+            let details = [kind(queue), arguments_cell(&queue.arguments)];
             names.into_iter().chain(counts).chain(details).collect()
         };
         let titles = [
@@ -172,14 +173,14 @@ impl Server {
         print::table(&mut output::stdout(), &titles, rows)
     }
 
-    fn show_queue(&self, queue: &WithJson<QueueInfo>) -> Result<()> {
+    fn show_queue(&self, queue: &QueueRow) -> Result<()> {
         if self.as_json {
             return print::json(queue);
         }
         let mut pairs = vec![
             ("Name", queue.name.clone()),
             ("Account", queue.account.clone()),
-            ("Kind", queue.kind()),
+            ("Kind", kind(queue)),
             ("Arguments", arguments_cell(&queue.arguments)),
             ("Policy", print::or_dash(queue.policy.as_ref())),
             ("Ready", print::or_dash(queue.messages_ready)),

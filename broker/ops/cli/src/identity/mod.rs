@@ -6,8 +6,9 @@ mod settings;
 
 use anyhow::{Result, ensure};
 use hyper::Method;
+use mainstem_admin_api::AccessAnswer;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use self::api::ApiArgs;
@@ -76,13 +77,6 @@ impl Kind {
     fn item(&self, name: &str) -> Route {
         Route::new(&[self.path, name])
     }
-}
-
-/// The response to `mainstem user check`.
-#[derive(Deserialize)]
-struct AccessAnswer {
-    allowed: bool,
-    reason: String,
 }
 
 /// Runs a command. The exit code is 0 on success, 69 if the admin API is unreachable, and otherwise 1.

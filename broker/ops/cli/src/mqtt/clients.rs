@@ -4,12 +4,11 @@ use std::collections::HashSet;
 use std::io::Write as _;
 
 use anyhow::{Result, ensure};
-use serde::Deserialize;
-use serde_json::json;
+use mainstem_admin_api::verbs::mqtt::{self as verbs, ClientInfo, Kick, Kicked, Params};
 
 use super::args::{ClientVerb, ListClients, State};
-use super::{node_name, sort_key};
-use crate::response::WithJson;
+use super::{Reported, node_name, params, sort_key};
+use crate::response::name_of;
 use crate::{Server, confirm, escape, output, print};
 
 /// The column title and the detail view's label for each value of [`Client::cells`].
@@ -28,61 +27,33 @@ const COLUMNS: [(&str, &str); 11] = [
 ];
 
 /// A connected client or an offline session.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Client {
-    client_id: String,
-    state: String,
-    node: Option<String>,
-    address: Option<String>,
-    protocol: Option<String>,
-    account: String,
-    user: Option<String>,
-    since: String,
-    subscriptions: u64,
-    subscriptions_list: Vec<Subscription>,
-    inflight: u64,
-    queued: u64,
-    /// The number of stored messages waiting for the MQTT client, or `None` if the node could not count them.
-    waiting: Option<u64>,
-}
-
-#[derive(Deserialize)]
-struct Subscription {
-    filter: String,
-    qos: u8,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Kicked {
-    kicked: u64,
-    forgotten: u64,
-}
+type Client = Reported<ClientInfo>;
 
 impl Client {
     fn is_connected(&self) -> bool {
-        self.state == "connected"
+        self.item.state == verbs::State::Connected
     }
 
     fn key(&self) -> [String; 2] {
-        sort_key(&self.account, &self.client_id)
+        sort_key(&self.item.account, &self.item.client_id)
     }
 
     fn cells(&self) -> [String; 11] {
         [
-            self.client_id.clone(),
-            self.state.clone(),
+            self.item.client_id.clone(),
+            name_of(&self.item.state),
             node_name(self.node.as_deref()),
-            print::or_dash(self.address.as_ref()),
-            print::or_dash(self.protocol.as_ref()),
-            self.account.clone(),
-            print::or_dash(self.user.as_ref()),
-            self.since.clone(),
-            self.subscriptions.to_string(),
-            self.inflight.to_string(),
-            self.waiting
-                .map_or_else(|| "?".to_owned(), |waiting| (self.queued + waiting).to_string()),
+            print::or_dash(self.item.address.as_ref()),
+            print::or_dash(self.item.protocol.as_ref()),
+            self.item.account.clone(),
+            print::or_dash(self.item.user.as_ref()),
+            self.item.since.clone(),
+            self.item.subscriptions.to_string(),
+            self.item.inflight.to_string(),
+            self.item.waiting.map_or_else(
+                || "?".to_owned(),
+                |waiting| (self.item.queued as u64 + waiting).to_string(),
+            ),
         ]
     }
 }
@@ -122,10 +93,15 @@ impl Server {
         }
     }
 
-    async fn find_clients(&self, account: Option<&str>, list: &ListClients) -> Result<Vec<WithJson<Client>>> {
-        let request =
-            json!({ "account": account, "client_id": list.client_id, "subscriptions": list.subscriptions });
-        let mut found: Vec<WithJson<Client>> = self.list_from_all_nodes("CLIENT.LIST", request).await?;
+    async fn find_clients(&self, account: Option<&str>, list: &ListClients) -> Result<Vec<Client>> {
+        let request = Params {
+            client_id: list.client_id.clone(),
+            subscriptions: list.subscriptions,
+            ..params(account)
+        };
+        let mut found = self
+            .list_from_all_nodes(verbs::ListClients, request, |page| (page.clients, page.next))
+            .await?;
         let connected = found.iter().filter(|client| client.is_connected());
         let connected: HashSet<_> = connected.map(|client| client.key()).collect();
         found.retain(|client| {
@@ -136,11 +112,11 @@ impl Server {
                 .is_none_or(|state| client.is_connected() == (state == State::Connected));
             is_wanted && !is_duplicate
         });
-        found.sort_by_cached_key(|client| client.key());
+        found.sort_by_cached_key(Client::key);
         Ok(found)
     }
 
-    fn show_client(&self, client: &WithJson<Client>) -> Result<()> {
+    fn show_client(&self, client: &Client) -> Result<()> {
         if self.as_json {
             return print::json(client);
         }
@@ -150,12 +126,19 @@ impl Server {
     }
 
     pub(super) async fn kick(&self, account: Option<&str>, client_id: &str, forget: bool) -> Result<()> {
-        let request = json!({ "account": account, "client_id": client_id, "forget": forget });
-        let responses = self.ask_all_nodes::<Kicked>("CLIENT.KICK", &request).await?;
-        let kicked: u64 = responses.iter().map(|response| response.data.kicked).sum();
-        let forgotten: u64 = responses.iter().map(|response| response.data.forgotten).sum();
+        let request = Params {
+            client_id: Some(client_id.to_owned()),
+            forget,
+            ..params(account)
+        };
+        let responses = self.ask_all_nodes(&Kick(request)).await?;
+        let kicked: usize = responses.iter().map(|response| response.data.data.kicked).sum();
+        let forgotten: u64 = responses
+            .iter()
+            .map(|response| response.data.data.forgotten)
+            .sum();
         ensure!(
-            kicked + forgotten > 0,
+            kicked > 0 || forgotten > 0,
             "client {} not found",
             escape::text(client_id)
         );
@@ -164,17 +147,20 @@ impl Server {
             (_, true) => "was disconnected and its session deleted",
             (_, false) => "was disconnected",
         };
-        self.report_success(
-            &json!({ "kicked": kicked, "forgotten": forgotten }),
-            &format!("{client_id} {outcome}"),
-        )
+        self.report_success(&Kicked { kicked, forgotten }, &format!("{client_id} {outcome}"))
     }
 }
 
-fn print_subscriptions(clients: &[WithJson<Client>]) -> Result<()> {
+fn print_subscriptions(clients: &[Client]) -> Result<()> {
     let rows = clients.iter().flat_map(|client| {
-        let list = client.subscriptions_list.iter();
-        list.map(|one| vec![client.client_id.clone(), one.qos.to_string(), one.filter.clone()])
+        let list = client.item.subscriptions_list.iter().flatten();
+        list.map(|one| {
+            vec![
+                client.item.client_id.clone(),
+                one.qos.to_string(),
+                one.filter.clone(),
+            ]
+        })
     });
     let mut out = output::stdout();
     writeln!(out)?;

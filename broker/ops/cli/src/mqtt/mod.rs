@@ -5,26 +5,28 @@ mod clients;
 mod retained;
 mod trace;
 
+use std::time::Duration;
+
 use anyhow::{Result, ensure};
-use serde::Deserialize;
-use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use mainstem_admin_api::verbs::mqtt::{Params, Trace};
+use mainstem_admin_api::verbs::{Part, Verb};
+use serde::Serialize;
+use serde_json::json;
 
 use self::args::{ClientVerb, ListClients, Mqtt, MqttVerb, RetainedVerb};
 use super::admin_request::{NodeResponse, warn_if_incomplete};
-use super::response::WithJson;
 use super::{Server, print};
 
-/// Subject prefix of the MQTT frontend's admin requests.
-const PREFIX: &str = "$JS.API.MQTT.";
+/// Timeout for each further node's response once the first has arrived.
+const NEXT_RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 const MISPLACED_ARGUMENTS: &str = "arguments go after ls, info or rm";
 
-/// One node's page of clients or retained messages.
-#[derive(Deserialize)]
-struct Page {
-    #[serde(default, rename = "clients", alias = "messages")]
-    items: Vec<serde_json::Map<String, Value>>,
-    next: Option<String>,
+/// A client or a retained message, with the node that reported it.
+#[derive(Serialize)]
+struct Reported<T> {
+    #[serde(flatten)]
+    item: T,
+    node: Option<String>,
 }
 
 impl Server {
@@ -60,20 +62,25 @@ impl Server {
                 self.retained(account, verb.unwrap_or(implied)).await
             }
             MqttVerb::Trace { client_id, payload } => {
-                let request = json!({ "account": account, "client_id": client_id, "payload": payload });
-                self.trace(&client_id, &request).await
+                let request = Params {
+                    client_id: Some(client_id.clone()),
+                    payload,
+                    ..params(account)
+                };
+                self.trace(&client_id, &Trace(request)).await
             }
         }
     }
 
     /// Sends a request to all nodes, and warns if their responses are incomplete.
-    async fn ask_all_nodes<T: DeserializeOwned>(
+    async fn ask_all_nodes<T, V: Verb<Response = Part<T>>>(
         &self,
-        verb: &str,
-        request: &Value,
-    ) -> Result<Vec<NodeResponse<WithJson<T>>>> {
-        let responses = self.admin_request_as((PREFIX, verb), request, None).await?;
-        let stored = if verb.starts_with("CLIENT.") {
+        verb: &V,
+    ) -> Result<Vec<NodeResponse<Part<T>>>> {
+        let responses = self
+            .collect::<V>(&json!(verb), None, NEXT_RESPONSE_TIMEOUT)
+            .await?;
+        let stored = if V::NAME.starts_with("CLIENT.") {
             "offline sessions"
         } else {
             "retained messages"
@@ -82,26 +89,35 @@ impl Server {
         Ok(responses)
     }
 
-    /// Fetches all pages of a list from every node, and tags each item with the node that reported it.
-    async fn list_from_all_nodes<T: DeserializeOwned>(
+    /// Fetches all pages of a list from every node. `split` returns a page's items, and the cursor of the next page.
+    async fn list_from_all_nodes<T, P, V: Verb<Response = Part<P>>>(
         &self,
-        verb: &str,
-        mut request: Value,
-    ) -> Result<Vec<WithJson<T>>> {
+        verb: fn(Params) -> V,
+        mut request: Params,
+        split: fn(P) -> (Vec<T>, Option<String>),
+    ) -> Result<Vec<Reported<T>>> {
         let mut all = Vec::new();
-        let mut pending = self.ask_all_nodes::<Page>(verb, &request).await?;
+        let mut pending = self.ask_all_nodes(&verb(request.clone())).await?;
         while let Some(response) = pending.pop() {
-            for mut item in response.data.typed.items {
-                item.insert("node".to_owned(), json!(response.node));
-                all.push(serde_json::from_value(item.into())?);
-            }
-            if let Some(next) = response.data.typed.next {
-                request["after"] = next.into();
-                request["process"] = json!(response.process);
-                pending.extend(self.admin_request_as((PREFIX, verb), &request, Some(1)).await?);
+            let (items, next) = split(response.data.data);
+            all.extend(items.into_iter().map(|item| Reported {
+                item,
+                node: response.node.clone(),
+            }));
+            if next.is_some() {
+                request.after = next;
+                request.process = response.process;
+                pending.extend(self.collect::<V>(&json!(request), Some(1), self.timeout).await?);
             }
         }
         Ok(all)
+    }
+}
+
+fn params(account: Option<&str>) -> Params {
+    Params {
+        account: account.map(str::to_owned),
+        ..Params::default()
     }
 }
 

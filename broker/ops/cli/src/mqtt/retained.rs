@@ -3,46 +3,28 @@
 use std::io::Write as _;
 
 use anyhow::{Result, ensure};
-use serde::Deserialize;
-use serde_json::json;
+use mainstem_admin_api::verbs::mqtt::{DeleteRetained, Deleted, ListRetained, Params, RetainedInfo};
 
 use super::args::RetainedVerb;
-use super::sort_key;
-use crate::response::WithJson;
+use super::{Reported, params, sort_key};
 use crate::{Server, confirm, escape, output, print};
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Retained {
-    topic: String,
-    account: String,
-    qos: u8,
-    time: String,
-    bytes: u64,
-    payload: Option<String>,
-    is_cut: bool,
-}
-
-#[derive(Deserialize)]
-struct Deleted {
-    #[serde(default)]
-    deleted: u64,
-}
+type Retained = Reported<RetainedInfo>;
 
 impl Retained {
     fn cells(&self) -> [String; 5] {
         [
-            self.topic.clone(),
-            self.account.clone(),
-            self.qos.to_string(),
-            self.time.clone(),
-            print::bytes(&self.bytes.into()),
+            self.item.topic.clone(),
+            self.item.account.clone(),
+            self.item.qos.to_string(),
+            self.item.time.clone(),
+            print::bytes(&self.item.bytes.into()),
         ]
     }
 
     fn shown_payload(&self) -> String {
-        let cut = if self.is_cut { " ..." } else { "" };
-        format!("{}{cut}", print::or_dash(self.payload.as_ref()))
+        let cut = if self.item.is_cut { " ..." } else { "" };
+        format!("{}{cut}", print::or_dash(self.item.payload.as_ref()))
     }
 }
 
@@ -64,13 +46,13 @@ impl Server {
             RetainedVerb::Rm { filter, force } => {
                 let shown = escape::text(&filter);
                 confirm(force, &format!("Delete the retained messages of {shown}"))?;
-                let request = json!({ "account": account, "filter": filter });
-                let responses = self.ask_all_nodes::<Deleted>("RETAINED.DELETE", &request).await?;
-                let deleted: u64 = responses.iter().map(|response| response.data.deleted).sum();
-                self.report_success(
-                    &json!({ "deleted": deleted }),
-                    &format!("deleted {deleted} messages"),
-                )
+                let request = Params {
+                    filter: Some(filter),
+                    ..params(account)
+                };
+                let responses = self.ask_all_nodes(&DeleteRetained(request)).await?;
+                let deleted: u64 = responses.iter().map(|response| response.data.data.deleted).sum();
+                self.report_success(&Deleted { deleted }, &format!("deleted {deleted} messages"))
             }
         }
     }
@@ -80,14 +62,20 @@ impl Server {
         account: Option<&str>,
         filter: &str,
         payload: bool,
-    ) -> Result<Vec<WithJson<Retained>>> {
-        let request = json!({ "account": account, "filter": filter, "payload": payload });
-        let mut found: Vec<WithJson<Retained>> = self.list_from_all_nodes("RETAINED.LIST", request).await?;
-        found.sort_by_cached_key(|message| sort_key(&message.account, &message.topic));
+    ) -> Result<Vec<Retained>> {
+        let request = Params {
+            filter: Some(filter.to_owned()),
+            payload,
+            ..params(account)
+        };
+        let mut found = self
+            .list_from_all_nodes(ListRetained, request, |page| (page.messages, page.next))
+            .await?;
+        found.sort_by_cached_key(|message| sort_key(&message.item.account, &message.item.topic));
         Ok(found)
     }
 
-    fn list_retained(&self, found: &[WithJson<Retained>], with_payload: bool) -> Result<()> {
+    fn list_retained(&self, found: &[Retained], with_payload: bool) -> Result<()> {
         if self.as_json {
             return print::json(&found);
         }
@@ -97,7 +85,7 @@ impl Server {
                 writeln!(
                     out,
                     "{}: {}",
-                    escape::text(&message.topic),
+                    escape::text(&message.item.topic),
                     message.shown_payload()
                 )?;
             }
@@ -107,7 +95,7 @@ impl Server {
         print::table(&mut out, &["TOPIC", "ACCOUNT", "QOS", "SINCE", "SIZE"], rows)
     }
 
-    fn show_retained(&self, message: &WithJson<Retained>) -> Result<()> {
+    fn show_retained(&self, message: &Retained) -> Result<()> {
         if self.as_json {
             return print::json(message);
         }

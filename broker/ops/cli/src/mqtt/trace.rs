@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use anyhow::Result;
 use futures_util::StreamExt as _;
+use mainstem_admin_api::verbs::Verb as _;
+use mainstem_admin_api::verbs::mqtt::Trace;
 use serde::Deserialize;
-use serde_json::Value;
 
-use super::{PREFIX, node_name};
+use super::node_name;
 use crate::admin_request::parse_response;
 use crate::response::WithJson;
 use crate::{Server, errln, escape, print};
@@ -62,7 +63,7 @@ struct Filter {
 }
 
 impl Server {
-    pub(super) async fn trace(&self, client_id: &str, request: &Value) -> Result<()> {
+    pub(super) async fn trace(&self, client_id: &str, request: &Trace) -> Result<()> {
         let inbox = self.client.new_inbox();
         let mut events = self.client.subscribe(inbox.clone()).await?;
         let mut resend = tokio::time::interval(RESEND_INTERVAL);
@@ -70,8 +71,8 @@ impl Server {
         loop {
             let message = tokio::select! {
                 _ = resend.tick() => {
-                    let subject = format!("{PREFIX}CLIENT.TRACE");
-                    let body = request.to_string();
+                    let subject = format!("{}{}", Trace::PREFIX, Trace::NAME);
+                    let body = serde_json::to_vec(request)?;
                     self.client.publish_with_reply(subject, inbox.clone(), body.into()).await?;
                     continue;
                 }

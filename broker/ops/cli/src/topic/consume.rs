@@ -8,10 +8,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use clap::Args;
-use serde::Deserialize;
+use mainstem_admin_api::verbs::topics::{Fetch, GetTopic, Offsets, Record};
 use serde_json::json;
 
-use super::{Partition, TopicInfo};
 use crate::Server;
 use crate::admin::{joined, note, warn};
 use crate::message::{Header, put_bytes, put_headers};
@@ -41,37 +40,9 @@ pub struct Consume {
     no_follow: bool,
 }
 
-#[derive(Deserialize)]
-struct Fetch {
-    partitions: u32,
-    fetched: Vec<FetchedPartition>,
-}
-
-#[derive(Deserialize)]
-struct FetchedPartition {
-    next: i64,
-    records: Vec<Record>,
-    /// Whether the partition has no leader.
-    #[serde(default)]
-    unavailable: bool,
-    /// Whether the next records cannot be read from tiered storage now.
-    #[serde(default)]
-    stalled: bool,
-}
-
-/// The key, value and exact headers are in Base64.
-#[derive(Deserialize)]
-struct Record {
-    offset: i64,
-    timestamp_ms: i64,
-    key: Option<String>,
-    value: Option<String>,
-    exact_headers: Vec<(String, Option<String>)>,
-}
-
 impl Consume {
     /// The offsets to print from a partition, or `None` if it has no leader.
-    fn select(&self, offsets: &Partition) -> Result<Option<Range<i64>>> {
+    fn select(&self, offsets: &Offsets) -> Result<Option<Range<i64>>> {
         let (Some(start), Some(end)) = (offsets.start, offsets.end) else {
             return Ok(None);
         };
@@ -80,7 +51,7 @@ impl Consume {
             Position::Earliest | Position::Latest => end,
             Position::Time(_) => offsets
                 .at_time
-                .context("this node runs a release that cannot start at a time")?,
+                .context("the response has no offset for the time")?,
             Position::Number(wanted) => {
                 let nearest = i64::try_from(wanted).unwrap_or(end).min(end).max(start);
                 if nearest as u64 != wanted {
@@ -99,14 +70,14 @@ impl Consume {
 #[derive(Default)]
 struct Progress {
     /// The offsets that remain to be printed, for each partition whose start is known.
-    unread: BTreeMap<u32, Range<i64>>,
-    leaderless: BTreeSet<u32>,
+    unread: BTreeMap<i32, Range<i64>>,
+    leaderless: BTreeSet<i32>,
     /// The offset at which each partition has last waited for tiered storage.
-    stalled: BTreeMap<u32, i64>,
+    stalled: BTreeMap<i32, i64>,
 }
 
 impl Progress {
-    fn start(args: &Consume, mut partitions: &[Partition]) -> Result<Self> {
+    fn start(args: &Consume, mut partitions: &[Offsets]) -> Result<Self> {
         if let Some(only) = args.partition {
             let last = partitions.len().saturating_sub(1);
             let found = partitions.get(only as usize).with_context(|| {
@@ -129,7 +100,7 @@ impl Progress {
     }
 
     /// Reports the partitions that have a leader again, and starts those that had none from the beginning.
-    fn resume(&mut self, args: &Consume, partitions: &[Partition]) -> Result<()> {
+    fn resume(&mut self, args: &Consume, partitions: &[Offsets]) -> Result<()> {
         for offsets in partitions {
             let partition = offsets.partition;
             if offsets.end.is_none() || !self.leaderless.remove(&partition) {
@@ -147,7 +118,7 @@ impl Progress {
         Ok(())
     }
 
-    fn mark_leaderless(&mut self, partition: u32) {
+    fn mark_leaderless(&mut self, partition: i32) {
         if self.leaderless.insert(partition) {
             warn(&format!(
                 "partition {partition} has no leader, so it cannot be read now"
@@ -156,7 +127,7 @@ impl Progress {
     }
 
     /// The next offset of each partition that is not finished.
-    fn cursors(&self) -> Vec<(u32, i64)> {
+    fn cursors(&self) -> Vec<(i32, i64)> {
         let unfinished = self.unread.iter().filter(|(_, unread)| !unread.is_empty());
         unfinished
             .map(|(partition, unread)| (*partition, unread.start))
@@ -169,7 +140,7 @@ impl Server {
         let topic = &args.topic;
         let offsets = self.offsets_for(args).await?;
         let mut progress = Progress::start(args, &offsets)?;
-        let mut partitions = offsets.len() as u32;
+        let mut partitions = offsets.len() as i32;
         let mut located = Instant::now();
         let mut count = args.count.unwrap_or(u64::MAX);
         let mut turn = 0;
@@ -193,10 +164,13 @@ impl Server {
             // A busy partition must not starve the others.
             turn = (turn + 1) % cursors.len().max(1);
             cursors.rotate_left(turn);
-            let request = json!({"topic": topic, "cursors": cursors});
-            let response: Fetch = self.topic_request("FETCH", topic, &request).await?;
+            let verb = Fetch {
+                topic: topic.clone(),
+                cursors,
+            };
+            let response = self.topic_request(topic, &verb).await?;
             let mut is_idle = true;
-            for ((partition, offset), fetched) in cursors.into_iter().zip(response.fetched) {
+            for ((partition, offset), fetched) in verb.cursors.into_iter().zip(response.fetched) {
                 if fetched.unavailable {
                     progress.mark_leaderless(partition);
                 }
@@ -215,10 +189,10 @@ impl Server {
                 is_idle &= fetched.next == offset;
             }
             if !args.no_follow && args.partition.is_none() {
-                for added in partitions..response.partitions {
+                for added in partitions..response.partitions as i32 {
                     progress.unread.insert(added, 0..i64::MAX);
                 }
-                partitions = partitions.max(response.partitions);
+                partitions = partitions.max(response.partitions as i32);
             }
             if is_idle {
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -228,16 +202,18 @@ impl Server {
     }
 
     /// Looks up the offsets of all partitions.
-    async fn offsets_for(&self, args: &Consume) -> Result<Vec<Partition>> {
-        let mut request = json!({"topic": args.topic});
+    async fn offsets_for(&self, args: &Consume) -> Result<Vec<Offsets>> {
+        let mut verb = GetTopic {
+            topic: args.topic.clone(),
+            ..GetTopic::default()
+        };
         if let Position::Time(time) = args.from {
-            request["time_ms"] = json!(time.as_millisecond());
+            verb.time_ms = Some(time.as_millisecond());
         }
-        let info: TopicInfo = self.topic_request("INFO", &args.topic, &request).await?;
-        Ok(info.partitions)
+        Ok(self.topic_request(&args.topic, &verb).await?.partitions)
     }
 
-    fn print_record(&self, partition: u32, record: &Record) -> Result<()> {
+    fn print_record(&self, partition: i32, record: &Record) -> Result<()> {
         let key = decode(record.key.as_deref())?;
         let offset = record.offset;
         let mut fields =

@@ -5,9 +5,11 @@ mod consume;
 use anyhow::{Context as _, Result, anyhow};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use clap::{Args, Subcommand};
-use serde::Deserialize;
-use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use mainstem_admin_api::verbs;
+use mainstem_admin_api::verbs::topics::{
+    Changed, CreateTopic, DeleteTopic, GetTopic, ListTopics, Produce, ProduceBatch, Produced, PurgeTopic,
+    RecordTemplate, TopicChange, TopicRow, UpdateTopic,
+};
 
 use self::consume::Consume;
 use crate::admin::{joined, note, warn};
@@ -15,10 +17,8 @@ use crate::args::Client;
 use crate::data_loss::send_guarded;
 use crate::lines::{FailedLine, Line};
 use crate::pubsub::Content;
-use crate::response::WithJson;
 use crate::{Server, confirm, output, print};
 
-const PREFIX: &str = "$JS.API.TOPIC.";
 /// Maximum record value size: its Base64 encoding must fit in an admin request.
 const MAX_VALUE_BYTES: usize = 180 << 10;
 
@@ -102,70 +102,14 @@ fn setting(text: &str) -> Result<(String, Option<String>)> {
 }
 
 impl Settings {
-    fn request(&self, replicas: Option<i16>) -> Value {
-        json!({"topic": self.topic, "partitions": self.partitions, "replicas": replicas, "config": self.config})
+    fn change(self, replicas: Option<i16>) -> TopicChange {
+        TopicChange {
+            topic: self.topic,
+            partitions: self.partitions,
+            replicas,
+            config: self.config,
+        }
     }
-}
-
-#[derive(Default, Deserialize)]
-struct ListedTopic {
-    topic: String,
-    partitions: u32,
-    replicas: i64,
-    /// Set if the topic is a JetStream stream that was not created as a topic.
-    stream: Option<String>,
-    /// Names the groups whose dead-letter topic this is.
-    deletion_warning: Option<String>,
-}
-
-#[derive(Deserialize)]
-struct TopicInfo {
-    partitions: Vec<Partition>,
-    config: Vec<Setting>,
-    tier: Option<Tier>,
-}
-
-/// A topic's use of tiered storage. The sizes are absent if a partition has no leader.
-#[derive(Deserialize)]
-struct Tier {
-    local_bytes: Option<u64>,
-    remote_bytes: Option<u64>,
-    backlog_bytes: Option<u64>,
-}
-
-/// A partition's offsets, which are absent if it has no leader.
-#[derive(Deserialize)]
-struct Partition {
-    partition: u32,
-    start: Option<i64>,
-    end: Option<i64>,
-    /// The first offset at or after the time that the request asked for.
-    at_time: Option<i64>,
-}
-
-#[derive(Deserialize)]
-struct Setting {
-    setting: String,
-    value: Option<String>,
-}
-
-#[derive(Deserialize)]
-struct Purged {
-    purged: u64,
-}
-
-#[derive(Deserialize)]
-struct Produced {
-    partition: i32,
-    offset: i64,
-}
-
-#[derive(Deserialize)]
-struct ProducedBatch {
-    partition: Option<i32>,
-    stored: usize,
-    /// The index and error of the first record that failed.
-    failed: Option<(usize, String)>,
 }
 
 impl Server {
@@ -173,15 +117,21 @@ impl Server {
         match verb {
             Verb::Ls => self.list_topics().await,
             Verb::Create { settings, replicas } => {
-                self.change_topic("CREATE", &settings.topic, &settings.request(replicas))
-                    .await
+                let verb = CreateTopic(settings.change(replicas));
+                self.change_topic(&verb.0.topic, &verb).await
             }
             Verb::Info { topic } => self.show_topic(&topic).await,
             Verb::Update { settings, force } => {
                 self.look_up_topic(&settings.topic).await?;
-                let send =
-                    async |request: Value| self.change_topic("UPDATE", &settings.topic, &request).await;
-                send_guarded(force, settings.request(None), send).await
+                let change = settings.change(None);
+                let send = async |refuse_data_loss| {
+                    let verb = UpdateTopic {
+                        change: change.clone(),
+                        refuse_data_loss,
+                    };
+                    self.change_topic(&change.topic, &verb).await
+                };
+                send_guarded(force, send).await
             }
             Verb::Purge { topic, force } => {
                 let prompt = match self.look_up_topic(&topic).await?.stream {
@@ -189,8 +139,8 @@ impl Server {
                     None => format!("Delete all records of topic {topic}"),
                 };
                 confirm(force, &prompt)?;
-                let done: WithJson<Purged> = self
-                    .topic_request("PURGE", &topic, &json!({"topic": topic}))
+                let done = self
+                    .topic_request(&topic, &PurgeTopic { topic: topic.clone() })
                     .await?;
                 let records = print::count(done.purged, "record", "records");
                 self.report_success(&done, &format!("deleted {records} from {topic}"))
@@ -207,17 +157,28 @@ impl Server {
                     None => format!("deleting topic {topic:?}"),
                 };
                 confirm(force, &prompt)?;
-                self.change_topic("DELETE", &topic, &json!({"topic": topic}))
+                self.change_topic(&topic, &DeleteTopic { topic: topic.clone() })
                     .await
             }
             Verb::Produce { topic, content, key } if content.lines => {
-                self.produce_lines(&topic, key.as_deref(), &content.headers).await
+                self.produce_lines(RecordTemplate {
+                    topic,
+                    partition: None,
+                    key,
+                    headers: content.headers,
+                })
+                .await
             }
             Verb::Produce { topic, content, key } => {
                 let value = BASE64_STANDARD.encode(content.payload(MAX_VALUE_BYTES)?);
-                let request = json!({"topic": topic, "key": key, "headers": content.headers, "value": value});
-                let done: WithJson<Produced> = self.topic_request("PRODUCE", &topic, &request).await?;
-                let Produced { partition, offset } = *done;
+                let record = RecordTemplate {
+                    topic: topic.clone(),
+                    partition: None,
+                    key,
+                    headers: content.headers,
+                };
+                let done = self.topic_request(&topic, &Produce { record, value }).await?;
+                let Produced { partition, offset } = done;
                 self.report_success(
                     &done,
                     &format!("stored in partition {partition} at offset {offset}"),
@@ -228,40 +189,38 @@ impl Server {
     }
 
     /// Describes a topic before it is changed, and says so if it is a JetStream stream. A user who may not list topics gets neither.
-    async fn look_up_topic(&self, topic: &str) -> Result<ListedTopic> {
-        let request = json!({"topic": topic});
-        let list = self.admin_data::<Vec<ListedTopic>>((PREFIX, "LIST"), &request);
-        let listed = self.unless_denied(PREFIX, list).await.unwrap_or_default();
-        let found = listed
-            .into_iter()
-            .find(|one| one.topic == topic)
-            .unwrap_or_default();
+    async fn look_up_topic(&self, topic: &str) -> Result<TopicRow> {
+        let listed = self
+            .call(
+                None,
+                &ListTopics {
+                    topic: topic.to_owned(),
+                },
+            )
+            .await;
+        let found = listed.unwrap_or_default().pop().unwrap_or_default();
         if let Some(stream) = &found.stream {
             note(&format!("note: topic {topic} is the JetStream stream {stream}"))?;
         }
         Ok(found)
     }
 
-    async fn topic_request<T: DeserializeOwned>(
-        &self,
-        verb: &str,
-        topic: &str,
-        request: &Value,
-    ) -> Result<T> {
-        let response = self.admin_data((PREFIX, verb), request).await;
-        response.map_err(|error| name_denial(error, verb, topic))
+    async fn topic_request<V: verbs::Verb>(&self, topic: &str, verb: &V) -> Result<V::Response> {
+        self.call(None, verb)
+            .await
+            .map_err(|error| name_denial(error, V::NAME, topic))
     }
 
-    async fn change_topic(&self, verb: &str, topic: &str, request: &Value) -> Result<()> {
-        let done: Value = self.topic_request(verb, topic, request).await?;
-        if let Some(warning) = done["warning"].as_str() {
+    async fn change_topic<V: verbs::Verb<Response = Changed>>(&self, topic: &str, verb: &V) -> Result<()> {
+        let done = self.topic_request(topic, verb).await?;
+        if let Some(warning) = &done.warning {
             warn(warning);
         }
-        self.report_success(&done, &format!("{}d topic {topic}", verb.to_lowercase()))
+        self.report_success(&done, &format!("{}d topic {topic}", V::NAME.to_lowercase()))
     }
 
     async fn list_topics(&self) -> Result<()> {
-        let topics: Vec<WithJson<ListedTopic>> = self.admin_data((PREFIX, "LIST"), &json!({})).await?;
+        let topics = self.call(None, &ListTopics::default()).await?;
         let streams = Vec::from_iter(
             topics
                 .iter()
@@ -292,9 +251,12 @@ impl Server {
     }
 
     async fn show_topic(&self, topic: &str) -> Result<()> {
-        let info: WithJson<TopicInfo> = self
-            .topic_request("INFO", topic, &json!({"topic": topic, "with_tier": true}))
-            .await?;
+        let verb = GetTopic {
+            topic: topic.to_owned(),
+            time_ms: None,
+            with_tier: true,
+        };
+        let info = self.topic_request(topic, &verb).await?;
         for one in info.partitions.iter().filter(|one| one.end.is_none()) {
             warn(&format!(
                 "partition {} has no leader, so its offsets are unknown",
@@ -328,19 +290,17 @@ impl Server {
         print::table(&mut out, &["SETTING", "VALUE"], rows.collect())
     }
 
-    async fn produce_lines(
-        &self,
-        topic: &str,
-        key: Option<&str>,
-        headers: &[(String, String)],
-    ) -> Result<()> {
-        // All lines follow the first into its partition, which keeps them in order.
-        let mut partition = None;
+    async fn produce_lines(&self, mut record: RecordTemplate) -> Result<()> {
+        let topic = &record.topic.clone();
         let send = async |lines: Vec<Line>| {
             let values = Vec::from_iter(lines.iter().map(|line| BASE64_STANDARD.encode(line)));
-            let request = json!({"topic": topic, "partition": partition, "key": key, "headers": headers, "values": values});
-            let batch: ProducedBatch = self.topic_request("PRODUCE_BATCH", topic, &request).await?;
-            partition = batch.partition;
+            let verb = ProduceBatch {
+                record: record.clone(),
+                values,
+            };
+            let batch = self.topic_request(topic, &verb).await?;
+            // All lines follow the first into its partition, which keeps them in order.
+            record.partition = batch.partition;
             Ok(batch.failed.map(|(index, error)| FailedLine {
                 index,
                 error: name_denial(anyhow!(error), "PRODUCE", topic),

@@ -13,46 +13,21 @@ use front_http_common::Api;
 use mainstem_auth::{Actor, AuditEntry, ChangeError as _, Denied};
 use mainstem_core::Injection;
 use mainstem_core::auth::Principal;
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{invalid, own_account, parse_body};
-use crate::model::messages::Reset;
 use crate::model::paging::MAX_LIMIT;
+use crate::model::verbs::Verb as _;
+use crate::model::verbs::admin::{CONTINUED_HEADER, Envelope, NAMES, PREFIX, Request};
 use crate::model::{ListQuery, Protocol};
 use crate::{Kind, Result, Service};
 
 /// The audit log's name for this API.
 const VIA: &str = "nats";
-/// The header block that marks each message of a multi-part response, except the last.
-const CONTINUED: &[u8] = b"NATS/1.0\r\nMainstem-Continued: 1\r\n\r\n";
 const MIN_PART_BYTES: usize = 128;
 const MAX_PART_BYTES: usize = 1 << 20;
 
 pub(super) struct AdminApiHandler(pub(super) Arc<Service>);
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Request {
-    account: Option<String>,
-    /// The largest message that the requester accepts. A larger response is sent in parts.
-    max_payload: Option<usize>,
-    /// The operation's arguments: the query parameters or the body of the equivalent HTTP request.
-    params: Value,
-}
-
-/// The request parameters that select a resource, as opposed to those for paging and sorting.
-#[derive(Deserialize)]
-struct Selection {
-    #[serde(default, alias = "id", alias = "subject")]
-    name: String,
-    topic: Option<String>,
-    stream: Option<String>,
-    version: Option<u32>,
-    #[serde(default)]
-    permanent: bool,
-}
 
 /// The NATS connection that sent a request.
 struct Requester {
@@ -62,27 +37,8 @@ struct Requester {
 }
 
 impl admin_endpoint::AdminHandler for AdminApiHandler {
-    const PREFIX: &'static str = "$JS.API.ADMIN.";
-    const VERBS: &'static [&'static str] = &[
-        "GROUP.LIST",
-        "GROUP.INFO",
-        "GROUP.DELETE",
-        "GROUP.RESET",
-        "CONNECTION.LIST",
-        "CONNECTION.INFO",
-        "CONNECTION.DELETE",
-        "SCHEMA.LIST",
-        "SCHEMA.INFO",
-        "SCHEMA.CHECK",
-        "SCHEMA.REGISTER",
-        "SCHEMA.CONFIGURE",
-        "SCHEMA.DELETE",
-        "FLOW.INFO",
-        "FLOW.LIST",
-        "SCRUB.INFO",
-        "SCRUB.START",
-        "LOSS.ACCEPT",
-    ];
+    const PREFIX: &'static str = PREFIX;
+    const VERBS: &'static [&'static str] = NAMES;
     const IS_BROADCAST: bool = false;
     const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -93,7 +49,7 @@ impl admin_endpoint::AdminHandler for AdminApiHandler {
 
     async fn handle(&self, _: &AdminEndpoint<Self>, message: &AdminRequest) -> Option<Result<Value, String>> {
         if message.is_from_client {
-            let request = parse_body::<Request>(&message.body);
+            let request = parse_body::<Envelope>(&message.body);
             let max_payload = request.as_ref().ok().and_then(|request| request.max_payload);
             let response = respond(&self.0, message, request).await;
             send(&self.0, message, response, max_payload);
@@ -102,19 +58,24 @@ impl admin_endpoint::AdminHandler for AdminApiHandler {
     }
 }
 
-async fn respond(service: &Service, message: &AdminRequest, request: Result<Request>) -> Result<Value> {
+async fn respond(service: &Service, message: &AdminRequest, request: Result<Envelope>) -> Result<Value> {
     let requester = Requester::find(service, message).await?;
     let admitted = requester.admit(service);
     let response = async {
         let mut actor = admitted.clone()?;
-        let Request { account, params, .. } = request?;
+        let Envelope { account, params, .. } = request?;
         if let Some(name) = account {
             actor = actor.in_requested_account(&service.node.accounts, &name)?;
         }
         service
             .store()
             .map_err(|_| Kind::Unavailable.with("connect directly to a node that has streams"))?;
-        run(service, &actor, message.verb, &params).await
+        run(
+            service,
+            &actor,
+            Request::parse(message.verb, &params).map_err(invalid)?,
+        )
+        .await
     }
     .await;
     // As over HTTP, write a failed change to the audit log even if it was rejected before its operation ran.
@@ -139,56 +100,56 @@ async fn respond(service: &Service, message: &AdminRequest, request: Result<Requ
     response
 }
 
-async fn run(service: &Service, actor: &Actor, verb: &str, params: &Value) -> Result<Value> {
-    let list = || {
-        let query: ListQuery = parse(params)?;
-        if query.limit > Some(MAX_LIMIT) {
-            return Err(invalid(format!("limit must be at most {MAX_LIMIT}")));
-        }
-        Ok(query)
-    };
-    let Selection {
-        name,
-        topic,
-        stream,
-        version,
-        permanent,
-    } = parse(params)?;
-    match verb {
-        "GROUP.LIST" => data(service.groups(actor, &list()?, topic.as_deref()).await),
-        "GROUP.INFO" => data(service.group(actor, &name).await),
-        "GROUP.DELETE" => data(service.delete_group(actor, &name).await),
-        "GROUP.RESET" => match parse(params)? {
-            reset @ Reset { group: Some(_), .. } => data(service.reset_offsets(actor, &reset).await),
-            _ => Err(invalid("group is missing")),
-        },
-        "CONNECTION.LIST" => data(service.connections(actor, &list()?, &parse(params)?).await),
-        "CONNECTION.INFO" => data(service.connection(actor, &name).await),
-        "CONNECTION.DELETE" => data(service.disconnect(actor, &name).await),
-        "SCHEMA.LIST" => data(service.schemas(actor, list()?).await),
-        "SCHEMA.INFO" => data(service.schema_version(actor, &parse(params)?).await),
-        "SCHEMA.CHECK" => data(service.check_schema(actor, &parse(params)?).await),
-        "SCHEMA.REGISTER" => data(service.register_schema(actor, &parse(params)?).await),
-        "SCHEMA.CONFIGURE" => data(service.set_schema_compatibility(actor, &parse(params)?).await),
-        "SCHEMA.DELETE" => data(service.delete_schema(actor, &name, version, permanent).await),
-        "SCRUB.INFO" => data(service.scrub_status(actor, stream).await),
-        "SCRUB.START" => data(service.start_scrub(actor).await),
-        "LOSS.ACCEPT" => data(service.accept_loss(actor, &parse(params)?).await),
-        "FLOW.LIST" => data(Ok(service.sharing(actor))),
-        _ => data(service.flow(actor, &parse(params)?).await),
-    }
+async fn run(service: &Service, actor: &Actor, request: Request) -> Result<Value> {
+    Ok(match request {
+        Request::ListGroups(verb) => verb.reply(
+            service
+                .groups(actor, bounded(&verb.list)?, verb.topic.as_deref())
+                .await?,
+        ),
+        Request::GetGroup(verb) => verb.reply(service.group(actor, &verb.name).await?),
+        Request::DeleteGroup(verb) => service
+            .delete_group(actor, &verb.name)
+            .await
+            .map(|()| verb.reply(()))?,
+        Request::Reset(verb) if verb.group.is_none() => return Err(invalid("group is missing")),
+        Request::Reset(verb) => verb.reply(service.reset_offsets(actor, &verb).await?),
+        Request::ListConnections(verb) => verb.reply(
+            service
+                .connections(actor, bounded(&verb.list)?, &verb.filter)
+                .await?,
+        ),
+        Request::GetConnection(verb) => verb.reply(service.connection(actor, &verb.id).await?),
+        Request::Disconnect(verb) => service
+            .disconnect(actor, &verb.id)
+            .await
+            .map(|()| verb.reply(()))?,
+        Request::ListSchemas(verb) => verb.reply(service.schemas(actor, bounded(&verb.0)?.clone()).await?),
+        Request::SchemaQuery(verb) => verb.reply(service.schema_version(actor, &verb).await?),
+        Request::CheckSchema(verb) => verb.reply(service.check_schema(actor, &verb.0).await?),
+        Request::NewSchema(verb) => verb.reply(service.register_schema(actor, &verb).await?),
+        Request::SchemaCompatibility(verb) => service
+            .set_schema_compatibility(actor, &verb)
+            .await
+            .map(|()| verb.reply(()))?,
+        Request::DeleteSchema(verb) => verb.reply(
+            service
+                .delete_schema(actor, &verb.subject, verb.version, verb.permanent)
+                .await?,
+        ),
+        Request::FlowQuery(verb) => verb.reply(service.flow(actor, &verb).await?),
+        Request::ListSharing(verb) => verb.reply(service.sharing(actor)),
+        Request::GetScrub(verb) => verb.reply(service.scrub_status(actor, verb.stream.clone()).await?),
+        Request::StartScrub(verb) => verb.reply(service.start_scrub(actor).await?),
+        Request::AcceptLoss(verb) => verb.reply(service.accept_loss(actor, &verb).await?),
+    })
 }
 
-fn parse<T: DeserializeOwned>(params: &Value) -> Result<T> {
-    match params {
-        Value::Null => T::deserialize(json!({})),
-        params => T::deserialize(params),
+fn bounded(query: &ListQuery) -> Result<&ListQuery> {
+    if query.limit > Some(MAX_LIMIT) {
+        return Err(invalid(format!("limit must be at most {MAX_LIMIT}")));
     }
-    .map_err(invalid)
-}
-
-fn data(result: Result<impl Serialize>) -> Result<Value> {
-    serde_json::to_value(result?).map_err(|error| Kind::Unavailable.with(error))
+    Ok(query)
 }
 
 impl Requester {
@@ -263,10 +224,15 @@ fn send(service: &Service, message: &AdminRequest, response: Result<Value>, max_
                 .map_or(usize::MAX, |limit| limit as usize),
         )
         .clamp(MIN_PART_BYTES, MAX_PART_BYTES);
+    let continued = format!("NATS/1.0\r\n{CONTINUED_HEADER}: 1\r\n\r\n");
     let mut injection = Injection::new(&account);
-    let mut parts = text.as_bytes().chunks(part_bytes - CONTINUED.len()).peekable();
+    let mut parts = text.as_bytes().chunks(part_bytes - continued.len()).peekable();
     while let Some(part) = parts.next() {
-        let headers = if parts.peek().is_some() { CONTINUED } else { b"" };
+        let headers = if parts.peek().is_some() {
+            continued.as_bytes()
+        } else {
+            b""
+        };
         injection.push(&message.reply, &message.reply, b"", headers, part);
     }
     service.node.inject_privately(message.source, injection);

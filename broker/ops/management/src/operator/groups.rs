@@ -7,35 +7,28 @@ use front_common::admin_endpoint::{self, AdminEndpoint, AdminRequest};
 use mainstem_core::auth::{Principal, WildcardScope};
 use mainstem_core::reserved;
 use mainstem_topics::groups::lag;
-use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::coverage::Coverage;
+use super::coverage::coverage;
 use crate::Service;
+use crate::model::verbs::kafka::{LagList, ListLag, NAMES, PREFIX};
+use crate::model::verbs::{Part, Verb as _};
 
 /// Size limit for the groups in a response, which must fit in one NATS message.
 const MAX_RESPONSE_BYTES: usize = 900 << 10;
 
 pub(super) struct GroupsHandler(pub(super) Arc<Service>);
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct GroupsParams {
-    account: Option<String>,
-    /// Report only this group, including its partitions.
-    group: Option<String>,
-}
-
 impl admin_endpoint::AdminHandler for GroupsHandler {
-    const PREFIX: &'static str = "$JS.API.KAFKA.";
-    const VERBS: &'static [&'static str] = &["GROUPS"];
+    const PREFIX: &'static str = PREFIX;
+    const VERBS: &'static [&'static str] = NAMES;
     const IS_BROADCAST: bool = true;
     const TIMEOUT: Duration = Duration::from_secs(10);
 
     /// Refuses a user with deny rules on topics, because the response covers the offsets of all topics. A user who may
     /// use only some groups must name one, because the other nodes do not know who asks.
     fn permits(principal: &Principal, _verb: &str, body: &[u8]) -> bool {
-        let group = admin_endpoint::parse_body::<GroupsParams>(body)
+        let group = admin_endpoint::parse_body::<ListLag>(body)
             .ok()
             .and_then(|params| params.group);
         group.map_or(principal.may_use_all_groups(), |group| {
@@ -57,9 +50,9 @@ async fn groups(
     endpoint: &AdminEndpoint<GroupsHandler>,
     request: &AdminRequest,
 ) -> Result<Value, String> {
-    let params: GroupsParams = admin_endpoint::parse_body(&request.body)?;
+    let params: ListLag = admin_endpoint::parse_body(&request.body)?;
     let scope = endpoint.scope(request.account, params.account.as_deref())?;
-    let coverage = Coverage::new(service, scope.as_deref(), reserved::KAFKA_OFFSETS);
+    let coverage = Some(coverage(service, scope.as_deref(), reserved::KAFKA_OFFSETS));
     let mut groups = Vec::new();
     let mut bytes = 0;
     let mut left_out = 0;
@@ -74,12 +67,11 @@ async fn groups(
                 if params.group.is_none() {
                     group.partitions.clear();
                 }
-                let mut group = json!(group);
                 // A group whose members do not fit is still reported.
-                if params.group.is_some() && bytes + group.to_string().len() > MAX_RESPONSE_BYTES {
-                    group["member_list"] = Value::Null;
+                if params.group.is_some() && bytes + json!(group).to_string().len() > MAX_RESPONSE_BYTES {
+                    group.member_list = None;
                 }
-                bytes += group.to_string().len();
+                bytes += json!(group).to_string().len();
                 if bytes <= MAX_RESPONSE_BYTES {
                     groups.push(group)
                 } else {
@@ -88,5 +80,6 @@ async fn groups(
             }
         }
     }
-    Ok(json!({"groups": groups, "left_out": left_out, "coverage": coverage}))
+    let data = LagList { groups, left_out };
+    Ok(params.reply(Part { data, coverage }))
 }

@@ -1,7 +1,7 @@
-//! The operator subjects below `$JS.API`, which the CLI uses. Their JSON format is fixed by released clients.
+//! Serves the [verbs](crate::model::verbs) below `$JS.API`, which the command line uses.
 //!
-//! They must work during a rolling upgrade, so they do not use this crate's node calls: either one node responds using the lower
-//! layers, or each node responds for its own part. The exception is [`admin`], which is the admin API under other names.
+//! Only [`admin`] needs an admin role. The other verbs follow their user's subject permissions, which a guard checks as the request
+//! is published: a node that only receives it does not know the user, and the system account acts in other accounts without one.
 
 mod admin;
 mod amqp;
@@ -17,6 +17,7 @@ use front_common::admin_endpoint::{self, AdminEndpoint, AdminRequest, AdminSetti
 use mainstem_auth::Actor;
 use mainstem_core::account::Account;
 use mainstem_core::auth::Principal;
+use serde_json::Value;
 
 use crate::{Error, Kind, Result, Service};
 
@@ -90,6 +91,11 @@ fn own_account(service: &Service, request: &AdminRequest) -> Result<Arc<Account>
 
 fn parse_body<T: Default + serde::de::DeserializeOwned>(body: &[u8]) -> Result<T> {
     admin_endpoint::parse_body(body).map_err(invalid)
+}
+
+/// Reads a request with the `parse` function of its verbs.
+fn parse_request<T>(parse: fn(&str, &Value) -> serde_json::Result<T>, verb: &str, body: &[u8]) -> Result<T> {
+    parse(verb, &parse_body(body)?).map_err(invalid)
 }
 
 fn invalid(message: impl ToString) -> Error {

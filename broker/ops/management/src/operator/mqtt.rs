@@ -7,55 +7,31 @@ use front_common::admin_endpoint::{self, AdminEndpoint, AdminRequest};
 use mainstem_core::account::Account;
 use mainstem_core::auth::{Principal, Role, WildcardScope};
 use mainstem_core::reserved;
-use mainstem_mqtt_store::admin::client_info::State;
 use mainstem_mqtt_store::admin::clients::{self, ClientQuery};
 use mainstem_mqtt_store::admin::{TraceRequest, retained};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use super::coverage::Coverage;
-use super::{actor, ambiguous_account, invalid, own_account, parse_body};
+use super::coverage::coverage;
+use super::{actor, ambiguous_account, invalid, own_account, parse_body, parse_request};
 use crate::calls::NodeCall;
 use crate::connections::may_disconnect;
+use crate::model::verbs::mqtt::{
+    DeleteRetained, Deleted, Kick, Kicked, ListClients, ListRetained, NAMES, PREFIX, Params, Request, Trace,
+};
+use crate::model::verbs::{Done, Part, Verb as _};
 use crate::sessions::EndSession;
 use crate::{Result, Service};
 
-const LIST_CLIENTS: &str = "CLIENT.LIST";
-const KICK: &str = "CLIENT.KICK";
-const TRACE: &str = "CLIENT.TRACE";
-const LIST_RETAINED: &str = "RETAINED.LIST";
-const DELETE_RETAINED: &str = "RETAINED.DELETE";
-
-/// Request body for all verbs.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-struct MqttParams {
-    /// Restricts the request to one node, by the process ID from its earlier response.
-    process: Option<String>,
-    account: Option<String>,
-    client_id: Option<Box<str>>,
-    state: Option<State>,
-    subscriptions: bool,
-    /// Pagination cursor: `next` from the previous page.
-    after: Option<String>,
-    limit: usize,
-    /// Also delete the client's session.
-    forget: bool,
-    filter: Option<String>,
-    payload: bool,
+fn client_id(params: &Params) -> Result<&str> {
+    params
+        .client_id
+        .as_deref()
+        .ok_or_else(|| invalid("client_id is missing"))
 }
 
-impl MqttParams {
-    fn client_id(&self) -> Result<&str> {
-        self.client_id
-            .as_deref()
-            .ok_or_else(|| invalid("client_id is missing"))
-    }
-
-    fn filters(&self) -> Result<Vec<String>> {
-        let filter = self.filter.as_deref().unwrap_or("#");
-        retained::subjects(filter).ok_or_else(|| invalid(format!("{filter:?} is not a valid topic filter")))
-    }
+fn filters(params: &Params) -> Result<Vec<String>> {
+    let filter = params.filter.as_deref().unwrap_or("#");
+    retained::subjects(filter).ok_or_else(|| invalid(format!("{filter:?} is not a valid topic filter")))
 }
 
 pub(super) struct MqttHandler {
@@ -63,27 +39,27 @@ pub(super) struct MqttHandler {
 }
 
 impl admin_endpoint::AdminHandler for MqttHandler {
-    const PREFIX: &'static str = "$JS.API.MQTT.";
-    const VERBS: &'static [&'static str] = &[LIST_CLIENTS, KICK, TRACE, LIST_RETAINED, DELETE_RETAINED];
+    const PREFIX: &'static str = PREFIX;
+    const VERBS: &'static [&'static str] = NAMES;
     const IS_BROADCAST: bool = true;
     const TIMEOUT: Duration = Duration::from_secs(10);
 
     fn permits(principal: &Principal, verb: &str, body: &[u8]) -> bool {
         // A malformed request yields no filters, so it is allowed and then gets its parse error.
         let filters = || {
-            parse_body::<MqttParams>(body)
-                .and_then(|params| params.filters())
+            parse_body(body)
+                .and_then(|params| filters(&params))
                 .into_iter()
                 .flatten()
         };
         match verb {
-            LIST_CLIENTS => true,
-            KICK => may_disconnect(principal).is_ok(),
-            TRACE => principal.may_receive_all(b">", WildcardScope::All),
-            LIST_RETAINED => {
+            ListClients::NAME => true,
+            Kick::NAME => may_disconnect(principal).is_ok(),
+            Trace::NAME => principal.may_receive_all(b">", WildcardScope::All),
+            ListRetained::NAME => {
                 filters().all(|filter| principal.may_receive_all(filter.as_bytes(), WildcardScope::All))
             }
-            DELETE_RETAINED => {
+            DeleteRetained::NAME => {
                 filters().all(|filter| principal.may_publish_all(filter.as_bytes(), WildcardScope::All))
             }
             _ => false,
@@ -104,9 +80,9 @@ impl admin_endpoint::AdminHandler for MqttHandler {
 
 impl MqttHandler {
     /// Handles a request. `None` means that this node sends no response.
-    async fn respond(&self, endpoint: &AdminEndpoint<Self>, request: &AdminRequest) -> Result<Option<Value>> {
+    async fn respond(&self, endpoint: &AdminEndpoint<Self>, message: &AdminRequest) -> Result<Option<Value>> {
         let service = &self.service;
-        let params: MqttParams = parse_body(&request.body)?;
+        let params: Params = parse_body(&message.body)?;
         if params
             .process
             .as_ref()
@@ -115,13 +91,14 @@ impl MqttHandler {
             return Ok(None);
         }
         let account = endpoint
-            .scope(request.account, params.account.as_deref())
+            .scope(message.account, params.account.as_deref())
             .map_err(invalid)?;
-        let stream = match request.verb {
-            LIST_CLIENTS => Some(reserved::MQTT_SESSIONS),
-            KICK if params.forget => Some(reserved::MQTT_SESSIONS),
-            LIST_RETAINED | DELETE_RETAINED => Some(reserved::MQTT_RETAINED),
-            _ => None,
+        let request = parse_request(Request::parse, message.verb, &message.body)?;
+        let stream = match request {
+            Request::ListClients(_) => Some(reserved::MQTT_SESSIONS),
+            Request::Kick(_) => params.forget.then_some(reserved::MQTT_SESSIONS),
+            Request::ListRetained(_) | Request::DeleteRetained(_) => Some(reserved::MQTT_RETAINED),
+            Request::Trace(_) => None,
         };
         if stream == Some(reserved::MQTT_RETAINED)
             && let (Some(account), Some(store)) = (&account, service.mqtt.store())
@@ -129,11 +106,11 @@ impl MqttHandler {
         {
             return Err(mainstem_streams::Error::AccountDisabled.into());
         }
-        let coverage = stream.map(|stream| Coverage::new(service, account.as_deref(), stream));
-        let mut data = match request.verb {
-            LIST_CLIENTS => {
+        let coverage = stream.map(|stream| coverage(service, account.as_deref(), stream));
+        Ok(Some(match request {
+            Request::ListClients(verb) => {
                 let wanted = ClientQuery {
-                    client_id: params.client_id,
+                    client_id: params.client_id.map(Box::from),
                     account,
                     state: params.state,
                     subscriptions: params.subscriptions,
@@ -141,54 +118,50 @@ impl MqttHandler {
                     after: clients::parse_cursor(params.after.as_deref()).map_err(invalid)?,
                     leader_only: true,
                 };
-                json!(clients::list_page(&*service.mqtt, wanted).await?)
+                let data = clients::list_page(&*service.mqtt, wanted).await?;
+                verb.reply(Part { data, coverage })
             }
-            TRACE => {
+            Request::Trace(verb) => {
                 let trace_request = TraceRequest {
-                    client_id: params.client_id()?.into(),
+                    client_id: client_id(&params)?.into(),
                     account: account.map(|account| account.id),
                     with_payload: params.payload,
                     reloads: service.access.reloads(),
-                    destination: (own_account(service, request)?, request.reply.clone()),
+                    destination: (own_account(service, message)?, message.reply.clone()),
                 };
                 let is_new = service
                     .mqtt
                     .trace(&service.node_name, trace_request)
                     .await
                     .map_err(invalid)?;
-                return Ok(is_new.then(|| json!({})));
+                return Ok(is_new.then(|| verb.reply(Done {})));
             }
-            LIST_RETAINED => {
-                let filters = params.filters()?;
+            Request::ListRetained(verb) => {
+                let filters = filters(&params)?;
                 let from = params
                     .after
                     .as_deref()
                     .map_or(Some(Default::default()), retained::parse_cursor);
                 let from = from.ok_or_else(|| invalid("after is not a valid pagination cursor"))?;
-                match service.mqtt.store() {
-                    Some(store) => {
-                        json!(retained::list(&store, account, filters, from, params.payload).await?)
-                    }
-                    None => json!({}),
-                }
+                let data = match service.mqtt.store() {
+                    Some(store) => retained::list(&store, account, filters, from, params.payload).await?,
+                    None => retained::Page::default(),
+                };
+                verb.reply(Part { data, coverage })
             }
-            KICK => {
+            Request::Kick(verb) => {
                 let account = account.ok_or_else(ambiguous_account)?;
-                let name = params.client_id()?;
+                let name = client_id(&params)?;
                 let action = if params.forget {
                     "mqtt_session.delete"
                 } else {
                     "connection.close"
                 };
-                self.run_audited(
-                    request,
-                    &account,
-                    (action, name),
-                    self.kick(&account, name, params.forget),
-                )
-                .await?
+                let work = self.kick(&account, name, params.forget);
+                let data = self.run_audited(message, &account, (action, name), work).await?;
+                verb.reply(Part { data, coverage })
             }
-            _ => {
+            Request::DeleteRetained(verb) => {
                 let account = account.ok_or_else(ambiguous_account)?;
                 // Deleting everything requires an explicit `#`.
                 let filter = params
@@ -196,30 +169,28 @@ impl MqttHandler {
                     .as_deref()
                     .ok_or_else(|| invalid("filter is missing"))?;
                 let work = async {
-                    let deleted = match (params.filters()?, service.mqtt.store()) {
+                    let deleted = match (filters(&params)?, service.mqtt.store()) {
                         (filters, Some(store)) => retained::remove(&store, Some(&account), &filters).await?,
                         (_, None) => 0,
                     };
-                    Ok(json!({ "deleted": deleted }))
+                    Ok(Deleted { deleted })
                 };
-                self.run_audited(request, &account, ("retained.delete", filter), work)
-                    .await?
+                let data = self
+                    .run_audited(message, &account, ("retained.delete", filter), work)
+                    .await?;
+                verb.reply(Part { data, coverage })
             }
-        };
-        if let Some(coverage) = coverage {
-            data["coverage"] = json!(coverage);
-        }
-        Ok(Some(data))
+        }))
     }
 
     /// Runs this node's part of a change. Only the requester's node knows the user, so only it writes the audit entry.
-    async fn run_audited(
+    async fn run_audited<T>(
         &self,
         request: &AdminRequest,
         account: &Arc<Account>,
         (action, target): (&str, &str),
-        work: impl Future<Output = Result<Value>>,
-    ) -> Result<Value> {
+        work: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
         if request.is_from_client {
             actor(&self.service, request, Arc::clone(account))?
                 .change(Role::Operator, action, target, work)
@@ -229,7 +200,7 @@ impl MqttHandler {
         }
     }
 
-    async fn kick(&self, account: &Account, client_id: &str, forget: bool) -> Result<Value> {
+    async fn kick(&self, account: &Account, client_id: &str, forget: bool) -> Result<Kicked> {
         let kicked = self.service.mqtt.disconnect(account.id, client_id, forget).await;
         let end = EndSession {
             account: account.name.clone(),
@@ -240,6 +211,9 @@ impl MqttHandler {
         if kicked > 0 || forgotten {
             tracing::info!(client_id, "MQTT client disconnected by an operator");
         }
-        Ok(json!({ "kicked": kicked, "forgotten": u64::from(forgotten) }))
+        Ok(Kicked {
+            kicked,
+            forgotten: forgotten.into(),
+        })
     }
 }

@@ -3,30 +3,15 @@
 use futures_util::future::join_all;
 use mainstem_core::account::Account;
 use mainstem_streams::StreamRef;
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
+use crate::model::verbs::amqp::{ListQueues, QueueCursor, QueueList, QueueRow};
 use crate::{Store, queues};
 
 /// Queues per page, and so the number of concurrent requests to leaders.
 const PAGE_SIZE: usize = 128;
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub(super) struct Request {
-    name: Option<String>,
-    after: Option<Cursor>,
-}
-
-#[derive(Default, Deserialize, Serialize)]
-struct Cursor {
-    account: String,
-    /// Number of this account's queues on earlier pages.
-    offset: usize,
-}
-
 /// Returns a page of the queues of one account, or of all accounts.
-pub(super) async fn page(store: &Store, account: Option<&Account>, request: Request) -> Value {
+pub(super) async fn page(store: &Store, account: Option<&Account>, request: &ListQueues) -> QueueList {
     let mut accounts: Vec<String> = match account {
         Some(account) => vec![account.name.clone()],
         None => store.streams.accounts().iter().map(ToString::to_string).collect(),
@@ -35,7 +20,7 @@ pub(super) async fn page(store: &Store, account: Option<&Account>, request: Requ
     if let Some(name) = &request.name {
         return find_by_name(store, &accounts, name).await;
     }
-    let from = request.after.unwrap_or_default();
+    let from = request.after.clone().unwrap_or_default();
     let mut remaining = PAGE_SIZE;
     let mut found = Vec::new();
     let mut next = None;
@@ -52,7 +37,7 @@ pub(super) async fn page(store: &Store, account: Option<&Account>, request: Requ
         );
         remaining -= names.len();
         if remaining == 0 {
-            next = Some(Cursor {
+            next = Some(QueueCursor {
                 account,
                 offset: offset + names.len(),
             });
@@ -60,42 +45,36 @@ pub(super) async fn page(store: &Store, account: Option<&Account>, request: Requ
         }
     }
     let queues = describe(store, found).await;
-    json!({ "queues": queues, "next": next })
+    QueueList { queues, next }
 }
 
-pub(super) async fn find_by_name(store: &Store, accounts: &[String], name: &str) -> Value {
+pub(super) async fn find_by_name(store: &Store, accounts: &[String], name: &str) -> QueueList {
     let stream = mainstem_queues::stream_name_of(name);
     let found = accounts
         .iter()
         .filter_map(|account| store.streams.find(account, &stream).ok())
         .collect();
     let queues = describe(store, found).await;
-    json!({ "queues": queues })
+    QueueList { queues, next: None }
 }
 
-async fn describe(store: &Store, streams: Vec<StreamRef>) -> Vec<Value> {
+async fn describe(store: &Store, streams: Vec<StreamRef>) -> Vec<QueueRow> {
     let rows = streams.into_iter().map(|stream| async move {
         let queue = queues::queue_from_config(&*store.streams.config(stream.account(), stream.name())?);
-        let mut row = json!({
-            "account": &**stream.account(),
-            "name": queue.name,
-            "durable": queue.durable,
-            "auto_delete": queue.auto_delete,
-            "exclusive": queue.exclusive,
-            "arguments": queue.arguments,
-        });
-        if !queue.ignored_arguments.is_empty() {
-            row["ignored_arguments"] = queue.ignored_arguments.into();
-        }
-        if let Some(policy) = queue.policy {
-            row["policy"] = policy.into();
-        }
-        if let Ok(counts) = store.queues.counts(&stream).await {
-            row["messages_ready"] = counts.ready.into();
-            row["messages_unacknowledged"] = counts.unacked.into();
-            row["consumers"] = counts.readers.into();
-        }
-        Some(row)
+        let counts = store.queues.counts(&stream).await.ok();
+        Some(QueueRow {
+            account: stream.account().to_string(),
+            name: queue.name,
+            durable: queue.durable,
+            auto_delete: queue.auto_delete,
+            exclusive: queue.exclusive,
+            arguments: queue.arguments,
+            ignored_arguments: queue.ignored_arguments,
+            policy: queue.policy,
+            messages_ready: counts.as_ref().map(|counts| counts.ready),
+            messages_unacknowledged: counts.as_ref().map(|counts| counts.unacked),
+            consumers: counts.as_ref().map(|counts| counts.readers),
+        })
     });
     join_all(rows).await.into_iter().flatten().collect()
 }

@@ -1,5 +1,6 @@
 //! Serves the NATS requests of `mainstem topic`. They need the same permissions as in the Kafka protocol.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,13 +14,17 @@ use mainstem_rpc::http::{Cursor, Record};
 use mainstem_topics::error::{Refused, describe};
 use mainstem_topics::records::{BEGINNING, Produced};
 use mainstem_topics::{Scope, Topic, TopicSpec, settings};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 use wire_kafka::{ErrorCode, RecordContents};
 
-use super::{actor, invalid, own_account, parse_body};
+use super::{actor, invalid, own_account, parse_request};
+use crate::model::verbs::Verb as _;
+use crate::model::verbs::topics::{
+    self as verbs, Changed, Fetched, FetchedPartition, GetTopic, NAMES, Offsets, PREFIX, ProducedBatch,
+    Purged, RecordTemplate, Request, Setting, TopicChange, TopicInfo, TopicRow,
+};
 use crate::partitions::{end_offset, is_leaderless, open_for_reading};
-use crate::{Result, Service, Store, topics};
+use crate::{DataLossGuard, Result, Service, Store, topics};
 
 const MAX_FETCH_BYTES: usize = 256 << 10;
 /// Maximum partitions whose offsets one request looks up concurrently.
@@ -29,41 +34,9 @@ const MAX_REPEATED_BYTES: usize = 32 << 20;
 
 pub(super) struct TopicsHandler(pub(super) Arc<Service>);
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Request {
-    topic: String,
-    partitions: Option<i32>,
-    replicas: Option<i16>,
-    config: Vec<(String, Option<String>)>,
-    key: Option<String>,
-    /// The record value, in Base64.
-    value: String,
-    /// The values of a batch, in Base64. They share the key, the headers and the partition.
-    values: Vec<String>,
-    partition: Option<i32>,
-    headers: Vec<(String, String)>,
-    /// Pairs of partition and offset to fetch from.
-    cursors: Vec<(i32, i64)>,
-    /// Makes `INFO` report each partition's first offset at or after this time.
-    time_ms: Option<i64>,
-    /// Makes `INFO` report the topic's use of tiered storage, which takes a call to every node.
-    with_tier: bool,
-}
-
 impl admin_endpoint::AdminHandler for TopicsHandler {
-    const PREFIX: &'static str = "$JS.API.TOPIC.";
-    const VERBS: &'static [&'static str] = &[
-        "LIST",
-        "INFO",
-        "CREATE",
-        "UPDATE",
-        "PURGE",
-        "DELETE",
-        "PRODUCE",
-        "PRODUCE_BATCH",
-        "FETCH",
-    ];
+    const PREFIX: &'static str = PREFIX;
+    const VERBS: &'static [&'static str] = NAMES;
     const IS_BROADCAST: bool = false;
     const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -91,76 +64,94 @@ async fn respond(service: &Service, admin_request: &AdminRequest) -> Result<Valu
         _ => return Err(invalid("connect directly to a node that has streams")),
     };
     let actor = actor(service, admin_request, own_account(service, admin_request)?)?;
-    let request: Request = parse_body(&admin_request.body)?;
     let scope = store.topics.scope(actor.principal());
-    let name = &*request.topic;
-    let spec = TopicSpec {
-        name,
-        partitions: request.partitions,
-        replicas: request.replicas,
-        settings: request.config.clone(),
-    };
-    match admin_request.verb {
-        "LIST" if name.is_empty() => return Ok(scope.topics().iter().map(list_row).collect()),
-        "LIST" => {
-            let Some(topic) = scope.topic(name).filter(|topic| scope.may_see(topic)) else {
-                return Ok(json!([]));
-            };
-            let mut row = list_row(&topic);
-            if let Some(warning) = topics::deletion_warning(scope, name).await {
-                row["deletion_warning"] = warning.into();
-            }
-            return Ok(json!([row]));
-        }
-        "INFO" if request.with_tier && store.streams.has_bucket() => {
-            let (response, described) =
-                join(info(&store, scope, &request), service.topic(&actor, name)).await;
-            let mut response = response?;
-            if let Some(tier) = described.ok().and_then(|topic| topic.tier) {
-                response["tier"] = json!(tier);
-            }
-            return Ok(response);
-        }
-        "INFO" => return info(&store, scope, &request).await,
-        "FETCH" => return Ok(fetch(scope, &open_for_reading(scope, name).await?, &request.cursors).await?),
-        "PRODUCE" => {
-            let mut outcomes = produce(&store, scope, &request, std::slice::from_ref(&request.value)).await?;
-            let produced = outcomes.pop().transpose()?.unwrap_or_default();
-            return Ok(json!({"partition": produced.partition, "offset": produced.offset}));
-        }
-        "PRODUCE_BATCH" => {
-            return Ok(summarize(
-                produce(&store, scope, &request, &request.values).await?,
-            ));
-        }
-        "PURGE" => return Ok(json!({"topic": name, "purged": service.purge_topic(&actor, name).await?})),
-        "CREATE" => service.create_topic_from(&actor, &spec).await?,
-        "UPDATE" => {
-            service
-                .update_topic(&actor, &spec, parse_body(&admin_request.body)?)
-                .await?
-        }
-        _ => service.delete_topic(&actor, name).await?,
-    }
-    let mut response = json!({"topic": name});
-    let has_bucket = store.streams.has_bucket();
-    if admin_request.verb != "DELETE"
-        && let Some(warning) = scope
+    let changed = |name: &str| Changed {
+        topic: name.to_owned(),
+        warning: scope
             .topic(name)
-            .and_then(|topic| settings::warning(&topic.config, has_bucket))
-    {
-        response["warning"] = warning.into();
-    }
-    Ok(response)
+            .and_then(|topic| settings::warning(&topic.config, store.streams.has_bucket())),
+    };
+    Ok(
+        match parse_request(Request::parse, admin_request.verb, &admin_request.body)? {
+            Request::ListTopics(verb) => verb.reply(list(scope, &verb.topic).await),
+            Request::GetTopic(verb) if verb.with_tier && store.streams.has_bucket() => {
+                let (info, described) =
+                    join(info(&store, scope, &verb), service.topic(&actor, &verb.topic)).await;
+                let tier = described.ok().and_then(|topic| topic.tier);
+                verb.reply(TopicInfo { tier, ..info? })
+            }
+            Request::GetTopic(verb) => verb.reply(info(&store, scope, &verb).await?),
+            Request::CreateTopic(verb) => {
+                service.create_topic_from(&actor, &spec(&verb.0)).await?;
+                verb.reply(changed(&verb.0.topic))
+            }
+            Request::UpdateTopic(verb) => {
+                let guard = DataLossGuard {
+                    refuse_data_loss: verb.refuse_data_loss,
+                };
+                service.update_topic(&actor, &spec(&verb.change), guard).await?;
+                verb.reply(changed(&verb.change.topic))
+            }
+            Request::PurgeTopic(verb) => verb.reply(Purged {
+                topic: verb.topic.clone(),
+                purged: service.purge_topic(&actor, &verb.topic).await?,
+            }),
+            Request::DeleteTopic(verb) => {
+                service.delete_topic(&actor, &verb.topic).await?;
+                verb.reply(Changed {
+                    topic: verb.topic.clone(),
+                    warning: None,
+                })
+            }
+            Request::Produce(verb) => {
+                let mut outcomes =
+                    produce(&store, scope, &verb.record, std::slice::from_ref(&verb.value)).await?;
+                let Produced {
+                    partition, offset, ..
+                } = outcomes.pop().transpose()?.unwrap_or_default();
+                verb.reply(verbs::Produced { partition, offset })
+            }
+            Request::ProduceBatch(verb) => verb.reply(summarize(
+                produce(&store, scope, &verb.record, &verb.values).await?,
+            )),
+            Request::Fetch(verb) => {
+                verb.reply(fetch(scope, &open_for_reading(scope, &verb.topic).await?, &verb.cursors).await?)
+            }
+        },
+    )
 }
 
-fn list_row(topic: &Topic) -> Value {
-    let mut row =
-        json!({"topic": topic.name, "partitions": topic.partitions, "replicas": topic.config.num_replicas});
-    if !topic.is_created_as_topic() {
-        row["stream"] = mainstem_topics::stream_of(&topic.name, 0).into();
+fn spec(change: &TopicChange) -> TopicSpec<'_> {
+    TopicSpec {
+        name: &change.topic,
+        partitions: change.partitions,
+        replicas: change.replicas,
+        settings: change.config.clone(),
     }
-    row
+}
+
+/// Lists the topic `name`, or all topics if that is empty.
+async fn list(scope: Scope<'_>, name: &str) -> Vec<TopicRow> {
+    if name.is_empty() {
+        return scope.topics().iter().map(list_row).collect();
+    }
+    let Some(topic) = scope.topic(name).filter(|topic| scope.may_see(topic)) else {
+        return Vec::new();
+    };
+    vec![TopicRow {
+        deletion_warning: topics::deletion_warning(scope, name).await,
+        ..list_row(&topic)
+    }]
+}
+
+fn list_row(topic: &Topic) -> TopicRow {
+    TopicRow {
+        topic: topic.name.clone(),
+        partitions: topic.partitions,
+        replicas: topic.config.num_replicas,
+        stream: (!topic.is_created_as_topic()).then(|| mainstem_topics::stream_of(&topic.name, 0)),
+        deletion_warning: None,
+    }
 }
 
 async fn offset(scope: Scope<'_>, topic: &Topic, partition: i32, which: i64) -> Result<i64, Refused> {
@@ -177,38 +168,47 @@ async fn partition_row(
     topic: &Topic,
     partition: i32,
     time_ms: Option<i64>,
-) -> Result<Value> {
-    let Some(end) = end_offset(store, scope, &topic.name, partition).await? else {
-        return Ok(json!({"partition": partition, "start": null, "end": null}));
+) -> Result<Offsets> {
+    let mut row = Offsets {
+        partition,
+        ..Offsets::default()
     };
-    let start = offset(scope, topic, partition, BEGINNING).await?.min(end);
-    let mut row = json!({"partition": partition, "start": start, "end": end});
+    let Some(end) = end_offset(store, scope, &topic.name, partition).await? else {
+        return Ok(row);
+    };
+    row.start = Some(offset(scope, topic, partition, BEGINNING).await?.min(end));
+    row.end = Some(end);
     if let Some(time_ms) = time_ms {
         // Negative times have special meanings, and a negative result means that all records are older.
         let found = offset(scope, topic, partition, time_ms.max(0)).await?;
-        row["at_time"] = json!(if found < 0 { end } else { found });
+        row.at_time = Some(if found < 0 { end } else { found });
     }
     Ok(row)
 }
 
-async fn info(store: &Store, scope: Scope<'_>, request: &Request) -> Result<Value> {
+async fn info(store: &Store, scope: Scope<'_>, request: &GetTopic) -> Result<TopicInfo> {
     let topic = open_for_reading(scope, &request.topic).await?;
     let partitions: Vec<_> = stream::iter(0..topic.partitions as i32)
         .map(|partition| partition_row(store, scope, &topic, partition, request.time_ms))
         .buffered(MAX_CONCURRENT_LOOKUPS)
         .try_collect()
         .await?;
-    let config: Value = topics::overrides(&topic.config)
-        .map(|(name, value)| json!({"setting": name, "value": value}))
+    let config = topics::overrides(&topic.config)
+        .map(|(setting, value)| Setting { setting, value })
         .collect();
-    Ok(json!({"topic": topic.name, "partitions": partitions, "config": config}))
+    Ok(TopicInfo {
+        topic: topic.name,
+        partitions,
+        config,
+        tier: None,
+    })
 }
 
 /// Appends a record for each of `values`, and returns the outcome of each.
 async fn produce(
     store: &Store,
     scope: Scope<'_>,
-    request: &Request,
+    request: &RecordTemplate,
     values: &[String],
 ) -> Result<Vec<Result<Produced, Refused>>> {
     let topic = scope
@@ -249,7 +249,7 @@ async fn produce(
 }
 
 /// Describes a batch: its partition, how many records were stored, and the index and error of the first that was not.
-fn summarize(outcomes: Vec<Result<Produced, Refused>>) -> Value {
+fn summarize(outcomes: Vec<Result<Produced, Refused>>) -> ProducedBatch {
     let partition = outcomes
         .iter()
         .flatten()
@@ -258,10 +258,14 @@ fn summarize(outcomes: Vec<Result<Produced, Refused>>) -> Value {
     let stored = outcomes.iter().flatten().count();
     let mut outcomes = outcomes.into_iter().enumerate();
     let failed = outcomes.find_map(|(index, outcome)| Some((index, describe(outcome.err()?))));
-    json!({"partition": partition, "stored": stored, "failed": failed})
+    ProducedBatch {
+        partition,
+        stored,
+        failed,
+    }
 }
 
-async fn fetch(scope: Scope<'_>, topic: &Topic, cursors: &[(i32, i64)]) -> Result<Value, Refused> {
+async fn fetch(scope: Scope<'_>, topic: &Topic, cursors: &[(i32, i64)]) -> Result<Fetched, Refused> {
     let cursors = Vec::from_iter(cursors.iter().map(|&(partition, offset)| Cursor {
         topic: topic.name.clone(),
         partition,
@@ -283,37 +287,37 @@ async fn fetch(scope: Scope<'_>, topic: &Topic, cursors: &[(i32, i64)]) -> Resul
             ErrorCode::OFFSET_OUT_OF_RANGE => offset(scope, topic, cursor.partition, BEGINNING).await?,
             error => return Err((error, String::new())),
         };
-        let records: Value = found.records.iter().map(to_json).collect();
-        let mut partition = json!({"next": next, "records": records, "unavailable": is_leaderless(error)});
-        if is_stalled {
-            partition["stalled"] = true.into();
-        }
-        fetched.push(partition);
+        fetched.push(FetchedPartition {
+            next,
+            records: found.records.iter().map(encode).collect(),
+            unavailable: is_leaderless(error),
+            stalled: is_stalled,
+        });
     }
-    Ok(json!({"partitions": topic.partitions, "fetched": fetched}))
+    Ok(Fetched {
+        partitions: topic.partitions,
+        fetched,
+    })
 }
 
-fn to_json(record: &Record) -> Value {
+fn encode(record: &Record) -> verbs::Record {
     let base64 = |bytes: &Option<Bytes>| bytes.as_ref().map(|bytes| BASE64_STANDARD.encode(bytes));
-    let mut headers = std::collections::BTreeMap::<_, Vec<_>>::new();
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    let mut headers = BTreeMap::<_, Vec<_>>::new();
+    let mut exact_headers = Vec::new();
     for header in &record.headers {
         headers
-            .entry(String::from_utf8_lossy(&header.name))
+            .entry(text(&header.name))
             .or_default()
-            .push(header.value.as_deref().map(String::from_utf8_lossy));
+            .push(header.value.as_deref().map(text));
+        exact_headers.push((BASE64_STANDARD.encode(&header.name), base64(&header.value)));
     }
-    // The command line of 0.1.0 requires `headers`, which is text. Other readers use the exact bytes.
-    let exact_headers: Value = record
-        .headers
-        .iter()
-        .map(|header| json!([BASE64_STANDARD.encode(&header.name), base64(&header.value)]))
-        .collect();
-    json!({
-        "offset": record.offset,
-        "timestamp_ms": record.timestamp_ms,
-        "key": base64(&record.key),
-        "value": base64(&record.value),
-        "headers": headers,
-        "exact_headers": exact_headers,
-    })
+    verbs::Record {
+        offset: record.offset,
+        timestamp_ms: record.timestamp_ms,
+        key: base64(&record.key),
+        value: base64(&record.value),
+        headers,
+        exact_headers,
+    }
 }

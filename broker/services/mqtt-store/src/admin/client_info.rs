@@ -31,7 +31,7 @@ pub enum State {
 }
 
 /// A connected client or a stored session.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct ClientInfo {
     pub client_id: String,
     pub state: State,
@@ -43,7 +43,7 @@ pub struct ClientInfo {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub protocol: Option<&'static str>,
+    pub protocol: Option<String>,
     /// Time of the connect or, if offline, of the disconnect.
     pub since: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -67,7 +67,7 @@ pub struct ClientInfo {
     pub pending_bytes: usize,
 }
 
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Subscription {
     pub filter: String,
     pub qos: u8,

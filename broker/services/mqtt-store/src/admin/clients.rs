@@ -6,7 +6,7 @@ use std::time::Duration;
 use mainstem_core::account::Account;
 use mainstem_streams::GetBatch;
 use mainstem_streams::error::Error;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::Frontend;
@@ -76,11 +76,11 @@ impl std::fmt::Display for Cursor {
 }
 
 /// A page of clients, and the cursor of the next page.
-#[derive(Debug, Default, Serialize)]
+#[derive(Debug, Default, Deserialize, Serialize)]
 pub struct Page {
-    pub(crate) clients: Vec<ClientInfo>,
+    pub clients: Vec<ClientInfo>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) next: Option<String>,
+    pub next: Option<String>,
 }
 
 /// Returns a page of clients. Apart from one pass over the connected client IDs, the cost depends only on the page size.

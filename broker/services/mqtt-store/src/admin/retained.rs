@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use mainstem_core::account::Account;
 use mainstem_streams::error::Error;
 use mainstem_streams::{LeaderLocation, PurgeOptions};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::scan::{ScanPosition, StreamScan};
 use crate::message::Message;
@@ -19,25 +19,26 @@ const MAX_PAGE_BYTES: usize = 512 << 10;
 /// Payloads are truncated to this length.
 const MAX_PAYLOAD_BYTES: usize = 256 << 10;
 
-#[derive(Debug, Serialize)]
-pub(super) struct RetainedInfo {
-    topic: String,
-    account: String,
-    qos: u8,
-    bytes: usize,
-    time: String,
+#[derive(Debug, Deserialize, Serialize)]
+pub struct RetainedInfo {
+    pub topic: String,
+    pub account: String,
+    pub qos: u8,
+    pub bytes: usize,
+    pub time: String,
     /// The payload as text, with invalid UTF-8 replaced by U+FFFD.
     #[serde(skip_serializing_if = "Option::is_none")]
-    payload: Option<String>,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    is_cut: bool,
+    pub payload: Option<String>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_cut: bool,
 }
 
-#[derive(Debug, Default, Serialize)]
+#[derive(Debug, Default, Deserialize, Serialize)]
 pub struct Page {
-    messages: Vec<RetainedInfo>,
+    #[serde(default)]
+    pub messages: Vec<RetainedInfo>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    next: Option<String>,
+    pub next: Option<String>,
 }
 
 /// The subject filters for a topic filter, or `None` if it is invalid.

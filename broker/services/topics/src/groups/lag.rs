@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use mainstem_streams::Error;
 use mainstem_streams::command::StreamId;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::member_list::Member;
 use super::members::Members;
@@ -17,7 +17,7 @@ use crate::topic::Topic;
 /// How long a request for a group's lag should wait for the leaders of its partitions.
 pub const LEADER_TIMEOUT: Duration = Duration::from_secs(4);
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Deserialize, Serialize)]
 pub struct GroupLag {
     pub account: String,
     pub group: String,
@@ -34,7 +34,7 @@ pub struct GroupLag {
     pub member_list: Option<Vec<Member>>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Deserialize, Serialize)]
 pub struct PartitionLag {
     pub topic: String,
     pub partition: i32,
@@ -53,7 +53,7 @@ pub struct PartitionLag {
 }
 
 /// The states of a share group's unfinished records in a partition.
-#[derive(Clone, Copy, Debug, Default, Serialize)]
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
 pub struct ShareCounts {
     /// Locked by a member.
     pub in_flight: u64,

@@ -1,13 +1,13 @@
 //! Lists a group's members and their assigned partitions, for operators.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::GroupEntry;
 use super::group::Caller;
 use super::members::Assignments;
 use crate::service::Topics;
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Deserialize, Serialize)]
 pub struct Member {
     pub id: String,
     /// The `group.instance.id` of a static member.
@@ -17,7 +17,7 @@ pub struct Member {
     pub assignments: Vec<Assignment>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Deserialize, Serialize)]
 pub struct Assignment {
     pub topic: String,
     pub partitions: Vec<i32>,
