@@ -1,4 +1,4 @@
-//! Validates the format of public nkeys: base32 of a prefix byte, a 32-byte key and a CRC-16.
+//! Checks the public nkeys of a configuration.
 
 /// The key's type, encoded in its prefix byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -11,15 +11,11 @@ pub enum Role {
     Curve = 23 << 3,
 }
 
-const KEY_BYTES: usize = 35;
 const SEED_CHARS: usize = 58;
 
 /// Whether `text` is a public key for `role`.
 pub fn is_public(text: &str, role: Role) -> bool {
-    match decode(text) {
-        Some(bytes) => bytes[0] == role as u8 && crc16(&bytes[..33]).to_le_bytes() == bytes[33..],
-        None => false,
-    }
+    nkeys::from_public_key(text).is_ok_and(|(prefix, _)| prefix == role as u8)
 }
 
 /// Hides a seed, which is easily written in place of its public key, from an error message.
@@ -30,40 +26,6 @@ pub fn redact(text: &str) -> &str {
     } else {
         text
     }
-}
-
-/// Decodes base32 without padding.
-fn decode(text: &str) -> Option<[u8; KEY_BYTES]> {
-    if text.len() != KEY_BYTES * 8 / 5 {
-        return None;
-    }
-    let mut bytes = [0; KEY_BYTES];
-    for (group, chunk) in text.as_bytes().chunks(8).enumerate() {
-        let mut bits: u64 = 0;
-        for &character in chunk {
-            let digit = match character {
-                b'A'..=b'Z' => character - b'A',
-                b'2'..=b'7' => character - b'2' + 26,
-                _ => return None,
-            };
-            bits = bits << 5 | u64::from(digit);
-        }
-        bytes[group * 5..group * 5 + 5].copy_from_slice(&bits.to_be_bytes()[3..]);
-    }
-    Some(bytes)
-}
-
-/// CRC-16/XMODEM.
-fn crc16(bytes: &[u8]) -> u16 {
-    bytes.iter().fold(0, |crc, &byte| {
-        (0..8).fold(crc ^ u16::from(byte) << 8, |crc, _| {
-            if crc & 0x8000 != 0 {
-                crc << 1 ^ 0x1021
-            } else {
-                crc << 1
-            }
-        })
-    })
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use crate::duration::{split_term, unit_ns};
 const NS_PER_MS: u128 = 1_000_000;
 const NS_PER_DAY: u64 = 86_400_000_000_000;
 
-/// The size units that are printed, and that all releases read. The first that divides exactly is used.
+/// The size units that are printed. The first that divides exactly is used.
 const SIZES: &[(&str, u64)] = &[
     ("GiB", 1 << 30),
     ("MiB", 1 << 20),
@@ -22,7 +22,7 @@ const SIZES: &[(&str, u64)] = &[
     ("B", 1),
 ];
 
-/// The duration units that are printed, in milliseconds: older releases do not read days.
+/// The duration units that are printed, in milliseconds.
 const DURATIONS: &[(&str, u64)] = &[("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
 
 /// Reason why a size or duration cannot be parsed.

@@ -38,19 +38,9 @@ pub fn count(count: u64, one: &str, many: &str) -> String {
 
 /// Formats a byte count in the largest fitting binary unit, such as `1.5 KiB`.
 pub fn bytes(value: &Value) -> String {
-    const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
-    let Some(mut number) = value.as_f64() else {
-        return text(value);
-    };
-    let mut unit = 0;
-    while number >= 1024.0 && unit + 1 < UNITS.len() {
-        number /= 1024.0;
-        unit += 1;
-    }
-    match unit {
-        0 => format!("{number:.0} B"),
-        _ => format!("{number:.1} {}", UNITS[unit]),
-    }
+    value
+        .as_u64()
+        .map_or_else(|| text(value), |bytes| bytesize::ByteSize(bytes).to_string())
 }
 
 /// Formats nanoseconds as `1d2h3m4.5s`.

@@ -1,18 +1,15 @@
-//! Process metrics from `/proc`. Linux only; other systems report none.
+//! Process metrics from `/proc`.
 
-use std::fs;
-use std::path::Path;
 use std::sync::LazyLock;
 use std::time::{Instant, SystemTime};
 
 use parking_lot::Mutex;
+use procfs::process::Process;
+use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::BoxFuture;
 use crate::metrics::{Family, MetricSource};
-
-/// Clock ticks per second in `/proc`, a constant of the Linux ABI on all supported architectures.
-const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Resource usage of the process.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -34,29 +31,18 @@ pub struct Usage {
 /// Only `/proc/self` is read, because a service may be denied the rest (systemd's `ProcSubset=pid`).
 #[must_use]
 pub fn usage() -> Option<Usage> {
-    let read = |file: &str| fs::read_to_string(Path::new("/proc/self").join(file)).ok();
-    let status = read("status")?;
-    let stat = Stat::parse(&read("stat")?)?;
-    let limits = read("limits").unwrap_or_default();
+    let process = Process::myself().ok()?;
+    let stat = process.stat().ok()?;
+    let seconds = |ticks: u64| ticks as f64 / procfs::ticks_per_second() as f64;
     Some(Usage {
-        resident_bytes: parse_kib_field(&status, "VmRSS:")? * 1024,
-        virtual_bytes: parse_kib_field(&status, "VmSize:")? * 1024,
-        cpu_seconds: stat.cpu_ticks / TICKS_PER_SECOND,
-        open_fds: open_files(),
-        max_fds: line_after(&limits, "Max open files")
-            .and_then(|line| line.split_whitespace().next()?.parse().ok()),
-        threads: line_after(&status, "Threads:")?.trim().parse().ok()?,
-        start_time_seconds: *BOOT_TIME_SECONDS + stat.start_ticks / TICKS_PER_SECOND,
+        resident_bytes: process.status().ok()?.vmrss? << 10,
+        virtual_bytes: stat.vsize,
+        cpu_seconds: seconds(stat.utime + stat.stime),
+        open_fds: process.fd_count().unwrap_or(0) as u64,
+        max_fds: getrlimit(Resource::Nofile).current,
+        threads: stat.num_threads.unsigned_abs(),
+        start_time_seconds: *BOOT_TIME_SECONDS + seconds(stat.starttime),
     })
-}
-
-/// Counts the open file descriptors. Since Linux 6.2, the size of `/proc/self/fd` is that count, which avoids listing the
-/// directory.
-fn open_files() -> u64 {
-    match fs::metadata("/proc/self/fd").map_or(0, |directory| directory.len()) {
-        0 => fs::read_dir("/proc/self/fd").map_or(0, |files| files.count() as u64),
-        count => count,
-    }
 }
 
 /// The machine's boot time in seconds since the Unix epoch, from which process start times are measured. Computed once, because
@@ -67,33 +53,6 @@ static BOOT_TIME_SECONDS: LazyLock<f64> = LazyLock::new(|| {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     now.unwrap_or_default().as_secs_f64() - since_boot
 });
-
-struct Stat {
-    cpu_ticks: f64,
-    start_ticks: f64,
-}
-
-impl Stat {
-    /// Parses fields 14, 15 (utime, stime) and 22 (starttime) of proc_pid_stat(5). Fields are counted from the end of the
-    /// process name, which may contain spaces and parentheses.
-    fn parse(text: &str) -> Option<Self> {
-        let (_, after_name) = text.rsplit_once(')')?;
-        let fields: Vec<&str> = after_name.split_whitespace().collect();
-        let field = |number: usize| fields.get(number - 3)?.parse::<f64>().ok();
-        Some(Self {
-            cpu_ticks: field(14)? + field(15)?,
-            start_ticks: field(22)?,
-        })
-    }
-}
-
-fn line_after<'a>(text: &'a str, prefix: &str) -> Option<&'a str> {
-    text.lines().find_map(|line| line.strip_prefix(prefix))
-}
-
-fn parse_kib_field(status: &str, name: &str) -> Option<u64> {
-    line_after(status, name)?.split_whitespace().next()?.parse().ok()
-}
 
 /// Returns the usage as metrics, under the standard names of the Prometheus client libraries.
 pub(crate) fn families() -> Vec<Family> {
@@ -194,13 +153,6 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-
-    #[test]
-    fn process_name_may_contain_parentheses_and_spaces() {
-        let text = "42 (a) b (c) S 1 42 42 0 -1 4194560 1 0 0 0 150 50 0 0 20 0 8 0 9900 1000 200";
-        let stat = Stat::parse(text).expect("a stat line");
-        assert_eq!((stat.cpu_ticks, stat.start_ticks), (200.0, 9900.0));
-    }
 
     #[cfg(target_os = "linux")]
     #[test]

@@ -1,9 +1,10 @@
 //! Parsing a definition with its references, through a cache. Runs on the compute threads.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::sync::{Arc, LazyLock};
 
 use aws_lc_rs::digest;
+use lru::LruCache;
 use mainstem_core::auth::Principal;
 use mainstem_core::config::allowances::SCHEMA_CACHE;
 use mainstem_schema::{Dependency, MAX_DEPENDENCY_BYTES, resolve_avro};
@@ -18,29 +19,28 @@ use crate::{Code, Definition, Error, Guid, Reference, Schema, Version, VersionId
 pub const MAX_REFERENCES: usize = 500;
 
 /// Parsed schemas, keyed by content, so that the cache serves all accounts and is never stale.
-static CACHE: LazyLock<Mutex<Cache>> = LazyLock::new(Mutex::default);
+static CACHE: LazyLock<Mutex<Cache>> = LazyLock::new(|| {
+    Mutex::new(Cache {
+        schemas: LruCache::unbounded(),
+        bytes: 0,
+    })
+});
 
-#[derive(Default)]
 struct Cache {
-    schemas: HashMap<Guid, Arc<Schema>>,
+    schemas: LruCache<Guid, Arc<Schema>>,
     bytes: usize,
 }
 
 impl Cache {
-    /// Evicts arbitrary entries to make room.
     fn insert(&mut self, key: Guid, schema: Arc<Schema>) {
         let before = self.bytes;
         self.bytes += schema.memory_bytes();
-        let mut victims = self.schemas.extract_if(|_, _| true);
         while self.bytes > SCHEMA_CACHE.limit()
-            && let Some((_, victim)) = victims.next()
+            && let Some((_, victim)) = self.schemas.pop_lru()
         {
             self.bytes -= victim.memory_bytes();
         }
-        self.bytes -= self
-            .schemas
-            .insert(key, schema)
-            .map_or(0, |old| old.memory_bytes());
+        self.bytes -= self.schemas.put(key, schema).map_or(0, |old| old.memory_bytes());
         SCHEMA_CACHE.record(before, self.bytes);
     }
 }

@@ -193,9 +193,5 @@ fn parse_utc(text: &str) -> Option<DateTime> {
 }
 
 fn uuid(bits: u128) -> String {
-    let mut text = format!("{bits:032x}");
-    for at in [8, 13, 18, 23] {
-        text.insert(at, '-');
-    }
-    text
+    uuid::Uuid::from_u128(bits).to_string()
 }

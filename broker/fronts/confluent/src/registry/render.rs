@@ -87,8 +87,7 @@ pub fn parse_object(text: Option<&String>) -> Value {
 }
 
 fn format_guid(guid: Guid) -> String {
-    let hex = format!("{guid:032x}");
-    [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
+    uuid::Uuid::from_u128(guid).to_string()
 }
 
 impl RegistryRequest {

@@ -15,10 +15,8 @@ pub fn plan(options: &Options) -> MemoryPlan {
 
 /// Returns the resident memory that no file backs, which the kernel cannot reclaim.
 pub(in crate::start) fn anonymous_bytes() -> Option<u64> {
-    let status = fs::read_to_string("/proc/self/status").ok()?;
-    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?;
-    let kib: u64 = line.split_whitespace().next()?.parse().ok()?;
-    Some(kib << 10)
+    let status = procfs::process::Process::myself().ok()?.status().ok()?;
+    Some(status.rssanon? << 10)
 }
 
 /// Returns the bytes of RAM available to this process.

@@ -36,17 +36,14 @@ pub fn priority(message: &Message<'_>) -> Option<u8> {
 }
 
 fn format_uuid(bytes: [u8; 16]) -> String {
-    let mut text = format!("{:032x}", u128::from_be_bytes(bytes));
-    for at in [8, 13, 18, 23] {
-        text.insert(at, '-');
-    }
-    format!("{UUID_PREFIX}{text}")
+    format!("{UUID_PREFIX}{}", uuid::Uuid::from_bytes(bytes))
 }
 
 /// Reverses [`format_uuid`], for exactly the text that it writes.
 fn parse_uuid(text: &str) -> Option<[u8; 16]> {
-    let digits = text.strip_prefix(UUID_PREFIX)?.replace('-', "");
-    let bytes = u128::from_str_radix(&digits, 16).ok()?.to_be_bytes();
+    let bytes = uuid::Uuid::try_parse(text.strip_prefix(UUID_PREFIX)?)
+        .ok()?
+        .into_bytes();
     (format_uuid(bytes) == text).then_some(bytes)
 }
 

@@ -4,13 +4,14 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use lru::LruCache;
 use mainstem_storage::StorageError;
 use parking_lot::Mutex;
 
 use super::{Block, BlockRef};
 
 const FIRST_REMOTE_INDEX: u64 = 1 << 63;
-/// The least size that a block is charged, which bounds the number of blocks that an eviction compares.
+/// The least size that a block is charged, which bounds the number of blocks that the check for room to read ahead visits.
 const MIN_BLOCK_BYTES: usize = 64 << 10;
 
 /// Whether an entry index names a downloaded block.
@@ -26,30 +27,29 @@ pub struct BlockCache {
     state: Mutex<State>,
 }
 
-#[derive(Default)]
 struct State {
     indexes: HashMap<BlockRef, u64>,
-    slots: HashMap<u64, Slot>,
+    slots: LruCache<u64, Slot>,
     bytes: usize,
-    /// Counts insertions and uses.
-    clock: u64,
+    next_index: u64,
 }
 
 struct Slot {
     location: BlockRef,
     block: Arc<Block>,
     bytes: usize,
-    last_used: u64,
     /// A block that was read ahead is a miss until it is claimed, so that its reader keeps the read-ahead going.
     is_claimed: bool,
 }
 
-impl State {
-    fn touch(&mut self, index: u64) -> Option<&mut Slot> {
-        self.clock += 1;
-        let slot = self.slots.get_mut(&index)?;
-        slot.last_used = self.clock;
-        Some(slot)
+impl Default for State {
+    fn default() -> Self {
+        Self {
+            indexes: HashMap::new(),
+            slots: LruCache::unbounded(),
+            bytes: 0,
+            next_index: FIRST_REMOTE_INDEX + 1,
+        }
     }
 }
 
@@ -73,24 +73,22 @@ impl BlockCache {
             return;
         }
         while state.bytes + bytes > self.max_bytes
-            && let Some((&index, _)) = state.slots.iter().min_by_key(|(_, slot)| slot.last_used)
-            && let Some(evicted) = state.slots.remove(&index)
+            && let Some((_, evicted)) = state.slots.pop_lru()
         {
             state.indexes.remove(&evicted.location);
             state.bytes -= evicted.bytes;
         }
-        state.clock += 1;
-        let index = FIRST_REMOTE_INDEX + state.clock;
+        let index = state.next_index;
+        state.next_index += 1;
         let slot = Slot {
             location,
             block: Arc::new(block),
             bytes,
-            last_used: state.clock,
             is_claimed,
         };
         state.bytes += bytes;
         state.indexes.insert(location, index);
-        state.slots.insert(index, slot);
+        state.slots.put(index, slot);
     }
 
     pub fn contains(&self, location: &BlockRef) -> bool {
@@ -101,7 +99,7 @@ impl BlockCache {
     pub fn claim(&self, location: &BlockRef) -> bool {
         let mut state = self.state.lock();
         let index = state.indexes.get(location).copied();
-        let Some(slot) = index.and_then(|index| state.touch(index)) else {
+        let Some(slot) = index.and_then(|index| state.slots.get_mut(&index)) else {
             return false;
         };
         slot.is_claimed = true;
@@ -111,7 +109,11 @@ impl BlockCache {
     /// Whether unclaimed blocks fill less than half of the cache. More of them would evict each other.
     pub fn has_room_to_read_ahead(&self) -> bool {
         let state = self.state.lock();
-        let unclaimed = state.slots.values().filter(|slot| !slot.is_claimed);
+        let unclaimed = state
+            .slots
+            .iter()
+            .map(|(_, slot)| slot)
+            .filter(|slot| !slot.is_claimed);
         unclaimed.map(|slot| slot.bytes).sum::<usize>() < self.max_bytes / 2
     }
 
@@ -119,7 +121,7 @@ impl BlockCache {
     pub(super) fn get(&self, location: &BlockRef) -> Option<(u64, Arc<Block>)> {
         let mut state = self.state.lock();
         let index = *state.indexes.get(location)?;
-        let slot = state.touch(index).filter(|slot| slot.is_claimed)?;
+        let slot = state.slots.get_mut(&index).filter(|slot| slot.is_claimed)?;
         Some((index, Arc::clone(&slot.block)))
     }
 
@@ -129,7 +131,7 @@ impl BlockCache {
     /// [`StorageError::NotCached`]: the block was evicted. Its messages still exist, and must be looked up again.
     pub fn entry(&self, index: u64) -> Result<Bytes, StorageError> {
         let mut state = self.state.lock();
-        let slot = state.touch(index).ok_or(StorageError::NotCached)?;
+        let slot = state.slots.get_mut(&index).ok_or(StorageError::NotCached)?;
         Ok(slot.block.entry.clone())
     }
 }
