@@ -9,10 +9,11 @@ use mainstem_queues::operations::OperationError;
 use wire_amqp::ReplyCode;
 use wire_amqp10::{DecodeError, Error, Map, Symbol, condition};
 
-/// Descriptions are cut to this length, so that a frame with an error fits the smallest frame size that a client may ask for.
+/// Error descriptions are truncated to this length, so that a frame with an error fits the smallest frame size that a client may
+/// ask for.
 const MAX_DESCRIPTION_BYTES: usize = 400;
 
-/// An AMQP error. Its handler decides what it ends.
+/// An AMQP error. The code that handles it decides whether it ends a delivery, link, session or connection.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{condition}: {description:?}")]
 pub struct Refusal {
@@ -91,7 +92,7 @@ pub enum CloseReason {
     /// The handshake failed for this reason, before `close` could be sent.
     Refused(&'static str),
     Error(Refusal),
-    /// Another connection has the client's container ID, and both want it for themselves.
+    /// Another connection has the client's container ID, and both have requested sole use of that ID.
     ContainerInUse,
 }
 
@@ -100,7 +101,7 @@ impl CloseReason {
         Self::Error(Refusal::new(condition, description))
     }
 
-    /// The text for logs.
+    /// Describes the close reason for logs.
     pub(crate) fn name(&self) -> String {
         match self {
             Self::Ended(CommonClose::Closed) => "client unexpectedly closed the connection".to_owned(),

@@ -1,6 +1,7 @@
 //! Local transactions: publishes and settlements are buffered, and executed on commit.
 //!
-//! A commit stores the messages first and the acknowledgements after them, so a failure in between can repeat work, but loses none.
+//! A commit stores the messages first and the acknowledgements after them, so a failure in between can repeat work, but loses no
+//! message.
 
 use std::collections::HashMap;
 
@@ -24,7 +25,7 @@ pub(crate) const CAPABILITIES: [&str; 3] = [
 /// Approximate overhead of a transaction or a buffered operation, excluding its message.
 const OVERHEAD_BYTES: usize = 256;
 
-/// Unique within a connection. No transaction has the default.
+/// A transaction's ID, unique within its connection. The default value identifies no transaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct TransactionId(pub(crate) [u8; 8]);
 
@@ -48,7 +49,7 @@ struct Transaction {
     bytes: usize,
     /// Bytes that the commit will copy for queues that cannot share a message.
     copied_bytes: usize,
-    /// The first operation that was refused. The transaction can then only be rolled back.
+    /// The error of the first operation that was refused. The transaction can then only be rolled back.
     failure: Option<Refusal>,
 }
 
@@ -78,7 +79,7 @@ fn unknown() -> Refusal {
     )
 }
 
-/// Handles a message to the coordinator. After an error the caller rejects it.
+/// Handles a `declare` or `discharge` message to the transaction coordinator. After an error, the caller rejects the message.
 pub(crate) fn on_control(cx: Context<'_>, delivery: Delivery, message: &Message<'_>) -> Result<(), Refusal> {
     if delivery.is_settled {
         return Err(Refusal::new(
@@ -136,7 +137,7 @@ fn declare(cx: Context<'_>, coordinator: LinkId) -> Result<TransactionId, Refusa
     declared.ok_or_else(Refusal::not_open)?
 }
 
-/// Counts an operation of `bytes` against the limits, and lets `add` buffer it.
+/// Counts an operation of `bytes` against the transaction's and the connection's size limits, and calls `add` to buffer it.
 fn buffer(
     cx: Context<'_>,
     id: TransactionId,
@@ -199,7 +200,7 @@ pub(crate) fn mark_rollback_only(cx: Context<'_>, id: TransactionId, refusal: &R
     marked.is_some()
 }
 
-/// Makes the commit of a message's transaction fail, if it has one, because the message's link or session has ended.
+/// Makes a discarded message's transaction, if any, fail at commit. The message was discarded because its link or session ended.
 pub(crate) fn on_message_discarded(cx: Context<'_>, transaction: Option<TransactionId>) {
     if let Some(id) = transaction {
         let text = "a message was sent on a link that was detached";
@@ -279,7 +280,8 @@ pub(crate) fn on_messages_stored(cx: Context<'_>, commit: Commit, failure: Optio
             "the commit failed; its acknowledgements were rolled back, but some of its messages may be stored: {}",
             refusal.description
         );
-        // A client takes `rejected` for a complete rollback, so the error ends the coordinator's link instead.
+        // A client interprets the outcome `rejected` as a complete rollback, so the error detaches the coordinator's link
+        // instead.
         let discharge = Delivery {
             can_be_rejected: false,
             ..commit.discharge

@@ -14,8 +14,8 @@ use crate::publish::transfers::PartialDelivery;
 use crate::session::{LinkId, Session};
 use crate::transactions::Transactions;
 
-/// The number and the approximate size of the operations without an outcome, at which the socket is not read. Link credit
-/// keeps a single publisher below the first.
+/// Limits on the number and approximate size of operations that await an outcome. At either limit, the socket is not read. Link
+/// credit keeps a single publisher below `MAX_PENDING`.
 const MAX_PENDING: usize = 16_384;
 const MAX_PENDING_BYTES: usize = 16 << 20;
 
@@ -23,7 +23,7 @@ pub(crate) struct Client {
     pub(crate) principal: Connected,
     /// The virtual host name that the client used for its account.
     pub(crate) vhost: Box<str>,
-    /// Names the client's durable subscriptions, together with their link names.
+    /// The client's container ID. Together with a link name, it identifies a durable subscription.
     pub(crate) container_id: Box<str>,
     /// The largest frame that the client may send.
     pub(crate) offered_frame_bytes: usize,
@@ -31,9 +31,9 @@ pub(crate) struct Client {
     pub(crate) max_frame_bytes: usize,
     pub(crate) max_channel: u16,
     pub(crate) sessions: BTreeMap<u16, Session>,
-    /// The readers of all links, by connection-wide number.
+    /// The queue readers of all links, by connection-wide reader number.
     pub(crate) readers: Readers<QueueReader>,
-    /// Whether a frame has changed what the readers should request.
+    /// Whether a frame has changed the demand of the queue readers, so that they must update their pull requests.
     pub(crate) needs_pump: bool,
     pub(crate) partial_deliveries: BTreeMap<LinkId, PartialDelivery>,
     pub(crate) pending: Pending<Operation>,

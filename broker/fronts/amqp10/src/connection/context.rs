@@ -1,4 +1,4 @@
-//! The two halves of a connection, and the access to its state that all handlers share.
+//! The context that all frame handlers share: the frontend's and the core's parts of a connection, and access to its state.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -75,8 +75,8 @@ impl<'a> Context<'a> {
         requester.ok_or_else(Refusal::not_open)
     }
 
-    /// Runs `work` on the store's runtime while the connection is paused, and then calls `then` with the result. Only the handler
-    /// of a frame, or another `then`, may call it.
+    /// Runs `work` on the store's runtime while the connection is paused, and then calls `then` with the result. Only a frame
+    /// handler, or another `then`, may call this method.
     pub(crate) fn run<T: Send + 'static>(
         self,
         store: &Backend,
@@ -102,8 +102,8 @@ impl<'a> Context<'a> {
         }));
     }
 
-    /// Makes the connection the owner of an exclusive queue. Call it before the queue is created, so that the queue is never
-    /// taken for an orphan, and is deleted however the connection ends.
+    /// Makes the connection the owner of an exclusive queue. Must be called before the queue is created, so that the queue is
+    /// never mistaken for an orphan, and is deleted however the connection ends.
     pub(crate) fn own_queue(self, name: &str) -> Result<(), Refusal> {
         self.announce(
             &owner_subject(&self.front().owner(self.conn)),

@@ -10,7 +10,8 @@ use crate::consume;
 use crate::error::{CloseReason, Refusal};
 use crate::session::{self, LinkId};
 
-/// Maximum frame size until the connection is open. A token needs more than the 512 bytes of the specification.
+/// Maximum frame size until the connection is open. An authentication token needs more than the 512 bytes that the specification
+/// allows.
 const MAX_HANDSHAKE_FRAME_BYTES: usize = 64 << 10;
 
 /// Handles all complete frames in `data`.
@@ -24,7 +25,7 @@ pub(super) fn handle_input(cx: Context<'_>, data: &[u8]) -> Result<Progress, Clo
         }
         let expects_header = state.phase.expects_header();
         let is_in_sasl = state.phase.is_sasl();
-        // A reload must not lower the size that an open connection was offered.
+        // Use the frame size that the connection was offered: a configuration reload must not lower it.
         let agreed_bytes = state.client.as_ref().map(|client| client.offered_frame_bytes);
         drop(state);
         if expects_header {
@@ -97,7 +98,7 @@ fn starts_message(cx: Context<'_>, channel: u16, performative: &Performative<'_>
         .is_none()
 }
 
-/// Does what the frames of one read have in common: submits their publishes, settles them, and requests messages.
+/// Runs the work that is batched per socket read: submits publishes, sends `accepted` dispositions, and requests messages.
 pub(super) fn flush(cx: Context<'_>) {
     cx.connection.local.state.batch.borrow_mut().send();
     session::flush_accepted(cx);

@@ -15,12 +15,13 @@ use wire_amqp10::{
 use super::{Client, ConnectionState, Context, SubscriptionId, timers};
 use crate::error::{CloseReason, Refusal};
 
-/// RabbitMQ's clients refuse other products, and choose their features by this version.
+/// The product and version announced in `open`. RabbitMQ's clients refuse other products, and choose their features by the
+/// version.
 const ANNOUNCED_PRODUCT: &str = "RabbitMQ";
 const ANNOUNCED_VERSION: &str = "4.2.0";
-/// The clients with this capability, such as JMS clients, cannot share a container ID.
+/// Clients that request this capability, such as JMS clients, cannot share a container ID.
 const SOLE_CONNECTION: &str = "sole-connection-for-container";
-/// Announces that the container IDs of other clients are not checked.
+/// The `open` property which announces that container IDs are checked only among clients that request [`SOLE_CONNECTION`].
 const WEAK_DETECTION: (&str, Value<'_>) = ("sole-connection-detection-policy", Value::UInt(1));
 const CAPABILITIES: [&str; 5] = [
     "ANONYMOUS-RELAY",
@@ -33,7 +34,7 @@ const CAPABILITIES: [&str; 5] = [
 /// The shortest idle timeout that a client may ask for.
 const MIN_IDLE_TIMEOUT_MS: u32 = 100;
 const MAX_CONTAINER_ID_BYTES: usize = 1024;
-/// Number and interval of the checks whether a container ID is free, since its last connection may be closing on another node.
+/// Number and interval of the checks for a free container ID. The ID's previous connection may still be closing on another node.
 const CONTAINER_CHECKS: usize = 40;
 const CONTAINER_CHECK_INTERVAL: Duration = Duration::from_millis(25);
 
@@ -41,13 +42,13 @@ const CONTAINER_CHECK_INTERVAL: Duration = Duration::from_millis(25);
 pub(super) enum Phase {
     Header,
     SaslInit,
-    /// The credentials of PLAIN, which `sasl-init` did not have.
+    /// Expects `sasl-response` with the PLAIN credentials that `sasl-init` did not include.
     SaslResponse,
-    /// Nothing, while the credentials are being checked.
+    /// Expects no input while the credentials are being checked.
     Authenticating,
     AmqpHeader(Principal),
     Open(Principal),
-    /// Nothing, while the client is being admitted. The broker has yet to send `open`.
+    /// Expects no input while the client is being admitted. The broker has yet to send `open`.
     Opening,
     Running,
 }
@@ -181,7 +182,7 @@ struct Requested {
     max_frame_bytes: usize,
     max_channel: u16,
     idle_timeout: Option<Duration>,
-    /// The marker subject of the container ID, if the client wants that for itself.
+    /// The subject whose subscription marks the container ID as in use, if the client has requested sole use of the ID.
     container_subject: Option<String>,
 }
 
@@ -279,7 +280,7 @@ fn start(cx: Context<'_>, principal: Connected, requested: Requested) -> Result<
         routes: Default::default(),
         exclusive_queues: Default::default(),
     }));
-    // A reload may have changed the user since its login.
+    // A configuration reload may have changed the user since the login.
     front_queues::recheck(cx.connection, cx.conn)?;
     send_open(cx, true);
     timers::start_heartbeats(cx, requested.idle_timeout);
@@ -315,7 +316,7 @@ fn send_open(cx: Context<'_>, is_admitted: bool) {
     cx.send(0, &open);
 }
 
-/// Sends `close`, if the handshake has come far enough. It must follow an `open`.
+/// Sends `close`, if the handshake has come far enough. Sends `open` first if necessary, because `close` must follow it.
 pub(super) fn write_close(cx: Context<'_>, reason: &CloseReason) {
     let in_use = Refusal::invalid(CloseReason::ContainerInUse.name());
     let field = Encoded::fields([("invalid-field", Value::Symbol("container-id"))]);

@@ -76,7 +76,7 @@ impl Default for WorkerState {
 /// The result of [`take_over`].
 pub enum TakeOver {
     Done,
-    /// The input is the start of an AMQP 1.0 header.
+    /// The input so far is only a prefix of an AMQP 1.0 protocol header.
     Incomplete,
     OtherProtocol,
 }

@@ -10,11 +10,11 @@ pub(crate) enum SubscriptionId {
     Replies(LinkId),
     /// The inbox for confirmations of stored acknowledgements.
     Confirmations,
-    /// Shows all nodes that this connection, which owns exclusive queues, is still open.
+    /// A subscription that tells all nodes that this connection, which owns exclusive queues, is still open.
     Owner,
-    /// Shows all nodes that this connection wants its container ID for itself.
+    /// A subscription that tells all nodes that this connection has sole use of its container ID.
     Container,
-    /// Shows all nodes that this reader is its queue's exclusive consumer.
+    /// A subscription that tells all nodes that this reader is its queue's exclusive consumer.
     ExclusiveConsumer(u32),
 }
 

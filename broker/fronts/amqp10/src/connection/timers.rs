@@ -17,9 +17,9 @@ pub(super) struct Timers {
     pub(super) last_inbound: Instant,
     /// Time of the next liveness check. The connection's timer also fires earlier, for other deadlines.
     next_check: Instant,
-    /// The silence after which the client counts as dead: twice the idle timeout that it was given.
+    /// The silence after which the client counts as dead: twice the idle timeout that the broker announced.
     max_silence: Option<Duration>,
-    /// Half of the client's idle timeout.
+    /// The interval between empty heartbeat frames: half of the client's idle timeout.
     heartbeat_interval: Option<Duration>,
     next_heartbeat: Instant,
 }
@@ -50,7 +50,8 @@ pub(super) fn start_heartbeats(cx: Context<'_>, client_timeout: Option<Duration>
 /// Handles a timer expiry. Timers carry no type, so this checks each of the connection's deadlines.
 pub(super) fn on_timer(cx: Context<'_>) {
     let now = Instant::now();
-    // A busy consumer gets backpressure instead. The idle timeout and TCP detect a dead one.
+    // The write deadline does not apply to a connection that has consumed from a queue: a slow consumer gets backpressure
+    // instead. The idle timeout and TCP detect a dead consumer.
     if cx.with_client(|client| Some(client.readers.last_number() > 0)) != Some(true) {
         if cx
             .connection

@@ -17,7 +17,7 @@ use crate::error::{CloseReason, Refusal};
 use crate::publish::outcomes;
 use crate::session::{self, Link, LinkId, link};
 
-/// A larger buffer is not kept between deliveries.
+/// Maximum capacity of the encoding buffer that is kept between deliveries.
 const MAX_CACHED_BYTES: usize = 256 << 10;
 
 /// The header block most recently decoded for a delivery, since consecutive messages often differ only in their bodies.
@@ -26,7 +26,7 @@ pub(crate) struct DeliveryCache {
     queue: String,
     block: Vec<u8>,
     stored: StoredMessage,
-    /// The buffer for the whole message.
+    /// The buffer into which the whole message is encoded.
     encoded: Vec<u8>,
 }
 
@@ -163,7 +163,7 @@ impl ConsumerHost for ConnectionState {
 }
 
 impl Client {
-    /// Sends a reader's delivery on its link. `None` if the client does not get it.
+    /// Sends a reader's delivery on its link. `None` if the client does not get the message.
     fn deliver(
         &mut self,
         cache: &mut DeliveryCache,
@@ -189,7 +189,7 @@ impl Client {
         if cache.encoded.len() > link.max_message_bytes {
             link.oversized_bytes = Some(cache.encoded.len());
         }
-        // A stream queue does not redeliver, so the link holds what exceeds its credit.
+        // A stream queue does not redeliver, so the link holds the messages that exceed its credit.
         let is_wanted =
             link.has_credit() || (reader.queue.is_stream_queue() && link.oversized_bytes.is_none());
         let message = QueueMessage {
@@ -218,7 +218,7 @@ fn fail_reader(cx: Context<'_>, reader: u32, refusal: &Refusal) {
     }
 }
 
-/// Ends the links whose next message is larger than they accept. The message stays in its queue.
+/// Ends the links whose next message exceeds their `max-message-size`. The message stays in its queue.
 fn fail_oversized(cx: Context<'_>) {
     let links = cx.with_client(|client| {
         Some(

@@ -1,4 +1,4 @@
-//! The filters of a link's source. One that the broker cannot apply refuses the link, and is never ignored.
+//! The filters of a link's source. If the broker cannot apply a filter, it refuses the link instead of ignoring the filter.
 
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ pub(super) struct JmsSelector {
 #[derive(Default)]
 pub(super) struct Filters {
     jms: Option<JmsSelector>,
-    /// The other fields apply only to a stream queue.
+    /// The offset to start reading at. This field and those below apply only to a stream queue.
     pub(super) offset: Option<Offset>,
     stream: StreamFilter,
     conditions: Vec<Selector>,

@@ -20,7 +20,7 @@ use crate::session::LinkId;
 pub struct QueueReader {
     pub(crate) link: LinkId,
     pub(crate) queue: Reader,
-    /// The selector of a subscription, which discards the messages of its own queue that do not match.
+    /// The selector of a topic subscription. Messages in the subscription's own queue that do not match are discarded.
     selector: Option<Selector>,
 }
 
@@ -30,8 +30,8 @@ impl AsMut<Reader> for QueueReader {
     }
 }
 
-/// Releases the unsettled messages of the links that a client is ending without an error. It has mostly just prefetched them, so
-/// they must not use up their delivery limit.
+/// Releases the unsettled messages of the links that a client is ending without an error. Most of these messages were only
+/// prefetched, so their deliveries must not count towards the delivery limit.
 pub(crate) fn release_unsettled(cx: Context<'_>, is_ending: impl Fn(LinkId) -> bool) {
     cx.with_client(|client| {
         for message in client

@@ -15,13 +15,13 @@ use crate::session::{Link, Session, Windows};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Source {
-    /// Holds the number of the link's reader.
+    /// A queue, identified by the number of the link's reader.
     Queue(u32),
     /// The responses to direct reply-to.
     Replies,
     /// The responses to management requests.
     Management,
-    /// The link only serves to end a durable subscription.
+    /// No messages: the link only serves to end a durable subscription.
     Nothing,
 }
 
@@ -29,7 +29,7 @@ pub(crate) enum Source {
 #[derive(Clone, Debug)]
 pub(crate) struct QueueMessage {
     pub(crate) reader: u32,
-    /// The delivery's number in its reader.
+    /// The number by which the queue reader identifies the delivery.
     pub(crate) number: u64,
     /// The annotations that earlier consumers have added.
     pub(crate) annotations: Option<Box<Encoded>>,
@@ -39,7 +39,7 @@ pub(crate) struct QueueMessage {
 pub(crate) struct Outbound {
     max_frame_bytes: usize,
     next_delivery_id: u32,
-    /// By delivery ID.
+    /// The unsettled deliveries, by delivery ID.
     pub(crate) unsettled: BTreeMap<u32, QueueMessage>,
     /// Whether a link has ended with unsettled deliveries, which the client may still try to settle.
     pub(crate) has_requeued: bool,
@@ -71,9 +71,9 @@ struct HeldMessage {
 }
 
 struct Progress {
-    /// `None` once the delivery has started, and for a message from no queue.
+    /// The queue message to settle later; `None` once the delivery has started, and for a message that is not from a queue.
     queued: Option<QueueMessage>,
-    /// `None` until the delivery has started.
+    /// The bytes of the message sent so far; `None` until the delivery has started.
     sent_bytes: Option<usize>,
 }
 
@@ -82,11 +82,11 @@ pub(crate) struct OutgoingLink {
     pub(crate) name: Box<str>,
     pub(crate) source: Source,
     pub(crate) is_presettled: bool,
-    /// Applies to a delivery that the client settles without an outcome.
+    /// The verdict for a delivery that the client settles without an outcome.
     pub(crate) default_verdict: Verdict,
     /// The client's `max-message-size`.
     pub(crate) max_message_bytes: usize,
-    /// The size of a message that the client cannot take, for which the link must end.
+    /// The size of a message that exceeds the client's `max-message-size`. If set, the link must be detached.
     pub(crate) oversized_bytes: Option<usize>,
     delivery_count: u32,
     pub(crate) credit: u32,
@@ -96,7 +96,7 @@ pub(crate) struct OutgoingLink {
     pub(crate) held_bytes: usize,
     /// The queue that is deleted with the link.
     pub(crate) temporary_queue: Option<Box<str>>,
-    /// The queue that is deleted if the client closes the link.
+    /// The durable subscription's queue, which is deleted if the client closes the link.
     pub(crate) durable_subscription: Option<Box<QueueDeclaration>>,
 }
 
@@ -129,7 +129,8 @@ impl OutgoingLink {
     /// Applies a flow frame. The caller then [resumes](resume) the link.
     pub(crate) fn on_flow(&mut self, flow: &Flow<'_>) {
         if let Some(credit) = flow.link_credit {
-            // The client's credit starts at the deliveries that it had received, and may be less than those still in flight.
+            // The client's credit counts from the deliveries that it had received, so subtract those still in flight, which may
+            // exceed it.
             let in_flight = self.delivery_count.wrapping_sub(flow.delivery_count.unwrap_or(0));
             self.credit = credit.saturating_sub(in_flight);
         }
@@ -152,7 +153,7 @@ impl OutgoingLink {
             .is_some_and(|message| message.progress.sent_bytes.is_some())
     }
 
-    /// The reader's numbers for the messages of which the client has seen nothing.
+    /// The queue reader's delivery numbers of the held messages of which no frame has been sent.
     pub(super) fn unsent_messages(&self) -> impl Iterator<Item = u64> {
         self.held
             .iter()
@@ -186,7 +187,7 @@ impl OutgoingLink {
         self.answer_flow(sender.windows, sender.out);
     }
 
-    /// Appends as many of a message's frames as possible. Returns whether that was the last.
+    /// Appends as many of a message's frames as possible. Returns whether the message is now completely sent.
     fn transmit(&mut self, sender: &mut Sender<'_>, encoded: &[u8], progress: &mut Progress) -> bool {
         while sender.windows.may_send() {
             let tag = self.delivery_count.to_be_bytes();
@@ -244,7 +245,7 @@ impl OutgoingLink {
             }
             self.held_bytes -= message.encoded.len();
         }
-        // Only a queue must be asked whether it has more messages.
+        // A drain ends at once for a source other than a queue. A queue must first be asked whether it has more messages.
         if !matches!(self.source, Source::Queue(_)) {
             self.end_drain(sender.windows, sender.out);
         }
@@ -278,7 +279,7 @@ impl OutgoingLink {
 }
 
 impl Session {
-    /// Returns an outgoing link, with what it needs to send.
+    /// Returns an outgoing link, and the connection state that it needs to send deliveries.
     pub(crate) fn outgoing<'a>(
         &'a mut self,
         handle: u32,

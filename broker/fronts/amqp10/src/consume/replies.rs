@@ -14,7 +14,7 @@ use crate::session::{Link, LinkId};
 
 pub(super) const CAPABILITY: &str = "rabbitmq:volatile-queue";
 
-/// The size of the responses that may wait for credit on one link.
+/// Maximum total size of the responses that may wait for credit on one link.
 const MAX_HELD_BYTES: usize = 1 << 20;
 
 pub(super) fn attach(cx: Context<'_>, request: &AttachRequest) -> Result<(), Refusal> {

@@ -11,7 +11,7 @@ use wire_amqp10::{Encoded, Map, Message, Properties, Value};
 
 use crate::error::Refusal;
 
-/// Marks a JMS selector in a reader's inbox. No STOMP selector can start with it.
+/// The prefix that marks a JMS selector in a queue reader's inbox subject. No STOMP selector can start with this prefix.
 const JMS_MARKER: &str = ":";
 const MAX_EXPRESSION_CHARS: usize = 4096;
 /// Maximum number of fields in a property filter.
@@ -41,7 +41,7 @@ fn property<'a>(properties: &Properties<'a>, name: &str) -> Option<Value<'a>> {
     Some(value.unwrap_or_default())
 }
 
-/// Converts a value for comparing it. `as_text` makes the operand for a string.
+/// Converts an AMQP value to a selector operand. `as_text` builds the operand for a string or symbol.
 fn to_operand<'a>(value: Value<'a>, as_text: fn(&'a str) -> Operand<'a>) -> Option<Operand<'a>> {
     Some(match value {
         Value::Null => return None,
@@ -64,7 +64,8 @@ fn to_operand<'a>(value: Value<'a>, as_text: fn(&'a str) -> Operand<'a>) -> Opti
 struct Indexed<'a> {
     message: Message<'a>,
     application_properties: HashMap<&'a str, Value<'a>>,
-    /// Whether strings are converted to the type that they are compared with, because their protocol has no other type.
+    /// Whether strings are converted to the type that they are compared with, because the message came from a protocol whose
+    /// headers are all strings.
     is_untyped: bool,
 }
 
@@ -123,7 +124,7 @@ enum SqlName<'a> {
 }
 
 impl<'a> SqlName<'a> {
-    /// `None` for a section or a field that cannot be filtered on.
+    /// Parses an identifier of an SQL filter. `None` for a section or a field that cannot be filtered on.
     fn parse(name: &'a str) -> Option<Self> {
         match name.split_once('.') {
             Some(("h" | "header", field)) => (field == "priority").then_some(Self::Priority),

@@ -15,7 +15,7 @@ use crate::transactions::{self, TransactionId};
 /// Maximum size of the annotations that consumers add to one message.
 const MAX_ANNOTATION_BYTES: usize = 4 << 10;
 
-/// What an outcome does with a message.
+/// The effect of a client's delivery outcome on the queue's message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Accept,
@@ -28,7 +28,7 @@ pub(crate) enum Verdict {
 }
 
 impl Verdict {
-    /// `None` for a state that is not an outcome.
+    /// The verdict for a delivery state; `None` if the state is not an outcome.
     pub(super) fn of(state: DeliveryState<'_>) -> Option<Self> {
         Some(match state {
             DeliveryState::Accepted(_) => Self::Accept,
@@ -88,7 +88,7 @@ pub(crate) fn on_disposition(
     channel: u16,
     disposition: &Disposition<'_>,
 ) -> Result<(), Refusal> {
-    // The broker settles the client's own deliveries with their outcomes, so a sender has nothing to add.
+    // Ignore a disposition from the client as sender: the broker settles incoming deliveries when it sends their outcomes.
     if disposition.role == Role::Sender {
         return Ok(());
     }
@@ -152,7 +152,8 @@ pub(crate) fn on_disposition(
     Ok(())
 }
 
-/// The outcome for the broker's own disposition, without the parts whose size the client chooses.
+/// Encodes the client's outcome for the broker's own disposition, without the annotations and error, whose size the client
+/// controls.
 fn echo(mut outcome: Option<DeliveryState<'_>>) -> Encoded {
     match &mut outcome {
         Some(DeliveryState::Modified(modified)) => modified.message_annotations = Map::default(),
@@ -183,7 +184,7 @@ fn default_verdict(cx: Context<'_>, reader: u32) -> Option<Verdict> {
     })
 }
 
-/// Merges the annotations of a `modified` outcome into those that the message has from earlier ones.
+/// Merges the annotations of a `modified` outcome into the message's annotations from earlier outcomes.
 fn annotate(ack: AckKind, message: &QueueMessage, added: Map<'_>) -> Result<AckKind, Refusal> {
     let too_large = || {
         let text = format!(
@@ -229,7 +230,8 @@ fn add_to_transaction(cx: Context<'_>, id: TransactionId, settlement: Settlement
     Ok(())
 }
 
-/// Sends an acknowledgement to the message's queue. Returns whether the pending operation `awaited` gets an outcome for it.
+/// Sends an acknowledgement to the message's queue. Returns whether the pending operation `awaited` will get an outcome for this
+/// acknowledgement.
 fn acknowledge(cx: Context<'_>, message: &QueueMessage, ack: &AckKind, awaited: Option<u64>) -> bool {
     let confirmations = cx.with_client(|client| {
         client.needs_pump = true;
@@ -267,7 +269,7 @@ pub(crate) fn commit(cx: Context<'_>, settlements: Vec<Settlement>, operation: O
     consumers::pump(cx.connection, cx.conn);
 }
 
-/// Settles a delivery for a client that waits for that, unless its link has ended.
+/// Sends the settling disposition that the client is waiting for, unless the delivery's link has ended.
 pub(crate) fn confirm(cx: Context<'_>, awaited: &AwaitedSettlement) {
     if let Some(link) = cx.with_client(|client| Some(client.readers.get(&awaited.reader)?.link)) {
         let disposition = Disposition {
@@ -281,7 +283,7 @@ pub(crate) fn confirm(cx: Context<'_>, awaited: &AwaitedSettlement) {
     }
 }
 
-/// Checks that no message of a transaction has gone back to its queue, because its link has ended.
+/// Checks that none of the messages that a transaction settles was requeued because its link ended.
 pub(crate) fn check_held(cx: Context<'_>, settlements: &[Settlement]) -> Result<(), Refusal> {
     let is_held = cx.with_client(|client| {
         Some(

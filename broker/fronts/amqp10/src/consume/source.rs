@@ -42,7 +42,8 @@ pub(super) enum QueueKind {
     },
 }
 
-/// Answers the request, or starts the work after which it is answered. After an error the caller refuses the link.
+/// Attaches a receiving link: answers the client's `attach`, or starts the work after which it is answered. After an error, the
+/// caller refuses the link.
 pub(crate) fn attach(cx: Context<'_>, request: &AttachRequest) -> Result<(), Refusal> {
     let attach = request.attach();
     let Some(source) = attach.source else {
@@ -65,7 +66,7 @@ pub(crate) fn attach(cx: Context<'_>, request: &AttachRequest) -> Result<(), Ref
     }
     let readers = cx.with_client(|client| Some(client.readers.len()));
     check_consumer_limit(cx.connection, cx.conn, readers.unwrap_or_default())?;
-    // Invalid filters and properties must leave no queue behind.
+    // Validate filters and properties first, so that a refused link leaves no queue behind.
     let filters = Filters::parse(source.filter, &cx.front().clock)?;
     consumer_priority(&attach)?;
     nodes::check_dynamic_properties(source.dynamic_node_properties)?;
@@ -168,7 +169,7 @@ async fn find_named(
     })
 }
 
-/// Starts reading the queue, and answers the request.
+/// Starts reading the queue, and answers the client's `attach`.
 fn start(
     cx: Context<'_>,
     request: &AttachRequest,

@@ -24,8 +24,8 @@ use crate::session::Link;
 use crate::session::link::AttachRequest;
 use crate::session::nodes::{self, JmsKind};
 
-/// Number and interval of the checks whether a subscription's last consumer has left, which its queue's leader learns later than
-/// the client.
+/// Number and interval of the checks that a subscription's last consumer has left. The queue's leader learns of the departure
+/// later than the client does.
 const IDLE_CHECKS: usize = 20;
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -35,7 +35,8 @@ pub(super) struct Binding {
 }
 
 impl Binding {
-    /// The text that a named subscription's queue stores. A subscription with another one is a different subscription.
+    /// Encodes the exchange, key and selector as the definition that a named subscription's queue stores. A different definition
+    /// means a different subscription.
     fn to_definition(&self, selector: &str) -> Box<str> {
         let [exchange, key] = [&self.exchange, &self.key].map(|name| encode_segment(name.as_bytes()));
         format!("{exchange} {key} {selector}").into()
@@ -79,7 +80,7 @@ fn queue_name(
     Ok(name.into())
 }
 
-/// Returns the work that finds or creates the subscription's queue, and binds it.
+/// Returns the work that finds or creates the subscription's queue, and binds the queue to the exchange.
 pub(super) fn subscribe(
     cx: Context<'_>,
     attach: &Attach<'_>,
@@ -126,7 +127,7 @@ pub(super) fn subscribe(
     permitted.map_err(|error| requester.to_operation_error(&error, &declaration.name))?;
     Ok(async move {
         declare_exchange(&requester, &store, &binding.exchange, None).await?;
-        // As in JMS, a named subscription that is given another topic or selector starts anew.
+        // As in JMS, a named subscription that is given another topic or selector is deleted and created again.
         if kind != QueueKind::Temporary
             && let Some(existing) = find(&requester, &store, &declaration.name).await?
             && existing.declaration.subscription != declaration.subscription

@@ -47,7 +47,7 @@ fn parse<'a>(names: [&str; 4], field: impl Fn(&str) -> Option<&'a str>) -> Resul
     })
 }
 
-/// Tells bindings that differ only in their arguments apart. Clients rely on it being empty for no arguments.
+/// A hash that distinguishes bindings which differ only in their arguments. Clients rely on it being empty for no arguments.
 fn arguments_hash(binding: &Binding) -> String {
     if binding.arguments.is_empty() {
         return String::new();

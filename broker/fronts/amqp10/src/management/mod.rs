@@ -80,23 +80,23 @@ impl From<Refusal> for Response {
     }
 }
 
-/// What a request does on the store's runtime. Either side of its result is sent to the client.
+/// The work that a management request runs on the store's runtime. Both `Ok` and `Err` hold a response for the client.
 type Work = Pin<Box<dyn Future<Output = Result<Response, Response>> + Send>>;
 
-/// Where a request's response goes.
+/// The data needed to respond to a management request.
 struct Requester {
     delivery: Delivery,
     link_name: Box<str>,
     message_id: Encoded,
 }
 
-/// RabbitMQ's Python client puts the null body of a request before its properties.
+/// Strips a leading null body section, which RabbitMQ's Python client puts before the properties of a management request.
 pub(crate) fn skip_leading_body(encoded: &[u8]) -> &[u8] {
     const NULL_BODY: &[u8] = b"\x00\x53\x77\x40";
     encoded.strip_prefix(NULL_BODY).unwrap_or(encoded)
 }
 
-/// Handles a message to the management address. After an error the caller rejects it.
+/// Handles a message to the management address. After an error, the caller rejects the message.
 pub(crate) fn on_request(
     cx: Context<'_>,
     delivery: Delivery,
@@ -237,7 +237,7 @@ fn remove_exchange(cx: Context<'_>, name: Box<str>) -> Result<Work, Response> {
     }))
 }
 
-/// Replaces the client's token. A refused one closes the connection.
+/// Replaces the client's authentication token. If the new token is refused, the connection is closed.
 fn renew_token(cx: Context<'_>, token: &[u8], requester: Requester) {
     let renewed = login::renew(cx.connection, cx.conn, token, move |connection, conn, renewed| {
         renewed.map_err(|error| match error {

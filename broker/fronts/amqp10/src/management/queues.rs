@@ -18,7 +18,7 @@ use super::{Fields, Response, Work, string_map};
 use crate::connection::Context;
 use crate::session::nodes;
 
-/// A queue, as RabbitMQ's clients expect it.
+/// A queue's description, in the form that RabbitMQ's clients expect.
 #[derive(Default)]
 struct Description {
     name: String,

@@ -16,10 +16,11 @@ use crate::error::Refusal;
 use crate::session::{self, Link, link};
 use crate::transactions::{self, Commit, TransactionId};
 
-/// Set in the ticket of a presettled message, whose failure is logged even if its connection has closed.
+/// The bit that marks a presettled message in its publish ticket. A failure to store such a message is logged even if its
+/// connection has closed.
 const PRESETTLED_FLAG: u64 = 1 << 63;
 
-/// What waits for streams to store messages or acknowledgements.
+/// An operation that waits for streams to store messages or acknowledgements.
 pub(crate) enum Operation {
     Publish(Delivery),
     /// A transaction's messages. Its acknowledgements follow once they are stored.
@@ -39,7 +40,7 @@ pub(crate) enum Outcome {
     Declared(TransactionId),
 }
 
-/// Registers an operation that holds `bytes` until it has this many `outcomes`, and returns its ID.
+/// Registers a pending operation of size `bytes`, which completes after this many `outcomes`. Returns the operation's ID.
 pub(crate) fn register(cx: Context<'_>, operation: Operation, outcomes: usize, bytes: usize) -> u64 {
     cx.with_client(|client| Some(client.pending.register(operation, outcomes, bytes)))
         .unwrap_or_default()
@@ -97,7 +98,7 @@ fn handle_on_worker(mut outcomes: Vec<mainstem_queues::Outcome>) {
     }
 }
 
-/// Records one outcome of a pending operation. The last one completes it, and so does the first failure.
+/// Records one outcome of a pending operation. The last outcome, or the first failure, completes the operation.
 pub(crate) fn record(cx: Context<'_>, id: u64, failure: Option<Refusal>) {
     let completion = cx.with_client(|client| match failure {
         Some(_) => client.pending.remove(id),
@@ -114,7 +115,7 @@ pub(crate) fn record(cx: Context<'_>, id: u64, failure: Option<Refusal>) {
 }
 
 /// Tells the client the outcome of its delivery, and returns the delivery's credit to its link. The caller
-/// [flushes](session::flush_accepted) the accepted ones.
+/// [flushes](session::flush_accepted) the `accepted` outcomes.
 pub(crate) fn conclude(cx: Context<'_>, mut delivery: Delivery, outcome: Outcome) {
     if let Outcome::Rejected(refusal) = &outcome {
         tracing::debug!("{} - rejected a message: {refusal}", cx.label());
@@ -140,7 +141,7 @@ pub(crate) fn conclude(cx: Context<'_>, mut delivery: Delivery, outcome: Outcome
         link.grant_credit(&mut session.windows, out);
         Some(())
     });
-    // An error without a disposition ends the link instead, unless a commit will report it.
+    // An error that no disposition can report detaches the link instead, unless a transaction's commit will report it.
     if let Outcome::Rejected(refusal) = &outcome
         && delivery.is_settled
         && delivery.transaction.is_none()

@@ -26,7 +26,7 @@ const MAX_DELAY_MS: u64 = 366 * 24 * 3600 * 1000;
 struct Publish {
     delivery: Delivery,
     content: Content,
-    /// What it means if the message has no destination.
+    /// What to do if the message has no destination.
     unroutable: Unroutable,
     /// The delivery delay that has yet to be applied; 0 for none.
     delay_ms: u64,
@@ -35,11 +35,11 @@ struct Publish {
 enum Unroutable {
     /// The publisher is told with the outcome `released`.
     Release,
-    /// The message is for a JMS topic, which needs no subscribers.
+    /// The message is accepted: it is for a JMS topic, which needs no subscribers.
     Accept,
-    /// The queue of the message's link was deleted.
+    /// The link is detached, because its target queue was deleted.
     EndLink,
-    /// The message's `to` names a queue that is created if possible, and is an error otherwise.
+    /// The queue that the message's `to` names is looked up, and created if allowed. Otherwise the message is rejected.
     Resolve(NamedQueue),
 }
 
@@ -50,7 +50,8 @@ fn to_refusal(cx: Context<'_>, error: PublishError) -> Refusal {
     }
 }
 
-/// Publishes a message to the `target` of its link, or else to its own `to`. After an error the caller rejects it.
+/// Publishes a message to the `target` of its link, or else to its own `to` address. After an error, the caller rejects the
+/// message.
 pub(super) fn publish(
     cx: Context<'_>,
     delivery: Delivery,
@@ -104,7 +105,7 @@ pub(super) fn publish(
     {
         advance(cx, publish)
     } else {
-        // The account's mappings have dropped the message.
+        // The account's subject mappings have dropped the message.
         publish.content.receive.accept();
         on_routed(cx, delivery, publish.content, Outcome::Accepted)
     }
@@ -220,7 +221,7 @@ fn advance(cx: Context<'_>, mut publish: Publish) -> Result<(), Refusal> {
     }
     let mut outcome = Outcome::Accepted;
     if !is_routable {
-        // A commit must not succeed without a message that was meant for one queue.
+        // A transaction must not commit if a message that is addressed to a single queue is unroutable.
         let needs_queue = publish.delivery.transaction.is_some() && content.route.exchange.is_empty();
         match std::mem::replace(&mut publish.unroutable, Unroutable::Release) {
             Unroutable::Release | Unroutable::EndLink if needs_queue => {
@@ -293,7 +294,7 @@ fn on_routed(
         transactions::add_publish(cx, transaction, content, copied_bytes)?;
         conclude(cx, delivery, outcome);
     } else if content.outcome_count() == 0 || outcome == Outcome::Released {
-        // A released message has no receiver, so no outcome of sending it can matter.
+        // Do not wait for outcomes: there are none, or the message is released and has no receiver.
         let is_received = send(cx, &mut content, 0, !delivery.is_settled)?;
         conclude(
             cx,
@@ -316,8 +317,8 @@ fn on_routed(
     Ok(())
 }
 
-/// Submits a routed message, whose [outcomes](Content::outcome_count) go to the pending operation `id`. Returns whether it has
-/// a receiver.
+/// Submits a routed message, whose [outcomes](Content::outcome_count) go to the pending operation `id`. Returns whether the
+/// message has a receiver.
 pub(crate) fn send(
     cx: Context<'_>,
     content: &mut Content,

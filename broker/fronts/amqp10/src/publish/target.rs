@@ -18,7 +18,8 @@ use crate::session::link::AttachRequest;
 use crate::session::nodes::{self, JmsKind, NamedQueue};
 use crate::transactions;
 
-/// Answers the request, or starts the work after which it is answered. After an error the caller refuses the link.
+/// Attaches a sending link: answers the client's `attach`, or starts the work after which it is answered. After an error, the
+/// caller refuses the link.
 pub(crate) fn attach(cx: Context<'_>, request: &AttachRequest) -> Result<(), Refusal> {
     let target = match request.attach().target {
         None => return Err(Refusal::invalid("a sending link needs a target")),
@@ -93,7 +94,7 @@ fn attach_address(
     Ok(())
 }
 
-/// Refuses a link on which the client could not publish. Each message is checked again.
+/// Refuses a link whose target the client is not permitted to publish to. Each message is checked again when it is published.
 fn check_permission(cx: Context<'_>, requester: &QueueRequester, address: &Address) -> Result<(), Refusal> {
     let (exchange, key) = match address {
         Address::Queue { name, .. } => ("", name.as_bytes()),
@@ -149,7 +150,7 @@ fn accept_dynamic(
     )
 }
 
-/// Answers the request, and grants the first credit.
+/// Answers the client's `attach`, and grants the link its first credit.
 fn accept(
     cx: Context<'_>,
     request: &AttachRequest,

@@ -14,8 +14,8 @@ use crate::management;
 use crate::session::{Link, LinkId, Windows, link};
 use crate::transactions::{self, TransactionId};
 
-/// The deliveries that a link may have in progress or credit for. Credit returns only with outcomes, which is the backpressure
-/// on a publisher.
+/// Maximum sum of a link's credit and its deliveries in progress. Credit is returned only with outcomes, which applies
+/// backpressure to a publisher.
 const CREDIT_WINDOW: u32 = 2048;
 /// A connection may buffer this many maximum-size messages and transactions at once.
 const MAX_BUFFERED_MESSAGES: usize = 4;
@@ -26,13 +26,13 @@ pub(crate) enum Target {
     /// Each message names its target in `to`.
     Anonymous,
     Coordinator,
-    /// Holds the name that the link shares with the link for responses.
+    /// The management node. Holds the link's name, which the link for its responses shares.
     Management(Box<str>),
 }
 
 pub(crate) struct IncomingLink {
     handle: u32,
-    /// Tells the link from earlier ones with its handle, whose outcomes may still arrive.
+    /// Distinguishes this link from earlier links with the same handle, whose outcomes may still arrive.
     pub(crate) serial: u64,
     target: Target,
     /// Whether the client has announced that it settles every delivery as it sends it.
@@ -92,7 +92,7 @@ impl IncomingLink {
         }
     }
 
-    /// Tops the credit up, once half of the window is free.
+    /// Replenishes the link's credit once half of the credit window is free.
     pub(super) fn grant_credit(&mut self, windows: &mut Windows, out: &mut Vec<u8>) {
         if self.credit + self.in_progress <= CREDIT_WINDOW / 2 {
             self.credit = CREDIT_WINDOW - self.in_progress;
@@ -151,13 +151,13 @@ impl IncomingLink {
     }
 }
 
-/// What a transfer frame has led to.
+/// The result of receiving a transfer frame.
 enum Received {
     Incomplete,
     /// The link had already ended.
     Discarded,
     Aborted(Delivery),
-    /// A whole delivery. The frames before the last one hold `earlier_payload`.
+    /// A complete delivery. `earlier_payload` holds the payload of the frames before the last one.
     Complete {
         delivery: Delivery,
         target: Target,
@@ -301,7 +301,8 @@ fn check_fields(transfer: &Transfer<'_>) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Checks that the connection may buffer `bytes` more, since each of its links could hold a message and transactions.
+/// Checks that the connection may buffer `bytes` more. The limit is per connection, since each link could otherwise buffer a
+/// maximum-size message and transactions.
 pub(crate) fn check_buffer_limit(cx: Context<'_>, client: &Client, bytes: usize) -> Result<(), Refusal> {
     let config = cx.front().config.load();
     let max_bytes = MAX_BUFFERED_MESSAGES * (config.max_message_bytes + config.max_transaction_bytes);

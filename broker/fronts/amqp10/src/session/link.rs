@@ -16,7 +16,7 @@ use crate::publish::target;
 use crate::publish::transfers::IncomingLink;
 use crate::transactions;
 
-/// The links that a connection may have beyond `amqp.max_consumers`.
+/// Number of links that a connection may have in addition to `amqp.max_consumers`.
 const MAX_OTHER_LINKS: usize = 10_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,7 +62,7 @@ impl AttachRequest {
         truncate_name(self.attach().name).into()
     }
 
-    /// An answer that agrees with the client's settings and termini.
+    /// Builds an `attach` response that agrees with the client's settings and termini.
     pub(crate) fn response(&self) -> Attach<'_> {
         let attach = self.attach();
         let is_sender = attach.role == Role::Receiver;
@@ -83,7 +83,7 @@ impl AttachRequest {
         }
     }
 
-    /// Sends the answer, and adds the link to its session.
+    /// Sends the `attach` response, and adds the link to its session.
     pub(crate) fn answer(&self, cx: Context<'_>, response: &Attach<'_>, link: Link) {
         cx.send(self.link.channel, response);
         cx.with_client(|client| {
@@ -95,7 +95,7 @@ impl AttachRequest {
         });
     }
 
-    /// Answers without the broker's terminus, and then detaches with the error.
+    /// Refuses the link: sends an `attach` without the broker's terminus, and then a `detach` with the error.
     pub(crate) fn refuse(&self, cx: Context<'_>, refusal: &Refusal) {
         let mut response = self.response();
         match response.role {
@@ -223,7 +223,7 @@ fn send_error(cx: Context<'_>, id: LinkId, refusal: &Refusal) {
     cx.send(id.channel, &detach);
 }
 
-/// Replaces a link with [`Link::Detaching`], frees what it holds, and returns it.
+/// Replaces a link with [`Link::Detaching`], frees its resources, and returns the replaced link.
 pub(super) fn release(cx: Context<'_>, id: LinkId) -> Option<Link> {
     let link = cx.with_client(|client| Some(std::mem::replace(client.link(id)?, Link::Detaching)))?;
     let temporary_queue = match &link {

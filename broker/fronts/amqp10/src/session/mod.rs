@@ -31,9 +31,9 @@ pub(crate) struct Session {
     pub(crate) windows: Windows,
     pub(crate) outbound: Outbound,
     pub(crate) links: BTreeMap<u32, Link>,
-    /// The IDs of the client's deliveries whose outcome is `accepted`, and has yet to be sent.
+    /// The IDs of the client's deliveries whose `accepted` outcome has yet to be sent.
     pub(crate) accepted: Vec<u32>,
-    /// Whether the broker has sent `end`. Frames are ignored until the client confirms it.
+    /// Whether the broker has sent `end`. Frames are ignored until the client answers with its own `end`.
     is_ending: bool,
 }
 
@@ -135,7 +135,7 @@ fn on_flow(cx: Context<'_>, channel: u16, flow: &Flow<'_>) -> Result<(), Refusal
             None if flow.echo => session.windows.write_flow(out, Flow::default()),
             Some(Link::Detaching) | None => {}
         }
-        // A wider window can release the messages of every link.
+        // If the session's window was closed, a wider window can unblock the held messages of every link.
         let handles = match flow.handle {
             _ if was_blocked => 0..=MAX_HANDLE,
             Some(handle) => handle..=handle,

@@ -62,13 +62,13 @@ pub(crate) fn jms_arguments() -> Option<Arguments> {
 /// A queue that an address names.
 pub(crate) struct NamedQueue {
     pub(crate) name: Box<str>,
-    /// Whether a missing queue is created.
+    /// Whether the queue is created if it does not exist.
     pub(crate) is_declaring: bool,
     pub(crate) is_for_jms: bool,
 }
 
 impl NamedQueue {
-    /// Finds or creates the queue. It may be exclusive to another connection.
+    /// Finds or creates the queue. The queue may be exclusive to another connection.
     pub(crate) async fn resolve(
         &self,
         requester: &QueueRequester,
@@ -101,7 +101,7 @@ pub(crate) async fn resolve(
     found.map_err(|error| requester.to_operation_error(&error, &declaration.name))
 }
 
-/// Declares an exclusive queue with a generated name, and makes the connection its owner. The caller creates it.
+/// Declares an exclusive queue with a generated name, and makes the connection its owner. The caller creates the queue.
 pub(crate) fn temporary_queue(
     cx: Context<'_>,
     requester: &QueueRequester,
@@ -120,7 +120,7 @@ pub(crate) fn temporary_queue(
     Ok(declaration)
 }
 
-/// The address of a new temporary topic. It needs no state, because a topic stores nothing itself.
+/// The address of a new temporary topic. Nothing is created, because a topic itself stores nothing.
 pub(crate) fn temporary_topic() -> String {
     Address::of_topic(format!("_INBOX.jms.{:032x}", rand::random::<u128>()).as_bytes())
 }

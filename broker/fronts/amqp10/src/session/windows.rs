@@ -2,7 +2,7 @@
 
 use wire_amqp10::{Begin, Flow, FrameKind, write_frame};
 
-/// The window that the broker announces in both directions. It limits publishers by link credit instead.
+/// The session window that the broker announces in both directions. It is large, because link credit limits publishers instead.
 const WINDOW: u32 = 1 << 20;
 
 pub(crate) struct Windows {
@@ -11,7 +11,7 @@ pub(crate) struct Windows {
     /// The frames that the client has sent since it was last given the whole window.
     received_frames: u32,
     next_outgoing_id: u32,
-    /// The frames that the client still accepts.
+    /// The number of transfer frames that the client's incoming window still allows.
     remote_window: u32,
 }
 
@@ -37,14 +37,15 @@ impl Windows {
     }
 
     pub(super) fn on_flow(&mut self, flow: &Flow<'_>) {
-        // The client's window starts at the frames that it had received, and may be smaller than those still in flight.
+        // The client's window counts from the frames that it had received, so subtract those still in flight, which may exceed
+        // it.
         let in_flight = self
             .next_outgoing_id
             .wrapping_sub(flow.next_incoming_id.unwrap_or(0));
         self.remote_window = flow.incoming_window.saturating_sub(in_flight);
     }
 
-    /// Counts a transfer frame from the client, and renews its window in time.
+    /// Counts a transfer frame from the client, and renews the session window once half of it is used.
     pub(crate) fn on_received(&mut self, out: &mut Vec<u8>) {
         self.next_incoming_id = self.next_incoming_id.wrapping_add(1);
         self.received_frames += 1;

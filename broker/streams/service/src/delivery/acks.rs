@@ -107,7 +107,7 @@ impl ConsumerEngine {
             return;
         };
         consumer.last_used = self.now;
-        // This leader never delivered the sequence: it is bogus, or a previous leader was further ahead.
+        // Ignore an ack for a sequence that this leader never delivered: it is invalid, or a previous leader was further ahead.
         if seq >= consumer.next_seq {
             return;
         }
@@ -153,7 +153,7 @@ impl ConsumerEngine {
         }
         let urgent = !consumer.delta.is_empty();
         match reply {
-            // Confirm only once all earlier progress is committed.
+            // Confirm the ack only once all earlier consumer progress is committed.
             Some(reply) if urgent || self.proposal.is_some() => {
                 consumer.delta.confirmations.push((seq, reply))
             }
@@ -345,7 +345,7 @@ fn ack_up_to(consumer: &mut Consumer, seq: u64) -> bool {
     true
 }
 
-/// Acknowledges the pending messages up to `seq` one by one. Unlike a range, this spares the messages that a work queue holds
+/// Acknowledges the pending messages up to `seq` one by one. Unlike a range ack, this keeps the messages that a work queue holds
 /// for other consumers.
 fn ack_pending_up_to(consumer: &mut Consumer, seq: u64) -> bool {
     let acknowledged = consumer.pending.remove_range(0..=seq);

@@ -27,7 +27,7 @@ use crate::instants::{Now, SteadyTime, WallTime};
 use crate::machine::{ConsumerState, StreamState, View};
 use crate::matching::Filters;
 
-/// Interval at which a new leader activates its queues, to spread the load.
+/// Delay between the activations of two queues on a new leader, to spread the load.
 const QUEUE_ACTIVATION_INTERVAL_NS: u64 = 200_000;
 /// Delay before another attempt to activate a consumer whose stream is not in the registry.
 const HIDDEN_RETRY_NS: u64 = 1_000_000_000;
@@ -103,7 +103,8 @@ impl ConsumerEngine {
             return Some(key);
         }
         let Some(handle) = self.stream(key.0) else {
-            // A restored stream is hidden until the restore ends, which its group does not see. Its timers must start then.
+            // A stream is not in the registry while it is being restored, and its group is not told when the restore ends. Retry
+            // the activation, so that the consumer's timers start then.
             let exists = |view: &mut View| {
                 view.stream(key.0)
                     .is_some_and(|stream| stream.is_resident() && stream.consumer(key.1).is_some())
@@ -147,8 +148,8 @@ impl ConsumerEngine {
         Some(key)
     }
 
-    /// Reserves the first deliveries before any request arrives. Skipped if acks are pending: the next request may be far off,
-    /// and after a crash reserved messages are marked as redelivered.
+    /// Reserves a consumer's first stream sequences for delivery before any request arrives. Skipped if acks are pending: the
+    /// next request may be far off, and after a crash reserved messages are marked as redelivered.
     pub(super) fn reserve_ahead(&mut self, key: ConsumerKey) {
         if let Some(consumer) = self.consumers.get_mut(&key)
             && consumer.pending.is_empty()
@@ -325,7 +326,8 @@ fn new_push_state(handle: &ConsumerRef, config: &ConsumerConfig, now: SteadyTime
     })
 }
 
-/// Restores unacknowledged deliveries with their remaining ack wait. The group's time is `lead_ns` ahead until it is rewound.
+/// Restores unacknowledged deliveries with their remaining ack wait. `lead_ns` is how far the group's replicated time is ahead of
+/// the wall clock, until that time is rewound.
 fn restore_pending(consumer: &mut Consumer, state: &ConsumerState, now: Now, lead_ns: u64) {
     if let Some(queue) = consumer.kind.queue_mut() {
         consumer.pending.keep_order();
@@ -344,7 +346,7 @@ fn restore_pending(consumer: &mut Consumer, state: &ConsumerState, now: Now, lea
             consumer.pending.annotate(seq, Arc::clone(annotations));
         }
         if count == 0 {
-            // The previous leader may have delivered the message again without replicating that.
+            // The previous leader may have delivered the message again without replicating the delivery.
             consumer.pending.mark_redelivered(seq);
         }
         if count > 0 && pending.delivery_count & ENDED_FLAG == 0 {

@@ -1,7 +1,7 @@
 //! Decides which deliveries count towards a delivery limit: only those that a client has failed.
 //!
-//! A delivery is counted when it is made. If it ends for any other reason than a client's failure, it is taken off the count again.
-//! The message is then marked as redelivered instead, if a client may have had it.
+//! A delivery is counted when it is made. It is *charged*, and stays counted, if the client fails it or asks for another attempt.
+//! Otherwise the count is decremented again, and the message is marked as redelivered if a client may have received it.
 
 use super::ConsumerEngine;
 use super::consumer::Consumer;
@@ -38,7 +38,7 @@ pub(super) enum DeliveryState {
     /// The message may not have been sent: a previous leader made the delivery, or a share consumer's reader is still loading it.
     Unconfirmed,
     Sent,
-    /// The delivery has ended, and the message's count is final until the next one.
+    /// The delivery has ended, and the message's delivery count is final until its next delivery.
     Ended,
 }
 
@@ -52,24 +52,26 @@ impl DeliveryState {
     }
 }
 
-/// Marks [`DeliveryState::Ended`] in a replicated delivery count (format 8). Share consumers replicate no other state, and omit it.
+/// The bit that marks [`DeliveryState::Ended`] in a replicated delivery count, since format version 8. Share consumers omit the
+/// bit, because they replicate only deliveries that have ended.
 pub(super) const ENDED_FLAG: u32 = 1 << 30;
 
 impl Consumer {
-    /// Ends a message's latest delivery, and corrects its count. Does nothing if that delivery has ended already.
+    /// Ends a message's latest delivery, and corrects its delivery count. Does nothing if that delivery has ended already.
     pub(super) fn end_attempt(&mut self, seq: u64, end: DeliveryEnd) {
         if !self.pending.mark_ended(seq) || end.is_charged() {
             return;
         }
         self.pending.decrement_delivery_count(seq);
-        // Only a redelivery may arrive after a later message.
+        // Only a redelivery may arrive out of order, so an unsent queue message is marked as one if another reader got a later
+        // message.
         let keeps_order = |queue: &QueueConsumer| !queue.owners.is_overtaken(seq);
         if end != DeliveryEnd::Unsent || !self.kind.queue().is_some_and(keeps_order) {
             self.pending.mark_redelivered(seq);
         }
     }
 
-    /// Whether a client may have had a message that is ready, even if its delivery count is 0.
+    /// Whether a ready message is marked as redelivered because a client may have received it, even if its delivery count is 0.
     #[inline]
     pub(super) fn is_marked_redelivered(&self, seq: u64) -> bool {
         self.pending.is_marked_redelivered(seq)
@@ -90,7 +92,7 @@ impl ConsumerEngine {
         if consumer.is_dead(seq) || (state == DeliveryState::Ended && !end.is_charged()) {
             return;
         }
-        // The delay grows with the delivery count, which must therefore still include this delivery.
+        // The retry delay grows with the delivery count, so compute it while the count still includes this delivery.
         let delay_ns = consumer.retry_delay_ns(seq, end, self.now);
         consumer.end_attempt(seq, end);
         match delay_ns {
@@ -110,7 +112,8 @@ impl ConsumerEngine {
         let Some(unacked) = consumer.pending.get(seq) else {
             return;
         };
-        // A consumer with owners learns of a lost reader directly.
+        // A queue detects a lost reader directly. Other consumers only see the timeout, which a node's disconnect may have
+        // caused.
         let delivered_at = unacked.delivered_at(consumer.ack_wait_ns(unacked.count));
         let may_be_lost =
             !consumer.is_queue() && self.parts.registry.disconnects().may_have_lost(delivered_at);

@@ -38,16 +38,16 @@ struct StreamStatus {
     first_seq: u64,
     last_seq: u64,
     last_ns: u64,
-    /// Whether it holds messages that the `max_age` timer must expire.
+    /// Whether the stream holds messages that the `max_age` timer must expire.
     has_aging_messages: bool,
     /// Whether expired messages remain that the last `Expire` did not remove.
     has_more_expired: bool,
     deadline_ns: Option<u64>,
-    /// Interior deletions since the last change; `None` if there were too many to list.
+    /// The sequences deleted from the middle of the stream since the last change; `None` if there were too many to list.
     removed: Option<Vec<u64>>,
     /// The queue's consumer, if the stream is a queue that got new messages or was reconfigured.
     queue_consumer: Option<ConsumerId>,
-    /// As [`StreamState::concerned_consumers`].
+    /// The consumers that the change affects, from [`StreamState::concerned_consumers`]; `None` stands for all.
     concerned: Option<BTreeSet<ConsumerId>>,
 }
 
@@ -73,7 +73,7 @@ impl StreamStatus {
 }
 
 impl Consumer {
-    /// Whether it tracks delivered messages, which must be dropped when the stream removes them.
+    /// Whether the consumer tracks delivered messages, which it must drop when the stream removes them.
     pub(super) fn has_unacked(&self) -> bool {
         !self.pending.is_empty() || !self.exhausted.is_empty()
     }
@@ -172,7 +172,7 @@ impl ConsumerEngine {
                 self.serve(key);
             }
         }
-        // The update may have been handled by a previous leader, so the service may not notify this engine.
+        // A previous leader may have handled the stream update, so the stream service may not notify this engine of it.
         if change.configured {
             self.on_stream_reconfigured(id);
         }
@@ -375,7 +375,7 @@ impl ConsumerEngine {
         let wall_ns = self.parts.clock.for_deadline(wall_ns, due_ns);
         let delay_ns = if due_ns <= wall_ns {
             let before_ns = wall_ns - max_age_ns + 1;
-            // The outcome is not awaited: success shows up as a stream change.
+            // The proposal's outcome is not awaited: a successful expiry shows up as a stream change.
             drop(
                 self.parts
                     .proposals

@@ -29,7 +29,7 @@ use crate::types::{Ack, AckKind, ConsumerInfo};
 /// Maximum messages tracked per consumer after they reached the delivery limit.
 const MAX_EXHAUSTED: usize = 65_536;
 
-/// The runtime state of one consumer. `Progress` commands carry it to the state machine.
+/// The runtime state of one consumer. `Progress` commands replicate its deliveries and acks to the state machine.
 pub(super) struct Consumer {
     pub(super) key: ConsumerKey,
     pub(super) kind: ConsumerKind,
@@ -52,7 +52,7 @@ pub(super) struct Consumer {
     pub(super) is_paused: bool,
     pub(super) pace: Pace,
     pub(super) delta: ProgressDelta,
-    /// Time of the last use.
+    /// Time of the consumer's last use, from which its idle time is measured.
     pub(super) last_used: SteadyTime,
     pub(super) activity: Activity,
     /// The newest [`MAX_EXHAUSTED`] messages that reached the delivery limit and have not been acknowledged or removed since.
@@ -62,7 +62,7 @@ pub(super) struct Consumer {
     pub(super) read: ReadState,
 }
 
-/// The kind of a consumer, with the state that only this kind has. It is fixed while the consumer is active.
+/// The kind of a consumer, with the state that only this kind has. The kind is fixed while the consumer is active.
 #[expect(clippy::large_enum_variant, reason = "most consumers are of the largest kind")]
 pub(super) enum ConsumerKind {
     Stream(StreamConsumer),
@@ -72,9 +72,9 @@ pub(super) enum ConsumerKind {
 
 /// The stream sequences that a leader may deliver before its deliveries are replicated. Each field is an inclusive upper bound.
 pub(super) struct Reservation {
-    /// Sequences up to this one may be delivered.
+    /// The committed reservation: sequences up to this one may be delivered.
     pub(super) committed: u64,
-    /// The highest sequence requested, whether committed or not.
+    /// The highest sequence for which a reservation was requested, whether committed or not.
     pub(super) requested: u64,
     /// A previous leader may have delivered sequences up to this one, so they are marked as redelivered.
     pub(super) maybe_delivered: u64,
@@ -109,7 +109,7 @@ pub(super) struct ProgressDelta {
     pub(super) requeue_confirmations: Vec<Bytes>,
     /// Info requests to answer after the commit.
     pub(super) info_requests: Vec<InfoRequest>,
-    /// The verdicts of share consumers to confirm after the commit.
+    /// Reply channels of share consumers' readers, whose settlements (accept, release or reject) are confirmed after the commit.
     pub(super) settlements: Vec<oneshot::Sender<Result<(), SettleError>>>,
     /// Stream sequence to reserve up to; 0 for none.
     pub(super) reserve: u64,
@@ -168,7 +168,7 @@ impl ProgressDelta {
         push_seq(&mut self.acked, seq);
     }
 
-    /// Records a removed message. Under any ack policy, this acknowledges no earlier ones.
+    /// Records that a message was removed from the stream. This acknowledges no earlier messages, whatever the ack policy.
     pub(super) fn mark_deleted(&mut self, seq: u64) {
         self.pending.remove(&seq);
         self.abandoned.retain(|abandoned| *abandoned != seq);
@@ -181,10 +181,10 @@ impl ProgressDelta {
         self.abandoned.push(seq);
     }
 
-    /// Merges in the `older` progress of a failed proposal; newer progress takes precedence. Its reservation is dropped, to be
-    /// requested again.
+    /// Merges in the `older` progress of a failed proposal; newer progress takes precedence. The older reservation is dropped, to
+    /// be requested again.
     pub(super) fn merge_older(&mut self, mut older: ProgressDelta) {
-        // A message that was acknowledged since then appears as both pending and acknowledged in the same command.
+        // A message that was acknowledged since the failed proposal appears as both pending and acknowledged in the same command.
         std::mem::swap(&mut self.pending, &mut older.pending);
         self.pending.append(&mut older.pending);
         older.acked.append(&mut self.acked);
@@ -326,7 +326,7 @@ impl Consumer {
         }
         let is_wait_changed =
             (before.ack_wait_ns, &before.backoff_ns) != (self.config.ack_wait_ns, &self.config.backoff_ns);
-        // A lock keeps the duration that its holder was told.
+        // A share consumer's locks keep the duration that was announced to their holders.
         if is_wait_changed && !self.is_share() {
             let config = &self.config;
             self.pending.move_deadlines(|count, deadline| {
@@ -335,8 +335,8 @@ impl Consumer {
         }
     }
 
-    /// Records that a message is redelivered at `due`. The state machine stores only delivery times, so
-    /// this records the one whose ack wait ends then.
+    /// Records that a message is redelivered at `due`. The state machine stores only delivery times, so this records the delivery
+    /// time whose ack wait ends at `due`.
     pub(super) fn record_deferral(&mut self, seq: u64, due: WallTime) {
         if let Some(unacked) = self.pending.get(seq) {
             let pending = command::Pending {

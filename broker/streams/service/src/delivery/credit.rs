@@ -1,7 +1,8 @@
-//! Takes [credit](mainstem_core::credit) for a slice before its messages are read.
+//! Takes [credit](mainstem_core::credit) for a delivery batch (slice) before its messages are read.
 //!
-//! A slice normally goes out on an advance. Without one, it goes only to the recipients that have granted credit, and the others
-//! keep their place. Messages that wait for credit are not delivered yet, so no delivery count or ack wait runs for them.
+//! A slice is normally sent on an *advance*: the node's permission to send a limited amount without asking for credit first.
+//! Without an advance, the slice goes only to the recipients that have granted credit, and the others keep their place in the
+//! queue. Messages that wait for credit are not delivered yet, so no delivery count or ack wait runs for them.
 
 use std::collections::VecDeque;
 
@@ -16,22 +17,23 @@ use super::waiting::WaitingPull;
 use crate::events::Target;
 use crate::instants::SteadyTime;
 
-/// A recipient whose node has not answered after this long loses its turn to the others.
+/// Timeout for a credit request. If a recipient's node has not answered by then, other recipients are served first.
 const ANSWER_TIMEOUT_NS: u64 = 100_000_000;
 
-/// The credit requested for a sole recipient with a backlog, which lasts for several slices.
+/// The credit requested from a consumer's only recipient when there is a backlog. It covers several delivery batches.
 const BACKLOG_BYTES: u64 = 2 * MAX_SLICE_BYTES;
 
-/// The part of a consumer's credit that concerns all of its recipients.
+/// The credit state that all of a consumer's recipients share.
 #[derive(Debug, Default)]
 pub(super) struct ConsumerCredit {
-    /// Covers the slice that is being read or delivered.
+    /// The node's permission to send the current delivery batch without requesting credit first.
     advance: Option<Advance>,
     /// Whether any recipient may have a [`RecipientCredit`].
     has_requests: bool,
-    /// A recipient of the last slice had been behind, so the next slice gets no advance.
+    /// Whether a recipient of the last delivery batch had no room when asked for credit. The next batch must then request credit.
     was_blocked: bool,
-    /// The consumer is waiting for an answer, which may arrive before it has finished being served.
+    /// Whether the consumer is waiting for the answer to a credit request, which may arrive while the consumer is still being
+    /// served.
     is_waiting: bool,
 }
 
@@ -52,12 +54,12 @@ impl RecipientCredit {
         (self.credit.granted_bytes() as u64).saturating_sub(self.spent_bytes)
     }
 
-    /// Whether too little is left for `next`. Its size is an estimate, so half of it is enough.
+    /// Whether too little credit is left for the message `next`. Its size is an estimate, so credit for half of it is enough.
     fn is_used_up(&self, next: &Pick) -> bool {
         self.spent_bytes > 0 && self.remaining_bytes() < cost(next) / 2
     }
 
-    /// Whether the consumer still waits for this recipient before it turns to others.
+    /// Whether the consumer still waits for this recipient's credit before it serves other recipients.
     fn is_awaited(&self, now: SteadyTime) -> bool {
         !self.credit.was_blocked() && now < self.answer_due
     }
@@ -94,7 +96,7 @@ impl Consumer {
             .chain(pulls)
     }
 
-    /// Whether all recipients have yet to grant the credit requested from them, so that a lookup would be in vain.
+    /// Whether every recipient has yet to grant the credit requested from it, so that looking up messages would be wasted work.
     pub(super) fn waits_for_credit(&mut self) -> bool {
         let is_pending =
             |slot: &mut Option<RecipientCredit>| slot.as_ref().is_some_and(|own| !own.is_granted());
@@ -102,8 +104,8 @@ impl Consumer {
         self.pace.credit.is_waiting
     }
 
-    /// Defers the picks that there is no credit for. Removes and returns the pull requests that must not get the others, to be
-    /// [restored](Self::restore_requests) after the slice.
+    /// Defers the selected messages that no credit covers. Removes and returns the pull requests that must not get the remaining
+    /// messages. The caller [restores](Self::restore_requests) these requests after the delivery batch.
     pub(super) fn take_credit(
         &mut self,
         parts: &EngineParts,
@@ -147,7 +149,8 @@ impl Consumer {
         others
     }
 
-    /// Takes an advance for a slice of `bytes`, unless a recipient has open credit or has just been behind.
+    /// Takes the node's permission to send `bytes` without credit (an advance), unless a recipient has requested or unused
+    /// credit, or recently had no room. Returns whether the consumer holds an advance.
     fn take_advance(&mut self, node: &Node, first: &Pick, bytes: usize) -> bool {
         let mut has_credit = false;
         if self.pace.credit.has_requests {
@@ -164,7 +167,7 @@ impl Consumer {
         credit.advance.is_some()
     }
 
-    /// Requests credit from the recipients among which the picks would be shared.
+    /// Requests credit from the recipients among which the selected messages would be shared.
     fn request_credit(&mut self, parts: &EngineParts, node: &Node, picks: &Picks, now: SteadyTime) {
         let requests = &self.waiting.requests;
         let is_open = |&index: &usize| {
@@ -204,7 +207,8 @@ impl Consumer {
         self.pace.credit.is_waiting = true;
     }
 
-    /// Puts the requests that a slice has served behind the `others`, which may want what it has left.
+    /// Restores the pull requests that were left out of a delivery batch (`others`), ahead of the requests that it served. The
+    /// restored requests may want the messages that remain.
     pub(super) fn restore_requests(&mut self, others: VecDeque<WaitingPull>, picks: &mut Picks) {
         if others.is_empty() {
             return;
@@ -217,7 +221,7 @@ impl Consumer {
         }
     }
 
-    /// Charges `bytes` that were just sent to the current recipient.
+    /// Charges `bytes` that were just sent against the current recipient's credit.
     pub(super) fn spend_credit(&mut self, node: &Node, bytes: u64) {
         let (to, credit) = match (self.kind.push_mut(), self.waiting.requests.front_mut()) {
             (Some(push), _) => (&push.to, &mut push.credit),
@@ -230,7 +234,7 @@ impl Consumer {
         }
     }
 
-    /// Releases the credit that the consumer is not about to use. Call it whenever the consumer has been served.
+    /// Releases the credit that the consumer is not about to use. Must be called whenever the consumer has been served.
     pub(super) fn release_credit(&mut self, now: SteadyTime) {
         let credit = &mut self.pace.credit;
         if !self.read.is_running {

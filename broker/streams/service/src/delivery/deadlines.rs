@@ -1,4 +1,5 @@
-//! Waits for the earliest deadline of each stream with TTLs or schedules, and proposes what is due.
+//! Waits for the earliest deadline of each stream with TTLs or schedules, and proposes the expiries and scheduled messages that
+//! are due.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -129,7 +130,7 @@ async fn run_round(
     let (expiry, firings) = plan
         .inspect_err(|error| tracing::error!(?stream, %error, "cannot read the stream's deadlines"))
         .map_err(from_storage)?;
-    // A full disk or account delays firings, but not expiry, which frees space.
+    // A full disk or account delays scheduled messages, but not expiry, which frees space.
     let mut refusal = (!firings.commands.is_empty())
         .then(|| stream.limit_error(0))
         .flatten();

@@ -1,7 +1,7 @@
 //! Tracks when a node last dropped its clients, by stopping, failing or leaving service.
 //!
-//! A JetStream delivery has no owner, so one that is lost with its client's node only times out. The time of the last disconnect
-//! tells the engine which timeouts may not be a client's failure.
+//! A JetStream delivery is not tied to a client, so if it is lost with the client's node, the engine sees only an ack timeout.
+//! The time of the last disconnect tells the engine which timeouts may not be a client's failure.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -27,8 +27,8 @@ impl Disconnects {
 }
 
 impl Consumers<'_> {
-    /// Records that this node or a peer has dropped clients. The deliveries that are unacknowledged now do not count if they time
-    /// out.
+    /// Records that this node or a peer has dropped clients. Deliveries that are unacknowledged now do not count towards the
+    /// delivery limit if they time out.
     pub fn on_clients_dropped(self) {
         let until = self.streams.clock().steady() + WITHDRAWAL_NS;
         let disconnects = self.streams.registry.disconnects();
@@ -38,7 +38,7 @@ impl Consumers<'_> {
     }
 }
 
-/// Makes all peers call [`Consumers::on_clients_dropped`]. A node of format 7 ignores the message.
+/// Makes all peers call [`Consumers::on_clients_dropped`]. A node of format version 7 ignores the message.
 pub fn announce_dropped_clients(transport: &Transport) {
     for peer in transport.peers() {
         // An unreachable peer has seen this node disconnect, which has the same effect.

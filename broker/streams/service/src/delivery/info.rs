@@ -26,7 +26,7 @@ enum Purpose {
     Monitoring,
 }
 
-/// The slowest reads that may happen under the state lock. Slower ones are cache misses.
+/// The slowest kind of read allowed while the state machine is locked. A read that would be slower is reported as a cache miss.
 #[derive(Clone, Copy)]
 enum Reads {
     Cache,
@@ -41,7 +41,7 @@ impl ConsumerEngine {
         key: ConsumerKey,
     ) -> oneshot::Receiver<Option<ConsumerInfo>> {
         self.activate(key);
-        // Reserve its first deliveries here too: the consumer may already have been active without a reservation.
+        // Reserve the consumer's first deliveries here too: the consumer may already have been active without a reservation.
         self.reserve_ahead(key);
         self.touch_queue(key);
         let (reply, response) = oneshot::channel();
@@ -56,7 +56,7 @@ impl ConsumerEngine {
     }
 
     /// Saves a new push consumer's info before it starts delivering, so that the create response shows the full backlog. Returns
-    /// `false` if that needs a long scan, after which the consumer is served.
+    /// `false` if the info needs a long index scan; the consumer is served when the scan ends.
     pub(super) fn save_initial_info(&mut self, key: ConsumerKey) -> bool {
         if self
             .consumers
@@ -132,7 +132,7 @@ impl ConsumerEngine {
         };
         let (info, missed) = self.build_info(key, reads);
         if let Some(missed) = missed {
-            // If fetching makes no progress, dropping `reply` fails the request.
+            // If repeated reads do not resolve the cache miss, dropping `reply` fails the request.
             if let Some(ahead_bytes) = misses.record(&missed) {
                 self.read_then((missed, ahead_bytes), move |engine| {
                     engine.describe_for(purpose, key, reply, misses);
@@ -186,7 +186,8 @@ impl ConsumerEngine {
         self.recheck_stream(stream);
     }
 
-    /// Builds a consumer's info, whether it is active or not. `None` if it does not exist, or with a cache miss.
+    /// Builds a consumer's info, whether it is active or not. The info is `None` if the consumer does not exist, or if a cache
+    /// miss is returned.
     fn build_info(&mut self, key: ConsumerKey, reads: Reads) -> (Option<ConsumerInfo>, Option<CacheMiss>) {
         let Some(handle) = self.stream(key.0) else {
             return (None, None);

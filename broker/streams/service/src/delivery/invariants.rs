@@ -1,11 +1,11 @@
-//! What holds for an active consumer between two operations of the engine. Only builds with debug assertions check it.
+//! The invariants of an active consumer between two operations of the engine. Only builds with debug assertions check them.
 
 use super::ConsumerEngine;
 use super::consumer::Consumer;
 use super::input::ConsumerKey;
 
 impl ConsumerEngine {
-    /// Panics if a consumer's state contradicts itself or the engine's indexes. It does not scan the consumer's messages.
+    /// Panics if a consumer's state contradicts itself or the engine's indexes. The check does not scan the consumer's messages.
     pub(super) fn assert_invariants(&self, key: ConsumerKey) {
         let Some(consumer) = self.consumers.get(&key) else {
             return;

@@ -1,7 +1,7 @@
-//! Makes the `drop` spans of messages that expire or overflow unconsumed.
+//! Emits the `drop` tracing spans of *lost* messages: those that expire or exceed a limit before they are consumed.
 //!
-//! Only a message's log entry tells whether it is sampled. A reader thread reads it after the removal, one job per group at a time,
-//! so that no delivery waits for a span. If the entry has been reclaimed by then, the message gets no span.
+//! Only a message's log entry tells whether the message is sampled. A reader thread reads the entry after the removal, one job
+//! per group at a time, so that no delivery waits for a span. If the entry has been reclaimed by then, the message gets no span.
 
 use std::sync::Arc;
 
@@ -14,10 +14,10 @@ use crate::kind::StreamKind;
 use crate::machine::{Loss, Message};
 use crate::registry::Registry;
 
-/// Maximum messages that one job reads, so that it holds its reader thread only briefly.
+/// Maximum lost messages that one tracing job reads from the log, so that the job holds its reader thread only briefly.
 const MAX_LOSSES_PER_READ: usize = 256;
 
-/// The group's lost messages that have yet to be read.
+/// The group's messages that were removed unconsumed, and have yet to be read from the log for tracing.
 #[derive(Default)]
 pub(super) struct UntracedLosses {
     waiting: Vec<Loss>,
@@ -35,7 +35,7 @@ impl ConsumerEngine {
         }
     }
 
-    /// Traces lost messages. Must be called before their consumers learn of the removal.
+    /// Traces messages that were removed unconsumed. Must be called before their consumers learn of the removal.
     pub(super) fn trace_losses(&mut self, losses: Vec<Loss>) {
         for loss in losses {
             if !self.was_consumed(&loss) {

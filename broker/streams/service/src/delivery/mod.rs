@@ -74,10 +74,11 @@ const MAX_INPUTS_PER_TURN: usize = 1024;
 /// Maximum delivery batches (slices) in one turn of the event loop.
 const MAX_SLICES_PER_TURN: usize = 16;
 
-/// Time budget for deliveries in one turn. No slice starts after it, because other tasks share the thread.
+/// Time budget for deliveries in one turn of the event loop. No further batch starts after it, because other tasks share the
+/// thread.
 const TURN_BUDGET_NS: u64 = 2_000_000;
 
-/// Interval between checks of an expired leader lease. Within about a second, it is renewed or the leadership ends.
+/// Interval between checks of an expired leader lease. Within about a second, the lease is renewed or the leadership ends.
 const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The engine's dependencies.
@@ -126,7 +127,8 @@ pub(crate) struct ConsumerEngine {
     /// Active consumers by stream and name.
     keys_by_name: HashMap<(StreamId, Box<str>), ConsumerKey, foldhash::fast::FixedState>,
     by_stream: HashMap<StreamId, BTreeSet<ConsumerKey>, foldhash::fast::FixedState>,
-    /// Consumers that had unacknowledged messages when their filters changed. Any removal may concern them.
+    /// Consumers that had unacknowledged messages when their filters changed. The removal of any message may affect them, even if
+    /// it does not match their new filters.
     refiltered: BTreeSet<ConsumerKey>,
     /// Streams that are about to move to another group.
     leaving_streams: HashSet<StreamId>,
@@ -135,23 +137,23 @@ pub(crate) struct ConsumerEngine {
     reads: DiskReads,
     losses: losses::UntracedLosses,
     deadline_rounds: deadlines::DeadlineRounds,
-    /// Proposes the steps of the group's jobs, while it has any.
+    /// The future that proposes the steps of the group's large removals (jobs), while any is unfinished.
     jobs: Option<futures_util::future::BoxFuture<'static, ()>>,
     time: time::GroupTime,
     timers: Timers<Timer>,
-    /// Consumers with progress that has not been proposed yet.
+    /// Consumers with progress (deliveries and acks) that has not been proposed to Raft yet.
     dirty: BTreeSet<ConsumerKey>,
-    /// The last dirty consumer that was proposed. The next proposal continues after it.
+    /// The consumer whose progress was proposed last. The next proposal continues after it, round-robin.
     last_proposed: Option<ConsumerKey>,
     proposal: Option<Proposal>,
     /// Earliest time for the next proposal; delays the retry after a failed one.
     progress_not_before: SteadyTime,
-    /// Set once format 8 is known to be active.
+    /// Set once format version 8 is known to be active in the cluster.
     has_format_8: bool,
     sleep: Option<(SteadyTime, Sleep)>,
     /// Wakes the engine while it waits for the leader lease.
     lease_timer: Option<Sleep>,
-    /// Time at the start of the current turn.
+    /// Monotonic time at the start of the current turn of the event loop.
     now: SteadyTime,
 }
 
@@ -316,7 +318,7 @@ impl ConsumerEngine {
         }
     }
 
-    /// The start of the current turn, and the current wall time.
+    /// Returns the monotonic time at the start of the current event loop turn, and the current wall time.
     fn times(&self) -> Now {
         Now {
             steady: self.now,

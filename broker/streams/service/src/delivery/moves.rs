@@ -74,8 +74,8 @@ impl ConsumerEngine {
         self.activate_required(stream, &ids);
     }
 
-    /// Handles created or updated consumers. The request may have gone to a previous leader, so the service may not notify this
-    /// engine.
+    /// Handles created or updated consumers. The request may have gone to a previous leader, so the stream service may not notify
+    /// this engine.
     pub(super) fn on_consumers_configured(&mut self, stream: StreamId, ids: &[ConsumerId]) {
         for id in ids {
             self.reconfigure((stream, *id));
@@ -83,7 +83,7 @@ impl ConsumerEngine {
         self.activate_required(stream, ids);
     }
 
-    /// Activates those of `ids` that must run without a client request.
+    /// Activates the consumers in `ids` that must run without a client request.
     fn activate_required(&mut self, stream: StreamId, ids: &[ConsumerId]) {
         let required: Vec<ConsumerId> = self.parts.machine.with(|view| {
             let state = view.stream(stream);
@@ -120,7 +120,7 @@ impl ConsumerEngine {
         });
     }
 
-    /// Whether the stream is moving into or out of this group, or has left it without this node's metadata showing that yet.
+    /// Whether the stream is moving into or out of this group, or has left before this node's metadata shows the move.
     pub(super) fn is_moving(&self, stream: StreamId) -> bool {
         let is_resident = self
             .parts

@@ -18,18 +18,18 @@ const MAX_ANNOTATION_BYTES: usize = 4 << 20;
 /// A delivered message that awaits its acknowledgement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Unacked {
-    /// Consumer sequence of its first delivery.
+    /// Consumer sequence of the message's first delivery.
     pub(super) consumer_seq: u64,
-    /// The [charged](super::attempts) deliveries so far, and the current one.
+    /// The delivery count: the earlier deliveries that [count towards the delivery limit](super::attempts), plus the current one.
     pub(super) count: u64,
     pub(super) state: DeliveryState,
     /// The reader that has locked the message. Only share consumers have locks.
     holder: Option<LockHolder>,
     /// Time at which the ack wait ends.
     deadline: SteadyTime,
-    /// Whether it is due for redelivery.
+    /// Whether the message is due for redelivery.
     is_due: bool,
-    /// Whether the redelivery queue has an entry for it. The entry remains if the redelivery is deferred.
+    /// Whether the redelivery queue has an entry for the message. The entry remains if the redelivery is deferred.
     has_queue_entry: bool,
 }
 
@@ -70,7 +70,8 @@ pub(super) struct PendingAcks {
     ordered_queue: Option<BTreeSet<u64>>,
     /// Messages whose deadline ends a [retry delay](super::queue::delayed_retry).
     delayed: BTreeSet<u64>,
-    /// The annotations of a queue's messages. They are empty for any message that is only marked as redelivered.
+    /// The annotations of a queue's messages, by sequence. An entry also marks its message as redelivered, and is empty if that
+    /// is its only purpose.
     annotations: BTreeMap<u64, Arc<[u8]>>,
     annotation_bytes: usize,
     redelivered: usize,
@@ -204,7 +205,8 @@ impl PendingAcks {
         }
     }
 
-    /// Confirms the deliveries in a non-empty `range` that `holder` has locked. Returns those whose lock ends before `before`.
+    /// Marks as sent the deliveries in a non-empty `range` that `holder` has locked. Returns the sequences of the newly marked
+    /// deliveries whose lock ends before `before`.
     pub(super) fn confirm_locks(
         &mut self,
         holder: LockHolder,
@@ -230,7 +232,7 @@ impl PendingAcks {
         })
     }
 
-    /// Takes a delivery that is not charged off a message's count.
+    /// Decrements a message's delivery count, for a delivery that does not count towards the delivery limit.
     pub(super) fn decrement_delivery_count(&mut self, seq: u64) {
         if let Some(unacked) = self.unacked.get_mut(&seq) {
             self.redelivered -= usize::from(unacked.count == 2);
@@ -243,7 +245,7 @@ impl PendingAcks {
         self.annotations.get(&seq).cloned()
     }
 
-    /// Replaces a pending message's annotations. Returns false if they would exceed the limit.
+    /// Replaces a pending message's annotations. Returns false if they would exceed [`MAX_ANNOTATION_BYTES`] in total.
     pub(super) fn annotate(&mut self, seq: u64, annotations: Arc<[u8]>) -> bool {
         let replaced = self.annotations.get(&seq).map_or(0, |known| known.len());
         let total_bytes = self.annotation_bytes - replaced + annotations.len();
@@ -255,7 +257,7 @@ impl PendingAcks {
         true
     }
 
-    /// Makes all further deliveries of a message redeliveries, whatever its count.
+    /// Marks all further deliveries of a message as redeliveries, whatever its delivery count.
     pub(super) fn mark_redelivered(&mut self, seq: u64) {
         self.annotations.entry(seq).or_default();
     }

@@ -23,7 +23,7 @@ pub(super) struct Pick {
     pub(super) position: Position,
     /// Delivery count, including this delivery.
     pub(super) count: u64,
-    /// Whether the message is new to this consumer's runtime state, as opposed to pending and requeued.
+    /// Whether the message is undelivered, as opposed to pending and requeued.
     pub(super) is_new: bool,
     /// Number of messages that remain for the consumer after this one.
     pub(super) pending: u64,
@@ -38,7 +38,7 @@ pub(super) enum StopReason {
     SliceFull,
     /// Delivery is blocked by `max_ack_pending`, by the replay pace, or because no waiting request may get the next message.
     Blocked,
-    /// Sequences up to this one must be reserved first.
+    /// Sequences up to this one must be reserved through Raft before they are delivered.
     NeedsReservation(u64),
     /// The next messages must be read from disk or decompressed first.
     NeedsRead,
@@ -55,7 +55,7 @@ pub(super) struct Picks {
     pub(super) deferred_count: u64,
     /// Log entries that must be read from disk for the messages left for the next slice.
     pub(super) unread: Vec<u64>,
-    /// The next message and its entry, if a reader thread has to decompress it.
+    /// The next message and its log entry, if a reader thread has to decompress the message first.
     pub(super) compressed: Option<(Position, bytes::Bytes)>,
     /// Sequence and delivery count of messages that reached the delivery limit.
     pub(super) exhausted: Vec<(u64, u64)>,
@@ -65,7 +65,7 @@ pub(super) struct Picks {
 
 impl Picks {
     pub(super) fn is_full(&self, limit: usize, bytes: u64) -> bool {
-        // Scattered redeliveries could need more downloaded blocks than fit in memory together.
+        // End the batch at a block boundary: scattered redeliveries could need more tiered storage blocks than fit in memory.
         let has_left_block = matches!(&self.list[..], [first, .., last]
             if last.position.is_remote() && last.position.index != first.position.index);
         self.list.len() >= limit || bytes >= MAX_SLICE_BYTES || has_left_block
@@ -73,8 +73,7 @@ impl Picks {
 }
 
 impl ConsumerEngine {
-    /// Returns the cache miss to load before the consumer's backlog can be counted, with the bytes to read ahead, if there is
-    /// one.
+    /// Returns the cache miss that prevents counting the consumer's backlog, if any, with the number of bytes to read ahead.
     pub(super) fn backlog_cache_miss(&mut self, key: ConsumerKey) -> Option<(CacheMiss, usize)> {
         let consumer = self.consumers.get_mut(&key)?;
         let (_, missed) = self
@@ -144,7 +143,7 @@ fn fill_picks(
     pick_redeliveries(view, consumer, picks, limit, &mut bytes)?;
     let cursor = pick_new_messages(view, consumer, picks, limit, &mut bytes)?;
     let mut pending = count_pending(view, consumer, &cursor)?;
-    // In a queue, requeued messages count too.
+    // In a queue, requeued messages also count towards the remaining messages.
     let is_queue = consumer.is_queue();
     if is_queue {
         let picked = picks.list.iter().filter(|pick| !pick.is_new).count();
@@ -236,7 +235,8 @@ fn pick_new_messages(
         wanted,
         &mut positions,
     );
-    // A filter reads each message, and more than a slice of them may never be in the cache at once.
+    // A filtered search reads each message, and the cache may never hold more than one delivery batch of them. So a cache miss
+    // after a full batch only ends the search early.
     let is_cut_short = matches!(searched, Err(StorageError::NotCached))
         && positions.last().is_some_and(|last| last.seq <= stable_seq)
         && positions
@@ -269,7 +269,7 @@ struct PickCursor {
     next_seq: u64,
     /// Number of entries consumed from the last-per-subject list.
     last_per_subject_taken: usize,
-    /// Number of other messages consumed.
+    /// Number of selected messages that are not from the last-per-subject list.
     matched: u64,
 }
 
@@ -358,7 +358,7 @@ fn count_pending(view: &mut View, consumer: &mut Consumer, cursor: &PickCursor) 
     Ok(listed + count)
 }
 
-/// Adds the messages stored since to a cached count. `None` if there are too many to scan.
+/// Adds the messages stored since a count was cached to that count. `None` if there are too many to scan.
 fn extend_count(
     view: &mut View,
     consumer: &Consumer,
@@ -404,7 +404,7 @@ pub(super) fn count_undelivered(view: &mut View, consumer: &mut Consumer) -> Res
 }
 
 impl Consumer {
-    /// Whether its lookups have missed the cache so often that they read the disk.
+    /// Whether the consumer's lookups have missed the cache so often that they must read the disk directly.
     pub(super) fn needs_disk(&self) -> bool {
         self.read
             .misses
@@ -416,10 +416,10 @@ impl Consumer {
     /// for.
     pub(super) fn next_reservation(&self, needed: Option<u64>) -> Option<u64> {
         let up_to = match needed {
-            // A share consumer does not count the deliveries that a failover interrupts.
+            // A share consumer needs no reservation, because it does not count the deliveries that a failover interrupts.
             _ if self.is_share() => return None,
-            // With a limit of one delivery, clients expect no redeliveries. A failover marks all reserved messages as such, so
-            // reserve only what is requested.
+            // With a limit of one delivery, clients expect no redeliveries. A failover marks all reserved messages as
+            // redelivered, so reserve only what is requested.
             _ if self.max_deliver() == Some(1) => needed? + self.demand().0.clamp(1, RESERVE_AHEAD / 32) - 1,
             Some(seq) => seq + RESERVE_AHEAD,
             None if self.takes_acks() && self.next_seq + RESERVE_AHEAD / 2 > self.reservation.requested => {

@@ -1,4 +1,4 @@
-//! Turns a stream's due deadlines into commands. It reads the disk, so it runs on a reader thread.
+//! Turns a stream's due deadlines into commands. Planning reads the disk, so it runs on a reader thread.
 
 use std::sync::Arc;
 
@@ -88,7 +88,8 @@ impl Planner {
             ..Proposal::default()
         };
         if let Some(seq) = due.first_unindexed_seq {
-            // Every replica will read these messages, and would wait for ever if none had a good copy.
+            // Check that the messages to index are readable: every replica will read them, and would wait forever if none had a
+            // good copy.
             let mut positions = self.machine.lookup(|view| view.backlog_positions(id, seq))?;
             positions.dedup_by_key(|position| position.index);
             for position in positions {
@@ -143,7 +144,7 @@ impl Planner {
             }
         }
         for &(due_ns, seq) in &due.suspect_schedules {
-            // An interval starts at the nearest second.
+            // An interval starts at the nearest second, so a schedule may be up to one second later than the computed repetition.
             let is_late =
                 |next_ns: &u64| due_ns != timed::NEVER && due_ns.saturating_sub(*next_ns) > SECOND_NS;
             if let Some(next_ns) = self.next_repetition(seq).filter(is_late) {

@@ -104,7 +104,7 @@ impl ConsumerEngine {
     /// Proposes the progress of dirty consumers. Unless `force` is set, does so only if some of it is urgent. Returns whether a
     /// proposal was made.
     pub(super) fn propose(&mut self, force: bool) -> bool {
-        // Progress is urgent for a stream that is moving out, because the move waits for it.
+        // Progress is urgent for a stream that is moving out, because the move waits for the commit.
         let urgent = |key: &ConsumerKey| {
             let consumer = self.consumers.get(key);
             self.leaving_streams.contains(&key.0)
@@ -181,7 +181,7 @@ impl ConsumerEngine {
         true
     }
 
-    /// Completes the proposal in flight. `outcomes` is `None` if it is not known to have committed.
+    /// Completes the proposal in flight. `outcomes` is `None` if the proposal is not known to have committed.
     fn finish_proposal(&mut self, outcomes: Option<Vec<Outcome>>) {
         let Some(proposal) = self.proposal.take() else {
             return;
@@ -242,7 +242,7 @@ impl ConsumerEngine {
         }
     }
 
-    /// Schedules the progress of a failed proposal to be proposed again. This is harmless if it did commit after all.
+    /// Schedules the progress of a failed proposal to be proposed again. This is harmless if the proposal did commit after all.
     fn retry_progress(&mut self, consumers: Vec<ProposedProgress>) {
         self.progress_not_before = self.now + RETRY_DELAY_NS;
         self.timers
@@ -270,13 +270,13 @@ impl ConsumerEngine {
         }
     }
 
-    /// Handles the loss of leadership. Returns uncommitted acks, claims and the remaining demand of waiting pulls to the inbox,
-    /// from which they are forwarded to the new leader.
+    /// Handles the loss of leadership. Returns uncommitted acks, queue readers' claims to their messages, and the remaining
+    /// demand of waiting pulls to the inbox, from which they are forwarded to the new leader.
     pub(super) fn step_down(mut self) {
         if let Some(proposal) = self.proposal.take() {
             self.retry_progress(proposal.consumers);
         }
-        // The readers of share consumers get an error instead, and turn to the new leader themselves.
+        // The readers of share consumers are not forwarded: they get an error, and contact the new leader themselves.
         self.consumers.retain(|_, consumer| !consumer.is_share());
         for consumer in self.consumers.values_mut() {
             let delta = std::mem::take(&mut consumer.delta);

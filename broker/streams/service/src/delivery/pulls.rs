@@ -128,7 +128,7 @@ impl ConsumerEngine {
             return;
         };
         consumer.last_used = self.now;
-        // Stay silent: a client that expects heartbeats would only retry immediately.
+        // Send no `MaxWaiting` status to a client that expects heartbeats, because it would only retry immediately.
         if *status == Status::MaxWaiting && request.idle_heartbeat_ns > 0 {
             return;
         }

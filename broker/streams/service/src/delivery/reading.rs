@@ -16,7 +16,7 @@ use crate::tier::DOWNLOAD_RETRY_DELAY;
 use crate::trusted_time::TrustedClock;
 use crate::unpack::Unpacked;
 
-/// Maximum concurrent reads per engine. With more, a single-message get would wait behind all of them.
+/// Maximum concurrent reads per engine. With more, a single-message get would wait behind all of these reads.
 const MAX_CONCURRENT_READS: usize = 8;
 
 /// Time budget for reading one delivery batch (slice) from disk. After it, the messages read so far are delivered.
@@ -39,7 +39,7 @@ pub(super) enum DiskRead {
 /// Log entries read for a slice, by index. `None` for an entry that no longer exists.
 pub(super) type Entries = HashMap<u64, Option<Bytes>>;
 
-/// What one consumer is reading, and has read.
+/// The state of one consumer's disk reads.
 #[derive(Default)]
 pub(super) struct ReadState {
     /// Whether a reader thread is loading data for the consumer.
@@ -70,7 +70,7 @@ impl Decompressed {
 #[derive(Default)]
 pub(super) struct DiskReads {
     in_flight: usize,
-    /// Reads that wait for a running one to finish.
+    /// Reads that wait for a running read to finish.
     waiting: VecDeque<(ConsumerKey, DiskRead)>,
 }
 
@@ -80,7 +80,7 @@ impl ConsumerEngine {
         if let Some(consumer) = self.consumers.get_mut(&key) {
             consumer.read.is_running = true;
             match request {
-                // A download or a scan takes no place among the concurrent reads, or it would delay other consumers.
+                // A download or a long scan does not count towards `MAX_CONCURRENT_READS`, or it would delay other consumers.
                 DiskRead::State(CacheMiss::Block(block), _) => {
                     let download = self.parts.readers.tier().request(&block);
                     let inbox = self.parts.inbox.clone();
@@ -108,7 +108,8 @@ impl ConsumerEngine {
         }
     }
 
-    /// Fetches a miss that is a long scan, and then runs `then` on the engine. It gets `None` if too many reads are queued.
+    /// Resolves a cache miss that needs a long index scan, and then runs `then` on the engine. `then` gets `None` if too many
+    /// reads are queued.
     fn scan_then(
         &self,
         missed: CacheMiss,
@@ -208,7 +209,7 @@ impl ConsumerEngine {
         let machine = self.parts.machine.clone();
         let inbox = self.parts.inbox.clone();
         self.parts.readers.read(move || {
-            // The repeated lookup reports any error.
+            // An error can be ignored here: the lookup is repeated, and reports it.
             let _ = machine.fetch(&missed, ahead_bytes);
             inbox.run(then);
         });
@@ -224,7 +225,7 @@ impl ConsumerEngine {
         if !read.as_ref().is_err_and(StorageError::is_damage) || !repairs.are_pending() {
             return self.serve_after_read(key, read);
         }
-        // The consumer reads again after the repair, and holds no reader thread meanwhile.
+        // The consumer reads again after the damaged data is repaired, and holds no reader thread meanwhile.
         let (repairs, inbox) = (repairs.clone(), self.parts.inbox.clone());
         tokio::spawn(async move {
             repairs.wait_until_served(REPAIR_TIMEOUT).await;
@@ -281,7 +282,7 @@ fn read_entries(
 ) -> Result<Entries, StorageError> {
     let end = clock.steady() + READ_BUDGET_NS;
     let mut entries = Entries::with_capacity(indexes.len());
-    // The log would report a block as missing. The repeated lookup downloads it again if it was evicted.
+    // Skip tiered storage blocks, which the log would report as missing. The repeated lookup downloads an evicted block again.
     for &index in indexes.iter().filter(|index| !is_remote_index(**index)) {
         if !entries.is_empty() && clock.steady() > end {
             break;

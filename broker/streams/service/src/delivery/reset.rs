@@ -16,8 +16,8 @@ pub(super) struct Reset {
 }
 
 impl ConsumerEngine {
-    /// Restarts a consumer at `seq`, or just after its ack floor. Returns that sequence, and a receiver for its info after the
-    /// commit.
+    /// Restarts a consumer at `seq`, or just after its ack floor. Returns that sequence, and a receiver for the consumer's info
+    /// after the commit.
     pub(crate) fn reset(
         &mut self,
         key: ConsumerKey,

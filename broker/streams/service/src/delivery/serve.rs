@@ -89,7 +89,8 @@ impl ConsumerEngine {
                 push.may_deliver() && push.authorize(&**events, &consumer.handle, &consumer.config)
             }
             None => {
-                // Later requests are checked when they reach the front, or by the timer.
+                // Only the first pull request is checked for a subscriber. Later ones are checked when they reach the front, or
+                // by the timer.
                 consumer.waiting.drop_unsubscribed_front(&**events);
                 !consumer.waiting.is_empty()
             }
@@ -97,7 +98,8 @@ impl ConsumerEngine {
         has_recipient && !consumer.waits_for_credit()
     }
 
-    /// Selects and delivers one slice, and returns why it ended. `None` if state must be read first, or cannot be read.
+    /// Selects and delivers one batch (slice), and returns why the batch ended. `None` if state must be read first, or cannot be
+    /// read.
     pub(super) fn deliver(&mut self, key: ConsumerKey, read: &Entries) -> Option<StopReason> {
         let now = self.now;
         let collect = |view: &mut View, consumer: &mut Consumer, _: &_| {
@@ -116,7 +118,8 @@ impl ConsumerEngine {
         let is_new_pin = !picks.list.is_empty() && consumer.offer_pin(&self.parts, now);
         let outcome = dispatch(&self.parts, consumer, &mut picks, (now, read));
         consumer.restore_requests(others, &mut picks);
-        // The lookup is repeated after a read or a grant, and must then get past the same cache misses, or those would be in vain.
+        // Keep the cache miss history if the lookup will be repeated after a read or a credit grant: the repeated lookup must get
+        // past the same misses, or the read or grant would be wasted.
         let is_repeated =
             !picks.unread.is_empty() || picks.compressed.is_some() || picks.stop == StopReason::NeedsCredit;
         if consumer.delivered.consumer > before || !is_repeated {
@@ -241,7 +244,7 @@ impl Consumer {
     pub(super) fn demand(&self) -> (u64, u64) {
         let rate_bytes = match self.config.rate_limit_bits_per_s {
             0 => u64::MAX,
-            // The bytes allowed in 10 ms.
+            // The bytes that the rate limit allows in 10 ms.
             bits => (bits / 800).max(1),
         };
         match self.kind.push() {
@@ -256,7 +259,7 @@ impl Consumer {
         }
     }
 
-    /// For replay at the original pace: keeps only the picks that are due, and schedules the next.
+    /// For replay at the original pace: keeps only the selected messages that are due, and schedules the next.
     fn apply_replay_pace(&mut self, picks: &mut Picks, now: SteadyTime) {
         let Some(up_to) = self.pace.original_up_to else {
             return;
@@ -338,7 +341,7 @@ impl Consumer {
         }
     }
 
-    /// Returns undelivered redelivery picks to the redelivery queue.
+    /// Returns the redeliveries among `picks`, which were selected but not sent, to the redelivery queue.
     pub(super) fn put_back(&mut self, picks: &[Pick]) {
         for pick in picks.iter().rev().filter(|pick| !pick.is_new) {
             self.pending.put_back(pick.position.seq);

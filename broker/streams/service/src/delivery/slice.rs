@@ -19,10 +19,11 @@ use crate::unpack::{EntryRecord, Unpacked, find_record};
 
 /// Estimated size of a delivery beyond its subject, headers and payload, for credit, flow control and rate limits.
 pub(super) const DELIVERY_OVERHEAD_BYTES: u64 = 64;
-/// A slice ends once it has decompressed this much, because its size was estimated from compressed bytes.
+/// Maximum bytes that one delivery batch (slice) decompresses. The batch's size was only estimated from compressed bytes.
 const MAX_UNPACKED_BYTES: usize = 1 << 20;
 
-/// Delivers the picks. Stops at the first that is neither in memory nor in `read`, and leaves the rest for a later slice.
+/// Delivers the selected messages. Stops at the first that is neither in memory nor in `read`, and leaves the rest for a later
+/// batch.
 pub(super) fn dispatch(
     parts: &EngineParts,
     consumer: &mut Consumer,
@@ -110,7 +111,7 @@ pub(super) fn dispatch(
     Ok(capacity)
 }
 
-/// Defers the picks from index `at` on to a later slice.
+/// Defers the selected messages from index `at` on to a later delivery batch.
 pub(super) fn defer_from(
     consumer: &mut Consumer,
     picks: &mut Picks,
@@ -133,7 +134,7 @@ pub(super) fn defer_from(
 /// longer exists.
 pub(super) type FrameLocation = Option<(u32, u32)>;
 
-/// Points the leading picks that belong to an unpacked batch at its new `frame`.
+/// Updates the locations of the leading `picks` that belong to an unpacked record batch, so that they point to its new `frame`.
 fn relocate(picks: &[Pick], unpacked: &Unpacked, frame: usize, locations: &mut [FrameLocation]) {
     let record = |pick: &Pick| (pick.position.index, pick.position.ordinal);
     let first = picks.first().map(record);
@@ -148,8 +149,8 @@ fn relocate(picks: &[Pick], unpacked: &Unpacked, frame: usize, locations: &mut [
     }
 }
 
-/// Returns the log entries that hold the picks, and each pick's location in them. Stops before the first entry that must be read
-/// from disk.
+/// Returns the log entries that hold the selected messages, and each message's location in them. Stops before the first entry
+/// that must be read from disk.
 pub(super) fn load(
     parts: &EngineParts,
     picks: &[Pick],
@@ -195,7 +196,8 @@ fn delivery_of<'a>(
     let headers_only = consumer.config.headers_only;
     let seq = pick.position.seq;
     let is_marked = consumer.is_marked_redelivered(seq);
-    // A queue's readers get the mark as annotations. For other clients, only a count above 1 tells of a redelivery.
+    // A queue's readers get the redelivered mark through annotations. Other clients recognize a redelivery only by a count above
+    // 1.
     let min_count = if is_marked && !consumer.is_queue() { 2 } else { 1 };
     Delivery {
         subject: native.subject,
@@ -206,7 +208,7 @@ fn delivery_of<'a>(
         frame,
         timestamp_ns: pick.position.timestamp_ns,
         stream_seq: seq,
-        // Set in advance, because its length counts toward a request's byte limit.
+        // The consumer sequence is set before the delivery is recorded, because its length counts toward a request's byte limit.
         consumer_seq: consumer.delivered.consumer + 1,
         delivered: pick.count.max(min_count),
         pending: pick.pending,
@@ -230,8 +232,8 @@ struct Slice<'a> {
 }
 
 impl<'a> Slice<'a> {
-    /// Distributes the picks from index `at` on, until none is left or no recipient accepts more. Stops at a batch record, and
-    /// returns it for unpacking.
+    /// Distributes the selected messages from index `at` on, until none is left or no recipient accepts more. Stops at a batch
+    /// record, and returns it for unpacking.
     fn distribute(
         &mut self,
         consumer: &mut Consumer,
@@ -314,7 +316,8 @@ impl<'a> Slice<'a> {
         true
     }
 
-    /// Moves the request that gets this message to the front, and charges the message to it. Returns `false` if there is none.
+    /// Moves the request that gets this message to the front, and charges the message to it. Returns `false` if no request may
+    /// get the message.
     fn assign_request(
         &mut self,
         consumer: &mut Consumer,
@@ -369,7 +372,7 @@ impl<'a> Slice<'a> {
         own.saturating_add_signed(self.parts.events.added_bytes(consumer, delivery)) as u64
     }
 
-    /// Flushes the front request's messages and ends it, with `status` if given.
+    /// Sends the collected deliveries to the first pull request, and ends that request, with `status` if given.
     fn end_request(&mut self, consumer: &mut Consumer, status: Option<&Status>) {
         self.flush(consumer);
         if let (Some(request), Some(status)) = (consumer.waiting.requests.pop_front(), status) {

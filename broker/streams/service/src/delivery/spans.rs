@@ -15,7 +15,7 @@ use crate::events::Delivery;
 use crate::kind::StreamKind;
 use crate::types::{Ack, AckKind};
 
-/// Sampled deliveries that a consumer remembers. Beyond this, the oldest message gets no further span.
+/// Maximum sampled deliveries that a consumer tracks for tracing. Beyond this, the oldest message gets no further span.
 const MAX_TRACED_DELIVERIES: usize = 4096;
 
 /// A consumer's unacknowledged sampled messages by sequence, each with its trace context and delivery count.
@@ -55,7 +55,7 @@ impl Consumer {
         self.traced.remove(&seq);
     }
 
-    /// The context of the last delivery of a sampled message, if this leader made it.
+    /// The trace context of a sampled message's last delivery, if this leader made that delivery.
     pub(super) fn last_delivery(&self, seq: u64) -> Option<MessageTrace> {
         let (context, count) = self.traced.get(&seq)?;
         Some(self.delivery_context(context, seq, *count))

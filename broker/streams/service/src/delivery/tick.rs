@@ -11,10 +11,11 @@ use crate::instants::SteadyTime;
 
 /// Idle time after which a consumer without an inactivity threshold is deactivated.
 const IDLE_TIMEOUT_NS: u64 = 30_000_000_000;
-/// Above this many active consumers, those that never delivered are deactivated sooner: with very many queues, most are idle.
+/// Above this many active consumers, consumers that never delivered are deactivated sooner: with very many queues, most are idle.
 const SHORT_IDLE_CONSUMER_THRESHOLD: usize = 1024;
 const SHORT_IDLE_TIMEOUT_NS: u64 = 2_000_000_000;
-/// Time per active consumer between checks whether a waiting one's clients are gone, which bounds the rate of those checks.
+/// Multiplied by the number of active consumers, gives the interval at which a consumer with waiting requests checks whether its
+/// clients are gone. This bounds the total rate of those checks.
 const WAITING_CHECK_PER_CONSUMER_NS: u64 = 2_000_000;
 
 /// Minimum timer delay. Overdue dead messages are handled only when the consumer is served, so the timer repeats at this
@@ -77,7 +78,8 @@ impl ConsumerEngine {
             } else if push.wait_guard.is_none() {
                 let waiters = self.parts.registry.subscription_waiters();
                 push.wait_guard = Some(waiters.wait(&push.to, key, &self.parts.inbox));
-                // Check again, in case a subscription arrived just before the registration.
+                // Check for a subscriber again, in case a subscription arrived just before the consumer was registered as
+                // waiting.
                 push.next_check = self.now;
             }
         }
@@ -193,11 +195,11 @@ impl ConsumerEngine {
                 deliveries,
             },
         );
-        // This frees capacity under `max_ack_pending`.
+        // Abandoning the message frees capacity under `max_ack_pending`.
         self.make_ready(key);
     }
 
-    /// Checks interest immediately, after a subscription that may match the deliver subject.
+    /// Checks a push consumer for a subscriber immediately, after a subscription that may match its deliver subject.
     pub(super) fn on_subscribed(&mut self, key: ConsumerKey) {
         if let Some(push) = self
             .consumers
@@ -282,7 +284,7 @@ impl ConsumerEngine {
                 if request.next_heartbeat.is_none_or(|due| due > now) {
                     return true;
                 }
-                // End a `no_wait` request instead: it would only be waiting for acks to free capacity.
+                // End a `no_wait` request instead of sending it a heartbeat: it would only be waiting for acks to free capacity.
                 if request.is_satisfied() {
                     events.send_status(&request.to, handle, &Status::NoMessages);
                     return false;
@@ -379,7 +381,7 @@ impl ConsumerEngine {
 
     fn delete_unused(&mut self, key: ConsumerKey) {
         let (stream, consumer) = key;
-        // The outcome is not awaited: success shows up as a state machine change.
+        // The proposal's outcome is not awaited: a successful deletion shows up as a state machine change.
         drop(
             self.parts
                 .proposals
@@ -411,7 +413,7 @@ impl ConsumerEngine {
             view.release_initial_seqs(key);
         });
         let name = (key.0, Box::from(&**consumer.handle.name()));
-        // Another consumer may have the name by now.
+        // A newer consumer may have taken this consumer's name, and must keep its entry.
         if self.keys_by_name.get(&name) == Some(&key) {
             self.keys_by_name.remove(&name);
         }

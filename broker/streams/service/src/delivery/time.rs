@@ -14,7 +14,8 @@ use crate::machine::MAX_LEAD_NS;
 use crate::timed::SECOND_NS;
 use crate::trusted_time::{Change, LateRange, MAX_SKEW_NS, TrustedClock};
 
-/// How far a stream's last timestamp may be ahead of the clock before it is set back. A migration accepts one minute.
+/// How far a stream's last timestamp may be ahead of the clock before the timestamps are rewound. A migration accepts timestamps
+/// that are up to one minute ahead.
 const MAX_STREAM_LEAD_NS: u64 = 120 * SECOND_NS;
 /// Maximum time that deliveries pause while a correction of the group's time commits.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -39,7 +40,7 @@ impl ExpiryGate {
 
 enum State {
     Idle,
-    /// A time change has been proposed. If `blocks` is set, deliveries pause until it completes.
+    /// A time change has been proposed. If `blocks` is set, deliveries pause until the change completes.
     Changing {
         change: TimeChange,
         outcome: BoxFuture<'static, Result<(), Error>>,
@@ -75,7 +76,7 @@ pub(super) struct GroupTime {
     previous_wall_ns: u64,
     /// Whether message expiry is suspended until a timestamp correction is applied.
     is_holding: bool,
-    /// When an idle group next needs a log entry to advance its time, and the timer for that.
+    /// The wall time at which an idle group next needs a log entry to advance its replicated time, and the timer that fires then.
     tick: Option<(u64, Sleep)>,
     /// The newest message timestamp in any of the group's streams.
     latest_ns: u64,
@@ -103,7 +104,7 @@ impl GroupTime {
         self.latest_ns = self.latest_ns.max(last_ns);
     }
 
-    /// Records the trusted clock's latest jump. Returns whether it happened while this consumer engine was running.
+    /// Records the trusted clock's latest jump. Returns whether the jump happened while this consumer engine was running.
     fn record_change(&mut self, count: u64, change: Change, group_ns: u64) -> bool {
         let is_running = self.change_count.replace(count).is_some();
         self.continuous_since_ns = change.to_ns;
@@ -155,7 +156,8 @@ impl GroupTime {
                 late_ns: NOTHING_LATE,
             });
         }
-        // Only withdraw clock steps here; the proposer records them. A previous leader's step stays while others may accept it.
+        // Only withdraw clock steps here; the proposer records them. A previous leader's step stays recorded while other nodes
+        // may still accept it.
         let is_over = |step: UnconfirmedStep| self.has_seen_step || step.late_ns.1 <= to_ns;
         (!reading.is_unconfirmed && reading.recorded.is_some_and(is_over))
             .then_some(TimeChange::UnconfirmedStep(None))
@@ -211,8 +213,8 @@ impl ConsumerEngine {
         }
     }
 
-    /// After the clock has jumped back, sets back the times of the deliveries that are not in the log yet. They would miss the
-    /// group's correction, so the next leader would delay their redelivery by the whole jump.
+    /// After the clock has jumped back, sets back the times of the deliveries that are not in the log yet. These deliveries would
+    /// miss the group's correction, so the next leader would delay their redelivery by the whole jump.
     fn rewind_unproposed_deliveries(&mut self, wall_ns: u64) {
         let jump_ns = std::mem::replace(&mut self.time.previous_wall_ns, wall_ns).saturating_sub(wall_ns);
         if jump_ns <= MAX_SKEW_NS {

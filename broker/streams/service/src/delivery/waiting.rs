@@ -17,7 +17,7 @@ pub(super) struct WaitingPull {
     pub(super) to: Target,
     pub(super) requester: Bytes,
     pub(super) reader: Reader,
-    /// Requests with a higher value are served first; lower ones get only what is left.
+    /// Requests with a higher priority are served first; the others get only the remaining messages.
     pub(super) effective_priority: i64,
     pub(super) priority: Option<Box<PullPriority>>,
     pub(super) is_bare: bool,
@@ -88,7 +88,7 @@ impl WaitingPull {
         hash(self) == hash(other) && self.to.subject == other.to.subject
     }
 
-    /// Merges a further request of the same reader, whose `credit` limits their combined batch.
+    /// Merges a further request of the same reader into this one. `credit` limits their combined batch size.
     pub(super) fn merge(&mut self, other: &Self, credit: u64) {
         self.messages_left += other.messages_left.min(credit.saturating_sub(self.messages_left));
         self.expires_at = self.expires_at.max(other.expires_at);
@@ -224,7 +224,7 @@ impl PullQueue {
         self.due.filter(|_| !self.requests.is_empty())
     }
 
-    /// Makes the queue due by `at`, until the next [`refresh`](Self::refresh).
+    /// Requests a timer wake-up for the waiting requests by `at`. It holds until the next [`refresh`](Self::refresh).
     pub(super) fn wake_at(&mut self, at: SteadyTime) {
         self.due = Some(self.due.map_or(at, |due| due.min(at)));
     }
@@ -239,7 +239,7 @@ impl PullQueue {
         self.any_no_wait = self.requests.iter().any(|request| request.no_wait);
     }
 
-    /// Drops requests from the front until one's inbox has a subscriber.
+    /// Drops requests from the front of the queue until the first request's inbox has a subscriber.
     pub(super) fn drop_unsubscribed_front(&mut self, events: &dyn StreamEvents) {
         while let Some(request) = self.requests.front()
             && !events.has_interest(&request.to.account, &request.to.subject)

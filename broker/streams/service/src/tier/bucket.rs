@@ -20,7 +20,7 @@ pub trait Bucket: Debug + Send + Sync {
 
     fn get<'a>(&'a self, key: &'a str, range: Range<u64>) -> BoxFuture<'a, Result<Bytes, BucketError>>;
 
-    /// Succeeds if the object does not exist.
+    /// Deletes an object. Also succeeds if the object does not exist.
     fn delete<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<(), BucketError>>;
 
     /// Lists the first [`MAX_LISTED_OBJECTS`] objects in `directory` whose keys sort after the key `after`, which may be empty.
@@ -33,7 +33,7 @@ pub trait Bucket: Debug + Send + Sync {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListedObject {
-    /// Includes the directory.
+    /// The object's key, including its directory.
     pub key: String,
     pub size: u64,
 }
@@ -44,7 +44,7 @@ pub enum BucketError {
     NotFound,
     #[error("the object is corrupt")]
     Corrupt,
-    /// The text is logged, so it must not contain credentials.
+    /// Any other failure. The text is logged, so it must not contain credentials.
     #[error("{0}")]
     Failed(String),
 }

@@ -9,7 +9,7 @@ use crate::Streams;
 use crate::command::{ObjectName, StreamId, TierObject};
 use crate::machine::BlockRef;
 
-/// Maximum damaged objects that a node lists. The alarm is the same for more.
+/// Maximum damaged objects that a node tracks. Further ones are not recorded; the alarm is already raised.
 const MAX_DAMAGED: usize = 10_000;
 
 #[derive(Default)]
@@ -29,7 +29,7 @@ impl Damage {
         self.block.name
     }
 
-    /// Names the object and its records. A record's offset is its sequence minus one.
+    /// Describes the damaged object and its range of offsets. A record's offset is its sequence minus one.
     pub(super) fn describe(&self, streams: &Streams) -> String {
         let owner = match streams.by_id(self.stream) {
             Some(stream) => format!("stream {:?} of account {:?}", stream.name(), stream.account()),
@@ -55,7 +55,8 @@ impl Damage {
                 let has_messages = view
                     .stream(self.stream)
                     .is_some_and(|stream| stream.has_objects() && stream.oldest_seq() <= self.block.last_seq);
-                // If the object's row cannot be read, the alarm stays.
+                // If the object's row in the state store cannot be read, assume that the object is still needed, so that the
+                // alarm stays.
                 has_messages && view.has_object(self.stream, self.block.name).unwrap_or(true)
             })
         })
@@ -75,7 +76,7 @@ impl DamagedObjects {
         }
     }
 
-    /// Records that a block could be read.
+    /// Clears an object's damage record after the block that had failed was read successfully.
     pub(super) fn clear(&self, block: &BlockRef) {
         let mut damaged = self.0.lock();
         if damaged
@@ -103,7 +104,7 @@ impl DamagedObjects {
 }
 
 impl Tier {
-    /// Checks consecutive objects against a listing. Returns the sequence after those that it has covered.
+    /// Checks consecutive objects against a bucket listing. Returns the sequence that follows the last object checked.
     pub(super) async fn check_objects(
         &self,
         client: &Client,
@@ -131,7 +132,7 @@ impl Tier {
             match sizes.get(&object.name.to_string()) {
                 Some(size) if *size >= object.size() => {}
                 Some(_) => self.damaged.record(stream, last_block, &BucketError::Corrupt),
-                // Retired objects may have filled the listing, so only a read proves that this one is missing.
+                // Objects that await deletion may have filled the listing, so only a read proves that this object is missing.
                 None => {
                     if let Err(error @ BucketError::Failed(_)) = self.download(stream, last_block, None).await
                     {
@@ -168,7 +169,7 @@ impl Tier {
     /// Reads the damaged objects again, which clears the alarm for those that were restored.
     pub(super) async fn retry_damaged(&self) {
         for Damage { stream, block, .. } in self.damaged.all() {
-            // The download records its own outcome.
+            // The result is not needed: the download itself records or clears the damage.
             let _ = self.download(stream, block, None).await;
         }
     }

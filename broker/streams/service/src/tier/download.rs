@@ -12,13 +12,13 @@ use super::{BucketError, Client, Tier};
 use crate::command::StreamId;
 use crate::machine::{Block, BlockRef, BlockRequest};
 
-/// Time that a get or a lookup waits for downloads. NATS clients give up after 5 s.
+/// Maximum time that a message get or a lookup waits for downloads. NATS clients give up after 5 s.
 pub(crate) const DOWNLOAD_WAIT: Duration = Duration::from_secs(4);
-/// Time for which a failed download is reported instead of repeated.
+/// Time after a failed download during which requests for the block get that failure, instead of a new download.
 pub(crate) const DOWNLOAD_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Maximum blocks that are downloading, waiting for memory, or have just failed.
 const MAX_DOWNLOADS: usize = 1024;
-/// The least memory that a download is charged, which also bounds the number of connections.
+/// The minimum memory charged for a download, which also bounds the number of connections to the bucket.
 pub(super) const MIN_DOWNLOAD_KIB: u32 = 1024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,7 +56,7 @@ impl Download {
 
     /// Waits for the end of the download, and returns whether it succeeded. Cancel safe.
     pub async fn finish(mut self) -> bool {
-        // An error means that the node is stopping.
+        // A closed progress channel means that the node is stopping.
         let _ = self.0.wait_for(|progress| *progress != Progress::Running).await;
         self.is_cached()
     }
@@ -87,7 +87,8 @@ impl Tier {
         } else {
             downloads.get(&request.block).cloned()
         };
-        // A reader that reaches a block which was read ahead is sequential. Any other gets one block more, to find out.
+        // A reader that reaches a prefetched block is reading sequentially, and gets the full read-ahead. For any other reader,
+        // one block is prefetched, to detect sequential reads.
         let ahead = if known.is_some() { request.ahead.len() } else { 1 };
         let download = match known {
             Some(download) => download,
@@ -118,7 +119,7 @@ impl Tier {
         download
     }
 
-    /// A read-ahead brings its `memory`. A download for a waiting reader queues for it.
+    /// Starts downloading a block. A read-ahead passes the `memory` that it has reserved; any other download waits for memory.
     fn start_download(
         self: &Arc<Self>,
         client: &Client,
@@ -170,7 +171,8 @@ impl Tier {
             .await;
         let decoded = match data {
             Ok(data) => Block::decode(&block, &data).ok_or(BucketError::Corrupt),
-            // This node may be looking in the wrong bucket.
+            // While the bucket is unavailable, a missing object does not count as damaged: this node may be using the wrong
+            // bucket.
             Err(error @ BucketError::NotFound) if !self.is_available() => {
                 Err(BucketError::Failed(error.to_string()))
             }

@@ -8,7 +8,7 @@ use crate::machine::{BlockRef, TierPlan, View};
 impl Pass<'_> {
     /// Evicts the messages that are due, up to the first object that cannot be read. Returns whether it evicted any.
     ///
-    /// Each object is checked here, because the periodic check is rare, and its findings do not outlast a leader.
+    /// Each object is checked here, because the periodic check is rare, and its findings are lost when the leader changes.
     pub(super) async fn evict(&self, plan: &TierPlan) -> Result<bool, Failure> {
         let Some(due_below) = plan.evict_below.filter(|_| self.tier.is_available()) else {
             return Ok(false);
@@ -31,7 +31,7 @@ impl Pass<'_> {
         Ok(confirmed_below.is_some())
     }
 
-    /// Whether the object's end can be read, and no damage to it is known.
+    /// Whether the object's last byte can be read from the bucket, and the object is not known to be damaged.
     async fn is_in_bucket(&self, object: &TierObject) -> bool {
         if self.tier.damaged.contains(object.name) {
             return false;
@@ -41,14 +41,15 @@ impl Pass<'_> {
         if self.client.bucket.get(&key, last_byte).await.is_ok() {
             return true;
         }
-        // A download tells damage from an outage, and raises the matching alarm.
+        // Downloading a block distinguishes a damaged object from an outage, and raises the matching alarm.
         match BlockRef::all(object).last() {
             Some(block) => self.tier.download(self.stream, block, None).await.is_ok(),
             None => false,
         }
     }
 
-    /// Withdraws a damaged object whose messages are all local, so that they are uploaded again. Returns whether there was one.
+    /// Withdraws a damaged object whose messages are all still local, so that they are uploaded again. Returns whether it
+    /// withdrew one.
     pub(super) async fn withdraw_damaged(&self, plan: &TierPlan) -> Result<bool, Failure> {
         for damage in self.tier.damaged.of_stream(self.stream, plan.first_local_seq) {
             let name = damage.name();

@@ -1,4 +1,5 @@
-//! The task that starts the passes over the partitions that this node leads. It runs only with a bucket.
+//! The task that schedules maintenance passes over the tiered partitions that this node leads. It runs only if the node has a
+//! bucket.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Weak};
@@ -20,11 +21,12 @@ use crate::machine::StreamState;
 use crate::replica_manager::replica::Replica;
 
 pub(super) const INTERVAL: Duration = Duration::from_secs(2);
-/// The longest time between two passes over a partition that does not change, and between two reads of a damaged object.
+/// The longest time between two maintenance passes over a partition that does not change, and between two reads of a damaged
+/// object.
 pub(super) const MAX_IDLE: Duration = Duration::from_secs(60);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// The state of a partition whose change can make work due before time does.
+/// The parts of a partition's state whose change triggers a maintenance pass before the scheduled time.
 #[derive(PartialEq)]
 struct Fingerprint {
     oldest_seq: u64,
@@ -32,9 +34,9 @@ struct Fingerprint {
     config: Arc<StreamConfig>,
 }
 
-/// When a partition gets its next pass.
+/// When a partition gets its next maintenance pass.
 struct Schedule {
-    /// The partition as of its last successful pass. `None` after a failure.
+    /// The partition's state as of its last successful maintenance pass. `None` after a failure.
     seen: Option<Fingerprint>,
     due: Instant,
     backoff: Backoff,
@@ -42,10 +44,10 @@ struct Schedule {
     is_running: bool,
 }
 
-/// A pass that has ended.
+/// The result of a maintenance pass.
 struct Finished {
     stream: StreamId,
-    /// `None` if it failed.
+    /// The partition's state at the start of the pass; `None` if the pass failed.
     seen: Option<Fingerprint>,
     check: CheckCursor,
 }
@@ -104,7 +106,8 @@ impl Fingerprint {
         }
     }
 
-    /// The time that an unchanged partition can wait. Short settings shorten it, so that they take effect in time.
+    /// The time that an unchanged partition can wait for its next maintenance pass. It is at most half of each configured
+    /// interval, so that short intervals take effect in time.
     fn idle_time(&self, options: &TierOptions) -> Duration {
         let local_age = self
             .config
@@ -221,12 +224,13 @@ async fn schedule_passes(streams: Weak<Streams>, options: TierOptions) {
                     schedule.backoff.reset();
                     seen.idle_time(&options)
                 }
-                // Each failed upload leaves an object to delete. During an outage, none is attempted.
+                // Back off, because each failed upload leaves an object to delete. During an outage no upload is attempted, so no
+                // backoff is needed.
                 None if tier.is_available() => schedule.backoff.next_delay(),
                 None => INTERVAL,
             };
             schedule.due = Instant::now() + wait.saturating_sub(INTERVAL);
-            // The partition may have changed during the pass, so it is also looked at now.
+            // The partition may have changed during the pass, so it is also checked right away.
             timers.extend([Instant::now(), schedule.due].map(|at| (at, finished.stream)));
             schedule.seen = finished.seen;
             schedule.check = finished.check;

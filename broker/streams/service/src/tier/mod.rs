@@ -38,7 +38,7 @@ use crate::command::StreamId;
 use crate::machine::{BlockCache, is_remote_index};
 use bucket::MeteredBucket;
 
-/// The threads that encrypt, copy and verify objects.
+/// Number of threads that encrypt, copy and verify objects.
 const THREADS: usize = 2;
 /// Interval between log lines about the same failure.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
@@ -46,27 +46,27 @@ const LOG_INTERVAL: Duration = Duration::from_secs(30);
 #[derive(Clone, Debug)]
 pub struct TierOptions {
     pub bucket: Arc<dyn Bucket>,
-    /// Half of it caches blocks, a quarter is for downloads in flight, and a quarter for uploads.
+    /// The memory budget of tiered storage. Half caches blocks, a quarter is for downloads in flight, and a quarter for uploads.
     pub memory_bytes: usize,
-    /// The size at which an object is uploaded. An eighth of `memory_bytes` caps it.
+    /// The backlog size at which an object is uploaded, capped at an eighth of `memory_bytes`.
     pub object_bytes: usize,
-    /// The age at which a smaller object is uploaded.
+    /// The backlog age at which an object smaller than `object_bytes` is uploaded.
     pub upload_interval: Duration,
-    /// The time between retiring an object and deleting it, in which readers and late PUTs finish.
+    /// The time between marking an object for deletion (retiring it) and deleting it, in which readers and late PUTs finish.
     pub delete_delay: Duration,
     /// Interval between checks that a partition's objects exist.
     pub check_interval: Duration,
 }
 
 impl TierOptions {
-    /// The memory for uploads, and that for downloads in flight.
+    /// The memory budget for uploads in flight, in KiB. Downloads have a separate budget of the same size.
     fn transfer_kib(&self) -> u32 {
         let kib = u32::try_from(self.memory_bytes / 4 / 1024).unwrap_or(u32::MAX);
         kib.max(download::MIN_DOWNLOAD_KIB)
     }
 }
 
-/// A node's part of tiered storage. It exists without a bucket too, to report the reads that would need one.
+/// A node's tiered storage state. It exists even without a bucket, to report the reads that would need one.
 #[derive(Default)]
 pub(crate) struct Tier {
     blocks: Arc<BlockCache>,
@@ -77,7 +77,7 @@ pub(crate) struct Tier {
     failure: Mutex<Option<String>>,
     read_failure: Mutex<Option<ReadFailure>>,
     failure_log: Mutex<LogThrottle>,
-    /// The partitions that this node leads.
+    /// The last maintenance report of each partition that this node leads.
     reports: Mutex<BTreeMap<StreamId, partition::Report>>,
     maintenance: Mutex<Option<JoinHandle<()>>>,
 }
@@ -92,7 +92,7 @@ struct Client {
     bucket: MeteredBucket,
     options: TierOptions,
     probes: Mutex<probe::Probes>,
-    /// `None` only while it is dropped.
+    /// The runtime for bucket requests; `None` only while the client is being dropped.
     runtime: Option<Runtime>,
     /// One permit for each KiB that may be uploading.
     upload_memory: Semaphore,
@@ -149,7 +149,7 @@ impl Tier {
         &self.blocks
     }
 
-    /// The payload of a log entry or a downloaded block, if it is in memory.
+    /// The payload of a log entry or a downloaded block, if that entry or block is in memory.
     #[inline]
     pub(crate) fn cached_entry(
         &self,

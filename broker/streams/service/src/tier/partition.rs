@@ -1,7 +1,8 @@
-//! Maintains one partition's tier on its leader: evicts, retires, deletes, checks and uploads until nothing is due.
+//! Maintains one partition's tiered storage on its leader: evicts local messages, and retires, deletes, checks and uploads
+//! objects until nothing is due.
 //!
-//! Every step is safe on a former leader too. It deletes only what a committed row has retired, and the state machine refuses
-//! an outdated upload.
+//! Every step is safe on a former leader too: only objects whose retirement is committed are deleted, and the state machine
+//! refuses an outdated upload.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +18,7 @@ use crate::replica_manager::replica::Replica;
 use crate::{Streams, from_storage};
 
 const MAX_CONCURRENT_DELETES: usize = 8;
-/// Time that a new leader waits before it checks a partition's objects, and that a failed check waits.
+/// Delay before a new leader first checks a partition's objects, and before a failed check is retried.
 const FIRST_CHECK_DELAY: Duration = Duration::from_secs(60);
 
 #[derive(Debug, thiserror::Error)]
@@ -28,7 +29,7 @@ pub(super) enum Failure {
     Stream(#[from] Error),
 }
 
-/// What the last pass over a partition has found.
+/// The results of the last maintenance pass over a partition.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Report {
     pub(super) usage: TierUsage,
@@ -52,7 +53,7 @@ impl CheckCursor {
     }
 }
 
-/// One pass over a partition.
+/// One maintenance pass over a tiered partition.
 pub(super) struct Pass<'a> {
     pub(super) streams: &'a Streams,
     pub(super) tier: &'a Tier,
@@ -62,7 +63,7 @@ pub(super) struct Pass<'a> {
 }
 
 impl Pass<'_> {
-    /// Returns whether everything that was due has been done.
+    /// Runs maintenance steps until none is due. Returns whether all of them succeeded.
     pub(super) async fn run(&self, check: &mut CheckCursor) -> bool {
         let result = loop {
             match self.step(check).await {
@@ -92,7 +93,7 @@ impl Pass<'_> {
         result.is_ok()
     }
 
-    /// Does one bounded step of each kind that is due. Returns whether there was any.
+    /// Does one bounded step of each kind of maintenance that is due. Returns whether any was due.
     async fn step(&self, check: &mut CheckCursor) -> Result<bool, Failure> {
         let options = &self.client.options;
         let now_ns = self.streams.wall_ns();
@@ -104,7 +105,8 @@ impl Pass<'_> {
         let plan = self.replica.lookup(query).await?;
         self.tier.reports.lock().entry(self.stream).or_default().usage = plan.usage;
 
-        // A move copies the rows, and would have to start again after each change.
+        // Skip a partition that is moving: the move copies the rows that describe its objects, and would restart after each
+        // change.
         let record = self.streams.meta.with(|catalog| catalog.get(self.stream));
         let stays = record
             .is_some_and(|record| record.group == self.replica.number() && record.moves.current().is_none());
@@ -150,7 +152,8 @@ impl Pass<'_> {
     }
 
     async fn delete(&self, objects: Vec<RetiredObject>) -> Result<(), Failure> {
-        // An outdated replica of the metadata group could take a new tier for one that was disowned.
+        // Read current metadata: an outdated replica could mistake a new tier for one that a recovery disowned, and keep its
+        // objects.
         self.streams.cluster().barrier().await?;
         self.client.check_marker(self.streams).await?;
         let mut keys = Vec::new();
@@ -184,7 +187,7 @@ impl Pass<'_> {
                 cursor.due = Instant::now() + interval;
                 cursor.next_seq = 0;
             }
-            // A bucket that refuses listings can still take uploads.
+            // A failed check does not fail the pass, because a bucket that refuses listings can still take uploads.
             Err(error) => {
                 self.tier
                     .record_read_failure("check a partition's objects", &error);

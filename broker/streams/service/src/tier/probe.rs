@@ -1,7 +1,7 @@
-//! Finds out whether this node can use the bucket, and whether that is the same one as on the other nodes.
+//! Finds out whether this node can use the bucket, and whether the other nodes use the same bucket.
 //!
-//! Before its first upload, a cluster writes a *marker* object and records its random name in the metadata. A node that cannot read
-//! the marker has another bucket or prefix, and neither uploads nor deletes.
+//! Before its first upload, a cluster writes a *marker* object and records its random name in the metadata. A node that cannot
+//! read the marker has another bucket or prefix, and neither uploads nor deletes.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -17,13 +17,13 @@ use crate::meta::{MetaCommand, TierChange};
 
 /// Time for which a failed read keeps the alarm raised. A stalled reader retries sooner.
 const READ_ALARM_TIME: Duration = Duration::from_secs(4);
-/// Time for which a successful probe answers a peer's question.
+/// Time for which a successful probe is reused when a peer asks whether this node can use the bucket.
 const PROBE_VALIDITY: Duration = Duration::from_secs(5);
 
 /// What this node's probes have found.
 #[derive(Default)]
 pub(super) struct Probes {
-    /// The last marker that was read.
+    /// The ID of the last marker object that this node read from the bucket.
     marker: Option<u64>,
     /// When the last successful probe started.
     succeeded_at: Option<Instant>,
@@ -49,13 +49,13 @@ impl Client {
         deleted
     }
 
-    /// The cluster's marker, unless this node has read it.
+    /// The ID of the cluster's marker object, unless this node has already read that object.
     fn unread_marker(&self, streams: &Streams) -> Option<u64> {
         let marker = streams.meta.with_tiers(|tiers| tiers.marker())?;
         (self.probes.lock().marker != Some(marker)).then_some(marker)
     }
 
-    /// Checks that the bucket has the cluster's marker, if there is one.
+    /// Checks that the bucket holds the cluster's marker object, if the cluster has one.
     pub(super) async fn check_marker(&self, streams: &Streams) -> Result<(), BucketError> {
         let Some(marker) = self.unread_marker(streams) else {
             return Ok(());
@@ -74,7 +74,7 @@ impl Client {
         }
     }
 
-    /// Gives the cluster a marker, unless it has one.
+    /// Writes a marker object to the bucket and records it in the metadata, unless the cluster already has one.
     pub(super) async fn create_marker(&self, streams: &Streams) -> Result<(), Failure> {
         let recorded = || streams.meta.with_tiers(|tiers| tiers.marker());
         if recorded().is_some() {
@@ -94,12 +94,12 @@ impl Client {
 }
 
 impl Tier {
-    /// Whether this node has a bucket, and no request to it is known to fail.
+    /// Whether this node has a bucket, and no request to the bucket is known to fail.
     pub(crate) fn has_working_bucket(&self) -> bool {
         self.client.is_some() && self.is_available()
     }
 
-    /// Whether a probe has just succeeded. If not, one is started, so the caller should ask again.
+    /// Whether a bucket probe has succeeded recently. If not, a new probe is requested, so the caller should ask again.
     pub(crate) fn confirm_bucket(&self) -> bool {
         let Some(client) = &self.client else { return false };
         let is_available = self.is_available();
@@ -136,7 +136,7 @@ impl Tier {
     }
 }
 
-/// Probes the bucket at startup, after each failure and for peers, and reads damaged objects again now and then.
+/// Probes the bucket at startup, after each failure and at a peer's request, and periodically rereads damaged objects.
 pub(super) async fn watch_bucket(streams: Weak<Streams>) {
     let mut retry_at = Instant::now();
     while let Some(streams) = streams.upgrade() {

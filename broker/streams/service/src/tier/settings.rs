@@ -10,8 +10,8 @@ impl Streams {
         self.options.tier.is_some()
     }
 
-    /// Checks a new stream's configuration, or an update of `before`. Without a bucket, a topic's tiering settings have no effect and
-    /// are accepted. A topic that got a conflict that way can still be updated.
+    /// Checks a new stream's configuration, or an update of `before`. Without a bucket, a topic's tiering settings have no effect
+    /// and are accepted. A topic that got conflicting settings that way can still be updated.
     pub(crate) fn check_tiering(
         &self,
         account: &str,

@@ -10,7 +10,7 @@ pub struct TierStatus {
     pub is_configured: bool,
     /// The tiered partitions that this node leads, as of their last maintenance.
     pub partitions: Vec<PartitionUsage>,
-    /// One item for each operation; empty without a bucket.
+    /// Request counts for each bucket operation; empty without a bucket.
     pub requests: Vec<RequestCounts>,
     /// The size of the downloaded blocks in memory.
     pub cache_bytes: u64,

@@ -33,14 +33,14 @@ pub(super) async fn sweep(streams: &Streams, client: &Client) -> Result<(), Fail
 }
 
 impl Client {
-    /// Deletes the keys that are names of this tier's objects. A listing can have others: files that somebody has put into the
-    /// directory, and with some stores the directories that follow it.
+    /// Deletes the objects of one tier (a partition's directory in the bucket). Other keys in the listing are kept: files that
+    /// somebody has put into the directory and, with some stores, the directories that follow it.
     async fn delete_objects_of(&self, tier: u64) -> Result<(), BucketError> {
         let directory = ObjectName::directory(tier);
         let mut after = String::new();
         loop {
             let listed = self.bucket.list(&directory, &after).await?;
-            // A folder's object is listed without its slash, so its key can be the directory's name.
+            // A directory placeholder object is listed without its trailing slash, so a key can equal the directory's name.
             let mut keys: Vec<String> = listed
                 .into_iter()
                 .map(|object| object.key)

@@ -11,9 +11,10 @@ use crate::error::Error;
 use crate::machine::{Block, BlockRef, ObjectBuilder, TierPlan};
 use crate::meta::{MetaCommand, TierChange};
 
-/// The least size that is uploaded because of its age. Each PUT costs money, and most partitions are slow.
+/// The minimum backlog that is uploaded because of its age. Each PUT costs money, and most partitions have little traffic.
 const MIN_OBJECT_BYTES: usize = 1 << 20;
-/// The blocks that one request reads back. jemalloc does not reuse buffers of 8 MiB or more, so each would cause page faults.
+/// Number of blocks that one request reads back to verify an upload. jemalloc does not reuse buffers of 8 MiB or more, so each
+/// such buffer would cause page faults.
 const BLOCKS_PER_VERIFICATION: usize = 4;
 const MAX_CONCURRENT_UPLOADS: u32 = 16;
 
@@ -31,7 +32,8 @@ pub(super) fn is_due(plan: &TierPlan, options: &TierOptions, now_ns: u64) -> boo
 }
 
 impl Pass<'_> {
-    /// Uploads the next object. It is in memory once at a time: until it is written, and again while it is read back.
+    /// Uploads the next object. At most one copy of it is in memory at a time: first for the write, and then for the verifying
+    /// read.
     pub(super) async fn upload(&self, plan: &TierPlan) -> Result<(), Failure> {
         let options = &self.client.options;
         // The backlog is an estimate, and grows while the upload waits for memory.
@@ -62,8 +64,8 @@ impl Pass<'_> {
         self.propose(TierStep::Commit(object)).await
     }
 
-    /// Returns the partition's tier, and registers one first if necessary. The metadata group outlives the partition, and can
-    /// thus have its objects deleted.
+    /// Returns the partition's tier ID, which names its directory in the bucket, and registers one first if necessary. The
+    /// metadata group holds the ID, so that the objects can be deleted after the partition is gone.
     async fn own_tier(&self) -> Result<u64, Error> {
         let stream = self.stream;
         let registered = || self.streams.meta.with_tiers(|tiers| tiers.of_stream(stream));
@@ -80,7 +82,7 @@ impl Pass<'_> {
         registered().ok_or(Error::NotAvailable)
     }
 
-    /// Reads an object's messages, one block per read, so that other readers get the threads in between.
+    /// Reads an object's messages, one block per read, so that other reads can use the reader threads in between.
     async fn build(&self, name: ObjectName, max_bytes: usize) -> Result<ObjectBuilder, Error> {
         let mut builder = ObjectBuilder::new(self.stream, name, max_bytes);
         loop {

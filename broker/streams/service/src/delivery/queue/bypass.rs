@@ -1,8 +1,8 @@
 //! Keeps a queue delivering while its dead letters are refused, with bounded memory.
 //!
 //! During such a *bypass*, expired messages that the engine has no room to track stay in the stream. The queue is served
-//! [out of order](super::priorities), and its readers skip them. The scan of the queue's head has its own position, and
-//! dead-letters them in order as room becomes free. This state is not persisted.
+//! [out of order](super::priorities), and its readers skip the expired messages. The scan of the queue's head has its own
+//! position, and dead-letters these messages in order as room becomes free. This state is not persisted.
 
 use crate::delivery::ConsumerEngine;
 use crate::delivery::consumer::Consumer;
@@ -15,7 +15,8 @@ impl Consumer {
             .is_some_and(|priorities| priorities.has_separate_head())
     }
 
-    /// Ends a bypass if no dead letter is left. Call it when the head of the queue is alive.
+    /// Ends a [bypass](self) if no message awaits dead-lettering. Must be called when the queue's first ready message is
+    /// deliverable.
     pub(super) fn end_bypass_if_drained(&mut self) {
         if let Some(queue) = self.kind.queue_mut()
             && let Some(priorities) = &mut queue.priorities
@@ -27,7 +28,8 @@ impl Consumer {
 }
 
 impl ConsumerEngine {
-    /// Starts a bypass if the queue's dead letters are stalled. Returns whether the queue is in one, and has no room for more.
+    /// Starts a [bypass](self), in which readers skip expired messages, if the queue's dead-lettering is stalled. Returns whether
+    /// the queue is in a bypass and has no room for more dead letters.
     pub(super) fn bypass_stalled_dead_letters(&mut self, key: ConsumerKey) -> bool {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return false;

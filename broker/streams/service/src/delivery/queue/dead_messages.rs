@@ -27,11 +27,11 @@ const MAX_CHECKS_PER_SCAN: usize = 256;
 
 /// Slack for commit latency, so that a message with a very short TTL still reaches a reader that was waiting for it.
 const EXPIRY_SLACK_NS: u64 = 50_000_000;
-/// Age below which a message does not expire while it is being committed and delivered, if a consumer had capacity when it was
-/// published.
+/// Age below which a message does not expire while it is being committed and delivered, if a reader had capacity when the message
+/// was published.
 const COMMIT_GRACE_NS: u64 = 5_000_000_000;
-/// Minimum credit, in messages, at which a client is assumed to pull again as soon as its request is filled. Its demand is then
-/// assumed to last for `REFILL_NS` more.
+/// Minimum credit, in messages, at which a client is assumed to pull again as soon as its request is filled. The client's demand
+/// is then assumed to last for `REFILL_NS` more.
 const WIDE_WINDOW: u64 = 128;
 const REFILL_NS: u64 = 500_000_000;
 
@@ -43,7 +43,7 @@ pub(in crate::delivery) struct DeadLetterState {
     pub(in crate::delivery) awaiting_dead_letter: BTreeMap<u64, DeadMessage>,
     /// Whether a batch of dead letters is in flight.
     pub(super) is_sending: bool,
-    /// Earliest time for sending the next batch.
+    /// Earliest time for sending the next batch of dead letters.
     pub(in crate::delivery) not_before: SteadyTime,
     /// Sequence and per-message TTL of the first ready message, once it has been read.
     pub(in crate::delivery) head_ttl: Option<(u64, Option<u64>)>,
@@ -51,9 +51,9 @@ pub(in crate::delivery) struct DeadLetterState {
     head_expiry: Option<SteadyTime>,
     sizes: UnreadySizes,
     pub(super) padding: Padding,
-    /// Time since which consumers have had capacity without interruption.
+    /// Wall time since which the queue's readers have had capacity for messages without interruption.
     demand_since: WallTime,
-    /// The last pull request had a credit of at least `WIDE_WINDOW`, so another is expected as soon as it is filled.
+    /// Whether the last pull request had a credit of at least `WIDE_WINDOW`, so that another is expected as soon as it is filled.
     expects_refill: bool,
     /// The queue counts as used until this time.
     pub(super) used_until: SteadyTime,
@@ -61,7 +61,7 @@ pub(in crate::delivery) struct DeadLetterState {
     pub(super) has_readers: bool,
     /// Dead messages per cause since the last report.
     pub(super) death_counts: Vec<(DeadLetterCause, u64)>,
-    /// The ready messages that were dropped in this turn, while tracing is on.
+    /// The ready messages that were dropped in this turn of the event loop. Collected only while tracing is on.
     pub(in crate::delivery) losses: Vec<Loss>,
 }
 
@@ -69,7 +69,7 @@ pub(in crate::delivery) struct DeadLetterState {
 #[derive(Debug)]
 pub(in crate::delivery) struct DeadMessage {
     pub(super) cause: DeadLetterCause,
-    /// Reply subject of the client that rejected it, which gets a confirmation once it is removed.
+    /// Reply subject of the client that rejected the message. The client gets a confirmation once the message is removed.
     pub(in crate::delivery) reply: Option<Bytes>,
 }
 
@@ -127,7 +127,7 @@ impl DeadLetterState {
         self.head_ttl.is_none() || self.policy.max_msgs.or(self.policy.max_bytes).is_some()
     }
 
-    /// Has the first ready message checked at this monotonic time, if it has a TTL.
+    /// Schedules the expiry check of the first ready message for `at`, if that message has a TTL.
     pub(in crate::delivery) fn check_head_at(&mut self, at: SteadyTime) {
         self.head_expiry = self.head_expiry.and(Some(at));
     }
@@ -146,12 +146,13 @@ impl DeadLetterState {
         [self.head_expiry, retry, usage_check].into_iter().flatten().min()
     }
 
-    /// Whether further ready messages must stay in the queue when they die.
+    /// Whether the limit on messages awaiting dead-lettering is reached, so that further dead messages must stay in the queue.
     pub(in crate::delivery) fn is_full(&self) -> bool {
         self.awaiting_dead_letter.len() >= MAX_AWAITING_DEAD_LETTER
     }
 
-    /// Whether the destination has refused the last batch, or is far behind the expired messages that deliveries come across.
+    /// Whether dead-lettering is stalled: the destination refused the last batch, or twice the limit of messages await
+    /// dead-lettering.
     pub(in crate::delivery) fn is_stalled(&self, now: SteadyTime) -> bool {
         self.not_before > now || self.awaiting_dead_letter.len() >= 2 * MAX_AWAITING_DEAD_LETTER
     }
@@ -165,7 +166,7 @@ impl DeadLetterState {
         !self.is_sending && !self.awaiting_dead_letter.is_empty() && self.not_before <= now
     }
 
-    /// Excludes a message from the ready bytes. Without a `size`, uses the one recorded earlier.
+    /// Excludes a message from the ready bytes. Without a `size`, uses the size recorded earlier.
     pub(in crate::delivery) fn mark_unready(&mut self, seq: u64, size: Option<u32>) {
         let size = size
             .map(|size| self.padding.weight(seq, size))
@@ -270,7 +271,8 @@ pub(super) fn scan_head(
         0
     };
     let awaits_claims = consumer.awaits_claims();
-    // A delivery checks the message's own TTL anyway, except that a bypass leaves expired messages to this scan.
+    // Read the message's own TTL only if no delivery will check it: no reader is waiting, or readers skip expired messages in a
+    // bypass.
     let needs_ttl = wanted == 0 || consumer.is_bypassing();
     let Some(dead) = consumer.kind.dead_letters_mut() else {
         return Ok(HeadScan::Alive);
@@ -311,7 +313,7 @@ pub(super) fn scan_head(
             return Ok(HeadScan::Alive);
         }
         // Defer dead-lettering while too many messages await it, or until owners have claimed the previous leader's deliveries,
-        // so that that leader's dead letters keep their place in the order.
+        // so that the previous leader's dead letters keep their order.
         if policy.has_dead_letter_target && (awaits_claims || dead.is_full()) {
             // A message that is only in excess, not expired, stays deliverable while it cannot be dead-lettered.
             return Ok(if is_expired {
@@ -413,7 +415,8 @@ impl Consumer {
             })
     }
 
-    /// Tracks continuous demand. Must be called before a request with this `credit` is admitted.
+    /// Records since when readers have had capacity without interruption. Must be called before a request with this `credit` is
+    /// admitted.
     pub(super) fn record_demand(&mut self, credit: u64, wall: WallTime) {
         let is_new = !self.has_demand(wall);
         if let Some(dead) = self.kind.dead_letters_mut() {
@@ -439,7 +442,7 @@ impl Consumer {
         }
     }
 
-    /// Handles the death of a ready message: schedules it for dead-lettering, or drops it.
+    /// Discards a ready message that has expired or exceeds a length limit: schedules it for dead-lettering, or drops it.
     pub(super) fn discard_ready(&mut self, pick: &Pick, cause: DeadLetterCause, now: Now) {
         let seq = pick.position.seq;
         let keeps = self
@@ -459,7 +462,7 @@ impl Consumer {
             return self.discard_pending(seq, cause, None);
         }
         if keeps {
-            // Record it as delivered, so that a new leader knows that it is still in the stream.
+            // Record the message as delivered, so that a new leader knows that it is still in the stream.
             self.record_delivery(pick, now);
             return self.discard_pending(seq, cause, None);
         }
@@ -485,7 +488,7 @@ impl Consumer {
         self.update_ack_floor();
     }
 
-    /// Handles the death of a delivered message: schedules it for dead-lettering, or drops it.
+    /// Discards a delivered message for this `cause`: schedules it for dead-lettering, or drops it.
     pub(in crate::delivery) fn discard_pending(
         &mut self,
         seq: u64,

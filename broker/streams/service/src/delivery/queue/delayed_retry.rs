@@ -14,7 +14,7 @@ use crate::instants::SteadyTime;
 const MAX_DELAYED: usize = 65_536;
 
 impl ConsumerEngine {
-    /// Holds back a message whose delivery has ended.
+    /// Delays the redelivery of a message whose delivery has ended.
     pub(in crate::delivery) fn delay_retry(&mut self, key: ConsumerKey, seq: u64, delay_ns: u64) {
         self.defer_redelivery(key, seq, delay_ns);
         if let Some(consumer) = self.consumers.get_mut(&key)
@@ -56,7 +56,7 @@ impl Consumer {
         );
     }
 
-    /// The delay that the queue's policy asks for after a delivery has ended in this way.
+    /// The retry delay that the queue's policy sets for a delivery that ended with `end`; `None` for an immediate redelivery.
     pub(in crate::delivery) fn retry_delay_ns(
         &self,
         seq: u64,
@@ -74,7 +74,8 @@ impl Consumer {
         match end {
             DeliveryEnd::Failed => retry.delays_failed.then_some(delay_ns),
             DeliveryEnd::Returned | DeliveryEnd::Released => retry.delays_returned.then_some(delay_ns),
-            // Before format 8, only its near deadline shows that a previous leader was delaying the message.
+            // Before format version 8, only a deadline within the retry delay shows that a previous leader was delaying the
+            // message.
             DeliveryEnd::Interrupted => {
                 Some(unacked.remaining_ns(now)).filter(|left_ns| (1..=delay_ns).contains(left_ns))
             }

@@ -1,4 +1,4 @@
-//! The engine's part of queues: consumers whose deliveries have [owners], and whose messages can die.
+//! Queue consumers: their deliveries have [owners], and their messages can expire or be dead-lettered.
 
 pub(super) mod bypass;
 pub(super) mod dead_messages;
@@ -25,7 +25,7 @@ use crate::instants::SteadyTime;
 pub(super) struct QueueConsumer {
     pub(super) owners: Owners,
     pub(super) dead_letters: DeadLetterState,
-    /// Set if the queue delivers out of stream order, because of priorities, selectors or a [bypass].
+    /// Set if the queue delivers out of stream order, because of priorities, selectors or a [bypass] of stalled dead letters.
     pub(super) priorities: Option<Box<Priorities>>,
     /// Set if the queue has a single active consumer.
     single_active: Option<Box<SingleActive>>,

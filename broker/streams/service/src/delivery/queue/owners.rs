@@ -1,6 +1,7 @@
 //! Ownership of queue deliveries: a delivered message belongs to the inbox that it was sent to. When that inbox loses its
-//! subscriber, the message is requeued in its original position, regardless of the ack wait. That delivery is not charged: a
-//! reader reports the loss of its client itself, so it is the reader's node that has failed.
+//! subscriber, the message is requeued in its original position, regardless of the ack wait. That delivery does not count towards
+//! the delivery limit: a reader reports the loss of its client itself, so a lost subscriber means that the reader's node has
+//! failed.
 //!
 //! Ownership is not persisted. After a leader change, owners claim their messages, and the unclaimed ones are requeued.
 
@@ -22,21 +23,21 @@ use crate::instants::SteadyTime;
 use crate::machine::StreamState;
 use crate::types::{Ack, AckKind, Window};
 
-/// Minimum interval between checks that owners still subscribe. With many consumers, it grows by
-/// `CHECK_INTERVAL_PER_CONSUMER_NS` for each.
+/// Minimum interval between checks that the inboxes which own deliveries still have subscribers. With many active consumers, the
+/// interval is `CHECK_INTERVAL_PER_CONSUMER_NS` times their number.
 const CHECK_INTERVAL_NS: u64 = 100_000_000;
 const CHECK_INTERVAL_PER_CONSUMER_NS: u64 = 20_000;
 
-/// Time for the last acks of an owner that has unsubscribed. They tell whether its client has failed.
+/// Time to wait for the last acks of a reader that has unsubscribed. These acks tell whether its client has failed.
 const LAST_ACKS_TIMEOUT_NS: u64 = 200_000_000;
 
 /// Time that owners have to claim a previous leader's deliveries.
 const FAILOVER_CLAIM_TIMEOUT_NS: u64 = 2_000_000_000;
 
-/// Time within which a delivery must be acknowledged or claimed. After it, the delivery is presumed lost between nodes.
+/// Time within which a delivery must be acknowledged or claimed. After this time, the delivery is presumed lost between nodes.
 const CLAIM_TIMEOUT_NS: u64 = 5_000_000_000;
 
-/// Number of entries for settled messages that are tolerated before a cleanup.
+/// Number of ownership entries for settled messages that are tolerated before a cleanup.
 const MAX_STALE_ENTRIES: usize = 1024;
 
 pub(in crate::delivery) fn is_owned(config: &ConsumerConfig) -> bool {
@@ -62,9 +63,10 @@ pub(in crate::delivery) struct Owners {
     by_seq: HashMap<u64, Owner, FixedState>,
     /// Inboxes that still hold messages but have stopped consuming.
     withdrawn: HashSet<Bytes, FixedState>,
-    /// Inboxes that still hold messages but have no subscriber, each with the monotonic time at which that was noticed.
+    /// Inboxes that still hold messages but have no subscriber, each with the monotonic time at which the loss was noticed.
     unsubscribed: HashMap<Bytes, SteadyTime, FixedState>,
-    /// Inboxes that have drained their request. They still consume, although they may have neither a request nor messages.
+    /// Inboxes whose last request was a drain. They still count as readers, although they may have neither a request nor
+    /// messages.
     idle: HashSet<Bytes, FixedState>,
     /// Deliveries to check for a claim, oldest first, as delivery time and stream sequence.
     unclaimed: VecDeque<(SteadyTime, u64)>,
@@ -171,7 +173,7 @@ impl Owners {
     }
 
     pub(super) fn register_idle(&mut self, reader: &Target, events: &dyn StreamEvents) {
-        // Pruning only when the set is full keeps it bounded at an amortized cost.
+        // Pruning idle inboxes only when the set is full keeps the set bounded at a constant amortized cost.
         if self.idle.len() == self.idle.capacity() {
             self.prune_idle(&reader.account, events);
         }
@@ -184,7 +186,7 @@ impl Owners {
         !self.idle.is_empty()
     }
 
-    /// Marks an inbox as no longer consuming. Returns the unclaimed messages sent after the delivery `seen`, which reach no
+    /// Marks an inbox as no longer consuming. Returns the unclaimed messages sent after consumer sequence `seen`, which reach no
     /// client.
     fn withdraw(&mut self, inbox: &Bytes, seen: u64) -> Vec<u64> {
         self.idle.remove(inbox);
@@ -311,7 +313,7 @@ fn is_under_inbox(subject: &[u8], inbox: &[u8]) -> bool {
 }
 
 impl ConsumerEngine {
-    /// Handles a reader that has stopped consuming. It keeps what it had received up to the delivery `seen`; the rest is
+    /// Handles a reader that has stopped consuming. It keeps the messages up to consumer sequence `seen`; later ones are
     /// requeued.
     pub(super) fn withdraw(&mut self, key: ConsumerKey, inbox: &Bytes, seen: u64) {
         let Some(consumer) = self.consumers.get_mut(&key) else {
@@ -360,7 +362,8 @@ impl ConsumerEngine {
         }
     }
 
-    /// Whether a nak comes from the message's current owner and refers to its current delivery. Always true without ownership.
+    /// Whether a nak comes from the message's current owner and refers to its current delivery. Always true for a consumer that
+    /// is not a queue.
     pub(in crate::delivery) fn is_from_owner(&self, key: ConsumerKey, ack: &Ack) -> bool {
         let Some(consumer) = self.consumers.get(&key).filter(|consumer| consumer.is_queue()) else {
             return true;
@@ -399,7 +402,7 @@ impl ConsumerEngine {
             } = consumer.kind.queue()?.owners.by_seq.get(&ack.stream_seq)?;
             let unacked = consumer.pending.get(ack.stream_seq)?;
             Some(match &ack.reply {
-                // Accept the ack: the other client claimed the message long ago, so no delivery of it can arrive after this ack
+                // Accept the ack: the new owner claimed the message long ago, so the message cannot be delivered after this ack
                 // is confirmed.
                 Some(_)
                     if ack.kind == AckKind::Ack
@@ -409,15 +412,16 @@ impl ConsumerEngine {
                     false
                 }
                 Some(reply) => !is_under_inbox(reply, inbox),
-                // The count alone does not identify a delivery, because one that is not charged leaves it unchanged.
+                // The delivery count alone does not identify a delivery, because one that does not count towards the limit leaves
+                // it unchanged.
                 None => unacked.count != ack.delivered || *consumer_seq != ack.consumer_seq,
             })
         };
         is_owned_by_other().unwrap_or(false)
     }
 
-    /// Handles an inbox's claim that it received a delivery, possibly from a previous leader. Returns `false` if the ack is not
-    /// a claim: it has no inbox, or the consumer has no ownership.
+    /// Handles an inbox's claim that it received a delivery, possibly from a previous leader. Returns `false` if the ack is not a
+    /// claim: it has no inbox, or the consumer is not a queue.
     pub(in crate::delivery) fn claim(&mut self, key: ConsumerKey, ack: &Ack) -> bool {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return false;

@@ -25,7 +25,7 @@ use crate::queue_events::Selector;
 /// A queue's priority levels, and its readers' scan positions in them.
 #[derive(Debug, Default)]
 pub(in crate::delivery) struct Priorities {
-    /// Subject filters of each priority except the lowest, highest first. The lowest has all remaining messages.
+    /// Subject filters of each priority except the lowest, highest first. The lowest priority has all remaining messages.
     filters: Vec<Filters>,
     /// The backlog being served: that of the readers without a selector, unless another is swapped in.
     pub(super) backlog: Backlog,
@@ -37,14 +37,14 @@ pub(in crate::delivery) struct Priorities {
     settled: BTreeSet<u64>,
 }
 
-/// The ready messages as seen by one reader with a selector, or by all readers without one.
+/// The ready messages as seen by one reader with a selector, or by all readers without a selector.
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
-    /// `None` accepts all messages.
+    /// The selector of this backlog's reader; `None` accepts all messages.
     pub(super) selector: Option<Selector>,
-    /// For each priority, the sequence below which no message is ready for these readers. Empty if unknown.
+    /// For each priority, the sequence below which no message is ready for this backlog's readers. Empty if unknown.
     next_seqs: Vec<u64>,
-    /// Sequences that these readers skipped in the last delivery batch (slice).
+    /// Sequences that this backlog's readers skipped in the last delivery batch (slice).
     declined: BTreeSet<u64>,
 }
 
@@ -56,14 +56,15 @@ impl Backlog {
         }
     }
 
-    /// Whether messages up to `last_seq` may still be ready for these readers.
+    /// Whether messages up to `last_seq` may still be ready for this backlog's readers.
     pub(super) fn is_behind(&self, last_seq: u64) -> bool {
         self.next_seqs.iter().min().is_none_or(|&next| next <= last_seq)
     }
 }
 
 impl Priorities {
-    /// Returns `None` if the stream has no priorities, or does not need its implicit ones yet.
+    /// Builds a queue's priority levels. `None` if the stream has no priorities, or has only implicit ones and at most one
+    /// subject.
     pub(in crate::delivery) fn for_stream(
         events: &dyn StreamEvents,
         stream: &StreamState,
@@ -99,7 +100,7 @@ impl Priorities {
         selected.chain(&mut self.head).chain([&mut self.backlog])
     }
 
-    /// Gives the head of the queue its own scan position, so that it stays at the messages which readers skip.
+    /// Gives the scan of the queue's head its own position, which stays at the expired messages that readers skip.
     pub(super) fn separate_head(&mut self) {
         self.head.get_or_insert_default();
     }
@@ -108,7 +109,7 @@ impl Priorities {
         self.head.is_some()
     }
 
-    /// Undoes [`separate_head`](Self::separate_head). Readers then see the messages that they have skipped again.
+    /// Undoes [`separate_head`](Self::separate_head). Readers then scan the messages that they skipped again.
     pub(super) fn rejoin_head(&mut self) {
         if self.head.take().is_some() {
             self.rewind();
@@ -268,7 +269,7 @@ pub(in crate::delivery) fn pick_by_priority(
 }
 
 impl ConsumerEngine {
-    /// Switches a queue to out-of-order delivery, unless it uses that already.
+    /// Switches a queue to out-of-order delivery, unless it already delivers out of order.
     pub(super) fn deliver_out_of_order(&mut self, key: ConsumerKey) -> Option<&mut Priorities> {
         if self.consumers.get(&key)?.kind.priorities().is_none() {
             let settled = self.uncommitted_acks(key).collect();
@@ -303,7 +304,7 @@ impl ConsumerEngine {
         }
     }
 
-    /// Loads a queue's implicit priority levels once it holds messages of more than one.
+    /// Loads a queue's implicit priority levels once the queue holds messages of more than one priority.
     pub(in crate::delivery) fn check_implicit_priorities(&mut self, key: ConsumerKey) {
         if let Some(consumer) = self.consumers.get(&key)
             && consumer

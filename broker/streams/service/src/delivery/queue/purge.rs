@@ -55,7 +55,7 @@ impl ConsumerEngine {
                 engine.purge_to(key, count, reply, misses);
             }),
             (Ok(()), _) => self.describe_to(key, reply, MissHistory::default()),
-            // The requester gets no response.
+            // After a read error, `reply` is dropped, so the requester gets no response.
             (Err(error), _) => self.on_read_error(key, &error),
         }
     }

@@ -170,7 +170,7 @@ impl ConsumerEngine {
             }
             is_clear |= consumer.is_bypassing();
         }
-        // The scan may have used up the room for dead letters.
+        // The scan may have reached the limit on messages that await dead-lettering.
         is_clear || self.bypass_stalled_dead_letters(key)
     }
 
@@ -202,7 +202,7 @@ impl ConsumerEngine {
         found.inspect_err(|error| self.on_read_error(key, error)).ok()
     }
 
-    /// Caches the TTL of the first ready message. Returns `false` if it must be read from disk first, or cannot be read.
+    /// Caches the TTL of the first ready message. Returns `false` if the message must be read from disk first, or cannot be read.
     fn read_head_ttl(&mut self, key: ConsumerKey, pick: &Pick, read: &Entries) -> bool {
         let ttl = load(&self.parts, &[*pick], read).and_then(|(frames, frame_of)| {
             let Some(frame) = frame_of.first() else {
@@ -341,8 +341,8 @@ impl ConsumerEngine {
         }
     }
 
-    /// Schedules a rejected message for dead-lettering. Returns `false` if it is not pending or the queue keeps no dead letters;
-    /// the caller then acknowledges it.
+    /// Schedules a rejected message for dead-lettering. Returns `false` if the message is not pending or the queue has no
+    /// dead-letter target; the caller then acknowledges the message.
     pub(in crate::delivery) fn reject(&mut self, key: ConsumerKey, ack: &Ack) -> bool {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return false;
@@ -393,8 +393,8 @@ fn next_dead_letters(
     Ok((picks, deleted))
 }
 
-/// Returns an entry that holds the message as its own record, and its ordinal there. Unpacks it if it is part of a batch. `None`
-/// if it no longer exists.
+/// Returns a log entry that holds the message as its own record, and the record's ordinal. A message in a record batch is
+/// unpacked. `None` if the message no longer exists.
 fn extract_message(
     events: &dyn StreamEvents,
     entry: &Bytes,

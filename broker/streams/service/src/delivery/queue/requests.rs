@@ -10,7 +10,8 @@ use crate::events::Status;
 use crate::types::Window;
 
 impl ConsumerEngine {
-    /// Handles a queue reader's request. One without credit withdraws the reader.
+    /// Handles a queue reader's pull request. A request without credit means that the reader has stopped consuming, unless it is
+    /// a drain.
     pub(in crate::delivery) fn pull_from_queue(&mut self, key: ConsumerKey, mut request: WaitingPull) {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
@@ -84,7 +85,7 @@ impl Consumer {
             }
         }
         if request.no_wait {
-            // A repeated single-message get replaces the waiting one, and never becomes the single active consumer.
+            // A repeated single-message get replaces the reader's waiting request, and never becomes the single active consumer.
             self.waiting
                 .requests
                 .retain(|queued| queued.to.subject != request.to.subject);

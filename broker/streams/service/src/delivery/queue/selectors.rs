@@ -24,7 +24,8 @@ use crate::queue_events::Selector;
 /// The backlogs of readers with selectors, by inbox.
 pub(super) type SelectorBacklogs = HashMap<Bytes, Backlog, FixedState>;
 
-/// Requests of equal priority that are served together: those of one reader with a selector, or all without one.
+/// Requests of equal priority that are served together: those of one reader with a selector, or of all readers without a
+/// selector.
 struct RequestGroup {
     inbox: Option<Bytes>,
     selector: Option<Selector>,
@@ -95,7 +96,7 @@ impl RequestGroup {
     }
 }
 
-/// The request's inbox, if it has a selector.
+/// The request's inbox, if the request has a selector.
 fn inbox_of(request: &WaitingPull) -> Option<&Bytes> {
     request.selector.as_ref().map(|_| &request.to.subject)
 }

@@ -24,8 +24,8 @@ pub(in crate::delivery) struct SingleActive {
 }
 
 impl SingleActive {
-    /// Returns the request if its sender is the active reader, and otherwise puts it on standby. With `awaits_claims`, no reader
-    /// becomes active, because the previous leader's active reader may still claim messages.
+    /// Returns the request if its sender is the active reader, and otherwise puts the request on standby. With `awaits_claims`,
+    /// no reader becomes active, because the previous leader's active reader may still claim messages.
     pub(in crate::delivery) fn admit(
         &mut self,
         request: WaitingPull,
@@ -41,8 +41,8 @@ impl SingleActive {
         None
     }
 
-    /// Returns whether the sender of a drain is the active reader, which it becomes if the queue has no other. A drain does not
-    /// wait on standby.
+    /// Returns whether the sender of a drain request is the active reader. The sender becomes active if the queue has no other
+    /// reader. A drain request does not wait on standby.
     pub(super) fn admit_drain(
         &mut self,
         drain: &WaitingPull,
@@ -95,8 +95,8 @@ impl SingleActive {
         self.active.get_or_insert_with(|| (inbox.clone(), priority));
     }
 
-    /// If a standby reader has a higher priority, moves the active reader's requests to standby, and deactivates it once it owns
-    /// no messages.
+    /// If a standby reader has a higher priority, moves the active reader's requests to standby, and deactivates the active
+    /// reader once it owns no messages.
     fn preempt(&mut self, waiting: &mut VecDeque<WaitingPull>, owns_messages: impl Fn(&Bytes) -> bool) {
         if !self.is_preempted() {
             return;

@@ -15,7 +15,7 @@ use crate::share::{AcquiredRange, Demand, LockHolder, Share, Waiter};
 #[derive(Default)]
 struct NewMessages {
     seqs: Vec<u64>,
-    /// The size of the batches that contain them.
+    /// The size of the record batches that contain the selected messages.
     bytes: u64,
 }
 
@@ -166,9 +166,9 @@ impl Consumer {
     }
 }
 
-/// How many messages a response may have if one of them has failed `failures` times; `None` if that one is not suspected of
-/// being poison. Over the second half of its deliveries, the portion shrinks geometrically. The last time it comes alone, and only
-/// a few of its neighbours have got that far.
+/// Maximum messages in a response that includes a message which has failed `failures` times; `None` if that message is not
+/// suspected of being a poison message. Over the second half of its allowed deliveries, the maximum shrinks geometrically. Its
+/// last delivery is alone in its response, so only a few of its neighbours fail that often with it.
 fn suspect_portion(failures: u64, max_deliveries: u64, requested: u64) -> Option<u64> {
     let later_deliveries = max_deliveries.saturating_sub(failures + 1);
     if failures > 0 && later_deliveries == 0 {

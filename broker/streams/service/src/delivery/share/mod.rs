@@ -1,4 +1,4 @@
-//! The engine's part of [share consumers](crate::share).
+//! The consumer engine's support for [share consumers](crate::share), which implement Kafka's share groups.
 //!
 //! An unfinished message that has been acquired is pending, in one of four states: locked until its deadline, delayed until its
 //! deadline, queued for redelivery, or dead. Its replicated entry holds the number of deliveries that have *ended*, and the time
@@ -28,9 +28,10 @@ const REJECTED_FLAG: u32 = 1 << 31;
 #[derive(Default)]
 pub(super) struct ShareConsumer {
     waiters: VecDeque<Waiter>,
-    /// The pending messages that wait to be archived. It can still list messages that were removed from the stream.
+    /// The pending messages that were rejected or reached the delivery limit, and wait to be archived. The map can still list
+    /// messages that were removed from the stream.
     dead: BTreeMap<u64, DeadLetterCause>,
-    /// Whether a task has been told of the dead messages, and has not seen the last of them yet.
+    /// Whether the dead messages have been reported for archiving. Cleared when the archiving task finds none left.
     is_dead_reported: bool,
 }
 
@@ -61,7 +62,8 @@ impl ConsumerKind {
 }
 
 impl Consumer {
-    /// Restores the pending messages. Those without a delay are due at once, and are then queued or found dead.
+    /// Restores a share consumer's pending messages. Messages without a delay are due at once, and are then queued for
+    /// redelivery, or are dead if they have reached the delivery limit.
     pub(super) fn restore_share(&mut self, state: &ConsumerState, now: Now) {
         self.pending.keep_order();
         let max_delay_ns = self.config.redelivery_delay_ns();
@@ -80,14 +82,14 @@ impl Consumer {
         }
     }
 
-    /// Ends a message's lock or delay without a verdict of its reader.
+    /// Ends a message's lock or redelivery delay when its reader has not settled it.
     pub(super) fn expire_lock(&mut self, seq: u64) {
         if let Some(unacked) = self.pending.get(seq) {
             self.requeue_share(seq, unacked.state.end_without_response());
         }
     }
 
-    /// Ends a message's lock or delay. It is queued for redelivery, or is dead if it has reached the delivery limit.
+    /// Ends a message's lock or delay. The message is queued for redelivery, or is dead if it has reached the delivery limit.
     fn requeue_share(&mut self, seq: u64, end: DeliveryEnd) {
         if self.pending.unlock(seq) {
             self.end_attempt(seq, end);
@@ -114,7 +116,7 @@ impl Consumer {
         }
     }
 
-    /// Replicates that a message's deliveries so far have ended, and that it is available from the time `available`, or else at once.
+    /// Replicates a pending message's count of ended deliveries, and the time at which it is `available` again (`None`: at once).
     fn store_pending(&mut self, seq: u64, available: Option<WallTime>, flags: u32) {
         if let Some(unacked) = self.pending.get(seq) {
             let pending = command::Pending {
@@ -136,7 +138,7 @@ impl Consumer {
 }
 
 impl ConsumerEngine {
-    /// The key of a share consumer, if it is active. Only an active one has locks or dead messages.
+    /// The key of a share consumer, if it is active. Only an active consumer has locks or dead messages.
     fn active_share(&self, share: &Share) -> Option<ConsumerKey> {
         let name = (share.stream().id(), Box::from(&**share.consumer.name()));
         self.keys_by_name.get(&name).copied()
@@ -202,7 +204,7 @@ impl ConsumerEngine {
         };
         if let Some(consumer) = self.consumers.get_mut(&key) {
             for &seq in seqs {
-                // After a reset or a change of leader, the message may be alive again.
+                // After a reset or a change of leader, the message may no longer be dead, and must then not be archived.
                 if consumer
                     .kind
                     .share_mut()

@@ -1,4 +1,4 @@
-//! Applies the verdicts of a share consumer's readers.
+//! Applies the verdicts (such as accept, release and reject) of a share consumer's readers on their locked messages.
 
 use std::ops::RangeInclusive;
 
@@ -13,7 +13,7 @@ use crate::instants::Now;
 use crate::machine::View;
 use crate::share::{Departure, LockHolder, SettleError, Settlement, Share, Verdict};
 
-/// Maximum sequences in one call, which is more than a consumer can have locked.
+/// Maximum sequences in one settle request, which is more than a consumer can have locked.
 const MAX_SETTLED: u64 = 1 << 16;
 
 /// A lock restarts when its message is sent, if loading the message has taken longer than this.
@@ -53,8 +53,8 @@ impl ConsumerEngine {
         self.on_share_changed(key);
     }
 
-    /// Returns the verdict on each message that `holder` has locked; `None` if it lacks a lock. As in Kafka, it needs none for
-    /// messages that precede the first unfinished one, or that have been removed from the stream.
+    /// Returns the verdict on each message that `holder` has locked; `None` if `holder` lacks a required lock. As in Kafka, no
+    /// lock is required for messages that precede the first unfinished one, or that have been removed from the stream.
     fn find_locked(
         &self,
         consumer: &Consumer,

@@ -6,11 +6,11 @@ use crate::config::{DeliverPolicy, ReplayPolicy};
 use crate::delivery::consumer::Consumer;
 use crate::machine::{MAX_LEAD_NS, SeqSet, View};
 
-/// The undelivered initial messages of a last-per-subject consumer. They precede all others.
+/// The undelivered initial messages of a last-per-subject consumer. They are delivered before all other messages.
 #[derive(Default)]
 pub(in crate::delivery) struct LastPerSubject {
     pub(in crate::delivery) seqs: SeqSet,
-    /// Set until a long scan has filled `seqs`: the last sequence that predates the consumer.
+    /// The last sequence that predates the consumer. Set only until an index scan has filled `seqs`.
     pub(in crate::delivery) unlisted_up_to: Option<u64>,
 }
 
@@ -25,7 +25,8 @@ pub(in crate::delivery) fn restore_initial_messages(
     let has_earlier = view
         .stream(stream)
         .is_some_and(|stream| stream.config.max_msgs_per_subject != 1);
-    // The subject index lacks remote messages. A consumer that has fallen behind them gets them all, rather than too few.
+    // The subject index lacks the messages that are only in tiered storage. A consumer that starts among these messages gets all
+    // of them, rather than too few.
     let next_seq = consumer.delivered.stream + 1;
     let is_behind = view
         .stream(stream)
@@ -33,7 +34,7 @@ pub(in crate::delivery) fn restore_initial_messages(
     let wants_last =
         has_earlier && !is_behind && consumer.config.deliver_policy == DeliverPolicy::LastPerSubject;
     let replays = consumer.config.replay_policy == ReplayPolicy::Original;
-    // If the consumer was created at a time that has been rewound, it is unknown which messages predate it.
+    // If the group's time was rewound to before the consumer's creation time, it is unknown which messages predate the consumer.
     let is_rewound = consumer.created_ns.saturating_sub(view.last_timestamp_ns()) > MAX_LEAD_NS;
     if is_rewound || (!wants_last && !replays) {
         return Ok(());
@@ -58,7 +59,8 @@ pub(in crate::delivery) fn restore_initial_messages(
     Ok(())
 }
 
-/// Fills a consumer's last-per-subject list, unless that is done. A long scan is a cache miss, if the lookup allows those.
+/// Fills a consumer's last-per-subject list, unless it is already filled. A long index scan is reported as a cache miss, if the
+/// lookup allows cache misses.
 pub(in crate::delivery) fn list_initial_messages(
     view: &mut View,
     consumer: &mut Consumer,

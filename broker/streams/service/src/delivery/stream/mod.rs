@@ -1,4 +1,4 @@
-//! The engine's part of JetStream consumers: push delivery, priority groups, and the messages that precede a consumer.
+//! JetStream consumers: push delivery, priority groups, and the messages stored before a consumer was created.
 
 pub(super) mod initial_messages;
 mod priority_groups;

@@ -112,7 +112,7 @@ impl Consumer {
         }
     }
 
-    /// Ends the requests that carry an outdated pin.
+    /// Ends the requests that carry an outdated pin ID.
     pub(in crate::delivery) fn end_stale_pins(&mut self, parts: &EngineParts) {
         if self.config.priority_policy != PriorityPolicy::PinnedClient {
             return;
@@ -133,7 +133,7 @@ impl Consumer {
         });
     }
 
-    /// Pins a client for a delivery if none is. Returns whether it pinned one.
+    /// Pins a waiting client for the next delivery, unless a client is already pinned. Returns whether a client was newly pinned.
     pub(in crate::delivery) fn offer_pin(&mut self, parts: &EngineParts, now: SteadyTime) -> bool {
         let Some(stream) = self.kind.stream_mut() else {
             return false;
@@ -177,8 +177,8 @@ impl Consumer {
 }
 
 impl ConsumerEngine {
-    /// Announces a new pin if a message was delivered with it. Otherwise withdraws it, since a client learns its pin only from a
-    /// message.
+    /// Announces a new pin if a message was delivered with it. Otherwise withdraws the pin, since a client learns its pin ID only
+    /// from a message.
     pub(in crate::delivery) fn confirm_or_withdraw_pin(&mut self, key: ConsumerKey, was_delivered: bool) {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
@@ -232,7 +232,7 @@ impl ConsumerEngine {
 }
 
 impl WaitingPull {
-    /// Empty for a client on standby; `None` outside a priority group.
+    /// The request's pin ID. Empty for a client on standby; `None` outside a priority group.
     fn pin_id(&self) -> Option<&str> {
         self.priority.as_ref().map(|requested| requested.pin_id.as_str())
     }

@@ -19,8 +19,8 @@ const MAX_WINDOW_BYTES: u64 = 32 << 20;
 /// Initial flow control window. Each response doubles it.
 const INITIAL_WINDOW_BYTES: u64 = MAX_WINDOW_BYTES / 16;
 
-/// Bounds on the window of another server's mirror or source, which shares a leaf link with others. It follows the time that
-/// responses take, so that a slow link queues about that much, however many backlogs it carries.
+/// Bounds on the flow control window of another server's mirror or source, which shares a leaf node link with others. The window
+/// adapts to the response time, so that a slow link queues about `COPY_DELAY` of data, however many backlogs it carries.
 const MIN_COPY_WINDOW_BYTES: u64 = 64 << 10;
 const MAX_COPY_WINDOW_BYTES: u64 = 8 << 20;
 const COPY_DELAY: Duration = Duration::from_secs(1);
@@ -31,7 +31,8 @@ const INITIAL_CHECK_INTERVAL_NS: u64 = 2_000_000;
 const IDLE_CHECK_INTERVAL_NS: u64 = 20_000_000;
 const ACTIVE_CHECK_INTERVAL_NS: u64 = 250_000_000;
 
-/// Time per active consumer that the check interval grows to, so that checks become rarer with very many consumers.
+/// Multiplied by the number of active consumers, raises the maximum interval between checks for a subscriber, so that checks
+/// become rarer with very many consumers.
 const CHECK_INTERVAL_PER_CONSUMER_NS: u64 = 250_000;
 
 /// State that only push consumers have.
@@ -62,10 +63,10 @@ pub(in crate::delivery) struct Push {
 pub(in crate::delivery) struct FlowControl {
     window: u64,
     unconfirmed_bytes: u64,
-    /// ID of the outstanding request, and the bytes that its response will cover.
+    /// ID of the outstanding flow control request, and the bytes that its response will cover.
     outstanding: Option<(u64, u64)>,
     last_id: u64,
-    /// For a mirror or source, the time of the last request.
+    /// For a mirror or source, the time of the last flow control request.
     requested: Option<Instant>,
 }
 
@@ -92,7 +93,8 @@ impl Push {
         }
     }
 
-    /// Whether the consumer's own client is subscribed. An observer with a wildcard must not use up deliveries while it is away.
+    /// Whether the consumer's own client is subscribed. An observer with a wildcard must not use up deliveries while that client
+    /// is away.
     pub(in crate::delivery) fn has_subscriber(&self, events: &dyn StreamEvents) -> bool {
         events.has_push_subscriber(&self.to, self.deliver_group.as_deref())
     }
@@ -138,7 +140,8 @@ impl Push {
         !self.is_denied
     }
 
-    /// Returns the reason to stay paused, if a group member still may not read the message that [`admit`](Self::admit) refused.
+    /// Returns the reason to stay paused, if a member of the deliver group still may not read the message that
+    /// [`admit`](Self::admit) refused.
     fn member_denial(&mut self) -> Option<String> {
         let subject = self.denied_subject.take()?;
         let reader = self.readers.iter().find(|reader| !reader.may_read(&subject))?;
@@ -223,7 +226,8 @@ impl FlowControl {
         self.unconfirmed_bytes += bytes;
         let is_stalled = self.is_stalled();
         if let Some((_, covered)) = &mut self.outstanding {
-            // Nothing more is sent before the response, not even a request, so it must cover enough to end the stall.
+            // Nothing more is sent during a stall, not even a flow control request, so the outstanding response must cover enough
+            // to end it.
             if is_stalled {
                 *covered = self.unconfirmed_bytes;
             }
@@ -249,7 +253,7 @@ impl FlowControl {
             None => (self.window * 2).min(MAX_WINDOW_BYTES),
             Some(delay) if delay < COPY_DELAY / 2 => (self.window * 2).min(MAX_COPY_WINDOW_BYTES),
             Some(delay) if delay < COPY_DELAY => self.window,
-            // A stall without an outstanding request would never end.
+            // Keep the window at or above the unconfirmed bytes: a stall without an outstanding request would never end.
             Some(_) => (self.window / 2)
                 .max(MIN_COPY_WINDOW_BYTES)
                 .max(self.unconfirmed_bytes),
