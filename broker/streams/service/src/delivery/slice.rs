@@ -391,6 +391,7 @@ impl<'a> Slice<'a> {
             consumer.kind.unlist(seq);
         } else if consumer.pending.remove(seq).is_some() {
             consumer.delta.mark_abandoned(seq);
+            consumer.update_ack_floor();
         }
     }
 
