@@ -198,7 +198,8 @@ impl Server {
                 },
             )
             .await;
-        let found = listed.unwrap_or_default().pop().unwrap_or_default();
+        let mut listed = listed.unwrap_or_default().into_iter();
+        let found = listed.find(|row| row.topic == topic).unwrap_or_default();
         if let Some(stream) = &found.stream {
             note(&format!("note: topic {topic} is the JetStream stream {stream}"))?;
         }
