@@ -61,7 +61,7 @@ mod tests {
         let begin = Instant::now();
         let mut admits = |group, term, after| fence.admits(Leadership { group, term }, || begin + after);
         assert!(admits(16, 4, Duration::ZERO) && admits(16, 5, Duration::ZERO));
-        assert!(admits(0, 0, Duration::ZERO), "of an older version");
+        assert!(admits(0, 0, Duration::ZERO), "the leadership is unknown");
         assert!(!admits(16, 4, FENCE_DURATION / 2) && admits(16, 5, FENCE_DURATION / 2));
         assert!(admits(16, 2, FENCE_DURATION), "the group has begun anew");
         assert!(admits(17, 1, FENCE_DURATION), "the queue has moved");

@@ -396,7 +396,7 @@ mod tests {
         assert_eq!(after(5, left(5, 99)), " (99.0 MiB to copy)");
         assert_eq!(after(20, left(5, 80)), " (80.0 MiB to copy, about 1m21s to go)");
         assert_eq!(after(20, left(5, 0)), " (0 B to copy, about 21s to go)");
-        // Nodes of an earlier release report no bytes.
+        // Nodes of 0.1.0 report no bytes.
         assert_eq!(after(30, json!({"replicas": 4})), " (about 21s to go)");
         assert_eq!(after(40, left(0, 0)), "");
     }

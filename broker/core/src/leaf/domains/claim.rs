@@ -1,8 +1,7 @@
 //! A link's claim to a JetStream domain, and its encoding as interest, which nodes already exchange.
 //!
 //! A claim is its link's entry at the filter `$MAINSTEM.DOMAIN.<hash of the domain>`. The queue group holds the link's start time,
-//! a hash of the leaf's server ID and the leaf's name. The weight holds the state and the proof. A node of an older release stores
-//! such entries and ignores them.
+//! a hash of the leaf's server ID and the leaf's name. The weight holds the state and the proof.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

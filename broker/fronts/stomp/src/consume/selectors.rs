@@ -4,7 +4,7 @@ use mainstem_message::stomp;
 use mainstem_selector::Selector;
 use mainstem_streams::AckKind;
 
-/// Redelivery delay for a non-matching message, which an older leader without selector support may deliver.
+/// Redelivery delay for a message that a shared queue delivered although it does not match the selector.
 const MISMATCH_NAK_DELAY_NS: u64 = 1_000_000_000;
 
 /// The selector of a subscription that reads a queue.

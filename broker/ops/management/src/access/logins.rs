@@ -36,7 +36,7 @@ pub(crate) struct Session {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     signing_key: Option<u64>,
     fingerprint: String,
-    /// When the session was opened, in Unix milliseconds; 0 if an older release opened the session.
+    /// When the session was opened, in Unix milliseconds; 0 if the stored row has no such time.
     #[serde(default)]
     opened_ms: i64,
     expires_ms: i64,

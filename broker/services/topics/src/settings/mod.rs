@@ -23,8 +23,7 @@ const SOURCE_BROKER: i8 = 4;
 const SOURCE_DEFAULT: i8 = 5;
 
 const PREFIX: &str = "kafka.";
-/// Key suffix for a value that was set explicitly but equals the default. Older nodes would treat a plain key as a non-default
-/// value.
+/// Key suffix for a value that was set explicitly but equals the default. A plain key marks a non-default value.
 const EXPLICIT_SUFFIX: &str = ".explicit";
 /// Key suffix of the broker's default at the topic's creation.
 const INHERITED_SUFFIX: &str = ".inherited";

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Members, NodeRecord};
 
-/// Prefix of the node tag that names the node's zone. Older releases store it like any other tag.
+/// Prefix of the node tag that names the node's zone.
 pub const ZONE_TAG: &str = "mainstem.zone:";
 
 /// Maximum replicas of a group that one zone should hold.
