@@ -107,7 +107,8 @@ impl ConsumerEngine {
             return;
         };
         consumer.last_used = self.now;
-        // Ignore an ack for a sequence that this leader never delivered: it is invalid, or a previous leader was further ahead.
+        // Ignore an ack for a sequence that this leader never delivered: the ack is invalid, or a previous leader had delivered
+        // further.
         if seq >= consumer.next_seq {
             return;
         }
@@ -135,8 +136,8 @@ impl ConsumerEngine {
                 .with(|view| view.is_match(key.0, &consumer.filters, seq))
                 .unwrap_or(false)
         {
-            // The message is no longer pending, as after reaching the delivery limit, but the ack still removes it from the
-            // stream.
+            // The message is no longer pending (for example, it reached the delivery limit), but the ack still removes it from
+            // the stream.
             consumer.mark_acked(seq);
         }
         if let Some(dead) = consumer.kind.dead_letters_mut() {
@@ -171,7 +172,7 @@ impl ConsumerEngine {
         }
     }
 
-    /// Emits an ack latency advisory for the share of acks that `sample_freq` selects.
+    /// Emits an ack latency advisory for the percentage of acks that the consumer's `sample_freq` selects.
     fn sample_ack(&self, key: ConsumerKey, ack: &Ack) {
         let Some(consumer) = self.consumers.get(&key) else {
             return;
@@ -213,8 +214,7 @@ impl ConsumerEngine {
             return;
         };
         consumer.last_used = self.now;
-        // Queue messages are requeued in any order, so for them a sequence below the ack floor does not mean that the nak is
-        // stale.
+        // A queue's messages are requeued in any order, so in a queue a nak at or below the ack floor is not necessarily stale.
         let is_below = !consumer.is_queue() && ack.consumer_seq <= consumer.ack_floor.consumer;
         if is_below || consumer.pending.get(ack.stream_seq).is_none() {
             return;
@@ -253,7 +253,8 @@ impl ConsumerEngine {
         }
     }
 
-    /// Schedules redelivery `delay_ns` from now, and replicates that deadline so that it survives a failover.
+    /// Schedules the redelivery of message `seq` for `delay_ns` from now, and replicates the deadline so that it survives a
+    /// failover.
     pub(super) fn defer_redelivery(&mut self, key: ConsumerKey, seq: u64, delay_ns: u64) {
         let wall = self.parts.clock.wall();
         if let Some(consumer) = self.consumers.get_mut(&key) {
@@ -334,7 +335,7 @@ fn ack_one(consumer: &mut Consumer, seq: u64) -> bool {
     was_pending
 }
 
-/// Acknowledges all messages up to `seq`. Returns whether any was above the ack floor.
+/// Acknowledges all messages up to `seq`. Returns whether `seq` was above the ack floor.
 fn ack_up_to(consumer: &mut Consumer, seq: u64) -> bool {
     if seq <= consumer.ack_floor.stream {
         return false;
@@ -345,8 +346,8 @@ fn ack_up_to(consumer: &mut Consumer, seq: u64) -> bool {
     true
 }
 
-/// Acknowledges the pending messages up to `seq` one by one. Unlike a range ack, this keeps the messages that a work queue holds
-/// for other consumers.
+/// Acknowledges the pending messages up to `seq` one by one. Unlike a range ack, individual acks do not remove the messages that
+/// a work queue holds for other consumers.
 fn ack_pending_up_to(consumer: &mut Consumer, seq: u64) -> bool {
     let acknowledged = consumer.pending.remove_range(0..=seq);
     for &seq in &acknowledged {

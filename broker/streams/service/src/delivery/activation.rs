@@ -63,7 +63,8 @@ impl ConsumerEngine {
         for timer in expiry_timers {
             self.timers.set_no_later(timer, self.now);
         }
-        // Queues and their messages can expire without any client. Stagger their activation, since there may be many.
+        // Activate queues even without clients, because queues and their messages can expire. Stagger the activations, since
+        // there may be many queues.
         for (index, key) in queues.into_iter().enumerate() {
             let at = self.now + index as u64 * QUEUE_ACTIVATION_INTERVAL_NS;
             self.timers.set_no_later(Timer::Consumer(key), at);
@@ -78,7 +79,8 @@ impl ConsumerEngine {
         self.activate_any_by_name(stream, name)
     }
 
-    /// Like [`activate_by_name`](Self::activate_by_name), but also finds share consumers.
+    /// Finds a consumer by name and activates it. Unlike [`activate_by_name`](Self::activate_by_name), also finds the consumers
+    /// of share groups.
     pub(super) fn activate_any_by_name(&mut self, stream: StreamId, name: &str) -> Option<ConsumerKey> {
         // The lookup allocates, because the map's tuple key owns the name.
         if let Some(key) = self.keys_by_name.get(&(stream, Box::from(name))) {
@@ -97,14 +99,15 @@ impl ConsumerEngine {
         self.ensure_active(key, true)
     }
 
-    /// Activates a consumer unless it is active. With `expects_delivery`, also reserves its first deliveries.
+    /// Activates a consumer unless it is already active. With `expects_delivery`, also reserves the stream sequences of its first
+    /// deliveries.
     pub(super) fn ensure_active(&mut self, key: ConsumerKey, expects_delivery: bool) -> Option<ConsumerKey> {
         if self.consumers.contains_key(&key) {
             return Some(key);
         }
         let Some(handle) = self.stream(key.0) else {
-            // A stream is not in the registry while it is being restored, and its group is not told when the restore ends. Retry
-            // the activation, so that the consumer's timers start then.
+            // A stream is not in the registry while it is being restored, and its Raft group is not notified when the restore
+            // ends. Retry the activation, so that the consumer's timers start after the restore.
             let exists = |view: &mut View| {
                 view.stream(key.0)
                     .is_some_and(|stream| stream.is_resident() && stream.consumer(key.1).is_some())
@@ -210,9 +213,9 @@ pub(super) fn is_recent(created_ns: u64, wall: WallTime) -> bool {
     wall.as_ns().abs_diff(created_ns) < RECENT_NS
 }
 
-/// Whether the consumer must run without a client request: it pushes, or has an inactivity threshold, a pause, pending acks or a
-/// previous leader's reservation. A reservation must be loaded now, so that messages stored later are not mistaken for possible
-/// deliveries of that leader.
+/// Whether the consumer must run without a client request: it is a push consumer, or has an inactivity threshold, a pause,
+/// pending acks or sequences that a previous leader reserved for delivery. Such a reservation must be loaded immediately, so that
+/// messages stored later are not mistaken for possible deliveries of the previous leader.
 pub(super) fn must_be_active(consumer: &&ConsumerState) -> bool {
     consumer.config.is_push()
         || consumer.config.inactive_threshold_ns > 0
@@ -326,8 +329,8 @@ fn new_push_state(handle: &ConsumerRef, config: &ConsumerConfig, now: SteadyTime
     })
 }
 
-/// Restores unacknowledged deliveries with their remaining ack wait. `lead_ns` is how far the group's replicated time is ahead of
-/// the wall clock, until that time is rewound.
+/// Restores unacknowledged deliveries with their remaining ack wait. `lead_ns` is how far the Raft group's replicated time is
+/// ahead of the wall clock; the lead lasts until the replicated time is rewound.
 fn restore_pending(consumer: &mut Consumer, state: &ConsumerState, now: Now, lead_ns: u64) {
     if let Some(queue) = consumer.kind.queue_mut() {
         consumer.pending.keep_order();

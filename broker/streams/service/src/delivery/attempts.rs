@@ -1,7 +1,8 @@
-//! Decides which deliveries count towards a delivery limit: only those that a client has failed.
+//! Decides which deliveries count towards a delivery limit: only those that end unsuccessfully because of the client.
 //!
-//! A delivery is counted when it is made. It is *charged*, and stays counted, if the client fails it or asks for another attempt.
-//! Otherwise the count is decremented again, and the message is marked as redelivered if a client may have received it.
+//! A message's delivery count is incremented on delivery. The delivery is *charged*, and stays counted, if the client fails to
+//! process the message or asks for another attempt. Otherwise the count is decremented again, and the message is marked as
+//! redelivered if a client may have received it.
 
 use super::ConsumerEngine;
 use super::consumer::Consumer;
@@ -11,13 +12,13 @@ use super::queue::QueueConsumer;
 /// The reason that a delivery has ended without settling its message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DeliveryEnd {
-    /// The client reported a failure, disconnected, or let the ack wait pass.
+    /// The client reported a failure, disconnected, or did not respond within the ack wait.
     Failed,
     /// The client asked for another attempt, without reporting a failure.
     Returned,
-    /// The message was given back unprocessed.
+    /// The client returned the message without processing it.
     Released,
-    /// The broker has lost track of the delivery, or has ended it. A client may have the message.
+    /// The broker lost track of the delivery, or cancelled it. A client may have received the message.
     Interrupted,
     /// The message reached no client.
     Unsent,
@@ -43,7 +44,7 @@ pub(super) enum DeliveryState {
 }
 
 impl DeliveryState {
-    /// How the delivery ends if its client does not respond.
+    /// Returns the outcome of a delivery in this state if the client does not respond.
     pub(super) fn end_without_response(self) -> DeliveryEnd {
         match self {
             Self::Sent => DeliveryEnd::Failed,
@@ -63,8 +64,8 @@ impl Consumer {
             return;
         }
         self.pending.decrement_delivery_count(seq);
-        // Only a redelivery may arrive out of order, so an unsent queue message is marked as one if another reader got a later
-        // message.
+        // Only a redelivery may arrive out of order, so an unsent queue message is marked as redelivered if another reader has
+        // received a later message.
         let keeps_order = |queue: &QueueConsumer| !queue.owners.is_overtaken(seq);
         if end != DeliveryEnd::Unsent || !self.kind.queue().is_some_and(keeps_order) {
             self.pending.mark_redelivered(seq);
@@ -80,8 +81,8 @@ impl Consumer {
 }
 
 impl ConsumerEngine {
-    /// Ends a delivery, and requeues its message: now, or after the queue's retry delay. At the delivery limit, the message is
-    /// abandoned or dead-lettered instead.
+    /// Ends a delivery, and requeues its message immediately or after the queue's retry delay. At the delivery limit, the message
+    /// is abandoned or dead-lettered instead.
     pub(super) fn end_delivery(&mut self, key: ConsumerKey, seq: u64, end: DeliveryEnd) {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
@@ -112,8 +113,8 @@ impl ConsumerEngine {
         let Some(unacked) = consumer.pending.get(seq) else {
             return;
         };
-        // A queue detects a lost reader directly. Other consumers only see the timeout, which a node's disconnect may have
-        // caused.
+        // A queue detects a disconnected reader directly. Other consumers see only the ack timeout, which may have been caused by
+        // a node that dropped its clients.
         let delivered_at = unacked.delivered_at(consumer.ack_wait_ns(unacked.count));
         let may_be_lost =
             !consumer.is_queue() && self.parts.registry.disconnects().may_have_lost(delivered_at);

@@ -1,4 +1,4 @@
-//! Updates active consumers after applied entries have changed their streams.
+//! Updates active consumers after applied log entries have changed their streams.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -33,21 +33,21 @@ impl RemovalReason {
 /// A copy of the stream state that consumers need after a change.
 #[derive(Debug)]
 struct StreamStatus {
-    /// Whether this group serves the stream: it is neither arriving nor frozen.
+    /// Whether this Raft group serves the stream: the stream is neither being moved in nor frozen for a move out.
     is_resident: bool,
     first_seq: u64,
     last_seq: u64,
     last_ns: u64,
     /// Whether the stream holds messages that the `max_age` timer must expire.
     has_aging_messages: bool,
-    /// Whether expired messages remain that the last `Expire` did not remove.
+    /// Whether the stream still holds expired messages after the last `Expire` command.
     has_more_expired: bool,
     deadline_ns: Option<u64>,
     /// The sequences deleted from the middle of the stream since the last change; `None` if there were too many to list.
     removed: Option<Vec<u64>>,
-    /// The queue's consumer, if the stream is a queue that got new messages or was reconfigured.
+    /// The ID of the queue's consumer, if the stream is a queue that received new messages or was reconfigured.
     queue_consumer: Option<ConsumerId>,
-    /// The consumers that the change affects, from [`StreamState::concerned_consumers`]; `None` stands for all.
+    /// The consumers that the stream change affects, from [`StreamState::concerned_consumers`]; `None` means all consumers.
     concerned: Option<BTreeSet<ConsumerId>>,
 }
 
@@ -172,13 +172,14 @@ impl ConsumerEngine {
                 self.serve(key);
             }
         }
-        // A previous leader may have handled the stream update, so the stream service may not notify this engine of it.
+        // Apply the new stream configuration here: if a previous leader handled the update request, the stream service may not
+        // notify this engine.
         if change.configured {
             self.on_stream_reconfigured(id);
         }
     }
 
-    /// Returns the active consumers that a change concerns, or `None` if the stream has no active consumer.
+    /// Returns the active consumers that a stream change affects, or `None` if the stream has no active consumer.
     fn concerned_keys(&mut self, id: StreamId, status: &StreamStatus) -> Option<Vec<ConsumerKey>> {
         let active = self.by_stream.get(&id)?;
         let Some(concerned) = &status.concerned else {

@@ -26,7 +26,7 @@ use crate::matching::Filters;
 use crate::share::SettleError;
 use crate::types::{Ack, AckKind, ConsumerInfo};
 
-/// Maximum messages tracked per consumer after they reached the delivery limit.
+/// Maximum number of messages that a consumer keeps tracking after they have reached the delivery limit.
 const MAX_EXHAUSTED: usize = 65_536;
 
 /// The runtime state of one consumer. `Progress` commands replicate its deliveries and acks to the state machine.
@@ -62,7 +62,7 @@ pub(super) struct Consumer {
     pub(super) read: ReadState,
 }
 
-/// The kind of a consumer, with the state that only this kind has. The kind is fixed while the consumer is active.
+/// The kind of a consumer, with its kind-specific state. The kind is fixed while the consumer is active.
 #[expect(clippy::large_enum_variant, reason = "most consumers are of the largest kind")]
 pub(super) enum ConsumerKind {
     Stream(StreamConsumer),
@@ -72,21 +72,21 @@ pub(super) enum ConsumerKind {
 
 /// The stream sequences that a leader may deliver before its deliveries are replicated. Each field is an inclusive upper bound.
 pub(super) struct Reservation {
-    /// The committed reservation: sequences up to this one may be delivered.
+    /// The highest sequence whose reservation is committed. Messages up to this sequence may be delivered.
     pub(super) committed: u64,
     /// The highest sequence for which a reservation was requested, whether committed or not.
     pub(super) requested: u64,
-    /// A previous leader may have delivered sequences up to this one, so they are marked as redelivered.
+    /// The highest sequence that a previous leader may have delivered. Messages up to this sequence are marked as redelivered.
     pub(super) maybe_delivered: u64,
 }
 
-/// Delivery pacing, for credit, rate limits, retry delays and replay at the original pace.
+/// A consumer's delivery pacing state: credit, rate limits, retry delays and replay at the original pace.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
     pub(super) credit: ConsumerCredit,
     /// Earliest time of the next delivery.
     pub(super) not_before: SteadyTime,
-    /// Messages up to this sequence are replayed at their original pace.
+    /// The last stream sequence to replay at the pace at which the messages were originally stored.
     pub(super) original_up_to: Option<u64>,
     /// Timestamp of the last replayed message, and the monotonic time of its delivery.
     pub(super) last_replayed: Option<(WallTime, SteadyTime)>,
@@ -97,23 +97,25 @@ pub(super) struct Pace {
 pub(super) struct ProgressDelta {
     /// Unacknowledged deliveries, by stream sequence.
     pub(super) pending: BTreeMap<u64, command::Pending>,
-    /// Inclusive ranges that were acknowledged or terminated.
+    /// Inclusive ranges of the stream sequences that were acknowledged or terminated.
     pub(super) acked: Vec<(u64, u64)>,
-    /// Inclusive ranges that were removed from the stream while unacknowledged.
+    /// Inclusive ranges of the stream sequences that were removed from the stream while unacknowledged.
     pub(super) deleted: Vec<(u64, u64)>,
-    /// Messages that reached the delivery limit, or were missing from the log.
+    /// Stream sequences of the messages that reached the delivery limit, or were missing from the log.
     pub(super) abandoned: Vec<u64>,
-    /// Acks to confirm after the commit: stream sequence and reply subject.
+    /// Stream sequence and reply subject of each ack to confirm once this progress is committed.
     pub(super) confirmations: Vec<(u64, Bytes)>,
-    /// The reply subjects of releases and annotations, to confirm after the commit. They are not forwarded to the next leader.
+    /// Reply subjects of the acks that release or annotate a message, to confirm once this progress is committed. These acks are
+    /// not forwarded to the next leader.
     pub(super) requeue_confirmations: Vec<Bytes>,
-    /// Info requests to answer after the commit.
+    /// Consumer info requests to answer once this progress is committed.
     pub(super) info_requests: Vec<InfoRequest>,
-    /// Reply channels of share consumers' readers, whose settlements (accept, release or reject) are confirmed after the commit.
+    /// Reply channels for confirming a share consumer's settlements (accept, release or reject) to its readers once this progress
+    /// is committed.
     pub(super) settlements: Vec<oneshot::Sender<Result<(), SettleError>>>,
-    /// Stream sequence to reserve up to; 0 for none.
+    /// The highest stream sequence to reserve for delivery; 0 if no reservation is requested.
     pub(super) reserve: u64,
-    /// Whether the delivered position or the reservation changed.
+    /// Whether the consumer's last delivered sequence or its reservation of sequences has changed.
     pub(super) position_changed: bool,
 }
 
@@ -130,7 +132,7 @@ impl InfoRequest {
         let _ = self.reply.send(Some(self.info));
     }
 
-    /// Responds that the consumer was deleted in the meantime.
+    /// Responds that the consumer was deleted while the info request was waiting.
     pub(super) fn respond_deleted(self) {
         let _ = self.reply.send(None);
     }
@@ -168,7 +170,7 @@ impl ProgressDelta {
         push_seq(&mut self.acked, seq);
     }
 
-    /// Records that a message was removed from the stream. This acknowledges no earlier messages, whatever the ack policy.
+    /// Records that a message was removed from the stream. The removal acknowledges no earlier messages, whatever the ack policy.
     pub(super) fn mark_deleted(&mut self, seq: u64) {
         self.pending.remove(&seq);
         self.abandoned.retain(|abandoned| *abandoned != seq);
@@ -181,8 +183,8 @@ impl ProgressDelta {
         self.abandoned.push(seq);
     }
 
-    /// Merges in the `older` progress of a failed proposal; newer progress takes precedence. The older reservation is dropped, to
-    /// be requested again.
+    /// Merges in the `older` progress of a failed proposal; newer progress takes precedence. The sequence reservation in `older`
+    /// is dropped, and must be requested again.
     pub(super) fn merge_older(&mut self, mut older: ProgressDelta) {
         // A message that was acknowledged since the failed proposal appears as both pending and acknowledged in the same command.
         std::mem::swap(&mut self.pending, &mut older.pending);
@@ -229,13 +231,13 @@ impl ProgressDelta {
         })
     }
 
-    /// Records an inclusive range as acknowledged.
+    /// Records the stream sequences `first..=last` as acknowledged.
     pub(super) fn mark_range_acked(&mut self, first: u64, last: u64) {
         self.remove_pending_range(first, last);
         self.acked.push((first, last));
     }
 
-    /// Records an inclusive range as removed from the stream.
+    /// Records the stream sequences `first..=last` as removed from the stream.
     pub(super) fn mark_range_deleted(&mut self, first: u64, last: u64) {
         self.remove_pending_range(first, last);
         self.deleted.push((first, last));
@@ -335,8 +337,8 @@ impl Consumer {
         }
     }
 
-    /// Records that a message is redelivered at `due`. The state machine stores only delivery times, so this records the delivery
-    /// time whose ack wait ends at `due`.
+    /// Records that a message is to be redelivered at `due`. The state machine stores only delivery times, so the recorded
+    /// delivery time is `due` minus the ack wait.
     pub(super) fn record_deferral(&mut self, seq: u64, due: WallTime) {
         if let Some(unacked) = self.pending.get(seq) {
             let pending = command::Pending {
@@ -373,7 +375,7 @@ impl Consumer {
     pub(super) fn update_ack_floor(&mut self) {
         match self.pending.first() {
             None => {
-                // The remaining last-per-subject messages are undelivered, so the floor stays below them.
+                // The remaining last-per-subject messages are undelivered, so the ack floor stays below them.
                 let initial = self.kind.stream().map(|stream| &stream.last_per_subject);
                 let next_seq = if initial.is_some_and(|initial| initial.unlisted_up_to.is_some()) {
                     self.delivered.stream.max(self.ack_floor.stream) + 1

@@ -1,8 +1,9 @@
 //! Takes [credit](mainstem_core::credit) for a delivery batch (slice) before its messages are read.
 //!
 //! A slice is normally sent on an *advance*: the node's permission to send a limited amount without asking for credit first.
-//! Without an advance, the slice goes only to the recipients that have granted credit, and the others keep their place in the
-//! queue. Messages that wait for credit are not delivered yet, so no delivery count or ack wait runs for them.
+//! Without an advance, the slice goes only to the recipients that have granted credit, and the other recipients keep their place
+//! in the pull request queue. Messages that wait for credit are not delivered yet, so no delivery count or ack wait runs for
+//! them.
 
 use std::collections::VecDeque;
 
@@ -20,7 +21,7 @@ use crate::instants::SteadyTime;
 /// Timeout for a credit request. If a recipient's node has not answered by then, other recipients are served first.
 const ANSWER_TIMEOUT_NS: u64 = 100_000_000;
 
-/// The credit requested from a consumer's only recipient when there is a backlog. It covers several delivery batches.
+/// Bytes of credit to request from a consumer's only recipient when there is a backlog: enough for several delivery batches.
 const BACKLOG_BYTES: u64 = 2 * MAX_SLICE_BYTES;
 
 /// The credit state that all of a consumer's recipients share.
@@ -28,12 +29,13 @@ const BACKLOG_BYTES: u64 = 2 * MAX_SLICE_BYTES;
 pub(super) struct ConsumerCredit {
     /// The node's permission to send the current delivery batch without requesting credit first.
     advance: Option<Advance>,
-    /// Whether any recipient may have a [`RecipientCredit`].
+    /// Whether any of the consumer's recipients may have a credit request ([`RecipientCredit`]).
     has_requests: bool,
-    /// Whether a recipient of the last delivery batch had no room when asked for credit. The next batch must then request credit.
+    /// Whether a recipient of the last delivery batch had no buffer space when asked for credit. If so, the next batch must
+    /// request credit.
     was_blocked: bool,
-    /// Whether the consumer is waiting for the answer to a credit request, which may arrive while the consumer is still being
-    /// served.
+    /// Whether the consumer is waiting for the answer to a credit request. The answer may arrive while the engine is still
+    /// serving the consumer.
     is_waiting: bool,
 }
 
@@ -54,7 +56,8 @@ impl RecipientCredit {
         (self.credit.granted_bytes() as u64).saturating_sub(self.spent_bytes)
     }
 
-    /// Whether too little credit is left for the message `next`. Its size is an estimate, so credit for half of it is enough.
+    /// Whether too little credit is left for the message `next`. The message size is an estimate, so credit for half of that size
+    /// is enough.
     fn is_used_up(&self, next: &Pick) -> bool {
         self.spent_bytes > 0 && self.remaining_bytes() < cost(next) / 2
     }
@@ -74,7 +77,7 @@ impl WaitingPull {
         self.credit.as_ref().is_some_and(RecipientCredit::is_granted)
     }
 
-    /// Whether the request's client has no room, so that other requests are served instead.
+    /// Whether the client of this pull request is blocked or late in granting credit, so that other requests are served instead.
     pub(super) fn is_blocked(&self, now: SteadyTime) -> bool {
         let is_blocked = |credit: &RecipientCredit| !credit.is_granted() && !credit.is_awaited(now);
         self.credit.as_ref().is_some_and(is_blocked)
@@ -82,7 +85,7 @@ impl WaitingPull {
 }
 
 impl Consumer {
-    /// The credit of each recipient.
+    /// Iterates over the credit of each of the consumer's recipients: its push target or its waiting pull requests.
     fn credits(&mut self) -> impl Iterator<Item = &mut Option<RecipientCredit>> {
         let pulls = self
             .waiting
@@ -96,7 +99,7 @@ impl Consumer {
             .chain(pulls)
     }
 
-    /// Whether every recipient has yet to grant the credit requested from it, so that looking up messages would be wasted work.
+    /// Whether all recipients have outstanding credit requests, in which case looking up messages would be wasted work.
     pub(super) fn waits_for_credit(&mut self) -> bool {
         let is_pending =
             |slot: &mut Option<RecipientCredit>| slot.as_ref().is_some_and(|own| !own.is_granted());
@@ -149,8 +152,8 @@ impl Consumer {
         others
     }
 
-    /// Takes the node's permission to send `bytes` without credit (an advance), unless a recipient has requested or unused
-    /// credit, or recently had no room. Returns whether the consumer holds an advance.
+    /// Takes an advance: the node's permission to send `bytes` without credit. Takes none if a recipient has an outstanding
+    /// credit request or unused credit, or recently had no buffer space. Returns whether the consumer holds an advance.
     fn take_advance(&mut self, node: &Node, first: &Pick, bytes: usize) -> bool {
         let mut has_credit = false;
         if self.pace.credit.has_requests {
@@ -207,8 +210,8 @@ impl Consumer {
         self.pace.credit.is_waiting = true;
     }
 
-    /// Restores the pull requests that were left out of a delivery batch (`others`), ahead of the requests that it served. The
-    /// restored requests may want the messages that remain.
+    /// Puts `others`, the pull requests that were left out of a delivery batch, back ahead of the requests that the batch served.
+    /// The restored requests may want the remaining messages.
     pub(super) fn restore_requests(&mut self, others: VecDeque<WaitingPull>, picks: &mut Picks) {
         if others.is_empty() {
             return;

@@ -22,13 +22,15 @@ use crate::timed::SECOND_NS;
 
 /// Maximum streams per group whose due deadlines are being planned and proposed at the same time.
 const MAX_CONCURRENT_ROUNDS: usize = 32;
-/// Pause between two rounds of deadline processing for a stream without a backlog, so that deadlines share log entries.
+/// Pause between two rounds of deadline processing for a stream without a backlog, so that several deadlines are batched into one
+/// log entry.
 const ROUND_INTERVAL_NS: u64 = 50_000_000;
 const RETRY_NS: u64 = SECOND_NS;
-/// Maximum timer duration. Timers use the monotonic clock, which small steps of the wall clock do not move.
+/// Maximum duration of a deadline timer. Timers use the monotonic clock, so they do not follow small steps of the wall clock.
 const MAX_WAIT_NS: u64 = 3600 * SECOND_NS;
 
-/// The running rounds, at most one per stream. A round plans and proposes the commands for a stream's due deadlines.
+/// The running rounds of deadline processing, at most one per stream. A round plans and proposes the commands for a stream's due
+/// deadlines.
 pub(super) struct DeadlineRounds {
     streams: HashSet<StreamId>,
     running: FuturesUnordered<BoxFuture<'static, StreamId>>,
@@ -118,7 +120,7 @@ impl ConsumerEngine {
     }
 }
 
-/// Plans and proposes a stream's due expiries and firings. Returns the delay before its next round.
+/// Plans and proposes a stream's due message expiries and schedule firings. Returns the delay before the stream's next round.
 async fn run_round(
     planner: Planner,
     readers: &Readers,
@@ -130,7 +132,7 @@ async fn run_round(
     let (expiry, firings) = plan
         .inspect_err(|error| tracing::error!(?stream, %error, "cannot read the stream's deadlines"))
         .map_err(from_storage)?;
-    // A full disk or account delays scheduled messages, but not expiry, which frees space.
+    // A full disk or an exhausted account quota delays scheduled messages, but not expiry, which frees space.
     let mut refusal = (!firings.commands.is_empty())
         .then(|| stream.limit_error(0))
         .flatten();

@@ -11,7 +11,7 @@ use mainstem_transport::{Service, Transport};
 use crate::Consumers;
 use crate::instants::SteadyTime;
 
-/// Deliveries may still go to a disconnected client for this long, until its subscriptions are withdrawn on all nodes.
+/// Time for which deliveries may still go to a disconnected client, until its subscriptions are withdrawn on all nodes.
 const WITHDRAWAL_NS: u64 = 1_000_000_000;
 
 #[derive(Debug, Default)]

@@ -15,10 +15,11 @@ use crate::instants::WallTime;
 use crate::machine::{CacheMiss, MissHistory, View};
 use crate::types::{ConsumerInfo, SeqInfo};
 
-/// Who asks for a consumer's info.
+/// The reason that a consumer's info is requested.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Purpose {
-    /// A create request, which reached the engine at this wall time.
+    /// The info is for the response to a consumer create request. `requested_at` is the wall-clock time at which the engine
+    /// received the request.
     Creation {
         requested_at: WallTime,
     },
@@ -41,7 +42,8 @@ impl ConsumerEngine {
         key: ConsumerKey,
     ) -> oneshot::Receiver<Option<ConsumerInfo>> {
         self.activate(key);
-        // Reserve the consumer's first deliveries here too: the consumer may already have been active without a reservation.
+        // Reserve sequences for the consumer's first deliveries, because the consumer may already have been active without a
+        // reservation.
         self.reserve_ahead(key);
         self.touch_queue(key);
         let (reply, response) = oneshot::channel();
@@ -84,15 +86,16 @@ impl ConsumerEngine {
         true
     }
 
-    /// Returns the consumer's info once the acks that it reflects are committed, so that no later response is behind it. `None`
-    /// if the consumer does not exist. If the commit fails, the sender is dropped.
+    /// Returns the consumer's info once the acks that the info reflects are committed, so that no later response shows less
+    /// progress. Yields `None` if the consumer does not exist. If the commit fails, the channel's sender is dropped.
     pub(crate) fn describe(&mut self, key: ConsumerKey) -> oneshot::Receiver<Option<ConsumerInfo>> {
         let (reply, response) = oneshot::channel();
         self.describe_to(key, reply, MissHistory::default());
         response
     }
 
-    /// Like [`describe`](Self::describe), but waits for no commit. May block on disk.
+    /// Returns the consumer's info for monitoring. Unlike [`describe`](Self::describe), does not wait for acks to commit. May
+    /// block on disk.
     pub(crate) fn inspect(&mut self, key: ConsumerKey) -> oneshot::Receiver<Option<ConsumerInfo>> {
         let (reply, response) = oneshot::channel();
         self.describe_for(Purpose::Monitoring, key, reply, MissHistory::default());
@@ -186,8 +189,8 @@ impl ConsumerEngine {
         self.recheck_stream(stream);
     }
 
-    /// Builds a consumer's info, whether it is active or not. The info is `None` if the consumer does not exist, or if a cache
-    /// miss is returned.
+    /// Builds the info of an active or inactive consumer. The info is `None` if the consumer does not exist, or if a cache miss
+    /// is returned.
     fn build_info(&mut self, key: ConsumerKey, reads: Reads) -> (Option<ConsumerInfo>, Option<CacheMiss>) {
         let Some(handle) = self.stream(key.0) else {
             return (None, None);

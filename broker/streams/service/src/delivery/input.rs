@@ -1,4 +1,4 @@
-//! The engine's inbox, through which other threads send it input.
+//! The consumer engine's inbox, through which other threads send input to the engine.
 
 use std::sync::Arc;
 
@@ -12,16 +12,16 @@ use crate::handle::StreamRef;
 use crate::queue::Queue;
 use crate::types::{Ack, PullRequest};
 
-/// Queued bytes at which senders get backpressure.
+/// Size of the engine's input queue at which senders get backpressure.
 const BACKPRESSURE_BYTES: usize = 8 << 20;
 
-/// Queued bytes at which pulls and acks are dropped, as if the network had lost them.
+/// Size of the engine's input queue at which pulls and acks are dropped, as if the network had lost them.
 const DROP_INPUT_BYTES: usize = 64 << 20;
 
 /// Fixed overhead charged for each queued input.
 const INPUT_OVERHEAD_BYTES: usize = 128;
 
-/// Identifies a consumer within a group.
+/// Identifies a consumer within a Raft group.
 pub(crate) type ConsumerKey = (StreamId, ConsumerId);
 
 /// A closure to run on the engine's task.
@@ -56,7 +56,7 @@ pub(crate) struct EngineInbox {
 }
 
 impl EngineInbox {
-    /// Whether clients should get backpressure.
+    /// Whether the engine's input queue is so large that clients should get backpressure.
     pub(crate) fn is_full(&self) -> bool {
         self.queue.waiting_bytes() >= BACKPRESSURE_BYTES
     }
@@ -101,7 +101,7 @@ impl EngineInbox {
         );
     }
 
-    /// Runs `work` in the engine's next turn, unless the inbox is closed.
+    /// Runs `work` in the next iteration of the engine's event loop, unless the inbox is closed.
     pub(crate) fn run(&self, work: impl FnOnce(&mut ConsumerEngine) + Send + 'static) {
         if !self.queue.is_closed() {
             self.queue

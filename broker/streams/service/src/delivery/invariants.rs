@@ -1,4 +1,4 @@
-//! The invariants of an active consumer between two operations of the engine. Only builds with debug assertions check them.
+//! The invariants that hold for an active consumer between engine operations. Only builds with debug assertions check them.
 
 use super::ConsumerEngine;
 use super::consumer::Consumer;

@@ -1,4 +1,4 @@
-//! Proposes the steps of the group's jobs, which are the removals too large for one log entry.
+//! Proposes the steps of a Raft group's *jobs*: message removals that are too large for one log entry.
 //!
 //! One step is in flight at a time, round-robin over the streams, so other commands never wait for more than one step.
 

@@ -1,7 +1,8 @@
 //! Emits the `drop` tracing spans of *lost* messages: those that expire or exceed a limit before they are consumed.
 //!
-//! Only a message's log entry tells whether the message is sampled. A reader thread reads the entry after the removal, one job
-//! per group at a time, so that no delivery waits for a span. If the entry has been reclaimed by then, the message gets no span.
+//! Only a message's log entry tells whether the message is sampled. A reader thread reads the entry after the removal, so that no
+//! delivery waits for a span. Each group runs one such read at a time. If the entry is reclaimed before the read, the message
+//! gets no span.
 
 use std::sync::Arc;
 
@@ -45,7 +46,8 @@ impl ConsumerEngine {
         self.read_losses();
     }
 
-    /// Whether the message's consumer has settled it, although that progress was not committed before the removal.
+    /// Whether the consumer had already settled the removed message, although the settlement was not committed before the
+    /// removal.
     fn was_consumed(&self, loss: &Loss) -> bool {
         let seq = loss.position.seq;
         let active = loss

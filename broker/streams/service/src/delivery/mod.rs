@@ -1,10 +1,10 @@
-//! The consumer engine: one task per group, which runs the group's consumers on its leader.
+//! The consumer engine: one task per Raft group, which runs the group's consumers on the group's leader.
 //!
-//! Owns the runtime state of active consumers: waiting pull requests, unacknowledged deliveries and timers. The replicated state
-//! lags behind it: progress is proposed in batches, deliveries are reserved in advance, and a restart marks reserved messages
-//! as redelivered. Idle consumers have no runtime state.
+//! The engine owns the runtime state of active consumers: waiting pull requests, unacknowledged deliveries and timers. The
+//! replicated state lags behind the runtime state: progress is proposed in batches, deliveries are reserved in advance, and a
+//! restart marks reserved messages as redelivered. Idle consumers have no runtime state.
 //!
-//! The folders [`stream`], [`queue`] and [`share`] hold what only one [kind](consumer::ConsumerKind) of consumer needs.
+//! The modules [`stream`], [`queue`] and [`share`] each hold the code specific to one [kind](consumer::ConsumerKind) of consumer.
 //!
 //! A *turn* is one iteration of the engine's event loop. A *slice* is a batch of deliveries for one consumer.
 
@@ -74,8 +74,8 @@ const MAX_INPUTS_PER_TURN: usize = 1024;
 /// Maximum delivery batches (slices) in one turn of the event loop.
 const MAX_SLICES_PER_TURN: usize = 16;
 
-/// Time budget for deliveries in one turn of the event loop. No further batch starts after it, because other tasks share the
-/// thread.
+/// Time budget for deliveries in one turn of the event loop. No further batch starts once the budget is spent, because other
+/// tasks share the thread.
 const TURN_BUDGET_NS: u64 = 2_000_000;
 
 /// Interval between checks of an expired leader lease. Within about a second, the lease is renewed or the leadership ends.
@@ -96,7 +96,7 @@ pub(crate) struct EngineParts {
     pub(crate) registry: Arc<Registry>,
     pub(crate) readers: Readers,
     pub(crate) expiry: ExpiryGate,
-    /// Reads the active format version.
+    /// Returns the format version that is active in the cluster.
     pub(crate) format_version: Box<dyn Fn() -> u32 + Send + Sync>,
 }
 
@@ -104,11 +104,12 @@ pub(crate) struct EngineParts {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Timer {
     Consumer(ConsumerKey),
-    /// A stream's oldest messages reach `max_age`.
+    /// Fires when a stream's oldest messages reach `max_age`.
     Expire(StreamId),
-    /// Replaces `Expire` for a stream with per-message TTLs or schedules.
+    /// Fires when the next message expiry or schedule is due in a stream with per-message TTLs or schedules. Such a stream has no
+    /// `Expire` timer.
     Deadline(StreamId),
-    /// Proposes non-urgent consumer progress.
+    /// Fires when non-urgent consumer progress is due to be proposed, or a failed proposal is due to be retried.
     Progress,
 }
 
@@ -127,8 +128,8 @@ pub(crate) struct ConsumerEngine {
     /// Active consumers by stream and name.
     keys_by_name: HashMap<(StreamId, Box<str>), ConsumerKey, foldhash::fast::FixedState>,
     by_stream: HashMap<StreamId, BTreeSet<ConsumerKey>, foldhash::fast::FixedState>,
-    /// Consumers that had unacknowledged messages when their filters changed. The removal of any message may affect them, even if
-    /// it does not match their new filters.
+    /// Consumers that had unacknowledged messages when their filters changed. The removal of any message may affect these
+    /// consumers, even if the message does not match their new filters.
     refiltered: BTreeSet<ConsumerKey>,
     /// Streams that are about to move to another group.
     leaving_streams: HashSet<StreamId>,
@@ -137,16 +138,16 @@ pub(crate) struct ConsumerEngine {
     reads: DiskReads,
     losses: losses::UntracedLosses,
     deadline_rounds: deadlines::DeadlineRounds,
-    /// The future that proposes the steps of the group's large removals (jobs), while any is unfinished.
+    /// The future that proposes the steps of the group's large message removals (jobs); `None` if no removal is in progress.
     jobs: Option<futures_util::future::BoxFuture<'static, ()>>,
     time: time::GroupTime,
     timers: Timers<Timer>,
     /// Consumers with progress (deliveries and acks) that has not been proposed to Raft yet.
     dirty: BTreeSet<ConsumerKey>,
-    /// The consumer whose progress was proposed last. The next proposal continues after it, round-robin.
+    /// The consumer whose progress was proposed last. The next proposal starts with the following consumer, round-robin.
     last_proposed: Option<ConsumerKey>,
     proposal: Option<Proposal>,
-    /// Earliest time for the next proposal; delays the retry after a failed one.
+    /// Earliest time for the next proposal of consumer progress; delays the retry after a failed proposal.
     progress_not_before: SteadyTime,
     /// Set once format version 8 is known to be active in the cluster.
     has_format_8: bool,
@@ -218,8 +219,8 @@ impl ConsumerEngine {
         if self.poll_group_time(cx).is_pending() && !self.parts.inbox.is_closed() {
             return Poll::Pending;
         }
-        // Count the inputs before processing state changes, so that each input sees everything applied before it was sent. For
-        // example, a pull sent after a consumer's deletion was confirmed must not find that consumer.
+        // Count the inputs before processing state changes, so that each input sees all log entries applied before the input was
+        // sent. For example, a pull sent after a consumer's deletion was confirmed must not find that consumer.
         let input_count = self.parts.inbox.queue().len().min(MAX_INPUTS_PER_TURN);
         self.process_changes();
         let more = self.process_inputs(input_count);
@@ -309,7 +310,7 @@ impl ConsumerEngine {
         }
     }
 
-    /// Schedules the consumer for delivery, unless it already is.
+    /// Schedules the consumer for delivery, unless it is already scheduled.
     fn make_ready(&mut self, key: ConsumerKey) {
         if let Some(consumer) = self.consumers.get_mut(&key)
             && !std::mem::replace(&mut consumer.is_ready, true)

@@ -15,8 +15,8 @@ use crate::types::{ConsumerInput, PullRequest};
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 impl ConsumerEngine {
-    /// Prepares a stream to move out: stops its deliveries and proposes its consumers' progress. Waiting pull requests are
-    /// retried wherever the stream is by then.
+    /// Prepares a stream to move to another group: stops its deliveries and proposes its consumers' progress. Waiting pull
+    /// requests are retried on whichever group holds the stream at the time of the retry.
     pub(crate) fn begin_move_out(&mut self, stream: StreamId) {
         self.leaving_streams.insert(stream);
         for key in self.active_consumer_keys(stream) {
@@ -40,7 +40,7 @@ impl ConsumerEngine {
         self.proposal.is_none() && !self.active_consumer_keys(stream).iter().any(has_uncommitted)
     }
 
-    /// Resumes deliveries after a move was aborted.
+    /// Resumes a stream's deliveries after its move to another group was aborted.
     pub(crate) fn cancel_move_out(&mut self, stream: StreamId) {
         if self.leaving_streams.remove(&stream) {
             for key in self.active_consumer_keys(stream) {
@@ -53,7 +53,8 @@ impl ConsumerEngine {
         !self.leaving_streams.is_empty() && self.leaving_streams.contains(&stream)
     }
 
-    /// Deactivates the consumers of a stream that this group does not serve: it is frozen, or still arriving.
+    /// Deactivates the consumers of a stream that this group does not serve: the stream is frozen for a move out, or is still
+    /// being moved in.
     pub(super) fn on_stream_unavailable(&mut self, stream: StreamId) {
         self.leaving_streams.remove(&stream);
         self.timers.set(Timer::Expire(stream), None);
@@ -74,8 +75,8 @@ impl ConsumerEngine {
         self.activate_required(stream, &ids);
     }
 
-    /// Handles created or updated consumers. The request may have gone to a previous leader, so the stream service may not notify
-    /// this engine.
+    /// Applies the configuration of created or updated consumers, and activates those that must run. If a previous leader handled
+    /// the create or update request, the stream service may not notify this engine.
     pub(super) fn on_consumers_configured(&mut self, stream: StreamId, ids: &[ConsumerId]) {
         for id in ids {
             self.reconfigure((stream, *id));
@@ -95,7 +96,7 @@ impl ConsumerEngine {
         }
     }
 
-    /// Retries a pull request for a moving stream after a short delay, wherever the stream is by then.
+    /// Retries a pull request for a moving stream after a short delay, on whichever group then holds the stream.
     pub(super) fn defer_pull(&self, stream: &StreamRef, name: &str, request: PullRequest) {
         self.retry_pull_later(ConsumerRef::new(stream.clone(), name.into()), request);
     }

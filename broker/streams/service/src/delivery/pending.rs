@@ -12,7 +12,7 @@ use crate::share::LockHolder;
 /// Number of stale deadlines that are tolerated before the heap is rebuilt.
 const MAX_STALE_DEADLINES: usize = 1024;
 
-/// Maximum total size of the annotations of a queue's messages, all of which are part of each checkpoint.
+/// Maximum total size of the annotations of a queue's messages. Each checkpoint includes all annotations.
 const MAX_ANNOTATION_BYTES: usize = 4 << 20;
 
 /// A delivered message that awaits its acknowledgement.
@@ -25,7 +25,7 @@ pub(super) struct Unacked {
     pub(super) state: DeliveryState,
     /// The reader that has locked the message. Only share consumers have locks.
     holder: Option<LockHolder>,
-    /// Time at which the ack wait ends.
+    /// Time at which the message's ack wait or retry delay ends.
     deadline: SteadyTime,
     /// Whether the message is due for redelivery.
     is_due: bool,
@@ -63,15 +63,16 @@ impl Unacked {
 #[derive(Debug, Default)]
 pub(super) struct PendingAcks {
     unacked: BTreeMap<u64, Unacked>,
-    /// Min-heap of deadline and sequence. Entries that no longer match their message's deadline are ignored.
+    /// Min-heap of (redelivery deadline, stream sequence). Entries that no longer match their message's deadline are ignored.
     deadlines: BinaryHeap<Reverse<(SteadyTime, u64)>>,
     redelivery_queue: VecDeque<u64>,
-    /// Replaces `redelivery_queue` if redeliveries must follow stream order.
+    /// The messages to redeliver, sorted by sequence. Used instead of `redelivery_queue` if redeliveries must follow stream
+    /// order.
     ordered_queue: Option<BTreeSet<u64>>,
-    /// Messages whose deadline ends a [retry delay](super::queue::delayed_retry).
+    /// Sequences of the messages that are waiting for a [retry delay](super::queue::delayed_retry) to end.
     delayed: BTreeSet<u64>,
-    /// The annotations of a queue's messages, by sequence. An entry also marks its message as redelivered, and is empty if that
-    /// is its only purpose.
+    /// The annotations of a queue's messages, by sequence. Any entry also marks its message as redelivered; an empty entry serves
+    /// only as that mark.
     annotations: BTreeMap<u64, Arc<[u8]>>,
     annotation_bytes: usize,
     redelivered: usize,
@@ -92,7 +93,7 @@ impl PendingAcks {
         self.unacked.is_empty()
     }
 
-    /// Number of messages that were delivered more than once.
+    /// Number of unacknowledged messages that were delivered more than once.
     pub(super) fn redelivered_count(&self) -> usize {
         self.redelivered
     }
@@ -106,12 +107,12 @@ impl PendingAcks {
         &self.delayed
     }
 
-    /// Marks a pending message as delayed, until it is queued, removed or given another deadline.
+    /// Marks a pending message as waiting for a retry delay, until the message is queued, removed or given another deadline.
     pub(super) fn mark_delayed(&mut self, seq: u64) {
         self.delayed.insert(seq);
     }
 
-    /// Whether the `count`th delivery of a message is its latest, and has not been given back.
+    /// Whether the `count`th delivery of a message is its latest, and the message is neither requeued nor waiting for a retry.
     pub(super) fn is_outstanding(&self, seq: u64, count: u64) -> bool {
         self.get(seq)
             .is_some_and(|unacked| unacked.count == count && !unacked.is_due)
@@ -151,7 +152,7 @@ impl PendingAcks {
         locked.map(|(&seq, _)| seq).collect()
     }
 
-    /// Locks a pending message for a reader, which has yet to load and send it.
+    /// Locks a pending message for a share consumer's reader, which has yet to load and send the message.
     pub(super) fn lock(&mut self, seq: u64, holder: LockHolder) {
         if let Some(unacked) = self.unacked.get_mut(&seq) {
             unacked.holder = Some(holder);
@@ -196,7 +197,7 @@ impl PendingAcks {
         }
     }
 
-    /// Records that a client has the message, unless its delivery has ended.
+    /// Records that a client has received the message, unless the delivery has already ended.
     pub(super) fn confirm(&mut self, seq: u64) {
         if let Some(unacked) = self.unacked.get_mut(&seq)
             && unacked.state == DeliveryState::Unconfirmed
@@ -225,7 +226,7 @@ impl PendingAcks {
         ending_early
     }
 
-    /// Ends a message's latest delivery. Returns `false` if it has ended before, or the message is not pending.
+    /// Ends a message's latest delivery. Returns `false` if the delivery had already ended, or the message is not pending.
     pub(super) fn mark_ended(&mut self, seq: u64) -> bool {
         self.unacked.get_mut(&seq).is_some_and(|unacked| {
             std::mem::replace(&mut unacked.state, DeliveryState::Ended) != DeliveryState::Ended
@@ -245,7 +246,8 @@ impl PendingAcks {
         self.annotations.get(&seq).cloned()
     }
 
-    /// Replaces a pending message's annotations. Returns false if they would exceed [`MAX_ANNOTATION_BYTES`] in total.
+    /// Replaces a pending message's annotations. Returns `false` if the annotations of all messages would then exceed
+    /// [`MAX_ANNOTATION_BYTES`].
     pub(super) fn annotate(&mut self, seq: u64, annotations: Arc<[u8]>) -> bool {
         let replaced = self.annotations.get(&seq).map_or(0, |known| known.len());
         let total_bytes = self.annotation_bytes - replaced + annotations.len();
@@ -348,7 +350,7 @@ impl PendingAcks {
         }
     }
 
-    /// Pops the next message that is due for redelivery. It still counts as queued until it is delivered.
+    /// Pops the next message that is due for redelivery. The message still counts as queued until it is delivered.
     pub(super) fn next_queued(&mut self) -> Option<(u64, Unacked)> {
         while let Some(seq) = self.pop_queue() {
             if let Some(unacked) = self.unacked.get_mut(&seq) {
@@ -375,7 +377,8 @@ impl PendingAcks {
         }
     }
 
-    /// Returns a message from [`next_queued`](PendingAcks::next_queued) to the front of the queue, because it was not delivered.
+    /// Puts an undelivered message that [`next_queued`](PendingAcks::next_queued) popped back at the front of the redelivery
+    /// queue.
     pub(super) fn put_back(&mut self, seq: u64) {
         if let Some(unacked) = self.unacked.get_mut(&seq)
             && !std::mem::replace(&mut unacked.has_queue_entry, true)
@@ -387,8 +390,8 @@ impl PendingAcks {
         }
     }
 
-    /// Returns the messages whose ack wait has ended at `now`, in ascending order. The caller must queue, defer or remove
-    /// each.
+    /// Returns the sequences of the messages whose ack wait has ended at `now`, in ascending order. The caller must queue, defer
+    /// or remove each message.
     pub(super) fn take_expired(&mut self, now: SteadyTime) -> Vec<u64> {
         let mut expired = Vec::new();
         while let Some(&Reverse((deadline, seq))) = self.deadlines.peek() {

@@ -21,9 +21,9 @@ const RESERVE_AHEAD: u64 = 2048;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Pick {
     pub(super) position: Position,
-    /// Delivery count, including this delivery.
+    /// The message's delivery count, including this delivery.
     pub(super) count: u64,
-    /// Whether the message is undelivered, as opposed to pending and requeued.
+    /// Whether this is the message's first delivery, as opposed to the redelivery of a pending message.
     pub(super) is_new: bool,
     /// Number of messages that remain for the consumer after this one.
     pub(super) pending: u64,
@@ -34,15 +34,15 @@ pub(super) struct Pick {
 pub(super) enum StopReason {
     /// No more messages are available.
     End,
-    /// The slice reached its limit; more messages may be available.
+    /// The delivery batch reached its message or byte limit; more messages may be available.
     SliceFull,
     /// Delivery is blocked by `max_ack_pending`, by the replay pace, or because no waiting request may get the next message.
     Blocked,
-    /// Sequences up to this one must be reserved through Raft before they are delivered.
+    /// The next message, whose stream sequence is given, must be reserved through Raft before it is delivered.
     NeedsReservation(u64),
     /// The next messages must be read from disk or decompressed first.
     NeedsRead,
-    /// A recipient must grant credit first.
+    /// A recipient must grant credit before more messages are delivered.
     NeedsCredit,
 }
 
@@ -51,15 +51,16 @@ pub(super) enum StopReason {
 pub(super) struct Picks {
     pub(super) list: Vec<Pick>,
     pub(super) stop: StopReason,
-    /// Number of new messages that were dropped from `list` and left for the next slice.
+    /// Number of undelivered messages that were selected, but then deferred to the next delivery batch.
     pub(super) deferred_count: u64,
-    /// Log entries that must be read from disk for the messages left for the next slice.
+    /// Indexes of the log entries that must be read from disk before the deferred messages can be delivered.
     pub(super) unread: Vec<u64>,
-    /// The next message and its log entry, if a reader thread has to decompress the message first.
+    /// Position and log entry of the next message to deliver, if that message is in a compressed Kafka batch that a reader thread
+    /// must decompress first.
     pub(super) compressed: Option<(Position, bytes::Bytes)>,
     /// Sequence and delivery count of messages that reached the delivery limit.
     pub(super) exhausted: Vec<(u64, u64)>,
-    /// Pending messages that were removed from the stream.
+    /// Sequences of the messages that were due for redelivery, but have been removed from the stream.
     pub(super) deleted: Vec<u64>,
 }
 
@@ -98,7 +99,7 @@ impl ConsumerEngine {
     }
 }
 
-/// Selects up to `wanted` messages, redeliveries first. Stops once they total `max_bytes` or fill a slice.
+/// Selects up to `wanted` messages, redeliveries first. Stops once the messages total `max_bytes` or fill a delivery batch.
 pub(super) fn pick_messages(
     view: &mut View,
     consumer: &mut Consumer,
@@ -218,7 +219,7 @@ fn pick_new_messages(
             picks.stop = StopReason::End;
             return Ok(cursor);
         }
-        // A message without a position has been removed since the list was built.
+        // A message without a position has been removed since the last-per-subject list was built.
         if let Some(position) = view.position(consumer.key.0, seq)?
             && !try_pick(consumer, picks, &position, &mut capacity, bytes)
         {
@@ -235,8 +236,8 @@ fn pick_new_messages(
         wanted,
         &mut positions,
     );
-    // A filtered search reads each message, and the cache may never hold more than one delivery batch of them. So a cache miss
-    // after a full batch only ends the search early.
+    // A filtered search reads each message, and the cache might hold only one delivery batch of messages. A cache miss after a
+    // full batch is therefore not an error, and only ends the search early.
     let is_cut_short = matches!(searched, Err(StorageError::NotCached))
         && positions.last().is_some_and(|last| last.seq <= stable_seq)
         && positions
@@ -263,17 +264,17 @@ fn pick_new_messages(
     Ok(cursor)
 }
 
-/// The consumer's position after the selected messages.
+/// The consumer's stream position after the messages selected for a delivery batch.
 struct PickCursor {
-    /// Stream sequence at which the next slice begins.
+    /// Stream sequence at which the next delivery batch begins.
     next_seq: u64,
-    /// Number of entries consumed from the last-per-subject list.
+    /// Number of entries that this delivery batch took from the consumer's list of last-per-subject messages.
     last_per_subject_taken: usize,
-    /// Number of selected messages that are not from the last-per-subject list.
+    /// Number of undelivered messages that this delivery batch took from the stream, excluding the last-per-subject list.
     matched: u64,
 }
 
-/// Selects an undelivered message. Returns `false` if it must wait, with the reason in [`Picks::stop`].
+/// Adds an undelivered message to `picks`. Returns `false` if the message must wait, with the reason in [`Picks::stop`].
 pub(super) fn try_pick(
     consumer: &Consumer,
     picks: &mut Picks,
@@ -300,13 +301,13 @@ pub(super) fn try_pick(
     true
 }
 
-/// Cached count of the matching messages from `next_seq` on. Valid until one of them is removed.
+/// Cached count of the messages from `next_seq` on that match a consumer's filters. Valid until a counted message is removed.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CachedCount {
     next_seq: u64,
     /// The stream's last sequence at the time of the count.
     last_seq: u64,
-    /// The stream's number of interior deletions at the time of the count.
+    /// Number of deletions from the middle of the stream at the time of the count.
     removals: u64,
     count: u64,
 }
@@ -358,7 +359,7 @@ fn count_pending(view: &mut View, consumer: &mut Consumer, cursor: &PickCursor) 
     Ok(listed + count)
 }
 
-/// Adds the messages stored since a count was cached to that count. `None` if there are too many to scan.
+/// Returns the `cached` message count plus the matching messages stored since. `None` if there are too many new messages to scan.
 fn extend_count(
     view: &mut View,
     consumer: &Consumer,
@@ -412,14 +413,14 @@ impl Consumer {
             .is_some_and(|misses| misses.needs_disk())
     }
 
-    /// Returns the sequence to reserve up to, if a new reservation is due. `needed` is the sequence that a delivery is waiting
-    /// for.
+    /// Returns the highest stream sequence to reserve for delivery, if a new reservation is due. `needed` is the unreserved
+    /// sequence that blocks the next delivery, if any.
     pub(super) fn next_reservation(&self, needed: Option<u64>) -> Option<u64> {
         let up_to = match needed {
             // A share consumer needs no reservation, because it does not count the deliveries that a failover interrupts.
             _ if self.is_share() => return None,
             // With a limit of one delivery, clients expect no redeliveries. A failover marks all reserved messages as
-            // redelivered, so reserve only what is requested.
+            // redelivered, so reserve only as many messages as clients have requested.
             _ if self.max_deliver() == Some(1) => needed? + self.demand().0.clamp(1, RESERVE_AHEAD / 32) - 1,
             Some(seq) => seq + RESERVE_AHEAD,
             None if self.takes_acks() && self.next_seq + RESERVE_AHEAD / 2 > self.reservation.requested => {
@@ -430,7 +431,8 @@ impl Consumer {
         Some(up_to).filter(|&up_to| up_to > self.reservation.requested)
     }
 
-    /// Corrects the cached count for new messages that were selected but then left for the next slice.
+    /// Corrects the cached backlog count for undelivered messages that were selected, but then deferred to the next delivery
+    /// batch.
     pub(super) fn adjust_cached_count(&mut self, picks: &Picks) {
         let last = picks.list.iter().rev().find(|pick| pick.is_new);
         let is_next = last.is_none_or(|last| last.position.seq + 1 == self.next_seq);
@@ -443,8 +445,8 @@ impl Consumer {
         }
     }
 
-    /// Releases the unused part of the reservation, so that the next leader does not treat it as delivered. Sequences that a
-    /// previous leader may have delivered stay reserved. Returns whether anything was released.
+    /// Releases the reserved sequences that were not delivered, so that the next leader does not treat them as delivered.
+    /// Sequences that a previous leader may have delivered stay reserved. Returns whether any sequence was released.
     pub(super) fn release_reservation(&mut self) -> bool {
         if self.kind.priorities().is_some() && self.reservation.maybe_delivered > 0 {
             // Messages that a previous leader may have delivered still wait behind others of higher priority.

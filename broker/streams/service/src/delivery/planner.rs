@@ -40,10 +40,10 @@ pub(super) struct Planner {
     pub(super) events: Arc<dyn StreamEvents>,
     pub(super) stream: StreamRef,
     pub(super) config: Arc<StreamConfig>,
-    /// Deadlines up to this time are due.
+    /// Wall-clock cutoff for this plan: deadlines at or before the cutoff are due.
     pub(super) due_by_ns: u64,
     pub(super) wall_ns: u64,
-    /// The log entry that was read last.
+    /// Index and contents of the most recently read log entry, cached for the next read.
     pub(super) entry: Option<(u64, Bytes)>,
 }
 
@@ -51,7 +51,7 @@ pub(super) struct Planner {
 struct LoadedRecord(Bytes, usize);
 
 impl LoadedRecord {
-    /// The message, or `None` for a Kafka batch.
+    /// Returns the record as a single message, or `None` if the record is a Kafka batch.
     fn native(&self) -> Option<Native<'_>> {
         match find_record(&self.0, self.1) {
             Ok(EntryRecord::Message(native)) => Some(native),
@@ -88,8 +88,8 @@ impl Planner {
             ..Proposal::default()
         };
         if let Some(seq) = due.first_unindexed_seq {
-            // Check that the messages to index are readable: every replica will read them, and would wait forever if none had a
-            // good copy.
+            // Check that the messages to index are readable: every replica will read them, and would wait forever if no replica
+            // had an intact copy.
             let mut positions = self.machine.lookup(|view| view.backlog_positions(id, seq))?;
             positions.dedup_by_key(|position| position.index);
             for position in positions {
@@ -99,7 +99,8 @@ impl Planner {
         }
         let headers = &timed::marker_headers(marker_ttl_s);
         for &seq in &due.expired {
-            // Only `apply` knows whether expiry leaves the subject empty, so a delete marker is prepared for every message.
+            // Whether an expiry leaves the subject empty is known only when the command is applied, so a delete marker is
+            // prepared for every message.
             let loaded = if marker_ttl_s > 0 {
                 self.load(|view| view.position(id, seq))?
             } else {
@@ -144,7 +145,8 @@ impl Planner {
             }
         }
         for &(due_ns, seq) in &due.suspect_schedules {
-            // An interval starts at the nearest second, so a schedule may be up to one second later than the computed repetition.
+            // The start of an interval is rounded to the nearest second, so a schedule may be due up to one second after the
+            // computed repetition.
             let is_late =
                 |next_ns: &u64| due_ns != timed::NEVER && due_ns.saturating_sub(*next_ns) > SECOND_NS;
             if let Some(next_ns) = self.next_repetition(seq).filter(is_late) {
@@ -162,7 +164,7 @@ impl Planner {
         proposal
     }
 
-    /// When a repeating schedule would fire if it started now.
+    /// Returns the time at which the repeating schedule stored at `seq` would next fire if it started now.
     fn next_repetition(&mut self, seq: u64) -> Option<u64> {
         let id = self.stream.id();
         let loaded = self.load(|view| view.position(id, seq)).ok()??;
@@ -187,7 +189,7 @@ impl Planner {
         };
         let schedule = loaded.native().ok_or(Error::BadRequest)?;
         let header = |name: &str| headers::value(schedule.headers, name);
-        // Validate again, since a restored archive may contain invalid schedules.
+        // Validate the schedule again, since a restored archive may contain invalid schedules.
         let target = header(timed::TARGET_HEADER)
             .filter(|target| timed::is_valid_schedule_subject(target) && is_valid_literal(schedule.subject));
         let (Some(directive), Some(pattern), Some(target)) = (
@@ -242,7 +244,7 @@ impl Planner {
         Ok(())
     }
 
-    /// Locates and reads a message. Locates it again if its log entry is removed during the read.
+    /// Locates and reads a message. Repeats the lookup if the message's log entry is removed during the read.
     fn load(
         &mut self,
         locate: impl Fn(&mut View) -> Result<Option<Position>, StorageError>,

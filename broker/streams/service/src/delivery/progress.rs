@@ -25,8 +25,8 @@ const LAZY_PROPOSAL_DELAY_NS: u64 = 250_000_000;
 /// Time for which proposals and the affected consumers' deliveries pause after a failed proposal.
 const RETRY_DELAY_NS: u64 = 250_000_000;
 
-/// Maximum acks per consumer that are forwarded to the next leader, and likewise readers' claims to unacknowledged messages. The
-/// rest are lost, and their messages are redelivered.
+/// Maximum acks per consumer that are forwarded to the next leader. The same limit applies to queue readers' ownership claims on
+/// unacknowledged messages. Any excess is lost, and the affected messages are redelivered.
 const MAX_FORWARDED_ACKS: usize = 65_536;
 
 /// The progress proposal in flight.
@@ -43,7 +43,7 @@ struct ProposedProgress {
 }
 
 impl ConsumerEngine {
-    /// Sequences that the consumer has acknowledged, but whose acks are not committed yet.
+    /// Returns the stream sequences of the consumer's acknowledged messages whose acks are not committed yet.
     pub(super) fn uncommitted_acks(&self, key: ConsumerKey) -> impl Iterator<Item = u64> {
         let in_flight = self.proposal.iter().flat_map(|proposal| &proposal.consumers);
         let in_flight = in_flight
@@ -55,7 +55,7 @@ impl ConsumerEngine {
             .flat_map(|&(first, last)| first..=last)
     }
 
-    /// Handles the outcome of the proposal in flight, and starts the next one.
+    /// Handles the outcome of the progress proposal in flight, and starts the next proposal.
     pub(super) fn poll_progress(&mut self, cx: &mut Context<'_>) {
         loop {
             if let Some(proposal) = &mut self.proposal {
@@ -70,7 +70,7 @@ impl ConsumerEngine {
         }
     }
 
-    /// Proposes all progress, including the non-urgent.
+    /// Proposes all consumer progress, whether urgent or not.
     pub(super) fn flush_progress(&mut self) {
         if self.proposal.is_none() {
             self.propose(true);
@@ -101,8 +101,8 @@ impl ConsumerEngine {
         }
     }
 
-    /// Proposes the progress of dirty consumers. Unless `force` is set, does so only if some of it is urgent. Returns whether a
-    /// proposal was made.
+    /// Proposes the consumers' unproposed progress. Unless `force` is set, proposes only if some progress is urgent. Returns
+    /// whether a proposal was made.
     pub(super) fn propose(&mut self, force: bool) -> bool {
         // Progress is urgent for a stream that is moving out, because the move waits for the commit.
         let urgent = |key: &ConsumerKey| {
@@ -242,7 +242,8 @@ impl ConsumerEngine {
         }
     }
 
-    /// Schedules the progress of a failed proposal to be proposed again. This is harmless if the proposal did commit after all.
+    /// Schedules the progress of a failed proposal to be proposed again. The retry is harmless if the proposal did commit after
+    /// all.
     fn retry_progress(&mut self, consumers: Vec<ProposedProgress>) {
         self.progress_not_before = self.now + RETRY_DELAY_NS;
         self.timers
@@ -270,8 +271,8 @@ impl ConsumerEngine {
         }
     }
 
-    /// Handles the loss of leadership. Returns uncommitted acks, queue readers' claims to their messages, and the remaining
-    /// demand of waiting pulls to the inbox, from which they are forwarded to the new leader.
+    /// Handles the loss of leadership. Puts uncommitted acks, queue readers' ownership claims and the unfulfilled part of waiting
+    /// pull requests back into the engine's inbox, from which they are forwarded to the new leader.
     pub(super) fn step_down(mut self) {
         if let Some(proposal) = self.proposal.take() {
             self.retry_progress(proposal.consumers);
@@ -305,7 +306,7 @@ impl ConsumerEngine {
         }
     }
 
-    /// Shuts down: ends waiting requests and commits all progress.
+    /// Shuts the engine down: ends waiting pull requests and commits all consumer progress.
     pub(super) async fn finish(mut self) {
         self.end_all_requests();
         for consumer in self.consumers.values_mut() {

@@ -115,7 +115,7 @@ impl ConsumerEngine {
         (consumer.waiting.len() >= max_waiting).then_some(Status::MaxWaiting)
     }
 
-    /// Drops requests that have expired or whose inbox has no subscriber.
+    /// Drops pull requests that have expired or whose reply inbox has no subscriber.
     fn drop_stale_requests(&mut self, key: ConsumerKey) {
         self.expire_requests(key);
         if let Some(consumer) = self.consumers.get_mut(&key) {
@@ -128,7 +128,7 @@ impl ConsumerEngine {
             return;
         };
         consumer.last_used = self.now;
-        // Send no `MaxWaiting` status to a client that expects heartbeats, because it would only retry immediately.
+        // Send no `MaxWaiting` status to a client that expects heartbeats, because the client would only retry immediately.
         if *status == Status::MaxWaiting && request.idle_heartbeat_ns > 0 {
             return;
         }

@@ -1,5 +1,5 @@
-//! Quiesces the engine before a leadership transfer: it stops processing input and delivering, and commits all progress. The
-//! next leader then knows exactly what was delivered and acknowledged, and delivers nothing twice.
+//! Quiesces the consumer engine before a leadership transfer: the engine stops processing input and delivering, and commits all
+//! progress. The next leader then knows exactly what was delivered and acknowledged, and delivers nothing twice.
 
 use std::sync::Arc;
 use std::task::Context;
@@ -13,7 +13,7 @@ pub(super) enum Quiescence {
     #[default]
     Running,
     Requested,
-    /// All progress is committed.
+    /// The engine has stopped delivering, and all consumer progress is committed.
     Quiesced,
 }
 
@@ -61,7 +61,7 @@ impl QuiesceGuard {
 }
 
 impl ConsumerEngine {
-    /// Runs one turn of a quiescing engine: releases reservations and commits progress.
+    /// Runs one event loop iteration of a quiescing engine: releases reserved sequences and commits consumer progress.
     pub(super) fn poll_quiesce(&mut self, cx: &mut Context<'_>) {
         for consumer in self.consumers.values_mut() {
             if consumer.release_reservation() {

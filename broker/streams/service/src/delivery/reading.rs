@@ -1,5 +1,5 @@
-//! Loads old messages from disk on reader threads. A consumer is served when its read completes, and the engine serves the
-//! others in the meantime.
+//! Loads old messages from disk on reader threads. A consumer is served when its read completes, and the engine serves other
+//! consumers in the meantime.
 
 use std::collections::VecDeque;
 
@@ -16,27 +16,29 @@ use crate::tier::DOWNLOAD_RETRY_DELAY;
 use crate::trusted_time::TrustedClock;
 use crate::unpack::Unpacked;
 
-/// Maximum concurrent reads per engine. With more, a single-message get would wait behind all of these reads.
+/// Maximum concurrent disk reads per engine. A higher limit would make a request for a single message wait behind the consumers'
+/// reads.
 const MAX_CONCURRENT_READS: usize = 8;
 
-/// Time budget for reading one delivery batch (slice) from disk. After it, the messages read so far are delivered.
+/// Time budget for reading one delivery batch (slice) from disk. Once the budget is spent, the messages read so far are
+/// delivered.
 const READ_BUDGET_NS: u64 = 5_000_000;
 
-/// Bytes prefetched for a sequential consumer while its current slice is delivered.
+/// Bytes prefetched for a consumer that reads the log sequentially, while its current batch is delivered.
 const PREFETCH_BYTES: usize = 1 << 20;
 
 /// Retry delay when the reader threads' queue is full.
 const BUSY_RETRY_DELAY_NS: u64 = 2_000_000;
 
-/// Data that must be read from disk before a consumer's next slice.
+/// Data that must be read from disk before a consumer's next delivery batch (slice).
 pub(super) enum DiskRead {
-    /// The log entries that hold the messages, in delivery order.
+    /// Indexes of the log entries that hold the consumer's next messages, in delivery order.
     Entries(Vec<u64>),
-    /// State rows that identify the next messages, and the bytes to read ahead.
+    /// The uncached state machine rows that identify the consumer's next messages, and the number of bytes to read ahead.
     State(CacheMiss, usize),
 }
 
-/// Log entries read for a slice, by index. `None` for an entry that no longer exists.
+/// Log entries read from disk for a delivery batch, by log index. `None` for an entry that no longer exists.
 pub(super) type Entries = HashMap<u64, Option<Bytes>>;
 
 /// The state of one consumer's disk reads.
@@ -48,11 +50,11 @@ pub(super) struct ReadState {
     pub(super) decompressed: Option<Box<Decompressed>>,
     /// Index of the log entry that held the last message of the previous delivery batch.
     pub(super) last_index: u64,
-    /// Cache misses so far in the lookup of the next messages.
+    /// The cache misses of the current lookup of the consumer's next messages.
     pub(super) misses: Option<Box<MissHistory>>,
 }
 
-/// A decompressed batch, with the position of the message that it was decompressed for.
+/// A decompressed Kafka batch, with the position of the message for which it was decompressed.
 pub(super) struct Decompressed {
     position: Position,
     pub(super) batch: Unpacked,
@@ -70,17 +72,18 @@ impl Decompressed {
 #[derive(Default)]
 pub(super) struct DiskReads {
     in_flight: usize,
-    /// Reads that wait for a running read to finish.
+    /// Reads that are queued until one of the running reads finishes.
     waiting: VecDeque<(ConsumerKey, DiskRead)>,
 }
 
 impl ConsumerEngine {
-    /// Starts or queues a read for a consumer, which is served when it completes.
+    /// Starts or queues a disk read for a consumer. The consumer is served when the read completes.
     pub(super) fn read_for(&mut self, key: ConsumerKey, request: DiskRead) {
         if let Some(consumer) = self.consumers.get_mut(&key) {
             consumer.read.is_running = true;
             match request {
-                // A download or a long scan does not count towards `MAX_CONCURRENT_READS`, or it would delay other consumers.
+                // A tiered storage download or a long index scan does not count towards `MAX_CONCURRENT_READS`, so that it does
+                // not delay other consumers.
                 DiskRead::State(CacheMiss::Block(block), _) => {
                     let download = self.parts.readers.tier().request(&block);
                     let inbox = self.parts.inbox.clone();
@@ -124,7 +127,7 @@ impl ConsumerEngine {
         });
     }
 
-    /// Decompresses a large batch on a reader thread, and then serves the consumer.
+    /// Decompresses a large Kafka batch on a reader thread, and then serves the consumer.
     pub(super) fn decompress_for(&mut self, key: ConsumerKey, position: Position, entry: Bytes) {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
@@ -192,8 +195,8 @@ impl ConsumerEngine {
         }
     }
 
-    /// Loads missed state rows on a reader thread, and then runs `then` on the engine. If too many reads are queued, `then` is
-    /// dropped.
+    /// Loads the state machine rows of a cache miss on a reader thread, and then runs `then` on the engine. If too many reads are
+    /// queued, `then` is dropped.
     pub(super) fn read_then(
         &self,
         (missed, ahead_bytes): (CacheMiss, usize),
@@ -209,14 +212,14 @@ impl ConsumerEngine {
         let machine = self.parts.machine.clone();
         let inbox = self.parts.inbox.clone();
         self.parts.readers.read(move || {
-            // An error can be ignored here: the lookup is repeated, and reports it.
+            // Ignore a read error here: the lookup is repeated, and reports the error.
             let _ = machine.fetch(&missed, ahead_bytes);
             inbox.run(then);
         });
     }
 
     fn on_read_complete(&mut self, key: ConsumerKey, read: Result<Entries, StorageError>) {
-        // Saturating, because a previous engine may have started this read.
+        // The subtraction saturates, because a previous engine may have started this read.
         self.reads.in_flight = self.reads.in_flight.saturating_sub(1);
         if let Some((next, request)) = self.reads.waiting.pop_front() {
             self.begin_read(next, request);
@@ -273,7 +276,7 @@ fn read_ahead(log: &dyn LogStore, group: GroupId, from: u64) {
     }
 }
 
-/// Reads entries until the time budget is spent, but at least one.
+/// Reads the log entries at `indexes` until the time budget is spent. Always reads at least one entry.
 fn read_entries(
     log: &dyn LogStore,
     group: GroupId,

@@ -1,4 +1,5 @@
-//! Consumer reset. The command is proposed directly after the consumer's last progress, so no older progress can follow it.
+//! Resets consumers. The reset command is proposed directly after the consumer's last progress, so no older progress can follow
+//! the reset in the log.
 
 use tokio::sync::oneshot;
 
@@ -9,15 +10,15 @@ use super::input::ConsumerKey;
 use crate::machine::MissHistory;
 use crate::types::ConsumerInfo;
 
-/// A reset that is not committed yet. The consumer delivers nothing meanwhile.
+/// A consumer reset that is not committed yet. The consumer delivers nothing until the reset commits.
 pub(super) struct Reset {
     pub(super) start_seq: u64,
     reply: oneshot::Sender<Option<ConsumerInfo>>,
 }
 
 impl ConsumerEngine {
-    /// Restarts a consumer at `seq`, or just after its ack floor. Returns that sequence, and a receiver for the consumer's info
-    /// after the commit.
+    /// Restarts a consumer at `seq`, or just after its ack floor if `seq` is `None`. Returns the start sequence, and a receiver
+    /// that gets the consumer's info once the reset has committed.
     pub(crate) fn reset(
         &mut self,
         key: ConsumerKey,
@@ -36,7 +37,7 @@ impl ConsumerEngine {
         Some((start_seq, response))
     }
 
-    /// Rebuilds the runtime state from the state machine after the reset has committed. Clients stay attached.
+    /// Rebuilds a consumer's runtime state from the state machine after its reset has committed. Clients stay attached.
     pub(super) fn finish_reset(&mut self, key: ConsumerKey) {
         let times = self.times();
         let Some(consumer) = self.consumers.get_mut(&key) else {
@@ -49,7 +50,7 @@ impl ConsumerEngine {
             .machine
             .with(|view| restore_consumer(view, events, (key, stream), times))
         else {
-            // The retried requests find out whether the consumer was deleted or has moved.
+            // Retry the waiting pull requests: the retry determines whether the consumer was deleted or has moved.
             self.retry_waiting_pulls(key);
             return self.deactivate(key);
         };

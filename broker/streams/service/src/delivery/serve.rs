@@ -14,19 +14,19 @@ use crate::events::{DeliveryCapacity, Status};
 use crate::instants::{Now, SteadyTime, WallTime};
 use crate::machine::View;
 
-/// Delivery delay after the queue to a recipient's worker or node was full.
+/// Delay before a consumer's next delivery, after the queue to a recipient's worker or node was full.
 const BACKPRESSURE_DELAY_NS: u64 = 2_000_000;
 
 /// Delivery delay after a read error.
 const READ_ERROR_DELAY_NS: u64 = 1_000_000_000;
 
 impl ConsumerEngine {
-    /// Delivers up to one slice of the messages that the consumer may get now.
+    /// Delivers at most one batch (slice) of the messages that the consumer may receive now.
     pub(super) fn serve(&mut self, key: ConsumerKey) {
         self.serve_with(key, &Entries::default());
     }
 
-    /// Like [`serve`](Self::serve), with log entries that were just read from disk.
+    /// Delivers at most one batch like [`serve`](Self::serve), using the log entries in `read` that were just loaded from disk.
     pub(super) fn serve_with(&mut self, key: ConsumerKey, read: &Entries) {
         if self
             .consumers
@@ -71,7 +71,7 @@ impl ConsumerEngine {
         if consumer.is_paused || consumer.reset.is_some() {
             return false;
         }
-        // Wait until readers have claimed the messages that a previous leader delivered to them: unclaimed ones must be
+        // Wait until queue readers have claimed the messages that a previous leader delivered to them: unclaimed messages must be
         // redelivered before newer messages.
         if consumer.read.is_running || consumer.awaits_claims() || consumer.pace.not_before > self.now {
             return false;
@@ -98,8 +98,8 @@ impl ConsumerEngine {
         has_recipient && !consumer.waits_for_credit()
     }
 
-    /// Selects and delivers one batch (slice), and returns why the batch ended. `None` if state must be read first, or cannot be
-    /// read.
+    /// Selects and delivers one batch (slice), and returns why the batch ended. `None` if state machine data must be loaded from
+    /// disk first, or cannot be read.
     pub(super) fn deliver(&mut self, key: ConsumerKey, read: &Entries) -> Option<StopReason> {
         let now = self.now;
         let collect = |view: &mut View, consumer: &mut Consumer, _: &_| {
@@ -147,7 +147,8 @@ impl ConsumerEngine {
         Some(picks.stop)
     }
 
-    /// Handles exhausted and deleted messages after a slice, extends the reservation, and schedules the next slice.
+    /// Completes a delivery batch: handles messages that reached the delivery limit or were deleted, extends the sequence
+    /// reservation, and schedules the next batch.
     fn finish_slice(&mut self, key: ConsumerKey, picks: &Picks) {
         for &(seq, count) in &picks.exhausted {
             self.abandon(key, seq, count);
@@ -188,7 +189,7 @@ impl ConsumerEngine {
         self.end_of_stream_for(key, |_| true);
     }
 
-    /// Like [`end_of_stream`](Self::end_of_stream), for the requests that `is_at_end` selects.
+    /// Ends `no_wait` requests like [`end_of_stream`](Self::end_of_stream), but only those for which `is_at_end` returns `true`.
     pub(super) fn end_of_stream_for(&mut self, key: ConsumerKey, is_at_end: impl Fn(&WaitingPull) -> bool) {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
@@ -259,7 +260,7 @@ impl Consumer {
         }
     }
 
-    /// For replay at the original pace: keeps only the selected messages that are due, and schedules the next.
+    /// During a replay at the original pace, keeps only the selected messages that are due, and schedules the next delivery.
     fn apply_replay_pace(&mut self, picks: &mut Picks, now: SteadyTime) {
         let Some(up_to) = self.pace.original_up_to else {
             return;

@@ -22,8 +22,8 @@ pub(super) const DELIVERY_OVERHEAD_BYTES: u64 = 64;
 /// Maximum bytes that one delivery batch (slice) decompresses. The batch's size was only estimated from compressed bytes.
 const MAX_UNPACKED_BYTES: usize = 1 << 20;
 
-/// Delivers the selected messages. Stops at the first that is neither in memory nor in `read`, and leaves the rest for a later
-/// batch.
+/// Delivers the selected messages. Stops at the first message whose log entry is neither cached nor in `read`, and leaves the
+/// rest for a later batch.
 pub(super) fn dispatch(
     parts: &EngineParts,
     consumer: &mut Consumer,
@@ -79,7 +79,7 @@ pub(super) fn dispatch(
             (&mut sent_to_current, fair_share),
         )?;
         capacity = slice.capacity;
-        // The slice stopped at a batch record: unpack it and continue with its messages.
+        // If distribution stopped at a Kafka batch record, unpack the record and continue with its messages.
         let Some(batch) = batch else { return Ok(capacity) };
         if unpacked_bytes >= MAX_UNPACKED_BYTES
             || (unpacked_bytes > 0 && parts.clock.steady() > now + super::TURN_BUDGET_NS)
@@ -122,7 +122,7 @@ pub(super) fn defer_from(
     let rest = &picks.list[at..];
     consumer.put_back(rest);
     picks.deferred_count += rest.iter().filter(|pick| pick.is_new).count() as u64;
-    // In a replay at the original pace, the next message is due. A rate limit still applies.
+    // In a replay at the original pace, the first deferred message is already due. A rate limit still applies.
     if consumer.pace.original_up_to.is_some() {
         consumer.pace.not_before = consumer.pace.not_before.min(now);
     }
@@ -130,11 +130,12 @@ pub(super) fn defer_from(
     picks.stop = stop;
 }
 
-/// Location of a loaded message: the index of its frame (log entry or unpacked batch) and its ordinal there. `None` if it no
-/// longer exists.
+/// Location of a loaded message: the index of its frame (log entry or unpacked batch) and its ordinal in that frame. `None` if
+/// the message no longer exists.
 pub(super) type FrameLocation = Option<(u32, u32)>;
 
-/// Updates the locations of the leading `picks` that belong to an unpacked record batch, so that they point to its new `frame`.
+/// Updates the locations of the leading `picks` that belong to the `unpacked` record batch, so that they point to `frame`, which
+/// holds the unpacked messages.
 fn relocate(picks: &[Pick], unpacked: &Unpacked, frame: usize, locations: &mut [FrameLocation]) {
     let record = |pick: &Pick| (pick.position.index, pick.position.ordinal);
     let first = picks.first().map(record);
@@ -196,8 +197,8 @@ fn delivery_of<'a>(
     let headers_only = consumer.config.headers_only;
     let seq = pick.position.seq;
     let is_marked = consumer.is_marked_redelivered(seq);
-    // A queue's readers get the redelivered mark through annotations. Other clients recognize a redelivery only by a count above
-    // 1.
+    // A queue's readers learn of a redelivery through annotations. Other clients recognize a redelivery only by a delivery count
+    // above 1.
     let min_count = if is_marked && !consumer.is_queue() { 2 } else { 1 };
     Delivery {
         subject: native.subject,
@@ -208,7 +209,8 @@ fn delivery_of<'a>(
         frame,
         timestamp_ns: pick.position.timestamp_ns,
         stream_seq: seq,
-        // The consumer sequence is set before the delivery is recorded, because its length counts toward a request's byte limit.
+        // The consumer sequence is set before the delivery is recorded, because its encoded length counts toward a pull request's
+        // byte limit.
         consumer_seq: consumer.delivered.consumer + 1,
         delivered: pick.count.max(min_count),
         pending: pick.pending,
@@ -232,8 +234,8 @@ struct Slice<'a> {
 }
 
 impl<'a> Slice<'a> {
-    /// Distributes the selected messages from index `at` on, until none is left or no recipient accepts more. Stops at a batch
-    /// record, and returns it for unpacking.
+    /// Distributes the selected messages from index `at` on, until none is left or no recipient accepts more. Stops at a Kafka
+    /// batch record, and returns the record for unpacking.
     fn distribute(
         &mut self,
         consumer: &mut Consumer,
@@ -316,8 +318,8 @@ impl<'a> Slice<'a> {
         true
     }
 
-    /// Moves the request that gets this message to the front, and charges the message to it. Returns `false` if no request may
-    /// get the message.
+    /// Moves the pull request that receives this message to the front of the queue, and deducts the message from the request's
+    /// limits. Returns `false` if no request may receive the message.
     fn assign_request(
         &mut self,
         consumer: &mut Consumer,

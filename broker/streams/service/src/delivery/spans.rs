@@ -1,4 +1,4 @@
-//! Emits a span when a sampled delivery is acknowledged, or reaches its delivery limit.
+//! Emits a tracing span when a sampled delivery is acknowledged, or reaches its delivery limit.
 //!
 //! Trace contexts are kept only in the leader's memory, so a new leader emits no spans for the previous leader's deliveries.
 
@@ -15,7 +15,7 @@ use crate::events::Delivery;
 use crate::kind::StreamKind;
 use crate::types::{Ack, AckKind};
 
-/// Maximum sampled deliveries that a consumer tracks for tracing. Beyond this, the oldest message gets no further span.
+/// Maximum sampled deliveries that a consumer tracks for tracing. Above the limit, the oldest message gets no further span.
 const MAX_TRACED_DELIVERIES: usize = 4096;
 
 /// A consumer's unacknowledged sampled messages by sequence, each with its trace context and delivery count.

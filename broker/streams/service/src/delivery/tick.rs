@@ -11,15 +11,16 @@ use crate::instants::SteadyTime;
 
 /// Idle time after which a consumer without an inactivity threshold is deactivated.
 const IDLE_TIMEOUT_NS: u64 = 30_000_000_000;
-/// Above this many active consumers, consumers that never delivered are deactivated sooner: with very many queues, most are idle.
+/// Number of active consumers above which the short idle timeout applies to consumers that have never delivered. With very many
+/// queues, most are idle.
 const SHORT_IDLE_CONSUMER_THRESHOLD: usize = 1024;
 const SHORT_IDLE_TIMEOUT_NS: u64 = 2_000_000_000;
-/// Multiplied by the number of active consumers, gives the interval at which a consumer with waiting requests checks whether its
-/// clients are gone. This bounds the total rate of those checks.
+/// A consumer with waiting pull requests checks for disconnected clients at an interval of at least this value times the number
+/// of active consumers. Scaling the interval bounds the total rate of the checks.
 const WAITING_CHECK_PER_CONSUMER_NS: u64 = 2_000_000;
 
-/// Minimum timer delay. Overdue dead messages are handled only when the consumer is served, so the timer repeats at this
-/// interval until then.
+/// Minimum delay of a consumer's timer. Messages that are overdue for dead-lettering are handled only when the consumer is
+/// served, so the timer repeats at this interval until the consumer is served.
 const MIN_TIMER_DELAY_NS: u64 = 1_000_000;
 
 fn idle_timeout_ns(consumer: &Consumer, active_count: usize) -> u64 {
@@ -38,7 +39,8 @@ impl ConsumerEngine {
         while let Some(timer) = self.timers.pop(self.now) {
             match timer {
                 Timer::Consumer(key) if self.consumers.contains_key(&key) => self.tick(key),
-                // A queue whose staggered activation is due.
+                // The timer of an inactive consumer means that its deferred activation is due, such as a queue's staggered
+                // activation.
                 Timer::Consumer(key) => {
                     self.ensure_active(key, false);
                 }
@@ -284,7 +286,8 @@ impl ConsumerEngine {
                 if request.next_heartbeat.is_none_or(|due| due > now) {
                     return true;
                 }
-                // End a `no_wait` request instead of sending it a heartbeat: it would only be waiting for acks to free capacity.
+                // End a `no_wait` request instead of sending a heartbeat: the request would only be waiting for acks to free
+                // capacity.
                 if request.is_satisfied() {
                     events.send_status(&request.to, handle, &Status::NoMessages);
                     return false;
@@ -312,8 +315,8 @@ impl ConsumerEngine {
         }
     }
 
-    /// Deactivates an idle consumer, or deletes it if it has an inactivity threshold. Returns whether it did either, or the
-    /// consumer was already inactive.
+    /// Deactivates an idle consumer, or deletes it if it has an inactivity threshold. Returns `true` if the consumer was
+    /// deactivated or deleted, or was already inactive.
     fn retire_if_idle(&mut self, key: ConsumerKey) -> bool {
         let active_count = self.consumers.len();
         let Some(consumer) = self.consumers.get_mut(&key) else {
@@ -324,7 +327,7 @@ impl ConsumerEngine {
             share.drop_closed_waiters();
         }
         let is_used = consumer.has_recipient();
-        // The clients of a migrated consumer cannot connect before its stream is complete.
+        // A consumer is not idle while its stream is being imported: its clients cannot connect until the migration is complete.
         let is_importing = |view: &mut crate::machine::View| {
             view.stream(key.0)
                 .is_some_and(|stream| stream.config.is_importing())
@@ -336,7 +339,7 @@ impl ConsumerEngine {
         let idle_ns = self.now.ns_since(consumer.last_used);
         match consumer.inactive_threshold_ns() {
             Some(threshold_ns) => {
-                // Clients may still be processing deliveries, so the threshold starts at the last ack deadline.
+                // Clients may still be processing deliveries, so the inactivity threshold is measured from the last ack deadline.
                 let last_deadline = consumer.pending.last_deadline().unwrap_or(SteadyTime::ORIGIN);
                 let busy = !consumer.is_push() && last_deadline + threshold_ns > self.now;
                 if idle_ns < threshold_ns || busy {
@@ -413,7 +416,7 @@ impl ConsumerEngine {
             view.release_initial_seqs(key);
         });
         let name = (key.0, Box::from(&**consumer.handle.name()));
-        // A newer consumer may have taken this consumer's name, and must keep its entry.
+        // A newer consumer may have taken this consumer's name, and must keep its entry in `keys_by_name`.
         if self.keys_by_name.get(&name) == Some(&key) {
             self.keys_by_name.remove(&name);
         }

@@ -14,25 +14,27 @@ use crate::machine::MAX_LEAD_NS;
 use crate::timed::SECOND_NS;
 use crate::trusted_time::{Change, LateRange, MAX_SKEW_NS, TrustedClock};
 
-/// How far a stream's last timestamp may be ahead of the clock before the timestamps are rewound. A migration accepts timestamps
-/// that are up to one minute ahead.
+/// How far a stream's last timestamp may be ahead of the clock before the timestamps are rewound. The margin allows for stream
+/// migration, which accepts timestamps that are up to one minute ahead.
 const MAX_STREAM_LEAD_NS: u64 = 120 * SECOND_NS;
 /// Maximum time that deliveries pause while a correction of the group's time commits.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// An empty timestamp range, for an `Advance` that moves the group's time forward and restamps no messages.
+/// An empty timestamp range, for an `Advance` that moves the group's time forward without changing any message's timestamp.
 const NOTHING_LATE: (u64, u64) = (u64::MAX, u64::MAX);
 
 /// Suspends message expiry while a clock correction that moves timestamps forward is outstanding.
 #[derive(Default)]
 pub(crate) struct ExpiryGate {
-    /// The trusted clock's change count at which expiry is allowed; `None` while a timestamp correction is outstanding.
+    /// The trusted clock's change count for which expiry is allowed, so that a further clock jump suspends expiry. `None` while a
+    /// timestamp correction is outstanding.
     open_at: Option<u64>,
 }
 
 impl ExpiryGate {
-    /// Whether messages may expire by a clock reading taken before this call. The timers restart when expiry is allowed again.
+    /// Whether a wall-clock time that was read before this call may be used to expire messages. The engine restarts its timers
+    /// when expiry is allowed again.
     pub(super) fn is_open(&self, clock: &TrustedClock) -> bool {
         self.open_at == Some(clock.change_count())
     }
@@ -40,7 +42,8 @@ impl ExpiryGate {
 
 enum State {
     Idle,
-    /// A time change has been proposed. If `blocks` is set, deliveries pause until the change completes.
+    /// A change of the group's replicated time has been proposed. If `blocks` is set, deliveries pause until the change
+    /// completes.
     Changing {
         change: TimeChange,
         outcome: BoxFuture<'static, Result<(), Error>>,
@@ -72,7 +75,7 @@ pub(super) struct GroupTime {
     /// Whether this node has seen an unconfirmed clock step since it became the leader.
     has_seen_step: bool,
     has_logged_step: bool,
-    /// The wall time at the previous reading.
+    /// The wall-clock time at the engine's previous clock check, used to detect a backward jump.
     previous_wall_ns: u64,
     /// Whether message expiry is suspended until a timestamp correction is applied.
     is_holding: bool,
@@ -108,8 +111,10 @@ impl GroupTime {
     fn record_change(&mut self, count: u64, change: Change, group_ns: u64) -> bool {
         let is_running = self.change_count.replace(count).is_some();
         self.continuous_since_ns = change.to_ns;
-        // If no clock step is recorded, a new leader corrects earlier timestamps only while the group's time is within `late`.
-        // Past that range, the correction has been applied, or another node issued those timestamps and may have been right.
+        // `change.late` is the range of timestamps issued while a forward clock jump was unconfirmed. Without a replicated record
+        // of the clock step, a new leader corrects these timestamps only if the group's time is still within the range. If the
+        // group's time is past the range, either the correction was already applied, or another node issued the timestamps and
+        // its clock may have been right.
         self.advance = if let Some(LateRange { first_ns, end_ns }) = change.late
             && first_ns <= group_ns
             && (is_running || group_ns < end_ns)
@@ -124,7 +129,7 @@ impl GroupTime {
         is_running
     }
 
-    /// Returns the pending time change that moves message timestamps forward, which expiry must wait for.
+    /// Returns the pending time change that moves message timestamps forward, if any. Message expiry must wait for this change.
     fn correction(&self, reading: &Reading) -> Option<TimeChange> {
         let since_ns = self.continuous_since_ns;
         // A recorded clock step counts as accepted if this node's clock jumped to, or started at, a time after the step.
@@ -142,7 +147,8 @@ impl GroupTime {
         accepted.or(self.advance).or(undo)
     }
 
-    /// Returns a pending time change that does not block expiry: a rewind, an idle advance, or the withdrawal of a clock step.
+    /// Returns a pending time change that does not block expiry: a rewind of the group's time, an advance of an idle group's
+    /// time, or the withdrawal of a recorded clock step.
     fn upkeep(&self, reading: &Reading) -> Option<TimeChange> {
         let to_ns = reading.wall_ns;
         if reading.group_ns.saturating_sub(to_ns) > MAX_LEAD_NS
@@ -213,8 +219,8 @@ impl ConsumerEngine {
         }
     }
 
-    /// After the clock has jumped back, sets back the times of the deliveries that are not in the log yet. These deliveries would
-    /// miss the group's correction, so the next leader would delay their redelivery by the whole jump.
+    /// After the clock has jumped back, rewinds the timestamps of the deliveries that are not proposed yet. The correction of the
+    /// group's time does not cover these deliveries, so the next leader would otherwise delay their redelivery by the whole jump.
     fn rewind_unproposed_deliveries(&mut self, wall_ns: u64) {
         let jump_ns = std::mem::replace(&mut self.time.previous_wall_ns, wall_ns).saturating_sub(wall_ns);
         if jump_ns <= MAX_SKEW_NS {
@@ -230,7 +236,8 @@ impl ConsumerEngine {
     }
 
     fn read_time(&mut self) -> Reading {
-        // Read the change count last: a clock jump is counted before it shows in the time or clears the unconfirmed step.
+        // Read the clock's change count last: a jump increments the count before it affects the wall time or clears the
+        // unconfirmed step.
         let wall_ns = self.parts.clock.wall_ns();
         let is_unconfirmed = self.parts.clock.unconfirmed_step().is_some();
         let reading = self.parts.machine.with(|view| Reading {

@@ -17,23 +17,24 @@ pub(super) struct WaitingPull {
     pub(super) to: Target,
     pub(super) requester: Bytes,
     pub(super) reader: Reader,
-    /// Requests with a higher priority are served first; the others get only the remaining messages.
+    /// The request's priority. Higher-priority requests are served first; lower-priority requests get only the remaining
+    /// messages.
     pub(super) effective_priority: i64,
     pub(super) priority: Option<Box<PullPriority>>,
     pub(super) is_bare: bool,
-    /// Restricts the request to matching messages of its queue.
+    /// The selector that a queue message must match to be delivered for this pull request.
     pub(super) selector: Option<Selector>,
-    /// Remaining messages of the requested batch.
+    /// Number of messages that this pull request may still receive.
     pub(super) messages_left: u64,
-    /// Remaining byte budget; `None`: unlimited.
+    /// Number of bytes that this pull request may still receive; `None` if unlimited.
     pub(super) bytes_left: Option<u64>,
-    /// Number of messages delivered so far.
+    /// Number of messages delivered for this pull request so far.
     pub(super) delivered: u64,
     pub(super) credit: Option<RecipientCredit>,
     pub(super) no_wait: bool,
     pub(super) expires_at: Option<SteadyTime>,
     pub(super) heartbeat_ns: u64,
-    /// Time of the next heartbeat; `None` if none were requested.
+    /// Time of this pull request's next idle heartbeat; `None` if the client requested no heartbeats.
     pub(super) next_heartbeat: Option<SteadyTime>,
     /// A queue reader's prefetch window, and a hash of its inbox that speeds up finding this request when the reader pulls
     /// again.
@@ -50,7 +51,8 @@ impl WaitingPull {
         self.expires_at.is_some_and(|expires| expires <= now)
     }
 
-    /// Whether this `no_wait` request should end when messages run out. Its expiry only bounds the wait for the first message.
+    /// Whether this is a `no_wait` request that should end when no more messages are available. The expiry of such a request
+    /// bounds only the wait for the first message.
     pub(super) fn is_satisfied(&self) -> bool {
         self.no_wait && (self.expires_at.is_none() || self.delivered > 0 || self.is_drain())
     }
@@ -59,7 +61,8 @@ impl WaitingPull {
         self.window.is_some_and(|(window, _)| window.is_drain)
     }
 
-    /// Charges a message of `bytes` to the request. Returns `false` if it exceeds the remaining byte budget.
+    /// Deducts one message of size `bytes` from the request's limits. Returns `false` if the message exceeds the remaining byte
+    /// budget.
     pub(super) fn try_charge(&mut self, bytes: u64) -> bool {
         if let Some(left) = &mut self.bytes_left {
             let Some(remaining) = left.checked_sub(bytes) else {
@@ -88,7 +91,7 @@ impl WaitingPull {
         hash(self) == hash(other) && self.to.subject == other.to.subject
     }
 
-    /// Merges a further request of the same reader into this one. `credit` limits their combined batch size.
+    /// Merges `other`, a further pull request of the same reader, into this request. `credit` limits their combined batch size.
     pub(super) fn merge(&mut self, other: &Self, credit: u64) {
         self.messages_left += other.messages_left.min(credit.saturating_sub(self.messages_left));
         self.expires_at = self.expires_at.max(other.expires_at);
@@ -134,7 +137,7 @@ impl WaitingPull {
         }
     }
 
-    /// The status for a request whose batch is complete, if it is a drain or has byte budget left over.
+    /// The status for a request whose batch is complete. `None` unless the request is a drain request or has byte budget left.
     pub(super) fn completed_status(&self) -> Option<Status> {
         if self.is_drain() {
             // More messages may be ready, so the reader must ask again.
@@ -159,11 +162,11 @@ impl WaitingPull {
 #[derive(Debug, Default)]
 pub(super) struct PullQueue {
     pub(super) requests: VecDeque<WaitingPull>,
-    /// Lower bound on the next expiry or heartbeat of any request; `None`: never.
+    /// Lower bound on the time of the next expiry or heartbeat of any waiting request; `None` if none is scheduled.
     due: Option<SteadyTime>,
-    /// Whether any request may have `no_wait` set.
+    /// Whether any waiting pull request may have `no_wait` set.
     pub(super) any_no_wait: bool,
-    /// The [generation](StreamEvents::access_generation) in which all requests were last authorized.
+    /// The [access control generation](StreamEvents::access_generation) in which all waiting pull requests were last authorized.
     pub(super) authorized_generation: Option<u64>,
 }
 
@@ -178,7 +181,7 @@ impl PullQueue {
         self.requests.insert(before.map_or(0, |at| at + 1), request);
     }
 
-    /// Number of requests with the same priority as the first, which share the messages.
+    /// Number of waiting pull requests that have the highest priority. Messages are distributed among these requests.
     pub(super) fn top_priority_count(&self) -> usize {
         match (self.requests.front(), self.requests.back()) {
             (Some(first), Some(last)) if first.effective_priority != last.effective_priority => {
@@ -189,7 +192,7 @@ impl PullQueue {
         }
     }
 
-    /// Moves the first request behind the others of its priority.
+    /// Moves the first pull request behind the other requests of the same priority.
     pub(super) fn rotate(&mut self) {
         let top_priority_count = self.top_priority_count();
         if top_priority_count > 1
@@ -207,7 +210,7 @@ impl PullQueue {
         self.requests.is_empty()
     }
 
-    /// Total messages that the requests still want, capped at `max`.
+    /// Total number of messages that the waiting pull requests still want, capped at `max`.
     pub(super) fn wanted(&self, max: u64) -> u64 {
         let mut sum = 0_u64;
         for request in &self.requests {
@@ -219,12 +222,13 @@ impl PullQueue {
         sum
     }
 
-    /// Lower bound on the time of the next expiry or heartbeat.
+    /// Lower bound on the time of the next expiry or heartbeat of any waiting pull request.
     pub(super) fn next_time(&self) -> Option<SteadyTime> {
         self.due.filter(|_| !self.requests.is_empty())
     }
 
-    /// Requests a timer wake-up for the waiting requests by `at`. It holds until the next [`refresh`](Self::refresh).
+    /// Requests a timer wake-up for the waiting pull requests no later than `at`. The next [`refresh`](Self::refresh) discards
+    /// the wake-up time.
     pub(super) fn wake_at(&mut self, at: SteadyTime) {
         self.due = Some(self.due.map_or(at, |due| due.min(at)));
     }
@@ -233,7 +237,7 @@ impl PullQueue {
         self.next_time().is_some_and(|due| due <= now)
     }
 
-    /// Recomputes `due` and `any_no_wait`.
+    /// Recomputes the cached `due` and `any_no_wait` fields from the waiting pull requests.
     pub(super) fn refresh(&mut self) {
         self.due = self.requests.iter().filter_map(WaitingPull::next_time).min();
         self.any_no_wait = self.requests.iter().any(|request| request.no_wait);
