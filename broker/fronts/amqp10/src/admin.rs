@@ -15,7 +15,7 @@ use crate::connection::ConnectionState;
 use crate::error::CloseReason;
 use crate::session::Link;
 
-/// A link that receives from a queue.
+/// Monitoring information about a link that consumes from a queue.
 pub struct ConsumerInfo {
     pub info: SubscriptionInfo,
     pub unsettled: usize,

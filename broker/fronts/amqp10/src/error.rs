@@ -9,11 +9,11 @@ use mainstem_queues::operations::OperationError;
 use wire_amqp::ReplyCode;
 use wire_amqp10::{DecodeError, Error, Map, Symbol, condition};
 
-/// Error descriptions are truncated to this length, so that a frame with an error fits the smallest frame size that a client may
-/// ask for.
+/// Maximum length of an error description sent to a client. Longer descriptions are truncated, so that an error frame fits the
+/// smallest `max-frame-size` that a client may request.
 const MAX_DESCRIPTION_BYTES: usize = 400;
 
-/// An AMQP error. The code that handles it decides whether it ends a delivery, link, session or connection.
+/// An AMQP error condition and description. The error's handler decides whether to end a delivery, link, session or connection.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{condition}: {description:?}")]
 pub struct Refusal {
@@ -89,7 +89,7 @@ pub enum CloseReason {
     Closed,
     /// The client did not read its output within the write deadline.
     WriteDeadline,
-    /// The handshake failed for this reason, before `close` could be sent.
+    /// The handshake failed at a stage where `close` cannot be sent yet. Holds the reason for the failure.
     Refused(&'static str),
     Error(Refusal),
     /// Another connection has the client's container ID, and both have requested sole use of that ID.

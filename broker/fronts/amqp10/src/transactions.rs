@@ -1,7 +1,7 @@
 //! Local transactions: publishes and settlements are buffered, and executed on commit.
 //!
-//! A commit stores the messages first and the acknowledgements after them, so a failure in between can repeat work, but loses no
-//! message.
+//! A commit stores the transaction's messages before its acknowledgements, so a failure between the two steps can cause duplicate
+//! processing, but loses no message.
 
 use std::collections::HashMap;
 
@@ -22,7 +22,7 @@ pub(crate) const CAPABILITIES: [&str; 3] = [
     "amqp:multi-txns-per-ssn",
     "amqp:multi-ssns-per-txn",
 ];
-/// Approximate overhead of a transaction or a buffered operation, excluding its message.
+/// Approximate memory overhead of one transaction, or of one buffered publish or settlement, excluding message data.
 const OVERHEAD_BYTES: usize = 256;
 
 /// A transaction's ID, unique within its connection. The default value identifies no transaction.
@@ -47,20 +47,20 @@ struct Transaction {
     messages: Vec<Content>,
     settlements: Vec<Settlement>,
     bytes: usize,
-    /// Bytes that the commit will copy for queues that cannot share a message.
+    /// Number of bytes that committing this transaction will copy for additional subjects, and for queues that need their own copy.
     copied_bytes: usize,
-    /// The error of the first operation that was refused. The transaction can then only be rolled back.
+    /// Error of the transaction's first refused publish or settlement. Once set, the transaction can only be rolled back.
     failure: Option<Refusal>,
 }
 
-/// A commit whose messages are being stored.
+/// A transaction commit that is waiting for its messages to be stored before it sends its settlements.
 pub(crate) struct Commit {
     discharge: Delivery,
     settlements: Vec<Settlement>,
 }
 
 impl Transactions {
-    /// The approximate size of the buffered operations.
+    /// Returns the approximate size of the publishes and settlements buffered by the connection's open transactions.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -137,7 +137,8 @@ fn declare(cx: Context<'_>, coordinator: LinkId) -> Result<TransactionId, Refusa
     declared.ok_or_else(Refusal::not_open)?
 }
 
-/// Counts an operation of `bytes` against the transaction's and the connection's size limits, and calls `add` to buffer it.
+/// Counts a publish or settlement of size `bytes` against the transaction's and the connection's size limits, and calls `add` to
+/// buffer it in transaction `id`.
 fn buffer(
     cx: Context<'_>,
     id: TransactionId,
@@ -186,7 +187,7 @@ pub(crate) fn add_settlement(
     })
 }
 
-/// Makes the transaction's commit fail with `refusal`. Returns whether the transaction exists.
+/// Marks transaction `id` so that its commit fails with `refusal`. Returns whether the transaction exists.
 pub(crate) fn mark_rollback_only(cx: Context<'_>, id: TransactionId, refusal: &Refusal) -> bool {
     let marked = cx.with_client(|client| {
         client
@@ -200,7 +201,7 @@ pub(crate) fn mark_rollback_only(cx: Context<'_>, id: TransactionId, refusal: &R
     marked.is_some()
 }
 
-/// Makes a discarded message's transaction, if any, fail at commit. The message was discarded because its link or session ended.
+/// Handles a message that was discarded because its link or session ended: marks its transaction, if any, as rollback-only.
 pub(crate) fn on_message_discarded(cx: Context<'_>, transaction: Option<TransactionId>) {
     if let Some(id) = transaction {
         let text = "a message was sent on a link that was detached";
@@ -208,7 +209,7 @@ pub(crate) fn on_message_discarded(cx: Context<'_>, transaction: Option<Transact
     }
 }
 
-/// Rolls back the transactions that were declared on a link.
+/// Rolls back all open transactions that were declared on the `coordinator` link.
 pub(crate) fn roll_back_all(cx: Context<'_>, coordinator: LinkId) {
     let settlements = cx.with_client(|client| {
         let transactions = &mut client.transactions;
@@ -235,7 +236,8 @@ fn commit(cx: Context<'_>, discharge: Delivery, transaction: Transaction) -> Res
         discharge,
         settlements: transaction.settlements,
     };
-    // One extra outcome keeps the operation pending until all messages are sent.
+    // Expect one extra outcome, recorded after the loop below, so that the commit cannot complete before all of the transaction's
+    // messages are sent.
     let expected = 1 + transaction
         .messages
         .iter()
@@ -268,7 +270,7 @@ fn check_commit(cx: Context<'_>, transaction: &Transaction) -> Result<(), Refusa
     settle::check_held(cx, &transaction.settlements)
 }
 
-/// Continues a commit with its settlements, unless storing a message has failed.
+/// Runs the second step of a commit: sends the transaction's settlements, or rolls them back if storing a message failed.
 pub(crate) fn on_messages_stored(cx: Context<'_>, commit: Commit, failure: Option<Refusal>) {
     let checked = match failure {
         Some(refusal) => Err(refusal),
@@ -280,8 +282,8 @@ pub(crate) fn on_messages_stored(cx: Context<'_>, commit: Commit, failure: Optio
             "the commit failed; its acknowledgements were rolled back, but some of its messages may be stored: {}",
             refusal.description
         );
-        // A client interprets the outcome `rejected` as a complete rollback, so the error detaches the coordinator's link
-        // instead.
+        // A client interprets the `rejected` outcome as a complete rollback, so report a partial commit by detaching the
+        // coordinator link instead.
         let discharge = Delivery {
             can_be_rejected: false,
             ..commit.discharge

@@ -14,8 +14,8 @@ use crate::publish::transfers::PartialDelivery;
 use crate::session::{LinkId, Session};
 use crate::transactions::Transactions;
 
-/// Limits on the number and approximate size of operations that await an outcome. At either limit, the socket is not read. Link
-/// credit keeps a single publisher below `MAX_PENDING`.
+/// Maximum number of a connection's operations that may await an outcome; `MAX_PENDING_BYTES` limits their approximate total
+/// size. At either limit, the broker stops reading the socket. Link credit keeps a single publisher below `MAX_PENDING`.
 const MAX_PENDING: usize = 16_384;
 const MAX_PENDING_BYTES: usize = 16 << 20;
 
@@ -25,15 +25,15 @@ pub(crate) struct Client {
     pub(crate) vhost: Box<str>,
     /// The client's container ID. Together with a link name, it identifies a durable subscription.
     pub(crate) container_id: Box<str>,
-    /// The largest frame that the client may send.
+    /// Maximum size of a frame from the client: the `max-frame-size` that the broker announced in `open`.
     pub(crate) offered_frame_bytes: usize,
-    /// The frame size and the highest channel number that both sides accept.
+    /// Negotiated maximum frame size. Like `max_channel`, it is the lower of the client's and the broker's limits.
     pub(crate) max_frame_bytes: usize,
     pub(crate) max_channel: u16,
     pub(crate) sessions: BTreeMap<u16, Session>,
     /// The queue readers of all links, by connection-wide reader number.
     pub(crate) readers: Readers<QueueReader>,
-    /// Whether a frame has changed the demand of the queue readers, so that they must update their pull requests.
+    /// Whether a frame from the client has changed the queue readers' demand, so the readers must update their pull requests.
     pub(crate) needs_pump: bool,
     pub(crate) partial_deliveries: BTreeMap<LinkId, PartialDelivery>,
     pub(crate) pending: Pending<Operation>,
@@ -47,7 +47,7 @@ impl Client {
         self.pending.len() >= MAX_PENDING || self.pending.bytes() >= MAX_PENDING_BYTES
     }
 
-    /// The size of the incomplete messages and open transactions.
+    /// Returns the total size of the connection's partially received messages and open transactions.
     pub(crate) fn buffered_bytes(&self) -> usize {
         let partial = self
             .partial_deliveries

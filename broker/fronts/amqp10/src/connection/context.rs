@@ -1,4 +1,4 @@
-//! The context that all frame handlers share: the frontend's and the core's parts of a connection, and access to its state.
+//! The context passed to every frame handler: the frontend's and the core's connection objects, and access to the client's state.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -35,13 +35,14 @@ impl<'a> Context<'a> {
         self.connection.label(self.conn)
     }
 
-    /// Calls `access` with the client, if the connection is open. The state is borrowed meanwhile, so `access` must not trigger
-    /// deliveries.
+    /// Calls `access` with the client's state; returns `None` if the connection is not open. The connection's `session` stays
+    /// mutably borrowed during the call, so `access` must not trigger deliveries, which would borrow it again.
     pub(crate) fn with_client<R>(self, access: impl FnOnce(&mut Client) -> Option<R>) -> Option<R> {
         access(self.connection.session.borrow_mut().client.as_deref_mut()?)
     }
 
-    /// Like [`with_client`](Self::with_client), and sends the frames that `access` appends.
+    /// Calls `access` with the client's state and an output buffer, and then sends the frames that `access` appended to the
+    /// buffer. The borrowing restriction of [`with_client`](Self::with_client) applies.
     pub(crate) fn write<R>(self, access: impl FnOnce(&mut Client, &mut Vec<u8>) -> Option<R>) -> Option<R> {
         let mut out = Vec::new();
         let result = self.with_client(|client| access(client, &mut out));
@@ -76,14 +77,14 @@ impl<'a> Context<'a> {
     }
 
     /// Runs `work` on the store's runtime while the connection is paused, and then calls `then` with the result. Only a frame
-    /// handler, or another `then`, may call this method.
+    /// handler, or the `then` callback of an earlier call, may call this method.
     pub(crate) fn run<T: Send + 'static>(
         self,
         store: &Backend,
         work: impl Future<Output = Result<T, Refusal>> + Send + 'static,
         then: impl FnOnce(Context<'_>, Result<T, Refusal>) + 'static,
     ) {
-        // Submit pending publishes first, since `work` may expect to see them.
+        // Submit the worker's batched publishes first, because `work` may depend on their effects.
         self.connection.local.state.batch.borrow_mut().send();
         let task = store.runtime.spawn(work);
         self.connection.session.borrow_mut().step = Some(Step::new(async move {

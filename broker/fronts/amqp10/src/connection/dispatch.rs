@@ -10,8 +10,7 @@ use crate::consume;
 use crate::error::{CloseReason, Refusal};
 use crate::session::{self, LinkId};
 
-/// Maximum frame size until the connection is open. An authentication token needs more than the 512 bytes that the specification
-/// allows.
+/// Maximum frame size during the handshake. It exceeds the specification's 512 bytes, because authentication tokens need more.
 const MAX_HANDSHAKE_FRAME_BYTES: usize = 64 << 10;
 
 /// Handles all complete frames in `data`.
@@ -25,7 +24,7 @@ pub(super) fn handle_input(cx: Context<'_>, data: &[u8]) -> Result<Progress, Clo
         }
         let expects_header = state.phase.expects_header();
         let is_in_sasl = state.phase.is_sasl();
-        // Use the frame size that the connection was offered: a configuration reload must not lower it.
+        // Enforce the `max-frame-size` announced in the broker's `open`: a configuration reload must not lower it mid-connection.
         let agreed_bytes = state.client.as_ref().map(|client| client.offered_frame_bytes);
         drop(state);
         if expects_header {
@@ -85,7 +84,7 @@ fn framing_error(error: DecodeError, configured_bytes: usize) -> CloseReason {
     CloseReason::error(condition::FRAMING_ERROR, error.to_string())
 }
 
-/// Whether the frame is the first of a message, which counts against the client's quotas.
+/// Whether `performative` is the first transfer frame of a message. Each new message counts against the client's quotas.
 fn starts_message(cx: Context<'_>, channel: u16, performative: &Performative<'_>) -> bool {
     let Performative::Transfer(transfer) = performative else {
         return false;

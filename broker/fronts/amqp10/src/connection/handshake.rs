@@ -15,11 +15,11 @@ use wire_amqp10::{
 use super::{Client, ConnectionState, Context, SubscriptionId, timers};
 use crate::error::{CloseReason, Refusal};
 
-/// The product and version announced in `open`. RabbitMQ's clients refuse other products, and choose their features by the
-/// version.
+/// Product name that the broker announces in `open`. RabbitMQ's clients refuse any other product, and choose their features by
+/// `ANNOUNCED_VERSION`.
 const ANNOUNCED_PRODUCT: &str = "RabbitMQ";
 const ANNOUNCED_VERSION: &str = "4.2.0";
-/// Clients that request this capability, such as JMS clients, cannot share a container ID.
+/// Capability with which a client, such as a JMS client, requests sole use of its container ID.
 const SOLE_CONNECTION: &str = "sole-connection-for-container";
 /// The `open` property which announces that container IDs are checked only among clients that request [`SOLE_CONNECTION`].
 const WEAK_DETECTION: (&str, Value<'_>) = ("sole-connection-detection-policy", Value::UInt(1));
@@ -34,7 +34,8 @@ const CAPABILITIES: [&str; 5] = [
 /// The shortest idle timeout that a client may ask for.
 const MIN_IDLE_TIMEOUT_MS: u32 = 100;
 const MAX_CONTAINER_ID_BYTES: usize = 1024;
-/// Number and interval of the checks for a free container ID. The ID's previous connection may still be closing on another node.
+/// Maximum number of checks, `CONTAINER_CHECK_INTERVAL` apart, that a requested container ID is free. The previous connection
+/// with the same ID may still be closing on another node.
 const CONTAINER_CHECKS: usize = 40;
 const CONTAINER_CHECK_INTERVAL: Duration = Duration::from_millis(25);
 
@@ -175,7 +176,7 @@ fn end_sasl(cx: Context<'_>, outcome: Result<Principal, AuthError>) -> Result<()
     }
 }
 
-/// The fields of the client's `open` that outlive its frame.
+/// The settings from the client's `open` that are still needed after the frame has been handled.
 struct Requested {
     vhost: Box<str>,
     container_id: Box<str>,
@@ -245,7 +246,7 @@ fn on_open(cx: Context<'_>, principal: Principal, open: &Open<'_>) -> Result<(),
     Ok(())
 }
 
-/// Gives the last connection with this container ID time to close.
+/// Waits a limited time for the previous connection with the same container ID to close.
 async fn await_container_release(principal: Principal, container_subject: Option<String>) {
     let Some(subject) = container_subject else { return };
     for _ in 0..CONTAINER_CHECKS {
@@ -280,7 +281,7 @@ fn start(cx: Context<'_>, principal: Connected, requested: Requested) -> Result<
         routes: Default::default(),
         exclusive_queues: Default::default(),
     }));
-    // A configuration reload may have changed the user since the login.
+    // A configuration reload may have changed the user's credentials or permissions since authentication.
     front_queues::recheck(cx.connection, cx.conn)?;
     send_open(cx, true);
     timers::start_heartbeats(cx, requested.idle_timeout);
@@ -316,7 +317,8 @@ fn send_open(cx: Context<'_>, is_admitted: bool) {
     cx.send(0, &open);
 }
 
-/// Sends `close`, if the handshake has come far enough. Sends `open` first if necessary, because `close` must follow it.
+/// Sends `close`, provided that the AMQP protocol headers have been exchanged. Sends `open` first if the broker has not sent it
+/// yet, because `close` must follow `open`.
 pub(super) fn write_close(cx: Context<'_>, reason: &CloseReason) {
     let in_use = Refusal::invalid(CloseReason::ContainerInUse.name());
     let field = Encoded::fields([("invalid-field", Value::Symbol("container-id"))]);

@@ -42,11 +42,11 @@ pub type Local = front_common::Local<ConnectionState>;
 /// Protocol state of one connection.
 pub struct ConnectionState {
     phase: Phase,
-    /// The client's name for the connection, or else its container ID.
+    /// The `connection_name` property from the client's `open`, or the client's container ID if the property is absent.
     pub(crate) name: Box<str>,
     /// The client's product and version.
     pub(crate) software: Box<str>,
-    /// Set once the connection is open.
+    /// State of the open connection; `None` until the handshake completes.
     pub(crate) client: Option<Box<Client>>,
     /// Asynchronous work that must finish before the next frame is handled.
     pub(crate) step: Option<Step<Self>>,
@@ -55,7 +55,7 @@ pub struct ConnectionState {
 
 /// The frontend's state on one worker.
 pub struct WorkerState {
-    /// Stream publishes from this worker's connections, submitted at the end of each read.
+    /// Stream publishes from this worker's connections, submitted at the end of each socket read.
     pub(crate) batch: RefCell<PublishBatch>,
     pub(crate) consumer_maintenance: Maintenance,
     pub(crate) encode_cache: RefCell<EncodeCache>,
@@ -76,12 +76,12 @@ impl Default for WorkerState {
 /// The result of [`take_over`].
 pub enum TakeOver {
     Done,
-    /// The input so far is only a prefix of an AMQP 1.0 protocol header.
+    /// The bytes received so far are only a prefix of an AMQP 1.0 protocol header.
     Incomplete,
     OtherProtocol,
 }
 
-/// Takes the socket of a new connection on the AMQP port, if its `input` starts with an AMQP 1.0 header.
+/// Takes over the socket of a new connection on the AMQP port if `input` starts with an AMQP 1.0 protocol header.
 pub fn take_over<S: front_common::Session>(
     connection: &front_common::Connection<S>,
     input: &[u8],

@@ -32,7 +32,7 @@ impl SubscriptionId {
         }
     }
 
-    /// Decodes the IDs of the subscriptions that receive messages.
+    /// Decodes the ID of a subscription that receives messages. Returns `None` for any other ID.
     pub(crate) fn decode(id: &[u8]) -> Option<Self> {
         match *id {
             [b'q', ref number @ ..] => Some(Self::Queue(u32::from_le_bytes(number.try_into().ok()?))),

@@ -8,16 +8,16 @@ use wire_amqp10::{EMPTY_FRAME, condition};
 use super::Context;
 use crate::error::CloseReason;
 
-/// Longest interval between checks, because a timer stays in the worker's heap after its connection has closed.
+/// Maximum interval between liveness checks. It bounds how long a closed connection's timer stays in the worker's timer heap.
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(300);
-/// Shortest interval between checks during the handshake, which a password verification can prolong.
+/// Minimum interval between liveness checks during the handshake, which password verification can prolong past its deadline.
 const HANDSHAKE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct Timers {
     pub(super) last_inbound: Instant,
     /// Time of the next liveness check. The connection's timer also fires earlier, for other deadlines.
     next_check: Instant,
-    /// The silence after which the client counts as dead: twice the idle timeout that the broker announced.
+    /// Time without input after which the client is considered dead: twice the idle timeout that the broker announced.
     max_silence: Option<Duration>,
     /// The interval between empty heartbeat frames: half of the client's idle timeout.
     heartbeat_interval: Option<Duration>,
@@ -47,7 +47,7 @@ pub(super) fn start_heartbeats(cx: Context<'_>, client_timeout: Option<Duration>
     check_liveness(cx);
 }
 
-/// Handles a timer expiry. Timers carry no type, so this checks each of the connection's deadlines.
+/// Handles the expiry of a connection's timer. A timer does not identify its deadline, so every deadline is checked.
 pub(super) fn on_timer(cx: Context<'_>) {
     let now = Instant::now();
     // The write deadline does not apply to a connection that has consumed from a queue: a slow consumer gets backpressure
@@ -67,7 +67,7 @@ pub(super) fn on_timer(cx: Context<'_>) {
     }
 }
 
-/// Enforces the handshake and idle timeouts, sends an empty frame if one is due, and schedules the next check.
+/// Enforces the handshake and idle timeouts, sends an empty heartbeat frame if one is due, and schedules the next check.
 pub(super) fn check_liveness(cx: Context<'_>) {
     let now = Instant::now();
     let mut state = cx.connection.session.borrow_mut();
@@ -85,7 +85,7 @@ pub(super) fn check_liveness(cx: Context<'_>) {
     }
     let timers = &mut state.timers;
     if let Some(max_silence) = timers.max_silence {
-        // The client's frames are not read while the connection is paused.
+        // A paused connection does not read the client's frames, so treat the client as alive during the pause.
         let last_heard = if is_paused {
             now
         } else {

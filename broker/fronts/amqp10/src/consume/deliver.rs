@@ -17,16 +17,16 @@ use crate::error::{CloseReason, Refusal};
 use crate::publish::outcomes;
 use crate::session::{self, Link, LinkId, link};
 
-/// Maximum capacity of the encoding buffer that is kept between deliveries.
+/// Maximum capacity that the message encoding buffer retains between deliveries.
 const MAX_CACHED_BYTES: usize = 256 << 10;
 
-/// The header block most recently decoded for a delivery, since consecutive messages often differ only in their bodies.
+/// Caches the most recently decoded header block, because consecutive deliveries often differ only in their bodies.
 #[derive(Default)]
 pub(crate) struct DeliveryCache {
     queue: String,
     block: Vec<u8>,
     stored: StoredMessage,
-    /// The buffer into which the whole message is encoded.
+    /// Reusable buffer for the AMQP 1.0 encoding of the message being delivered.
     encoded: Vec<u8>,
 }
 
@@ -163,7 +163,7 @@ impl ConsumerHost for ConnectionState {
 }
 
 impl Client {
-    /// Sends a reader's delivery on its link. `None` if the client does not get the message.
+    /// Sends a queue reader's delivery on the reader's link. Returns `None` if the message is not delivered to the client.
     fn deliver(
         &mut self,
         cache: &mut DeliveryCache,
@@ -189,7 +189,7 @@ impl Client {
         if cache.encoded.len() > link.max_message_bytes {
             link.oversized_bytes = Some(cache.encoded.len());
         }
-        // A stream queue does not redeliver, so the link holds the messages that exceed its credit.
+        // A stream queue does not redeliver, so the link buffers a stream queue's messages even when it has no credit.
         let is_wanted =
             link.has_credit() || (reader.queue.is_stream_queue() && link.oversized_bytes.is_none());
         let message = QueueMessage {
@@ -218,7 +218,7 @@ fn fail_reader(cx: Context<'_>, reader: u32, refusal: &Refusal) {
     }
 }
 
-/// Ends the links whose next message exceeds their `max-message-size`. The message stays in its queue.
+/// Detaches each link whose next message exceeds the link's `max-message-size`. The oversized message stays in its queue.
 fn fail_oversized(cx: Context<'_>) {
     let links = cx.with_client(|client| {
         Some(

@@ -19,7 +19,7 @@ const SQL: Descriptor = descriptor(0x120, "amqp:sql-filter");
 const PROPERTIES: Descriptor = descriptor(0x173, "amqp:properties-filter");
 const APPLICATION_PROPERTIES: Descriptor = descriptor(0x174, "amqp:application-properties-filter");
 
-/// Maximum number of filters, each of which is evaluated for every message.
+/// Maximum number of filters on a link's source. Each filter is evaluated for every message.
 const MAX_FILTERS: usize = 8;
 
 pub(super) struct JmsSelector {
@@ -30,7 +30,7 @@ pub(super) struct JmsSelector {
 #[derive(Default)]
 pub(super) struct Filters {
     jms: Option<JmsSelector>,
-    /// The offset to start reading at. This field and those below apply only to a stream queue.
+    /// Offset at which the link starts reading. `offset`, `stream` and `conditions` apply only to stream queues.
     pub(super) offset: Option<Offset>,
     stream: StreamFilter,
     conditions: Vec<Selector>,
@@ -51,7 +51,7 @@ impl Filters {
                 Value::Described(described) => {
                     parsed.add(name, described.descriptor(), described.value(), clock)?
                 }
-                // Some clients name a filter only by its key.
+                // Some clients omit the filter's descriptor, and identify the filter only by its key in the filter set.
                 value => parsed.add(name, key, value, clock)?,
             }
         }
@@ -105,7 +105,7 @@ impl Filters {
         Ok(())
     }
 
-    /// The JMS selector; empty for none.
+    /// Returns the text of the JMS selector, or an empty string if the source has no selector.
     pub(super) fn selector_text(&self) -> &str {
         self.jms.as_ref().map_or("", |jms| &jms.text)
     }
@@ -119,7 +119,7 @@ impl Filters {
         Ok(())
     }
 
-    /// The selector for a queue that is not a stream queue.
+    /// Returns the JMS selector, if any, for a non-stream queue. Fails if a filter that requires a stream queue is set.
     pub(super) fn into_queue_selector(self) -> Result<Option<JmsSelector>, Refusal> {
         self.check_for_queue()?;
         Ok(self.jms)

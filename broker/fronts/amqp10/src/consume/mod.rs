@@ -1,4 +1,4 @@
-//! Consuming: a client's links from queues, topics and reply addresses, and the deliveries on them.
+//! Consuming: the links on which a client receives from queues, topics and reply addresses, and their deliveries.
 
 pub(crate) mod deliver;
 mod filters;
@@ -20,7 +20,7 @@ use crate::session::LinkId;
 pub struct QueueReader {
     pub(crate) link: LinkId,
     pub(crate) queue: Reader,
-    /// The selector of a topic subscription. Messages in the subscription's own queue that do not match are discarded.
+    /// Selector of a topic subscription. Non-matching messages are discarded from the subscription's queue.
     selector: Option<Selector>,
 }
 

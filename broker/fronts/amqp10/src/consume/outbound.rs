@@ -15,33 +15,34 @@ use crate::session::{Link, Session, Windows};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Source {
-    /// A queue, identified by the number of the link's reader.
+    /// The link consumes from a queue. Holds the number that identifies the link's queue reader within the connection.
     Queue(u32),
-    /// The responses to direct reply-to.
+    /// The link carries direct reply-to responses.
     Replies,
-    /// The responses to management requests.
+    /// The link carries responses to management requests.
     Management,
-    /// No messages: the link only serves to end a durable subscription.
+    /// The link carries no messages: the client attached it only to delete a durable subscription.
     Nothing,
 }
 
-/// A queue's message that one of the connection's readers holds.
+/// Reference to a message that one of the connection's queue readers has acquired and not yet settled.
 #[derive(Clone, Debug)]
 pub(crate) struct QueueMessage {
     pub(crate) reader: u32,
     /// The number by which the queue reader identifies the delivery.
     pub(crate) number: u64,
-    /// The annotations that earlier consumers have added.
+    /// Message annotations that earlier consumers added with the `modified` outcome.
     pub(crate) annotations: Option<Box<Encoded>>,
 }
 
-/// A session's deliveries to the client.
+/// Per-session state of the deliveries from the broker to the client.
 pub(crate) struct Outbound {
     max_frame_bytes: usize,
     next_delivery_id: u32,
-    /// The unsettled deliveries, by delivery ID.
+    /// Deliveries sent on this session that the client has not settled, by delivery ID.
     pub(crate) unsettled: BTreeMap<u32, QueueMessage>,
-    /// Whether a link has ended with unsettled deliveries, which the client may still try to settle.
+    /// Whether any link of this session has ended with unsettled deliveries. The client may still try to settle those deliveries,
+    /// although their messages were requeued.
     pub(crate) has_requeued: bool,
 }
 
@@ -56,7 +57,7 @@ impl Outbound {
     }
 }
 
-/// The parts of a connection that sending a delivery changes, other than its link.
+/// Mutable borrows of the session and connection state that an outgoing link needs to send a delivery.
 pub(crate) struct Sender<'a> {
     pub(crate) windows: &'a mut Windows,
     pub(crate) outbound: &'a mut Outbound,
@@ -64,16 +65,16 @@ pub(crate) struct Sender<'a> {
     pub(crate) out: &'a mut Vec<u8>,
 }
 
-/// A message that waits for credit, or for the session's window.
+/// An outgoing message that is buffered until link credit and the session window allow it to be sent.
 struct HeldMessage {
     encoded: Vec<u8>,
     progress: Progress,
 }
 
 struct Progress {
-    /// The queue message to settle later; `None` once the delivery has started, and for a message that is not from a queue.
+    /// Queue message to settle later. `None` once the first transfer frame is sent, or if the message is not from a queue.
     queued: Option<QueueMessage>,
-    /// The bytes of the message sent so far; `None` until the delivery has started.
+    /// Number of bytes of the message sent so far. `None` until the first transfer frame is sent.
     sent_bytes: Option<usize>,
 }
 
@@ -82,11 +83,11 @@ pub(crate) struct OutgoingLink {
     pub(crate) name: Box<str>,
     pub(crate) source: Source,
     pub(crate) is_presettled: bool,
-    /// The verdict for a delivery that the client settles without an outcome.
+    /// Action applied to a queue message when the client settles its delivery on this link without an outcome.
     pub(crate) default_verdict: Verdict,
-    /// The client's `max-message-size`.
+    /// The `max-message-size` that the client set for this link; `usize::MAX` if unlimited.
     pub(crate) max_message_bytes: usize,
-    /// The size of a message that exceeds the client's `max-message-size`. If set, the link must be detached.
+    /// Size of the link's next message, if it exceeds the client's `max-message-size`. If set, the link must be detached.
     pub(crate) oversized_bytes: Option<usize>,
     delivery_count: u32,
     pub(crate) credit: u32,
@@ -94,9 +95,9 @@ pub(crate) struct OutgoingLink {
     owes_echo: bool,
     held: VecDeque<HeldMessage>,
     pub(crate) held_bytes: usize,
-    /// The queue that is deleted with the link.
+    /// Name of the temporary queue, if any, that is deleted when this link ends.
     pub(crate) temporary_queue: Option<Box<str>>,
-    /// The durable subscription's queue, which is deleted if the client closes the link.
+    /// Queue of the link's durable subscription, if any. The queue is deleted if the client closes the link.
     pub(crate) durable_subscription: Option<Box<QueueDeclaration>>,
 }
 
@@ -126,11 +127,11 @@ impl OutgoingLink {
         }
     }
 
-    /// Applies a flow frame. The caller then [resumes](resume) the link.
+    /// Applies the client's flow frame to this link. The caller must then [`resume`] the link.
     pub(crate) fn on_flow(&mut self, flow: &Flow<'_>) {
         if let Some(credit) = flow.link_credit {
-            // The client's credit counts from the deliveries that it had received, so subtract those still in flight, which may
-            // exceed it.
+            // The client's `link-credit` is relative to the deliveries that the client had received when it sent the flow frame.
+            // Subtract the deliveries still in flight, which may outnumber the credit.
             let in_flight = self.delivery_count.wrapping_sub(flow.delivery_count.unwrap_or(0));
             self.credit = credit.saturating_sub(in_flight);
         }
@@ -138,7 +139,7 @@ impl OutgoingLink {
         self.owes_echo |= flow.echo;
     }
 
-    /// Whether the client has credit for a further message.
+    /// Whether the link has credit for one more message beyond those already buffered, and has met no oversized message.
     pub(super) fn has_credit(&self) -> bool {
         self.credit as usize > self.unsent_count() && self.oversized_bytes.is_none()
     }
@@ -153,7 +154,7 @@ impl OutgoingLink {
             .is_some_and(|message| message.progress.sent_bytes.is_some())
     }
 
-    /// The queue reader's delivery numbers of the held messages of which no frame has been sent.
+    /// Returns the queue reader's delivery number for each buffered message of which no frame has been sent.
     pub(super) fn unsent_messages(&self) -> impl Iterator<Item = u64> {
         self.held
             .iter()
@@ -173,7 +174,7 @@ impl OutgoingLink {
         }
     }
 
-    /// Sends an encoded message, and holds what cannot be sent yet.
+    /// Sends an encoded message on this link. Buffers the message if link credit or the session window runs out.
     pub(crate) fn send(&mut self, sender: &mut Sender<'_>, encoded: &[u8], queued: Option<QueueMessage>) {
         let mut progress = Progress {
             queued,
@@ -187,7 +188,7 @@ impl OutgoingLink {
         self.answer_flow(sender.windows, sender.out);
     }
 
-    /// Appends as many of a message's frames as possible. Returns whether the message is now completely sent.
+    /// Writes as many of a message's transfer frames as flow control allows. Returns whether the whole message has been sent.
     fn transmit(&mut self, sender: &mut Sender<'_>, encoded: &[u8], progress: &mut Progress) -> bool {
         while sender.windows.may_send() {
             let tag = self.delivery_count.to_be_bytes();
@@ -221,7 +222,7 @@ impl OutgoingLink {
         false
     }
 
-    /// Uses one credit, and returns the delivery's ID.
+    /// Consumes one unit of link credit, and returns the ID of the new delivery.
     fn begin_delivery(&mut self, sender: &mut Sender<'_>, queued: Option<QueueMessage>) -> u32 {
         self.credit -= 1;
         self.delivery_count = self.delivery_count.wrapping_add(1);
@@ -245,14 +246,14 @@ impl OutgoingLink {
             }
             self.held_bytes -= message.encoded.len();
         }
-        // A drain ends at once for a source other than a queue. A queue must first be asked whether it has more messages.
+        // A drain completes immediately unless the source is a queue, which must first be polled for more messages.
         if !matches!(self.source, Source::Queue(_)) {
             self.end_drain(sender.windows, sender.out);
         }
         self.answer_flow(sender.windows, sender.out);
     }
 
-    /// Gives up the credit of a link that is draining, because its source has no more messages.
+    /// Completes a drain by discarding the link's remaining credit. Called when the link's source has no more messages.
     pub(super) fn end_drain(&mut self, windows: &mut Windows, out: &mut Vec<u8>) {
         if self.is_draining && self.held.is_empty() {
             self.delivery_count = self.delivery_count.wrapping_add(std::mem::take(&mut self.credit));
@@ -260,7 +261,7 @@ impl OutgoingLink {
         }
     }
 
-    /// Sends the link's state if the client has asked for it, or if a drain has ended.
+    /// Sends a flow frame with the link's state if the client has requested an echo, or if a drain has completed.
     fn answer_flow(&mut self, windows: &mut Windows, out: &mut Vec<u8>) {
         let is_drained = self.is_draining && self.credit == 0 && !self.is_within_delivery();
         if is_drained || self.owes_echo {
@@ -279,7 +280,7 @@ impl OutgoingLink {
 }
 
 impl Session {
-    /// Returns an outgoing link, and the connection state that it needs to send deliveries.
+    /// Returns the outgoing link with the given handle, and the connection state that the link needs to send deliveries.
     pub(crate) fn outgoing<'a>(
         &'a mut self,
         handle: u32,
@@ -299,7 +300,7 @@ impl Session {
     }
 }
 
-/// Sends the held messages of the links with these handles, and answers their flow frames.
+/// Sends the buffered messages and any pending flow responses of each outgoing link whose handle is in `handles`.
 pub(crate) fn resume(
     session: &mut Session,
     readers: &mut Readers<QueueReader>,

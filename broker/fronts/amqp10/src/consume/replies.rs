@@ -38,7 +38,7 @@ pub(super) fn attach(cx: Context<'_>, request: &AttachRequest) -> Result<(), Ref
     Ok(())
 }
 
-/// Checks that a link without a queue can hold a further response.
+/// Checks that a direct reply-to or management link has room to buffer another response.
 pub(crate) fn check_capacity(link: &OutgoingLink) -> Result<(), Refusal> {
     if link.held_bytes > MAX_HELD_BYTES {
         let text = format!(
@@ -50,7 +50,7 @@ pub(crate) fn check_capacity(link: &OutgoingLink) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Sends the responses that have arrived for a link.
+/// Sends the direct reply-to responses in `run` to the client on link `id`.
 pub(crate) fn on_replies(
     connection: &Connection,
     run: &Run<'_>,

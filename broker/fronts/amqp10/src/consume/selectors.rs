@@ -18,7 +18,7 @@ const MAX_EXPRESSION_CHARS: usize = 4096;
 const MAX_FILTER_FIELDS: usize = 16;
 const DEFAULT_PRIORITY: u8 = 4;
 
-/// The field of a message's properties with this name, in which `_` may stand for `-`. `None` if there is no such field.
+/// Returns the `properties` field called `name`, or `None` if AMQP defines no such field. `name` may use `_` in place of `-`.
 fn property<'a>(properties: &Properties<'a>, name: &str) -> Option<Value<'a>> {
     let value = match &*name.replace('_', "-") {
         "message-id" => Some(properties.message_id),
@@ -60,12 +60,12 @@ fn to_operand<'a>(value: Value<'a>, as_text: fn(&'a str) -> Operand<'a>) -> Opti
     })
 }
 
-/// A message whose application properties are indexed, because a selector can have hundreds of names.
+/// A message with its application properties indexed by name, because a selector can reference hundreds of properties.
 struct Indexed<'a> {
     message: Message<'a>,
     application_properties: HashMap<&'a str, Value<'a>>,
-    /// Whether strings are converted to the type that they are compared with, because the message came from a protocol whose
-    /// headers are all strings.
+    /// Whether the message came from a protocol whose headers are all strings. If so, a selector converts each string property to
+    /// the type of the value that the property is compared with.
     is_untyped: bool,
 }
 
@@ -124,7 +124,7 @@ enum SqlName<'a> {
 }
 
 impl<'a> SqlName<'a> {
-    /// Parses an identifier of an SQL filter. `None` for a section or a field that cannot be filtered on.
+    /// Parses an identifier in an SQL filter. Returns `None` if it names a section or field that does not support filtering.
     fn parse(name: &'a str) -> Option<Self> {
         match name.split_once('.') {
             Some(("h" | "header", field)) => (field == "priority").then_some(Self::Priority),
@@ -159,7 +159,7 @@ pub(super) fn jms(text: &str) -> Result<Selector, Refusal> {
     }))
 }
 
-/// The form of a JMS selector that a reader passes to its queue's leader.
+/// Encodes a JMS selector in the form that a queue reader passes to the queue's leader.
 pub(super) fn for_leader(text: &str) -> Result<String, Refusal> {
     if text.len() > MAX_SELECTOR_BYTES {
         return Err(Refusal::invalid(format!(
@@ -169,7 +169,8 @@ pub(super) fn for_leader(text: &str) -> Result<String, Refusal> {
     Ok([JMS_MARKER, text].concat())
 }
 
-/// Parses the JMS selector in a reader's inbox, for the queue's leader to apply. `None` if the inbox has none.
+/// Parses the JMS selector embedded in a queue reader's inbox subject, so that the queue's leader can apply the selector. Returns
+/// `None` if the subject contains no valid JMS selector.
 pub fn selector_of(inbox: &[u8]) -> Option<Selector> {
     jms(mainstem_queues::selector_of(inbox)?.strip_prefix(JMS_MARKER)?).ok()
 }
@@ -188,7 +189,8 @@ pub(super) fn sql(text: &str, clock: &Arc<TrustedClock>) -> Result<Selector, Ref
     }))
 }
 
-/// Whether a value matches the one in a property filter, where a string may start with `&p:` for a prefix or `&s:` for a suffix.
+/// Whether a message's `value` matches a property filter's `reference` value. A string reference that starts with `&p:` matches a
+/// prefix, and one that starts with `&s:` matches a suffix.
 fn matches_reference(value: Value<'_>, reference: Value<'_>) -> bool {
     if let (Some(text), Some(reference)) = (value.text(), reference.text()) {
         return match reference.split_at_checked(3) {

@@ -12,14 +12,14 @@ use crate::publish::outcomes::{self, Operation};
 use crate::session::Link;
 use crate::transactions::{self, TransactionId};
 
-/// Maximum size of the annotations that consumers add to one message.
+/// Maximum total size of the annotations that consumers may add to one message with `modified` outcomes.
 const MAX_ANNOTATION_BYTES: usize = 4 << 10;
 
-/// The effect of a client's delivery outcome on the queue's message.
+/// The action that a queue takes on a message when the client settles the message's delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Accept,
-    /// Requeues the message.
+    /// Requeues the message without counting a failed delivery.
     Release,
     /// Requeues the message, and counts a failed delivery.
     Fail,
@@ -28,7 +28,8 @@ pub(crate) enum Verdict {
 }
 
 impl Verdict {
-    /// The verdict for a delivery state; `None` if the state is not an outcome.
+    /// Maps a client's delivery state to the action to take on the queue message. Returns `None` if the state is not an outcome
+    /// (`accepted`, `rejected`, `released` or `modified`).
     pub(super) fn of(state: DeliveryState<'_>) -> Option<Self> {
         Some(match state {
             DeliveryState::Accepted(_) => Self::Accept,
@@ -52,12 +53,12 @@ impl Verdict {
     }
 }
 
-/// An outcome that has yet to be sent to its queue.
+/// A client's outcome for one delivery, not yet sent to the message's queue as an acknowledgement.
 #[derive(Clone)]
 pub(crate) struct Settlement {
     message: QueueMessage,
     ack: AckKind,
-    /// Set if the client has not settled the delivery, and waits for the broker to do so.
+    /// Set if the client sent its outcome unsettled, and is waiting for the broker to settle the delivery.
     awaited: Option<AwaitedSettlement>,
 }
 
@@ -82,7 +83,7 @@ impl Settlement {
     }
 }
 
-/// Handles `disposition`. An error ends the session, which requeues its messages.
+/// Handles a `disposition` frame. A returned error ends the session, which requeues the session's unsettled messages.
 pub(crate) fn on_disposition(
     cx: Context<'_>,
     channel: u16,
@@ -152,8 +153,8 @@ pub(crate) fn on_disposition(
     Ok(())
 }
 
-/// Encodes the client's outcome for the broker's own disposition, without the annotations and error, whose size the client
-/// controls.
+/// Encodes the client's outcome so that the broker can echo it in the settling disposition. Omits the outcome's annotations and
+/// error, because the client controls their size.
 fn echo(mut outcome: Option<DeliveryState<'_>>) -> Encoded {
     match &mut outcome {
         Some(DeliveryState::Modified(modified)) => modified.message_annotations = Map::default(),
@@ -163,7 +164,8 @@ fn echo(mut outcome: Option<DeliveryState<'_>>) -> Encoded {
     Encoded::new(&outcome)
 }
 
-/// Removes the unsettled deliveries in a range of IDs, which may wrap. The cost does not depend on the width of the range.
+/// Removes and returns the session's unsettled deliveries with IDs from `first` to `last`. The ID range may wrap around, and its
+/// width does not affect the cost.
 fn take_unsettled(cx: Context<'_>, channel: u16, first: u32, last: u32) -> Vec<(u32, QueueMessage)> {
     let taken = cx.with_client(|client| {
         let unsettled = &mut client.sessions.get_mut(&channel)?.outbound.unsettled;
@@ -171,7 +173,7 @@ fn take_unsettled(cx: Context<'_>, channel: u16, first: u32, last: u32) -> Vec<(
         if first <= last {
             return Some(take(first..=last));
         }
-        // A range is reversed, not wrapped, if it would span more than half of all IDs.
+        // With `first > last`, a range that would span more than half of all IDs counts as reversed, not wrapped, and is empty.
         (last.wrapping_sub(first) <= u32::MAX / 2).then(|| [take(first..=u32::MAX), take(0..=last)].concat())
     });
     taken.unwrap_or_default()
@@ -230,8 +232,8 @@ fn add_to_transaction(cx: Context<'_>, id: TransactionId, settlement: Settlement
     Ok(())
 }
 
-/// Sends an acknowledgement to the message's queue. Returns whether the pending operation `awaited` will get an outcome for this
-/// acknowledgement.
+/// Sends an acknowledgement to the message's queue. Returns whether the queue's confirmation will be recorded as an outcome of
+/// the pending operation with ID `awaited`.
 fn acknowledge(cx: Context<'_>, message: &QueueMessage, ack: &AckKind, awaited: Option<u64>) -> bool {
     let confirmations = cx.with_client(|client| {
         client.needs_pump = true;
@@ -247,7 +249,7 @@ fn acknowledge(cx: Context<'_>, message: &QueueMessage, ack: &AckKind, awaited: 
     confirmations == Some(1)
 }
 
-/// Sends the settlements to their queues, and completes `operation` once they are stored.
+/// Sends `settlements` to their queues as acknowledgements, and completes `operation` once all of them are stored.
 pub(crate) fn commit(cx: Context<'_>, settlements: Vec<Settlement>, operation: Operation) {
     let id = SubscriptionId::Confirmations.encode();
     if let Err(error) = consumers::expect_confirmations(cx.connection, cx.conn, ReaderKind::Amqp, &id) {
@@ -255,7 +257,8 @@ pub(crate) fn commit(cx: Context<'_>, settlements: Vec<Settlement>, operation: O
             .connection
             .close(Refusal::new(condition::INTERNAL_ERROR, error.to_string()).into());
     }
-    // One extra outcome keeps the operation pending until all acknowledgements are sent.
+    // Expect one extra outcome, recorded after the loop below, so that `operation` cannot complete before all of the
+    // acknowledgements are sent.
     let id = outcomes::register(cx, operation, settlements.len() + 1, 0);
     for settlement in settlements {
         if !acknowledge(cx, &settlement.message, &settlement.ack, Some(id)) {
@@ -283,7 +286,7 @@ pub(crate) fn confirm(cx: Context<'_>, awaited: &AwaitedSettlement) {
     }
 }
 
-/// Checks that none of the messages that a transaction settles was requeued because its link ended.
+/// Checks that no message in a transaction's `settlements` has been requeued because the message's link ended.
 pub(crate) fn check_held(cx: Context<'_>, settlements: &[Settlement]) -> Result<(), Refusal> {
     let is_held = cx.with_client(|client| {
         Some(
@@ -305,8 +308,8 @@ fn link_detached() -> Refusal {
     )
 }
 
-/// Undoes a transaction's settlements. A delivery that the client has settled is requeued as failed, and any other is unsettled
-/// again.
+/// Undoes a transaction's settlements. If the client has already settled a delivery, its message is requeued and counts a failed
+/// delivery. Any other delivery returns to the unsettled state.
 pub(crate) fn roll_back(cx: Context<'_>, settlements: Vec<Settlement>) {
     for Settlement { message, awaited, .. } in settlements {
         let Some(awaited) = awaited else {

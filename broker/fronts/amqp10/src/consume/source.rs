@@ -20,7 +20,7 @@ use crate::session::Link;
 use crate::session::link::AttachRequest;
 use crate::session::nodes::{self, JmsKind, NamedQueue};
 
-/// The queue that a link reads, and how it came to exist.
+/// The queue that a link consumes from, and the kind of source that the queue backs.
 pub(super) struct SourceQueue {
     pub(super) declaration: QueueDeclaration,
     pub(super) stream: StreamRef,
@@ -31,19 +31,19 @@ pub(super) struct SourceQueue {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum QueueKind {
-    /// A queue that the client has named.
+    /// A queue that the client addressed by name.
     Named,
-    /// A dynamic queue, or the queue of a subscription that ends with its link.
+    /// A dynamic queue, or the queue of an unshared, non-durable subscription. The queue is deleted when its link ends.
     Temporary,
-    /// The queue of a subscription that ends with its last link.
+    /// The queue of a shared, non-durable subscription. The queue is deleted when its last link ends.
     Shared,
     Durable {
         is_shared: bool,
     },
 }
 
-/// Attaches a receiving link: answers the client's `attach`, or starts the work after which it is answered. After an error, the
-/// caller refuses the link.
+/// Attaches a client's receiving link. The client's `attach` is answered either immediately or after asynchronous queue setup. If
+/// an error is returned, the caller refuses the link.
 pub(crate) fn attach(cx: Context<'_>, request: &AttachRequest) -> Result<(), Refusal> {
     let attach = request.attach();
     let Some(source) = attach.source else {
@@ -169,7 +169,7 @@ async fn find_named(
     })
 }
 
-/// Starts reading the queue, and answers the client's `attach`.
+/// Starts a reader on the link's source queue, and answers the client's `attach`.
 fn start(
     cx: Context<'_>,
     request: &AttachRequest,
@@ -231,7 +231,7 @@ fn start_reader(
         if is_subscription {
             selector = Some(jms.selector);
         } else {
-            // Other consumers may want the messages that this one does not, so the queue's leader selects them.
+            // The queue's leader applies the selector, because non-matching messages must remain available to other consumers.
             leader_selector = selectors::for_leader(&jms.text)?;
             options.selector = &leader_selector;
         }

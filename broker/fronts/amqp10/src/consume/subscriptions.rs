@@ -1,7 +1,7 @@
 //! Subscriptions to exchanges and topics. Each has a queue of its own, which is bound to the exchange.
 //!
-//! A subscription that is durable or shared has a name, as in JMS: the link's name up to any `|`, qualified by the container ID
-//! unless the link is `global`.
+//! As in JMS, a durable or shared subscription has a name. The name is the link's name up to the first `|`, qualified by the
+//! container ID unless the link has the `global` capability.
 
 use std::time::Duration;
 
@@ -24,8 +24,8 @@ use crate::session::Link;
 use crate::session::link::AttachRequest;
 use crate::session::nodes::{self, JmsKind};
 
-/// Number and interval of the checks that a subscription's last consumer has left. The queue's leader learns of the departure
-/// later than the client does.
+/// Maximum number of checks, `IDLE_CHECK_INTERVAL` apart, that a subscription has no consumers before it is deleted. The queue's
+/// leader may still count a consumer that the client has already detached.
 const IDLE_CHECKS: usize = 20;
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -35,8 +35,8 @@ pub(super) struct Binding {
 }
 
 impl Binding {
-    /// Encodes the exchange, key and selector as the definition that a named subscription's queue stores. A different definition
-    /// means a different subscription.
+    /// Encodes the exchange, binding key and selector into the definition string stored with a named subscription's queue.
+    /// Subscriptions with different definitions are different subscriptions, even if their names are equal.
     fn to_definition(&self, selector: &str) -> Box<str> {
         let [exchange, key] = [&self.exchange, &self.key].map(|name| encode_segment(name.as_bytes()));
         format!("{exchange} {key} {selector}").into()
@@ -51,7 +51,8 @@ impl Binding {
     }
 }
 
-/// The name of a named subscription's queue. Clients cannot declare a queue with this prefix themselves.
+/// Builds the name of a durable or shared subscription's queue. The name has a reserved prefix, so clients cannot declare such a
+/// queue themselves.
 fn queue_name(
     cx: Context<'_>,
     link_name: &str,
@@ -80,7 +81,7 @@ fn queue_name(
     Ok(name.into())
 }
 
-/// Returns the work that finds or creates the subscription's queue, and binds the queue to the exchange.
+/// Returns a future that finds or creates a subscription's queue, and binds the queue to the exchange in `binding`.
 pub(super) fn subscribe(
     cx: Context<'_>,
     attach: &Attach<'_>,
@@ -151,7 +152,7 @@ pub(super) fn subscribe(
     })
 }
 
-/// A named subscription as it was created.
+/// An existing named subscription: its queue's stream, and the declaration that the queue was created with.
 struct Existing {
     declaration: QueueDeclaration,
     stream: StreamRef,
@@ -177,7 +178,8 @@ async fn find(
     Ok(Some(Existing { declaration, stream }))
 }
 
-/// Deletes a named subscription with its messages, unless it has a consumer. The user must be permitted to read its topic.
+/// Deletes a named subscription and its messages. Fails if the subscription has a consumer, or if the user is not permitted to
+/// read the subscription's topic.
 async fn delete(
     requester: &QueueRequester,
     store: &Backend,
@@ -209,7 +211,7 @@ async fn delete(
     ))
 }
 
-/// Handles an `attach` without a source, with which a client finds a durable subscription in order to end it.
+/// Handles an `attach` without a source, which a client sends to look up a durable subscription before deleting it.
 pub(super) fn look_up(cx: Context<'_>, request: &AttachRequest) -> Result<(), Refusal> {
     let attach = request.attach();
     let name = queue_name(
@@ -256,7 +258,7 @@ pub(super) fn look_up(cx: Context<'_>, request: &AttachRequest) -> Result<(), Re
     Ok(())
 }
 
-/// Ends a durable subscription whose link the client has closed, and then calls `answer`.
+/// Deletes a durable subscription whose link the client has closed, and then calls `answer` with the result.
 pub(crate) fn unsubscribe(
     cx: Context<'_>,
     declaration: QueueDeclaration,

@@ -14,7 +14,7 @@ use super::{Fields, Response, Work, check_length, decode, string_map};
 use crate::connection::Context;
 use crate::error::Refusal;
 
-/// The names of a binding's fields in a request: its source, its key, and its destination as a queue or as an exchange.
+/// Field names of a binding in a request body, in order: source exchange, binding key, destination queue, destination exchange.
 const BODY_FIELDS: [&str; 4] = [
     "source",
     "binding_key",
@@ -23,7 +23,7 @@ const BODY_FIELDS: [&str; 4] = [
 ];
 const PATH_FIELDS: [&str; 4] = ["src", "key", "dstq", "dste"];
 
-/// Reads the binding that a request names, without its arguments.
+/// Parses the source, key and destination of a binding from a management request. The binding's arguments are left empty.
 fn parse<'a>(names: [&str; 4], field: impl Fn(&str) -> Option<&'a str>) -> Result<BindingChange, Refusal> {
     let [Some(source), Some(key), queue, exchange] = names.map(field) else {
         return Err(Refusal::invalid(format!(
@@ -47,7 +47,8 @@ fn parse<'a>(names: [&str; 4], field: impl Fn(&str) -> Option<&'a str>) -> Resul
     })
 }
 
-/// A hash that distinguishes bindings which differ only in their arguments. Clients rely on it being empty for no arguments.
+/// Hashes a binding's arguments, to distinguish bindings that are otherwise equal. Returns an empty string for a binding without
+/// arguments, which clients rely on.
 fn arguments_hash(binding: &Binding) -> String {
     if binding.arguments.is_empty() {
         return String::new();
@@ -55,7 +56,7 @@ fn arguments_hash(binding: &Binding) -> String {
     format!("{:08x}", crc32c::crc32c(&binding.arguments))
 }
 
-/// The bindings that have the source, destination and key of `wanted`.
+/// Returns the bindings that have the same source, destination and key as `wanted`.
 async fn find(
     requester: &QueueRequester,
     store: &Backend,
@@ -124,7 +125,7 @@ pub(super) fn add(cx: Context<'_>, body: Value<'_>) -> Result<Work, Response> {
     }))
 }
 
-/// Removes the binding at a `location` from [`encode`], if it exists.
+/// Removes the binding identified by `location`, if the binding exists. [`encode`] defines the format of `location`.
 pub(super) fn remove(cx: Context<'_>, location: &str) -> Result<Work, Response> {
     let mut fields = HashMap::new();
     for (name, value) in location.split(';').filter_map(|field| field.split_once('=')) {

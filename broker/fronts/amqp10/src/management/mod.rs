@@ -1,7 +1,7 @@
 //! RabbitMQ's management link, over which its clients declare queues, exchanges and bindings, and renew their tokens.
 //!
-//! A request is a message whose `subject` is an HTTP method and whose `to` is a path. Its response has the status as `subject`,
-//! and is sent on the receiving link of the same name.
+//! A request is a message whose `subject` is an HTTP method and whose `to` is a path. The response has the HTTP status as its
+//! `subject`, and is sent on the client's receiving link that has the same name as the request link.
 
 mod bindings;
 mod queues;
@@ -27,7 +27,7 @@ use crate::session::{Link, LinkId, link};
 
 pub(crate) const ADDRESS: &str = "/management";
 
-/// Maximum size of a request's body, as for the arguments in a frame of AMQP 0-9-1.
+/// Maximum size of a management request's body. Equals the default frame size, which limits arguments in AMQP 0-9-1.
 const MAX_BODY_BYTES: usize = 128 << 10;
 
 struct Response {
@@ -167,11 +167,11 @@ fn check_length(name: &str) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// The map in a request's body.
+/// The fields of a management request's body, which is an AMQP map.
 struct Fields<'a>(Map<'a>);
 
 impl<'a> Fields<'a> {
-    /// Checks that the body has only `known` fields.
+    /// Decodes a management request's `body` as a map. Fails if the map has a field that is not in `known`.
     fn new(body: Value<'a>, known: &[&str]) -> Result<Self, Refusal> {
         let map = Map::decode(body).map_err(|_| Refusal::invalid("the body must be a map"))?;
         match map
@@ -255,7 +255,7 @@ fn renew_token(cx: Context<'_>, token: &[u8], requester: Requester) {
     }
 }
 
-/// Finds the link for the responses to the requests on the link `name`.
+/// Finds the session's response link that is paired with the management request link called `name`.
 fn response_link(cx: Context<'_>, channel: u16, name: &str) -> Result<LinkId, Refusal> {
     let found = cx.with_client(|client| {
         client

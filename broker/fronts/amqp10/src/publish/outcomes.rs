@@ -16,31 +16,32 @@ use crate::error::Refusal;
 use crate::session::{self, Link, link};
 use crate::transactions::{self, Commit, TransactionId};
 
-/// The bit that marks a presettled message in its publish ticket. A failure to store such a message is logged even if its
-/// connection has closed.
+/// Bit set in the publish ticket number of a presettled message. A failure to store a presettled message is logged even if the
+/// publisher's connection has closed.
 const PRESETTLED_FLAG: u64 = 1 << 63;
 
 /// An operation that waits for streams to store messages or acknowledgements.
 pub(crate) enum Operation {
     Publish(Delivery),
-    /// A transaction's messages. Its acknowledgements follow once they are stored.
+    /// First step of a commit: storing the transaction's messages. The acknowledgements are sent once the messages are stored.
     CommitMessages(Box<Commit>),
-    /// A transaction's acknowledgements, with its `discharge`.
+    /// Second step of a commit: storing the transaction's acknowledgements. Holds the delivery of the `discharge` request.
     CommitSettlements(Delivery),
     Settlement(AwaitedSettlement),
 }
 
-/// The outcome of a client's delivery.
+/// The outcome that the broker reports for a delivery received from the client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Accepted,
-    /// The message has no destination.
+    /// The message was not routed to any destination.
     Released,
     Rejected(Refusal),
     Declared(TransactionId),
 }
 
-/// Registers a pending operation of size `bytes`, which completes after this many `outcomes`. Returns the operation's ID.
+/// Registers a pending operation of size `bytes`, and returns its ID. `outcomes` is the number of outcomes that must be recorded
+/// for the operation to complete.
 pub(crate) fn register(cx: Context<'_>, operation: Operation, outcomes: usize, bytes: usize) -> u64 {
     cx.with_client(|client| Some(client.pending.register(operation, outcomes, bytes)))
         .unwrap_or_default()
@@ -114,8 +115,8 @@ pub(crate) fn record(cx: Context<'_>, id: u64, failure: Option<Refusal>) {
     }
 }
 
-/// Tells the client the outcome of its delivery, and returns the delivery's credit to its link. The caller
-/// [flushes](session::flush_accepted) the `accepted` outcomes.
+/// Reports `outcome` to the client for `delivery`, and returns the delivery's credit to its link. `accepted` outcomes are
+/// batched, so the caller must [flush](session::flush_accepted) them.
 pub(crate) fn conclude(cx: Context<'_>, mut delivery: Delivery, outcome: Outcome) {
     if let Outcome::Rejected(refusal) = &outcome {
         tracing::debug!("{} - rejected a message: {refusal}", cx.label());
@@ -141,7 +142,7 @@ pub(crate) fn conclude(cx: Context<'_>, mut delivery: Delivery, outcome: Outcome
         link.grant_credit(&mut session.windows, out);
         Some(())
     });
-    // An error that no disposition can report detaches the link instead, unless a transaction's commit will report it.
+    // If a rejection cannot be reported in a disposition, detach the link, unless a transaction's commit will report the error.
     if let Outcome::Rejected(refusal) = &outcome
         && delivery.is_settled
         && delivery.transaction.is_none()

@@ -1,4 +1,4 @@
-//! Routes a message to its queues and subjects, and pauses the connection for the lookups that this needs.
+//! Routes a published message to its queues and subjects, and pauses the connection during asynchronous routing lookups.
 
 use front_queues::amqp::MAX_EXTRA_KEYS_BYTES;
 use front_queues::count;
@@ -18,28 +18,30 @@ use crate::session::link;
 use crate::session::nodes::NamedQueue;
 use crate::transactions;
 
-/// Maximum size of a message's annotations, properties and footer. AMQP 0-9-1 must fit their conversion in one frame.
+/// Maximum combined size of a message's annotations, properties and footer. They must fit in one frame when the message is
+/// converted to AMQP 0-9-1.
 const MAX_SECTIONS_BYTES: usize = 96 << 10;
 const MAX_DELAY_MS: u64 = 366 * 24 * 3600 * 1000;
 
-/// A message on its way to its destinations.
+/// State of a published message while it is being routed.
 struct Publish {
     delivery: Delivery,
     content: Content,
     /// What to do if the message has no destination.
     unroutable: Unroutable,
-    /// The delivery delay that has yet to be applied; 0 for none.
+    /// Delivery delay not yet applied to the message; 0 if there is none.
     delay_ms: u64,
 }
 
 enum Unroutable {
-    /// The publisher is told with the outcome `released`.
+    /// The unroutable message is settled with the `released` outcome.
     Release,
-    /// The message is accepted: it is for a JMS topic, which needs no subscribers.
+    /// The unroutable message is accepted, because it is addressed to a JMS topic, which may have no subscribers.
     Accept,
-    /// The link is detached, because its target queue was deleted.
+    /// The publisher's link is detached, because its target queue was deleted.
     EndLink,
-    /// The queue that the message's `to` names is looked up, and created if allowed. Otherwise the message is rejected.
+    /// The queue named by the message's `to` address is looked up, and created if allowed. If that fails, the message is
+    /// rejected.
     Resolve(NamedQueue),
 }
 
@@ -50,8 +52,8 @@ fn to_refusal(cx: Context<'_>, error: PublishError) -> Refusal {
     }
 }
 
-/// Publishes a message to the `target` of its link, or else to its own `to` address. After an error, the caller rejects the
-/// message.
+/// Publishes a message to its link's `target`, or to the message's `to` address if the link has no target. If an error is
+/// returned, the caller rejects the message.
 pub(super) fn publish(
     cx: Context<'_>,
     delivery: Delivery,
@@ -170,7 +172,7 @@ fn extra_keys(annotation: Value<'_>) -> Result<Vec<Box<[u8]>>, Refusal> {
     Ok(keys)
 }
 
-/// The delay that the message's annotations ask for, as a time or as a duration.
+/// Returns the delivery delay requested by the message's `x-opt-delivery-time` or `x-opt-delivery-delay` annotation.
 fn delay_ms(cx: Context<'_>, message: &Message<'_>) -> Result<u64, Refusal> {
     let milliseconds = |name: &str| match message.annotations.get(name) {
         Value::Null => Ok(None),
@@ -196,7 +198,8 @@ fn check_payload(cx: Context<'_>, content: &Content) -> Result<(), Refusal> {
     checked.map_err(|error| Refusal::new(condition::MESSAGE_SIZE_EXCEEDED, error.to_string()))
 }
 
-/// Checks a transaction's message again, because a reload may have changed permissions or limits since it was routed.
+/// Rechecks the publish permission and payload size of a transaction's message, because a configuration reload may have changed
+/// permissions or limits since the message was routed.
 pub(crate) fn check_again(cx: Context<'_>, content: &Content) -> Result<(), Refusal> {
     if replies::inbox_of(&content.route).is_none() {
         content
@@ -212,7 +215,7 @@ fn advance(cx: Context<'_>, mut publish: Publish) -> Result<(), Refusal> {
         return look_up(cx, publish, None);
     }
     let content = &mut publish.content;
-    // An exchange routes a delayed message when it is due, so only a queue must exist now.
+    // An exchange routes a delayed message only when it is due, so only a message addressed to a queue needs a destination now.
     let is_routable =
         !content.is_unroutable() || (publish.delay_ms > 0 && !content.route.exchange.is_empty());
     if is_routable && publish.delay_ms > 0 {
@@ -246,7 +249,8 @@ fn advance(cx: Context<'_>, mut publish: Publish) -> Result<(), Refusal> {
     on_routed(cx, publish.delivery, publish.content, outcome)
 }
 
-/// Pauses the connection for the route's next lookup, or to create the `missing` queue, and then advances the route.
+/// Pauses the connection to run the message's next routing lookup, or to find or create the `missing` queue. Routing then
+/// continues.
 fn look_up(cx: Context<'_>, mut publish: Publish, missing: Option<NamedQueue>) -> Result<(), Refusal> {
     let requester = cx.requester()?;
     let store = cx.store()?;
@@ -274,7 +278,8 @@ fn look_up(cx: Context<'_>, mut publish: Publish, missing: Option<NamedQueue>) -
     Ok(())
 }
 
-/// Adds a routed message to its transaction, or sends it. `outcome` applies unless a destination fails.
+/// Buffers a routed message in its transaction, or sends it if it has no transaction. The client receives `outcome` unless a
+/// destination fails.
 fn on_routed(
     cx: Context<'_>,
     delivery: Delivery,
@@ -294,7 +299,7 @@ fn on_routed(
         transactions::add_publish(cx, transaction, content, copied_bytes)?;
         conclude(cx, delivery, outcome);
     } else if content.outcome_count() == 0 || outcome == Outcome::Released {
-        // Do not wait for outcomes: there are none, or the message is released and has no receiver.
+        // Settle the delivery immediately: no storage outcome is expected, or the message is released because it has no receiver.
         let is_received = send(cx, &mut content, 0, !delivery.is_settled)?;
         conclude(
             cx,
@@ -317,8 +322,8 @@ fn on_routed(
     Ok(())
 }
 
-/// Submits a routed message, whose [outcomes](Content::outcome_count) go to the pending operation `id`. Returns whether the
-/// message has a receiver.
+/// Submits a routed message to its destinations. The resulting [outcomes](Content::outcome_count) are recorded for the pending
+/// operation `id`. Returns whether the message has a receiver.
 pub(crate) fn send(
     cx: Context<'_>,
     content: &mut Content,

@@ -18,8 +18,8 @@ use crate::session::link::AttachRequest;
 use crate::session::nodes::{self, JmsKind, NamedQueue};
 use crate::transactions;
 
-/// Attaches a sending link: answers the client's `attach`, or starts the work after which it is answered. After an error, the
-/// caller refuses the link.
+/// Attaches a client's sending link. The client's `attach` is answered either immediately or after the target is resolved
+/// asynchronously. If an error is returned, the caller refuses the link.
 pub(crate) fn attach(cx: Context<'_>, request: &AttachRequest) -> Result<(), Refusal> {
     let target = match request.attach().target {
         None => return Err(Refusal::invalid("a sending link needs a target")),
@@ -64,7 +64,7 @@ fn attach_address(
     kind: Option<JmsKind>,
 ) -> Result<(), Refusal> {
     let target = Target::Node(Rc::new(address.clone()));
-    // A reply address has no queue, and only deny rules apply to it.
+    // A direct reply-to address has no queue to resolve, and only the user's deny rules restrict publishing to it.
     if matches!(&address, Address::Queue { name, .. } if name.starts_with(PSEUDO_QUEUE)) {
         return accept(cx, request, request.response(), target, None);
     }
@@ -102,7 +102,7 @@ fn check_permission(cx: Context<'_>, requester: &QueueRequester, address: &Addre
         Address::Exchange { name, key: None } if &**name == topics::EXCHANGE => return Ok(()),
         Address::Exchange { name, key: None } => (&**name, &b""[..]),
     };
-    // `allow_responses` may permit what the user's rules do not.
+    // `allow_responses` may permit publishing to a reply subject that the user's publish permissions do not cover.
     let is_response = matches!(exchange, "" | topics::EXCHANGE)
         && cx.conn.restricts_publish()
         && cx.conn.may_publish(&topics::published_subject(exchange, key));
@@ -112,7 +112,7 @@ fn check_permission(cx: Context<'_>, requester: &QueueRequester, address: &Addre
     Ok(())
 }
 
-/// Creates a temporary queue or topic, which lasts as long as the link.
+/// Attaches a link with a dynamic target by creating a temporary queue or topic, which lasts as long as the link.
 fn attach_dynamic(cx: Context<'_>, request: &AttachRequest, kind: Option<JmsKind>) -> Result<(), Refusal> {
     if kind == Some(JmsKind::Topic) {
         return accept_dynamic(cx, request, &nodes::temporary_topic(), None);
@@ -150,7 +150,7 @@ fn accept_dynamic(
     )
 }
 
-/// Answers the client's `attach`, and grants the link its first credit.
+/// Answers the client's `attach`, and grants the new link its initial credit.
 fn accept(
     cx: Context<'_>,
     request: &AttachRequest,

@@ -1,4 +1,4 @@
-//! Receives a client's deliveries: link credit, and messages of several frames.
+//! Receives a client's deliveries: manages link credit, and reassembles multi-frame messages.
 
 use std::rc::Rc;
 
@@ -14,19 +14,19 @@ use crate::management;
 use crate::session::{Link, LinkId, Windows, link};
 use crate::transactions::{self, TransactionId};
 
-/// Maximum sum of a link's credit and its deliveries in progress. Credit is returned only with outcomes, which applies
-/// backpressure to a publisher.
+/// Maximum sum of an incoming link's credit and its deliveries in progress. Credit is replenished only as deliveries get their
+/// outcomes, which applies backpressure to the publisher.
 const CREDIT_WINDOW: u32 = 2048;
-/// A connection may buffer this many maximum-size messages and transactions at once.
+/// A connection's buffer limit, as a multiple of the sum of the maximum message size and the maximum transaction size.
 const MAX_BUFFERED_MESSAGES: usize = 4;
 
 #[derive(Clone)]
 pub(crate) enum Target {
     Node(Rc<Address>),
-    /// Each message names its target in `to`.
+    /// The link has no target address: each message names its destination in its `to` property.
     Anonymous,
     Coordinator,
-    /// The management node. Holds the link's name, which the link for its responses shares.
+    /// The management node. Holds the name that the request link shares with its paired response link.
     Management(Box<str>),
 }
 
@@ -40,21 +40,22 @@ pub(crate) struct IncomingLink {
     supports_rejected: bool,
     delivery_count: u32,
     credit: u32,
-    /// The deliveries that have started, and have no outcome yet.
+    /// Number of deliveries on this link that have started but have no outcome yet.
     pub(crate) in_progress: u32,
-    /// The queue that is deleted with the link.
+    /// Name of the temporary queue, if any, that is deleted when this link ends.
     pub(crate) temporary_queue: Option<Box<str>>,
 }
 
-/// A delivery from the client, until it has an outcome.
+/// A delivery from the client, tracked until the broker has determined its outcome.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Delivery {
     pub(crate) link: LinkId,
     pub(crate) link_serial: u64,
     pub(crate) id: u32,
-    /// Whether the client wants no outcome.
+    /// Whether the delivery is already settled, so that the client expects no disposition for it.
     pub(crate) is_settled: bool,
-    /// Whether an error can be reported with the outcome `rejected`, which the link's source may not support.
+    /// Whether a failure of this delivery can be reported with the `rejected` outcome. The link's source may not support
+    /// `rejected`.
     pub(crate) can_be_rejected: bool,
     pub(crate) transaction: Option<TransactionId>,
 }
@@ -111,7 +112,7 @@ impl IncomingLink {
     }
 
     pub(crate) fn on_flow(&mut self, flow: &Flow<'_>, windows: &mut Windows, out: &mut Vec<u8>) {
-        // A sender gives credit up by advancing its delivery count.
+        // A sender gives up unused link credit by advancing its delivery count.
         if let Some(count) = flow.delivery_count {
             self.credit = self
                 .credit
@@ -154,7 +155,7 @@ impl IncomingLink {
 /// The result of receiving a transfer frame.
 enum Received {
     Incomplete,
-    /// The link had already ended.
+    /// The frame was discarded, because its link had already ended.
     Discarded,
     Aborted(Delivery),
     /// A complete delivery. `earlier_payload` holds the payload of the frames before the last one.
@@ -165,7 +166,7 @@ enum Received {
     },
 }
 
-/// The transaction that a frame names.
+/// Returns the ID of the transaction named in a transfer frame's delivery state, if any.
 pub(crate) fn transaction_of(transfer: &Transfer<'_>) -> Option<TransactionId> {
     match transfer.state {
         Some(DeliveryState::Transactional(state)) => Some(TransactionId::decode(state.txn_id)),
@@ -173,7 +174,7 @@ pub(crate) fn transaction_of(transfer: &Transfer<'_>) -> Option<TransactionId> {
     }
 }
 
-/// Handles `transfer`. An error ends the session.
+/// Handles a `transfer` frame. A returned error ends the session.
 pub(crate) fn on_transfer(
     cx: Context<'_>,
     channel: u16,
@@ -225,7 +226,7 @@ pub(crate) fn on_transfer(
     Ok(())
 }
 
-/// Adds a frame to its delivery. An error ends the link.
+/// Adds a transfer frame to a new or partial delivery on link `id`. A returned error detaches the link.
 fn receive(
     cx: Context<'_>,
     client: &mut Client,
@@ -301,8 +302,8 @@ fn check_fields(transfer: &Transfer<'_>) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Checks that the connection may buffer `bytes` more. The limit is per connection, since each link could otherwise buffer a
-/// maximum-size message and transactions.
+/// Checks that the connection may buffer `bytes` more of incomplete messages and open transactions. The limit is per connection,
+/// because each link could otherwise buffer a maximum-size message and its own transactions.
 pub(crate) fn check_buffer_limit(cx: Context<'_>, client: &Client, bytes: usize) -> Result<(), Refusal> {
     let config = cx.front().config.load();
     let max_bytes = MAX_BUFFERED_MESSAGES * (config.max_message_bytes + config.max_transaction_bytes);

@@ -1,4 +1,4 @@
-//! Attaches and detaches links. An incoming link carries the client's messages to the broker, and an outgoing link the reverse.
+//! Attaches and detaches links. An incoming link carries messages from the client, and an outgoing link carries messages to it.
 
 use std::rc::Rc;
 
@@ -28,7 +28,7 @@ pub(crate) struct LinkId {
 pub(crate) enum Link {
     Incoming(IncomingLink),
     Outgoing(OutgoingLink),
-    /// The link has ended. Its frames are ignored until the client has detached it too.
+    /// The broker has detached the link, and ignores the link's frames until the client answers with its own `detach`.
     Detaching,
 }
 
@@ -57,7 +57,7 @@ impl AttachRequest {
         Attach::decode(self.frame.value()).unwrap_or_default()
     }
 
-    /// The link's name for listings, and for pairing management links.
+    /// Returns the link's name, truncated if too long. The name is used in admin listings and to pair management links.
     pub(crate) fn name(&self) -> Box<str> {
         truncate_name(self.attach().name).into()
     }
@@ -106,7 +106,7 @@ impl AttachRequest {
         send_error(cx, self.link, refusal);
     }
 
-    /// Like [`Context::run`]. An error from `work` or from `then` refuses the link.
+    /// Runs `work` with [`Context::run`], and then calls `then` with its output. If either returns an error, the link is refused.
     pub(crate) fn run<T: Send + 'static>(
         &self,
         cx: Context<'_>,
@@ -123,7 +123,7 @@ impl AttachRequest {
     }
 }
 
-/// Handles `attach`. An error ends the session.
+/// Handles an `attach` frame. A returned error ends the session.
 pub(super) fn on_attach(cx: Context<'_>, channel: u16, attach: &Attach<'_>) -> Result<(), Refusal> {
     let link = LinkId {
         channel,
@@ -165,7 +165,7 @@ pub(super) fn on_attach(cx: Context<'_>, channel: u16, attach: &Attach<'_>) -> R
     Ok(())
 }
 
-/// Handles `detach`. An error ends the session.
+/// Handles a `detach` frame. A returned error ends the session.
 pub(super) fn on_detach(cx: Context<'_>, channel: u16, detach: &Detach<'_>) -> Result<(), Refusal> {
     let Detach { handle, closed, .. } = *detach;
     let id = LinkId { channel, handle };
@@ -189,7 +189,7 @@ pub(super) fn on_detach(cx: Context<'_>, channel: u16, detach: &Detach<'_>) -> R
     match link {
         // The client has answered the broker's detach.
         Link::Detaching => {}
-        // Closing the link of a durable subscription ends the subscription, whereas detaching it does not.
+        // A `detach` with `closed` set deletes the link's durable subscription; a `detach` without `closed` keeps it.
         Link::Outgoing(OutgoingLink {
             durable_subscription: Some(declaration),
             ..

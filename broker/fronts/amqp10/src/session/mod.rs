@@ -1,6 +1,6 @@
 //! Sessions: the channels of a connection, each with its own links, delivery IDs and windows.
 //!
-//! The broker begins no session and attaches no link itself, so it answers with the client's channel numbers and handles.
+//! The broker never initiates a session or link, so it reuses the client's channel numbers and handles in its responses.
 
 pub(crate) mod link;
 pub(crate) mod nodes;
@@ -24,7 +24,7 @@ use crate::error::{CloseReason, Refusal};
 use crate::publish::transfers;
 use crate::transactions;
 
-/// The highest link handle of a session.
+/// Highest link handle that a client may use in a session (`handle-max`).
 const MAX_HANDLE: u32 = 4095;
 
 pub(crate) struct Session {
@@ -135,7 +135,7 @@ fn on_flow(cx: Context<'_>, channel: u16, flow: &Flow<'_>) -> Result<(), Refusal
             None if flow.echo => session.windows.write_flow(out, Flow::default()),
             Some(Link::Detaching) | None => {}
         }
-        // If the session's window was closed, a wider window can unblock the held messages of every link.
+        // If the session window was exhausted, this flow frame can unblock the buffered messages of every link in the session.
         let handles = match flow.handle {
             _ if was_blocked => 0..=MAX_HANDLE,
             Some(handle) => handle..=handle,
@@ -158,7 +158,7 @@ fn on_flow(cx: Context<'_>, channel: u16, flow: &Flow<'_>) -> Result<(), Refusal
     Ok(())
 }
 
-/// Sends the `accepted` outcomes of all sessions, with one frame for each run of delivery IDs.
+/// Sends the pending `accepted` outcomes of all sessions, with one disposition frame per range of consecutive delivery IDs.
 pub(crate) fn flush_accepted(cx: Context<'_>) {
     cx.write(|client, out| {
         for (&channel, session) in &mut client.sessions {
@@ -199,7 +199,7 @@ fn fail(cx: Context<'_>, channel: u16, refusal: &Refusal) {
     );
 }
 
-/// Releases all links of a session.
+/// Ends all links of the session on `channel`, and frees their resources.
 fn release(cx: Context<'_>, channel: u16) {
     let handles = cx.with_client(|client| {
         Some(
@@ -218,7 +218,7 @@ fn release(cx: Context<'_>, channel: u16) {
     flush_accepted(cx);
 }
 
-/// Releases all sessions, so that their messages are back in their queues when the client's `close` is answered.
+/// Ends the links of all sessions, so that unsettled messages are requeued before the broker answers the client's `close`.
 pub(crate) fn end_all(cx: Context<'_>) {
     let channels = cx.with_client(|client| Some(client.sessions.keys().copied().collect::<Vec<_>>()));
     for channel in channels.unwrap_or_default() {

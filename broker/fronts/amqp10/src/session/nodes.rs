@@ -11,7 +11,7 @@ use wire_amqp10::{Descriptor, Map, Value};
 use crate::connection::Context;
 use crate::error::Refusal;
 
-/// The highest priority of JMS.
+/// The highest message priority that JMS defines.
 const MAX_JMS_PRIORITY: i64 = 9;
 
 const DELETE_ON_CLOSE: Descriptor = Descriptor {
@@ -19,7 +19,8 @@ const DELETE_ON_CLOSE: Descriptor = Descriptor {
     name: "amqp:delete-on-close:list",
 };
 
-/// Checks the properties that a client asks of a dynamic node, which always ends with its link.
+/// Validates a client's `dynamic-node-properties`. A dynamic node is always deleted with its link, so the only supported lifetime
+/// policy is `delete-on-close`.
 pub(crate) fn check_dynamic_properties(properties: Map<'_>) -> Result<(), Refusal> {
     if properties
         .get("supported-dist-modes")
@@ -54,12 +55,12 @@ impl JmsKind {
     }
 }
 
-/// The arguments that give a queue the priorities of JMS.
+/// Returns the queue arguments that enable the JMS message priorities (0 to 9).
 pub(crate) fn jms_arguments() -> Option<Arguments> {
     Arguments::new([("x-max-priority", Argument::Integer(MAX_JMS_PRIORITY))]).ok()
 }
 
-/// A queue that an address names.
+/// A queue that a link's or a message's address refers to by name.
 pub(crate) struct NamedQueue {
     pub(crate) name: Box<str>,
     /// Whether the queue is created if it does not exist.
@@ -80,7 +81,8 @@ impl NamedQueue {
             found => return found,
         }
         declaration.create_if_missing = true;
-        // A quorum queue has priorities anyway, and a stream queue cannot have any.
+        // Only a classic queue needs arguments for JMS priorities: quorum queues always have priorities, and stream queues never
+        // do.
         if self.is_for_jms && store.queues.default_queue_type(requester.account()) == "classic" {
             declaration.arguments = jms_arguments();
             declaration.has_implicit_priorities = true;
@@ -101,7 +103,8 @@ pub(crate) async fn resolve(
     found.map_err(|error| requester.to_operation_error(&error, &declaration.name))
 }
 
-/// Declares an exclusive queue with a generated name, and makes the connection its owner. The caller creates the queue.
+/// Builds the declaration of an exclusive queue with a generated name, and registers the connection as the queue's owner. The
+/// caller creates the queue.
 pub(crate) fn temporary_queue(
     cx: Context<'_>,
     requester: &QueueRequester,
@@ -120,7 +123,7 @@ pub(crate) fn temporary_queue(
     Ok(declaration)
 }
 
-/// The address of a new temporary topic. Nothing is created, because a topic itself stores nothing.
+/// Generates the address of a new temporary topic. No resource is created, because a topic itself stores no messages.
 pub(crate) fn temporary_topic() -> String {
     Address::of_topic(format!("_INBOX.jms.{:032x}", rand::random::<u128>()).as_bytes())
 }

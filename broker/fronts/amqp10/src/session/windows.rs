@@ -1,4 +1,4 @@
-//! A session's flow control, which counts transfer frames in each direction. Its counters are serial numbers, and wrap.
+//! Session flow control, which counts transfer frames in each direction. Transfer IDs are serial numbers, which wrap around.
 
 use wire_amqp10::{Begin, Flow, FrameKind, write_frame};
 
@@ -8,7 +8,7 @@ const WINDOW: u32 = 1 << 20;
 pub(crate) struct Windows {
     pub(crate) channel: u16,
     next_incoming_id: u32,
-    /// The frames that the client has sent since it was last given the whole window.
+    /// Number of transfer frames received on this session since the broker last announced its full incoming window.
     received_frames: u32,
     next_outgoing_id: u32,
     /// The number of transfer frames that the client's incoming window still allows.
@@ -37,8 +37,8 @@ impl Windows {
     }
 
     pub(super) fn on_flow(&mut self, flow: &Flow<'_>) {
-        // The client's window counts from the frames that it had received, so subtract those still in flight, which may exceed
-        // it.
+        // The client's `incoming-window` is relative to the transfer frames that the client had received when it sent the flow
+        // frame. Subtract the frames still in flight, which may outnumber the window.
         let in_flight = self
             .next_outgoing_id
             .wrapping_sub(flow.next_incoming_id.unwrap_or(0));
@@ -58,13 +58,13 @@ impl Windows {
         self.remote_window > 0
     }
 
-    /// Counts a transfer frame to the client.
+    /// Counts a transfer frame sent to the client against the client's incoming window.
     pub(crate) fn on_sent(&mut self) {
         self.next_outgoing_id = self.next_outgoing_id.wrapping_add(1);
         self.remote_window = self.remote_window.saturating_sub(1);
     }
 
-    /// Appends a flow frame with the session's state, and with the link's state in `link`.
+    /// Appends a flow frame that combines the session's window state with the link-level fields of `link`.
     pub(crate) fn write_flow(&mut self, out: &mut Vec<u8>, link: Flow<'_>) {
         self.received_frames = 0;
         let flow = Flow {
