@@ -47,7 +47,7 @@ struct Transaction {
     messages: Vec<Content>,
     settlements: Vec<Settlement>,
     bytes: usize,
-    /// Number of bytes that committing this transaction will copy for additional subjects, and for queues that need their own copy.
+    /// Bytes that this transaction's commit will copy for additional subjects and for queues that need their own copy.
     copied_bytes: usize,
     /// Error of the transaction's first refused publish or settlement. Once set, the transaction can only be rolled back.
     failure: Option<Refusal>,
