@@ -10,10 +10,11 @@ use futures_util::future::BoxFuture;
 
 use super::status::RequestCounts;
 
-/// The most objects that one [`Bucket::list`] returns.
+/// Maximum number of objects that one [`Bucket::list`] call returns.
 pub const MAX_LISTED_OBJECTS: usize = 1000;
 
-/// An S3-compatible bucket. Keys are relative to the cluster's prefix. Every request ends after a bounded time, with its retries.
+/// An S3-compatible bucket. Keys are relative to the cluster's prefix. Every request, including its retries, ends within a
+/// bounded time.
 pub trait Bucket: Debug + Send + Sync {
     /// Writes the concatenated `parts` as one object. After an error, the object may still appear.
     fn put<'a>(&'a self, key: &'a str, parts: Vec<Bytes>) -> BoxFuture<'a, Result<(), BucketError>>;
@@ -44,7 +45,7 @@ pub enum BucketError {
     NotFound,
     #[error("the object is corrupt")]
     Corrupt,
-    /// Any other failure. The text is logged, so it must not contain credentials.
+    /// A failure other than a missing or corrupt object. The text is logged, so it must not contain credentials.
     #[error("{0}")]
     Failed(String),
 }

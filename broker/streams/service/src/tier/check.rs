@@ -1,4 +1,4 @@
-//! Finds and tracks objects that are missing or corrupt.
+//! Finds and tracks the objects in tiered storage that are missing or corrupt.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -18,7 +18,7 @@ pub(super) struct DamagedObjects(Mutex<BTreeMap<ObjectName, Damage>>);
 #[derive(Clone)]
 pub(super) struct Damage {
     pub(super) stream: StreamId,
-    /// A block that could not be read.
+    /// A block of the damaged object that could not be read.
     block: BlockRef,
     error: BucketError,
     is_logged: bool,
@@ -76,7 +76,7 @@ impl DamagedObjects {
         }
     }
 
-    /// Clears an object's damage record after the block that had failed was read successfully.
+    /// Clears an object's damage record if `block`, which was just read successfully, is the block that had failed.
     pub(super) fn clear(&self, block: &BlockRef) {
         let mut damaged = self.0.lock();
         if damaged
@@ -144,7 +144,7 @@ impl Tier {
         Ok(next_seq)
     }
 
-    /// Logs the objects that were found damaged, and forgets those that were retired or whose messages are no longer retained here.
+    /// Logs newly found damaged objects. Forgets those that were retired or whose messages this node no longer retains.
     pub(super) fn review_damage(&self, streams: &Streams) {
         for damage in self.damaged.all() {
             let key = damage.block.name;

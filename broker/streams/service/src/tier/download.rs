@@ -1,4 +1,4 @@
-//! Downloads blocks into the cache. Readers of the same block share one request.
+//! Downloads blocks from tiered storage into the block cache. Readers of the same block share one request.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,11 +14,12 @@ use crate::machine::{Block, BlockRef, BlockRequest};
 
 /// Maximum time that a message get or a lookup waits for downloads. NATS clients give up after 5 s.
 pub(crate) const DOWNLOAD_WAIT: Duration = Duration::from_secs(4);
-/// Time after a failed download during which requests for the block get that failure, instead of a new download.
+/// Time after a failed download during which requests for the same block fail without starting a new download.
 pub(crate) const DOWNLOAD_RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Maximum blocks that are downloading, waiting for memory, or have just failed.
+/// Maximum number of tracked block downloads: those that are running, waiting for memory, or have just failed.
 const MAX_DOWNLOADS: usize = 1024;
-/// The minimum memory charged for a download, which also bounds the number of connections to the bucket.
+/// Minimum amount that a download counts toward the download memory budget. This also bounds the number of connections to the
+/// bucket.
 pub(super) const MIN_DOWNLOAD_KIB: u32 = 1024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,7 +64,8 @@ impl Download {
 }
 
 impl Client {
-    /// The memory that a download takes. A block that exceeds the budget is downloaded alone.
+    /// Returns the KiB that downloading `block` counts toward the memory budget. A block that exceeds the budget is downloaded
+    /// alone.
     fn charge_kib(&self, block: &BlockRef) -> u32 {
         block
             .len
@@ -80,7 +82,7 @@ impl Tier {
             self.record_read_failure("read a message", &error);
             return Download::ended(Progress::Failed);
         };
-        // A download is in this map until its block is in the cache, so holding the lock rules out a second request for it.
+        // A download stays in `downloads` until its block is cached, so holding the lock prevents a second request for the block.
         let mut downloads = self.downloads.0.lock();
         let known = if self.blocks.claim(&request.block) {
             Some(Download::ended(Progress::Cached))
@@ -119,7 +121,8 @@ impl Tier {
         download
     }
 
-    /// Starts downloading a block. A read-ahead passes the `memory` that it has reserved; any other download waits for memory.
+    /// Starts downloading a block. For a read-ahead, `memory` is the permit already reserved; if it is `None`, the download waits
+    /// for memory.
     fn start_download(
         self: &Arc<Self>,
         client: &Client,
@@ -149,7 +152,7 @@ impl Tier {
         Download(download)
     }
 
-    /// Reads and verifies a block. A failure raises an alarm.
+    /// Downloads and verifies a block. A failure raises an alarm.
     pub(super) async fn download(
         &self,
         stream: StreamId,

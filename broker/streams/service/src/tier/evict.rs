@@ -6,9 +6,11 @@ use crate::from_storage;
 use crate::machine::{BlockRef, TierPlan, View};
 
 impl Pass<'_> {
-    /// Evicts the messages that are due, up to the first object that cannot be read. Returns whether it evicted any.
+    /// Evicts the local messages that are due for eviction, up to the first object that cannot be read from the bucket. Returns
+    /// whether any message was evicted.
     ///
-    /// Each object is checked here, because the periodic check is rare, and its findings are lost when the leader changes.
+    /// Each object is checked before eviction, because the periodic object check runs rarely, and its findings are lost when the
+    /// leader changes.
     pub(super) async fn evict(&self, plan: &TierPlan) -> Result<bool, Failure> {
         let Some(due_below) = plan.evict_below.filter(|_| self.tier.is_available()) else {
             return Ok(false);
@@ -48,8 +50,8 @@ impl Pass<'_> {
         }
     }
 
-    /// Withdraws a damaged object whose messages are all still local, so that they are uploaded again. Returns whether it
-    /// withdrew one.
+    /// Withdraws a damaged object whose messages are all still local, so that they are uploaded again. Returns whether an object
+    /// was withdrawn.
     pub(super) async fn withdraw_damaged(&self, plan: &TierPlan) -> Result<bool, Failure> {
         for damage in self.tier.damaged.of_stream(self.stream, plan.first_local_seq) {
             let name = damage.name();

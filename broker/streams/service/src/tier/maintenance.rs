@@ -21,12 +21,11 @@ use crate::machine::StreamState;
 use crate::replica_manager::replica::Replica;
 
 pub(super) const INTERVAL: Duration = Duration::from_secs(2);
-/// The longest time between two maintenance passes over a partition that does not change, and between two reads of a damaged
-/// object.
+/// Maximum time between two maintenance passes over an unchanged partition, and between two reads of a damaged object.
 pub(super) const MAX_IDLE: Duration = Duration::from_secs(60);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// The parts of a partition's state whose change triggers a maintenance pass before the scheduled time.
+/// Summary of a partition's state. A change in it triggers a maintenance pass before the scheduled time.
 #[derive(PartialEq)]
 struct Fingerprint {
     oldest_seq: u64,
@@ -34,7 +33,7 @@ struct Fingerprint {
     config: Arc<StreamConfig>,
 }
 
-/// When a partition gets its next maintenance pass.
+/// Scheduling state for one partition's maintenance passes.
 struct Schedule {
     /// The partition's state as of its last successful maintenance pass. `None` after a failure.
     seen: Option<Fingerprint>,
@@ -80,7 +79,7 @@ impl Streams {
     }
 }
 
-/// Finds the tiered partitions among `streams` in these replicas.
+/// Finds the tiered partitions among `streams` that are hosted by `replicas`.
 fn find_partitions(
     replicas: &[Arc<Replica>],
     streams: &HashSet<StreamId>,
@@ -106,7 +105,7 @@ impl Fingerprint {
         }
     }
 
-    /// The time that an unchanged partition can wait for its next maintenance pass. It is at most half of each configured
+    /// Maximum time that an unchanged partition waits for its next maintenance pass. It is at most half of each configured
     /// interval, so that short intervals take effect in time.
     fn idle_time(&self, options: &TierOptions) -> Duration {
         let local_age = self
@@ -156,7 +155,7 @@ impl Tier {
 async fn schedule_passes(streams: Weak<Streams>, options: TierOptions) {
     let mut schedules: HashMap<StreamId, Schedule> = HashMap::new();
     let mut passes: JoinSet<Finished> = JoinSet::new();
-    // When to look at a partition again, even if it has not changed.
+    // The times at which partitions are checked again even if they have not changed.
     let mut timers: BTreeSet<(Instant, StreamId)> = BTreeSet::new();
     let mut led_groups = Vec::new();
     loop {

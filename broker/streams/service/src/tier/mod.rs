@@ -1,7 +1,7 @@
 //! Tiered storage: a partition's leader uploads its messages to a bucket, and any replica downloads them for readers.
 //!
-//! All requests run on a runtime of their own, so a slow bucket occupies no thread that Raft or a client needs. The state machine
-//! has the rules (`machine::tier`), and this module does the I/O.
+//! All bucket requests run on a dedicated runtime, so a slow bucket occupies no thread that Raft or a client needs. The state
+//! machine (`machine::tier`) enforces the tiering rules, and this module does the I/O.
 
 mod bucket;
 mod check;
@@ -48,11 +48,11 @@ pub struct TierOptions {
     pub bucket: Arc<dyn Bucket>,
     /// The memory budget of tiered storage. Half caches blocks, a quarter is for downloads in flight, and a quarter for uploads.
     pub memory_bytes: usize,
-    /// The backlog size at which an object is uploaded, capped at an eighth of `memory_bytes`.
+    /// Size of a partition's upload backlog at which an object is uploaded. Capped at an eighth of `memory_bytes`.
     pub object_bytes: usize,
-    /// The backlog age at which an object smaller than `object_bytes` is uploaded.
+    /// Age of a partition's upload backlog at which an object smaller than `object_bytes` is uploaded.
     pub upload_interval: Duration,
-    /// The time between marking an object for deletion (retiring it) and deleting it, in which readers and late PUTs finish.
+    /// Delay between marking an object for deletion (retiring it) and deleting it, so that readers and late PUTs can finish.
     pub delete_delay: Duration,
     /// Interval between checks that a partition's objects exist.
     pub check_interval: Duration,
@@ -66,7 +66,7 @@ impl TierOptions {
     }
 }
 
-/// A node's tiered storage state. It exists even without a bucket, to report the reads that would need one.
+/// A node's tiered storage state. It exists even on a node without a bucket, to report the reads that need a bucket.
 #[derive(Default)]
 pub(crate) struct Tier {
     blocks: Arc<BlockCache>,
@@ -87,16 +87,16 @@ struct ReadFailure {
     at: Instant,
 }
 
-/// The bucket, with the threads and the memory for its requests.
+/// A bucket client, with the runtime and the memory budgets for its requests.
 struct Client {
     bucket: MeteredBucket,
     options: TierOptions,
     probes: Mutex<probe::Probes>,
     /// The runtime for bucket requests; `None` only while the client is being dropped.
     runtime: Option<Runtime>,
-    /// One permit for each KiB that may be uploading.
+    /// Memory budget for uploads in flight, with one permit per KiB.
     upload_memory: Semaphore,
-    /// One permit for each KiB that may be downloading.
+    /// Memory budget for downloads in flight, with one permit per KiB.
     download_memory: Arc<Semaphore>,
 }
 
@@ -135,7 +135,7 @@ impl Drop for Client {
 
 impl Tier {
     /// # Errors
-    /// A thread cannot be spawned.
+    /// Fails if a thread of the bucket client's runtime cannot be spawned.
     pub(crate) fn start(options: Option<TierOptions>) -> io::Result<Arc<Self>> {
         let cache_bytes = options.as_ref().map_or(0, |options| options.memory_bytes / 2);
         Ok(Arc::new(Self {
@@ -168,7 +168,7 @@ impl Tier {
         *self.failure.lock() = Some(self.log_failure(action, error));
     }
 
-    /// Raises the alarm for a failed read. Nothing pauses, because the cause may be one object.
+    /// Raises the alarm for a failed bucket read. Uploads and deletions continue, because the failure may affect only one object.
     fn record_read_failure(&self, action: &str, error: &BucketError) {
         *self.read_failure.lock() = Some(ReadFailure {
             message: self.log_failure(action, error),

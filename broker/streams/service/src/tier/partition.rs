@@ -33,7 +33,7 @@ pub(super) enum Failure {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Report {
     pub(super) usage: TierUsage,
-    /// Why the last pass failed, unless it was interrupted by something routine, like a change of leader.
+    /// Why the last maintenance pass failed. Routine interruptions, such as a leader change, are not recorded.
     pub(super) failure: Option<String>,
 }
 
@@ -105,8 +105,8 @@ impl Pass<'_> {
         let plan = self.replica.lookup(query).await?;
         self.tier.reports.lock().entry(self.stream).or_default().usage = plan.usage;
 
-        // Skip a partition that is moving: the move copies the rows that describe its objects, and would restart after each
-        // change.
+        // Skip a partition that is moving: the move copies the rows that describe the partition's objects, and would restart
+        // after each change to those rows.
         let record = self.streams.meta.with(|catalog| catalog.get(self.stream));
         let stays = record
             .is_some_and(|record| record.group == self.replica.number() && record.moves.current().is_none());
@@ -130,7 +130,7 @@ impl Pass<'_> {
         if !self.tier.is_available() {
             return Err(Error::NotAvailable.into());
         }
-        // The upload goes first, so that a failure to delete does not fill the disk.
+        // Upload before deleting, so that a failing deletion cannot block uploads and fill the local disk.
         if uploads {
             self.upload(&plan).await?;
         }
@@ -152,8 +152,8 @@ impl Pass<'_> {
     }
 
     async fn delete(&self, objects: Vec<RetiredObject>) -> Result<(), Failure> {
-        // Read current metadata: an outdated replica could mistake a new tier for one that a recovery disowned, and keep its
-        // objects.
+        // Wait for current metadata. A stale replica could mistake a new tier for one that was given up in a recovery, and would
+        // leave that tier's objects in the bucket.
         self.streams.cluster().barrier().await?;
         self.client.check_marker(self.streams).await?;
         let mut keys = Vec::new();
@@ -173,7 +173,7 @@ impl Pass<'_> {
         self.propose(TierStep::Deleted(objects)).await
     }
 
-    /// Checks the next page of objects.
+    /// Checks that the next page of the partition's objects exists in the bucket, and advances `cursor`.
     async fn check(&self, cursor: &mut CheckCursor) -> Result<(), Failure> {
         let query = |view: &mut View| {
             view.objects_from(self.stream, cursor.next_seq)

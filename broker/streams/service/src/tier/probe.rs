@@ -1,7 +1,7 @@
 //! Finds out whether this node can use the bucket, and whether the other nodes use the same bucket.
 //!
-//! Before its first upload, a cluster writes a *marker* object and records its random name in the metadata. A node that cannot
-//! read the marker has another bucket or prefix, and neither uploads nor deletes.
+//! Before its first upload, a cluster writes a *marker* object and records the marker's random name in the metadata. A node that
+//! cannot read the marker is using a different bucket or prefix, and neither uploads nor deletes.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -15,19 +15,19 @@ use super::{BucketError, Client, Tier};
 use crate::Streams;
 use crate::meta::{MetaCommand, TierChange};
 
-/// Time for which a failed read keeps the alarm raised. A stalled reader retries sooner.
+/// Time for which a failed bucket read keeps the alarm raised. A stalled reader retries within this time.
 const READ_ALARM_TIME: Duration = Duration::from_secs(4);
 /// Time for which a successful probe is reused when a peer asks whether this node can use the bucket.
 const PROBE_VALIDITY: Duration = Duration::from_secs(5);
 
-/// What this node's probes have found.
+/// Results of this node's bucket probes.
 #[derive(Default)]
 pub(super) struct Probes {
     /// The ID of the last marker object that this node read from the bucket.
     marker: Option<u64>,
     /// When the last successful probe started.
     succeeded_at: Option<Instant>,
-    /// Whether a peer waits for the result of a new probe.
+    /// Whether a peer is waiting for the result of a new bucket probe.
     is_requested: bool,
 }
 
@@ -36,12 +36,12 @@ fn marker_key(marker: u64) -> String {
 }
 
 impl Client {
-    /// Writes, reads and deletes a small object.
+    /// Tests the bucket by writing, reading and deleting a small object.
     async fn probe(&self) -> Result<(), BucketError> {
         let key = format!("probe/{:016x}", rand::random::<u64>());
         self.bucket.put(&key, vec![Bytes::from(key.clone())]).await?;
         let read = self.bucket.get(&key, 0..key.len() as u64).await;
-        // The delete is sent after a failed read too, or every probe would leave an object behind.
+        // Delete the object even if the read failed; otherwise every failed probe would leave an object behind.
         let deleted = self.bucket.delete(&key).await;
         if read? != key {
             return Err(BucketError::Corrupt);

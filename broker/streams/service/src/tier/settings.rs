@@ -10,8 +10,9 @@ impl Streams {
         self.options.tier.is_some()
     }
 
-    /// Checks a new stream's configuration, or an update of `before`. Without a bucket, a topic's tiering settings have no effect
-    /// and are accepted. A topic that got conflicting settings that way can still be updated.
+    /// Checks the tiering settings of a new stream, or of an update from the configuration `before`. Without a bucket, these
+    /// settings have no effect and are accepted. A topic whose conflicting settings were accepted without a bucket can still be
+    /// updated.
     pub(crate) fn check_tiering(
         &self,
         account: &str,

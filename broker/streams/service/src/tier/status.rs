@@ -1,18 +1,18 @@
-//! What operators see of tiered storage on one node.
+//! Status and alarms of one node's tiered storage, as reported to operators.
 
 use crate::Streams;
 use crate::handle::StreamRef;
 
-/// The result of [`Streams::tier_status`](crate::Streams::tier_status).
+/// Status of one node's tiered storage, returned by [`Streams::tier_status`](crate::Streams::tier_status).
 #[derive(Clone, Debug, Default)]
 pub struct TierStatus {
     /// Whether this node has a bucket.
     pub is_configured: bool,
-    /// The tiered partitions that this node leads, as of their last maintenance.
+    /// Storage usage of the tiered partitions that this node leads, as of each partition's last maintenance pass.
     pub partitions: Vec<PartitionUsage>,
     /// Request counts for each bucket operation; empty without a bucket.
     pub requests: Vec<RequestCounts>,
-    /// The size of the downloaded blocks in memory.
+    /// Total size of the downloaded blocks in this node's block cache.
     pub cache_bytes: u64,
     pub alarms: Vec<TierAlarm>,
 }
@@ -20,37 +20,37 @@ pub struct TierStatus {
 #[derive(Clone, Debug)]
 pub struct PartitionUsage {
     pub stream: StreamRef,
-    /// The size of the messages on each replica's disk.
+    /// Size of the partition's messages on each replica's disk.
     pub local_bytes: u64,
-    /// The size of the messages that are only in the bucket.
+    /// Size of the partition's messages that are only in the bucket.
     pub remote_bytes: u64,
     /// The part of `local_bytes` that is not uploaded yet.
     pub backlog_bytes: u64,
-    /// Objects that the last check or a read found missing or corrupt.
+    /// Number of the partition's objects that the last check or a read found missing or corrupt.
     pub damaged_objects: u64,
 }
 
-/// Totals since the process started. A request that the client library repeats counts once.
+/// Request totals for one bucket operation since the process started. A request that the client library retries counts once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestCounts {
-    /// `put`, `get`, `delete` or `list`.
+    /// Name of the bucket operation: `put`, `get`, `delete` or `list`.
     pub operation: &'static str,
     pub requests: u64,
     pub errors: u64,
-    /// The bytes that successful requests transferred.
+    /// Number of bytes that this operation's successful requests transferred.
     pub bytes: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TierAlarm {
     pub kind: TierAlarmKind,
-    /// A sentence for the operator.
+    /// Description of the alarm for the operator, as one sentence.
     pub message: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TierAlarmKind {
-    /// Requests fail, or this node has no bucket although it must read from one.
+    /// Bucket requests are failing, or this node must read from a bucket but has none configured.
     BucketUnavailable,
     /// An object that holds retained messages is missing or corrupt.
     ObjectDamaged,
@@ -68,7 +68,7 @@ impl TierAlarmKind {
 }
 
 impl Streams {
-    /// Describes tiered storage on this node. Takes no state machine's lock.
+    /// Returns the status of tiered storage on this node, without locking any state machine.
     pub fn tier_status(&self) -> TierStatus {
         let tier = self.readers.tier();
         let damaged = tier.damaged.all();

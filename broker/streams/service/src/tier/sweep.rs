@@ -33,8 +33,8 @@ pub(super) async fn sweep(streams: &Streams, client: &Client) -> Result<(), Fail
 }
 
 impl Client {
-    /// Deletes the objects of one tier (a partition's directory in the bucket). Other keys in the listing are kept: files that
-    /// somebody has put into the directory and, with some stores, the directories that follow it.
+    /// Deletes the objects of one tier (a partition's directory in the bucket). Other listed keys are kept: foreign files in the
+    /// directory, and keys from later directories, which some object stores include in the listing.
     async fn delete_objects_of(&self, tier: u64) -> Result<(), BucketError> {
         let directory = ObjectName::directory(tier);
         let mut after = String::new();

@@ -11,10 +11,10 @@ use crate::error::Error;
 use crate::machine::{Block, BlockRef, ObjectBuilder, TierPlan};
 use crate::meta::{MetaCommand, TierChange};
 
-/// The minimum backlog that is uploaded because of its age. Each PUT costs money, and most partitions have little traffic.
+/// Minimum size at which a backlog is uploaded because of its age. Each PUT costs money, and most partitions have little traffic.
 const MIN_OBJECT_BYTES: usize = 1 << 20;
-/// Number of blocks that one request reads back to verify an upload. jemalloc does not reuse buffers of 8 MiB or more, so each
-/// such buffer would cause page faults.
+/// Number of blocks that one request reads back to verify an upload. This keeps each buffer below 8 MiB: jemalloc does not reuse
+/// buffers of that size or larger, so each one would cause page faults.
 const BLOCKS_PER_VERIFICATION: usize = 4;
 const MAX_CONCURRENT_UPLOADS: u32 = 16;
 
@@ -32,11 +32,11 @@ pub(super) fn is_due(plan: &TierPlan, options: &TierOptions, now_ns: u64) -> boo
 }
 
 impl Pass<'_> {
-    /// Uploads the next object. At most one copy of it is in memory at a time: first for the write, and then for the verifying
-    /// read.
+    /// Uploads the partition's next object. At most one copy of the object is in memory at a time: first for the write, and then
+    /// for the verifying read.
     pub(super) async fn upload(&self, plan: &TierPlan) -> Result<(), Failure> {
         let options = &self.client.options;
-        // The backlog is an estimate, and grows while the upload waits for memory.
+        // Allow up to twice the backlog size, because that size is an estimate and grows while the upload waits for memory.
         let max_bytes =
             (options.object_bytes as u64).min(plan.stable_backlog_bytes.saturating_mul(2)) as usize;
         let budget_kib = options.transfer_kib();
@@ -82,7 +82,8 @@ impl Pass<'_> {
         registered().ok_or(Error::NotAvailable)
     }
 
-    /// Reads an object's messages, one block per read, so that other reads can use the reader threads in between.
+    /// Builds an object from the partition's local messages. Each disk read covers one block, so that other reads can use the
+    /// reader threads in between.
     async fn build(&self, name: ObjectName, max_bytes: usize) -> Result<ObjectBuilder, Error> {
         let mut builder = ObjectBuilder::new(self.stream, name, max_bytes);
         loop {

@@ -1,8 +1,8 @@
-//! Keeps a queue delivering while its dead letters are refused, with bounded memory.
+//! Keeps a queue delivering, with bounded memory, while its dead-letter target refuses messages.
 //!
 //! During such a *bypass*, expired messages that the engine has no room to track stay in the stream. The queue is served
 //! [out of order](super::priorities), and its readers skip the expired messages. The scan of the queue's head has its own
-//! position, and dead-letters these messages in order as room becomes free. This state is not persisted.
+//! position, and dead-letters the skipped messages in order as room becomes free. The bypass state is not persisted.
 
 use crate::delivery::ConsumerEngine;
 use crate::delivery::consumer::Consumer;

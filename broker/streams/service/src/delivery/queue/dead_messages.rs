@@ -1,8 +1,8 @@
 //! Finds a queue's dead messages (expired, rejected, or over a length or delivery limit), and tracks those that await
 //! dead-lettering.
 //!
-//! This state is not persisted. The state machine sees such messages as delivered and unacknowledged, and a new leader
-//! determines again which are dead.
+//! The set of dead messages is not persisted. The state machine sees messages that await dead-lettering as delivered and
+//! unacknowledged, and a new leader determines again which are dead.
 
 use std::collections::BTreeMap;
 
@@ -18,8 +18,8 @@ use crate::machine::{Loss, Padding, View};
 use crate::trusted_time::TrustedClock;
 use crate::types::{Ack, AckKind};
 
-/// Maximum messages awaiting dead-lettering. At this limit, further dead messages stay in the queue, and may need a
-/// [bypass](super::bypass).
+/// Maximum number of a queue's messages that await dead-lettering. At this limit, further dead messages stay in the queue, which
+/// may then need a [bypass](super::bypass).
 const MAX_AWAITING_DEAD_LETTER: usize = 1024;
 
 /// Maximum messages checked in one scan of the queue's head.
@@ -27,11 +27,11 @@ const MAX_CHECKS_PER_SCAN: usize = 256;
 
 /// Slack for commit latency, so that a message with a very short TTL still reaches a reader that was waiting for it.
 const EXPIRY_SLACK_NS: u64 = 50_000_000;
-/// Age below which a message does not expire while it is being committed and delivered, if a reader had capacity when the message
-/// was published.
+/// Age below which a message does not expire while it is being committed and delivered. Applies only if a reader had capacity
+/// when the message was published.
 const COMMIT_GRACE_NS: u64 = 5_000_000_000;
-/// Minimum credit, in messages, at which a client is assumed to pull again as soon as its request is filled. The client's demand
-/// is then assumed to last for `REFILL_NS` more.
+/// Minimum credit, in messages, at which a client is assumed to pull again as soon as its request is filled. Such a client counts
+/// as waiting for messages until `REFILL_NS` after the last delivery.
 const WIDE_WINDOW: u64 = 128;
 const REFILL_NS: u64 = 500_000_000;
 
@@ -51,15 +51,16 @@ pub(in crate::delivery) struct DeadLetterState {
     head_expiry: Option<SteadyTime>,
     sizes: UnreadySizes,
     pub(super) padding: Padding,
-    /// Wall time since which the queue's readers have had capacity for messages without interruption.
+    /// Wall-clock time since which the queue's readers have continuously had capacity for messages.
     demand_since: WallTime,
-    /// Whether the last pull request had a credit of at least `WIDE_WINDOW`, so that another is expected as soon as it is filled.
+    /// Whether another pull request is expected as soon as the last one is filled. True if the last request had a credit of at
+    /// least `WIDE_WINDOW`.
     expects_refill: bool,
-    /// The queue counts as used until this time.
+    /// Time until which the queue counts as used. The unused-queue timeout runs from then.
     pub(super) used_until: SteadyTime,
-    /// Whether the queue had readers at the last check.
+    /// Whether the queue had readers at the last unused-queue check.
     pub(super) has_readers: bool,
-    /// Dead messages per cause since the last report.
+    /// Number of the queue's messages that became dead since the counts were last reported, by cause.
     pub(super) death_counts: Vec<(DeadLetterCause, u64)>,
     /// The ready messages that were dropped in this turn of the event loop. Collected only while tracing is on.
     pub(in crate::delivery) losses: Vec<Loss>,
@@ -77,7 +78,7 @@ pub(in crate::delivery) struct DeadMessage {
 /// dead. Tracked only for queues with a byte limit.
 #[derive(Debug, Default)]
 struct UnreadySizes {
-    /// Each message's size, and whether it is currently unready.
+    /// For each tracked sequence, the message's size and whether the message is currently unready (delivered, settled or dead).
     by_seq: BTreeMap<u64, (u32, bool)>,
     unready_bytes: u64,
 }
@@ -106,12 +107,12 @@ pub(super) enum HeadScan {
     UnknownTtl(Pick),
     /// The first ready message has expired, but cannot be dead-lettered yet.
     Blocked,
-    /// The scan limit was reached before a deliverable message.
+    /// The scan checked `MAX_CHECKS_PER_SCAN` messages without finding a deliverable one.
     Incomplete,
 }
 
 impl DeadLetterState {
-    /// Whether the policy limits the age, count or size of ready messages.
+    /// Whether the queue's policy limits the age, count or size of ready messages.
     pub(super) fn limits_backlog(&self) -> bool {
         let QueuePolicy {
             max_age_ns,
@@ -122,7 +123,7 @@ impl DeadLetterState {
         max_age_ns.or(max_msgs).or(max_bytes).is_some()
     }
 
-    /// Whether new messages require a scan of the head even if no reader is waiting.
+    /// Whether new messages require a scan of the queue's head even if no reader is waiting.
     pub(in crate::delivery) fn needs_check(&self) -> bool {
         self.head_ttl.is_none() || self.policy.max_msgs.or(self.policy.max_bytes).is_some()
     }
@@ -151,8 +152,8 @@ impl DeadLetterState {
         self.awaiting_dead_letter.len() >= MAX_AWAITING_DEAD_LETTER
     }
 
-    /// Whether dead-lettering is stalled: the destination refused the last batch, or twice the limit of messages await
-    /// dead-lettering.
+    /// Whether dead-lettering is stalled: the destination refused the last batch, or the number of messages that await
+    /// dead-lettering has reached twice `MAX_AWAITING_DEAD_LETTER`.
     pub(in crate::delivery) fn is_stalled(&self, now: SteadyTime) -> bool {
         self.not_before > now || self.awaiting_dead_letter.len() >= 2 * MAX_AWAITING_DEAD_LETTER
     }
@@ -166,7 +167,7 @@ impl DeadLetterState {
         !self.is_sending && !self.awaiting_dead_letter.is_empty() && self.not_before <= now
     }
 
-    /// Excludes a message from the ready bytes. Without a `size`, uses the size recorded earlier.
+    /// Stops counting a message toward the queue's byte limit. If `size` is `None`, uses the size recorded earlier for `seq`.
     pub(in crate::delivery) fn mark_unready(&mut self, seq: u64, size: Option<u32>) {
         let size = size
             .map(|size| self.padding.weight(seq, size))
@@ -176,14 +177,15 @@ impl DeadLetterState {
         }
     }
 
-    /// Counts a requeued message as ready again.
+    /// Counts a requeued message toward the queue's byte limit again.
     pub(in crate::delivery) fn requeue(&mut self, seq: u64) {
         if let Some(&(size, _)) = self.sizes.by_seq.get(&seq) {
             self.sizes.set(seq, size, false);
         }
     }
 
-    /// Forgets ranges that were removed from the stream. Returns whether the byte limit must be rechecked.
+    /// Forgets the sizes of the messages in `ranges`, which were removed from the stream. Returns whether the queue's byte limit
+    /// must be rechecked.
     pub(in crate::delivery) fn on_removed(&mut self, ranges: &[(u64, u64)]) -> bool {
         ranges
             .iter()
@@ -228,12 +230,13 @@ struct Excess {
 }
 
 impl Excess {
-    /// Computes the excess, given that waiting requests take `wanted` of the `ready` messages immediately.
+    /// Computes how far a queue exceeds its length limits, given that waiting requests immediately take `wanted` of its `ready`
+    /// messages.
     fn new(dead: &DeadLetterState, (ready, wanted): (u64, u64), stream_bytes: u64) -> Self {
         let remaining = ready.saturating_sub(wanted);
         let beyond = |amount: u64, max: Option<u64>| amount.saturating_sub(max.unwrap_or(u64::MAX));
         let ready_bytes = u128::from(stream_bytes.saturating_sub(dead.sizes.unready_bytes));
-        // Estimate: assume that the messages taken immediately are of average size.
+        // The remaining bytes are an estimate: the messages that waiting requests take are assumed to be of average size.
         let bytes = ready_bytes * u128::from(remaining) / u128::from(ready.max(1));
         Self {
             msgs: beyond(remaining, dead.policy.max_msgs),
@@ -312,10 +315,10 @@ pub(super) fn scan_head(
             });
             return Ok(HeadScan::Alive);
         }
-        // Defer dead-lettering while too many messages await it, or until owners have claimed the previous leader's deliveries,
-        // so that the previous leader's dead letters keep their order.
+        // Defer dead-lettering while too many messages await it. After a leader change, also defer it until owners have claimed
+        // their deliveries, so that the previous leader's dead letters keep their order.
         if policy.has_dead_letter_target && (awaits_claims || dead.is_full()) {
-            // A message that is only in excess, not expired, stays deliverable while it cannot be dead-lettered.
+            // An unexpired message that only exceeds a length limit stays deliverable while it cannot be dead-lettered.
             return Ok(if is_expired {
                 HeadScan::Blocked
             } else {
@@ -373,7 +376,8 @@ impl Consumer {
         queue.owners.awaits_claims() && self.pending.len() > known
     }
 
-    /// Checks a message that is about to be delivered. Returns `true` if it has expired, or the reader's selector rejects it.
+    /// Checks a message that is about to be delivered. Returns `true` if the message must be withheld, because it has expired or
+    /// the reader's selector rejects it.
     pub(in crate::delivery) fn withhold(
         &mut self,
         parts: &EngineParts,
@@ -415,8 +419,8 @@ impl Consumer {
             })
     }
 
-    /// Records since when readers have had capacity without interruption. Must be called before a request with this `credit` is
-    /// admitted.
+    /// Records the start of the period in which the queue's readers continuously have capacity. Must be called before a pull
+    /// request with the given `credit` is admitted.
     pub(super) fn record_demand(&mut self, credit: u64, wall: WallTime) {
         let is_new = !self.has_demand(wall);
         if let Some(dead) = self.kind.dead_letters_mut() {
@@ -427,7 +431,8 @@ impl Consumer {
         }
     }
 
-    /// The age below which a message does not expire, because only the broker has delayed its first delivery.
+    /// Returns the age below which a message does not expire. Nonzero only if a reader has been waiting since the message was
+    /// published, so that only the broker has delayed its first delivery.
     fn grace_ns(&self, pick: &Pick, wall: WallTime) -> u64 {
         let was_awaited = self.kind.dead_letters().is_some_and(|dead| {
             dead.demand_since <= WallTime::from_ns(pick.position.timestamp_ns) + EXPIRY_SLACK_NS
@@ -435,7 +440,7 @@ impl Consumer {
         if !(was_awaited && pick.count == 1 && self.has_demand(wall)) {
             0
         } else if self.has_selectors() {
-            // Waiting readers have selectors, and may not want this message.
+            // The waiting readers may have selectors that reject this message, so it gets only the short grace period.
             EXPIRY_SLACK_NS
         } else {
             COMMIT_GRACE_NS
@@ -488,7 +493,8 @@ impl Consumer {
         self.update_ack_floor();
     }
 
-    /// Discards a delivered message for this `cause`: schedules it for dead-lettering, or drops it.
+    /// Discards a delivered message: schedules it for dead-lettering with `cause`, or drops it if the queue has no dead-letter
+    /// target.
     pub(in crate::delivery) fn discard_pending(
         &mut self,
         seq: u64,

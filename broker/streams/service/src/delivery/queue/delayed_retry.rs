@@ -56,7 +56,8 @@ impl Consumer {
         );
     }
 
-    /// The retry delay that the queue's policy sets for a delivery that ended with `end`; `None` for an immediate redelivery.
+    /// Returns the retry delay that the queue's policy sets for message `seq`, whose delivery ended as `end` describes. `None`
+    /// means immediate redelivery.
     pub(in crate::delivery) fn retry_delay_ns(
         &self,
         seq: u64,
@@ -74,8 +75,8 @@ impl Consumer {
         match end {
             DeliveryEnd::Failed => retry.delays_failed.then_some(delay_ns),
             DeliveryEnd::Returned | DeliveryEnd::Released => retry.delays_returned.then_some(delay_ns),
-            // Before format version 8, only a deadline within the retry delay shows that a previous leader was delaying the
-            // message.
+            // Before format version 8, the only sign that a previous leader was delaying the message is an ack deadline that
+            // falls within the retry delay.
             DeliveryEnd::Interrupted => {
                 Some(unacked.remaining_ns(now)).filter(|left_ns| (1..=delay_ns).contains(left_ns))
             }

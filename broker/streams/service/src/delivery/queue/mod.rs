@@ -20,14 +20,14 @@ use super::consumer::ConsumerKind;
 use super::waiting::WaitingPull;
 use crate::instants::SteadyTime;
 
-/// The state that only a queue's consumer has.
+/// Consumer state that is specific to queues.
 #[derive(Default)]
 pub(super) struct QueueConsumer {
     pub(super) owners: Owners,
     pub(super) dead_letters: DeadLetterState,
     /// Set if the queue delivers out of stream order, because of priorities, selectors or a [bypass] of stalled dead letters.
     pub(super) priorities: Option<Box<Priorities>>,
-    /// Set if the queue has a single active consumer.
+    /// The active and standby readers. `None` unless the queue is in single active consumer mode.
     single_active: Option<Box<SingleActive>>,
 }
 
@@ -41,7 +41,7 @@ impl QueueConsumer {
         self.owners.release(seq);
     }
 
-    /// The time of the next check of the queue's readers.
+    /// Time of the next check that the queue's delivery owners or its single active reader are still subscribed.
     pub(super) fn next_reader_check(&self) -> Option<SteadyTime> {
         let standby = self
             .single_active
@@ -50,7 +50,7 @@ impl QueueConsumer {
         self.owners.next_check().into_iter().chain(standby).min()
     }
 
-    /// Removes the requests of the readers on standby.
+    /// Removes and returns the pull requests of the standby readers of a queue in single active consumer mode.
     pub(super) fn take_standby(&mut self) -> impl Iterator<Item = WaitingPull> {
         self.single_active
             .iter_mut()

@@ -1,7 +1,7 @@
 //! Ownership of queue deliveries: a delivered message belongs to the inbox that it was sent to. When that inbox loses its
-//! subscriber, the message is requeued in its original position, regardless of the ack wait. That delivery does not count towards
-//! the delivery limit: a reader reports the loss of its client itself, so a lost subscriber means that the reader's node has
-//! failed.
+//! subscriber, the message is requeued in its original position, regardless of the ack wait. The interrupted delivery does not
+//! count towards the delivery limit: a reader itself reports the loss of its client, so a lost subscriber means that the reader's
+//! node has failed.
 //!
 //! Ownership is not persisted. After a leader change, owners claim their messages, and the unclaimed ones are requeued.
 
@@ -28,7 +28,7 @@ use crate::types::{Ack, AckKind, Window};
 const CHECK_INTERVAL_NS: u64 = 100_000_000;
 const CHECK_INTERVAL_PER_CONSUMER_NS: u64 = 20_000;
 
-/// Time to wait for the last acks of a reader that has unsubscribed. These acks tell whether its client has failed.
+/// Time to wait for the last acks of a reader that has unsubscribed. These acks show whether the reader's client has failed.
 const LAST_ACKS_TIMEOUT_NS: u64 = 200_000_000;
 
 /// Time that owners have to claim a previous leader's deliveries.
@@ -58,19 +58,20 @@ pub(in crate::delivery) fn queue_consumer(stream: &StreamState) -> Option<Consum
 /// The owners of one consumer's deliveries.
 #[derive(Debug, Default)]
 pub(in crate::delivery) struct Owners {
-    /// Each inbox's deliveries in the order sent, as consumer sequence and stream sequence.
+    /// Each inbox's deliveries in the order sent, as `(consumer sequence, stream sequence)`.
     by_inbox: HashMap<Bytes, BTreeSet<(u64, u64)>, FixedState>,
     by_seq: HashMap<u64, Owner, FixedState>,
     /// Inboxes that still hold messages but have stopped consuming.
     withdrawn: HashSet<Bytes, FixedState>,
     /// Inboxes that still hold messages but have no subscriber, each with the monotonic time at which the loss was noticed.
     unsubscribed: HashMap<Bytes, SteadyTime, FixedState>,
-    /// Inboxes whose last request was a drain. They still count as readers, although they may have neither a request nor
-    /// messages.
+    /// Inboxes whose last pull request was a drain request, which takes only the messages that are ready and then ends. These
+    /// inboxes still count as readers, even without a waiting request or any messages.
     idle: HashSet<Bytes, FixedState>,
-    /// Deliveries to check for a claim, oldest first, as delivery time and stream sequence.
+    /// Deliveries to check for a claim (the owner's confirmation of receipt), oldest first, as
+    /// `(delivery time, stream sequence)`.
     unclaimed: VecDeque<(SteadyTime, u64)>,
-    /// Time of the next check that owners still subscribe.
+    /// Time of the next check that the owning inboxes still have subscribers.
     next_check: SteadyTime,
     /// Deadline for claiming a previous leader's deliveries.
     claims_end: Option<SteadyTime>,
@@ -125,7 +126,7 @@ impl Owners {
         }
     }
 
-    /// A client's remaining credit: the credit in its `window`, minus the deliveries that are still in flight to its `inbox`.
+    /// Returns a client's remaining credit: the credit in `window`, minus the deliveries that are still in flight to `inbox`.
     pub(super) fn credit_of(&self, inbox: &Bytes, window: Window) -> u64 {
         let held = self.by_inbox.get(inbox).into_iter().flatten();
         let in_flight = held
@@ -164,7 +165,7 @@ impl Owners {
         })
     }
 
-    /// The inboxes that hold messages or are idle, and are still consuming.
+    /// Returns the inboxes that are still consuming and either hold messages or are idle after a drain request.
     pub(super) fn inboxes(&self) -> impl Iterator<Item = &Bytes> {
         self.by_inbox
             .keys()
@@ -186,8 +187,8 @@ impl Owners {
         !self.idle.is_empty()
     }
 
-    /// Marks an inbox as no longer consuming. Returns the unclaimed messages sent after consumer sequence `seen`, which reach no
-    /// client.
+    /// Marks `inbox` as no longer consuming. Returns the unclaimed messages that were sent to it after consumer sequence `seen`;
+    /// they will not reach a client.
     fn withdraw(&mut self, inbox: &Bytes, seen: u64) -> Vec<u64> {
         self.idle.remove(inbox);
         let Some(held) = self.by_inbox.get(inbox) else {
@@ -219,7 +220,7 @@ impl Owners {
         self.claims_end.is_some()
     }
 
-    /// Whether a later message was delivered to a different inbox than the owner of this one.
+    /// Whether a message after `seq` was delivered to an inbox other than the owner of `seq`.
     pub(in crate::delivery) fn is_overtaken(&self, seq: u64) -> bool {
         match self.by_seq.get(&seq) {
             Some(owner) if owner.inbox == self.highest_sent.1 => self.highest_sent_elsewhere > seq,
@@ -231,7 +232,7 @@ impl Owners {
         self.by_seq.contains_key(&seq)
     }
 
-    /// Records that `inbox` received the message, if it is the owner.
+    /// Records that `inbox` received message `seq`, provided that `inbox` owns the message.
     fn mark_claimed(&mut self, seq: u64, inbox: &Bytes) {
         if let Some(owner) = self.by_seq.get_mut(&seq).filter(|owner| owner.inbox == *inbox) {
             owner.is_claimed = true;
@@ -313,8 +314,8 @@ fn is_under_inbox(subject: &[u8], inbox: &[u8]) -> bool {
 }
 
 impl ConsumerEngine {
-    /// Handles a reader that has stopped consuming. It keeps the messages up to consumer sequence `seen`; later ones are
-    /// requeued.
+    /// Handles a queue reader that has stopped consuming. The reader keeps its messages up to consumer sequence `seen`; later
+    /// ones are requeued.
     pub(super) fn withdraw(&mut self, key: ConsumerKey, inbox: &Bytes, seen: u64) {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
@@ -371,7 +372,7 @@ impl ConsumerEngine {
         consumer.pending.is_outstanding(ack.stream_seq, ack.delivered) && !self.is_owned_by_other(key, ack)
     }
 
-    /// Replaces the annotations of a queue's message, if `ack` comes from its owner.
+    /// Replaces the annotations of a queue's message, if `ack` comes from the message's owner.
     pub(in crate::delivery) fn annotate(&mut self, key: ConsumerKey, ack: &Ack, annotations: Arc<[u8]>) {
         if self.is_from_owner(key, ack)
             && let Some(consumer) = self.consumers.get_mut(&key)
@@ -389,8 +390,8 @@ impl ConsumerEngine {
         }
     }
 
-    /// Whether the message is now owned by another reader than the sender of `ack`. Such an ack is ignored, and a sender that
-    /// needs a confirmation retries.
+    /// Whether the message that `ack` refers to is now owned by a reader other than the ack's sender. Such an ack is ignored, and
+    /// a sender that needs a confirmation retries.
     pub(in crate::delivery) fn is_owned_by_other(&self, key: ConsumerKey, ack: &Ack) -> bool {
         let is_owned_by_other = || {
             let consumer = self.consumers.get(&key)?;
@@ -412,8 +413,8 @@ impl ConsumerEngine {
                     false
                 }
                 Some(reply) => !is_under_inbox(reply, inbox),
-                // The delivery count alone does not identify a delivery, because one that does not count towards the limit leaves
-                // it unchanged.
+                // Compare the consumer sequence too: a delivery that does not count towards the delivery limit leaves the
+                // delivery count unchanged, so the count alone does not identify a delivery.
                 None => unacked.count != ack.delivered || *consumer_seq != ack.consumer_seq,
             })
         };

@@ -11,7 +11,7 @@ use crate::from_storage;
 use crate::machine::Position;
 
 impl ConsumerEngine {
-    /// The ready messages among `candidates`, each with whether its next delivery would be a redelivery.
+    /// Returns the ready messages among `candidates`, each with a flag that is `true` if its next delivery would be a redelivery.
     pub(crate) fn ready_among(
         &mut self,
         key: ConsumerKey,
@@ -20,7 +20,7 @@ impl ConsumerEngine {
         if let Some(consumer) = self.consumers.get(&key) {
             return Ok(consumer.ready_among(candidates));
         }
-        // Activating the consumer would count as using the queue.
+        // Restore a temporary copy of the inactive consumer, because activating the consumer would count as using the queue.
         let stream = self.stream(key.0).ok_or(Error::NotAvailable)?;
         let times = self.times();
         let events = Arc::clone(&self.parts.events);
@@ -47,8 +47,8 @@ impl Consumer {
             .collect()
     }
 
-    /// Whether the message is ready. Being in the stream is not enough, since an acknowledged message stays there until its
-    /// removal is committed.
+    /// Whether message `seq` is ready for delivery. Presence in the stream is not enough, because an acknowledged message stays
+    /// there until its removal is committed.
     fn would_deliver(&self, seq: u64) -> bool {
         match (self.pending.get(seq), self.kind.priorities()) {
             (Some(unacked), _) => unacked.is_queued(),

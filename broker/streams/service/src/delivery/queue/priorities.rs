@@ -1,7 +1,8 @@
 //! Priority queues: higher priorities are delivered first, in FIFO order within each.
 //!
-//! Each priority has its own subjects, so the subject index finds its next message however many others there are. Requeued
-//! messages are found in the same way, in their original positions. This state is not persisted.
+//! Each priority has its own subjects, so the subject index finds a priority's next message regardless of how many messages other
+//! priorities have. Requeued messages are found in the same way, in their original positions. The scan positions are not
+//! persisted.
 //!
 //! A queue that is read with [selectors](super::selectors) also delivers out of order, and uses this code even if it has only
 //! one priority.
@@ -27,11 +28,13 @@ use crate::queue_events::Selector;
 pub(in crate::delivery) struct Priorities {
     /// Subject filters of each priority except the lowest, highest first. The lowest priority has all remaining messages.
     filters: Vec<Filters>,
-    /// The backlog being served: that of the readers without a selector, unless another is swapped in.
+    /// The backlog being served. It belongs to the readers without a selector, except while another backlog is temporarily
+    /// swapped in.
     pub(super) backlog: Backlog,
-    /// The backlogs of readers with selectors. `None` until the first such reader.
+    /// The backlogs of readers with selectors. `None` until a reader uses a selector on this queue.
     pub(super) selector_backlogs: Option<SelectorBacklogs>,
-    /// During a [bypass](super::bypass), the backlog that still includes the expired messages which readers skip.
+    /// The backlog for the scan of the queue's head during a [bypass](super::bypass). It still includes the expired messages that
+    /// readers skip. `None` outside a bypass.
     head: Option<Backlog>,
     /// Settled messages that may still be in the stream.
     settled: BTreeSet<u64>,
@@ -63,8 +66,8 @@ impl Backlog {
 }
 
 impl Priorities {
-    /// Builds a queue's priority levels. `None` if the stream has no priorities, or has only implicit ones and at most one
-    /// subject.
+    /// Builds a queue's priority levels. Returns `None` if the stream has no priorities, or if its priorities are implicit
+    /// (chosen by the broker) and it holds at most one subject.
     pub(in crate::delivery) fn for_stream(
         events: &dyn StreamEvents,
         stream: &StreamState,
@@ -109,7 +112,8 @@ impl Priorities {
         self.head.is_some()
     }
 
-    /// Undoes [`separate_head`](Self::separate_head). Readers then scan the messages that they skipped again.
+    /// Ends the separate scan of the queue's head that [`separate_head`](Self::separate_head) started. Readers then rescan the
+    /// messages that they skipped.
     pub(super) fn rejoin_head(&mut self) {
         if self.head.take().is_some() {
             self.rewind();
@@ -195,14 +199,14 @@ impl Priorities {
         Ok(msgs.saturating_sub(known as u64))
     }
 
-    /// Rewinds all scan positions to a requeued message.
+    /// Moves every scan position that is past the requeued message `seq` back to that message.
     pub(in crate::delivery) fn requeue(&mut self, seq: u64) {
         for next_seq in self.backlogs().flat_map(|backlog| &mut backlog.next_seqs) {
             *next_seq = seq.min(*next_seq);
         }
     }
 
-    /// Records a settled message.
+    /// Records that message `seq` is settled, so that scans skip it until it is removed from the stream.
     pub(in crate::delivery) fn mark_settled(&mut self, seq: u64) {
         self.settled.insert(seq);
     }
@@ -243,7 +247,7 @@ pub(in crate::delivery) fn pick_by_priority(
         picks.stop = StopReason::End;
     }
     if next.is_empty() && priorities.backlog.selector.is_none() {
-        // Every message that a previous leader may have delivered has been delivered since.
+        // No message is ready, so this leader has redelivered every message that a previous leader may have delivered.
         consumer.reservation.maybe_delivered = 0;
     }
     for position in next {
@@ -279,7 +283,7 @@ impl ConsumerEngine {
                 ..Priorities::default()
             }));
             if consumer.reservation.maybe_delivered < consumer.next_seq {
-                // Every message that a previous leader may have delivered has been delivered since.
+                // This leader has already redelivered every message that a previous leader may have delivered.
                 consumer.reservation.maybe_delivered = 0;
             }
         }
@@ -304,7 +308,7 @@ impl ConsumerEngine {
         }
     }
 
-    /// Loads a queue's implicit priority levels once the queue holds messages of more than one priority.
+    /// Loads a queue's implicit (broker-chosen) priority levels once the queue holds messages of more than one priority.
     pub(in crate::delivery) fn check_implicit_priorities(&mut self, key: ConsumerKey) {
         if let Some(consumer) = self.consumers.get(&key)
             && consumer
@@ -326,14 +330,14 @@ impl ConsumerEngine {
 }
 
 impl Consumer {
-    /// Number of extra messages to scan beyond the demand: twice as many as the last slice skipped.
+    /// Number of messages to scan beyond the readers' demand: twice the number that was skipped in the last delivery batch.
     pub(in crate::delivery) fn lookahead(&self) -> u64 {
         self.kind
             .priorities()
             .map_or(0, |priorities| 2 * priorities.backlog.declined.len() as u64)
     }
 
-    /// Skips a message for the readers being served.
+    /// Skips a message for the readers of the backlog being served. The message stays ready for other readers.
     pub(in crate::delivery) fn decline(&mut self, pick: &Pick) {
         if let Some(priorities) = self.kind.priorities_mut() {
             priorities.backlog.declined.insert(pick.position.seq);

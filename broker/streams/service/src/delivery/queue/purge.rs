@@ -11,7 +11,8 @@ use crate::machine::{MissHistory, View};
 use crate::types::ConsumerInfo;
 
 impl ConsumerEngine {
-    /// Removes the first `count` delayed or ready messages, and returns the consumer's info once that is committed.
+    /// Removes a queue's first `count` delayed or ready messages. The returned channel receives the consumer's info once the
+    /// removal is committed.
     pub(crate) fn purge_ready(
         &mut self,
         key: ConsumerKey,

@@ -30,7 +30,7 @@ const RETRY_DELAY_NS: u64 = 1_000_000_000;
 /// Interval between checks for readers of a queue that expires when unused.
 const USAGE_CHECK_INTERVAL_NS: u64 = 1_000_000_000;
 
-/// Maximum scans of a queue's head in one turn.
+/// Maximum scans of a queue's head in one turn of the event loop.
 const MAX_SCANS_PER_TURN: usize = 64;
 
 impl ConsumerEngine {
@@ -174,8 +174,8 @@ impl ConsumerEngine {
         is_clear || self.bypass_stalled_dead_letters(key)
     }
 
-    /// Runs `lookup` on cached state. On a cache miss, starts a read and returns `None`; after repeated misses, blocks on the
-    /// disk instead. Also `None` on a read error.
+    /// Runs `lookup` on the state machine's cached rows. On a cache miss, starts a disk read and returns `None`; after repeated
+    /// misses, blocks on the disk instead. Also returns `None` on a read error.
     pub(in crate::delivery) fn cached_lookup<R>(
         &mut self,
         key: ConsumerKey,
@@ -320,7 +320,7 @@ impl ConsumerEngine {
         }
     }
 
-    /// Completes a batch of dead letters: acknowledges the settled ones, and leaves the rest for a retry.
+    /// Completes a batch of dead letters: acknowledges the messages in `settled`, and leaves the rest for a retry.
     pub(crate) fn on_dead_letters_complete(&mut self, key: ConsumerKey, settled: &[u64]) {
         for &seq in settled {
             self.acknowledge(key, seq, None);
@@ -393,8 +393,8 @@ fn next_dead_letters(
     Ok((picks, deleted))
 }
 
-/// Returns a log entry that holds the message as its own record, and the record's ordinal. A message in a record batch is
-/// unpacked. `None` if the message no longer exists.
+/// Returns a log entry that holds the requested message as a separate record, and that record's ordinal. A message in a record
+/// batch is unpacked first. `None` if the message no longer exists.
 fn extract_message(
     events: &dyn StreamEvents,
     entry: &Bytes,

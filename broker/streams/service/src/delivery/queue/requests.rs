@@ -10,8 +10,8 @@ use crate::events::Status;
 use crate::types::Window;
 
 impl ConsumerEngine {
-    /// Handles a queue reader's pull request. A request without credit means that the reader has stopped consuming, unless it is
-    /// a drain.
+    /// Handles a queue reader's pull request. A request without credit means that the reader has stopped consuming. The exception
+    /// is a drain request, which takes only the messages that are ready and then ends.
     pub(in crate::delivery) fn pull_from_queue(&mut self, key: ConsumerKey, mut request: WaitingPull) {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
@@ -30,7 +30,8 @@ impl ConsumerEngine {
         }
     }
 
-    /// Replaces a queue reader's waiting request with a [drain](Window::is_drain).
+    /// Replaces a queue reader's waiting request with a [drain request](Window::is_drain), which takes only the messages that are
+    /// ready and then ends with `Status::Drained`.
     fn drain(&mut self, key: ConsumerKey, mut request: WaitingPull, window: Window) {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
@@ -63,7 +64,8 @@ impl ConsumerEngine {
 }
 
 impl Consumer {
-    /// Queues a pull request. A reader with a prefetch window has only one waiting request, into which further ones are merged.
+    /// Queues a pull request. A reader with a prefetch window has only one waiting request, and its later requests are merged
+    /// into that one.
     fn admit(&mut self, mut request: WaitingPull) {
         let awaits_claims = self.awaits_claims();
         let Some(queue) = self.kind.queue_mut() else {
@@ -85,7 +87,8 @@ impl Consumer {
             }
         }
         if request.no_wait {
-            // A repeated single-message get replaces the reader's waiting request, and never becomes the single active consumer.
+            // A no-wait request (a single-message get) replaces the reader's waiting request, and never makes the reader the
+            // single active consumer.
             self.waiting
                 .requests
                 .retain(|queued| queued.to.subject != request.to.subject);
@@ -100,7 +103,8 @@ impl Consumer {
         }
     }
 
-    /// The inboxes of a queue's readers: those that wait, stand by, hold messages or are idle. Empty for other consumers.
+    /// Returns the inboxes of a queue's readers: those that have a waiting request, are on standby, hold messages, or are idle
+    /// after a drain request. Empty if the consumer is not a queue.
     pub(in crate::delivery) fn reader_inboxes(&self) -> Vec<Bytes> {
         let Some(queue) = self.kind.queue() else {
             return Vec::new();

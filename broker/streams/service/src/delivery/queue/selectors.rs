@@ -1,8 +1,8 @@
 //! Queue readers with selectors. Messages that a selector rejects stay ready for other readers.
 //!
-//! Each such reader has its own [`Backlog`], so it scans each message only once, however many it rejects. A slice serves one
-//! backlog. This state is not persisted: a new leader detects that messages were delivered out of order, and readers send their
-//! selectors with each request.
+//! Each such reader has its own [`Backlog`], so it scans each message only once, however many it rejects. Each delivery batch
+//! (slice) serves one backlog. The backlogs are not persisted: a new leader detects that messages were delivered out of order,
+//! and readers send their selectors with each request.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -58,7 +58,8 @@ impl RequestGroup {
         })
     }
 
-    /// Swaps in this group's backlog and leaves only its requests waiting. Returns the other requests.
+    /// Makes this group's backlog the one being served, and removes all other groups' requests from the consumer's waiting
+    /// requests. Returns the removed requests.
     fn isolate(&self, consumer: &mut Consumer) -> VecDeque<WaitingPull> {
         let is_own = |request: &WaitingPull| {
             request.effective_priority == self.effective_priority && inbox_of(request) == self.inbox.as_ref()
@@ -69,8 +70,8 @@ impl RequestGroup {
         others
     }
 
-    /// Undoes [`isolate`](Self::isolate). If `was_used`, the group's remaining requests move behind the others of equal
-    /// priority.
+    /// Puts back the backlog and the `others` requests that [`isolate`](Self::isolate) set aside. If `was_used`, this group's
+    /// remaining requests move behind the other requests of equal priority.
     fn restore(&self, consumer: &mut Consumer, others: VecDeque<WaitingPull>, was_used: bool) {
         self.swap_backlogs(consumer);
         let waiting = &mut consumer.waiting;
@@ -120,7 +121,8 @@ impl ConsumerEngine {
         Some(selector)
     }
 
-    /// Delivers a slice of one backlog, and reschedules the consumer for the next backlog.
+    /// Delivers one batch of messages for a queue with selectors. The batch comes from one backlog, and the consumer is
+    /// rescheduled to serve the next backlog.
     pub(in crate::delivery) fn deliver_selected(&mut self, key: ConsumerKey, read: &Entries) {
         let last_seq = |view: &mut View| view.stream(key.0).map_or(0, |stream| stream.last_seq);
         let last_seq = self.parts.machine.with(last_seq);
@@ -139,7 +141,8 @@ impl ConsumerEngine {
         };
         let was_used = consumer.delivered.consumer > before || stop == Some(StopReason::SliceFull);
         group.restore(consumer, others, was_used);
-        // For any other stop reason, the consumer is rescheduled elsewhere once it can continue.
+        // Only the end of a backlog needs rescheduling here. After any other stop, the consumer is rescheduled once it can
+        // continue.
         if stop == Some(StopReason::End) {
             self.make_ready(key);
         }

@@ -1,4 +1,4 @@
-//! Single active consumer: one reader gets all of a queue's messages, and the others stand by until it leaves.
+//! Single active consumer: one reader gets all of a queue's messages, and the others stand by until that reader leaves.
 
 use std::collections::VecDeque;
 
@@ -10,7 +10,7 @@ use crate::delivery::waiting::WaitingPull;
 use crate::events::{StreamEvents, Target};
 use crate::instants::SteadyTime;
 
-/// Interval between checks that the active reader still subscribes.
+/// Interval between checks that a queue's active reader is still subscribed.
 const CHECK_INTERVAL_NS: u64 = 100_000_000;
 
 /// The active reader of a queue, and those on standby.
@@ -24,8 +24,8 @@ pub(in crate::delivery) struct SingleActive {
 }
 
 impl SingleActive {
-    /// Returns the request if its sender is the active reader, and otherwise puts the request on standby. With `awaits_claims`,
-    /// no reader becomes active, because the previous leader's active reader may still claim messages.
+    /// Returns `request` if its sender is the active reader, and otherwise puts the request on standby. If `awaits_claims` is
+    /// set, no reader becomes active, because the reader that was active under the previous leader may still claim messages.
     pub(in crate::delivery) fn admit(
         &mut self,
         request: WaitingPull,
@@ -41,8 +41,8 @@ impl SingleActive {
         None
     }
 
-    /// Returns whether the sender of a drain request is the active reader. The sender becomes active if the queue has no other
-    /// reader. A drain request does not wait on standby.
+    /// Returns whether the sender of a drain request (a pull of only the ready messages) is the active reader. The sender becomes
+    /// active if the queue has no other reader. A drain request never waits on standby.
     pub(super) fn admit_drain(
         &mut self,
         drain: &WaitingPull,
@@ -90,7 +90,7 @@ impl SingleActive {
         }
     }
 
-    /// Makes a reader that claimed a previous leader's delivery active, unless another already is.
+    /// Activates the reader at `inbox`, which has claimed a previous leader's delivery, unless another reader is already active.
     pub(super) fn on_claim(&mut self, inbox: &Bytes, priority: i64) {
         self.active.get_or_insert_with(|| (inbox.clone(), priority));
     }

@@ -11,15 +11,15 @@ use crate::instants::SteadyTime;
 use crate::machine::View;
 use crate::share::{AcquiredRange, Demand, LockHolder, Share, Waiter};
 
-/// The new messages selected for a reader.
+/// The never-delivered messages that were selected for a share consumer's reader.
 #[derive(Default)]
 struct NewMessages {
     seqs: Vec<u64>,
-    /// The size of the record batches that contain the selected messages.
+    /// Total size in bytes of the record batches that contain the selected messages.
     bytes: u64,
 }
 
-/// The locks that a reader gets from one consumer.
+/// The message locks that one share consumer grants to a reader.
 struct Grant {
     holder: LockHolder,
     deadline: SteadyTime,
@@ -41,7 +41,7 @@ impl ConsumerEngine {
             && let Some(state) = consumer.kind.share_mut()
         {
             consumer.last_used = self.now;
-            // Looking for closed waiters only when the queue would grow takes constant time per request.
+            // Remove closed waiters only when the waiter queue is full, which keeps the amortized cost per request constant.
             if state.waiters.len() == state.waiters.capacity() {
                 state.drop_closed_waiters();
                 state.waiters.reserve(state.waiters.len());
@@ -51,7 +51,7 @@ impl ConsumerEngine {
         }
     }
 
-    /// Serves the reader that has waited longest.
+    /// Locks messages for the share consumer's longest-waiting reader.
     pub(in crate::delivery) fn serve_share(&mut self, key: ConsumerKey) {
         while let Some(waiter) = self.next_waiter(key) {
             let mut demand = waiter.demand();
@@ -166,9 +166,9 @@ impl Consumer {
     }
 }
 
-/// Maximum messages in a response that includes a message which has failed `failures` times; `None` if that message is not
-/// suspected of being a poison message. Over the second half of its allowed deliveries, the maximum shrinks geometrically. Its
-/// last delivery is alone in its response, so only a few of its neighbours fail that often with it.
+/// Returns the maximum number of messages in a response that includes a message with `failures` failed deliveries. `None` if that
+/// message is not a suspected poison message. The maximum shrinks geometrically over the second half of the message's allowed
+/// deliveries, and the last delivery is sent alone, so that few neighbouring messages fail repeatedly with it.
 fn suspect_portion(failures: u64, max_deliveries: u64, requested: u64) -> Option<u64> {
     let later_deliveries = max_deliveries.saturating_sub(failures + 1);
     if failures > 0 && later_deliveries == 0 {
@@ -182,7 +182,8 @@ fn suspect_portion(failures: u64, max_deliveries: u64, requested: u64) -> Option
     Some((requested as f64).powf(exponent).round() as u64)
 }
 
-/// Selects committed messages that were never delivered. Rounding up to a whole batch can at most double the lock limit.
+/// Selects committed messages that were never delivered. If the selection is rounded up to a whole record batch, the number of
+/// locked messages can reach at most twice the consumer's lock limit.
 fn select_new(view: &mut View, consumer: &Consumer, demand: &Demand) -> Result<NewMessages, StorageError> {
     let limits = demand.limits;
     let wanted = limits.max_messages.saturating_sub(demand.messages) as usize;

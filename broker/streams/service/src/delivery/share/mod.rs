@@ -1,8 +1,9 @@
 //! The consumer engine's support for [share consumers](crate::share), which implement Kafka's share groups.
 //!
-//! An unfinished message that has been acquired is pending, in one of four states: locked until its deadline, delayed until its
-//! deadline, queued for redelivery, or dead. Its replicated entry holds the number of deliveries that have *ended*, and the time
-//! at which it is available again. A new leader therefore offers locked messages again at once, and does not count that delivery.
+//! A message that was acquired but is not finished is pending, in one of four states: locked until its deadline, delayed until
+//! its deadline, queued for redelivery, or dead. Its replicated entry holds the number of deliveries that have *ended*, and the
+//! time at which the message is available again. A new leader therefore offers locked messages again at once, and does not count
+//! the interrupted delivery.
 
 mod acquire;
 mod settle;
@@ -21,15 +22,15 @@ use crate::instants::{Now, SteadyTime, WallTime};
 use crate::machine::ConsumerState;
 use crate::share::{DeadRecord, DeadRecords, MAX_DEAD_RECORDS, Share, ShareStatus, Waiter};
 
-/// Marks a rejected message in its replicated delivery count.
+/// Bit that is set in a pending message's replicated delivery count if the message was rejected.
 const REJECTED_FLAG: u32 = 1 << 31;
 
-/// The state that only a share consumer has.
+/// Consumer state that is specific to share consumers.
 #[derive(Default)]
 pub(super) struct ShareConsumer {
     waiters: VecDeque<Waiter>,
-    /// The pending messages that were rejected or reached the delivery limit, and wait to be archived. The map can still list
-    /// messages that were removed from the stream.
+    /// Pending messages that await archiving because they were rejected or reached the delivery limit, by sequence. May include
+    /// messages that were already removed from the stream.
     dead: BTreeMap<u64, DeadLetterCause>,
     /// Whether the dead messages have been reported for archiving. Cleared when the archiving task finds none left.
     is_dead_reported: bool,
@@ -62,8 +63,8 @@ impl ConsumerKind {
 }
 
 impl Consumer {
-    /// Restores a share consumer's pending messages. Messages without a delay are due at once, and are then queued for
-    /// redelivery, or are dead if they have reached the delivery limit.
+    /// Restores a share consumer's pending messages. A message without a redelivery delay is due at once: it is then queued for
+    /// redelivery, or marked dead if it has reached the delivery limit.
     pub(super) fn restore_share(&mut self, state: &ConsumerState, now: Now) {
         self.pending.keep_order();
         let max_delay_ns = self.config.redelivery_delay_ns();
@@ -116,7 +117,8 @@ impl Consumer {
         }
     }
 
-    /// Replicates a pending message's count of ended deliveries, and the time at which it is `available` again (`None`: at once).
+    /// Replicates a pending message's count of ended deliveries and the time at which the message becomes available again. An
+    /// `available` of `None` means immediately.
     fn store_pending(&mut self, seq: u64, available: Option<WallTime>, flags: u32) {
         if let Some(unacked) = self.pending.get(seq) {
             let pending = command::Pending {
@@ -144,7 +146,7 @@ impl ConsumerEngine {
         self.keys_by_name.get(&name).copied()
     }
 
-    /// Schedules the replication, deliveries and timers that a change of a share consumer's messages calls for.
+    /// Schedules the replication, deliveries and timers that are needed after a share consumer's messages have changed state.
     pub(super) fn on_share_changed(&mut self, key: ConsumerKey) {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
@@ -218,7 +220,7 @@ impl ConsumerEngine {
         self.on_share_changed(key);
     }
 
-    /// The counts of a share consumer's pending messages.
+    /// Returns the numbers of a share consumer's locked, redelivered and dead messages.
     pub(crate) fn share_counts(&self, key: ConsumerKey) -> ShareStatus {
         let Some(consumer) = self.consumers.get(&key) else {
             return ShareStatus::default();

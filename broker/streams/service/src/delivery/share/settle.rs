@@ -13,14 +13,14 @@ use crate::instants::Now;
 use crate::machine::View;
 use crate::share::{Departure, LockHolder, SettleError, Settlement, Share, Verdict};
 
-/// Maximum sequences in one settle request, which is more than a consumer can have locked.
+/// Maximum number of sequences in one settle request. It exceeds the number of messages that a share consumer can have locked.
 const MAX_SETTLED: u64 = 1 << 16;
 
-/// A lock restarts when its message is sent, if loading the message has taken longer than this.
+/// If loading a locked message takes longer than this duration, the lock's timeout restarts when the message is sent.
 const MAX_LOAD_TIME_NS: u64 = 50_000_000;
 
 impl ConsumerEngine {
-    /// Applies all of the verdicts or none, and replies once they are committed.
+    /// Applies a reader's `settlements` atomically (all or none), and replies once they are committed.
     pub(crate) fn settle(
         &mut self,
         share: &Share,
@@ -54,7 +54,7 @@ impl ConsumerEngine {
     }
 
     /// Returns the verdict on each message that `holder` has locked; `None` if `holder` lacks a required lock. As in Kafka, no
-    /// lock is required for messages that precede the first unfinished one, or that have been removed from the stream.
+    /// lock is required for messages that precede the first unfinished message, or that have been removed from the stream.
     fn find_locked(
         &self,
         consumer: &Consumer,

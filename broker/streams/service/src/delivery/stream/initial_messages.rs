@@ -1,4 +1,4 @@
-//! The messages that were stored before a consumer was created.
+//! Delivery of a consumer's *initial messages*: those that were stored before the consumer was created.
 
 use mainstem_storage::StorageError;
 
@@ -10,23 +10,23 @@ use crate::machine::{MAX_LEAD_NS, SeqSet, View};
 #[derive(Default)]
 pub(in crate::delivery) struct LastPerSubject {
     pub(in crate::delivery) seqs: SeqSet,
-    /// The last sequence that predates the consumer. Set only until an index scan has filled `seqs`.
+    /// The last stream sequence that predates the consumer. `None` once an index scan has filled `seqs`.
     pub(in crate::delivery) unlisted_up_to: Option<u64>,
 }
 
-/// Sets up delivery of the remaining messages that predate the consumer, for the policies that treat them specially: last per
-/// subject, and replay at the original pace.
+/// Sets up delivery of the remaining messages that predate the consumer. Only two policies treat these messages specially: last
+/// per subject, and replay at the original pace.
 pub(in crate::delivery) fn restore_initial_messages(
     view: &mut View,
     consumer: &mut Consumer,
 ) -> Result<(), StorageError> {
     let stream = consumer.key.0;
-    // With one message per subject, every message is its subject's last.
+    // If the stream keeps one message per subject, every message is its subject's last, so no last-per-subject list is needed.
     let has_earlier = view
         .stream(stream)
         .is_some_and(|stream| stream.config.max_msgs_per_subject != 1);
-    // The subject index lacks the messages that are only in tiered storage. A consumer that starts among these messages gets all
-    // of them, rather than too few.
+    // The subject index lacks the messages that are only in tiered storage. A last-per-subject consumer that starts among these
+    // messages gets all of them, so that it misses none.
     let next_seq = consumer.delivered.stream + 1;
     let is_behind = view
         .stream(stream)
@@ -34,7 +34,8 @@ pub(in crate::delivery) fn restore_initial_messages(
     let wants_last =
         has_earlier && !is_behind && consumer.config.deliver_policy == DeliverPolicy::LastPerSubject;
     let replays = consumer.config.replay_policy == ReplayPolicy::Original;
-    // If the group's time was rewound to before the consumer's creation time, it is unknown which messages predate the consumer.
+    // If the Raft group's clock was rewound to before the consumer's creation time, it is unknown which messages predate the
+    // consumer.
     let is_rewound = consumer.created_ns.saturating_sub(view.last_timestamp_ns()) > MAX_LEAD_NS;
     if is_rewound || (!wants_last && !replays) {
         return Ok(());

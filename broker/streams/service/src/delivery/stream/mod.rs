@@ -12,10 +12,10 @@ use super::consumer::ConsumerKind;
 use crate::machine::SeqSet;
 use crate::types::{ConsumerInfo, PinnedClient};
 
-/// The state that only a JetStream consumer has.
+/// Consumer state that is specific to JetStream consumers.
 #[derive(Default)]
 pub(super) struct StreamConsumer {
-    /// `None` for a pull consumer.
+    /// Push delivery state; `None` for a pull consumer.
     pub(super) push: Option<Push>,
     pub(super) pin: Option<Box<Pin>>,
     pub(super) last_per_subject: LastPerSubject,
@@ -62,14 +62,14 @@ impl ConsumerKind {
         (!seqs.is_empty()).then_some(seqs)
     }
 
-    /// Takes a message off the last-per-subject list.
+    /// Removes message `seq` from a last-per-subject consumer's list of undelivered initial messages.
     pub(super) fn unlist(&mut self, seq: u64) {
         if let Some(stream) = self.stream_mut() {
             stream.last_per_subject.seqs.remove(seq);
         }
     }
 
-    /// Takes the messages below `seq` off the last-per-subject list.
+    /// Removes the messages below `seq` from a last-per-subject consumer's list of undelivered initial messages.
     pub(super) fn unlist_below(&mut self, seq: u64) {
         if let Some(stream) = self.stream_mut() {
             stream.last_per_subject.seqs.remove_below(seq);

@@ -25,7 +25,8 @@ pub(in crate::delivery) struct Pin {
 }
 
 impl Consumer {
-    /// Checks a request against the priority policy. A request of the pinned client renews its pin.
+    /// Validates a pull request against the consumer's priority policy, and returns the error status if the request is refused. A
+    /// request from the pinned client renews the pin.
     pub(in crate::delivery) fn check_priority(
         &mut self,
         request: &PullRequest,
@@ -73,8 +74,8 @@ impl Consumer {
         None
     }
 
-    /// Computes a request's [`WaitingPull::effective_priority`]. Requests without a group come last, and keep that rank if the
-    /// policy changes.
+    /// Computes a pull request's [`WaitingPull::effective_priority`]. Requests without a priority group rank last, even if the
+    /// priority policy changes later.
     pub(in crate::delivery) fn effective_priority_of(&self, request: &PullRequest) -> i64 {
         match (self.config.priority_policy, &request.priority) {
             (PriorityPolicy::Prioritized, Some(requested)) => LOWEST_PRIORITY + 1 - requested.priority,
@@ -82,7 +83,7 @@ impl Consumer {
         }
     }
 
-    /// The position of the first waiting request that may get this message.
+    /// Returns the index of the first waiting pull request that may receive the message `pick`.
     #[inline]
     pub(in crate::delivery) fn first_eligible(&self, pick: &Pick) -> Option<usize> {
         if matches!(
@@ -95,7 +96,7 @@ impl Consumer {
         requests.position(|request| self.is_eligible(request, pick))
     }
 
-    /// Whether the priority policy lets this request get this message.
+    /// Whether the consumer's priority policy allows `request` to receive the message `pick`.
     pub(in crate::delivery) fn is_eligible(&self, request: &WaitingPull, pick: &Pick) -> bool {
         match self.config.priority_policy {
             PriorityPolicy::None | PriorityPolicy::Prioritized => true,
@@ -112,7 +113,7 @@ impl Consumer {
         }
     }
 
-    /// Ends the requests that carry an outdated pin ID.
+    /// Ends the waiting pull requests that carry an outdated pin ID.
     pub(in crate::delivery) fn end_stale_pins(&mut self, parts: &EngineParts) {
         if self.config.priority_policy != PriorityPolicy::PinnedClient {
             return;
@@ -238,8 +239,8 @@ impl WaitingPull {
     }
 }
 
-/// Whether a request's overflow thresholds allow delivery. Either threshold is enough, and a request without one is always
-/// served.
+/// Whether a pull request's overflow thresholds allow delivery. Reaching either threshold is enough, and a request without
+/// thresholds is always served.
 fn meets_overflow_threshold(requested: &PullPriority, backlog: u64, unacked: u64) -> bool {
     let reaches = |count: u64, threshold: i64| threshold > 0 && count >= threshold.unsigned_abs();
     (requested.min_pending <= 0 && requested.min_ack_pending <= 0)

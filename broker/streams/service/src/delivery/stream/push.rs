@@ -16,23 +16,24 @@ use crate::instants::SteadyTime;
 /// Maximum flow control window: bytes in flight to the client.
 const MAX_WINDOW_BYTES: u64 = 32 << 20;
 
-/// Initial flow control window. Each response doubles it.
+/// Initial flow control window of a push consumer. Each flow control response doubles the window.
 const INITIAL_WINDOW_BYTES: u64 = MAX_WINDOW_BYTES / 16;
 
-/// Bounds on the flow control window of another server's mirror or source, which shares a leaf node link with others. The window
-/// adapts to the response time, so that a slow link queues about `COPY_DELAY` of data, however many backlogs it carries.
+/// Bounds on the flow control window of a consumer that feeds another server's mirror or source. Such consumers share a leaf node
+/// link. The window adapts to the response time, so that a slow link queues about `COPY_DELAY` of data, however many consumers
+/// are catching up over it.
 const MIN_COPY_WINDOW_BYTES: u64 = 64 << 10;
 const MAX_COPY_WINDOW_BYTES: u64 = 8 << 20;
 const COPY_DELAY: Duration = Duration::from_secs(1);
 
-/// First interval between checks for a subscriber. It doubles up to `IDLE_CHECK_INTERVAL_NS` without a subscriber, or
-/// `ACTIVE_CHECK_INTERVAL_NS` with one.
+/// Initial interval between checks that a push consumer has a subscriber. The interval doubles up to `IDLE_CHECK_INTERVAL_NS`
+/// without a subscriber, or up to `ACTIVE_CHECK_INTERVAL_NS` with one.
 const INITIAL_CHECK_INTERVAL_NS: u64 = 2_000_000;
 const IDLE_CHECK_INTERVAL_NS: u64 = 20_000_000;
 const ACTIVE_CHECK_INTERVAL_NS: u64 = 250_000_000;
 
-/// Multiplied by the number of active consumers, raises the maximum interval between checks for a subscriber, so that checks
-/// become rarer with very many consumers.
+/// Per-consumer share of the maximum interval between subscriber checks. The maximum rises to this value times the number of
+/// active consumers, so that checks become rarer with very many consumers.
 const CHECK_INTERVAL_PER_CONSUMER_NS: u64 = 250_000;
 
 /// State that only push consumers have.
@@ -48,7 +49,7 @@ pub(in crate::delivery) struct Push {
     readers: Vec<Reader>,
     /// The subject of the next message, if one of `readers` may not read it.
     denied_subject: Option<Box<[u8]>>,
-    /// Time of the next interest check.
+    /// Time of the next check that the deliver subject has a subscriber.
     pub(in crate::delivery) next_check: SteadyTime,
     check_interval_ns: u64,
     /// Held while there is no subscriber, so that a new subscription wakes the consumer immediately.
@@ -58,15 +59,15 @@ pub(in crate::delivery) struct Push {
     pub(in crate::delivery) next_heartbeat: Option<SteadyTime>,
 }
 
-/// Flow control state: tracks the bytes sent that no client response covers yet.
+/// Flow control state of a push consumer: tracks the sent bytes that the client has not yet confirmed.
 #[derive(Debug)]
 pub(in crate::delivery) struct FlowControl {
     window: u64,
     unconfirmed_bytes: u64,
-    /// ID of the outstanding flow control request, and the bytes that its response will cover.
+    /// ID of the outstanding flow control request, and the number of bytes that its response will confirm.
     outstanding: Option<(u64, u64)>,
     last_id: u64,
-    /// For a mirror or source, the time of the last flow control request.
+    /// Time of the last flow control request. `None` unless the consumer feeds a mirror or source.
     requested: Option<Instant>,
 }
 
@@ -93,13 +94,14 @@ impl Push {
         }
     }
 
-    /// Whether the consumer's own client is subscribed. An observer with a wildcard must not use up deliveries while that client
-    /// is away.
+    /// Whether the consumer's own client is subscribed to the deliver subject. Wildcard subscriptions do not count, so that an
+    /// observer does not use up deliveries while the client is away.
     pub(in crate::delivery) fn has_subscriber(&self, events: &dyn StreamEvents) -> bool {
         events.has_push_subscriber(&self.to, self.deliver_group.as_deref())
     }
 
-    /// Records the result of an interest check and schedules the next. `consumers` is the number of active consumers.
+    /// Records whether the deliver subject has a subscriber (`active`), and schedules the next check. `consumers` is the number
+    /// of active consumers.
     pub(in crate::delivery) fn record_interest(&mut self, active: bool, now: SteadyTime, consumers: usize) {
         if active != self.active {
             self.check_interval_ns = INITIAL_CHECK_INTERVAL_NS;
@@ -118,7 +120,8 @@ impl Push {
         self.check_interval_ns = (self.check_interval_ns * 2).min(max_interval_ns);
     }
 
-    /// Whether permissions allow delivery. The periodic interest check resumes a paused consumer.
+    /// Whether permissions allow this push consumer to deliver. If not, the consumer pauses until a periodic subscriber check
+    /// finds that they do.
     pub(in crate::delivery) fn authorize(
         &mut self,
         events: &dyn StreamEvents,
@@ -152,7 +155,7 @@ impl Push {
         ))
     }
 
-    /// Whether a message with this subject may be delivered. If not, the consumer pauses.
+    /// Whether all subscribers may read a message with this `subject`. If not, the consumer pauses.
     #[inline]
     pub(in crate::delivery) fn admit(&mut self, subject: &[u8]) -> bool {
         let is_admitted = self.readers.iter().all(|reader| reader.may_read(subject));
@@ -167,7 +170,7 @@ impl Push {
         self.active && self.flow.as_ref().is_none_or(|flow| !flow.is_stalled())
     }
 
-    /// Sends a flow control request, unless one is unanswered.
+    /// Sends a flow control request, unless an earlier one is still unanswered.
     pub(in crate::delivery) fn request_flow_control(
         &mut self,
         events: &dyn StreamEvents,
@@ -226,8 +229,8 @@ impl FlowControl {
         self.unconfirmed_bytes += bytes;
         let is_stalled = self.is_stalled();
         if let Some((_, covered)) = &mut self.outstanding {
-            // Nothing more is sent during a stall, not even a flow control request, so the outstanding response must cover enough
-            // to end it.
+            // Nothing more is sent during a stall, not even a flow control request, so the response to the outstanding request
+            // must confirm enough bytes to end the stall.
             if is_stalled {
                 *covered = self.unconfirmed_bytes;
             }

@@ -21,7 +21,7 @@ pub(crate) struct SubscriptionWaiters {
     waiting: Mutex<Waiting>,
 }
 
-/// Registers a waiting consumer until dropped.
+/// Keeps a push consumer registered as waiting for a subscriber until the guard is dropped.
 pub(in crate::delivery) struct WaitGuard {
     waiters: Arc<SubscriptionWaiters>,
     to: Target,

@@ -17,7 +17,7 @@ use crate::machine::stream::StreamState;
 const MAX_RETIRED_PER_COMMAND: usize = if cfg!(test) { 2 } else { 256 };
 
 const DONE: Outcome = Outcome::Done { removed: 0 };
-/// The refusal of a step that no longer fits the stream.
+/// Outcome of a tier step that is refused because it no longer matches the stream's state.
 const OUTDATED: Outcome = Outcome::Refused(Error::NotAvailable);
 
 impl StreamState {
@@ -92,8 +92,9 @@ impl StreamState {
         {
             return Ok(OUTDATED);
         }
-        // Retention may have removed the object's first messages since it was built. Any other removal would be undone by
-        // eviction, and so would one that a job has yet to make.
+        // Retention may have removed the object's first messages since the object was built, which is harmless. Any other removed
+        // message would reappear from the object after eviction, so refuse the commit. The same applies to removals that a
+        // pending job has yet to make.
         let local =
             self.count_from(&cx.rows, object.name.first_seq)? - self.count_from(&cx.rows, last_seq + 1)?;
         if local != object.msgs() - object.count_below(self.first_seq) || cx.jobs.has(self.id) {
@@ -118,8 +119,8 @@ impl StreamState {
         Ok(DONE)
     }
 
-    /// The sequence at which eviction stops. The last uploaded message stays, so that a stream with remote messages is never
-    /// locally empty, and its last message needs no download.
+    /// Returns the sequence at which eviction stops. The last uploaded message stays local, so that a stream with remote messages
+    /// is never locally empty, and reading its last message needs no download.
     pub(super) fn eviction_end(&self) -> u64 {
         match &self.tier {
             Some(tier) if !tier.row.is_discarded => tier.row.last_message_seq,
@@ -186,7 +187,8 @@ impl StreamState {
         Ok(DONE)
     }
 
-    /// Retires the objects from the last one back to `name`. Objects cover consecutive sequences, so none can go on its own.
+    /// Retires the stream's objects from the newest back to and including `name`. Objects cover consecutive sequences, so an
+    /// object cannot be withdrawn without those that follow it.
     fn withdraw_objects(
         &mut self,
         cx: &mut Context,
@@ -218,7 +220,7 @@ impl StreamState {
         Ok(Outcome::Partial { removed: 0 })
     }
 
-    /// Makes the uploaded messages from `seq` up to the first local one the stream's remote messages.
+    /// Sets the stream's remote messages to the uploaded messages from `seq` up to, but excluding, the first local message.
     fn set_remote_start(&mut self, cx: &mut Context, seq: u64) -> Result<(), StorageError> {
         let remote = match self.next_uploaded(&cx.rows, seq)? {
             Some((first_seq, row)) if first_seq < self.first_seq => Remote {
@@ -233,7 +235,8 @@ impl StreamState {
         Ok(())
     }
 
-    /// Recounts the remote messages after damaged local ones were dropped. Those at the front are read from the bucket instead.
+    /// Recounts the remote messages after damaged local messages were dropped. Messages dropped from the front of the local
+    /// stream are then read from the bucket.
     pub(in crate::machine) fn recount_remote(&mut self, cx: &mut Context) -> Result<(), StorageError> {
         if self.has_remote() {
             self.set_remote_start(cx, self.oldest_seq())?;

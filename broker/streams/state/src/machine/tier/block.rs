@@ -1,7 +1,7 @@
-//! The format of objects, and building one from a stream's local messages.
+//! Defines the format of tiered storage objects, and builds objects from a stream's local messages.
 //!
-//! An object is a sequence of blocks. A block is a CRC-32C followed by a log entry of [`MovedMessage`] commands, so it names its
-//! sequences and timestamps, and readers treat it like any other entry.
+//! An object is a sequence of blocks. A block is a CRC-32C followed by a log entry of [`MovedMessage`] commands. It therefore
+//! carries its messages' sequences and timestamps, and readers treat it like any other log entry.
 
 use bytes::Bytes;
 use mainstem_record::{Batch, EntryBuilder, EntryReader, Record, Writer as _};
@@ -14,11 +14,11 @@ use crate::machine::context::record_at_position;
 use crate::machine::publish::RecordInfo;
 use crate::machine::{GroupMachine, RecordSpan};
 
-/// A block ends after the record that reaches this size.
+/// Target size of a block. A block ends with the record that brings it to this size.
 const BLOCK_BYTES: usize = if cfg!(test) { 100 } else { 1 << 20 };
-/// An object ends once it has this many gaps, which keeps its row and its command small.
+/// Number of sequence gaps at which an object ends. This keeps the object's state row and its commit command small.
 const MAX_GAPS: usize = 8192;
-/// Records that are looked up under one hold of the state lock.
+/// Maximum number of records that are looked up per acquisition of the state lock.
 const RECORDS_PER_LOOKUP: usize = 1024;
 const CHECKSUM_BYTES: usize = 4;
 
@@ -35,7 +35,7 @@ pub struct BlockRef {
 /// A downloaded and verified block.
 pub struct Block {
     pub(super) entry: Bytes,
-    /// One run for each record, without a log index.
+    /// The block's records, as one `Run` each. The runs have no log index.
     pub(super) records: Vec<Run>,
 }
 
@@ -55,14 +55,15 @@ impl BlockRef {
     }
 }
 
-/// A block's checksum also covers its location, so that it fails for valid data from another object or offset.
+/// Computes a block's checksum. It also covers the block's location, so that valid data from another object or offset fails
+/// verification.
 fn checksum(name: ObjectName, offset: u64, entry: &[u8]) -> [u8; CHECKSUM_BYTES] {
     let location = [name.nonce.to_le_bytes(), offset.to_le_bytes()];
     crc32c::crc32c_append(crc32c::crc32c(location.as_flattened()), entry).to_le_bytes()
 }
 
 impl Block {
-    /// Returns `None` if the data is corrupt.
+    /// Verifies and decodes the `data` of the block at `location`. Returns `None` if the data is corrupt.
     pub fn decode(location: &BlockRef, data: &Bytes) -> Option<Self> {
         let (expected, entry) = data.split_first_chunk()?;
         if *expected != checksum(location.name, location.offset, entry) {
@@ -97,13 +98,13 @@ pub struct ObjectBuilder {
     stream: StreamId,
     max_bytes: usize,
     pub object: TierObject,
-    /// The encoded blocks.
+    /// The object's encoded blocks, in order.
     pub parts: Vec<Bytes>,
-    /// The sequence after the last record added.
+    /// The stream sequence that follows the last record added to the object.
     next_seq: u64,
 }
 
-/// Returns a batch's data without the messages at the given offsets, or `None` to keep it.
+/// Callback that returns a record batch's data without the messages at the given offsets, or `None` to leave the batch unchanged.
 type Rewrite<'a> = &'a dyn Fn(&Batch<'_>, &[u64]) -> Option<Vec<u8>>;
 
 impl ObjectBuilder {
@@ -120,7 +121,8 @@ impl ObjectBuilder {
         }
     }
 
-    /// Adds a block of the next committed messages. Returns `false` if the object is full, or there are none. Blocks on disk reads.
+    /// Adds a block with the stream's next committed messages to the object. Returns `false` if the object is full or no such
+    /// messages remain. Performs blocking disk reads.
     pub fn add_block(&mut self, machine: &GroupMachine, rewrite: Rewrite<'_>) -> Result<bool, StorageError> {
         let offset = self.object.size();
         let max_bytes = BLOCK_BYTES.min(self.max_bytes.saturating_sub(offset as usize));
@@ -164,7 +166,7 @@ impl ObjectBuilder {
         Ok(true)
     }
 
-    /// Adds a record to the object's description.
+    /// Updates the object's metadata (first timestamp, subject, gaps and size) for an added record.
     fn describe(&mut self, span: &RecordSpan, record: &Record<'_>) {
         let subject = RecordInfo::from_record(record).map(|info| info.subject);
         if self.next_seq == self.object.name.first_seq {
@@ -190,7 +192,8 @@ impl ObjectBuilder {
         }
     }
 
-    /// Encodes a record. A batch loses its deleted messages, because one of them may have been erased.
+    /// Encodes a record into a block. Deleted messages are stripped from a record batch, because one of them may have been
+    /// erased.
     fn encode(&self, span: &RecordSpan, stored: Record<'_>, rewrite: Rewrite<'_>, into: &mut EntryBuilder) {
         let rewritten;
         let mut original_bytes = Vec::new();

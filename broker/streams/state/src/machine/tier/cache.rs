@@ -1,4 +1,5 @@
-//! A node's downloaded blocks. Each gets an index that no log entry has, by which [`Position`](crate::machine::Position)s name it.
+//! A node's cache of blocks downloaded from tiered storage. Each block gets an index outside the range of log indexes, which a
+//! [`Position`](crate::machine::Position) uses to refer to the block.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,16 +12,17 @@ use parking_lot::Mutex;
 use super::{Block, BlockRef};
 
 const FIRST_REMOTE_INDEX: u64 = 1 << 63;
-/// The least size that a block is charged, which bounds the number of blocks that the check for room to read ahead visits.
+/// Minimum size that a block counts toward the cache's byte limit. This bounds the number of cached blocks, all of which
+/// `has_room_to_read_ahead` scans.
 const MIN_BLOCK_BYTES: usize = 64 << 10;
 
-/// Whether an entry index names a downloaded block.
+/// Whether `index` refers to a downloaded block rather than a log entry.
 #[inline]
 pub fn is_remote_index(index: u64) -> bool {
     index >= FIRST_REMOTE_INDEX
 }
 
-/// A cache that evicts the least recently used block.
+/// LRU cache of the blocks downloaded from tiered storage.
 #[derive(Default)]
 pub struct BlockCache {
     max_bytes: usize,
@@ -38,7 +40,8 @@ struct Slot {
     location: BlockRef,
     block: Arc<Block>,
     bytes: usize,
-    /// A block that was read ahead is a miss until it is claimed, so that its reader keeps the read-ahead going.
+    /// Whether a reader has requested this block. Until then, lookups treat a prefetched block as a cache miss, so that the
+    /// reader's request triggers further read-ahead.
     is_claimed: bool,
 }
 
@@ -65,7 +68,7 @@ impl BlockCache {
         self.state.lock().bytes
     }
 
-    /// Adds a block, even if it is larger than the cache.
+    /// Adds a block to the cache, even if the block alone exceeds the cache's byte limit.
     pub fn insert(&self, location: BlockRef, block: Block, is_claimed: bool) {
         let bytes = MIN_BLOCK_BYTES.max(block.entry.len() + size_of_val(&block.records[..]));
         let state = &mut *self.state.lock();
@@ -95,7 +98,8 @@ impl BlockCache {
         self.state.lock().indexes.contains_key(location)
     }
 
-    /// Makes a block visible to lookups. Returns `false` if it is not cached.
+    /// Marks a cached block as requested by a reader, which makes it visible to lookups. Returns `false` if the block is not
+    /// cached.
     pub fn claim(&self, location: &BlockRef) -> bool {
         let mut state = self.state.lock();
         let index = state.indexes.get(location).copied();
@@ -106,7 +110,8 @@ impl BlockCache {
         true
     }
 
-    /// Whether unclaimed blocks fill less than half of the cache. More of them would evict each other.
+    /// Whether unclaimed (prefetched but not yet requested) blocks fill less than half of the cache. Beyond that, prefetched
+    /// blocks would evict each other.
     pub fn has_room_to_read_ahead(&self) -> bool {
         let state = self.state.lock();
         let unclaimed = state
@@ -117,7 +122,7 @@ impl BlockCache {
         unclaimed.map(|slot| slot.bytes).sum::<usize>() < self.max_bytes / 2
     }
 
-    /// A claimed block, with its index.
+    /// Returns the block at `location` and its index, if the block is cached and a reader has claimed it.
     pub(super) fn get(&self, location: &BlockRef) -> Option<(u64, Arc<Block>)> {
         let mut state = self.state.lock();
         let index = *state.indexes.get(location)?;
@@ -125,7 +130,7 @@ impl BlockCache {
         Some((index, Arc::clone(&slot.block)))
     }
 
-    /// A block's entry.
+    /// Returns the log entry that the cached block with this `index` contains.
     ///
     /// # Errors
     /// [`StorageError::NotCached`]: the block was evicted. Its messages still exist, and must be looked up again.

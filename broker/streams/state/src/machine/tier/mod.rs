@@ -1,8 +1,9 @@
-//! Tiered storage: the oldest messages of a stream are in a bucket, and rows describe their objects.
+//! Tiered storage: the oldest messages of a stream are stored as objects in a bucket, and rows in the state store describe those
+//! objects.
 //!
 //! Objects cover consecutive sequences. Eviction removes uploaded messages from the front of the local stream, and they are
-//! *remote* from then on. [`View`](super::View) finds remote messages in downloaded blocks, and reports a missing block as a cache
-//! miss. Applying an entry uses only the rows.
+//! *remote* from then on. [`View`](super::View) finds remote messages in downloaded blocks, and reports a missing block as a
+//! cache miss. Applying a log entry uses only the rows, never the bucket.
 
 mod apply;
 mod block;
@@ -28,11 +29,11 @@ use super::stream::StreamState;
 use crate::command::ObjectName;
 use crate::keys::tier::{self, ObjectRow, Remote, TierRow, Totals};
 
-/// A stream's tier.
+/// A stream's tiered storage state.
 #[derive(Default)]
 pub(super) struct Tier {
     pub(super) row: TierRow,
-    /// The object row that was read last, since consecutive lookups mostly need the same one.
+    /// The most recently read object row, cached because consecutive lookups usually need the same row.
     recent: RefCell<Option<Arc<ObjectRow>>>,
     unmatched: read::UnmatchedRanges,
 }
@@ -47,7 +48,7 @@ impl Tier {
 }
 
 impl ObjectRow {
-    /// The sum of all uploaded messages below `seq`. The bytes within this object are prorated.
+    /// Returns the count and size of all uploaded messages below `seq`. The size of those within this object is prorated.
     fn totals_below(&self, seq: u64) -> Totals {
         let count = self.object.count_below(seq);
         let bytes = u128::from(self.object.bytes) * u128::from(count) / u128::from(self.object.msgs().max(1));
@@ -63,7 +64,7 @@ impl StreamState {
         self.tier.as_ref().map(|tier| tier.row.remote).unwrap_or_default()
     }
 
-    /// Whether some messages are only in the bucket.
+    /// Whether some of the stream's messages are only in the bucket.
     #[inline]
     pub fn has_remote(&self) -> bool {
         self.tier
@@ -71,7 +72,7 @@ impl StreamState {
             .is_some_and(|tier| tier.row.remote.totals.msgs > 0)
     }
 
-    /// The messages that are only in the bucket.
+    /// Count and size of the stream's messages that are only in the bucket.
     pub fn remote_totals(&self) -> Totals {
         self.remote().totals
     }
@@ -86,7 +87,7 @@ impl StreamState {
         }
     }
 
-    /// The sequence of the first message on the replicas.
+    /// Sequence of the stream's first local message, that is, the first one still stored on the replicas.
     #[inline]
     pub fn first_local_seq(&self) -> u64 {
         self.first_seq
@@ -102,22 +103,23 @@ impl StreamState {
         self.bytes + self.remote_totals().bytes
     }
 
-    /// The timestamp that decides when the first remote messages expire. They do so as a whole object.
+    /// The timestamp from which the expiry of the oldest remote messages is computed: that of their object's last message,
+    /// because an object expires as a whole.
     pub fn remote_expiry_ns(&self) -> Option<u64> {
         self.has_remote().then(|| self.remote().first_object_last_ns)
     }
 
-    /// The timestamp of the first remote message, or after a purge that of its object's first message.
+    /// Timestamp of the first remote message. After a purge, this is the timestamp of the first message in that message's object.
     pub fn remote_first_ns(&self) -> Option<u64> {
         self.has_remote().then(|| self.remote().first_ns)
     }
 
-    /// Whether the bucket has copies of retained messages.
+    /// Whether the bucket has a copy of any of the stream's retained messages.
     pub fn has_objects(&self) -> bool {
         self.uploaded_seq() >= self.oldest_seq()
     }
 
-    /// Whether the stream has opted in to tiered storage, or still has objects to look after.
+    /// Whether the stream has tiered storage enabled, or still has objects that need maintenance.
     pub fn uses_tier(&self) -> bool {
         let has_rows = |tier: &Tier| tier.row.row_count > 0 || tier.row.pending.is_some();
         self.tier.as_deref().is_some_and(has_rows) || self.config.is_tiered()
@@ -127,13 +129,13 @@ impl StreamState {
         self.tier.as_ref().map_or(0, |tier| tier.row.uploaded_seq)
     }
 
-    /// Whether a retained message may have been sent to the bucket.
+    /// Whether message `seq` is retained and may have been sent to the bucket.
     pub(super) fn is_exported(&self, seq: u64) -> bool {
         let exported_seq = self.tier.as_ref().map_or(0, |tier| tier.row.exported_seq);
         (self.oldest_seq()..=exported_seq).contains(&seq)
     }
 
-    /// Visits the objects in order, from the one that covers `seq`.
+    /// Visits the stream's objects in sequence order, starting with the one that covers `seq`.
     fn visit_objects(
         &self,
         rows: &Rows,
@@ -164,13 +166,14 @@ impl StreamState {
         Ok(recent.clone())
     }
 
-    /// Whether the object is committed, and not retired.
+    /// Whether the object `name` is committed for this stream and not retired.
     fn has_object(&self, rows: &Rows, name: ObjectName) -> Result<bool, StorageError> {
         let found = self.object_at(rows, name.first_seq)?;
         Ok(found.is_some_and(|row| row.object.name == name))
     }
 
-    /// Whether the stream has this object, and a local copy of every retained message from there on.
+    /// Whether the object `name` can be withdrawn: the stream has that object, and every retained message in it or after it has a
+    /// local copy.
     fn can_withdraw(&self, rows: &Rows, name: ObjectName) -> Result<bool, StorageError> {
         Ok(!self.is_discarded()
             && self.has_object(rows, name)?
@@ -201,7 +204,7 @@ impl StreamState {
         Ok(found.filter(|(found, _)| *found < self.first_seq))
     }
 
-    /// Whether the message exists, here or in the bucket.
+    /// Whether message `seq` exists, either locally or in the bucket.
     pub(super) fn is_retained(&self, rows: &Rows, seq: u64) -> Result<bool, StorageError> {
         if seq >= self.first_seq {
             return self.is_live(rows, seq);
@@ -211,7 +214,7 @@ impl StreamState {
             .is_some_and(|(found, _)| found == seq))
     }
 
-    /// The sum of the uploaded messages in `seqs`, which must not start below the oldest message.
+    /// Returns the count and size of the uploaded messages in `seqs`. The range must not start below the stream's oldest message.
     fn uploaded_in(&self, rows: &Rows, seqs: Range<u64>) -> Result<Totals, StorageError> {
         let Some(tier) = self.tier.as_ref().filter(|_| !seqs.is_empty()) else {
             return Ok(Totals::default());
@@ -234,7 +237,7 @@ impl StreamState {
         Ok(self.uploaded_in(rows, seqs)?.msgs)
     }
 
-    /// Finds by bisection the first object that has retained messages and ends at or after the time `at_ns`.
+    /// Finds, by binary search, the first object that has retained messages and ends at or after the time `at_ns`.
     fn first_object_since(&self, rows: &Rows, at_ns: u64) -> Result<Option<Arc<ObjectRow>>, StorageError> {
         let mut low = self.oldest_seq();
         let mut high = self.uploaded_seq() + 1;

@@ -1,4 +1,5 @@
-//! The tier in moves, which copy its rows, and in backups, which copy its messages.
+//! Tiered storage in stream moves and backups. A move copies the rows that describe a stream's objects; a backup copies the
+//! remote messages themselves.
 
 use std::ops::{ControlFlow, RangeInclusive};
 
@@ -13,27 +14,28 @@ use crate::machine::context::Context;
 use crate::machine::stream::StreamState;
 use crate::machine::{OutgoingMove, View};
 
-/// The size of the rows that are read under one hold of the state lock.
+/// Approximate total size of the tier rows that are read per acquisition of the state lock.
 const PAGE_BYTES: usize = if cfg!(test) { 100 } else { 256 << 10 };
 
-/// Commands that copy some of a tier's rows.
+/// One page of the commands that copy a stream's tier rows during a move.
 #[derive(Default)]
 pub struct TierRowsPage {
     pub commands: Vec<Command>,
-    /// The key to continue at; `None` after the last page.
+    /// The row key at which the next page starts; `None` on the last page.
     pub next: Option<Vec<u8>>,
 }
 
 /// The effect of a damaged block on a backup.
 pub struct BlockLoss {
-    /// The messages that have no other copy.
+    /// Sequence range of the damaged block's messages that have no other copy; `None` if no message is lost.
     pub seqs: Option<RangeInclusive<u64>>,
     /// The sequence at which the backup continues.
     pub next_seq: u64,
 }
 
 impl OutgoingMove {
-    /// Builds the commands for the rows from the key `from` on. The first page, without a key, discards any earlier copy.
+    /// Builds one page of commands that copy the stream's tier rows, starting at the key `from`. The first page (`from` is
+    /// `None`) also discards any rows that were copied earlier.
     pub fn tier_rows(&self, view: &View, from: Option<&[u8]>) -> Result<TierRowsPage, StorageError> {
         let rows = &view.cx.rows;
         let prefix = stream_prefix(rows.group(), Kind::TierObject, self.stream);
@@ -57,7 +59,7 @@ impl OutgoingMove {
         Ok(page)
     }
 
-    /// Builds the command for the tier's state, which follows its rows and the stream's deletions.
+    /// Builds the command that copies the stream's tier state. It must be sent after the tier rows and the stream's deletions.
     pub fn tier_state(&self, view: &View) -> Option<Command> {
         let row = view.stream(self.stream)?.tier.as_ref()?.row.encode().into();
         Some(self.step(MoveStep::TierState { row }))
@@ -65,13 +67,13 @@ impl OutgoingMove {
 }
 
 impl View {
-    /// A number that changes with the rows of a stream's tier; `None` if it has no tier.
+    /// Returns a version number that changes whenever the stream's tier rows change; `None` if the stream has no tier state.
     pub fn tier_version(&self, id: StreamId) -> Option<u64> {
         Some(self.stream(id)?.tier.as_ref()?.row.version)
     }
 
-    /// Adds the remote messages to a stream's summary for a backup, except those in the ascending ranges `omitted`. The number of
-    /// subjects becomes 0, for unknown.
+    /// Adds a stream's remote messages to its backup `summary`, except those in the ascending ranges `omitted`. Sets the
+    /// summary's subject count to 0, which means unknown.
     pub fn add_remote_to_summary(
         &self,
         id: StreamId,
@@ -99,7 +101,7 @@ impl View {
         Ok(())
     }
 
-    /// Describes what a backup lacks without the block that covers `seqs`.
+    /// Determines which messages a backup loses if the block that covers `seqs` cannot be read.
     pub fn lost_with_block(
         &mut self,
         id: StreamId,
@@ -112,7 +114,8 @@ impl View {
                 next_seq: end,
             });
         };
-        // The batch of the first local message is on disk as a whole, with any remote messages in it.
+        // The record batch that holds the first local message is on disk in full, so any remote messages in that batch are not
+        // lost.
         let part = stream
             .position(&cx.rows, stream.first_seq)?
             .map_or(0, |position| position.part);
@@ -128,7 +131,8 @@ impl View {
 }
 
 impl StreamState {
-    /// A sequence at or before the record of the first remote message from `seq` on.
+    /// Returns the first sequence of the object that holds the first remote message at or after `seq`. The result is never past
+    /// the start of that message's record.
     pub(in crate::machine) fn first_object_seq(
         &self,
         cx: &Context,
@@ -158,7 +162,8 @@ impl StreamState {
         Ok(Outcome::Done { removed: 0 })
     }
 
-    /// Takes over the source's state, unless some of its rows have not arrived.
+    /// Adopts the tier state that the source of a move has sent. Refuses the state if some of the source's tier rows have not
+    /// arrived.
     pub(in crate::machine) fn receive_tier_state(&mut self, cx: &mut Context, row: &[u8]) -> Outcome {
         let tier = self.tier_mut(cx);
         match TierRow::decode(row) {

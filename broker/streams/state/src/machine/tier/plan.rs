@@ -1,4 +1,4 @@
-//! Decides what a stream's leader does next for its tier.
+//! Decides which tiered storage work a stream's leader does next.
 
 use std::ops::ControlFlow;
 
@@ -10,35 +10,36 @@ use crate::machine::rows::Rows;
 use crate::machine::stream::StreamState;
 use crate::machine::{View, is_ahead};
 
-/// Maximum rows that one lookup reads for each purpose.
+/// Maximum rows that one lookup reads for each kind of work, such as eviction or deletion.
 const MAX_ROWS: usize = 256;
 
-/// Where a stream's bytes are.
+/// A stream's size, split between local storage and the bucket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TierUsage {
     pub local_bytes: u64,
     pub remote_bytes: u64,
-    /// The local bytes that wait for upload.
+    /// The part of `local_bytes` that awaits upload.
     pub backlog_bytes: u64,
 }
 
-/// The work that is due.
+/// The tiered storage work that is due for one stream.
 #[derive(Debug, Default)]
 pub struct TierPlan {
     pub usage: TierUsage,
-    /// Whether a [`Retire`](crate::command::TierStep::Retire) step has something to do.
+    /// Whether a [`Retire`](crate::command::TierStep::Retire) step is due, to mark unneeded objects or an abandoned upload for
+    /// deletion.
     pub needs_retire: bool,
-    /// The sequence of the first message on the replicas.
+    /// Sequence of the stream's first local message, that is, the first one still stored on the replicas.
     pub first_local_seq: u64,
-    /// The sequence below which local copies are no longer wanted.
+    /// Sequence below which the local copies of uploaded messages are due for eviction; `None` if no eviction is due.
     pub evict_below: Option<u64>,
-    /// The objects whose delay has passed.
+    /// Retired objects whose deletion delay has passed.
     pub deletable: Vec<RetiredObject>,
-    /// The first sequence of the next object.
+    /// First sequence of the next object to upload.
     pub upload_seq: u64,
     /// The timestamp of the oldest message that may be uploaded now.
     pub backlog_since_ns: Option<u64>,
-    /// The part of the backlog that precedes any open transaction, estimated.
+    /// Estimated size of the part of the upload backlog that precedes any open transaction.
     pub stable_backlog_bytes: u64,
 }
 
@@ -66,8 +67,8 @@ impl StreamState {
         Ok(needs_retire)
     }
 
-    /// Returns the sequence after the last of the objects from `seq` on for which `is_excess` holds. It gets each object with
-    /// the bytes from `seq` to that object's end.
+    /// Walks the objects from `seq` on while `is_excess` holds, and returns the sequence that follows the last such object.
+    /// `is_excess` receives each object and the number of bytes from `seq` to that object's end.
     fn end_of_excess(
         &self,
         rows: &Rows,
@@ -130,7 +131,7 @@ impl View {
         now_ns: u64,
         delete_delay_ns: u64,
     ) -> Result<TierPlan, StorageError> {
-        // An object's timestamps cannot be corrected, so uploads wait while the group's time is in doubt.
+        // An uploaded object's timestamps cannot be corrected, so uploads wait while the Raft group's clock may be wrong.
         let is_time_settled = self.unconfirmed_step.is_none() && !is_ahead(self.last_ns, now_ns);
         let Some((stream, cx)) = self.stream_and_context(id) else {
             return Ok(TierPlan::default());
@@ -156,7 +157,7 @@ impl View {
         Ok(plan)
     }
 
-    /// Whether the stream has this object, and has not retired it.
+    /// Whether the object `name` is committed for stream `id` and not retired.
     pub fn has_object(&self, id: StreamId, name: ObjectName) -> Result<bool, StorageError> {
         self.stream(id)
             .map_or(Ok(false), |stream| stream.has_object(&self.cx.rows, name))
@@ -168,7 +169,8 @@ impl View {
             .map_or(Ok(false), |stream| stream.can_withdraw(&self.cx.rows, name))
     }
 
-    /// The end of the oldest whole objects that can be removed while at least `keep_bytes` remain in the stream.
+    /// Returns the sequence that follows the oldest whole objects that can be removed while the stream keeps at least
+    /// `keep_bytes`.
     pub fn remote_surplus_end(&self, id: StreamId, keep_bytes: u64) -> Result<Option<u64>, StorageError> {
         let Some(stream) = self.stream(id) else {
             return Ok(None);
@@ -177,7 +179,7 @@ impl View {
         stream.end_of_excess(&self.cx.rows, stream.oldest_seq(), |_, bytes| bytes <= surplus)
     }
 
-    /// A page of the objects that have retained messages at or after `seq`.
+    /// Returns one page of the stream's objects that have retained messages at or after `seq`.
     pub fn objects_from(&self, id: StreamId, seq: u64) -> Result<Vec<TierObject>, StorageError> {
         let mut objects = Vec::new();
         if let Some(stream) = self.stream(id) {

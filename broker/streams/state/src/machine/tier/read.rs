@@ -1,4 +1,5 @@
-//! Looks up remote messages. A lookup returns messages of one block at most, so that it never needs more than one in memory.
+//! Looks up remote messages, which are only in the bucket. A lookup returns messages from at most one block, so that it never
+//! needs more than one block in memory.
 
 use std::collections::VecDeque;
 use std::ops::{Range, RangeInclusive};
@@ -16,27 +17,28 @@ use crate::machine::stream::StreamState;
 use crate::machine::{CacheMiss, Position, RecordSpan, Trace, View};
 use crate::matching::Filters;
 
-/// The most blocks that a miss offers for read-ahead. With 100 ms of latency, they limit a reader to 500 MB/s.
+/// Maximum number of blocks that a cache miss proposes for read-ahead. With 100 ms of bucket latency, this limits a reader to 500
+/// MB/s.
 const MAX_BLOCKS_AHEAD: usize = 48;
-/// The most filtered readers per stream whose progress is remembered.
+/// Maximum number of unmatched sequence ranges that are remembered per stream. Each records a filtered reader's progress.
 const MAX_UNMATCHED_RANGES: usize = 256;
 
-/// A block that a lookup needs.
+/// Request to download a block that a lookup needs.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BlockRequest {
     pub stream: StreamId,
     pub block: BlockRef,
-    /// The blocks with the following remote messages.
+    /// Read-ahead candidates: up to `MAX_BLOCKS_AHEAD` remote blocks that follow `block` in the stream.
     pub ahead: Vec<BlockRef>,
 }
 
-/// Ranges of sequences in which filters match no message, most recently used first. A search that is repeated after a download
-/// continues behind the blocks that it has already seen.
+/// Sequence ranges in which a set of subject filters is known to match no message, most recently used first. They let a search
+/// that is repeated after a download skip the blocks that it has already scanned.
 #[derive(Default)]
 pub(super) struct UnmatchedRanges(VecDeque<(Filters, Range<u64>)>);
 
 impl UnmatchedRanges {
-    /// The known range that contains `seq`.
+    /// Returns the range that contains `seq` and in which `filters` are known to match no message.
     fn around(&self, filters: &Filters, seq: u64) -> Option<Range<u64>> {
         let (_, seqs) = self
             .0
@@ -45,7 +47,7 @@ impl UnmatchedRanges {
         Some(seqs.clone())
     }
 
-    /// Adds a range, merged with those that it touches.
+    /// Records that `filters` match no message in `added`, and merges that range with overlapping or adjacent ones.
     fn add(&mut self, filters: &Filters, mut added: Range<u64>) {
         let mut reused = None;
         while let Some(at) = self
@@ -63,7 +65,7 @@ impl UnmatchedRanges {
     }
 }
 
-/// A block in the cache.
+/// A downloaded block from the block cache, with its index and the sequences that it covers.
 struct CachedBlock {
     index: u64,
     block: Arc<Block>,
@@ -71,7 +73,7 @@ struct CachedBlock {
 }
 
 impl CachedBlock {
-    /// The records from the one that covers or follows `seq` on.
+    /// Returns the block's records that end at or after `seq`.
     fn records_from(&self, seq: u64) -> &[Run] {
         let records = &self.block.records;
         &records[records.partition_point(|record| record.last_seq() < seq)..]
@@ -114,13 +116,13 @@ fn cached_block(cx: &Context, object: &TierObject, seq: u64) -> Option<CachedBlo
     })
 }
 
-/// Whether an object's subject shows that none of its messages matches.
+/// Whether `filters` exclude every message of an object, given the `subject` that all its messages share (`None` if they differ).
 fn is_excluded(subject: Option<&[u8]>, filters: &Filters) -> bool {
     subject.is_some_and(|subject| !filters.matches(subject))
 }
 
 impl StreamState {
-    /// The block of `object` that covers `seq`. If it is not cached, that is a miss in any read mode.
+    /// Returns the block of `object` that covers `seq`. An uncached block is reported as a cache miss in every read mode.
     fn block_at(&self, cx: &Context, object: &TierObject, seq: u64) -> Result<CachedBlock, StorageError> {
         if let Some(block) = cached_block(cx, object, seq) {
             return Ok(block);
@@ -157,7 +159,7 @@ impl StreamState {
         })
     }
 
-    /// The position of a remote message; `None` if there is none at `seq`.
+    /// Returns the position of the remote message at `seq`; `None` if there is no such message.
     pub(in crate::machine) fn remote_position(
         &self,
         cx: &Context,
@@ -212,13 +214,13 @@ impl StreamState {
         Ok(true)
     }
 
-    /// Whether no remote message can match.
+    /// Whether it is known, without a download, that no remote message matches `filters`.
     fn excludes_remote(&self, filters: &Filters) -> bool {
         let subject = self.tier.as_ref().and_then(|tier| tier.row.subject.as_deref());
         !self.has_remote() || is_excluded(subject, filters)
     }
 
-    /// Whether the rows leave it open that a remote message matches `filter`.
+    /// Whether a remote message may match `filter`, judging by the stream's tier state alone, without a download.
     pub(in crate::machine) fn may_have_remote(&self, filter: &[u8]) -> bool {
         self.has_remote() && !self.excludes_remote(&Filters::new([filter]))
     }
@@ -227,13 +229,15 @@ impl StreamState {
         self.tier.as_ref()?.unmatched.around(filters, seq)
     }
 
-    /// The first sequence from `seq` on that is retained, and not known to be unmatched.
+    /// Returns the first sequence at or after `seq` that is retained and outside the ranges in which `filters` are known to match
+    /// nothing.
     fn skip_unmatched(&self, filters: &Filters, seq: u64) -> u64 {
         let seq = seq.max(self.oldest_seq());
         self.unmatched_around(filters, seq).map_or(seq, |seqs| seqs.end)
     }
 
-    /// Remembers that no message in `seqs` matches, so that a waiting reader does not download them once they are remote.
+    /// Records that no message in `seqs` matches `filters`, so that a waiting reader does not download those messages once they
+    /// are remote.
     pub(in crate::machine) fn record_unmatched(&mut self, filters: &Filters, seqs: Range<u64>) {
         if let Some(tier) = &mut self.tier
             && !filters.is_all()
@@ -243,7 +247,8 @@ impl StreamState {
         }
     }
 
-    /// Returns up to `limit` matches from the first block that has a remote match at or after `from`.
+    /// Returns up to `limit` remote messages at or after `from` that match `filters`, all from the first block that has such a
+    /// message.
     pub(in crate::machine) fn next_remote_matches(
         &mut self,
         cx: &Context,
@@ -285,7 +290,7 @@ impl StreamState {
         }
     }
 
-    /// The last remote message that matches.
+    /// Returns the position of the last remote message that matches `filters`.
     pub(in crate::machine) fn last_remote_match(
         &mut self,
         cx: &Context,
@@ -323,8 +328,9 @@ impl StreamState {
         }
     }
 
-    /// The number of remote messages from `from` on that match. If they have several subjects, all count that no search has
-    /// ruled out, because an exact number would take a download of them all.
+    /// Counts the remote messages at or after `from` that match `filters`. If the remote messages have several subjects, the
+    /// result is an upper bound that excludes only what earlier searches have ruled out, because an exact count would require
+    /// downloading all of them.
     pub(in crate::machine) fn count_remote(
         &self,
         cx: &Context,
@@ -337,7 +343,7 @@ impl StreamState {
         self.count_remote_in(&cx.rows, self.skip_unmatched(filters, from)..u64::MAX)
     }
 
-    /// The first remote message that was stored at or after `at_ns`.
+    /// Returns the sequence of the first remote message that was stored at or after `at_ns`.
     pub(in crate::machine) fn remote_seq_at_time(
         &self,
         cx: &Context,
@@ -364,7 +370,7 @@ impl StreamState {
         Ok(self.next_remote(&cx.rows, seq)?.map(|(seq, _)| seq))
     }
 
-    /// Looks for a forwarding position among the remote messages.
+    /// Checks a forwarding position (a source sequence and its store time) against the stream's remote messages.
     pub(in crate::machine) fn trace_remote(
         &self,
         cx: &Context,
