@@ -70,7 +70,7 @@ impl Server {
         }
         ensure!(
             !all.is_empty(),
-            "request timed out after {:?} (--timeout)",
+            "request timed out after {:?} (--timeout): a change may have taken effect",
             self.timeout
         );
         Ok(all)

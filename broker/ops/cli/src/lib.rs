@@ -356,7 +356,7 @@ fn confirm(forced: bool, prompt: &str) -> Result<()> {
     if !std::io::stdin().is_terminal()
         || write!(std::io::stderr(), "{}? (y/N) ", escape::text(prompt)).is_err()
     {
-        bail!("{prompt} needs --force");
+        bail!("{prompt}? Without a terminal to confirm on, this needs --force");
     }
     let mut answer = String::new();
     std::io::stdin().read_line(&mut answer)?;

@@ -154,7 +154,7 @@ impl Server {
                     Some(stream) => {
                         format!("Delete the JetStream stream {stream} with its messages and consumers")
                     }
-                    None => format!("deleting topic {topic:?}"),
+                    None => format!("Delete topic {topic} and all its records"),
                 };
                 confirm(force, &prompt)?;
                 self.change_topic(&topic, &DeleteTopic { topic: topic.clone() })
