@@ -1,4 +1,4 @@
-//! The filters of a link's source. If the broker cannot apply a filter, it refuses the link instead of ignoring the filter.
+//! The filters of a link's source. A link that reads a queue is refused if the broker cannot apply one of its filters.
 
 use std::sync::Arc;
 

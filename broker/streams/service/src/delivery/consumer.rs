@@ -195,7 +195,7 @@ impl ProgressDelta {
         self.deleted = older.deleted;
         older.abandoned.append(&mut self.abandoned);
         self.abandoned = older.abandoned;
-        // A message that was acknowledged or removed later is no longer abandoned.
+        // Remove from `abandoned` the messages that were acknowledged or deleted after the older delta was proposed.
         let settled = [&self.acked[..], &self.deleted].concat();
         self.abandoned
             .retain(|seq| !settled.iter().any(|(first, last)| (*first..=*last).contains(seq)));

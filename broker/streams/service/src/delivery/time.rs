@@ -107,7 +107,7 @@ impl GroupTime {
         self.latest_ns = self.latest_ns.max(last_ns);
     }
 
-    /// Records the trusted clock's latest jump. Returns whether the jump happened while this consumer engine was running.
+    /// Records the latest jump of the wall clock. Returns whether the jump happened after this leader began to serve consumers.
     fn record_change(&mut self, count: u64, change: Change, group_ns: u64) -> bool {
         let is_running = self.change_count.replace(count).is_some();
         self.continuous_since_ns = change.to_ns;

@@ -28,7 +28,7 @@ use crate::types::{Ack, AckKind, Window};
 const CHECK_INTERVAL_NS: u64 = 100_000_000;
 const CHECK_INTERVAL_PER_CONSUMER_NS: u64 = 20_000;
 
-/// Time to wait for the last acks of a reader that has unsubscribed. These acks show whether the reader's client has failed.
+/// Time to wait for the last acks of a reader that has unsubscribed. After this time, its unsettled messages are requeued.
 const LAST_ACKS_TIMEOUT_NS: u64 = 200_000_000;
 
 /// Time that owners have to claim a previous leader's deliveries.
@@ -65,7 +65,7 @@ pub(in crate::delivery) struct Owners {
     withdrawn: HashSet<Bytes, FixedState>,
     /// Inboxes that still hold messages but have no subscriber, each with the monotonic time at which the loss was noticed.
     unsubscribed: HashMap<Bytes, SteadyTime, FixedState>,
-    /// Inboxes whose last pull request was a drain request, which takes only the messages that are ready and then ends. These
+    /// Inboxes that have sent a drain request, which takes only the messages that are ready and then ends. These
     /// inboxes still count as readers, even without a waiting request or any messages.
     idle: HashSet<Bytes, FixedState>,
     /// Deliveries to check for a claim (the owner's confirmation of receipt), oldest first, as

@@ -47,7 +47,7 @@ pub(super) struct Backlog {
     pub(super) selector: Option<Selector>,
     /// For each priority, the sequence below which no message is ready for this backlog's readers. Empty if unknown.
     next_seqs: Vec<u64>,
-    /// Sequences that this backlog's readers skipped in the last delivery batch (slice).
+    /// Messages that the last delivery batch picked but did not send, because they expired, failed a selector or were deleted.
     declined: BTreeSet<u64>,
 }
 

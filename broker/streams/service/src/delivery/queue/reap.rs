@@ -128,7 +128,7 @@ impl ConsumerEngine {
         }
     }
 
-    /// Removes dead messages from the head of the queue. Returns whether delivery may proceed.
+    /// Removes expired, rejected and excess messages from the head of the queue. Returns whether delivery may proceed.
     pub(in crate::delivery) fn remove_dead_messages(&mut self, key: ConsumerKey, read: &Entries) -> bool {
         if self.bypass_stalled_dead_letters(key) {
             return true;

@@ -171,7 +171,7 @@ pub(in crate::delivery) fn has_skipped_messages(
     let stream = consumer.key.0;
     let delivered_seq = consumer.delivered.stream;
     let first_seq = view.stream(stream).map_or(0, |stream| stream.first_local_seq());
-    // Messages that reached the delivery limit also stay in the stream, and would look undelivered.
+    // Skip the check if there is a delivery limit: messages that reached it stay in the stream, and would look undelivered.
     if first_seq > delivered_seq || consumer.max_deliver().is_some() {
         return Ok(false);
     }

@@ -60,8 +60,8 @@ pub(in crate::delivery) fn restore_initial_messages(
     Ok(())
 }
 
-/// Fills a consumer's last-per-subject list, unless it is already filled. A long index scan is reported as a cache miss, if the
-/// lookup allows cache misses.
+/// Fills a consumer's last-per-subject list, unless it is already filled. If `view` must not block, a long index scan fails as a
+/// cache miss, and the caller repeats it later.
 pub(in crate::delivery) fn list_initial_messages(
     view: &mut View,
     consumer: &mut Consumer,

@@ -47,7 +47,7 @@ pub(in crate::delivery) struct Push {
     deliver_group: Option<Box<[u8]>>,
     /// Read permissions of the deliver subject's subscribers, from [`StreamEvents::authorize_push`].
     readers: Vec<Reader>,
-    /// The subject of the next message, if one of `readers` may not read it.
+    /// The subject of the next message, if a subscriber of the deliver subject lacks permission to read that subject.
     denied_subject: Option<Box<[u8]>>,
     /// Time of the next check that the deliver subject has a subscriber.
     pub(in crate::delivery) next_check: SteadyTime,
