@@ -147,12 +147,7 @@ bench-tier: build nextest $(SEAWEEDFS_DIR)/installed ## measure producing, cold 
 	SEAWEEDFS=$(SEAWEEDFS_DIR)/bin/weed TIER_GB=$(or $(GB),2) \
 	    $(RUN_TESTS) $(LONG) $(call module,tier::bench) --run-ignored only
 
-PERF_TEST := $(CACHE)/perf-test
-
 .PHONY: bench-report
-bench-report: export PATH := $(PATH):/usr/sbin
-bench-report: build $(NATS_SERVER) $(KAFKA)/installed $(RABBITMQ)/installed clients-python clients-natscli clients-mosquitto ## measure the tables of docs/reference/benchmarks.md, with ARGS
-	@.ci/need mosquitto openssl socat perf mkfs.xfs
-	mvn --quiet --batch-mode --file benches/report/pom.xml dependency:copy-dependencies -DoutputDirectory=$(PERF_TEST)
-	$(CLIENTS)/python/venv/bin/python -Bu benches/report/measure.py bin/mainstem $(NATS_SERVER) $(CLIENTS)/natscli/nats \
-	    $(KAFKA) $(RABBITMQ) $(PERF_TEST) --results $(CACHE)/bench-report.json $(ARGS)
+bench-report: build clients-python ## measure against other brokers, or against another build with ARGS="--baseline PATH"
+	@.ci/need openssl
+	$(CLIENTS)/python/venv/bin/python -Bu benches/report/measure.py bin/mainstem --results $(CACHE)/bench-report.json $(ARGS)

@@ -27,3 +27,26 @@ $(KAFKA)/installed: benches/kafka/pom.xml
 	@.ci/need java mvn
 	mvn --quiet --batch-mode --file $< dependency:copy-dependencies -DoutputDirectory=$(@D)
 	@touch $@
+
+PERF_TEST := $(CACHE)/perf-test
+
+$(PERF_TEST)/installed: benches/report/pom.xml
+	@.ci/need java mvn
+	mvn --quiet --batch-mode --file $< dependency:copy-dependencies -DoutputDirectory=$(@D)
+	@touch $@
+
+# benches/report runs these for the programs that its chosen rows use. Each prints a path.
+.PHONY: $(addprefix peer-,nats-server nats rabbitmq perf-test kafka mosquitto)
+peer-nats-server: $(NATS_SERVER)
+	@echo $<
+peer-nats: clients-natscli
+	@echo $(CLIENTS)/natscli/nats
+peer-rabbitmq: $(RABBITMQ)/installed
+	@echo $(<D)
+peer-perf-test: $(PERF_TEST)/installed
+	@echo $(<D)
+peer-kafka: $(KAFKA)/installed
+	@echo $(<D)
+# Debian installs mosquitto in /usr/sbin.
+peer-mosquitto:
+	@PATH=$$PATH:/usr/sbin; .ci/need mosquitto; command -v mosquitto

@@ -12,6 +12,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
+from functools import cache
 from http.client import HTTPConnection
 from pathlib import Path
 
@@ -23,11 +24,25 @@ START_SECONDS = 300
 @dataclass
 class Tools:
     mainstem: Path
-    nats_server: Path
-    nats: Path
-    kafka: Path
-    rabbitmq: Path
-    perf_test: Path
+    # The program whose `bench` command generates the load, if it is another than the broker's.
+    generator: Path | None = None
+    flashmq: Path | None = None
+
+
+@dataclass
+class LogBytes:
+    """What Mainstem's nodes have written to disk, and the size of the entries that they have appended."""
+
+    written: float
+    appended: float
+
+
+@cache
+def installed(name: str) -> Path:
+    """Returns the path of a program of benches/peers.mk, which installs it on first use."""
+    command = ["make", "--silent", "--no-print-directory", f"peer-{name}"]
+    done = subprocess.run(command, cwd=BENCHES.parent, check=True, stdout=subprocess.PIPE, text=True)
+    return Path(done.stdout.splitlines()[-1])
 
 
 class Broker:
@@ -103,8 +118,7 @@ class Broker:
         fields = [Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split() for pid in self.pids]
         return sum(int(of[11]) + int(of[12]) for of in fields) / os.sysconf("SC_CLK_TCK")
 
-    def log_bytes(self) -> tuple[float, float]:
-        """The bytes that Mainstem's nodes have written to disk, and those of the entries that they have appended."""
+    def log_bytes(self) -> LogBytes:
         metrics = ""
         for ports in self.ports:
             with closing(HTTPConnection(HOST, ports["admin"], timeout=START_SECONDS)) as connection:
@@ -114,7 +128,7 @@ class Broker:
             sum(map(float, re.findall(rf"^mainstem_log_{kind}_bytes_total\S* (\S+)", metrics, re.MULTILINE)))
             for kind in ("written", "appended")
         )
-        return written, appended
+        return LogBytes(written, appended)
 
 
 Start = Callable[[Broker], None]
@@ -152,7 +166,7 @@ def nats_server(broker: Broker, sync: str = "2m") -> None:
         options = ["-c", file, "-n", f"n{node}", "-a", HOST, "-p", ports["nats"], "-m", ports["admin"]]
         if broker.nodes > 1:
             options += ["--cluster_name", "bench", "--cluster", routes.split(",")[node], "--routes", routes]
-        broker.pids.append(broker.spawn(broker.tools.nats_server, *options))
+        broker.pids.append(broker.spawn(installed("nats-server"), *options))
     for ports in broker.ports:
         broker.await_port(ports["admin"], health=True)
 
@@ -167,12 +181,12 @@ def mosquitto(broker: Broker) -> None:
         f"listener {ports['mqtt']} {HOST}",
         f"listener {ports['mqtt-tls']} {HOST}\ncertfile {broker.cert}\nkeyfile {broker.key}",
     )
-    broker.pids.append(broker.spawn("mosquitto", "-c", file))
+    broker.pids.append(broker.spawn(installed("mosquitto"), "-c", file))
     broker.await_port(ports["mqtt-tls"])
 
 
 def rabbitmq(broker: Broker) -> None:
-    prefix, epmd = broker.tools.rabbitmq, broker.reserve_port()
+    prefix, epmd = installed("rabbitmq"), broker.reserve_port()
     broker.spawn(prefix / "bin/epmd", "-address", HOST, "-port", epmd)
     peers = [
         f"cluster_formation.classic_config.nodes.{n} = bench{of['amqp']}@localhost" for n, of in enumerate(broker.ports)
@@ -209,7 +223,7 @@ def kafka(broker: Broker, is_synced: bool = False) -> None:
             *(["log.flush.interval.messages=1"] if is_synced else []),
         ]
         broker.pids.append(
-            broker.spawn(BENCHES / "kafka/start", broker.tools.kafka, ports["kafka"], keystore.parent, *settings)
+            broker.spawn(BENCHES / "kafka/start", installed("kafka"), ports["kafka"], keystore.parent, *settings)
         )
     for ports in broker.ports:
         broker.await_port(ports["kafka"])

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 
-from brokers import HOST, Broker
+from brokers import HOST, Broker, installed
 from confluent_kafka import Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic, OffsetSpec
 
@@ -55,7 +55,8 @@ def bench(arguments: str, tls: bool = False) -> Load:
         if "--stored" not in words or protocol == "kafka":
             options.append(f"--duration={int(seconds * 1000)}ms")
         url = urls.split(",")[0] if protocol == "kafka" else urls
-        report = json.loads(output(broker.tools.mainstem, "bench", *words, "--json", "--url", url, *options))
+        generator = broker.tools.generator or broker.tools.mainstem
+        report = json.loads(output(generator, "bench", *words, "--json", "--url", url, *options))
         if report["lost"] or report.get("refused"):
             raise RuntimeError(f"messages were lost or refused: {report}")
         sample = Sample(report["per_second"], cpu_us=report["broker"]["cpu_ns_each"] / 1e3)
@@ -67,7 +68,7 @@ def bench(arguments: str, tls: bool = False) -> Load:
 
 
 def nats_bench(broker: Broker, seconds: float) -> Sample:
-    nats = [broker.tools.nats, "--no-context", "--server", broker.addresses("nats")]
+    nats = [installed("nats"), "--no-context", "--server", broker.addresses("nats")]
     count, before = int(seconds * 150_000), broker.cpu_seconds()
     work = "bench js pub async own --create --stream own --clients 4 --size 128 --no-progress"
     text = output(*nats, *work.split(), "--msgs", count)
@@ -98,7 +99,7 @@ def perf_test(broker: Broker, seconds: float) -> Sample:
     work = "com.rabbitmq.perf.PerfTest --quorum-queue -u own -s 1024 --confirm 500 --qos 500 --multi-ack-every 100"
     options = ["--uris", broker.addresses("amqp", "amqp://guest:guest@"), "--time", max(3, int(seconds * 5))]
     rates = numbers(
-        r"received: (\d+) msg/s", output("java", "-cp", broker.tools.perf_test / "*", *work.split(), *options)
+        r"received: (\d+) msg/s", output("java", "-cp", installed("perf-test") / "*", *work.split(), *options)
     )
     return Sample(statistics.mean(rates[len(rates) // 2 :]))
 
@@ -126,7 +127,7 @@ def producer_performance(broker: Broker, seconds: float, tls: bool = False, assu
     with topic(broker) as name:
         before = broker.cpu_seconds()
         text = output(
-            *("java", "-Xmx512M", "-cp", broker.tools.kafka / "*", "org.apache.kafka.tools.ProducerPerformance"),
+            *("java", "-Xmx512M", "-cp", installed("kafka") / "*", "org.apache.kafka.tools.ProducerPerformance"),
             *("--bootstrap-server", broker.addresses("kafka-tls" if tls else "kafka"), "--topic", name),
             *(
                 "--num-records",
@@ -184,7 +185,7 @@ def share_consumer_performance(broker: Broker, seconds: float, members: int) -> 
     settings = ConfigResource("group", group, incremental_configs=[earliest])
     admin.incremental_alter_configs([settings])[settings].result()
     command = [
-        *("java", "-Xmx512M", "-cp", broker.tools.kafka / "*", "org.apache.kafka.tools.ShareConsumerPerformance"),
+        *("java", "-Xmx512M", "-cp", installed("kafka") / "*", "org.apache.kafka.tools.ShareConsumerPerformance"),
         *("--bootstrap-server", broker.addresses("kafka"), "--topic", SHARED_TOPIC, "--group", group),
         *("--threads", members, "--num-records", count, "--timeout", TIMEOUT * 1000),
         # Members share a line at times. Without a date, the next one's text does not begin with a digit.

@@ -1,4 +1,4 @@
-"""Measures Mainstem beside its peers for docs/reference/benchmarks.md."""
+"""Measures Mainstem beside its peers, or beside another build of itself. See benches/README.md."""
 
 import argparse
 import json
@@ -8,7 +8,7 @@ import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack
-from dataclasses import asdict, fields
+from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
 
@@ -54,10 +54,10 @@ def run_each(row: Row, both: dict[str, Broker], seconds: float, samples: page.Re
         samples[name].append(asdict(row.load(broker, seconds)))
 
 
-def alternate(row: Row, both: dict[str, Broker], scale: float) -> page.Results:
+def alternate(row: Row, both: dict[str, Broker], scale: float, runs: int | None) -> page.Results:
     samples: page.Results = {name: [] for name in both}
-    end = time.monotonic() + (len(both) * LONG_SECONDS * scale if row.is_long else 0)
-    while len(samples["peer"]) < row.runs * scale or time.monotonic() < end:
+    end = time.monotonic() + (len(both) * LONG_SECONDS * scale if row.is_long and not runs else 0)
+    while len(samples["peer"]) < (runs or row.runs * scale) or time.monotonic() < end:
         run_each(row, both, SECONDS * scale, samples)
     return samples
 
@@ -75,70 +75,97 @@ def sustain(row: Row, both: dict[str, Broker], scale: float, runs: int) -> page.
     return {name: of_broker[-runs:] for name, of_broker in samples.items()}
 
 
-def compare(tools: Tools, part: Part, rows: list[Row], scale: float, runs: int) -> Iterator[tuple[str, object]]:
+def compare(tools: Tools, part: Part, rows: list[Row], options: argparse.Namespace) -> Iterator[tuple[str, object]]:
+    scale, baseline = options.scale, options.baseline
     with ExitStack() as stack:
         stack.enter_context(temporary_files_on(part.disk))
-        disk = disk_rate(scale)
-        ours, peer = (stack.enter_context(running(tools, start, part.nodes)) for start in (part.ours, part.peer))
+        # Only the published tables use the disk's rate.
+        disk = disk_rate(scale) if options.results else 0
+        ours = stack.enter_context(running(tools, part.ours, part.nodes))
+        of_peer = replace(tools, mainstem=baseline, generator=tools.mainstem) if baseline else tools
+        peer = stack.enter_context(running(of_peer, part.ours if baseline else part.peer, part.nodes))
+        both = {"mainstem": ours, "peer": peer}
         for row in rows:
-            if row.is_warmed:
+            if row.is_warmed and not baseline:
                 warm_up(row, peer, scale)
-            before = ours.log_bytes()
-            both = {"mainstem": ours, "peer": peer}
-            samples = sustain(row, both, scale, runs) if part.table == SUSTAINED else alternate(row, both, scale)
+            writers = {"written": ours} | ({"peer_written": peer} if baseline else {})
+            before = {key: broker.log_bytes() for key, broker in writers.items()}
+            if part.table == SUSTAINED:
+                samples = sustain(row, both, scale, options.runs or RUNS)
+            else:
+                samples = alternate(row, both, scale, options.runs)
             for name, of_broker in samples.items():
                 print(f"{row.title}: {name}:", *(page.rounded(sample[row.figure]) for sample in of_broker))
-            if theirs := page.median(samples["peer"], row.figure):
-                print(f"{row.title}: ratio: {page.median(samples['mainstem'], row.figure) / theirs:.2f}")
-            written, appended = (now - then for now, then in zip(ours.log_bytes(), before, strict=True))
-            yield row.title, samples | {"disk": disk, "written": written / max(appended, 1)}
+            for key, then in before.items():
+                now = writers[key].log_bytes()
+                appended = now.appended - then.appended
+                samples[key] = (now.written - then.written) / appended if appended else 0
+            yield row.title, samples | {"disk": disk}
 
 
 def measure(tools: Tools, name: str, options: argparse.Namespace) -> Iterator[tuple[str, object]]:
+    def is_chosen(title: str) -> bool:
+        return any(text in title for text in options.rows)
+
     if name == "scaling":
-        for title in (title for title in SCALING if options.rows in title):
+        for title in filter(is_chosen, SCALING):
             with running(tools, partial(mainstem, MAINSTEM_LIMITS_CORES="16"), 1) as broker:
                 yield title, profiles.threads(broker, SCALING[title], 2 * SECONDS * options.scale)
         return
     part = PARTS[name]
-    rows = [row for row in part.rows if options.rows in row.title]
+    rows = [row for row in part.rows if is_chosen(row.title)]
     if not rows:
         return
     if not options.profile:
-        yield from compare(tools, part, rows, options.scale, options.runs)
+        yield from compare(tools, part, rows, options)
         return
-    with running(tools, mainstem, part.nodes) as broker:
+    with temporary_files_on(part.disk), running(tools, part.ours, part.nodes) as broker:
         for row in rows:
             print(f"\n{row.title}\n{profiles.functions(broker, row.load, SECONDS * options.scale)}")
 
 
+def program(text: str) -> Path:
+    if not os.access(text, os.X_OK):
+        raise argparse.ArgumentTypeError(f"{text} is not a program")
+    return Path(text).absolute()
+
+
 def main() -> None:
     parser, names = argparse.ArgumentParser(description=__doc__), [*PARTS, "scaling"]
-    for field in fields(Tools):
-        parser.add_argument(field.name, type=Path)
-    parser.add_argument("--results", type=Path, required=True, help="JSON file that collects every run")
-    parser.add_argument("--parts", nargs="*", choices=names, default=names)
-    parser.add_argument("--rows", default="", help="only rows whose title contains this text")
+    parser.add_argument("mainstem", type=program, help="the broker to measure, which also generates all load")
+    parser.add_argument("--baseline", type=program, help="another Mainstem, which takes the place of every peer")
+    parser.add_argument("--parts", nargs="*", choices=names, default=names, metavar="PART", help=", ".join(names))
+    parser.add_argument("--rows", nargs="+", default=[""], help="only rows whose title contains one of these texts")
     parser.add_argument("--scale", type=float, default=1, help="multiplies durations, counts and runs")
-    parser.add_argument("--runs", type=int, choices=range(1, 10), default=RUNS, help="steady runs of a sustained row")
+    parser.add_argument("--runs", type=int, choices=range(1, 10), help="runs of each broker, in place of the row's own")
     parser.add_argument("--profile", action="store_true", help="print a profile of each row instead")
-    parser.add_argument("--write", action="store_true", help="update the page from the collected results")
+    parser.add_argument("--results", type=Path, help="JSON file that collects every run; unused with --baseline")
+    parser.add_argument("--write", action="store_true", help="update the manual from the collected results")
     options = parser.parse_args()
-    tools = Tools(*(getattr(options, field.name).resolve() for field in fields(Tools)))
-    results = json.loads(options.results.read_text()) if options.results.exists() else {}
+    if options.baseline:
+        options.results = None
+        options.parts = [name for name in options.parts if name != "scaling"]
+    if options.write and not options.results:
+        parser.error("--write needs --results, and no --baseline")
+    tools = Tools(options.mainstem)
+    earlier = json.loads(options.results.read_text()) if options.results and options.results.exists() else {}
+    results: page.Results = {}
     failed = []
     for name in options.parts:
         try:
             for title, result in measure(tools, name, options):
                 results[title] = result
-                options.results.write_text(json.dumps(results, indent=1))
+                if options.results:
+                    options.results.write_text(json.dumps(earlier | results, indent=1))
         except (RuntimeError, OSError, subprocess.SubprocessError) as error:
             print(f"{name} failed: {error}")
             failed.append(name)
+    if results.keys() - SCALING.keys():
+        print(f"\n{page.summary(results, 'baseline' if options.baseline else 'peer')}")
     if failed:
         raise SystemExit(f"failed: {' '.join(failed)}")
     if options.write:
-        page.update(results)
+        page.update(earlier | results)
 
 
 if __name__ == "__main__":

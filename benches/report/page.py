@@ -91,6 +91,20 @@ def sustained(results: Results) -> str:
     return table(["Load", "Messages/s", "Ratio", "Peer's range", "p99, ms", "p99.9, ms", "CPU, us", "Written"], rows)
 
 
+def summary(results: Results, other: str) -> str:
+    """One aligned line for each measured row. Pairs are Mainstem / `other`."""
+    lines = [[f"Mainstem / {other}", "Figure", "Medians", "Ratio", "p99, ms", "CPU, us", "Written"]]
+    for row in (row for part in PARTS.values() for row in part.rows):
+        if result := results.get(row.title):
+            ours, theirs = (median(result[broker], row.figure) for broker in ("mainstem", "peer"))
+            pairs = [pair(result, key) for key in ("p99_ms", "cpu_us")]
+            written = " / ".join(f"{result[key]:.2f}" for key in ("written", "peer_written") if result.get(key))
+            ratio = f"{ours / theirs:.2f}" if theirs else ""
+            lines.append([row.title, row.figure, pair(result, row.figure), ratio, *pairs, written])
+    widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
+    return "\n".join("  ".join(map(str.ljust, line, widths, strict=True)).rstrip() for line in lines)
+
+
 def scaling(results: Results) -> str:
     rows = []
     for title in SCALING:

@@ -141,7 +141,7 @@ PARTS = {
         1,
         [
             Row("QoS 0, 1:1", bench("mqtt pubsub")),
-            Row("QoS 1, 1:1", bench(QOS_1)),
+            Row("QoS 1, one pair, 100 in flight", bench(f"{QOS_1} --window 100")),
             Row("QoS 1, 1:1, TLS", bench(QOS_1, tls=True)),
             Row("QoS 1, 16:16", bench(f"{QOS_1} 16:16")),
             Row("QoS 1, 1:100", bench(f"{QOS_1} 1:100")),

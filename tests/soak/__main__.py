@@ -104,8 +104,7 @@ def main() -> None:
     arguments.report.mkdir(parents=True, exist_ok=True)
     # The nodes have their own sessions, so only unwinding stops them.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
-    no_peer = Path()
-    tools = Tools(arguments.binary.resolve(), no_peer, no_peer, no_peer, no_peer, no_peer)
+    tools = Tools(arguments.binary.resolve())
     with running(tools, lambda nodes: mainstem(nodes, **SMALL_CACHES), NODES) as broker:
         broker.stack.callback(shutil.copy, broker.directory / "log", arguments.report / "nodes.log")
         churn.prepare(broker.ports[0])
