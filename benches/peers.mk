@@ -7,14 +7,6 @@ $(NATS_SERVER):
 	@.ci/need go
 	GOBIN=$(@D) go install github.com/nats-io/nats-server/v2@$(NATS_SERVER_VERSION)
 
-RMQTTD := $(CACHE)/rmqttd/0.24.0
-
-# rmqttd includes all its plugins, and takes longer to build than Mainstem.
-$(RMQTTD)/bin/rmqttd:
-	@.ci/need cargo cc c++ protoc
-	cargo install --locked --target-dir $(RMQTTD)/target --root $(RMQTTD) rmqttd@$(notdir $(RMQTTD))
-	@rm -r $(RMQTTD)/target
-
 RABBITMQ := $(CACHE)/rabbitmq/4.2.5
 
 $(RABBITMQ)/installed:

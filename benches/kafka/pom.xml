@@ -1,5 +1,5 @@
 <project xmlns="http://maven.apache.org/POM/4.0.0">
-  <!-- Kafka and its tools; `make bench-kafka` and `make test-kafka-tools` copy them into the cache. -->
+  <!-- Kafka and its tools; `make bench-report` and `make test-kafka-tools` copy them into the cache. -->
   <modelVersion>4.0.0</modelVersion>
   <groupId>mainstem</groupId>
   <artifactId>kafka</artifactId>

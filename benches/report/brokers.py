@@ -118,6 +118,10 @@ class Broker:
         fields = [Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split() for pid in self.pids]
         return sum(int(of[11]) + int(of[12]) for of in fields) / os.sysconf("SC_CLK_TCK")
 
+    def resident_kib(self) -> float:
+        pages = sum(int(Path(f"/proc/{pid}/statm").read_text().split()[1]) for pid in self.pids)
+        return pages * os.sysconf("SC_PAGE_SIZE") / 1024
+
     def log_bytes(self) -> LogBytes:
         metrics = ""
         for ports in self.ports:
@@ -159,14 +163,32 @@ def mainstem(broker: Broker, **variables: str) -> None:
         broker.await_port(ports["admin"], health=True)
 
 
-def nats_server(broker: Broker, sync: str = "2m") -> None:
+def accounts(_broker: Broker, _node: int) -> str:
+    return (BENCHES / "report/accounts.conf").read_text()
+
+
+def hub_and_leaf(broker: Broker, node: int) -> str:
+    """Node 0 is the hub. Without compression, nats-server is fastest on loopback."""
+    hub = f"{HOST}:{broker.ports[0]['leaf']}"
+    if node == 0:
+        return f'leafnodes {{ listen: "{hub}", compression: off }}'
+    return f'leafnodes {{ remotes: [{{url: "nats-leaf://{hub}", compression: off}}] }}'
+
+
+def nats_server(
+    broker: Broker, sync: str = "2m", config: Callable[[Broker, int], str] | None = None, is_mainstem: bool = False
+) -> None:
+    """`config` gives a node's whole configuration, in place of JetStream and a cluster."""
+    program = broker.directory / "nats-server"
+    program.symlink_to(broker.tools.mainstem if is_mainstem else installed("nats-server"))
     routes = broker.addresses("cluster", "nats://")
     for node, ports in enumerate(broker.ports):
-        file = broker.write(f"{node}.conf", f'jetstream {{ store_dir: n{node}, sync_interval: "{sync}" }}')
+        text = config(broker, node) if config else f'jetstream {{ store_dir: n{node}, sync_interval: "{sync}" }}'
+        file = broker.write(f"{node}.conf", text)
         options = ["-c", file, "-n", f"n{node}", "-a", HOST, "-p", ports["nats"], "-m", ports["admin"]]
-        if broker.nodes > 1:
+        if broker.nodes > 1 and not config:
             options += ["--cluster_name", "bench", "--cluster", routes.split(",")[node], "--routes", routes]
-        broker.pids.append(broker.spawn(installed("nats-server"), *options))
+        broker.pids.append(broker.spawn(program, *options))
     for ports in broker.ports:
         broker.await_port(ports["admin"], health=True)
 
@@ -185,6 +207,18 @@ def mosquitto(broker: Broker) -> None:
     broker.await_port(ports["mqtt-tls"])
 
 
+def flashmq(broker: Broker) -> None:
+    """One node, whose limits are high enough to drop no message."""
+    file = broker.write(
+        "flashmq.conf",
+        "allow_anonymous true\nmax_qos_msg_pending_per_client 65535\nmax_qos_bytes_pending_per_client 67108864",
+        f"listen {{\nprotocol mqtt\ninet_protocol ip4\ninet4_bind_address {HOST}\nport {broker.ports[0]['mqtt']}",
+        "tcp_nodelay true\n}",
+    )
+    broker.pids.append(broker.spawn(broker.tools.flashmq, "--config-file", file))
+    broker.await_port(broker.ports[0]["mqtt"])
+
+
 def rabbitmq(broker: Broker) -> None:
     prefix, epmd = installed("rabbitmq"), broker.reserve_port()
     broker.spawn(prefix / "bin/epmd", "-address", HOST, "-port", epmd)
@@ -200,7 +234,7 @@ def rabbitmq(broker: Broker) -> None:
             f"ssl_options.certfile = {broker.cert}",
             f"ssl_options.keyfile = {broker.key}",
         ]
-        command = [BENCHES / "rabbitmq", prefix, ports["amqp"], file.parent, "quorum", *tls, *peers]
+        command = [BENCHES / "rabbitmq", prefix, ports["amqp"], file.parent, *tls, *peers]
         broker.pids.append(broker.spawn(*command, ERL_EPMD_PORT=str(epmd), RABBITMQ_DIST_PORT=str(ports["cluster"])))
     for ports in broker.ports:
         broker.await_port(ports["amqp-tls"])

@@ -1,4 +1,4 @@
-"""File systems on loop devices, with or without a cap on their write rate. Needs root."""
+"""File systems on loop devices, with or without a cap on their write rate and their read rate. Needs root."""
 
 import os
 import subprocess
@@ -11,7 +11,7 @@ from pathlib import Path
 SIZE = 24 << 30
 FORMAT = {"ext4": "mkfs.ext4 -q -E lazy_itable_init=0,lazy_journal_init=0,nodiscard -N 65536", "xfs": "mkfs.xfs -q -K"}
 # In cgroup v1, only a rule of the root covers the kernel's writeback. It applies to the one device that it names.
-THROTTLE = Path("/sys/fs/cgroup/blkio/blkio.throttle.write_bps_device")
+THROTTLES = [Path(f"/sys/fs/cgroup/blkio/blkio.throttle.{kind}_bps_device") for kind in ("write", "read")]
 
 
 @dataclass
@@ -41,8 +41,9 @@ def temporary_files_on(disk: Disk | None) -> Iterator[None]:
             if disk.bytes_per_second:
                 number = os.stat(device).st_rdev
                 name = f"{os.major(number)}:{os.minor(number)}"
-                THROTTLE.write_text(f"{name} {disk.bytes_per_second}")
-                stack.callback(THROTTLE.write_text, f"{name} 0")
+                for throttle in THROTTLES:
+                    throttle.write_text(f"{name} {disk.bytes_per_second}")
+                    stack.callback(throttle.write_text, f"{name} 0")
             stack.callback(setattr, tempfile, "tempdir", tempfile.tempdir)
             tempfile.tempdir = str(root)
         yield

@@ -26,6 +26,10 @@ class Sample:
     p99_ms: float | None = None
     cpu_us: float | None = None
     p999_ms: float | None = None
+    # The growth of resident memory, over all nodes, for each idle connection, stream, queue or partition.
+    kib_each: float | None = None
+    # The longest time between two acknowledgements during a failover.
+    gap_ms: float | None = None
 
 
 # The number is a duration in seconds; tools that need a message count scale it.
@@ -45,23 +49,45 @@ def numbers(pattern: str, text: str) -> list[float]:
     raise RuntimeError(f"unexpected output: {text[-1000:]}")
 
 
-def bench(arguments: str, tls: bool = False) -> Load:
+@dataclass
+class Sides:
+    """Where the senders and the receivers of a NATS load connect: a node's index, and a login that ends with `@`."""
+
+    sender_node: int = 0
+    receiver_node: int = 0
+    sender_login: str = ""
+    receiver_login: str = ""
+
+
+def bench(arguments: str, tls: bool = False, sides: Sides | None = None) -> Load:
     words = arguments.split()
     protocol = words[0] if words[0] in ("mqtt", "amqp", "kafka") else "nats"
 
     def run(broker: Broker, seconds: float) -> Sample:
         urls = broker.addresses(broker.tunnel(protocol) if tls else protocol, f"{protocol}://")
         options = [f"--server-pid={pid}" for pid in broker.pids]
-        if "--stored" not in words or protocol == "kafka":
+        if "--duration" not in words and ("--stored" not in words or protocol == "kafka"):
             options.append(f"--duration={int(seconds * 1000)}ms")
         url = urls.split(",")[0] if protocol == "kafka" else urls
-        generator = broker.tools.generator or broker.tools.mainstem
-        report = json.loads(output(generator, "bench", *words, "--json", "--url", url, *options))
+        if sides:
+            nodes = broker.addresses("nats").split(",")
+            url = f"nats://{sides.receiver_login}{nodes[sides.receiver_node]}"
+            options.append(f"--sender-url=nats://{sides.sender_login}{nodes[sides.sender_node]}")
+        before = broker.resident_kib()
+        report = json.loads(
+            output(broker.tools.generator or broker.tools.mainstem, "bench", *words, "--json", "--url", url, *options)
+        )
         if report["lost"] or report.get("refused"):
             raise RuntimeError(f"messages were lost or refused: {report}")
+        if gap := report.get("gap"):
+            return Sample(report["per_second"], gap_ms=gap["longest_ns"] / 1e6)
         sample = Sample(report["per_second"], cpu_us=report["broker"]["cpu_ns_each"] / 1e3)
         if latency := report.get("latency"):
             sample.p99_ms, sample.p999_ms = latency["p99_ns"] / 1e6, latency["p999_ns"] / 1e6
+        if idle := report.get("idle"):
+            sample.kib_each = idle["resident_bytes_each"] / 1024
+        elif report["unit"] == "stream":
+            sample.kib_each = (report["broker"]["resident_bytes"] / 1024 - before) / report["count"]
         return sample
 
     return run
@@ -104,18 +130,31 @@ def perf_test(broker: Broker, seconds: float) -> Sample:
     return Sample(statistics.mean(rates[len(rates) // 2 :]))
 
 
+def kafka_admin(broker: Broker) -> AdminClient:
+    return AdminClient({"bootstrap.servers": broker.addresses("kafka"), "log_level": 3})
+
+
 @contextmanager
-def topic(broker: Broker) -> Iterator[str]:
-    name, admin = f"t{time.time_ns()}", AdminClient({"bootstrap.servers": broker.addresses("kafka"), "log_level": 3})
-    admin.create_topics([NewTopic(name, 12, broker.nodes)])[name].result()
+def topic(broker: Broker, count: int = 12) -> Iterator[str]:
+    """A topic of `count` partitions."""
+    name, admin = f"t{time.time_ns()}", kafka_admin(broker)
+    admin.create_topics([NewTopic(name, count, broker.nodes)])[name].result()
     # If a partition rejects the first batch because it is still opening, Java's producer stalls for two minutes.
-    partitions = {TopicPartition(name, partition): OffsetSpec.latest() for partition in range(12)}
+    partitions = {TopicPartition(name, partition): OffsetSpec.latest() for partition in range(count)}
     for _ in range(TIMEOUT):
         if not any(future.exception() for future in admin.list_offsets(partitions).values()):
             break
         time.sleep(0.2)
     yield name
     admin.delete_topics([name])[name].result()
+
+
+def idle_partitions(broker: Broker, seconds: float) -> Sample:
+    # Kafka refuses to create 10,000 partitions at once.
+    count, before = 9_999, broker.resident_kib()
+    with topic(broker, count):
+        time.sleep(seconds)
+        return Sample(0, kib_each=(broker.resident_kib() - before) / count)
 
 
 def producer_performance(broker: Broker, seconds: float, tls: bool = False, assumed_rate: float = 300_000) -> Sample:
@@ -176,7 +215,7 @@ def share_consumer_performance(broker: Broker, seconds: float, members: int) -> 
     from its progress lines instead, once every member has records and half of all are consumed.
     """
     count, group = int(seconds * 500_000), f"g{time.time_ns()}"
-    admin = AdminClient({"bootstrap.servers": broker.addresses("kafka"), "log_level": 3})
+    admin = kafka_admin(broker)
     if SHARED_TOPIC not in admin.list_topics(timeout=TIMEOUT).topics:
         admin.create_topics([NewTopic(SHARED_TOPIC, 1, broker.nodes)])[SHARED_TOPIC].result()
         fill_shared_topic(broker, count)

@@ -3,6 +3,7 @@
 import argparse
 import json
 import os
+import resource
 import subprocess
 import tempfile
 import time
@@ -14,7 +15,7 @@ from pathlib import Path
 
 import page
 import profiles
-from brokers import Broker, Tools, mainstem, running
+from brokers import Broker, Tools, flashmq, mainstem, running
 from disks import temporary_files_on
 from rows import PARTS, RUNS, SCALING, SUSTAINED, Part, Row
 
@@ -88,6 +89,11 @@ def compare(tools: Tools, part: Part, rows: list[Row], options: argparse.Namespa
         for row in rows:
             if row.is_warmed and not baseline:
                 warm_up(row, peer, scale)
+            if row.is_single:
+                once: page.Results = {name: [] for name in both}
+                run_each(row, both, SECONDS * scale, once)
+                yield row.title, once
+                continue
             writers = {"written": ours} | ({"peer_written": peer} if baseline else {})
             before = {key: broker.log_bytes() for key, broker in writers.items()}
             if part.table == SUSTAINED:
@@ -116,8 +122,13 @@ def measure(tools: Tools, name: str, options: argparse.Namespace) -> Iterator[tu
     rows = [row for row in part.rows if is_chosen(row.title)]
     if not rows:
         return
+    if part.peer is flashmq and not (tools.flashmq or options.baseline or options.profile):
+        print(f"{name}: its rows are left out, because --flashmq is not given")
+        return
     if not options.profile:
-        yield from compare(tools, part, rows, options)
+        shared = [row for row in rows if not row.is_single]
+        for group in filter(None, [shared, *([row] for row in rows if row.is_single)]):
+            yield from compare(tools, part, group, options)
         return
     with temporary_files_on(part.disk), running(tools, part.ours, part.nodes) as broker:
         for row in rows:
@@ -134,6 +145,7 @@ def main() -> None:
     parser, names = argparse.ArgumentParser(description=__doc__), [*PARTS, "scaling"]
     parser.add_argument("mainstem", type=program, help="the broker to measure, which also generates all load")
     parser.add_argument("--baseline", type=program, help="another Mainstem, which takes the place of every peer")
+    parser.add_argument("--flashmq", type=program, help="the peer of the part flashmq")
     parser.add_argument("--parts", nargs="*", choices=names, default=names, metavar="PART", help=", ".join(names))
     parser.add_argument("--rows", nargs="+", default=[""], help="only rows whose title contains one of these texts")
     parser.add_argument("--scale", type=float, default=1, help="multiplies durations, counts and runs")
@@ -147,7 +159,10 @@ def main() -> None:
         options.parts = [name for name in options.parts if name != "scaling"]
     if options.write and not options.results:
         parser.error("--write needs --results, and no --baseline")
-    tools = Tools(options.mainstem)
+    # Mosquitto does not raise its own limit.
+    _, files = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files, files))
+    tools = Tools(options.mainstem, flashmq=options.flashmq)
     earlier = json.loads(options.results.read_text()) if options.results and options.results.exists() else {}
     results: page.Results = {}
     failed = []

@@ -1,4 +1,4 @@
-"""Writes results into each of `PAGES`: the table after each `<!-- results: NAME -->`, and a chart."""
+"""Writes results into `PAGE`: the table after each `<!-- results: NAME -->`, and a chart."""
 
 import math
 import re
@@ -11,10 +11,10 @@ from brokers import BENCHES
 from rows import PARTS, SCALING, SUSTAINED
 
 DOCS = BENCHES.parent / "docs"
-PAGES = [DOCS / "reference/benchmarks.md", BENCHES / "README.md"]
+PAGE = DOCS / "reference/benchmarks.md"
 PEERS = {"nats": "nats-server", "mqtt": "Mosquitto", "amqp": "RabbitMQ", "kafka": "Kafka"}
 # The peers of tables without a chart.
-OTHER_PEERS = {"share": "Kafka", "blobs": "WAL only"}
+OTHER_PEERS = {"share": "Kafka"}
 Results = dict[str, Any]
 
 
@@ -61,12 +61,12 @@ def comparison(name: str, results: Results) -> str:
         result = results[row.title]
         both = result["mainstem"], result["peer"]
         ours, theirs = (median(samples, "rate") for samples in both)
-        if not row.has_fixed_rate:
+        if row.figure == "rate":
             ratios[row.title] = ours / theirs
         pairs = [pair(result, key) for key in ("p99_ms", "cpu_us")]
         disk = ours * row.stored_kib * 1024 * result["written"] / result["disk"]
         writes = [f"{result['written']:.2f}", f"{disk:.0%}"] if disk else ["", ""]
-        ratio = "" if row.has_fixed_rate else f"{ours / theirs:.2f}"
+        ratio = f"{ours / theirs:.2f}" if row.figure == "rate" else ""
         rows.append([row.title, rounded(ours), rounded(theirs), ratio, *pairs, *writes])
     if name in PEERS:
         (DOCS / f"images/benchmark-{name}.svg").write_text(chart(PEERS[name], ratios))
@@ -97,7 +97,7 @@ def summary(results: Results, other: str) -> str:
     for row in (row for part in PARTS.values() for row in part.rows):
         if result := results.get(row.title):
             ours, theirs = (median(result[broker], row.figure) for broker in ("mainstem", "peer"))
-            pairs = [pair(result, key) for key in ("p99_ms", "cpu_us")]
+            pairs = ["" if row.is_single else pair(result, key) for key in ("p99_ms", "cpu_us")]
             written = " / ".join(f"{result[key]:.2f}" for key in ("written", "peer_written") if result.get(key))
             ratio = f"{ours / theirs:.2f}" if theirs else ""
             lines.append([row.title, row.figure, pair(result, row.figure), ratio, *pairs, written])
@@ -125,5 +125,4 @@ def update(results: Results) -> None:
             print(f"the {marker[2]} table stays as it is: no result for {title}")
             return marker[0]
 
-    for page in PAGES:
-        page.write_text(re.sub(r"(<!-- results: (\w+) -->\n+)(?:\|.*\n)*", replace, page.read_text()))
+    PAGE.write_text(re.sub(r"(<!-- results: (\w+) -->\n+)(?:\|.*\n)*", replace, PAGE.read_text()))

@@ -1,12 +1,14 @@
 """What is measured against which peer."""
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
 import brokers
 import loads
 from disks import Disk
-from loads import Load, bench
+from lag import lagging_consumer
+from loads import Load, Sides, bench
 
 RUNS = 3
 
@@ -21,20 +23,18 @@ class Row:
     is_warmed: bool = False
     # Measure each broker for half a minute.
     is_long: bool = False
-    # Only the latency and the CPU time can differ.
-    has_fixed_rate: bool = False
+    # The field of a sample by which the brokers are compared.
+    figure: str = "rate"
     # The least number of runs on each broker.
     runs: int = RUNS
-
-    @property
-    def figure(self) -> str:
-        """The field of a sample by which the brokers are compared."""
-        return "p99_ms" if self.has_fixed_rate else "rate"
+    # The load changes a broker for good, so it runs once, on new brokers.
+    is_single: bool = False
 
 
 @dataclass
 class Part:
-    table: str
+    # The table of the manual that shows these rows, if any.
+    table: str | None
     peer: brokers.Start
     nodes: int
     rows: list[Row]
@@ -47,6 +47,9 @@ LARGE = "store --publishers 16 --outstanding 100 --size 1KiB"
 SYNCHRONOUS = "store --publishers 100 --outstanding 1"
 QOS_1 = "mqtt pubsub --qos 1"
 QUEUES = "amqp queues --queue-type quorum"
+IMPORT = Sides(sender_login="sender:sender@", receiver_login="receiver:receiver@")
+TO_HUB = Sides(sender_node=1)
+TO_LEAF = Sides(receiver_node=1)
 CAPPED = Disk("ext4", 125_000_000)
 # The table whose runs are long enough to include flushes, deletions and the peer's garbage collection.
 SUSTAINED = "sustained"
@@ -61,7 +64,7 @@ def share_group(title: str, members: int) -> Row:
 
 
 def latency(rate: int, suffix: str = "") -> Row:
-    return Row(f"End to end at {rate:,}/s{suffix}", bench(f"kafka latency --rate {rate}"), has_fixed_rate=True)
+    return Row(f"End to end at {rate:,}/s{suffix}", bench(f"kafka latency --rate {rate}"), figure="p99_ms")
 
 
 def sustained(suffix: str, disk: Disk | None) -> dict[str, Part]:
@@ -72,7 +75,7 @@ def sustained(suffix: str, disk: Disk | None) -> dict[str, Part]:
         Row(f"Kafka: produce to 1 partition{on_disk}", bench("kafka produce"), 1, is_warmed=True),
         Row(f"Kafka: consume 1 partition{on_disk}", bench("kafka consume --stored 1000000"), is_warmed=True),
         Row(f"Kafka: consume 12 partitions{on_disk}", bench("kafka consume 12 --stored 1000000"), is_warmed=True),
-        Row(f"Kafka: end to end at 40,000/s{on_disk}", bench("kafka latency --rate 40000"), 1, has_fixed_rate=True),
+        Row(f"Kafka: end to end at 40,000/s{on_disk}", bench("kafka latency --rate 40000"), 1, figure="p99_ms"),
     ]
     nats = [Row(f"NATS: KV put, 16 clients{on_disk}", bench("put --clients 16"))]
     if not disk:
@@ -85,17 +88,23 @@ def sustained(suffix: str, disk: Disk | None) -> dict[str, Part]:
     }
 
 
-def blobs(name: str, disk: Disk | None) -> Part:
-    """Every commit in a blob, against none. A producer of one batch at a time sets their size."""
+def commits(name: str, disk: Disk | None) -> Part:
+    """A producer of one batch at a time sets the size of commits."""
     rows = [
-        *(
-            Row(f"{name}, commits of {kib} KiB", bench(f"kafka produce --window 1 --batch {kib}"), 1)
-            for kib in (128, 256, 512)
-        ),
-        Row(f"{name}, 12 partitions", bench("kafka produce 12"), 1),
+        Row(f"Commits of {kib} KiB, {name}", bench(f"kafka produce --window 1 --batch {kib}"), 1, is_warmed=True)
+        for kib in (16, 128, 512)
     ]
-    always, never = (partial(brokers.mainstem, MAINSTEM_STREAMS_BLOB_THRESHOLD=size) for size in ("1KiB", "1GiB"))
-    return Part("blobs", never, 1, rows, disk, always)
+    return Part(None, brokers.kafka, 1, rows, disk)
+
+
+def configured(config: Callable[[brokers.Broker, int], str], nodes: int, rows: list[Row]) -> Part:
+    """Both brokers read the same nats-server configuration."""
+    peer = partial(brokers.nats_server, config=config)
+    return Part(None, peer, nodes, rows, ours=partial(peer, is_mainstem=True))
+
+
+def idle(title: str, load: Load) -> Row:
+    return Row(f"Idle: {title}", load, figure="kib_each", is_single=True)
 
 
 PARTS = {
@@ -135,6 +144,63 @@ PARTS = {
             Row("R3 stream, 100 synchronous publishers", bench(f"{SYNCHRONOUS} --replicas 3")),
         ],
     ),
+    "nats-more": Part(
+        None,
+        brokers.nats_server,
+        1,
+        [
+            Row("Core 1:1, 64 subjects in turn", bench("pubsub --spread 64 --own-ids")),
+            Row("Core 1:1000", bench("fanout 1000")),
+            Row("Core 8:8, 200,000 other subscriptions", bench("pubsub 8:8 --extra-subs 200000")),
+            Row("Core latency at 10,000/s", bench("latency"), figure="p99_ms"),
+            Row("Stream, 1 x 500 in flight", bench("store")),
+            Row("Stream replay", bench("replay --stored 500000")),
+            Row("KV put, 64 clients", bench("put --clients 64")),
+            idle("15,000 NATS connections", bench("idle 15000")),
+            idle("10,000 streams", bench("streams 10000")),
+        ],
+    ),
+    # Its stream has the name of the other rows' stream, with other subjects.
+    "nats-subjects": Part(
+        None, brokers.nats_server, 1, [Row("Stream, 10,000 subjects", bench(f"{SMALL} --subjects 10000"))]
+    ),
+    "nats-3-more": Part(
+        None,
+        brokers.nats_server,
+        3,
+        [
+            Row("R3 stream at 60,000/s", bench(f"{SMALL} --replicas 3 --rate 60000"), figure="p99_ms"),
+            Row("Core 1:300 over three nodes", bench("fanout 300")),
+            idle("1,000 R3 streams", bench("streams 1000 --replicas 3")),
+            Row(
+                "R3 stream, leader killed",
+                bench("kill-leader --replicas 3 --duration 10s"),
+                figure="gap_ms",
+                is_single=True,
+            ),
+        ],
+    ),
+    "accounts": configured(
+        brokers.accounts,
+        1,
+        [
+            Row("Stream import, 1:1", bench("pubsub", sides=IMPORT)),
+            Row("Stream import, 64 subjects in turn", bench("pubsub --spread 64", sides=IMPORT)),
+            Row("Stream import, 1:100", bench("fanout 100", sides=IMPORT)),
+            Row("Service import, 64:4", bench("request 64:4", sides=IMPORT)),
+        ],
+    ),
+    "leaf": configured(
+        brokers.hub_and_leaf,
+        2,
+        [
+            Row("Leaf to hub, 1:1", bench("pubsub", sides=TO_HUB)),
+            Row("Leaf to hub, 4 KiB", bench("pubsub --size 4KiB", sides=TO_HUB)),
+            Row("Leaf to hub, request/reply 64:4", bench("request 64:4", sides=TO_HUB)),
+            Row("Hub to leaf, 1:1", bench("pubsub", sides=TO_LEAF)),
+            Row("Hub to leaf, 1:100", bench("fanout 100", sides=TO_LEAF)),
+        ],
+    ),
     "mqtt": Part(
         "mqtt",
         brokers.mosquitto,
@@ -159,6 +225,24 @@ PARTS = {
             Row("R3, QoS 1, 16:16, TLS", bench(f"{QOS_1} 16:16", tls=True)),
         ],
     ),
+    "mqtt-more": Part(
+        None,
+        brokers.mosquitto,
+        1,
+        [
+            Row("QoS 0, 1:1000", bench("mqtt pubsub 1:1000")),
+            idle("5,000 MQTT connections", bench("mqtt idle 5000")),
+        ],
+    ),
+    "flashmq": Part(
+        None,
+        brokers.flashmq,
+        1,
+        [
+            Row("QoS 1, one pair, 100 in flight, FlashMQ", bench(f"{QOS_1} --window 100")),
+            Row("QoS 1, 16:16, FlashMQ", bench(f"{QOS_1} 16:16")),
+        ],
+    ),
     "amqp": Part(
         "amqp",
         brokers.rabbitmq,
@@ -166,6 +250,7 @@ PARTS = {
         [
             Row("1 queue", bench(QUEUES), 1),
             Row("1 queue, TLS", bench(QUEUES, tls=True), 1),
+            Row("1 queue, AMQP 1.0", bench(f"{QUEUES} --amqp10"), 1),
             Row("16 queues", bench(f"{QUEUES} 16"), 1),
             Row("1 synchronous publisher", bench("amqp confirm --queue-type quorum"), 1),
             Row("1 queue, `PerfTest`", loads.perf_test, 1),
@@ -178,6 +263,19 @@ PARTS = {
         [
             Row("R3, 1 queue", bench(QUEUES), 3),
             Row("R3, 1 queue, TLS", bench(QUEUES, tls=True), 3),
+        ],
+    ),
+    "amqp-more": Part(
+        None,
+        brokers.rabbitmq,
+        1,
+        [
+            Row(
+                "1 transient queue, 16 B",
+                bench("amqp queues --transient --queue-type classic --window 0 --auto-ack --size 16"),
+            ),
+            Row("Fanout to 100 queues", bench("amqp fanout 100 --queue-type quorum")),
+            idle("2,000 queues", bench("amqp idle 2000 --queue-type quorum")),
         ],
     ),
     "kafka": Part(
@@ -216,16 +314,20 @@ PARTS = {
     "kafka-share": Part("share", brokers.kafka, 1, [share_group("1 member", 1), share_group("16 members", 16)]),
     **sustained("", None),
     **sustained("-ext4", Disk("ext4")),
-    "blobs": blobs("Own disk", None),
-    "blobs-ext4": blobs("ext4", Disk("ext4")),
-    "blobs-xfs": blobs("XFS", Disk("xfs")),
-    "blobs-capped": Part(
-        "blobs",
-        partial(brokers.mainstem, MAINSTEM_STREAMS_BLOB_THRESHOLD="1GiB"),
+    "kafka-more": Part(None, brokers.kafka, 1, [idle("9,999 partitions", loads.idle_partitions)]),
+    "kafka-lag": Part(
+        None,
+        brokers.kafka,
         1,
-        [Row("ext4 at 125 MB/s, 12 partitions", bench("kafka produce 12"), 1)],
+        [
+            Row("Consumer 1 s behind, disk of 125 MB/s", partial(lagging_consumer, lag_seconds=1), 1),
+            Row("Consumer 1 GB behind, disk of 125 MB/s", partial(lagging_consumer, lag_records=10**9 // 1024), 1),
+        ],
         CAPPED,
     ),
+    "commits": commits("own disk", None),
+    "commits-ext4": commits("ext4", Disk("ext4")),
+    "commits-xfs": commits("XFS", Disk("xfs")),
 }
 
 # Loads on one node whose pools are sized for 16 cores.

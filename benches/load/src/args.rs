@@ -6,7 +6,6 @@ use clap::Subcommand;
 
 use crate::address::{Address, UrlParser};
 use crate::amqp::args::Amqp;
-use crate::compare;
 use crate::jetstream::Limits;
 use crate::kafka::args::Kafka;
 use crate::mqtt::{DEFAULT_WINDOW, Qos, parse_qos};
@@ -223,8 +222,6 @@ pub(crate) enum Work {
         #[command(subcommand)]
         work: Kafka,
     },
-    /// Start brokers in turn and print how they compare
-    Compare(compare::Args),
 }
 
 /// Work in MQTT 3.1.1.
@@ -320,6 +317,9 @@ pub(crate) struct Common {
         default_value = "nats://127.0.0.1:4222"
     )]
     pub(crate) url: Vec<Address>,
+    /// Connect the senders of pubsub, fanout, queue or request here instead, such as to a leaf node or another account
+    #[arg(long, value_name = "url", value_parser = UrlParser(str::parse::<Address>))]
+    pub(crate) sender_url: Option<Address>,
     /// Subject or subject prefix
     #[arg(long, default_value = "bench")]
     pub(crate) subject: String,

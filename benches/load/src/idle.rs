@@ -8,15 +8,21 @@ use crate::Target;
 use crate::amqp;
 use crate::connection::Connection;
 use crate::holder::ConnectionHolder;
-use crate::kafka;
 use crate::meter::Meter;
 use crate::mqtt::{Client, Qos};
 use crate::poll::{sleep, sleep_until};
 use crate::progress::{PROGRESS_INTERVAL, Progress};
-use crate::protocol::Protocol;
 use crate::report::{self, Report, Unit};
 use crate::units::format_thousands;
 use crate::usage::resident_bytes;
+
+/// The protocol of the connections.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Protocol {
+    Nats,
+    Mqtt,
+    Amqp,
+}
 
 /// Measures the broker resources that idle connections use.
 #[derive(Clone, Debug)]
@@ -83,13 +89,6 @@ impl Idle {
                 let clients = (0..*connections).map(|index| {
                     opened(index);
                     amqp::Client::open(target.address(index))
-                });
-                ConnectionHolder::hold(clients.collect::<Result<_>>()?)
-            }
-            Protocol::Kafka => {
-                let clients = (0..*connections).map(|index| {
-                    opened(index);
-                    kafka::Client::open(target.address(index))
                 });
                 ConnectionHolder::hold(clients.collect::<Result<_>>()?)
             }

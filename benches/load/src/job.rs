@@ -1,16 +1,15 @@
 //! Dispatch over all benchmark types.
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 
 use crate::Target;
-use crate::accounts::Crossing;
+use crate::address::Address;
 use crate::amqp;
 use crate::flow::Flow;
 use crate::idle::Idle;
 use crate::jetstream::JetStreamBenchmark;
 use crate::kafka;
 use crate::latency::FixedRateLatency;
-use crate::leaf::OverLink;
 use crate::listen::Listen;
 use crate::mqtt;
 use crate::progress::Progress;
@@ -31,8 +30,6 @@ pub enum Job {
     Kafka(kafka::Flow),
     Listen(Listen),
     Requests(RequestReply),
-    Crossing(Crossing),
-    OverLink(OverLink),
     Latency(FixedRateLatency),
     Idle(Idle),
     JetStream(JetStreamBenchmark),
@@ -56,11 +53,25 @@ impl Job {
             Self::Kafka(flow) => flow.run(target, progress),
             Self::Listen(listen) => listen.run(target, progress),
             Self::Requests(requests) => requests.run(target, progress),
-            Self::Crossing(crossing) => crossing.run(target, progress),
-            Self::OverLink(over_link) => over_link.run(target, progress),
             Self::Latency(latency) => latency.run(target, progress),
             Self::Idle(idle) => idle.run(target, progress),
             Self::JetStream(stored) => stored.run(target, progress),
+        }
+    }
+
+    /// Like [`run`](Self::run), with the publishers or requesters connected to `sender`.
+    ///
+    /// # Errors
+    /// The benchmark has no separate senders, or it fails.
+    pub fn run_from(&self, sender: Address, target: &Target, progress: &Progress) -> Result<Report> {
+        let senders = Target {
+            addresses: vec![sender],
+            server_pids: Vec::new(),
+        };
+        match self {
+            Self::Flow(flow) => flow.run_between(&senders, target, progress),
+            Self::Requests(requests) => requests.run_between(&senders, target, progress),
+            _ => bail!("this benchmark does not support --sender-url"),
         }
     }
 
@@ -79,8 +90,6 @@ impl Job {
             Self::Kafka(flow) => flow.title(),
             Self::Listen(listen) => listen.title(),
             Self::Requests(requests) => requests.title(),
-            Self::Crossing(crossing) => crossing.title(),
-            Self::OverLink(over_link) => over_link.title(),
             Self::Latency(latency) => latency.title(),
             Self::Idle(idle) => idle.title(),
             Self::JetStream(stored) => stored.title(),

@@ -42,11 +42,6 @@ impl Progress {
         self.0.set_position(done);
     }
 
-    /// Prints a line above the bar.
-    pub fn note(&self, line: &str) {
-        self.0.println(line);
-    }
-
     /// Clears the bar.
     pub fn end(&self) {
         self.0.finish_and_clear();

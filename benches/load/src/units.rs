@@ -93,15 +93,6 @@ pub fn saturating_nanos(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// Returns the median, or `None` if `values` is empty.
-#[must_use]
-pub fn median(mut values: Vec<f64>) -> Option<f64> {
-    values.sort_by(f64::total_cmp);
-    let upper = *values.get(values.len() / 2)?;
-    let lower = values[(values.len() - 1) / 2];
-    Some(f64::midpoint(lower, upper))
-}
-
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
@@ -171,13 +162,5 @@ mod tests {
         assert_eq!(format_nanos(126_400.0), "126 us");
         assert_eq!(format_nanos(3_200_000.0), "3.20 ms");
         assert_eq!(format_nanos(1_500_000_000.0), "1.50 s");
-    }
-
-    #[test]
-    fn median_of_an_even_count_is_the_midpoint() {
-        assert_eq!(median(vec![]), None);
-        assert_eq!(median(vec![3.0]), Some(3.0));
-        assert_eq!(median(vec![9.0, 1.0, 5.0]), Some(5.0));
-        assert_eq!(median(vec![4.0, 1.0, 2.0, 100.0]), Some(3.0));
     }
 }

@@ -9,10 +9,10 @@ mod stub;
 use std::time::Duration;
 
 use mainstem_load::flow::{DEFAULT_WINDOW_BYTES, Flow, Subjects};
-use mainstem_load::idle::Idle;
+use mainstem_load::idle::{Idle, Protocol};
+use mainstem_load::job::Job;
 use mainstem_load::latency::FixedRateLatency;
 use mainstem_load::progress::Progress;
-use mainstem_load::protocol::Protocol;
 use mainstem_load::request::RequestReply;
 use mainstem_load::{Background, Stop};
 
@@ -90,6 +90,19 @@ fn a_small_window_does_not_block() {
         },
         2000,
     );
+}
+
+#[test]
+fn publishers_connect_to_the_sender_address() {
+    let mut target = stub::start_nodes(2, Fault::None);
+    let mut sender = target.addresses.pop().unwrap();
+    let job = Job::Flow(flow(1, 2));
+    let report = job
+        .run_from(sender.clone(), &target, &Progress::hidden())
+        .unwrap();
+    assert_eq!((report.count, report.lost), (2000, 0));
+    sender.port = 0;
+    assert!(job.run_from(sender, &target, &Progress::hidden()).is_err());
 }
 
 #[test]

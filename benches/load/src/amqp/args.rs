@@ -8,9 +8,8 @@ use crate::Target;
 use crate::address::{Address, UrlParser};
 use crate::amqp::{Backlog, ConfirmLatency, DEFAULT_CONFIRM_WINDOW, Flow, IdleQueues, QueueSpec};
 use crate::args::Volume;
-use crate::idle::Idle;
+use crate::idle::{Idle, Protocol};
 use crate::job::Job;
-use crate::protocol::Protocol;
 use crate::units::{parse_bytes, parse_duration};
 
 /// Work in AMQP 0-9-1.

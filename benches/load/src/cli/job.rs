@@ -4,12 +4,11 @@ use anyhow::{Result, bail};
 
 use crate::args::{Common, Load, Mqtt, MqttBroker, StorageArgs, Volume, Work};
 use crate::flow::{Flow, Subjects};
-use crate::idle::Idle;
+use crate::idle::{Idle, Protocol};
 use crate::jetstream::{self, JetStreamBenchmark, Pacing};
 use crate::job::Job;
 use crate::latency::FixedRateLatency;
 use crate::listen::Listen;
-use crate::protocol::Protocol;
 use crate::publish::Stop;
 use crate::request::RequestReply;
 use crate::units::ClientCounts;
@@ -216,7 +215,7 @@ impl Work {
                 storage,
             } => (common, storage.job(jetstream::Work::IdleStreams { streams })),
             Self::KillLeader { common, storage } => (common, storage.job(jetstream::Work::KillLeader)),
-            Self::Compare(_) | Self::Mqtt { .. } | Self::Amqp { .. } | Self::Kafka { .. } => {
+            Self::Mqtt { .. } | Self::Amqp { .. } | Self::Kafka { .. } => {
                 bail!("not a single NATS benchmark")
             }
         })

@@ -12,15 +12,15 @@ pub use crate::args::Args;
 use crate::args::Work;
 use crate::progress::Progress;
 use crate::report::Report;
-use crate::{compare, usage};
+use crate::usage;
 
 /// Runs the selected benchmark and prints its report.
 ///
 /// # Errors
 /// The broker is unreachable or refuses, or messages were lost.
 pub fn run(args: Args) -> Result<()> {
+    let mut sender = None;
     let (target, json, job) = match args.work {
-        Work::Compare(args) => return compare::run(&args),
         Work::Mqtt { work } => {
             let (broker, job) = work.into_broker_and_job();
             (broker.target(), broker.json, job)
@@ -35,12 +35,16 @@ pub fn run(args: Args) -> Result<()> {
         }
         work => {
             let (common, job) = work.into_broker_and_job()?;
+            sender.clone_from(&common.sender_url);
             (common.target(), common.json, job)
         }
     };
     usage::raise_file_limit()?;
     let progress = Progress::on_terminal();
-    let report = job.run(&target, &progress);
+    let report = match sender {
+        Some(sender) => job.run_from(sender, &target, &progress),
+        None => job.run(&target, &progress),
+    };
     progress.end();
     print(&report?, json)
 }

@@ -73,13 +73,13 @@ impl Flow {
     /// # Errors
     /// The server refuses or closes a connection, or stops delivering.
     pub fn run(&self, target: &Target, progress: &Progress) -> Result<Report> {
-        self.run_between((self, target), target, progress)
+        self.run_between(target, target, progress)
     }
 
-    /// Like [`run`](Self::run), with the publishers' subjects from `sent`, and their nodes and logins from `senders`.
+    /// Like [`run`](Self::run), with the publishers' nodes and logins from `senders`.
     pub(crate) fn run_between(
         &self,
-        (sent, senders): (&Self, &Target),
+        senders: &Target,
         target: &Target,
         progress: &Progress,
     ) -> Result<Report> {
@@ -88,7 +88,7 @@ impl Flow {
         progress.begin("subscribing", Some(self.subscribers as u64));
         let subscribers = self.subscribe(target, progress)?;
         let streams: Vec<&TcpStream> = subscribers.iter().map(|subscriber| &subscriber.stream).collect();
-        let mut publishers = sent.connect_publishers(senders)?;
+        let mut publishers = self.connect_publishers(senders)?;
         routes::await_propagation_between(senders, target)?;
         let counters = RunCounters::new(self.fanout(), self.max_outstanding_deliveries());
         let mut report = Report {

@@ -38,11 +38,6 @@ impl Api {
         Ok(Self { connection, inbox })
     }
 
-    /// Sets the response timeout.
-    pub fn set_timeout(&mut self, timeout: Duration) -> Result<()> {
-        Ok(self.connection.stream.set_read_timeout(Some(timeout))?)
-    }
-
     /// Sends a request and waits for its response.
     ///
     /// # Errors

@@ -51,8 +51,6 @@ pub enum Work {
     Consume(u64, Duration),
     /// End-to-end latency at this many records per second.
     Latency(u32, Duration),
-    /// The broker resources that idle partitions use.
-    Idle(Duration),
 }
 
 /// Default records per batch. With 1 KiB records, this and `DEFAULT_BATCHES_IN_FLIGHT` match the defaults of Kafka's producer.
@@ -98,7 +96,6 @@ impl Flow {
     ) -> Result<()> {
         let (stop, read_time) = match self.work {
             Work::Latency(rate, time) => return self.measure_latency(topic, target, (rate, time), report),
-            Work::Idle(time) => return self.measure_idle(topic, target, time, report),
             Work::Produce(stop) => (stop, None),
             Work::Consume(count, time) => (
                 Stop::AfterMessages(count.div_ceil(self.partitions as u64)),
@@ -243,8 +240,7 @@ impl Flow {
     fn check(&self) -> Result<()> {
         let partitions = 1..=MAX_PARTITIONS;
         ensure!(
-            partitions.contains(&self.partitions)
-                || (matches!(self.work, Work::Idle(_)) && self.partitions > 0),
+            partitions.contains(&self.partitions),
             "the partition count must be 1 to {MAX_PARTITIONS}"
         );
         ensure!(
@@ -277,7 +273,6 @@ impl Flow {
                 "producer to consumer, {} per second, {size} B",
                 format_thousands(rate.into())
             ),
-            Work::Idle(_) => format!("{partitions}, idle"),
             Work::Consume(count, _) => {
                 format!("consume {} x {size} B of {partitions}", format_thousands(count))
             }

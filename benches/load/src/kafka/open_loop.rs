@@ -1,4 +1,4 @@
-//! Kafka benchmarks other than throughput: latency at a fixed rate, and the cost of idle partitions.
+//! Kafka's latency at a fixed rate.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use crate::Target;
 use crate::counters::RunCounters;
 use crate::meter::Meter;
 use crate::poll::sleep_until;
-use crate::report::{Latency, Report, StreamCreationStats, Unit, histogram};
+use crate::report::{Latency, Report, histogram};
 
 impl Flow {
     /// Measures the time from a batch's scheduled send to its consumption, in one partition. An equally long unmeasured warm-up
@@ -76,32 +76,5 @@ impl Flow {
             Some(Latency::from_histogram(&delays)),
         );
         meter.stop(Instant::now(), report.published, report)
-    }
-
-    /// Measures idle partitions. Creation ends when the last partition accepts records; the broker then settles for `time`
-    /// before it is measured for `time`.
-    pub(super) fn measure_idle(
-        &self,
-        topic: &Topic,
-        target: &Target,
-        time: Duration,
-        report: &mut Report,
-    ) -> Result<()> {
-        let last = self.partitions - 1;
-        let created = self.partitions as u64;
-        self.produce_first_batch(&topic.leaders[last], (&topic.name, last))?;
-        let create_seconds = topic.requested_at.elapsed().as_secs_f64();
-        (report.unit, report.streams) = (
-            Unit::Stream,
-            Some(StreamCreationStats {
-                created,
-                create_seconds,
-                put_off: 0,
-            }),
-        );
-        sleep_until(Instant::now() + time);
-        let meter = Meter::start(&target.server_pids)?;
-        sleep_until(meter.started + time);
-        meter.stop(Instant::now(), created, report)
     }
 }

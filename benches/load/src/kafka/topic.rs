@@ -22,8 +22,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Debug)]
 pub struct Topic {
     pub name: String,
-    /// Time of the CreateTopics request.
-    pub requested_at: Instant,
     /// The leader of each partition.
     pub leaders: Vec<Address>,
 }
@@ -49,7 +47,6 @@ impl Topic {
             timeout_ms: TIMEOUT_MS,
             validate_only: false,
         };
-        let requested_at = Instant::now();
         let created: CreateTopicsResponse = client.call(CREATE_TOPICS, &request)?;
         let created = created
             .topics
@@ -59,11 +56,7 @@ impl Topic {
         let started = Instant::now();
         loop {
             if let Some(leaders) = fetch_leaders(&mut client, target.address(0), &name, partitions)? {
-                return Ok(Self {
-                    name,
-                    requested_at,
-                    leaders,
-                });
+                return Ok(Self { name, leaders });
             }
             if started.elapsed() > LEADER_TIMEOUT {
                 bail!("partitions have no leader");

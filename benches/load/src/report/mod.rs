@@ -143,23 +143,6 @@ pub struct FailoverGap {
 }
 
 impl Report {
-    /// Whether this run published to streams at a fixed rate. Loss is then a result, not a failure.
-    #[must_use]
-    pub fn is_paced_publishing(&self) -> bool {
-        self.unit == Unit::Message && self.send_delay.is_some()
-    }
-
-    /// Whether the run was at full speed, so that its rate is meaningful.
-    #[must_use]
-    pub fn measures_throughput(&self) -> bool {
-        let is_full_speed = self.send_delay.is_none() && self.gap.is_none();
-        is_full_speed
-            && !matches!(
-                self.unit,
-                Unit::Connection | Unit::Stream | Unit::Queue | Unit::Session
-            )
-    }
-
     /// # Errors
     /// Messages were lost or duplicated.
     pub fn check(&self) -> Result<()> {

@@ -5,10 +5,9 @@ mod stub;
 use std::net::TcpListener;
 use std::time::Duration;
 
-use mainstem_load::idle::Idle;
+use mainstem_load::idle::{Idle, Protocol};
 use mainstem_load::mqtt::{Flow, Qos};
 use mainstem_load::progress::Progress;
-use mainstem_load::protocol::Protocol;
 use mainstem_load::{Stop, Target};
 
 use self::stub::Fault;
