@@ -2,7 +2,8 @@
 //!
 //! A temporary subscription is a queue in memory that ends with its client, and that collects messages from topics or exchanges.
 //! One that exceeds its share holds back its publishers, so that a subscriber that keeps up can catch up. If its oldest message
-//! has waited for [`MAX_LAG`], the queue is deleted, which its subscriber sees as an error.
+//! has waited for [`MAX_LAG`], the queue is deleted, which its subscriber sees as an error. Publishers also wait for a check
+//! that is overdue, so they cannot fill the memory between two checks.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
@@ -44,7 +45,7 @@ pub(crate) async fn run(store: Weak<Backend>, mut growth: watch::Receiver<()>) {
     let mut excesses = HashMap::new();
     while let Some(store) = store.upgrade() {
         let start = Instant::now();
-        excesses = check(&store, excesses);
+        excesses = store.streams.check_memory_growth(|| check(&store, excesses));
         drop(store);
         sleep(REST_FACTOR * start.elapsed()).await;
         if excesses.values().any(Excess::holds_publishers) {

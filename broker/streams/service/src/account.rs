@@ -10,6 +10,9 @@ use crate::types::AccountLimits;
 /// Growth of the memory streams is announced in this many steps per limit.
 const MEMORY_GROWTH_STEPS: u64 = 32;
 
+/// Publishers to queues in memory wait while this many announced steps have not been checked.
+const MAX_UNCHECKED_STEPS: u64 = 4;
+
 /// Room above a storage limit, which only certain writes may use.
 #[derive(Clone, Copy, Debug)]
 pub enum Reserve {
@@ -36,6 +39,8 @@ pub(crate) struct AccountUsage {
     memory_bytes: AtomicI64,
     /// The sum of all increases of `memory_bytes`.
     memory_growth_bytes: AtomicU64,
+    /// The steps of growth that were announced since the last [check](crate::Streams::check_memory_growth) began.
+    pub(crate) unchecked_steps: AtomicU64,
     store_bytes: AtomicI64,
     max_memory_bytes: AtomicI64,
     max_store_bytes: AtomicI64,
@@ -50,6 +55,7 @@ impl AccountUsage {
             is_enabled: AtomicBool::new(true),
             memory_bytes: AtomicI64::new(0),
             memory_growth_bytes: AtomicU64::new(0),
+            unchecked_steps: AtomicU64::new(0),
             store_bytes: AtomicI64::new(0),
             max_memory_bytes: AtomicI64::new(-1),
             max_store_bytes: AtomicI64::new(-1),
@@ -81,14 +87,22 @@ impl AccountUsage {
         self.used_bytes(storage).fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// Counts an increase of the memory streams. Returns whether it completes a step, with an eighth of the limit in use.
-    pub(crate) fn count_memory_growth(&self, bytes: u64) -> bool {
+    /// Counts an increase of the memory streams. Returns the steps that it completes, if an eighth of the limit is in use.
+    pub(crate) fn count_memory_growth(&self, bytes: u64) -> u64 {
         let Ok(limit) = u64::try_from(self.max_bytes(Storage::Memory)) else {
-            return false;
+            return 0;
         };
         let step = (limit / MEMORY_GROWTH_STEPS).max(1);
         let before = self.memory_growth_bytes.fetch_add(bytes, Ordering::Relaxed);
-        before % step + bytes >= step && self.bytes(Storage::Memory) > limit / 8
+        if self.bytes(Storage::Memory) > limit / 8 {
+            (before % step + bytes) / step
+        } else {
+            0
+        }
+    }
+
+    pub(crate) fn awaits_growth_check(&self) -> bool {
+        self.unchecked_steps.load(Ordering::Relaxed) >= MAX_UNCHECKED_STEPS
     }
 
     pub(crate) fn bytes(&self, storage: Storage) -> u64 {

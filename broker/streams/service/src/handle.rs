@@ -208,7 +208,16 @@ impl StreamRef {
 
     /// Whether publishers should get backpressure, because the proposal queue is full or they are [held](Self::hold_publishers).
     pub fn is_full(&self) -> bool {
-        self.0.holds_publishers.load(Ordering::Relaxed) || self.ingress().proposals().is_full()
+        self.0.holds_publishers.load(Ordering::Relaxed)
+            || self.ingress().proposals().is_full()
+            || self.awaits_growth_check()
+    }
+
+    /// See [`Streams::check_memory_growth`](crate::Streams::check_memory_growth).
+    fn awaits_growth_check(&self) -> bool {
+        self.0.storage == Storage::Memory
+            && (self.0.usage.awaits_growth_check() || self.0.node_usage.awaits_growth_check())
+            && self.kind() == StreamKind::Queue
     }
 
     /// Starts or ends backpressure on this node's publishers to the stream.

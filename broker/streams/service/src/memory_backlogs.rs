@@ -1,5 +1,6 @@
 //! Tells services which streams occupy the memory for streams, and when that grows.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use mainstem_core::limits::Usage;
@@ -25,6 +26,24 @@ impl Streams {
     /// over an eighth of it.
     pub fn watch_memory_growth(&self) -> watch::Receiver<()> {
         self.registry.memory_growth.subscribe()
+    }
+
+    /// Runs `check`, which decides whose publishers to [hold](StreamRef::hold_publishers). From the first call on, publishers to
+    /// queues in memory cannot get more than an eighth of a limit ahead of the last check. One task must therefore call this after
+    /// each [announced growth](Self::watch_memory_growth).
+    pub fn check_memory_growth<R>(&self, check: impl FnOnce() -> R) -> R {
+        self.registry.is_growth_checked.store(true, Ordering::Relaxed);
+        let accounts = self.registry.accounts().into_iter().map(|(_, usage)| usage);
+        let usages: Vec<_> = accounts.chain([self.registry.node_usage()]).collect();
+        let steps: Vec<u64> = usages
+            .iter()
+            .map(|usage| usage.unchecked_steps.load(Ordering::Relaxed))
+            .collect();
+        let checked = check();
+        for (usage, steps) in usages.iter().zip(steps) {
+            usage.unchecked_steps.fetch_sub(steps, Ordering::Relaxed);
+        }
+        checked
     }
 
     /// The usage of an account's limit on memory streams, or of the node's. `None` without a limit.

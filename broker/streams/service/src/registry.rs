@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::hash::BuildHasher;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::ArcSwap;
 use foldhash::fast::FixedState;
@@ -34,6 +35,8 @@ pub(crate) struct Registry {
     default_limits: ArcSwap<AccountLimits>,
     node_usage: Arc<AccountUsage>,
     pub(crate) memory_growth: watch::Sender<()>,
+    /// Whether a task [checks](crate::Streams::check_memory_growth) each announcement of `memory_growth`.
+    pub(crate) is_growth_checked: AtomicBool,
     /// Serializes changes.
     write_lock: Mutex<()>,
     deferred_streams: Mutex<BTreeSet<StreamId>>,
@@ -62,6 +65,7 @@ impl Registry {
             default_limits: ArcSwap::from_pointee(options.default_limits),
             node_usage,
             memory_growth: watch::Sender::default(),
+            is_growth_checked: AtomicBool::new(false),
             write_lock: Mutex::new(()),
             deferred_streams: Mutex::default(),
             subscription_waiters: Arc::default(),
@@ -113,11 +117,22 @@ impl Registry {
         {
             for usage in [&self.usage(&account), &self.node_usage] {
                 usage.add(storage, bytes);
-                if storage == Storage::Memory && bytes > 0 && usage.count_memory_growth(bytes as u64) {
-                    self.memory_growth.send_replace(());
+                if storage == Storage::Memory && bytes > 0 {
+                    self.announce_memory_growth(usage, bytes as u64);
                 }
             }
         }
+    }
+
+    fn announce_memory_growth(&self, usage: &AccountUsage, bytes: u64) {
+        let steps = usage.count_memory_growth(bytes);
+        if steps == 0 {
+            return;
+        }
+        if self.is_growth_checked.load(Ordering::Relaxed) {
+            usage.unchecked_steps.fetch_add(steps, Ordering::Relaxed);
+        }
+        self.memory_growth.send_replace(());
     }
 
     /// Streams that are not registered yet because their group is not known.
