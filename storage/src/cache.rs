@@ -1,14 +1,22 @@
-//! Cache of log frames read from disk.
+//! Cache of log frames read from disk, and of the locations of frames in blobs.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 
+use crate::blob::Listed;
 use crate::frame::Frame;
 use crate::log::GroupId;
 
-/// Group, segment, the group's truncation generation, and the first frame's first index.
-type Key = (GroupId, u64, u64, u64);
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Kind {
+    Frames,
+    Extents,
+}
+
+/// Kind, group, segment, the group's truncation generation, and the first frame's first index.
+type Key = (Kind, GroupId, u64, u64, u64);
 
 /// A cache limited in bytes, with second-chance (CLOCK) eviction.
 pub struct FrameCache {
@@ -18,16 +26,22 @@ pub struct FrameCache {
 
 #[derive(Default)]
 struct Frames {
-    by_key: BTreeMap<Key, CachedFrames>,
+    by_key: BTreeMap<Key, Cached>,
     eviction_queue: VecDeque<Key>,
     bytes: usize,
 }
 
-/// Consecutive frames that were read together. They share a buffer, so they are evicted together.
-struct CachedFrames {
-    frames: Vec<Frame>,
+struct Cached {
+    contents: Contents,
     bytes: usize,
     used: bool,
+}
+
+enum Contents {
+    /// Ascending frames that were read together. They share a buffer, so they are evicted together.
+    Frames(Vec<Frame>),
+    /// The locations of consecutive frames in a blob.
+    Extents(Arc<[Listed]>),
 }
 
 impl FrameCache {
@@ -48,35 +62,65 @@ impl FrameCache {
 
     /// Returns the cached frame that covers `index` in this segment and truncation generation.
     pub fn get(&self, group: GroupId, segment: u64, generation: u64, index: u64) -> Option<Frame> {
-        let mut frames = self.lock();
-        let range = (group, segment, generation, 0)..=(group, segment, generation, index);
-        let (_, cached) = frames.by_key.range_mut(range).next_back()?;
-        cached.used = true;
-        let at = cached.frames.partition_point(|frame| frame.next() <= index);
-        cached.frames.get(at).filter(|frame| frame.covers(index)).cloned()
+        let mut cache = self.lock();
+        let Contents::Frames(frames) =
+            cache.at_or_before((Kind::Frames, group, segment, generation, index))?
+        else {
+            return None;
+        };
+        let at = frames.partition_point(|frame| frame.next() <= index);
+        frames.get(at).filter(|frame| frame.covers(index)).cloned()
     }
 
-    pub fn put(&self, group: GroupId, segment: u64, generation: u64, frame: Frame) {
-        let bytes = frame.size();
-        self.put_consecutive(group, segment, generation, vec![frame], bytes);
-    }
-
-    /// Caches consecutive frames that keep `bytes` in memory.
-    pub fn put_consecutive(
+    /// Returns cached locations of consecutive frames, of which one covers `index`.
+    pub fn extents(
         &self,
         group: GroupId,
         segment: u64,
         generation: u64,
-        consecutive: Vec<Frame>,
+        index: u64,
+    ) -> Option<Arc<[Listed]>> {
+        match self
+            .lock()
+            .at_or_before((Kind::Extents, group, segment, generation, index))?
+        {
+            Contents::Extents(extents) if index < extents.last()?.next() => Some(Arc::clone(extents)),
+            _ => None,
+        }
+    }
+
+    pub fn put_extents(&self, segment: u64, generation: u64, extents: &Arc<[Listed]>) {
+        let Some(first) = extents.first() else { return };
+        let key = (Kind::Extents, first.group, segment, generation, first.first);
+        let bytes = size_of_val(&**extents) + size_of::<(Key, Key, Cached)>();
+        self.insert(key, Contents::Extents(Arc::clone(extents)), bytes);
+    }
+
+    pub fn put(&self, group: GroupId, segment: u64, generation: u64, frame: Frame) {
+        let bytes = frame.size();
+        self.put_together(group, segment, generation, vec![frame], bytes);
+    }
+
+    /// Caches ascending frames that keep `bytes` in memory.
+    pub fn put_together(
+        &self,
+        group: GroupId,
+        segment: u64,
+        generation: u64,
+        frames: Vec<Frame>,
         bytes: usize,
     ) {
-        let Some(first) = consecutive.first() else { return };
+        let Some(first) = frames.first() else { return };
+        let key = (Kind::Frames, group, segment, generation, first.first());
+        self.insert(key, Contents::Frames(frames), bytes);
+    }
+
+    fn insert(&self, key: Key, contents: Contents, bytes: usize) {
         if bytes > self.max_bytes {
             return;
         }
-        let key = (group, segment, generation, first.first());
-        let cached = CachedFrames {
-            frames: consecutive,
+        let cached = Cached {
+            contents,
             bytes,
             used: false,
         };
@@ -97,6 +141,16 @@ impl FrameCache {
 }
 
 impl Frames {
+    /// Returns the contents that start last at or before the key's index, and marks them as used.
+    fn at_or_before(&mut self, key @ (kind, group, segment, generation, _): Key) -> Option<&Contents> {
+        let (_, cached) = self
+            .by_key
+            .range_mut((kind, group, segment, generation, 0)..=key)
+            .next_back()?;
+        cached.used = true;
+        Some(&cached.contents)
+    }
+
     fn evict(&mut self) {
         debug_assert_eq!(
             self.eviction_queue.len(),
@@ -142,7 +196,7 @@ mod tests {
     #[test]
     fn consecutive_frames_are_found_and_evicted_together() {
         let cache = FrameCache::new(1_000);
-        cache.put_consecutive(GroupId(1), 1, 0, (3..6).map(frame).collect(), 900);
+        cache.put_together(GroupId(1), 1, 0, (3..6).map(frame).collect(), 900);
         let first_of = |index| cache.get(GroupId(1), 1, 0, index).map(|frame| frame.first());
         assert_eq!([2, 3, 5, 6].map(first_of), [None, Some(3), Some(5), None]);
         for first in [10, 11] {

@@ -35,8 +35,8 @@ pub use group::MEMORY_ENTRY_OVERHEAD_BYTES;
 pub use inspect::{CheckGroup, Mismatch, RepairableEnd};
 pub use integrity::{Damage, DamageCounts, Integrity, ScrubStatus};
 pub use log::{
-    Bounds, CleanStats, Completion, Durability, Entry, FreeSpace, GroupId, LiveEntries, Liveness, LogStore,
-    Note, StorageError,
+    Blocking, Bounds, CleanStats, Completion, Durability, Entry, FreeSpace, GroupId, LiveEntries, Liveness,
+    LogStore, Note, StorageError, Wanted,
 };
 pub use options::Options;
 pub use pins::{Pin, Pins};

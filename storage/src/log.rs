@@ -31,6 +31,22 @@ pub struct Entry {
     pub data: Bytes,
 }
 
+/// An entry that a [bulk read](LogStore::get_bulk) asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Wanted {
+    pub index: u64,
+    /// About how many of the entry's bytes the caller uses. Frames of which it uses little are cached for other readers.
+    pub used_bytes: u64,
+}
+
+/// Whether a read may wait for the disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Blocking {
+    Allowed,
+    /// The read uses only the store's caches and the page cache, so an async task can make it.
+    Never,
+}
+
 /// The kinds of notes: small per-group metadata values that are stored with the log and overwritten whole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
@@ -218,10 +234,19 @@ pub trait LogStore: Send + Sync + 'static {
     /// from a frame that is read from disk and cached.
     fn get(&self, group: GroupId, index: u64) -> Result<Bytes, StorageError>;
 
-    /// Like [`get`](LogStore::get), for a caller that reads the entries `_next` afterwards. Read-ahead is limited to those,
-    /// which are ascending.
-    fn get_with_read_ahead(&self, group: GroupId, index: u64, _next: &[u64]) -> Result<Bytes, StorageError> {
-        self.get(group, index)
+    /// Reads the `wanted` entries, which are ascending, as far as one pass over a file has them. Returns at least the first, or
+    /// its error. That is [`StorageError::NotCached`] if the read would block and must not.
+    fn get_bulk(
+        &self,
+        group: GroupId,
+        wanted: &[Wanted],
+        blocking: Blocking,
+    ) -> Result<Vec<Bytes>, StorageError> {
+        let get = |first: &Wanted| match blocking {
+            Blocking::Allowed => self.get(group, first.index),
+            Blocking::Never => self.get_cached(group, first.index),
+        };
+        wanted.iter().take(1).map(get).collect()
     }
 
     /// Like [`get`](LogStore::get), but fails with [`StorageError::NotCached`] instead of reading the disk. Recently read

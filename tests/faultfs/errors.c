@@ -5,7 +5,8 @@
  * ERRORS_ROOT   folder whose files are meant; an absolute path
  * ERRORS_ORDER  a file with `<deeds> <errno> <part of the path>`, such as `read 5 .sst`. Deeds are letters:
  *               r reads, w writes and takes room, s syncs, m makes a file that is not there, o opens one that is.
- *               With errno -1 the call hangs until the order is gone, and then takes place
+ *               n reads with RWF_NOWAIT, which r includes.
+ *               With errno -1 the call hangs until the order is gone, and then takes place; with RWF_NOWAIT it fails with EAGAIN
  *
  * Direct system calls, stdio and mappings are not seen.
  */
@@ -49,15 +50,17 @@ static int ordered(char deed, const char *path) {
     return strchr(deeds, deed) && strstr(path, part) ? error : 0;
 }
 
-static int fails(char deed, const char *path) {
+static int fails(char deed, const char *path, int may_hang) {
     int before = errno, error = ordered(deed, path);
+    if (error == -1 && !may_hang)
+        error = EAGAIN;
     for (; error == -1; error = ordered(deed, path))
         usleep(50000);
     errno = error ? error : before;
     return error;
 }
 
-static int fails_at(char deed, int fd) {
+static int fails_at(char deed, int fd, int may_hang) {
     int before = errno;
     char link[64], path[PATH_MAX];
     snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
@@ -66,14 +69,14 @@ static int fails_at(char deed, int fd) {
     if (length <= 0 || path[0] != '/')
         return 0;
     path[length] = 0;
-    return fails(deed, path);
+    return fails(deed, path, may_hang);
 }
 
 static int open_any(int folder, const char *path, int flags, mode_t mode) {
     int before = errno;
     char deed = (flags & O_CREAT) && access(path, F_OK) != 0 ? 'm' : 'o';
     errno = before;
-    if (fails(deed, path))
+    if (fails(deed, path, 1))
         return -1;
     return (int)syscall(SYS_openat, folder, path, flags, mode);
 }
@@ -98,7 +101,7 @@ int openat64(int folder, const char *path, int flags, ...) { MODE(flags) return 
         static result(*real) parameters; \
         if (!real) \
             *(void **)&real = dlsym(RTLD_NEXT, #name); \
-        return fails_at(deed, fd) ? -1 : real arguments; \
+        return fails_at(deed, fd, 1) ? -1 : real arguments; \
     }
 
 HIDE('r', ssize_t, read, (int fd, void *to, size_t length), (fd, to, length))
@@ -113,3 +116,10 @@ HIDE('w', int, fallocate, (int fd, int mode, off_t at, off_t length), (fd, mode,
 HIDE('w', int, fallocate64, (int fd, int mode, off_t at, off_t length), (fd, mode, at, length))
 HIDE('s', int, fsync, (int fd), (fd))
 HIDE('s', int, fdatasync, (int fd), (fd))
+
+ssize_t preadv2(int fd, const struct iovec *parts, int count, off_t at, int flags) {
+    int may_hang = !(flags & RWF_NOWAIT);
+    if (fails_at('r', fd, may_hang) || (!may_hang && fails_at('n', fd, 0)))
+        return -1;
+    return syscall(SYS_preadv2, fd, parts, count, at, 0, flags);
+}

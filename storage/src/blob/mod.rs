@@ -7,6 +7,7 @@
 mod policy;
 mod prepare;
 mod probe;
+mod read;
 mod record;
 mod spares;
 mod tails;
@@ -15,17 +16,17 @@ mod writer;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
-use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bytes::Bytes;
 use crossbeam::channel::{Receiver, Sender, bounded};
 use parking_lot::Mutex;
 use rustix::io::Errno;
 
 pub use self::policy::ActiveSegment;
+use self::read::read_range;
+pub use self::read::span_bytes;
 pub use self::record::{Header, Listed, POINTER_BYTES, Pointer};
 use self::record::{PREAMBLE_BYTES, Salt, decode_preamble};
 pub use self::spares::Spares;
@@ -34,7 +35,7 @@ pub use self::writer::BlobWriter;
 use crate::data_dir::{DataDir, evicted_error, io_error, is_unreadable, write_error};
 use crate::files::concurrent_blob_reads;
 use crate::frame::{CHECKSUM_BYTES, Frame};
-use crate::log::StorageError;
+use crate::log::{Blocking, StorageError};
 
 const EXTENSION: &str = "blob";
 
@@ -101,31 +102,6 @@ impl Blobs {
         self.segments.lock().insert(segment);
     }
 
-    /// Reads frames, with one system call for each span of [nearby](Listed::is_followed_by) ones. Returns them up to the first
-    /// one that cannot be read or verified, and the error if that is the first.
-    pub fn frames(&self, segment: u64, listed: &[Listed]) -> Result<Vec<Frame>, StorageError> {
-        let path = self.path(segment);
-        let start = listed.first().map_or(0, |first| first.pointer.offset);
-        let mut frames = Vec::with_capacity(listed.len());
-        // Both ends of the channel are held, so neither call can fail.
-        let _ = self.reads.0.send(());
-        let opened = File::open(&path).map_err(|error| classify(&path, start, &error));
-        let read = opened.and_then(|file| {
-            let mut spans = listed.chunk_by(Listed::is_followed_by);
-            spans.try_for_each(|span| read_span(&file, &path, span, &mut frames))
-        });
-        let _ = self.reads.1.recv();
-        match read {
-            Err(error) if frames.is_empty() => Err(error),
-            _ => Ok(frames),
-        }
-    }
-
-    /// Reads and verifies one frame.
-    pub fn frame(&self, segment: u64, frame: Listed) -> Result<Frame, StorageError> {
-        Ok(self.frames(segment, &[frame])?.swap_remove(0))
-    }
-
     /// Returns the headers of the records from `offset` on, up to the first invalid or incomplete one. It verifies no frame.
     pub fn scan(&self, segment: u64, mut offset: u64) -> Result<Vec<Header>, StorageError> {
         let size = self.size(segment)?;
@@ -134,7 +110,8 @@ impl Blobs {
         }
         let path = self.path(segment);
         let file = File::open(&path).map_err(|error| classify(&path, 0, &error))?;
-        let preamble = read_range(&file, 0, PREAMBLE_BYTES).map_err(|error| classify(&path, 0, &error))?;
+        let preamble = read_range(&file, 0, PREAMBLE_BYTES, Blocking::Allowed)
+            .map_err(|error| classify(&path, 0, &error))?;
         let scanned = ScannedFile {
             file,
             segment,
@@ -170,7 +147,7 @@ impl Blobs {
                 .map_err(failed)?;
             for frame in intact {
                 let Pointer { offset, length, .. } = frame.pointer;
-                let value = read_range(&file, offset, length.into()).map_err(failed)?;
+                let value = read_range(&file, offset, length.into(), Blocking::Allowed).map_err(failed)?;
                 Frame::decode(frame.group, frame.first, value.clone()).map_err(|_| evicted_error(&path))?;
                 file.write_all_at(&value, offset).map_err(failed)?;
             }
@@ -232,7 +209,7 @@ impl ScannedFile {
         if offset + length > self.size {
             return Ok(None);
         }
-        let bytes = read_range(&self.file, offset, length)?;
+        let bytes = read_range(&self.file, offset, length, Blocking::Allowed)?;
         let Some(mut header) = Header::parse(offset, &bytes).filter(|header| header.end() <= self.size)
         else {
             return Ok(None);
@@ -247,58 +224,6 @@ impl ScannedFile {
             }
         }
         Ok((header.encode(self.segment) == bytes).then_some(header))
-    }
-}
-
-/// Reads into uninitialized memory. `read_exact_at` needs a zeroed buffer, which costs as much as the read. `read_to_end` starts
-/// with 8 KiB, and so made five system calls for 100 KiB. rustix would bypass libc, where the tests inject read errors.
-fn read_range(file: &File, offset: u64, length: u64) -> io::Result<Bytes> {
-    let length = length as usize;
-    let mut bytes = Vec::<u8>::with_capacity(length);
-    while bytes.len() < length {
-        let position = libc::off_t::try_from(offset + bytes.len() as u64).map_err(io::Error::other)?;
-        let missing = length - bytes.len();
-        let spare = &mut bytes.spare_capacity_mut()[..missing];
-        // SAFETY: `spare` is valid for writes of its length.
-        let count =
-            unsafe { libc::pread(file.as_raw_fd(), spare.as_mut_ptr().cast(), spare.len(), position) };
-        match usize::try_from(count).map_err(|_| io::Error::last_os_error()) {
-            Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
-            // SAFETY: `pread` has initialized the first `count` bytes of `spare`.
-            Ok(count) => unsafe { bytes.set_len(bytes.len() + count) },
-            Err(error) if error.kind() == ErrorKind::Interrupted => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(bytes.into())
-}
-
-/// Reads a span of nearby frames, and whatever lies between them, into one buffer. Appends each frame that it verifies.
-fn read_span(file: &File, path: &Path, span: &[Listed], frames: &mut Vec<Frame>) -> Result<(), StorageError> {
-    let start = span.first().map_or(0, |first| first.pointer.offset);
-    let bytes = read_range(file, start, span_bytes(span)).map_err(|error| classify(path, start, &error))?;
-    for Listed {
-        group,
-        first,
-        pointer,
-    } in span
-    {
-        let value = bytes.slice((pointer.offset - start) as usize..(pointer.end() - start) as usize);
-        let frame = Frame::decode(*group, *first, value).map_err(|detail| StorageError::Damaged {
-            file: path.to_owned(),
-            offset: pointer.offset,
-            detail: format!("{detail}: group {}, index {first}", group.0),
-        })?;
-        frames.push(frame);
-    }
-    Ok(())
-}
-
-/// The size of the buffer that a span of nearby frames shares.
-pub fn span_bytes(span: &[Listed]) -> u64 {
-    match (span.first(), span.last()) {
-        (Some(first), Some(last)) => last.pointer.end() - first.pointer.offset,
-        _ => 0,
     }
 }
 

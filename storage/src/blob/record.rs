@@ -26,7 +26,7 @@ pub const PREAMBLE_BYTES: u64 = 12;
 const FIXED_BYTES: u64 = 16;
 const BYTES_PER_FRAME: u64 = 20;
 
-/// Frames are read together if at most this much lies between them: a record's header, or other groups' frames.
+/// Frames are read together if at most this much lies between them: a record's header, or unwanted frames.
 const MAX_GAP_BYTES: u64 = 8 << 10;
 
 /// The random number that distinguishes one use of a recycled file from the others.
@@ -92,10 +92,10 @@ impl Listed {
         self.first.saturating_add(self.pointer.entries.into())
     }
 
-    /// Whether `next` continues this frame's entries, and is so near in the blob that one read should fetch both.
+    /// Whether `next` lies so closely behind this frame in the blob that one read should fetch both.
     pub fn is_followed_by(&self, next: &Listed) -> bool {
         let gap = next.pointer.offset.checked_sub(self.pointer.end());
-        next.first == self.next() && gap.is_some_and(|gap| gap <= MAX_GAP_BYTES)
+        gap.is_some_and(|gap| gap <= MAX_GAP_BYTES)
     }
 }
 

@@ -23,8 +23,8 @@ use crate::data_dir::{DataDir, DirLock};
 use crate::group::{Group, RecoveredGroup};
 use crate::integrity::Integrity;
 use crate::log::{
-    Bounds, CleanStats, Completion, Durability, Entry, FreeSpace, GroupId, LiveEntries, Liveness, LogStore,
-    Note, StorageError,
+    Blocking, Bounds, CleanStats, Completion, Durability, Entry, FreeSpace, GroupId, LiveEntries, Liveness,
+    LogStore, Note, StorageError, Wanted,
 };
 use crate::options::Options;
 use crate::pins::Pin;
@@ -390,9 +390,17 @@ impl LogStore for RocksLog {
         self.checked_read(|| self.reader().get(&group, index, None))
     }
 
-    fn get_with_read_ahead(&self, group: GroupId, index: u64, next: &[u64]) -> Result<Bytes, StorageError> {
+    fn get_bulk(
+        &self,
+        group: GroupId,
+        wanted: &[Wanted],
+        blocking: Blocking,
+    ) -> Result<Vec<Bytes>, StorageError> {
         let group = self.group(group)?;
-        self.checked_read(|| self.reader().get(&group, index, Some(next)))
+        match blocking {
+            Blocking::Allowed => self.checked_read(|| self.reader().get_bulk(&group, wanted, blocking)),
+            Blocking::Never => self.reader().get_bulk(&group, wanted, blocking),
+        }
     }
 
     fn get_cached(&self, group: GroupId, index: u64) -> Result<Bytes, StorageError> {

@@ -1,6 +1,7 @@
 //! The RocksDB implementation of the log and state stores.
 
 pub mod alter;
+pub mod bulk;
 pub mod clean;
 pub mod copy;
 pub mod damage;

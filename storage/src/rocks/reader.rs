@@ -16,7 +16,7 @@ use crate::blob::{Listed, Pointer, span_bytes};
 use crate::cache::FrameCache;
 use crate::frame::{FRAME_OVERHEAD, Frame, KEY_BYTES, key, parse_key};
 use crate::group::{Group, Location};
-use crate::log::{Entry, StorageError};
+use crate::log::{Blocking, Entry, StorageError};
 use crate::metrics::Metrics;
 use crate::segment_index::Run;
 
@@ -24,10 +24,10 @@ use crate::segment_index::Run;
 const MAX_LOOKUP_ATTEMPTS: u32 = 8;
 
 /// A group, one of its runs (an index range in one segment), and the group's truncation generation.
-type RunRef<'a> = (&'a Group, Run, u64);
+pub(super) type RunRef<'a> = (&'a Group, Run, u64);
 
 /// Returns the frame at the iterator's position, if it is in a blob and belongs to the run's segment and group.
-fn blob_frame_at(rows: &FrameRows<'_>, (group, run, _): RunRef<'_>) -> Option<Listed> {
+pub(super) fn blob_frame_at(rows: &FrameRows<'_>, (group, run, _): RunRef<'_>) -> Option<Listed> {
     let (key, value) = rows.item()?;
     let (segment, id, first) = parse_key(key)?;
     let pointer = Pointer::decode(value)?;
@@ -63,8 +63,8 @@ impl Reader<'_> {
         }
     }
 
-    /// `next` lists the entries that the caller reads afterwards, if it knows them.
-    pub fn get(&self, group: &Group, index: u64, next: Option<&[u64]>) -> Result<Bytes, StorageError> {
+    /// `last_wanted` ends the consecutive entries that the caller reads, if it knows them.
+    pub fn get(&self, group: &Group, index: u64, last_wanted: Option<u64>) -> Result<Bytes, StorageError> {
         let missing = || StorageError::Missing {
             group: group.id.0,
             index,
@@ -79,7 +79,7 @@ impl Reader<'_> {
                 Location::OnDisk(run, generation) => (run, generation),
                 Location::Absent => return Err(missing()),
             };
-            match self.find_frame((group, run, generation), index, next)? {
+            match self.find_frame((group, run, generation), index, last_wanted)? {
                 Some(frame) => return frame.get(index).ok_or_else(missing),
                 None if self.was_cleaned(group, run, index) => return Err(missing()),
                 None => (),
@@ -198,7 +198,7 @@ impl Reader<'_> {
         &self,
         run_ref @ (group, run, generation): RunRef<'_>,
         index: u64,
-        next: Option<&[u64]>,
+        last_wanted: Option<u64>,
     ) -> Result<Option<Frame>, StorageError> {
         if let Some(frame) = self.cache.get(group.id, run.segment, generation, index) {
             self.metrics.cache_hits.fetch_add(1, Ordering::Relaxed);
@@ -211,7 +211,7 @@ impl Reader<'_> {
             return Err(damage.error);
         }
         self.metrics.disk_reads.fetch_add(1, Ordering::Relaxed);
-        match self.read_frame(run_ref, index, next) {
+        match self.read_frame(run_ref, index, last_wanted) {
             // The cleaner has deleted the segment's blob meanwhile.
             Err(StorageError::Damaged { .. }) if !self.is_still_in_segment(group, run, index) => Ok(None),
             Err(error) if error.is_damage() => {
@@ -226,11 +226,11 @@ impl Reader<'_> {
         &self,
         run_ref @ (group, run, generation): RunRef<'_>,
         index: u64,
-        next: Option<&[u64]>,
+        last_wanted: Option<u64>,
     ) -> Result<Option<Frame>, StorageError> {
         let source = self.db.frames(run.is_cold())?;
         // In a table, a large entry starts a frame. The iterator below finds all other frames, and deals with any error.
-        if next.is_some()
+        if last_wanted.is_some()
             && !source.blobs.contains(run.segment)
             && let Ok(Some(value)) = source.get_large(&key(run.segment, group.id, index))
             && let Ok(frame) = Frame::from_verified(index, value)
@@ -245,7 +245,7 @@ impl Reader<'_> {
         if rows.status().is_err() {
             return self.find_near_damage(&source, run_ref, index);
         }
-        let read_ahead = ReadAhead::new(self.cache.max_bytes(), index, next, is_sequential);
+        let read_ahead = ReadAhead::new(self.cache.max_bytes(), index, last_wanted, is_sequential);
         let wanted = match blob_frame_at(&rows, run_ref) {
             Some(first) => Some(self.load_from_blob(&source, &mut rows, run_ref, first, read_ahead)?),
             None => self.load_from_table(&source, &mut rows, run_ref, read_ahead)?,
@@ -261,30 +261,39 @@ impl Reader<'_> {
         &self,
         source: &db::FrameFamily<'_>,
         rows: &mut FrameRows<'_>,
-        run_ref @ (group, run, generation): RunRef<'_>,
+        run_ref @ (_, run, _): RunRef<'_>,
         first: Listed,
-        read_ahead: ReadAhead<'_>,
+        read_ahead: ReadAhead,
     ) -> Result<Frame, StorageError> {
         let following = std::iter::from_fn(|| {
             rows.next();
             blob_frame_at(rows, run_ref)
         });
-        let is_cached = |index| self.cache.get(group.id, run.segment, generation, index).is_some();
-        let listed = read_ahead.select(first, following, is_cached);
-        let frames = match source.blobs.frames(run.segment, &listed) {
+        let listed = read_ahead.select(first, following);
+        let frames = match source.blobs.frames(run.segment, &listed, Blocking::Allowed) {
             // The error may concern only the frames that were read ahead. A reader of those will get it.
             Err(_) if listed.len() > 1 => vec![source.blobs.frame(run.segment, first)?],
             read => read?,
         };
         let wanted = frames[0].clone();
+        self.cache_spans(run_ref, &listed, frames);
+        Ok(wanted)
+    }
+
+    /// Caches the frames that were read from the start of `listed`. Those of a span share a buffer.
+    pub(super) fn cache_spans(
+        &self,
+        (group, run, generation): RunRef<'_>,
+        listed: &[Listed],
+        frames: Vec<Frame>,
+    ) {
         let mut frames = frames.into_iter();
         for span in listed.chunk_by(Listed::is_followed_by) {
             let frames: Vec<Frame> = frames.by_ref().take(span.len()).collect();
             let bytes = span_bytes(span) as usize + frames.len() * FRAME_OVERHEAD;
             self.cache
-                .put_consecutive(group.id, run.segment, generation, frames, bytes);
+                .put_together(group.id, run.segment, generation, frames, bytes);
         }
-        Ok(wanted)
     }
 
     /// Caches the frame at the iterator's position, and those after it. It ignores their errors, which their readers will get.
@@ -293,7 +302,7 @@ impl Reader<'_> {
         source: &db::FrameFamily<'_>,
         rows: &mut FrameRows<'_>,
         run_ref: RunRef<'_>,
-        read_ahead: ReadAhead<'_>,
+        read_ahead: ReadAhead,
     ) -> Result<Option<Frame>, StorageError> {
         let Some(wanted) = self.load_frame(source, rows, run_ref)? else {
             return Ok(None);

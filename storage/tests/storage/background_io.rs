@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use mainstem_storage::{Clock, Durability, Env, Options, Storage};
 
-use crate::suite::{A, B, LiveSet, append, check_entries, clean, data, wait};
+use crate::suite::{A, LiveSet, append, check_entries, clean, wait};
 
 const ENTRY_BYTES: usize = 20 << 10;
 /// Approximate entries per segment.
@@ -65,35 +65,6 @@ fn only_sequential_readers_get_read_ahead() {
 
     check_entries(&*storage.log, A, 100..700, ENTRY_BYTES);
     assert!(reads() <= 50 + 60, "{}", reads());
-}
-
-#[test]
-fn listed_entries_are_read_together_although_other_groups_lie_between() {
-    const LEN: usize = 20_000;
-    let dir = tempfile::tempdir().unwrap();
-    let options = Options {
-        blob_bytes: Some(1),
-        tail_bytes: 0,
-        ..Options::default()
-    };
-    let storage = Storage::open(dir.path(), options).unwrap();
-    for group in [A, B] {
-        storage.log.open_group(group, Durability::Synced).unwrap();
-    }
-    for to in 1..=20 {
-        append(&*storage.log, A, to, LEN);
-        append(&*storage.log, B, to, LEN);
-    }
-    let listed = [0, 1, 4, 9, 10, 17];
-    for (at, &index) in listed.iter().enumerate() {
-        let entry = storage
-            .log
-            .get_with_read_ahead(A, index, &listed[at + 1..])
-            .unwrap();
-        assert_eq!(entry, data(A, index, LEN));
-    }
-    assert_eq!(storage.metrics().disk_reads, 1);
-    assert!(storage.log.get_cached(A, 2).is_err());
 }
 
 #[test]

@@ -4,7 +4,8 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use mainstem_storage::{Batch, Durability, Note, Options, Storage, StorageError, doctor};
+use crate::bulk;
+use mainstem_storage::{Batch, Blocking, Durability, Note, Options, Storage, StorageError, doctor};
 
 use crate::suite::{A, B, append, check_entries, data, wait};
 use crate::suite::{LiveSet, check_live, clean};
@@ -431,12 +432,14 @@ fn bulk_read_of_large_frames_detects_corruption_and_outlives_the_store() {
         .iter()
         .find(|file| fs::metadata(file).unwrap().len() > 50_000);
     flip_bit(table.unwrap(), 40_000);
-    let get = |index| {
-        storage
+    let wanted = bulk::wanted(0..30, LEN);
+    let get = |at: usize| {
+        Ok(storage
             .log
-            .get_with_read_ahead(A, index, &Vec::from_iter(index + 1..30))
+            .get_bulk(A, &wanted[at..], Blocking::Allowed)?
+            .remove(0))
     };
-    let read: Vec<_> = (0..30).map(get).collect();
+    let read: Vec<Result<_, StorageError>> = (0..30).map(get).collect();
     drop(storage);
     for (index, entry) in (0..).zip(read) {
         match entry {

@@ -3,6 +3,7 @@
 
 mod background_io;
 mod blobs;
+mod bulk;
 mod conformance;
 mod damage;
 mod full;

@@ -58,7 +58,7 @@ impl ErrorInjector {
             .env("ERRORS_ORDER", self.rule_file()))
     }
 
-    /// Makes `operations` fail with `error` on files whose path contains `part`: `r` read, `w` write, `s` sync, `m` create, `o`
+    /// Makes `operations` fail with `error` on files whose path contains `part`: `r` read, `n` read without blocking, `w` write, `s` sync, `m` create, `o`
     /// open.
     ///
     /// # Errors

@@ -4,6 +4,7 @@
 mod clients;
 mod cluster;
 mod common;
+mod disk_reads;
 mod exact;
 mod groups;
 mod java;

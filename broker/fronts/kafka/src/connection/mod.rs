@@ -296,12 +296,8 @@ impl Connection {
                 self.pacer().wait_for(&response.next_turn);
                 match response.remainder.zip(self.client.front.topics()) {
                     Some((remainder, topics)) => {
-                        Box::pin(join(
-                            remainder.read_ahead(topics.streams()),
-                            self.write(response.pieces),
-                        ))
-                        .await
-                        .1
+                        let read_ahead = remainder.read_ahead(topics.streams());
+                        Box::pin(join(self.write(response.pieces), read_ahead)).await.0
                     }
                     None => self.write(response.pieces).await,
                 }

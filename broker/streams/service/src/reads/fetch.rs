@@ -1,6 +1,7 @@
 //! Reads whole records as stored, for clients that track their own offsets and fetch in bulk.
 
 use std::ops::RangeInclusive;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use mainstem_record::Origin;
@@ -104,8 +105,7 @@ impl<'a> Reads<'a> {
             if spans.is_empty() {
                 return Ok(Vec::new());
             }
-            let indexes = spans.iter().map(|span| span.position.index).collect();
-            let entries = replica.bulk_entries(indexes).await?;
+            let entries = replica.bulk_entries(&spans, bytes).await?;
             let found = extract_records(spans, &entries)?;
             // If nothing was found, the records were removed between lookup and read, so look up again.
             if !found.is_empty() {
@@ -137,12 +137,12 @@ impl<'a> Reads<'a> {
     }
 
     /// Loads the log entries that a [`fetch`](Self::fetch) with these arguments would read into the log cache. Does nothing
-    /// during other disk reads, which would evict them.
+    /// while fetches need no reader thread, or during other disk reads, which would evict the entries.
     pub async fn read_ahead(self, account: &str, stream: &str, from: u64, bytes: u64) {
         let Ok((record, replica)) = self.streams.locate_complete(account, stream) else {
             return;
         };
-        if !replica.readers.are_idle() {
+        if !replica.has_slow_reads.load(Ordering::Relaxed) || !replica.readers.are_idle() {
             return;
         }
         // The actual fetch reports any error.
@@ -156,10 +156,7 @@ impl<'a> Reads<'a> {
         else {
             return;
         };
-        let mut indexes: Vec<u64> = spans.iter().map(|span| span.position.index).collect();
-        // The first entries are often cached, because the last read continued past the end of its response.
-        indexes.retain(|index| replica.log.get_cached(replica.group.id(), *index).is_err());
-        let _ = replica.bulk_entries(indexes).await;
+        replica.cache_entries(&spans).await;
     }
 
     /// Decompresses a large batch on a reader thread. At most a quarter of those threads do so at once.

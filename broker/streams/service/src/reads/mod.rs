@@ -1,5 +1,6 @@
 //! Reading stored messages without a consumer.
 
+mod bulk;
 mod count;
 pub(crate) mod fetch;
 pub(crate) mod messages;

@@ -1,7 +1,7 @@
 //! This node's replica of a data group, and reading messages from its log.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use bytes::Bytes;
 use mainstem_raft::Group;
@@ -23,9 +23,6 @@ use crate::unpack::{EntryRecord, Unpacked, find_record};
 /// Size limit of one read. It counts whole entries, because a message keeps its entry in memory.
 const MAX_READ_BYTES: usize = 512 << 10;
 
-/// Size limit of a bulk read while no other read is in progress. It has room for a Kafka client's usual fetch.
-const MAX_LONE_READ_BYTES: usize = 2 << 20;
-
 /// The number of the metadata group.
 pub(crate) const META: u32 = 0;
 
@@ -44,6 +41,8 @@ pub(crate) struct Replica {
     pub(crate) watermarks: Arc<HighWatermarks>,
     /// Time at which this node last became the leader, in nanoseconds since the Unix epoch.
     pub(crate) leader_since_ns: AtomicU64,
+    /// Whether bulk reads have had to wait for a reader thread, so that reading ahead pays.
+    pub(crate) has_slow_reads: AtomicBool,
 }
 
 /// A data group's input queues on this node. They outlive any local replica, so publishes stay in order when one is added or
@@ -138,31 +137,9 @@ impl Replica {
     }
 
     /// Reads a non-empty prefix of the entries, with the limits of [`load`](Self::load).
-    pub(super) async fn entries(&self, indexes: Vec<u64>) -> Result<Vec<ReadEntry>, Error> {
-        self.cached_or_disk_entries(indexes, MAX_READ_BYTES, false).await
-    }
-
-    /// Like [`entries`](Self::entries), for a client that reads whole records in bulk.
-    pub(crate) async fn bulk_entries(&self, indexes: Vec<u64>) -> Result<Vec<ReadEntry>, Error> {
-        // Concurrent clients mostly want the same entries, and larger reads would evict them from the cache for each other.
-        let max_bytes = if self.readers.are_idle() {
-            MAX_LONE_READ_BYTES
-        } else {
-            MAX_READ_BYTES
-        };
-        self.cached_or_disk_entries(indexes, max_bytes, true).await
-    }
-
-    /// With `is_bulk`, read-ahead is limited to these entries, because the client needs nothing in between.
-    async fn cached_or_disk_entries(
-        &self,
-        mut indexes: Vec<u64>,
-        max_bytes: usize,
-        is_bulk: bool,
-    ) -> Result<Vec<ReadEntry>, Error> {
+    pub(crate) async fn entries(&self, mut indexes: Vec<u64>) -> Result<Vec<ReadEntry>, Error> {
         indexes.dedup();
-        let cached = read_entries(&indexes, max_bytes, |index, _| self.cached_entry(index));
-        let cached = cached.map_err(from_storage)?;
+        let cached = read_entries(&indexes, |index| self.cached_entry(index)).map_err(from_storage)?;
         if !cached.is_empty() || indexes.is_empty() {
             return Ok(cached);
         }
@@ -179,13 +156,8 @@ impl Replica {
         let group = self.group.id();
         let log = Arc::clone(&self.log);
         let read = move || {
-            read_entries(&indexes, max_bytes, |index, next| {
-                let stored = if is_bulk {
-                    log.get_with_read_ahead(group, index, next)
-                } else {
-                    log.get(group, index)
-                };
-                stored.map(|stored| mainstem_raft::payload(&stored))
+            read_entries(&indexes, |index| {
+                Ok(mainstem_raft::payload(&log.get(group, index)?))
             })
         };
         self.readers.read_log(read).await
@@ -220,17 +192,15 @@ impl Loaded {
 /// An entry's index and data. The data is `None` if the entry has been reclaimed.
 pub(crate) type ReadEntry = (u64, Option<Bytes>);
 
-/// Reads entries until `max_bytes` is reached, or `get` reports one as only on disk. `get` also receives the indexes that
-/// follow.
+/// Reads entries until [`MAX_READ_BYTES`] is reached, or `get` reports one as only on disk.
 fn read_entries(
     indexes: &[u64],
-    max_bytes: usize,
-    mut get: impl FnMut(u64, &[u64]) -> Result<Bytes, StorageError>,
+    mut get: impl FnMut(u64) -> Result<Bytes, StorageError>,
 ) -> Result<Vec<ReadEntry>, StorageError> {
     let mut entries = Vec::new();
     let mut bytes = 0;
-    for (at, &index) in indexes.iter().enumerate() {
-        let entry = match get(index, &indexes[at + 1..]) {
+    for &index in indexes {
+        let entry = match get(index) {
             Ok(entry) => Some(entry),
             Err(StorageError::Missing { .. }) => None,
             Err(StorageError::NotCached) => break,
@@ -240,7 +210,7 @@ fn read_entries(
         };
         bytes += entry.as_ref().map_or(0, Bytes::len);
         entries.push((index, entry));
-        if bytes >= max_bytes {
+        if bytes >= MAX_READ_BYTES {
             break;
         }
     }

@@ -450,6 +450,7 @@ impl Streams {
             readers: self.readers.clone(),
             watermarks,
             leader_since_ns: AtomicU64::new(0),
+            has_slow_reads: false.into(),
         }))
     }
 }
