@@ -9,6 +9,7 @@
 //! away. The checksum also covers the group and the first index, so a frame stored under the wrong key is detected.
 
 use bytes::Bytes;
+use crc_fast::{CrcAlgorithm, Digest};
 
 use crate::log::GroupId;
 
@@ -42,11 +43,13 @@ pub fn parse_key(key: &[u8]) -> Option<(u64, GroupId, u64)> {
     (key.len() == KEY_BYTES).then_some((segment, GroupId(group), first))
 }
 
-fn checksum(group: GroupId, first: u64, body: &[u8]) -> u32 {
-    let mut identity = [0; 12];
-    identity[..4].copy_from_slice(&group.0.to_le_bytes());
-    identity[4..].copy_from_slice(&first.to_le_bytes());
-    crc32c::crc32c_append(crc32c::crc32c(&identity), body)
+/// The CRC-32C of a frame's identity and of its `body`, which is given in parts.
+fn checksum<'a>(group: GroupId, first: u64, body: impl IntoIterator<Item = &'a [u8]>) -> u32 {
+    let mut digest = Digest::new(CrcAlgorithm::Crc32Iscsi);
+    digest.update(&group.0.to_le_bytes());
+    digest.update(&first.to_le_bytes());
+    body.into_iter().for_each(|part| digest.update(part));
+    digest.finalize() as u32
 }
 
 /// Encodes a frame into `out`, replacing its contents. The entries must total less than 2 GiB.
@@ -79,12 +82,8 @@ impl Parts {
             };
             head.extend_from_slice(&end_offset.to_le_bytes());
         }
-        let sum = entries
-            .iter()
-            .flatten()
-            .fold(checksum(group, first, &head), |sum, data| {
-                crc32c::crc32c_append(sum, data)
-            });
+        let data = entries.iter().flatten().map(|data| &data[..]);
+        let sum = checksum(group, first, std::iter::once(&head[..]).chain(data));
         Parts {
             size: head.len() + end as usize + CHECKSUM_BYTES,
             head,
@@ -132,7 +131,7 @@ impl Frame {
     /// Verifies a stored value's checksum and structure.
     pub fn decode(group: GroupId, first: u64, value: Bytes) -> Result<Frame, &'static str> {
         let (body, sum) = value.split_last_chunk().ok_or("truncated frame")?;
-        if *sum != checksum(group, first, body).to_le_bytes() {
+        if *sum != checksum(group, first, [body]).to_le_bytes() {
             return Err("frame checksum mismatch");
         }
         Frame::from_verified(first, value)

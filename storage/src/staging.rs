@@ -33,7 +33,7 @@ impl Staging {
             }
             let mut file = File::create(&path)?;
             file.write_all(value)?;
-            file.write_all(&crc32c::crc32c(value).to_le_bytes())?;
+            file.write_all(&crc_fast::crc32_iscsi(value).to_le_bytes())?;
             file.sync_all()?;
             File::open(&self.0)?.sync_all()
         };
@@ -53,7 +53,7 @@ impl Staging {
             return Ok(None);
         };
         match file.split_last_chunk() {
-            Some((value, checksum)) if *checksum == crc32c::crc32c(value).to_le_bytes() => {
+            Some((value, checksum)) if *checksum == crc_fast::crc32_iscsi(value).to_le_bytes() => {
                 Ok(Some(file.slice_ref(value)))
             }
             _ => Err(damaged_error(&path, "checksum mismatch".into())),

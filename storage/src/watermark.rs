@@ -51,14 +51,14 @@ impl DatabaseMarks {
             .chain(manifests)
             .flat_map(u64::to_le_bytes)
             .collect();
-        trailer.extend(crc32c::crc32c(&trailer).to_le_bytes());
+        trailer.extend(crc_fast::crc32_iscsi(&trailer).to_le_bytes());
         trailer
     }
 
     fn decode(trailer: &[u8], generation: u64) -> Option<DatabaseMarks> {
         let (mut fields, checksum) = trailer.split_at_checked(TRAILER_BYTES)?;
-        let is_valid =
-            checksum.starts_with(&crc32c::crc32c(fields).to_le_bytes()) && fields.get_u64_le() == generation;
+        let is_valid = checksum.starts_with(&crc_fast::crc32_iscsi(fields).to_le_bytes())
+            && fields.get_u64_le() == generation;
         is_valid.then(|| DatabaseMarks {
             sequence: fields.get_u64_le(),
             manifests: std::array::from_fn(|_| manifest::ManifestMark {
@@ -202,7 +202,7 @@ pub(crate) fn encode(generation: u64, marks: &Marks) -> Vec<u8> {
         slot.extend_from_slice(&group.0.to_le_bytes());
         slot.extend_from_slice(&next.to_le_bytes());
     }
-    let checksum = crc32c::crc32c(&slot);
+    let checksum = crc_fast::crc32_iscsi(&slot);
     slot.extend_from_slice(&checksum.to_le_bytes());
     slot
 }
@@ -234,7 +234,7 @@ pub(crate) fn decode(slot: &[u8]) -> Option<(u64, Marks)> {
     }
     let count = read_u32(16)? as usize;
     let end = HEADER_BYTES + count.min(MAX_GROUPS) * ROW_BYTES;
-    if crc32c::crc32c(slot.get(..end)?) != read_u32(end)? {
+    if crc_fast::crc32_iscsi(slot.get(..end)?) != read_u32(end)? {
         return None;
     }
     let row = |k: usize| {

@@ -167,7 +167,7 @@ impl Header {
         }
         let place = [segment.to_le_bytes(), self.start().to_le_bytes()];
         let covered = [place.as_flattened(), &out, &self.seal];
-        out.put_u32_le(covered.into_iter().fold(0, crc32c::crc32c_append));
+        out.put_u32_le(crc_fast::crc32_iscsi(&covered.concat()));
         out
     }
 

@@ -130,7 +130,7 @@ fn valid_bytes(block: &[u8]) -> usize {
     let mut at = 0;
     while let Some(&[c0, c1, c2, c3, low, high, _]) = block.get(at..at + HEADER_BYTES) {
         let end = at + HEADER_BYTES + usize::from(u16::from_le_bytes([low, high]));
-        if block.get(at + TYPE_OFFSET..end).map(crc32c::crc32c)
+        if block.get(at + TYPE_OFFSET..end).map(crc_fast::crc32_iscsi)
             != Some(unmask(u32::from_le_bytes([c0, c1, c2, c3])))
         {
             return at;

@@ -56,13 +56,13 @@ impl Progress {
             out.put_u64_le(field);
         }
         out.extend(&self.next_row);
-        out.put_u32_le(crc32c::crc32c(&out));
+        out.put_u32_le(crc_fast::crc32_iscsi(&out));
         out
     }
 
     fn decode(bytes: &[u8]) -> Option<Progress> {
         let (mut fields, checksum) = bytes.split_last_chunk()?;
-        if *checksum != crc32c::crc32c(fields).to_le_bytes() {
+        if *checksum != crc_fast::crc32_iscsi(fields).to_le_bytes() {
             return None;
         }
         Some(Progress {

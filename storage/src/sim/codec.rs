@@ -40,7 +40,7 @@ impl Record {
         body.extend_from_slice(&self.index.to_le_bytes());
         body.extend_from_slice(&self.data);
         out.extend_from_slice(&(body.len() as u32).to_le_bytes());
-        out.extend_from_slice(&crc32c::crc32c(&body).to_le_bytes());
+        out.extend_from_slice(&crc_fast::crc32_iscsi(&body).to_le_bytes());
         out.extend_from_slice(&body);
     }
 }
@@ -62,7 +62,7 @@ fn decode_one(file: &Bytes, at: usize) -> Option<(Record, usize)> {
     let length = read_u32(at)? as usize;
     let start = at + HEADER_BYTES;
     let body = file.get(start..start.checked_add(length)?)?;
-    if length < FIXED_FIELDS_BYTES || crc32c::crc32c(body) != read_u32(at + 4)? {
+    if length < FIXED_FIELDS_BYTES || crc_fast::crc32_iscsi(body) != read_u32(at + 4)? {
         return None;
     }
     let record = Record {

@@ -1,7 +1,7 @@
 //! Loop detection. A bridge stamps what it forwards with a user property: `BRIDGE/DIRECTION/TOPIC/PAYLOAD`, the last two as checksums.
 //! Applications copy user properties into replies, so a stamp counts only on the message that it was made for.
 
-use crc32c::crc32c;
+use crc_fast::crc32_iscsi;
 
 use crate::topics::FlowDirection;
 use crate::wire::Publish;
@@ -72,8 +72,8 @@ impl Via {
         format!(
             "{}/{direction}/{:x}/{:x}",
             self.0,
-            crc32c(topic.as_bytes()),
-            crc32c(payload)
+            crc32_iscsi(topic.as_bytes()),
+            crc32_iscsi(payload)
         )
     }
 }

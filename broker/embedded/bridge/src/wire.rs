@@ -189,7 +189,7 @@ pub(crate) fn code_name(code: u8) -> String {
 /// Returns a 64-bit digest: the length in the upper half, and the CRC-32C in the lower. It is 0 only for empty input. Digests
 /// are persisted, so this must not change.
 pub(crate) fn digest(bytes: &[u8]) -> u64 {
-    (bytes.len() as u64) << 32 | u64::from(crc32c::crc32c(bytes))
+    (bytes.len() as u64) << 32 | u64::from(crc_fast::crc32_iscsi(bytes))
 }
 
 /// Converts an MQTT 5 packet. `codes` are the first two bytes of the body, which hold the reason codes of DISCONNECT and

@@ -6,6 +6,8 @@
 
 use std::slice;
 
+use crc_fast::{CrcAlgorithm, Digest};
+
 /// Extends a CRC-32C `checksum` with `size` bytes at `data`.
 ///
 /// # Safety
@@ -17,8 +19,11 @@ unsafe extern "C" fn extend(checksum: u32, data: *const u8, size: usize) -> u32 
         // `data` may be null.
         return checksum;
     }
+    // A finished CRC-32C is the complement of its state.
+    let mut digest = Digest::new_with_init_state(CrcAlgorithm::Crc32Iscsi, (!checksum).into());
     // SAFETY: the caller's contract.
-    crc32c::crc32c_append(checksum, unsafe { slice::from_raw_parts(data, size) })
+    digest.update(unsafe { slice::from_raw_parts(data, size) });
+    digest.finalize() as u32
 }
 
 #[cfg(test)]

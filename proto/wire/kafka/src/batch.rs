@@ -70,7 +70,7 @@ impl<'a> Batch<'a> {
     /// The first check that fails.
     pub fn check(&self) -> Result<(), InvalidBatch> {
         let checksum = u32::from_be_bytes(self.field(CHECKSUM_AT));
-        if crc32c::crc32c(&self.bytes[CHECKSUMMED_FROM..]) != checksum {
+        if crc_fast::crc32_iscsi(&self.bytes[CHECKSUMMED_FROM..]) != checksum {
             return Err(InvalidBatch::Checksum);
         }
         let count = self.count();
@@ -196,7 +196,7 @@ impl<'a> Batch<'a> {
 }
 
 pub(crate) fn write_checksum(bytes: &mut [u8]) {
-    let checksum = crc32c::crc32c(&bytes[CHECKSUMMED_FROM..]);
+    let checksum = crc_fast::crc32_iscsi(&bytes[CHECKSUMMED_FROM..]);
     bytes[CHECKSUM_AT..CHECKSUMMED_FROM].copy_from_slice(&checksum.to_be_bytes());
 }
 

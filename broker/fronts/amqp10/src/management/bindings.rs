@@ -53,7 +53,7 @@ fn arguments_hash(binding: &Binding) -> String {
     if binding.arguments.is_empty() {
         return String::new();
     }
-    format!("{:08x}", crc32c::crc32c(&binding.arguments))
+    format!("{:08x}", crc_fast::crc32_iscsi(&binding.arguments))
 }
 
 /// Returns the bindings that have the same source, destination and key as `wanted`.

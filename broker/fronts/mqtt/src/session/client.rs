@@ -107,7 +107,7 @@ impl Client {
 
     /// A hash of the client ID that marks its messages, for No Local subscriptions.
     pub(crate) fn publisher_mark(&self) -> u32 {
-        crc32c::crc32c(self.id.as_bytes())
+        crc_fast::crc32_iscsi(self.id.as_bytes())
     }
 }
 

@@ -223,13 +223,13 @@ pub(in crate::start) fn record_start(dir: &Path, start_count: u64) -> io::Result
 /// Encodes a number with its checksum.
 pub(super) fn encode_number(number: u64) -> Vec<u8> {
     let mut bytes = number.to_le_bytes().to_vec();
-    bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_le_bytes());
+    bytes.extend_from_slice(&crc_fast::crc32_iscsi(&bytes).to_le_bytes());
     bytes
 }
 
 pub(super) fn decode_number(bytes: &[u8]) -> Option<u64> {
     let (count, checksum) = bytes.split_first_chunk::<8>()?;
-    let is_intact = checksum == crc32c::crc32c(count).to_le_bytes();
+    let is_intact = checksum == crc_fast::crc32_iscsi(count).to_le_bytes();
     is_intact.then(|| u64::from_le_bytes(*count))
 }
 
@@ -255,14 +255,14 @@ fn encode(node_id: u64, cluster: &str) -> Vec<u8> {
     let mut bytes = MAGIC.to_vec();
     bytes.extend_from_slice(&node_id.to_le_bytes());
     bytes.extend_from_slice(cluster.as_bytes());
-    let checksum = crc32c::crc32c(&bytes);
+    let checksum = crc_fast::crc32_iscsi(&bytes);
     bytes.extend_from_slice(&checksum.to_le_bytes());
     bytes
 }
 
 fn decode(bytes: &[u8]) -> Option<(u64, &str)> {
     let (body, checksum) = bytes.split_last_chunk::<4>()?;
-    if crc32c::crc32c(body) != u32::from_le_bytes(*checksum) {
+    if crc_fast::crc32_iscsi(body) != u32::from_le_bytes(*checksum) {
         return None;
     }
     let (node_id, cluster) = body.strip_prefix(MAGIC)?.split_first_chunk::<8>()?;

@@ -74,14 +74,14 @@ fn encode(peers: &BTreeMap<NodeId, String>) -> Vec<u8> {
             bytes.extend_from_slice(address.as_bytes());
         }
     }
-    let checksum = crc32c::crc32c(&bytes);
+    let checksum = crc_fast::crc32_iscsi(&bytes);
     bytes.extend_from_slice(&checksum.to_le_bytes());
     bytes
 }
 
 fn decode(bytes: &[u8]) -> Option<BTreeMap<NodeId, String>> {
     let (body, checksum) = bytes.split_last_chunk::<4>()?;
-    if crc32c::crc32c(body) != u32::from_le_bytes(*checksum) {
+    if crc_fast::crc32_iscsi(body) != u32::from_le_bytes(*checksum) {
         return None;
     }
     let mut rest = body.strip_prefix(MAGIC)?;

@@ -89,7 +89,7 @@ fn with_body(batch: &[u8], kind: u8, body: &[u8]) -> Vec<u8> {
     let length = batch.len() as i32 - 12;
     batch[8..12].copy_from_slice(&length.to_be_bytes());
     batch[22] = kind;
-    let checksum = crc32c::crc32c(&batch[CHECKSUMMED_FROM..]);
+    let checksum = crc_fast::crc32_iscsi(&batch[CHECKSUMMED_FROM..]);
     batch[17..21].copy_from_slice(&checksum.to_be_bytes());
     batch
 }

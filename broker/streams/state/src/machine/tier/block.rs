@@ -59,7 +59,10 @@ impl BlockRef {
 /// verification.
 fn checksum(name: ObjectName, offset: u64, entry: &[u8]) -> [u8; CHECKSUM_BYTES] {
     let location = [name.nonce.to_le_bytes(), offset.to_le_bytes()];
-    crc32c::crc32c_append(crc32c::crc32c(location.as_flattened()), entry).to_le_bytes()
+    let mut digest = crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc32Iscsi);
+    digest.update(location.as_flattened());
+    digest.update(entry);
+    (digest.finalize() as u32).to_le_bytes()
 }
 
 impl Block {
