@@ -93,6 +93,11 @@ pub trait Tap: Send + Sync + 'static {
     fn is_full(&self) -> bool {
         false
     }
+
+    /// Whether the tap is so full that it loses the messages of another account's publisher, which cannot be paused.
+    fn is_behind(&self) -> bool {
+        self.is_full()
+    }
 }
 
 /// Buffers the messages that taps capture until the end of the read batch, so that they are submitted together.

@@ -135,7 +135,7 @@ impl Worker {
             requester: None,
         };
         for tap in taps {
-            if tap.is_full() {
+            if tap.is_behind() {
                 account.trace_drops(DropReason::ImporterFull, &run);
                 link.report_drop(DropReason::ImporterFull, run.subject, run.entries.len());
             } else {

@@ -306,7 +306,11 @@ impl Tap for StreamTap {
     }
 
     fn is_full(&self) -> bool {
-        self.ingest.stream.is_full()
+        self.is_behind() || self.ingest.stream.awaits_growth_check()
+    }
+
+    fn is_behind(&self) -> bool {
+        self.ingest.stream.is_behind()
             || (self.is_staging.load(Ordering::Relaxed) && self.ingest.routes.is_congested())
     }
 }

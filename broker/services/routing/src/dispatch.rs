@@ -84,7 +84,7 @@ impl Routes {
         }
         // Another account's publisher that cannot be paused must leave room for the publishers that can.
         if message.skips_full_streams {
-            for _ in targets.extract_if(.., |target| target.stream.is_full()) {
+            for _ in targets.extract_if(.., |target| target.stream.is_behind()) {
                 self.account
                     .report_drop(DropReason::ImporterFull, message.subject, 1);
                 trace_drop(

@@ -206,15 +206,19 @@ impl StreamRef {
         self.0.refuses_new.load(Ordering::Relaxed)
     }
 
-    /// Whether publishers should get backpressure, because the proposal queue is full or they are [held](Self::hold_publishers).
+    /// Whether publishers should pause, because the stream [is behind](Self::is_behind) or a check of its growth is overdue.
     pub fn is_full(&self) -> bool {
-        self.0.holds_publishers.load(Ordering::Relaxed)
-            || self.ingress().proposals().is_full()
-            || self.awaits_growth_check()
+        self.is_behind() || self.awaits_growth_check()
+    }
+
+    /// Whether the proposal queue is full, or publishers are [held](Self::hold_publishers). Only this justifies dropping a message
+    /// whose publisher cannot pause: another account's growth can make a check overdue.
+    pub fn is_behind(&self) -> bool {
+        self.0.holds_publishers.load(Ordering::Relaxed) || self.ingress().proposals().is_full()
     }
 
     /// See [`Streams::check_memory_growth`](crate::Streams::check_memory_growth).
-    fn awaits_growth_check(&self) -> bool {
+    pub fn awaits_growth_check(&self) -> bool {
         self.0.storage == Storage::Memory
             && (self.0.usage.awaits_growth_check() || self.0.node_usage.awaits_growth_check())
             && self.kind() == StreamKind::Queue

@@ -1,11 +1,12 @@
 //! Tests of what each destination stores for a publish, and of the response to the publisher.
 
-use mainstem_core::Injection;
 use mainstem_core::config::{AccountConfig, ExportConfig, ImportConfig, ShareKind};
-use mainstem_streams::Error;
-use mainstem_streams::config::{Discard, StreamConfig};
+use mainstem_core::{Injection, Tap};
+use mainstem_streams::config::{Discard, Storage, StreamConfig};
+use mainstem_streams::{AccountLimits, Error};
 
 use super::fixture::{ACCOUNT, Fixture, Refusing, message, stream};
+use crate::capture::StreamTap;
 use crate::outcomes::SUCCESS;
 use crate::{Committed, Copies, Message};
 
@@ -189,4 +190,41 @@ async fn a_flood_from_another_account_leaves_room_for_acknowledged_publishes() {
     let dropped: u64 = hop.account.drops().iter().map(|(_, count)| count).sum();
     assert!(dropped > 0);
     assert_eq!(fixture.stored("queue").await + dropped, 82);
+}
+
+#[tokio::test]
+async fn an_overdue_growth_check_pauses_publishers_but_drops_no_import() {
+    let fixture = Fixture::start().await;
+    let limits = AccountLimits {
+        max_memory_bytes: 1 << 20,
+        ..AccountLimits::default()
+    };
+    fixture.streams.set_account_limits(limits, &[]);
+    let config = StreamConfig {
+        storage: Storage::Memory,
+        ..stream("$QUEUE_jobs", &[])
+    };
+    let queue = fixture.bind("jobs", config).await;
+    let tap = StreamTap::new(&fixture.routes, &queue);
+    fixture.streams.check_memory_growth(|| ());
+    let large = Message {
+        payload: &[0; 300 << 10],
+        ..message("jobs")
+    };
+    assert_eq!(fixture.publish(&large).await, Some(Ok(SUCCESS)));
+    assert!(queue.is_full() && tap.is_full());
+
+    assert!(!tap.is_behind());
+    let imported = Message {
+        skips_full_streams: true,
+        ..message("jobs")
+    };
+    assert_eq!(fixture.publish(&imported).await, Some(Ok(SUCCESS)));
+    assert_eq!(fixture.stored(queue.name()).await, 2);
+
+    fixture.streams.check_memory_growth(|| ());
+    assert!(!queue.is_full() && !tap.is_full());
+    queue.hold_publishers(true);
+    assert!(tap.is_behind());
+    assert_eq!(fixture.publish(&imported).await, None);
 }
