@@ -143,6 +143,7 @@ pub struct Conn {
     echo: Cell<bool>,
     /// [`ConnIo::select`] is called for each run.
     filters_runs: Cell<bool>,
+    allows_any_thread: Cell<bool>,
     closed: Cell<bool>,
     /// The connection is queued for the flush at the end of the batch.
     pub(crate) dirty: Cell<bool>,
@@ -189,6 +190,7 @@ impl Conn {
             subscriptions: RefCell::default(),
             echo: Cell::new(true),
             filters_runs: Cell::new(false),
+            allows_any_thread: Cell::new(false),
             closed: Cell::new(false),
             dirty: Cell::new(false),
             traffic: Cell::default(),
@@ -239,6 +241,19 @@ impl Conn {
     /// Sets whether [`ConnIo::select`] is called before each delivery.
     pub fn set_filters_runs(&self, filters_runs: bool) {
         self.filters_runs.set(filters_runs);
+    }
+
+    /// Lets another worker's thread deliver to the connection while its own worker is parked.
+    ///
+    /// # Safety
+    /// The connection's [`ConnIo`] and [`Encoder`] must not depend on the calling thread. They must not spawn local tasks, or use
+    /// thread-locals that hold a worker's state.
+    pub unsafe fn allow_any_thread(&self) {
+        self.allows_any_thread.set(true);
+    }
+
+    pub(crate) fn allows_any_thread(&self) -> bool {
+        self.allows_any_thread.get()
     }
 
     #[inline]

@@ -30,6 +30,7 @@ pub mod meter;
 mod node;
 mod outbound;
 pub mod output_budget;
+mod parked;
 mod peers;
 mod permissions;
 pub mod pools;

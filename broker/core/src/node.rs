@@ -19,6 +19,7 @@ use crate::interest::destinations::is_worker;
 use crate::limits::{Usage, UsageSources};
 use crate::message::Batch;
 use crate::output_budget::OutputBudget;
+use crate::parked::{self, Lender};
 use crate::peers::Peers;
 use crate::worker::Worker;
 
@@ -58,6 +59,7 @@ pub struct Node {
 struct WorkerHandle {
     inbox: Inbox<WorkerMessage>,
     connections: AtomicUsize,
+    lender: Lender,
 }
 
 impl Node {
@@ -195,6 +197,10 @@ impl Node {
         &self.workers[worker].inbox
     }
 
+    pub(crate) fn lender(&self, worker: usize) -> &Lender {
+        &self.workers[worker].lender
+    }
+
     /// Returns the bytes in a worker's inbox.
     pub fn waiting_bytes(&self, worker: usize) -> usize {
         self.workers[worker].inbox.waiting_bytes()
@@ -215,15 +221,14 @@ impl Node {
                 let node = Arc::clone(self);
                 let setup = Arc::clone(&setup);
                 let stop = stop.clone();
-                let runtime = tokio::runtime::Builder::new_current_thread()
-                    .enable_all()
-                    .build()?;
+                let runtime = self.worker_runtime(index)?;
                 std::thread::Builder::new()
                     .name(format!("worker-{index}"))
                     .stack_size(STACK_BYTES)
                     .spawn(move || {
                         let _guard = AbortOnPanic;
                         let worker = Worker::new(index, node);
+                        parked::set_own_worker(&worker);
                         let tasks = tokio::task::LocalSet::new();
                         tasks.block_on(&runtime, async move {
                             setup(&worker);
@@ -237,11 +242,22 @@ impl Node {
             })
             .collect()
     }
+
+    /// Builds a worker's runtime, which [lends](crate::parked) the worker while it is parked.
+    fn worker_runtime(self: &Arc<Self>, index: usize) -> std::io::Result<tokio::runtime::Runtime> {
+        let (parking, unparking) = (Arc::clone(self), Arc::clone(self));
+        tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            // SAFETY: The runtime polls no task between its two hooks.
+            .on_thread_park(move || unsafe { parking.lender(index).lend() })
+            .on_thread_unpark(move || unparking.lender(index).reclaim())
+            .build()
+    }
 }
 
 /// Aborts the process if a worker thread panics. A node without one of its workers would hang unnoticed, whereas a supervisor
 /// restarts a dead one. A panic in a connection's own task ends only that connection.
-struct AbortOnPanic;
+pub(crate) struct AbortOnPanic;
 
 impl Drop for AbortOnPanic {
     fn drop(&mut self) {

@@ -18,6 +18,7 @@ use crate::message::{Batch, Entry, Origin};
 use crate::meter::{MeterKey, MeteredTraffic, Meters};
 use crate::node::{Node, WorkerMessage};
 use crate::outbound::BufferPool;
+use crate::parked::Activity;
 use crate::restricted::Markers;
 use crate::route::Route;
 use crate::route_cache::RouteCache;
@@ -41,7 +42,7 @@ const REMOVALS_PER_STEP: usize = 64;
 /// Maximum queue groups per filter on one worker, since matching scans all of them.
 pub(crate) const MAX_QUEUE_GROUPS: usize = 1024;
 
-/// One worker's state, which never leaves its thread.
+/// One worker's state. Only its own thread uses it, unless that thread is [parked](crate::parked).
 pub struct Worker {
     pub(crate) index: usize,
     pub(crate) node: Arc<Node>,
@@ -72,6 +73,7 @@ pub struct Worker {
     pub(crate) skips_storing_taps: Cell<bool>,
     /// Subscriptions that have ended, but are still in their account's interest.
     ended: RefCell<Vec<(Rc<LocalAccount>, Rc<Subscription>)>>,
+    pub(crate) activity: Activity,
     random: Cell<u64>,
 }
 
@@ -111,6 +113,7 @@ impl Worker {
             collector: RefCell::default(),
             skips_storing_taps: Cell::new(false),
             ended: RefCell::default(),
+            activity: Activity::default(),
             // Any odd constant will do: queue members need an even spread, not secrecy.
             random: Cell::new(0x9e37_79b9_7f4a_7c15 ^ ((index as u64) << 32)),
         })
@@ -367,6 +370,12 @@ impl Worker {
     /// Completes a read batch: submits what taps captured, sends runs to other workers and peers, and then flushes this worker's
     /// recipients.
     pub fn finish_batch(&self) {
+        self.flush_batch();
+        self.activity.count_batch();
+    }
+
+    /// Like [`finish_batch`](Self::finish_batch), for a batch that does not count as this worker's activity.
+    pub(crate) fn flush_batch(&self) {
         self.send_outgoing();
         let mut dirty = std::mem::take(&mut *self.dirty.borrow_mut());
         for conn in dirty.drain(..) {
@@ -377,6 +386,13 @@ impl Worker {
         let mut marked = self.dirty.borrow_mut();
         dirty.append(&mut marked);
         *marked = dirty;
+    }
+
+    /// Whether nothing waits for the end of a batch.
+    pub(crate) fn is_between_batches(&self) -> bool {
+        self.dirty.borrow().is_empty()
+            && self.outgoing.borrow().is_empty()
+            && self.collector.borrow().is_none()
     }
 
     /// Whether reading from the publisher must pause; poll until it returns false. A slow recipient or peer stalls it for at
@@ -515,10 +531,17 @@ impl Worker {
         if outgoing.is_empty() {
             return;
         }
-        let batch = Arc::new(std::mem::take(&mut *outgoing));
+        let batch = std::mem::take(&mut *outgoing);
         drop(outgoing);
-        let bytes = batch.size_bytes();
         let all_destinations = batch.runs.iter().fold(0, |all, run| all | run.destinations);
+        if self.activity.is_quiet() && all_destinations.is_power_of_two() {
+            let destination = all_destinations.trailing_zeros() as usize;
+            if destinations::is_worker(destination) && self.node.lender(destination).try_deliver(&batch) {
+                return;
+            }
+        }
+        let bytes = batch.size_bytes();
+        let batch = Arc::new(batch);
         for destination in destinations::each(all_destinations) {
             if self.node.send_to(destination, &batch, bytes) {
                 self.stall_origins(&batch, destination);

@@ -4,5 +4,6 @@
 mod bounds;
 mod common;
 mod imports;
+mod parked;
 mod peers;
 mod taps;

@@ -1,4 +1,7 @@
 //! Adapts NATS sessions to the connection driver that all frontends share.
+//!
+//! The callbacks of a delivery may run on [another worker's thread](Conn::allow_any_thread), so they must not use `Local::current`
+//! or `spawn_local`.
 
 use std::cell::RefCell;
 use std::collections::HashMap;

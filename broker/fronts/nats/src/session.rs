@@ -120,6 +120,8 @@ pub(crate) fn open(connection: &Connection, conn: &Rc<Conn>, greeted: bool) {
     let front = &connection.local.front;
     front.total_connections.fetch_add(1, Ordering::Relaxed);
     tracing::debug!("{} - Client connection created", connection.label(conn));
+    // SAFETY: The callbacks in `connection.rs` reach their worker through the connection, and spawn no task.
+    unsafe { conn.allow_any_thread() };
     if !greeted {
         ops::info::send(connection, conn, false);
     }
