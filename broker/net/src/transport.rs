@@ -87,6 +87,17 @@ impl Transport {
         }
     }
 
+    /// Moves the socket's registration to this thread's runtime.
+    ///
+    /// # Errors
+    /// Registration fails, which closes the socket.
+    pub fn register(&mut self) -> io::Result<()> {
+        if let Some(stream) = self.stream.take() {
+            self.stream = Some(TcpStream::from_std(stream.into_std()?)?);
+        }
+        Ok(())
+    }
+
     /// Whether TLS or WebSocket is in use. If so, read with [`Transport::poll_read_layered`].
     pub fn is_layered(&self) -> bool {
         self.layered.is_some()

@@ -22,6 +22,7 @@ use tokio::task::JoinSet;
 
 use crate::admin::brokers::Brokers;
 use crate::config::KafkaConfig;
+use crate::connection::colocation::Colocation;
 use crate::consume::fetch_session::FetchSessions;
 use crate::listener::Listener;
 use crate::share::session::ShareSessions;
@@ -41,6 +42,7 @@ pub struct Front {
     /// The node's zone, advertised as the broker's rack.
     pub(crate) rack: Option<String>,
     topics: ArcSwapOption<Topics>,
+    pub(crate) colocation: ArcSwapOption<Colocation>,
     /// The background tasks of the topic service and of `brokers`.
     tasks: Mutex<JoinSet<()>>,
     /// Bound addresses, indexed by [`Listener`].
@@ -76,6 +78,7 @@ impl Front {
             share_sessions: Arc::default(),
             rack,
             topics: ArcSwapOption::empty(),
+            colocation: ArcSwapOption::empty(),
             tasks: Mutex::default(),
             listening: Default::default(),
             stopping: watch::Sender::default(),
@@ -91,6 +94,8 @@ impl Front {
     /// Starts the topic service on `streams`, or stops it on `None`. Must be called on the runtime that serves connections.
     pub fn set_streams(&self, streams: Option<(Arc<Streams>, Arc<TopicRoutes>)>) {
         let options = self.config.load().topic_options();
+        let colocation = streams.as_ref().and_then(|(streams, _)| Colocation::new(streams));
+        self.colocation.store(colocation.map(Arc::new));
         let mut tasks = JoinSet::new();
         let topics = streams.map(|(streams, routes)| {
             let topics = Topics::new(

@@ -2,6 +2,7 @@
 //!
 //! Produce requests are pipelined. Any other request starts when all earlier ones have been answered.
 
+pub(crate) mod colocation;
 pub(crate) mod dedup;
 mod dispatch;
 mod librdkafka;
@@ -35,12 +36,13 @@ use tokio::time::{Instant, sleep_until, timeout};
 use wire_kafka::messages::ProduceRequest;
 use wire_kafka::{Api, Reader, Request};
 
+use self::colocation::Placement;
 pub(crate) use self::dispatch::Context;
 use self::dispatch::{Response, ResponseHeader};
 use self::librdkafka::ExpectedOffsets;
 use self::memory::ConnectionMemory;
 use self::sasl::Login;
-use self::socket::Socket;
+use self::socket::{FrameStart, Socket};
 use crate::consume::activity::Activity;
 use crate::consume::fetch_session::FetchSession;
 use crate::error::CloseReason;
@@ -94,6 +96,7 @@ struct Connection {
     pacer: Pacer,
     has_fetched: bool,
     has_produced: bool,
+    placement: Placement,
 }
 
 /// Serves a connection until it closes.
@@ -139,15 +142,10 @@ pub(crate) async fn serve(front: Arc<Front>, listener: Listener, mut accepted: A
                 pacer: Pacer::default(),
                 has_fetched: false,
                 has_produced: false,
+                placement: Placement::default(),
                 max_pending_produces: MAX_PENDING_PRODUCES,
             };
-            let (reason, socket) = connection.run().await;
-            log_close(peer, &reason);
-            if !matches!(reason, CloseReason::Closed | CloseReason::Io(_))
-                && let Some((stream, permit)) = socket.close()
-            {
-                linger(stream, permit).await;
-            }
+            connection.run().await;
         }
     }
     front.counts.open.fetch_sub(1, Ordering::Relaxed);
@@ -161,36 +159,61 @@ fn log_close(peer: SocketAddr, reason: &CloseReason) {
 }
 
 impl Connection {
-    async fn run(mut self) -> (CloseReason, Socket) {
+    /// Serves the connection until it ends, and closes it.
+    async fn run(mut self) {
         let login_deadline =
             Instant::now() + Duration::from_millis(self.client.front.config.load().connect_timeout_ms);
-        loop {
-            if let Err(reason) = self.step(login_deadline).await {
-                // Requests other than Produce, and those before authentication, may have a lower bound that is fixed.
-                if let CloseReason::TooLong { length, max_bytes } = &reason
-                    && *max_bytes == self.client.front.config.load().max_request_bytes
-                {
-                    Limit::KafkaRequest.report(format_args!("refused {length} bytes"));
-                }
-                if matches!(
-                    reason,
-                    CloseReason::Stopping
-                        | CloseReason::OutOfService
-                        | CloseReason::UserRevoked
-                        | CloseReason::NoStreams
-                        | CloseReason::NoCoordinator
-                        | CloseReason::NoMemory
-                ) {
-                    self.client.share_sessions.interrupt();
-                }
-                self.client.registration.set_close_reason(&reason.in_event());
-                return (reason, self.socket);
+        let reason = loop {
+            let result = if let Some(runtime) = self.try_colocate() {
+                // The task fails only if it panics or its runtime shuts down. Both drop the connection.
+                let Ok((returned, result)) = runtime.spawn(self.run_colocated(login_deadline)).await else {
+                    return;
+                };
+                self = returned;
+                let registered = self.socket.register();
+                result.and(registered.map_err(CloseReason::from))
+            } else {
+                self.step(login_deadline).await
+            };
+            if let Err(reason) = result {
+                break reason;
             }
-            self.client.memory.release();
+        };
+        let socket = self.end(&reason);
+        if !matches!(reason, CloseReason::Closed | CloseReason::Io(_))
+            && let Some((stream, permit)) = socket.close()
+        {
+            linger(stream, permit).await;
         }
     }
 
+    /// Reports why the connection ends, and releases all of it but the socket.
+    fn end(self, reason: &CloseReason) -> Socket {
+        // Requests other than Produce, and those before authentication, may have a lower bound that is fixed.
+        if let CloseReason::TooLong { length, max_bytes } = reason
+            && *max_bytes == self.client.front.config.load().max_request_bytes
+        {
+            Limit::KafkaRequest.report(format_args!("refused {length} bytes"));
+        }
+        if matches!(
+            reason,
+            CloseReason::Stopping
+                | CloseReason::OutOfService
+                | CloseReason::UserRevoked
+                | CloseReason::NoStreams
+                | CloseReason::NoCoordinator
+                | CloseReason::NoMemory
+        ) {
+            self.client.share_sessions.interrupt();
+        }
+        self.client.registration.set_close_reason(&reason.in_event());
+        log_close(self.client.peer, reason);
+        self.socket
+    }
+
+    /// Waits for the next event, and handles it.
     async fn step(&mut self, login_deadline: Instant) -> Result<(), CloseReason> {
+        self.client.memory.release();
         self.check_failed_lookups()?;
         let pause_end = self.pause_end();
         self.socket.charge(self.pending_produce_bytes);
@@ -209,6 +232,14 @@ impl Connection {
             && !must_repay
             && self.pending_produces.len() < self.max_pending_produces
             && self.pending_produce_bytes < MAX_PENDING_PRODUCE_BYTES;
+        let held = self.pending_produce_bytes;
+        let next_frame = async {
+            if self.placement.admits_next(&mut self.socket, held).await? {
+                self.socket.read_frame(max_bytes, held).await.map(Some)
+            } else {
+                Ok(None)
+            }
+        };
         tokio::select! {
             biased;
             rechecked = self.login.wait_and_recheck(&self.client) => rechecked,
@@ -217,8 +248,12 @@ impl Connection {
             () = sleep_until(pause_end.unwrap_or(login_deadline)), if pause_end.is_some() || !is_authenticated => {
                 pause_end.map(drop).ok_or(CloseReason::LoginTimeout)
             }
-            frame = timeout(idle, self.socket.read_frame(max_bytes, self.pending_produce_bytes)), if has_capacity => {
-                self.handle(&frame.unwrap_or(Err(CloseReason::Idle))?).await
+            frame = timeout(idle, next_frame), if has_capacity => {
+                match frame.unwrap_or(Err(CloseReason::Idle))? {
+                    Some(frame) => self.handle(&frame).await?,
+                    None => self.placement = Placement::default(),
+                }
+                Ok(())
             }
             () = self.client.offsets_due() => self.check_expected_offsets(),
         }
@@ -247,6 +282,10 @@ impl Connection {
             return self.write(response).await;
         }
         let request = Request::read(frame)?;
+        self.placement.count_request(FrameStart {
+            length: frame.len(),
+            key: request.key,
+        });
         self.client
             .registration
             .count_traffic(|traffic| traffic.in_bytes += frame.len() as u64);

@@ -28,6 +28,14 @@ const RETAINED_BUSY_BYTES: usize = 2 << 20;
 /// Maximum number of slices in one vectored write.
 const MAX_SLICES: usize = 64;
 
+/// What the first bytes of a request frame tell.
+#[derive(Clone, Copy)]
+pub(super) struct FrameStart {
+    /// The length without its prefix.
+    pub(super) length: usize,
+    pub(super) key: i16,
+}
+
 pub(crate) struct Socket {
     transport: Transport,
     input: BytesMut,
@@ -73,23 +81,11 @@ impl Socket {
     /// # Errors
     /// The client disconnected, or the frame exceeds `max_bytes`.
     pub(crate) async fn read_frame(&mut self, max_bytes: usize, held: usize) -> Result<Bytes, CloseReason> {
-        let kept = if held > 0 {
-            RETAINED_BUSY_BYTES
-        } else {
-            RETAINED_IDLE_BYTES
-        };
-        if self.peak_bytes > kept {
-            (self.input, self.peak_bytes) = (BytesMut::from(&self.input[..]), 0);
-        }
+        self.shrink_input(held);
         loop {
             self.charge(held);
-            let start = self.parts.first().unwrap_or(&self.input);
-            if let Some(length) = frame_bytes(start)? {
-                let key = start[FRAME_LENGTH_BYTES..]
-                    .first_chunk()
-                    .copied()
-                    .map(i16::from_be_bytes);
-                let max_bytes = match key {
+            if let Some(length) = frame_bytes(self.start())? {
+                let max_bytes = match self.next_key() {
                     Some(key) if key != Api::PRODUCE.key => max_bytes.min(MAX_NON_PRODUCE_BYTES),
                     _ => max_bytes,
                 };
@@ -106,6 +102,49 @@ impl Socket {
             }
             self.read(held > 0).await?;
         }
+    }
+
+    /// Waits for the start of the next frame, and leaves it buffered. `held` is the memory of earlier requests. Cancel safe.
+    ///
+    /// # Errors
+    /// The client disconnected, or the length is negative.
+    pub(super) async fn peek_frame(&mut self, held: usize) -> Result<FrameStart, CloseReason> {
+        self.shrink_input(held);
+        loop {
+            if let (Some(length), Some(key)) = (frame_bytes(self.start())?, self.next_key()) {
+                return Ok(FrameStart { length, key });
+            }
+            self.input.reserve(READ_BYTES);
+            self.read(held > 0).await?;
+        }
+    }
+
+    /// As [`Transport::register`].
+    pub(super) fn register(&mut self) -> io::Result<()> {
+        self.transport.register()
+    }
+
+    /// Frees the buffer of an earlier large frame.
+    fn shrink_input(&mut self, held: usize) {
+        let kept = if held > 0 {
+            RETAINED_BUSY_BYTES
+        } else {
+            RETAINED_IDLE_BYTES
+        };
+        if self.peak_bytes > kept {
+            (self.input, self.peak_bytes) = (BytesMut::from(&self.input[..]), 0);
+        }
+    }
+
+    /// The buffer in which the next frame starts.
+    fn start(&self) -> &[u8] {
+        self.parts.first().unwrap_or(&self.input)
+    }
+
+    /// The API key of the next frame, if it has arrived.
+    fn next_key(&self) -> Option<i16> {
+        let key = self.start().get(FRAME_LENGTH_BYTES..)?.first_chunk()?;
+        Some(i16::from_be_bytes(*key))
     }
 
     fn buffered(&self) -> usize {

@@ -4,6 +4,7 @@
 mod addresses;
 mod admin;
 mod client;
+mod colocation;
 mod connection;
 mod fetch_sessions;
 mod fixture;

@@ -16,6 +16,7 @@ use mainstem_raft::{Group, Groups, ProposeError};
 use mainstem_storage::{LogStore, StateStore};
 use parking_lot::Mutex;
 use send_sync::SendSync;
+use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -53,6 +54,7 @@ pub(crate) const TRANSFER_RETRY_DELAY: Duration = Duration::from_millis(20);
 #[derive(SendSync)]
 pub struct Streams {
     pub(crate) options: Options,
+    runtime: Handle,
     pub(crate) groups: Arc<Groups>,
     pub(crate) meta: Arc<MetaMachine>,
     pub(crate) meta_group: Arc<Group>,
@@ -94,6 +96,11 @@ pub struct Streams {
 }
 
 impl Streams {
+    /// The runtime of the Raft groups, on which the service was started.
+    pub fn runtime(&self) -> &Handle {
+        &self.runtime
+    }
+
     pub fn backups(&self) -> &backup::Backups {
         &self.backups
     }

@@ -245,6 +245,7 @@ impl Streams {
             stopping: watch::Sender::new(false),
             cleaner: Mutex::default(),
             cleaner_waker: Default::default(),
+            runtime: tokio::runtime::Handle::current(),
         });
         Backups::serve_backups(&streams);
         Controller::serve_progress(&streams);
