@@ -25,7 +25,6 @@ class Sample:
     rate: float
     p99_ms: float | None = None
     cpu_us: float | None = None
-    p999_ms: float | None = None
     # The growth of resident memory, over all nodes, for each idle connection, stream, queue or partition.
     kib_each: float | None = None
     # The longest time between two acknowledgements during a failover.
@@ -83,7 +82,7 @@ def bench(arguments: str, tls: bool = False, sides: Sides | None = None) -> Load
             return Sample(report["per_second"], gap_ms=gap["longest_ns"] / 1e6)
         sample = Sample(report["per_second"], cpu_us=report["broker"]["cpu_ns_each"] / 1e3)
         if latency := report.get("latency"):
-            sample.p99_ms, sample.p999_ms = latency["p99_ns"] / 1e6, latency["p999_ns"] / 1e6
+            sample.p99_ms = latency["p99_ns"] / 1e6
         if idle := report.get("idle"):
             sample.kib_each = idle["resident_bytes_each"] / 1024
         elif report["unit"] == "stream":
@@ -157,8 +156,8 @@ def idle_partitions(broker: Broker, seconds: float) -> Sample:
         return Sample(0, kib_each=(broker.resident_kib() - before) / count)
 
 
-def producer_performance(broker: Broker, seconds: float, tls: bool = False, assumed_rate: float = 300_000) -> Sample:
-    count, properties = int(seconds * assumed_rate), ["acks=all"]
+def producer_performance(broker: Broker, seconds: float, tls: bool = False) -> Sample:
+    count, properties = int(seconds * 300_000), ["acks=all"]
     if tls:
         properties += ["security.protocol=SSL", "ssl.truststore.type=PEM", f"ssl.truststore.location={broker.cert}"]
     # Without a payload file, the tool spends most of its time on random numbers.
@@ -181,21 +180,7 @@ def producer_performance(broker: Broker, seconds: float, tls: bool = False, assu
         )
         cpu = broker.cpu_seconds() - before
     rate = numbers(rf"\b{count} records sent, ([\d.]+) records/sec", text)[-1]
-    return Sample(rate, numbers(r"(\d+) ms 99th", text)[-1], cpu * 1e6 / count, numbers(r"(\d+) ms 99.9th", text)[-1])
-
-
-@dataclass
-class SustainedProducerPerformance:
-    """`ProducerPerformance` takes a record count. A run that ends early is repeated with a higher assumed rate."""
-
-    assumed_rate: float = 100_000
-
-    def __call__(self, broker: Broker, seconds: float) -> Sample:
-        while True:
-            sample = producer_performance(broker, seconds, assumed_rate=self.assumed_rate)
-            if sample.rate <= self.assumed_rate:
-                return sample
-            self.assumed_rate = 1.25 * sample.rate
+    return Sample(rate, numbers(r"(\d+) ms 99th", text)[-1], cpu * 1e6 / count)
 
 
 def fill_shared_topic(broker: Broker, count: int) -> None:

@@ -17,13 +17,11 @@ import page
 import profiles
 from brokers import Broker, Tools, flashmq, mainstem, running
 from disks import temporary_files_on
-from rows import PARTS, RUNS, SCALING, SUSTAINED, Part, Row
+from rows import PARTS, RUNS, SCALING, Part, Row
 
 SECONDS = 2.0
 LONG_SECONDS = 30
 MAX_WARM_UPS = 12
-# A sustained row is repeated until the peer's last runs differ by no more than this factor.
-STEADY_SPREAD = 1.1
 
 
 def disk_rate(scale: float) -> float:
@@ -63,19 +61,6 @@ def alternate(row: Row, both: dict[str, Broker], scale: float, runs: int | None)
     return samples
 
 
-def sustain(row: Row, both: dict[str, Broker], scale: float, runs: int) -> page.Results:
-    """Alternates long runs until the peer's last `runs` are steady, or twice as many are done. Returns the last."""
-    samples: page.Results = {name: [] for name in both}
-    for _ in range(2 * runs):
-        run_each(row, both, LONG_SECONDS * scale, samples)
-        last = [sample[row.figure] for sample in samples["peer"][-runs:]]
-        if len(last) == runs and max(last) <= STEADY_SPREAD * min(last):
-            break
-    else:
-        print(f"{row.title}: the peer did not become steady")
-    return {name: of_broker[-runs:] for name, of_broker in samples.items()}
-
-
 def compare(tools: Tools, part: Part, rows: list[Row], options: argparse.Namespace) -> Iterator[tuple[str, object]]:
     scale, baseline = options.scale, options.baseline
     with ExitStack() as stack:
@@ -96,10 +81,7 @@ def compare(tools: Tools, part: Part, rows: list[Row], options: argparse.Namespa
                 continue
             writers = {"written": ours} | ({"peer_written": peer} if baseline else {})
             before = {key: broker.log_bytes() for key, broker in writers.items()}
-            if part.table == SUSTAINED:
-                samples = sustain(row, both, scale, options.runs or RUNS)
-            else:
-                samples = alternate(row, both, scale, options.runs)
+            samples = alternate(row, both, scale, options.runs)
             for name, of_broker in samples.items():
                 print(f"{row.title}: {name}:", *(page.rounded(sample[row.figure]) for sample in of_broker))
             for key, then in before.items():
@@ -146,7 +128,7 @@ def main() -> None:
     parser.add_argument("mainstem", type=program, help="the broker to measure, which also generates all load")
     parser.add_argument("--baseline", type=program, help="another Mainstem, which takes the place of every peer")
     parser.add_argument("--flashmq", type=program, help="the peer of the part flashmq")
-    parser.add_argument("--parts", nargs="*", choices=names, default=names, metavar="PART", help=", ".join(names))
+    parser.add_argument("--parts", nargs="*", choices=names, metavar="PART", help=", ".join(names))
     parser.add_argument("--rows", nargs="+", default=[""], help="only rows whose title contains one of these texts")
     parser.add_argument("--scale", type=float, default=1, help="multiplies durations, counts and runs")
     parser.add_argument("--runs", type=int, choices=range(1, 10), help="runs of each broker, in place of the row's own")
@@ -154,6 +136,9 @@ def main() -> None:
     parser.add_argument("--results", type=Path, help="JSON file that collects every run; unused with --baseline")
     parser.add_argument("--write", action="store_true", help="update the manual from the collected results")
     options = parser.parse_args()
+    if options.parts is None:
+        published = [name for name in names if name == "scaling" or PARTS[name].table]
+        options.parts = published if options.write else names
     if options.baseline:
         options.results = None
         options.parts = [name for name in options.parts if name != "scaling"]

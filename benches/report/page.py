@@ -3,12 +3,11 @@
 import math
 import re
 import statistics
-from functools import partial
 from html import escape
 from typing import Any
 
 from brokers import BENCHES
-from rows import PARTS, SCALING, SUSTAINED
+from rows import PARTS, SCALING
 
 DOCS = BENCHES.parent / "docs"
 PAGE = DOCS / "reference/benchmarks.md"
@@ -75,22 +74,6 @@ def comparison(name: str, results: Results) -> str:
     return table([header[column] for column in used], [[cells[column] for column in used] for cells in rows])
 
 
-def sustained(results: Results) -> str:
-    """Lists the rows that have results. The ratio and the peer's range are those of the p99 if the rate is fixed."""
-    rows = []
-    for row in (row for part in PARTS.values() if part.table == SUSTAINED for row in part.rows):
-        if result := results.get(row.title):
-            ratio = median(result["mainstem"], row.figure) / median(result["peer"], row.figure)
-            of_peer = [sample[row.figure] for sample in result["peer"]]
-            spread = f"{rounded(min(of_peer))} to {rounded(max(of_peer))}"
-            pairs = [pair(result, key) for key in ("p99_ms", "p999_ms", "cpu_us")]
-            written = f"{result['written']:.2f}" if row.stored_kib else ""
-            rows.append([row.title, pair(result, "rate"), f"{ratio:.2f}", spread, *pairs, written])
-    if not rows:
-        raise KeyError("any row")
-    return table(["Load", "Messages/s", "Ratio", "Peer's range", "p99, ms", "p99.9, ms", "CPU, us", "Written"], rows)
-
-
 def summary(results: Results, other: str) -> str:
     """One aligned line for each measured row. Pairs are Mainstem / `other`."""
     lines = [[f"Mainstem / {other}", "Figure", "Medians", "Ratio", "p99, ms", "CPU, us", "Written"]]
@@ -119,8 +102,7 @@ def scaling(results: Results) -> str:
 def update(results: Results) -> None:
     def replace(marker: re.Match[str]) -> str:
         try:
-            write = {"scaling": scaling, SUSTAINED: sustained}.get(marker[2], partial(comparison, marker[2]))
-            return marker[1] + write(results)
+            return marker[1] + (scaling(results) if marker[2] == "scaling" else comparison(marker[2], results))
         except KeyError as title:
             print(f"the {marker[2]} table stays as it is: no result for {title}")
             return marker[0]

@@ -51,8 +51,6 @@ IMPORT = Sides(sender_login="sender:sender@", receiver_login="receiver:receiver@
 TO_HUB = Sides(sender_node=1)
 TO_LEAF = Sides(receiver_node=1)
 CAPPED = Disk("ext4", 125_000_000)
-# The table whose runs are long enough to include flushes, deletions and the peer's garbage collection.
-SUSTAINED = "sustained"
 
 
 def producer_performance(title: str, replicas: int = 1, tls: bool = False) -> Row:
@@ -65,27 +63,6 @@ def share_group(title: str, members: int) -> Row:
 
 def latency(rate: int, suffix: str = "") -> Row:
     return Row(f"End to end at {rate:,}/s{suffix}", bench(f"kafka latency --rate {rate}"), figure="p99_ms")
-
-
-def sustained(suffix: str, disk: Disk | None) -> dict[str, Part]:
-    """The rows in which a peer is closest, on one disk."""
-    on_disk = f", {disk.file_system}" if disk else ""
-    kafka = [
-        Row(f"Kafka: `ProducerPerformance`{on_disk}", loads.SustainedProducerPerformance(), 1, is_warmed=True),
-        Row(f"Kafka: produce to 1 partition{on_disk}", bench("kafka produce"), 1, is_warmed=True),
-        Row(f"Kafka: consume 1 partition{on_disk}", bench("kafka consume --stored 1000000"), is_warmed=True),
-        Row(f"Kafka: consume 12 partitions{on_disk}", bench("kafka consume 12 --stored 1000000"), is_warmed=True),
-        Row(f"Kafka: end to end at 40,000/s{on_disk}", bench("kafka latency --rate 40000"), 1, figure="p99_ms"),
-    ]
-    nats = [Row(f"NATS: KV put, 16 clients{on_disk}", bench("put --clients 16"))]
-    if not disk:
-        nats.append(Row("NATS: request/reply 1:1", bench("request")))
-    amqp = [Row(f"AMQP: 1 queue{on_disk}", bench(QUEUES), 1)]
-    return {
-        f"sustained-kafka{suffix}": Part(SUSTAINED, brokers.kafka, 1, kafka, disk),
-        f"sustained-nats{suffix}": Part(SUSTAINED, brokers.nats_server, 1, nats, disk),
-        f"sustained-amqp{suffix}": Part(SUSTAINED, brokers.rabbitmq, 1, amqp, disk),
-    }
 
 
 def commits(name: str, disk: Disk | None) -> Part:
@@ -133,6 +110,13 @@ PARTS = {
         [
             Row("KV put, 16 clients, peer fsyncs too", bench("put --clients 16")),
         ],
+    ),
+    "nats-ext4": Part(
+        "nats",
+        brokers.nats_server,
+        1,
+        [Row("KV put, 16 clients, journaled ext4", bench("put --clients 16"))],
+        Disk("ext4"),
     ),
     "nats-3": Part(
         "nats",
@@ -284,8 +268,8 @@ PARTS = {
         1,
         [
             producer_performance("`ProducerPerformance`"),
-            Row("Produce to 12 partitions", bench("kafka produce 12"), 1),
-            Row("Produce to 1 partition", bench("kafka produce"), 1),
+            Row("Produce to 12 partitions", bench("kafka produce 12"), 1, is_warmed=True),
+            Row("Produce to 1 partition", bench("kafka produce"), 1, is_warmed=True),
             Row("Consume 1 partition", bench("kafka consume --stored 300000"), is_warmed=True),
             Row("Consume 12 partitions", bench("kafka consume 12 --stored 300000")),
             latency(10_000),
@@ -303,6 +287,16 @@ PARTS = {
             latency(10_000, ", peer fsyncs too"),
         ],
     ),
+    "kafka-ext4": Part(
+        "kafka",
+        brokers.kafka,
+        1,
+        [
+            producer_performance("`ProducerPerformance`, journaled ext4"),
+            Row("Produce to 1 partition, journaled ext4", bench("kafka produce"), 1, is_warmed=True),
+        ],
+        Disk("ext4"),
+    ),
     "kafka-capped": Part(
         "kafka",
         brokers.kafka,
@@ -312,8 +306,6 @@ PARTS = {
     ),
     "kafka-3": Part("kafka", brokers.kafka, 3, [producer_performance("R3, `ProducerPerformance`", 3)]),
     "kafka-share": Part("share", brokers.kafka, 1, [share_group("1 member", 1), share_group("16 members", 16)]),
-    **sustained("", None),
-    **sustained("-ext4", Disk("ext4")),
     "kafka-more": Part(None, brokers.kafka, 1, [idle("9,999 partitions", loads.idle_partitions)]),
     "kafka-lag": Part(
         None,
