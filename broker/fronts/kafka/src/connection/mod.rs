@@ -251,7 +251,7 @@ impl Connection {
             frame = timeout(idle, next_frame), if has_capacity => {
                 match frame.unwrap_or(Err(CloseReason::Idle))? {
                     Some(frame) => self.handle(&frame).await?,
-                    None => self.placement = Placement::default(),
+                    None => self.placement.leave(),
                 }
                 Ok(())
             }
@@ -392,11 +392,13 @@ impl Connection {
             Box::pin(self.await_earlier_debt(&[Resource::Messages, Resource::Bytes], wants_response)).await?;
             principal = self.principal(reply)?;
         }
+        let started = Instant::now();
         let pending = produce::send(
             &Context::new(&self.client, &topics, &principal, request),
             &produce,
         )
         .await;
+        self.placement.count_submit_time(started.elapsed());
         let pacer = self.pacer();
         let delay = pacer
             .charge(Resource::Messages, pending.records)
