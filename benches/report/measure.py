@@ -17,7 +17,7 @@ import page
 import profiles
 from brokers import Broker, Tools, flashmq, mainstem, running
 from disks import temporary_files_on
-from rows import PARTS, RUNS, SCALING, Part, Row
+from rows import PARTS, SCALING, Part, Row
 
 SECONDS = 2.0
 LONG_SECONDS = 30
