@@ -1,7 +1,7 @@
 //! Deliveries on behalf of a parked worker.
 
 use std::rc::Rc;
-use std::sync::mpsc::{self, Receiver, Sender};
+use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::thread;
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ struct Write {
     bytes: Vec<u8>,
 }
 
-struct Socket(Sender<Write>);
+struct Socket(SyncSender<Write>);
 
 impl ConnIo for Socket {
     fn flush(&self, out: &mut Outbound, pool: &mut BufferPool) {
@@ -47,7 +47,7 @@ struct Pair {
 impl Pair {
     fn new(queue: Option<&'static [u8]>, allows_any_thread: bool) -> Self {
         let cluster = TestCluster::new(1);
-        let (socket, writes) = mpsc::channel();
+        let (socket, writes) = mpsc::sync_channel(16);
         on_worker(cluster.node(0), 1, move |worker| {
             let conn = connect_to(worker, Box::new(Socket(socket)));
             if allows_any_thread {
