@@ -4,6 +4,7 @@ import argparse
 import json
 import os
 import resource
+import signal
 import subprocess
 import tempfile
 import time
@@ -144,6 +145,8 @@ def main() -> None:
         options.parts = [name for name in options.parts if name != "scaling"]
     if options.write and not options.results:
         parser.error("--write needs --results, and no --baseline")
+    # The brokers run in sessions of their own, so only unwinding stops them and unmounts their disks.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     # Mosquitto does not raise its own limit.
     _, files = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files, files))
