@@ -49,9 +49,18 @@ impl Log {
         drop(self.changed.wait_timeout(self.state(), limit));
     }
 
-    /// Waits until `check` returns a value. Fails if the process closes its output or the wait times out.
+    /// Calls [`wait_within`](Self::wait_within) with the default timeout.
     pub(super) fn wait<T>(&self, check: impl Fn(&LogState) -> Option<T>) -> Result<T> {
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+        self.wait_within(WAIT_TIMEOUT, check)
+    }
+
+    /// Waits until `check` returns a value. Fails if the process closes its output or the wait times out.
+    pub(super) fn wait_within<T>(
+        &self,
+        timeout: Duration,
+        check: impl Fn(&LogState) -> Option<T>,
+    ) -> Result<T> {
+        let deadline = Instant::now() + timeout;
         let mut state = self.state();
         loop {
             if let Some(found) = check(&state) {
@@ -62,7 +71,7 @@ impl Log {
             }
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
-                return Err(anyhow!("waited {WAIT_TIMEOUT:?} in vain"));
+                return Err(anyhow!("waited {timeout:?} in vain"));
             }
             state = self
                 .changed
