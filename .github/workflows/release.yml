@@ -108,7 +108,7 @@ jobs:
           - { arch: arm64, runner: ubuntu-24.04-arm }
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 180
-    # Debian 12 sets the oldest libraries that the binary is sure to run with: glibc 2.36 and libstdc++ 12.
+    # Debian 12 sets the oldest C library that the binary is sure to run with: glibc 2.36.
     container: rust:1.100-bookworm
     steps:
       - uses: actions/checkout@v6
