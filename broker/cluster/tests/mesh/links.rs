@@ -136,7 +136,9 @@ async fn interest_is_removed_on_shutdown_and_restored_on_restart() {
     let mut subscriber = again.subscriber(0, "b", None);
     nodes.push(again);
     join(&nodes).await;
-    nodes[0].wait_interest("b", true).await;
+    // The publisher's worker has cached an empty route for "b". New interest is visible before that route is invalidated, but
+    // is counted only afterwards.
+    wait_until(|| nodes[0].peer(3).traffic.interest_entries == 1).await;
     publisher.publish("b", "", "y", 1);
     assert_eq!(subscriber.wait_for_bytes(2).await, b"y\n");
 }
