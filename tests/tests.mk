@@ -22,10 +22,11 @@ test-programs: configure ## compile the tests, and run none
 	cargo test --no-run $(QUICK_FLAGS) $(SELECTED)
 
 # Each takes minutes on two cores, and has a shorter sibling in `make test-heavy`.
-LONG_TESTS := test(/^torture::(a_cluster_loses_nothing_on_failing_disks|five_nodes_lose_nothing|a_leaf_and_its_hub_lose_nothing)$$/) \
+LONG_TESTS := test(/^torture::(a_cluster_loses_nothing_on_(failing|small)_disks|five_nodes_lose_nothing|a_leaf_and_its_hub_lose_nothing)$$/) \
+    | test(=crashes::a_crash_at_each_step_loses_nothing) \
     | test(=torture::self_test::each_fault_has_its_intended_effect) \
     | test(=simulation::streams_survive_faults_and_a_seed_repeats_its_history) \
-    | test(/^damage::(a_flipped_bit_is_never_served|truncated_file_is_never_treated_as_complete)$$/) \
+    | test(/^damage::(a_flipped_bit_is_never_served|truncated_file_is_never_treated_as_complete|a_cleaned_store_loses_nothing_silently)$$/) \
     | test(=cross::permissions::rules_hold_on_one_node) \
     | test(/^cross::permissions::(managed_and_token_users_obey_rules_on|rules_outlive_a_token_on|rules_outlive_a_restart_of)_three_nodes$$/)
 
@@ -34,7 +35,7 @@ test-heavy: build clients nextest ## run the tests that `make test` and `make te
 	$(RUN_TESTS) $(WORKSPACE) --tests -E 'not default() and not ($(LONG_TESTS))'
 
 .PHONY: test-long
-test-long: build clients nextest ## run the longest variants of the torture, damage, simulation and permission tests, which CI leaves out
+test-long: build clients nextest ## run the longest variants of the torture, crash, damage, simulation and permission tests, which CI leaves out
 	$(RUN_TESTS) $(WORKSPACE) --tests -E '$(LONG_TESTS)'
 
 .PHONY: tests/torture tests/black-box tests/crates
