@@ -11,7 +11,7 @@ from pathlib import Path
 from report import Outcome, Result, read_chart, read_junit
 
 # A step that hangs must not withhold the results of the others.
-DEADLINE = time.monotonic() + 89 * 60
+DEADLINE = time.monotonic() + 87 * 60
 JUNIT = Path("bin/test-results/ci/junit.xml")
 # More flaky tests than this are no coincidence.
 MAX_FLAKY = 10

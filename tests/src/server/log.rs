@@ -49,18 +49,9 @@ impl Log {
         drop(self.changed.wait_timeout(self.state(), limit));
     }
 
-    /// Calls [`wait_within`](Self::wait_within) with the default timeout.
-    pub(super) fn wait<T>(&self, check: impl Fn(&LogState) -> Option<T>) -> Result<T> {
-        self.wait_within(WAIT_TIMEOUT, check)
-    }
-
     /// Waits until `check` returns a value. Fails if the process closes its output or the wait times out.
-    pub(super) fn wait_within<T>(
-        &self,
-        timeout: Duration,
-        check: impl Fn(&LogState) -> Option<T>,
-    ) -> Result<T> {
-        let deadline = Instant::now() + timeout;
+    pub(super) fn wait<T>(&self, check: impl Fn(&LogState) -> Option<T>) -> Result<T> {
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         let mut state = self.state();
         loop {
             if let Some(found) = check(&state) {
@@ -71,7 +62,7 @@ impl Log {
             }
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
-                return Err(anyhow!("waited {timeout:?} in vain"));
+                return Err(anyhow!("waited {WAIT_TIMEOUT:?} in vain"));
             }
             state = self
                 .changed

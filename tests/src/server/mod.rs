@@ -42,7 +42,6 @@ pub struct Launch {
     environment: Vec<(OsString, OsString)>,
     dir: TempDir,
     ready: Ready,
-    start_timeout: Duration,
     stop_signal: Signal,
 }
 
@@ -58,7 +57,6 @@ impl Launch {
             environment: Vec::new(),
             dir: TempDir::with_prefix("mainstem-test-")?,
             ready: Ready::LogLine(ready_line.to_owned()),
-            start_timeout: WAIT_TIMEOUT,
             stop_signal: Signal::KILL,
         })
     }
@@ -152,13 +150,6 @@ impl Launch {
         self
     }
 
-    /// Replaces [`WAIT_TIMEOUT`] as the time in which the process must become ready, at every start.
-    #[must_use]
-    pub fn start_timeout(mut self, timeout: Duration) -> Self {
-        self.start_timeout = timeout;
-        self
-    }
-
     /// Replaces SIGKILL as the signal that stops the process when the test ends, for a program that must stop its own children.
     #[must_use]
     pub fn stop_signal(mut self, signal: Signal) -> Self {
@@ -175,7 +166,7 @@ impl Launch {
     /// Starts the process and waits until it is ready.
     ///
     /// # Errors
-    /// The process fails to start, exits early, or is not ready in time; the error includes its log.
+    /// The process fails to start, exits early, or is not ready within [`WAIT_TIMEOUT`]; the error includes its log.
     pub fn start(self) -> Result<Server> {
         let (child, log) = self.spawn()?;
         let mut server = Server {
@@ -351,21 +342,18 @@ impl Server {
     /// Waits until the process is ready.
     ///
     /// # Errors
-    /// The process exits or is not ready in time; the error includes its log.
+    /// The process exits or is not ready within [`WAIT_TIMEOUT`]; the error includes its log.
     pub fn await_ready(&mut self) -> Result<()> {
-        let timeout = self.launch.start_timeout;
         let ready = match &self.launch.ready {
-            Ready::LogLine(needle) => self
-                .log
-                .wait_within(timeout, |state| state.text.contains(needle).then_some(())),
-            Ready::PortsFile => self.await_ports_file(timeout).map(|ports| self.ports = ports),
+            Ready::LogLine(needle) => self.await_log(needle).map(drop),
+            Ready::PortsFile => self.await_ports_file().map(|ports| self.ports = ports),
         };
         ready.with_context(|| format!("{} wrote:\n{}", self.launch.program.display(), self.log()))
     }
 
-    fn await_ports_file(&mut self, timeout: Duration) -> Result<Value> {
+    fn await_ports_file(&mut self) -> Result<Value> {
         let suffix = format!("_{}.ports", self.child.id());
-        let deadline = Instant::now() + timeout;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         let backoff = Backoff::start(POLL_INTERVAL);
         loop {
             if let Some(ports) = read_ports_file(self.launch.dir(), &suffix)? {
@@ -377,7 +365,7 @@ impl Server {
                 bail!("ended with {status} before it was ready");
             }
             if Instant::now() > deadline {
-                bail!("wrote no *{suffix} within {timeout:?}");
+                bail!("wrote no *{suffix} within {WAIT_TIMEOUT:?}");
             }
             self.log.wait_for_a_line(backoff.delay());
         }

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use mainstem_tests::binaries;
@@ -31,10 +30,6 @@ const PORTS: [(&str, u16); 8] = [
     ("stomp", 61613),
     ("kafka", 9092),
 ];
-
-/// Time for a node to start. After a crash it may replay the log of the whole run. That takes seconds of CPU time, but on one
-/// thread, which the workloads leave about a twentieth of a core.
-const START_TIMEOUT: Duration = Duration::from_mins(6);
 
 /// In the settings, this stands for the keys of each node's leaf listener.
 pub const LEAF_LISTENER: &str = "LEAF_LISTENER";
@@ -480,8 +475,7 @@ fn launch(
     options: ClusterOptions,
     clock: &WallClock,
 ) -> Result<(Launch, Option<PowerFailureSimulator>)> {
-    let mut launch =
-        Launch::program(Path::new("/usr/bin/env"), "Server is ready")?.start_timeout(START_TIMEOUT);
+    let mut launch = Launch::program(Path::new("/usr/bin/env"), "Server is ready")?;
     if let Some(netns) = netns {
         launch = launch.args(["ip", "netns", "exec", netns, "env"]);
     }
