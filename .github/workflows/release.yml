@@ -159,6 +159,10 @@ jobs:
             ARGS="$label.source=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY $label.version=$VERSION $label.revision=$GITHUB_SHA"
           sudo buildah push "$IMAGE" "docker-archive:bin/$ARCH.tar:$IMAGE"
           sudo chown "$USER" "bin/$ARCH.tar"
+      # The image's test needs a newer Python than Ubuntu has.
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
       - run: make test-image "ARCHIVE=bin/$ARCH.tar"
       - name: Run the image under Docker and Compose
         run: |
