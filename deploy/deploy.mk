@@ -13,9 +13,9 @@ package: ## build a self-contained Debian package and tarball in bin/packages; c
 	@ls -sh bin/packages
 
 .PHONY: test-package
-test-package: configure package nextest ## install and run the packages in a container; run it when packaging changes
+test-package: configure $(if $(PACKAGES),,package) nextest ## build the packages, and install and run them in a container; PACKAGES=FOLDER tests existing ones
 	@.ci/need man systemd-nspawn
-	MAINSTEM_PACKAGES=$(CURDIR)/bin/packages $(RUN_TESTS) $(call module,package) --run-ignored only
+	MAINSTEM_PACKAGES=$(abspath $(or $(PACKAGES),bin/packages)) $(RUN_TESTS) $(call module,package) --run-ignored only
 
 IMAGE ?= mainstem
 IMAGE_BINARY = $(or $(BINARY),bin/mainstem)

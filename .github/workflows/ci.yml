@@ -15,6 +15,9 @@ on:
       minutes:
         description: The timeout for the command.
         type: number
+      packages:
+        description: An artifact of the same run, to download into bin/packages.
+        type: string
 
 permissions:
   contents: read
@@ -85,6 +88,11 @@ jobs:
             /usr/local/cargo/registry/cache
             /usr/local/cargo/registry/index
           key: test-${{ steps.node.outputs.node-version }}-${{ hashFiles('.github/workflows/ci.yml', '.python-version', 'Cargo.toml', 'Cargo.lock', '.cargo/config.toml', '.ci/lint.mk', '.ci/quick-rustc', 'tests/tools.mk', 'tests/clients/rust/Cargo.lock') }}
+      - uses: actions/download-artifact@v7
+        if: ${{ inputs.packages }}
+        with:
+          name: ${{ inputs.packages }}
+          path: bin/packages
       - run: ${{ inputs.command || '.ci/run' }}
       - run: make test-image BINARY=bin/mainstem
         if: ${{ !inputs.command }}

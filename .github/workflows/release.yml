@@ -107,7 +107,8 @@ jobs:
           - { arch: amd64, runner: ubuntu-24.04 }
           - { arch: arm64, runner: ubuntu-24.04-arm }
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 180
+    # RocksDB and two optimized builds are compiled without a cache.
+    timeout-minutes: 240
     # Debian 12 sets the oldest C library that the binary is sure to run with: glibc 2.36.
     container: rust:1.100-bookworm
     steps:
@@ -116,7 +117,7 @@ jobs:
           persist-credentials: false
       # The checkout belongs to another user than the container's, and the build asks git for the commit.
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
-      - run: make package
+      - run: make package PGO=1
       - name: Install the Debian package and run its binary
         run: |
           apt-get update --quiet
@@ -128,6 +129,14 @@ jobs:
           name: asset-packages-${{ matrix.arch }}
           path: bin/packages
           if-no-files-found: error
+
+  test-package:
+    needs: packages
+    uses: ./.github/workflows/ci.yml
+    with:
+      name: test-package
+      packages: asset-packages-amd64
+      command: make test-package PACKAGES=bin/packages
 
   image:
     needs: [version, packages]
@@ -201,7 +210,7 @@ jobs:
           if-no-files-found: error
 
   publish:
-    needs: [version, ci, test-all, dependencies, manual, packages, image, chart]
+    needs: [version, ci, test-all, dependencies, manual, packages, test-package, image, chart]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     permissions:
